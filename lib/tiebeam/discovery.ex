@@ -137,7 +137,7 @@ defmodule Tiebeam.Discovery do
       when module in [__MODULE__.DNS, __MODULE__.SRV] and is_list(options) do
     case List.keytake(options, :query, 0) do
       {{:query, queries}, options} ->
-        for query <- List.wrap(queries), query not in [:ignore, nil, ""] do
+        for query <- List.wrap(queries), query = read_query(module, query) do
           case query do
             {basename, name} ->
               {module, [query: name, basename: basename] ++ List.keydelete(options, :basename, 0)}
@@ -156,6 +156,16 @@ defmodule Tiebeam.Discovery do
     do: if(Arguments.names(nodes) == {:ok, []}, do: [], else: [entry])
 
   def expand(entry), do: [entry]
+
+  # Returns `nil` for a query that is turned off. `new!/1` reports one of another type.
+  defp read_query(module, {basename, name}) when is_binary(name),
+    do: if(name = read_query(module, name), do: {basename, name})
+
+  defp read_query(module, name) when is_binary(name),
+    do: Tiebeam.Setting.read!(:query, name, ":query of #{inspect(module)}")
+
+  defp read_query(_module, :ignore), do: nil
+  defp read_query(_module, other), do: other
 
   @doc false
   # Checks an entry of the option `:discovery`.

@@ -285,7 +285,7 @@ defmodule Tiebeam.Native do
     RuntimeError.exception(
       "Tiebeam was compiled without its NIF, which clusters and collected handles need; " <>
         "set `tiebeam_nif: true` in project/0 of mix.exs, and run " <>
-        "`mix deps.compile tiebeam --force`"
+        "`mix deps.compile tiebeam --force`. In a script, list :tiebeam in Mix.install/2"
     )
   end
 
@@ -374,7 +374,7 @@ defmodule Tiebeam.Native do
   @type contact ::
           {:searching, boolean}
           | {:listed, [String.t()]}
-          | {:found | :not_running, node :: String.t()}
+          | {:found | :not_running | :without_tiebeam, node :: String.t()}
 
   @doc """
   Reports contacts, which the next step evaluates. The first call must precede the first step.
@@ -385,6 +385,17 @@ defmodule Tiebeam.Native do
   @doc "Reports the phase of the application. A step must follow."
   @spec set_phase(cluster, now :: non_neg_integer, :starting | :running | :stopping) :: :ok
   def set_phase(_cluster, _now, _phase), do: :erlang.nif_error(missing())
+
+  @doc "Makes the node accept traffic before it is ready."
+  @spec accept_traffic(cluster) :: :ok
+  def accept_traffic(_cluster), do: :erlang.nif_error(missing())
+
+  @doc "Reads a value that may come from an environment variable. An empty one is `nil`."
+  @spec read_setting(
+          :cluster_id | {:data_dir, home :: String.t() | nil} | :zone | :query | :node,
+          String.t()
+        ) :: {:ok, String.t() | nil} | {:error, reason :: String.t()}
+  def read_setting(_setting, _text), do: :erlang.nif_error(missing())
 
   @doc "Returns a backup of this node's copy of the keys, or `nil` if it has no copy."
   @spec backup_export(cluster) :: binary | nil
@@ -411,7 +422,7 @@ defmodule Tiebeam.Native do
   @spec status(cluster) :: Tiebeam.Table.Status.t()
   def status(_cluster), do: :erlang.nif_error(missing())
 
-  @doc "Runs a check. The map has the fields of the core's `health::Observation`."
+  @doc "Runs a check on an observation from `status/1`."
   @spec health_check(
           map,
           :serving | :health | {:ready, members :: pos_integer, leader? :: boolean}
@@ -763,6 +774,11 @@ defmodule Tiebeam.Native do
     do: :erlang.nif_error(missing())
 
   @type dial_failure :: :unreachable | :rejected
+
+  @doc "Returns what a discovery lists after a lookup, and whether it is still searching."
+  @spec discovery_listing({:found, listed} | :no_nodes | :failed, listed) :: {listed, boolean}
+        when listed: term
+  def discovery_listing(_lookup, _previous), do: :erlang.nif_error(missing())
 
   @doc "Returns how long dials may fail this way without a warning, in microseconds."
   @spec dial_grace(dial_failure) :: pos_integer

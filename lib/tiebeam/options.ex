@@ -3,7 +3,7 @@ defmodule Tiebeam.Options do
   # The options of `Tiebeam.start_link/1`: one schema validates them and renders their
   # documentation.
 
-  alias Tiebeam.{Arguments, Discovery, Native, Registry, Witness}
+  alias Tiebeam.{Arguments, Discovery, Native, Registry, Setting, Witness}
 
   @profiles [:lan, :fast, :wan]
 
@@ -123,7 +123,8 @@ defmodule Tiebeam.Options do
       {:milliseconds,
        {:profile, "none with a range or for a discovered node, and otherwise 30000"},
        "The maximum wait for discovery, a discovered node or a `:join` node before this node " <>
-         "bootstraps a Raft group. A limit risks a second group."},
+         "bootstraps a Raft group. A limit risks a second group, so set it only for " <>
+         "[the first deploy](deploying.md#the-first-deploy)."},
     ready_when_alone:
       {:boolean, false,
        "For a discovery that lists only ready nodes: a node that finds no peer for 10 seconds " <>
@@ -138,8 +139,8 @@ defmodule Tiebeam.Options do
        "The directory for this node's Raft data. Each node needs its own. A non-distributed " <>
          "node uses the subdirectory `nonode@nohost`, and stops reading it once it has a " <>
          "name. With `:memory`, the node loses its data when its VM exits, and rejoins as a " <>
-         "new member. If a majority of the voters then stop together, all data is lost. An " <>
-         "empty string means `:memory`."},
+         "new member. If a majority of the voters then crash together, the others wait for an " <>
+         "operator. An empty string means `:memory`."},
     session_ttl:
       {:milliseconds, {:profile, "3000 / 3000 / 15000"},
        "The session lease: how long a node's locks, singletons and strong names are kept " <>
@@ -271,7 +272,7 @@ defmodule Tiebeam.Options do
       %{
         voters: if(options.expect > 0, do: options.expect, else: options.voters),
         max_voters: options[:max_voters],
-        zone: if(options.zone != "", do: options.zone),
+        zone: options.zone,
         voter: options.voter,
         bootstrap_timeout: options.bootstrap_timeout,
         ready_when_alone: options.ready_when_alone,
@@ -376,8 +377,7 @@ defmodule Tiebeam.Options do
   end
 
   defp value!(options, path, key, type, default) do
-    case {options[key], default} do
-      {"", default} when type == :directory -> default
+    case {read!(key, options[key], path), default} do
       {nil, :required} -> raise ArgumentError, "the option #{path} is required"
       {nil, {:profile, _doc}} -> nil
       {nil, default} -> check!(type, default, path)
@@ -385,20 +385,17 @@ defmodule Tiebeam.Options do
     end
   end
 
+  defp read!(key, value, path) when key in [:cluster_id, :data_dir, :zone],
+    do: if(valid?(:string, value), do: Setting.read!(key, value, path), else: value)
+
+  defp read!(_key, value, _path), do: value
+
   defp check!({:keyword, schema}, value, path), do: validate!(value, schema, path <> " ")
 
   defp check!(:nodes, value, path) do
-    with {:ok, nodes} <- Arguments.nodes(value),
-         nil <- Enum.find(nodes, &(Discovery.Name.parse(&1) == :error)) do
-      nodes
-    else
-      :error ->
-        invalid!(:nodes, value, path)
-
-      node ->
-        raise ArgumentError,
-              "invalid option #{path}: #{inspect(Atom.to_string(node))} is not of the form " <>
-                "name@host, with only letters, digits, _ and - before the @"
+    case Arguments.nodes(value) do
+      {:ok, nodes} -> Enum.map(nodes, &Discovery.Name.read!(&1, path))
+      :error -> invalid!(:nodes, value, path)
     end
   end
 

@@ -70,7 +70,6 @@ defmodule Tiebeam.Server do
 
     # Only a Raft group needs to know of a stop in advance.
     phase = Phase.watch(if Options.leadership?(options), do: :stopping, else: :running)
-    Table.Status.put_phase(options.name, phase)
 
     state = %__MODULE__{
       options: options,
@@ -219,9 +218,8 @@ defmodule Tiebeam.Server do
   end
 
   def handle_info({:tiebeam_phase, phase}, %{core: core} = state) do
-    Table.Status.put_phase(state.options.name, phase)
     if current?(core), do: Native.set_phase(core.cluster, Native.now() - core.origin, phase)
-    {:noreply, step(%{state | phase: phase}, [:woke])}
+    {:noreply, refresh(step(%{state | phase: phase}, [:woke]))}
   end
 
   def handle_info(:purge, state), do: {:noreply, update_in(state.names, &Driver.continue_purge/1)}
@@ -323,6 +321,7 @@ defmodule Tiebeam.Server do
     Native.set_wall_clock(core.cluster, Native.now() - core.origin, wall_clock())
     Native.set_wall_clock(core.cluster, 0, started_at(state))
     Native.set_phase(core.cluster, 0, state.phase)
+    if Table.Status.accepts_traffic?(state.options.name), do: Native.accept_traffic(core.cluster)
     Contacts.start(core, state.options)
     state = turn(state, Membership.connected(membership) ++ [:woke | registered])
     state = update_in(state.names, &Driver.replayed/1)

@@ -54,13 +54,15 @@ defmodule Tiebeam.Status do
     {leader, term} = Table.Raft.leader(cluster)
     {voters, learners} = Table.Raft.members(cluster)
 
+    %{quorum: quorum, store: store, zones: zones} = Table.Status.get(cluster)
+
     roles =
       Map.new(
         Enum.map(learners, &{&1, :learner}) ++
           Enum.map(voters, &{&1, :voter}) ++ [{leader, :leader}]
       )
 
-    %{store: store, zones: zones} = Table.Status.get(cluster)
+    roles = Map.drop(roles, quorum[:lost] || [])
     local = Tiebeam.health(cluster)
     health = Map.take(local, [:multiplier, :stalls, :minority])
 
@@ -69,7 +71,7 @@ defmodule Tiebeam.Status do
       leader: leader,
       term: term,
       store: store,
-      quorum: quorum(voters, members, local[:witness]),
+      quorum: quorum && Map.delete(quorum, :lost),
       health: Map.put(health, :trouble, problem),
       metrics: Map.take(Tiebeam.metrics(cluster), @counters)
     })
@@ -79,14 +81,5 @@ defmodule Tiebeam.Status do
     member
     |> Map.take([:node, :kind, :status, :round_trip])
     |> Map.merge(%{role: role, zone: zone})
-  end
-
-  defp quorum([], _members, _witness), do: nil
-
-  defp quorum(voters, members, witness) do
-    alive = Enum.count(members, &(&1.status == :alive and &1.node in voters))
-    needed = div(length(voters), 2) + 1
-    votes = if witness[:can_take_over], do: alive + 1, else: alive
-    %{voters: voters, alive: alive, needed: needed, tolerates: max(votes - needed, 0)}
   end
 end

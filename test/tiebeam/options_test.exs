@@ -88,8 +88,8 @@ defmodule Tiebeam.OptionsTest do
   end
 
   test "the core's validation errors are raised" do
-    assert_raise ArgumentError, "the cluster ID must have 1 to 255 bytes, got 0", fn ->
-      Options.validate!(name: A, cluster: "")
+    assert_raise ArgumentError, "the cluster ID must have 1 to 255 bytes, got 256", fn ->
+      Options.validate!(name: A, cluster: String.duplicate("x", 256))
     end
 
     assert_raise ArgumentError, ~r/:join: "seed" is not of the form name@host/, fn ->
@@ -111,10 +111,6 @@ defmodule Tiebeam.OptionsTest do
     assert_raise ArgumentError, ~r/join must name at most 64 nodes, got 65/, fn ->
       Options.validate!(name: A, join: List.duplicate(:b@h, 65))
     end
-  end
-
-  test "an empty data directory means none" do
-    assert Options.validate!(name: A, data_dir: "").data_dir == :memory
   end
 
   test "every option is documented" do

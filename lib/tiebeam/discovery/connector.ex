@@ -92,7 +92,8 @@ defmodule Tiebeam.Discovery.Connector do
     status =
       if state.status == :complete and names -- state.found == [], do: :complete, else: :dialling
 
-    state = %{state | last_error: nil, crashes: 0, status: status, found: names, unknown: unknown}
+    {state, _searching?} = list(state, {:found, {names, unknown}})
+    state = %{state | last_error: nil, crashes: 0, status: status}
     {:reply, :ok, finish_dialling(apply_results(ensure_current(state), names, complete?))}
   end
 
@@ -107,7 +108,9 @@ defmodule Tiebeam.Discovery.Connector do
       )
     end
 
-    status = if if_loaded(false, fn -> Epmd.no_nodes?(reason) end), do: :complete, else: :pending
+    no_nodes? = if_loaded(false, fn -> Epmd.no_nodes?(reason) end)
+    {state, searching?} = list(state, if(no_nodes?, do: :no_nodes, else: :failed))
+    status = if searching?, do: :pending, else: :complete
     {:reply, :ok, put_status(%{state | last_error: reason, crashes: 0}, status)}
   end
 
@@ -179,6 +182,15 @@ defmodule Tiebeam.Discovery.Connector do
     do: Native.discovery_pause(interval, failures, :rand.uniform())
 
   # ---- discovered nodes
+
+  defp list(state, lookup) do
+    previous = {state.found, state.unknown}
+
+    {{found, unknown}, searching?} =
+      if_loaded({previous, true}, fn -> Native.discovery_listing(lookup, previous) end)
+
+    {%{state | found: found, unknown: unknown}, searching?}
+  end
 
   # Recreates the core state if a hot upgrade loaded a different NIF.
   defp ensure_current(state) do

@@ -25,6 +25,22 @@ defmodule Tiebeam.Discovery.Name do
 
   def parse(_other), do: :error
 
+  @doc "Returns a node from the configuration. Raises if no node can have that name."
+  @spec read!(node, option :: String.t()) :: node
+  def read!(node, option) do
+    name = Tiebeam.Setting.read!(:node, Atom.to_string(node), option)
+
+    case parse(name) do
+      {:ok, name} ->
+        String.to_atom(name)
+
+      :error ->
+        raise ArgumentError,
+              "invalid option #{option}: #{inspect(name)} is not of the form name@host, in at " <>
+                "most #{@max_bytes} ASCII characters"
+    end
+  end
+
   @doc """
   Returns the part of this node's name before the `@`.
   """

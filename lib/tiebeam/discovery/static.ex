@@ -29,9 +29,9 @@ defmodule Tiebeam.Discovery.Static do
   """
   @impl true
   def init(options) do
-    schema = [{:nodes, nil, &nodes?/1, "a list of node names"}]
+    schema = [{:nodes, nil, &(Arguments.nodes(&1) != :error), "a list of node names"}]
     {:ok, nodes} = Arguments.nodes(Discovery.options!(__MODULE__, options, schema).nodes)
-    nodes
+    Enum.map(nodes, &Name.read!(&1, ":nodes of #{inspect(__MODULE__)}"))
   end
 
   # A fixed list cannot be stale, which a list shows by including this node.
@@ -39,12 +39,5 @@ defmodule Tiebeam.Discovery.Static do
   def find(nodes) do
     local = if Node.alive?(), do: [node()], else: []
     {:ok, Enum.uniq(nodes ++ local), nodes}
-  end
-
-  defp nodes?(nodes) do
-    case Arguments.names(nodes) do
-      {:ok, names} -> Enum.all?(names, &(Name.parse(&1) != :error))
-      :error -> false
-    end
   end
 end

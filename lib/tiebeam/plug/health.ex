@@ -15,7 +15,7 @@ defmodule Tiebeam.Plug.Health do
   | path | response | for |
   |---|---|---|
   | `/serving` | 200 from when this node has joined its cluster until it shuts down | load balancers and readiness probes |
-  | `/health` | 200 unless this node is overloaded, has no quorum, or is out of its Raft group | alerts |
+  | `/health` | 200 unless this node is overloaded, or cannot use its Raft group | alerts |
   | `/ready` | 200 if this node can take work, and the next node may restart | restart scripts |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` | Prometheus |
 
@@ -163,7 +163,7 @@ defmodule Tiebeam.Plug.Health do
   defp run_check(%{cluster: cluster} = options, check) do
     if_running(options, fn ->
       health = Tiebeam.health(cluster)
-      outcome = Native.health_check(observe(cluster, health), check)
+      outcome = Native.health_check(observation(cluster), check)
       status = if outcome == :ok, do: 200, else: 503
       {status, @text, subject(outcome) <> describe(outcome, check, health) <> "\n"}
     end)
@@ -174,7 +174,7 @@ defmodule Tiebeam.Plug.Health do
   @spec failures(options) :: [String.t() | nil]
   def failures(%{cluster: cluster} = options) do
     health = Tiebeam.health(cluster)
-    observation = observe(cluster, health)
+    observation = observation(cluster)
 
     for check <- [:health, ready(options)] do
       outcome = Native.health_check(observation, check)
@@ -193,28 +193,11 @@ defmodule Tiebeam.Plug.Health do
     Table.if_running({503, @text, reason}, fun)
   end
 
-  defp observe(cluster, health) do
-    alive = for %{status: :alive, node: node} <- Tiebeam.members(cluster), do: node
-    {leader, _term} = Table.Raft.leader(cluster)
-    {voters, _learners} = Table.Raft.members(cluster)
-
-    %{
-      multiplier: health.multiplier,
-      minority: health.minority,
-      is_member: node() in alive,
-      alive: length(alive),
-      readiness: Table.Readiness.get(cluster),
-      has_leader: leader != nil,
-      is_leader_alive: leader in alive,
-      is_raft_stopped: match?({:stopped, _reason}, health.group),
-      is_witness_unavailable: health[:witness][:state] == :unavailable,
-      sees_foreign_group: match?({:foreign, _nodes}, health.group),
-      awaits_witness: match?(%{state: :unavailable, lease: 0}, health[:witness]),
-      voters: length(voters),
-      alive_voters: Enum.count(voters, &(&1 in alive)),
-      accepts_traffic: Table.Status.get(cluster).accepts_traffic,
-      phase: if(stopping?(cluster), do: :stopping, else: Table.Status.phase(cluster))
-    }
+  # The core's observation, with what only this host knows, or knows sooner.
+  defp observation(cluster) do
+    observation = Table.Status.get(cluster).observation
+    phase = if stopping?(cluster), do: :stopping, else: observation.phase
+    %{observation | phase: phase, readiness: Table.Readiness.get(cluster)}
   end
 
   defp stopping?(cluster) do
@@ -239,4 +222,8 @@ defmodule Tiebeam.Plug.Health do
 
   defp describe(:foreign_group, {:foreign, nodes}),
     do: "these nodes are in a different Raft group: #{Enum.join(nodes, ", ")}"
+
+  # The server has written the table between the two reads.
+  defp describe(:raft_stopped, _group), do: "has stopped participating in its Raft group"
+  defp describe(:foreign_group, _group), do: "a connected node is in a different Raft group"
 end

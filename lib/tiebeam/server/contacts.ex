@@ -12,6 +12,10 @@ defmodule Tiebeam.Server.Contacts do
   # Running nodes connect as soon as they hear this one. A Rust node uses the same value.
   @listen_period 1_000
 
+  # Delay before a VM is asked for Tiebeam's code, in milliseconds, because Mix sets the code path
+  # only after the VM has its name. Also the timeout of that call. A Rust node uses the same value.
+  @code_check_delay 2_000
+
   @doc """
   Records the result of the calling discovery: whether it is missing, and the names that a polled
   discovery lists now, or that a listening one has heard.
@@ -32,12 +36,35 @@ defmodule Tiebeam.Server.Contacts do
   def not_running(cluster, node),
     do: if_running(:ok, fn -> notify(cluster, false, not_running: Atom.to_string(node)) end)
 
-  defp notify(cluster, changed?, contacts) do
-    server = Process.whereis(Table.process(cluster))
-    bootstrapping? = Table.Readiness.get(cluster) in [:founding, :alone]
-    if server && (changed? or bootstrapping?), do: send(server, {:tiebeam_contacts, contacts})
+  @doc """
+  Asks a connected node without a cluster server whether it has the code to start one, and reports
+  it if not. Does not block.
+  """
+  @spec check_code(Tiebeam.name(), node) :: :ok
+  def check_code(cluster, node) do
+    if bootstrapping?(cluster),
+      do: spawn(fn -> if_running(:ok, fn -> report_code(cluster, node) end) end)
+
     :ok
   end
+
+  defp report_code(cluster, node) do
+    Process.sleep(@code_check_delay)
+
+    if :rpc.call(node, :code, :which, [Tiebeam], @code_check_delay) == :non_existing,
+      do: notify(cluster, false, without_tiebeam: Atom.to_string(node))
+  end
+
+  defp notify(cluster, changed?, contacts) do
+    server = Process.whereis(Table.process(cluster))
+
+    if server && (changed? or bootstrapping?(cluster)),
+      do: send(server, {:tiebeam_contacts, contacts})
+
+    :ok
+  end
+
+  defp bootstrapping?(cluster), do: Table.Readiness.get(cluster) in [:founding, :alone]
 
   @doc """
   Makes a new core wait for its contacts. The calling server must pass each

@@ -132,8 +132,10 @@ defmodule Tiebeam.Server.Membership do
   end
 
   # A node whose kernel was probed has no cluster server.
-  def event({:DOWN, _monitor, :process, {_name, node}, :noproc}, state),
-    do: {[no_process: node], state}
+  def event({:DOWN, _monitor, :process, {_name, node}, :noproc}, state) do
+    Tiebeam.Server.Contacts.check_code(state.cluster, node)
+    {[no_process: node], state}
+  end
 
   def event(_message, state), do: {[], state}
 

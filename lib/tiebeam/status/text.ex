@@ -12,9 +12,8 @@ defmodule Tiebeam.Status.Text do
       ["health", first_line(cluster.health.trouble) || "ok"],
       ["ready", first_line(status.waits) || "ok"],
       ["singletons", reason && "cannot run: #{reason}"],
-      ["leader", cluster.quorum && (cluster.leader || "none")],
-      # A node without a log knows only the voters of the bootstrap.
-      ["voters", if(log[status.node] != 0, do: quorum(cluster.quorum))],
+      ["leader", cluster.store && (cluster.leader || "none")],
+      ["voters", cluster.store && quorum(cluster.quorum)],
       ["witness", witness(cluster[:witness])],
       ["store", store(cluster.store)]
     ]
@@ -41,7 +40,7 @@ defmodule Tiebeam.Status.Text do
 
   defp first_line(text), do: text && hd(String.split(text, "\n"))
 
-  defp quorum(nil), do: nil
+  defp quorum(nil), do: "unknown to this node"
 
   defp quorum(%{voters: voters, alive: alive, needed: needed}),
     do: "#{alive} of #{length(voters)} alive, #{needed} needed"

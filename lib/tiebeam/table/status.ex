@@ -5,31 +5,31 @@ defmodule Tiebeam.Table.Status do
 
   import Tiebeam.Table, only: [read: 2]
 
+  @type quorum :: %{
+          voters: [node],
+          lost: [node],
+          alive: non_neg_integer,
+          needed: pos_integer,
+          tolerates: non_neg_integer
+        }
+
+  @typedoc "`observation` has the fields of the core's `health::Observation`."
   @type t :: %{
-          accepts_traffic: boolean,
+          observation: map,
+          quorum: quorum | nil,
           store: %{bytes: non_neg_integer, limit: pos_integer} | nil,
           zones: [{node, String.t()}]
         }
 
-  @initial %{accepts_traffic: false, store: nil, zones: []}
-
+  @doc "Raises `ArgumentError` until the server has started."
   @spec get(Tiebeam.name()) :: t
-  def get(cluster), do: lookup(cluster, :status, @initial)
+  def get(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :observed, 2) end)
 
-  @doc "A node that has accepted traffic continues to, also while a new core rejoins."
   @spec put(Tiebeam.name(), t) :: true
-  def put(cluster, status) do
-    accepts_traffic = status.accepts_traffic or get(cluster).accepts_traffic
-    :ets.insert(cluster, {:status, %{status | accepts_traffic: accepts_traffic}})
-  end
+  def put(cluster, status), do: :ets.insert(cluster, {:observed, status})
 
-  @doc "Returns the phase of the application that runs the cluster."
-  @spec phase(Tiebeam.name()) :: :starting | :running | :stopping
-  def phase(cluster), do: lookup(cluster, :phase, :starting)
-
-  @spec put_phase(Tiebeam.name(), :starting | :running | :stopping) :: true
-  def put_phase(cluster, phase), do: :ets.insert(cluster, {:phase, phase})
-
-  defp lookup(cluster, key, default),
-    do: Keyword.get(read(cluster, fn -> :ets.lookup(cluster, key) end), key, default)
+  @doc "Returns whether the latest core accepted traffic."
+  @spec accepts_traffic?(Tiebeam.name()) :: boolean
+  def accepts_traffic?(cluster),
+    do: match?([{_, %{observation: %{accepts_traffic: true}}}], :ets.lookup(cluster, :observed))
 end

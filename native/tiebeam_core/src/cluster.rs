@@ -4,6 +4,7 @@
 mod activity_log;
 mod bootstrap;
 mod broken_link;
+mod checks;
 mod latency;
 mod listing;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use crate::time::{Duration, Instant};
 use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
 use broken_link::BrokenLink;
+use checks::Checks;
 use latency::Latency;
 use listing::Listing;
 use unresponsive::Unresponsive;
@@ -66,6 +68,7 @@ pub struct Cluster {
     /// The start of the last wait for a Raft group that was logged as stalled.
     stalled_since: Option<Instant>,
     listing: Listing,
+    checks: Checks,
     latency: Latency,
     unresponsive: Unresponsive,
     broken_link: BrokenLink,
@@ -111,6 +114,7 @@ impl Cluster {
             bootstrap: None,
             has_contacts: false,
             listing: Listing::default(),
+            checks: Checks::default(),
             stalled_since: None,
             latency: Latency::default(),
             unresponsive: Unresponsive::new(),
@@ -169,8 +173,10 @@ impl Cluster {
         }
     }
 
-    /// Applies [`Group::set_phase`]. Follow a change with [`Event::Woke`], or any other event.
+    /// Sets the phase of the application, for the checks and for [`Group::set_phase`]. Follow a
+    /// change with [`Event::Woke`], or any other event.
     pub fn set_phase(&mut self, now: Instant, phase: group::Phase) {
+        self.checks.phase = phase;
         if let Some(group) = &mut self.group {
             group.set_phase(self.now.max(now), phase);
         }
@@ -273,6 +279,7 @@ impl Cluster {
                 | Event::Resolved { .. },
             ) => {}
             (_, Event::Connected { to, visible }) => {
+                self.listing.exited.remove(&to);
                 // The hello must precede the registry's messages.
                 self.membership
                     .connected(now, to.clone(), visible, &mut self.ready);
@@ -298,6 +305,7 @@ impl Cluster {
             }
             (_, Event::Gone { node, creation }) => {
                 self.broken_link.forget(&node);
+                self.record_exit(&node, creation);
                 self.membership
                     .on_host_refused(now, &node, creation, &mut self.ready);
             }
@@ -361,10 +369,11 @@ impl Cluster {
         if self.phase != Phase::Left {
             self.check_unresponsive(now);
             self.restart_bootstrap(now);
+            self.review_availability(now);
         }
-        let knows_voters = self.group.as_ref().is_some_and(Group::knows_voters);
+        let group = self.group.as_ref().filter(|group| group.knows_voters());
         self.activity
-            .observe(now, &self.ready, mark, &self.membership, knows_voters);
+            .observe(now, &self.ready, mark, &self.membership, group);
         // The check scans all members. In every step, it would use a third of the run time of a
         // large simulation.
         #[cfg(debug_assertions)]
@@ -503,6 +512,7 @@ impl Cluster {
                 Notice::Forgotten(member) => {
                     self.unresponsive.forget(&member.node);
                     self.broken_link.forget(&member.node);
+                    self.listing.exited.remove(&member.node);
                 }
                 _ => {}
             }
@@ -634,6 +644,7 @@ impl Cluster {
             group: self.group.as_ref(),
             bootstrap: self.bootstrap.as_ref(),
             latency: &self.latency,
+            checks: &self.checks,
         }
     }
 }
@@ -647,6 +658,7 @@ pub struct View<'a> {
     group: Option<&'a Group>,
     bootstrap: Option<&'a Bootstrap>,
     latency: &'a Latency,
+    checks: &'a Checks,
 }
 
 impl<'a> View<'a> {
@@ -676,8 +688,8 @@ impl<'a> View<'a> {
         self.group.map(Group::readiness)
     }
 
-    /// Whether this node has been ready, or has found that nobody renews the witness's record of the
-    /// Raft group that it waits for. It never becomes false again.
+    /// Whether this node has been ready, or cannot get ready and would protect no serving peer by
+    /// waiting. It never becomes false again.
     pub fn accepts_traffic(&self) -> bool {
         self.group.is_none_or(Group::accepts_traffic)
     }

@@ -11,6 +11,9 @@ use crate::time::Duration;
 /// Maximum number of nodes that one message names.
 const MAX_NAMED: usize = 8;
 
+const UNREACHED_ADVICE: &str = "check the connection, or remove what is not part of this cluster \
+                                from the seed nodes and from discovery";
+
 /// A message for the log, from [`Cluster::diagnostics`](crate::Cluster::diagnostics).
 ///
 /// Unlike a [`Notice`](crate::Notice), it needs no handling: drivers log its `Display` text,
@@ -56,7 +59,7 @@ pub enum Diagnostic {
     BootstrapUnlisted,
     /// This node has not joined a working Raft group within a minute, for this reason.
     BootstrapStalled(String),
-    /// No node with the log of this node's Raft group is left, so it starts over.
+    /// No node with the log of this node's Raft group is connected, so it starts over.
     GroupEnded,
     /// This node's Raft group has met another, and has stopped its work.
     #[non_exhaustive]
@@ -210,11 +213,14 @@ impl fmt::Display for Diagnostic {
                     Awaited(nodes, *discovery)
                 )?;
                 match *timeout {
-                    Duration::MAX => advise(
-                        f,
-                        "check the connection, or remove what is not part of this cluster from the \
-                         seed nodes and from discovery",
-                    ),
+                    Duration::MAX if nodes.is_empty() => advise(f, UNREACHED_ADVICE),
+                    Duration::MAX => {
+                        advise(f, UNREACHED_ADVICE)?;
+                        f.write_str(
+                            ". If they run a release without Tiebeam, or with another cookie, \
+                             follow \"The first deploy\" in the Deploying guide",
+                        )
+                    }
                     timeout => write!(
                         f,
                         "; waiting up to {} s",
@@ -247,8 +253,9 @@ impl fmt::Display for Diagnostic {
                 limit >> 20
             ),
             Self::GroupEnded => f.write_str(
-                "no node with the Raft group's log is left, so its keys and children are lost; \
-                 this node now joins or bootstraps another group",
+                "no node with the Raft group's log is connected, and this node has no copy. If \
+                 they are gone, its keys and children are lost, and this node joins or \
+                 bootstraps another group",
             ),
             Self::GroupYielded { nodes, has_keys } => {
                 write!(

@@ -4,11 +4,13 @@
 //! decides which nodes to dial and which have vanished. [`pause`] returns the delay before the next
 //! poll. [`PodNaming`] converts Kubernetes responses to node names, and [`full_names`] expands a
 //! name with the DNS search list. [`Basename`] selects an application's nodes among those that
-//! epmd lists on a host. [`Outage`] decides when failed dials are logged as a fault.
+//! epmd lists on a host. [`Outage`] decides when failed dials are logged as a fault, and
+//! [`Lookup`] what a failed lookup lists.
 
 mod backoff;
 mod basename;
 mod candidates;
+mod lookup;
 mod outage;
 mod pods;
 mod search_list;
@@ -16,6 +18,7 @@ mod search_list;
 pub use backoff::pause;
 pub use basename::{Basename, Identified};
 pub use candidates::{Candidates, MAX_CANDIDATES, MISSED_ANSWERS};
+pub use lookup::Lookup;
 pub(crate) use outage::STARTUP_GRACE;
 pub use outage::{DialFailure, Outage};
 pub use pods::{Json, PodNames, PodNaming, pod_address};

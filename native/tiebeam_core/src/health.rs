@@ -5,7 +5,7 @@ use crate::leadership::group::{Phase, Readiness};
 /// Local health multiplier at which a node is unhealthy: it is missing messages or stalling.
 const OVERLOADED_MULTIPLIER: u32 = 4;
 
-/// What a host observes about its node.
+/// The state of a node, from [`View::observation`](crate::View::observation).
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct Observation {
@@ -21,9 +21,11 @@ pub struct Observation {
     pub readiness: Option<Readiness>,
     /// Whether a leader is known.
     pub has_leader: bool,
-    /// Whether that leader is an alive member. A partitioned learner remembers its leader until
-    /// the connection closes.
+    /// Whether that leader is an alive member, and still acts as one. A learner remembers its
+    /// leader until the connection closes.
     pub is_leader_alive: bool,
+    /// Whether this node is still joining, and a connected member of its Raft group says it leads.
+    pub is_led_elsewhere: bool,
     /// Whether the local Raft replica has stopped.
     pub is_raft_stopped: bool,
     /// Whether a connected node belongs to a different Raft group.
@@ -32,10 +34,13 @@ pub struct Observation {
     pub is_witness_unavailable: bool,
     /// Whether those calls have failed for so long that the work is suspended.
     pub awaits_witness: bool,
-    /// Number of voters.
+    /// Number of voters, or 0 if this node does not know them.
     pub voters: usize,
-    /// Number of those that are alive members.
+    /// [`Quorum::alive`](crate::leadership::group::Quorum::alive).
     pub alive_voters: usize,
+    /// Whether keys, locks and singletons have been unavailable for longer than an election takes,
+    /// or a bootstrap.
+    pub is_stalled: bool,
     /// [`View::accepts_traffic`](crate::View::accepts_traffic).
     pub accepts_traffic: bool,
     /// The phase of the application. A node that has left the cluster counts as stopping.
@@ -99,38 +104,53 @@ pub enum HealthError {
     /// Too many voters are down, although other members may have taken their places.
     #[error("sees no quorum of the voters, and no leader")]
     NoQuorum,
+    /// Keys, locks and singletons are unavailable for another reason, which the status gives.
+    #[error("cannot use its Raft group; see its status")]
+    Unavailable,
+}
+
+impl Phase {
+    /// Checks that the application is running.
+    pub const fn check(self) -> Result<(), HealthError> {
+        match self {
+            Self::Starting => Err(HealthError::Starting),
+            Self::Running => Ok(()),
+            Self::Stopping => Err(HealthError::ShuttingDown),
+        }
+    }
 }
 
 impl Observation {
     /// Checks that the node should get traffic. Between its start and its shutdown, a node serves
     /// the requests that need no cluster, so no trouble of the cluster fails this check.
     pub fn check_serving(&self) -> Result<(), HealthError> {
-        match (self.phase, self.readiness) {
-            (Phase::Stopping, _) => Err(HealthError::ShuttingDown),
-            (Phase::Starting, _) => Err(HealthError::Starting),
+        self.phase.check()?;
+        match self.readiness {
             _ if self.accepts_traffic => Ok(()),
-            (_, Some(Readiness::Founding)) => Err(self.bootstrap_error()),
-            (_, Some(Readiness::Joining)) if self.awaits_witness => {
-                Err(HealthError::WitnessUnavailable)
-            }
-            (_, Some(Readiness::Joining)) => Err(HealthError::Joining),
-            (_, Some(Readiness::Alone | Readiness::Ready) | None) => Ok(()),
+            Some(Readiness::Founding) => Err(self.bootstrap_error()),
+            Some(Readiness::Joining) if self.awaits_witness => Err(HealthError::WitnessUnavailable),
+            Some(Readiness::Joining) => Err(HealthError::Joining),
+            Some(Readiness::Alone | Readiness::Ready) | None => Ok(()),
         }
     }
 
     /// Checks that nothing needs an operator's attention.
     pub fn check_health(&self) -> Result<(), HealthError> {
         self.check_node()?;
-        // A node that is still joining does not know the current voters.
-        let has_quorum = self.readiness != Some(Readiness::Ready)
-            || self.is_leader_alive
-            || 2 * self.alive_voters > self.voters;
-        if !has_quorum {
-            Err(HealthError::NoQuorum)
-        } else if self.awaits_witness {
-            Err(HealthError::WitnessUnavailable)
-        } else {
-            Ok(())
+        let has_leader = self.is_leader_alive || self.is_led_elsewhere;
+        let has_quorum = has_leader || 2 * self.alive_voters > self.voters;
+        match self.readiness {
+            Some(Readiness::Ready) if !has_quorum => Err(HealthError::NoQuorum),
+            // A node that has just started may not have connected to the voters yet.
+            Some(Readiness::Joining) if !has_quorum && self.is_stalled => {
+                Err(HealthError::NoQuorum)
+            }
+            _ if self.awaits_witness => Err(HealthError::WitnessUnavailable),
+            _ if !self.is_stalled => Ok(()),
+            Some(Readiness::Founding | Readiness::Alone) => Err(self.bootstrap_error()),
+            _ if self.is_witness_unavailable => Err(HealthError::WitnessUnavailable),
+            _ if has_leader => Err(HealthError::Unavailable),
+            _ => Err(HealthError::NoLeader),
         }
     }
 
@@ -151,6 +171,7 @@ impl Observation {
 
     /// Checks that the node is healthy, and that a rolling restart can proceed to the next one.
     pub fn check_ready(&self, min_members: usize, require_leader: bool) -> Result<(), HealthError> {
+        self.phase.check()?;
         self.check_node()?;
         if !self.is_member {
             return Err(HealthError::NotMember);
@@ -247,6 +268,29 @@ mod tests {
         assert_eq!(node.check_health(), Err(NoQuorum));
         node.alive_voters = 2;
         assert_eq!(node.check_health(), Ok(()));
+    }
+
+    #[test]
+    fn node_is_not_ready_while_it_starts_or_stops() {
+        let ready = |change| voter(change).check_ready(1, false);
+        assert_eq!(ready(|node| node.phase = Phase::Starting), Err(Starting));
+        assert_eq!(
+            ready(|node| node.phase = Phase::Stopping),
+            Err(ShuttingDown)
+        );
+    }
+
+    #[test]
+    fn stalled_node_is_unhealthy_for_any_reason() {
+        let mut node =
+            voter(|node| (node.is_stalled, node.voters, node.alive_voters) = (true, 3, 3));
+        assert_eq!(node.check_health(), Err(Unavailable));
+        node.is_leader_alive = false;
+        assert_eq!(node.check_health(), Err(NoLeader));
+        (node.readiness, node.voters, node.alive_voters) = (Some(Readiness::Joining), 0, 0);
+        assert_eq!(node.check_health(), Err(NoQuorum));
+        node.readiness = Some(Readiness::Founding);
+        assert_eq!(node.check_health(), Err(Bootstrapping));
     }
 
     #[test]

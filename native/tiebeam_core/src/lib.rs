@@ -100,6 +100,7 @@ pub mod placement;
 mod random;
 mod ready;
 pub mod registry;
+mod setting;
 mod time;
 mod timers;
 
@@ -125,4 +126,5 @@ pub use membership::{
 pub use notice::{Contest, Notice, Why};
 pub use random::Random;
 pub use ready::{Question, Ready, Task};
+pub use setting::{Setting, SettingError};
 pub use time::{Duration, Instant};

@@ -1,10 +1,9 @@
 //! Reports about the nodes that may already be in a Raft group, and about the application.
 
-use rustler::{Atom, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc};
-use tiebeam_core::leadership::group::Phase;
+use rustler::{Atom, NifResult, NifTaggedEnum, ResourceArc};
 use tiebeam_core::{Contact, Instant, NodeName};
 
-use crate::supervision::mirror;
+use crate::health_check::PhaseTerm;
 use crate::{Member, with};
 
 #[derive(NifTaggedEnum)]
@@ -13,6 +12,7 @@ enum ContactTerm {
     Found(String),
     Listed(Vec<String>),
     NotRunning(String),
+    WithoutTiebeam(String),
 }
 
 /// `contacts(cluster, now, contacts) :: :ok`
@@ -29,6 +29,9 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
             Some(Contact::Listed(valid.collect()))
         }
         ContactTerm::NotRunning(node) => NodeName::parse(&node).ok().map(Contact::NotRunning),
+        ContactTerm::WithoutTiebeam(node) => {
+            NodeName::parse(&node).ok().map(Contact::WithoutTiebeam)
+        }
     });
     with(&member, |cluster| {
         reports.for_each(|contact| cluster.contact(Instant::from_micros(now), contact));
@@ -36,13 +39,20 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
     })
 }
 
-mirror!(PhaseTerm, Phase: Starting, Running, Stopping);
-
 /// `set_phase(cluster, now, phase) :: :ok`
 #[rustler::nif]
 fn set_phase(member: ResourceArc<Member>, now: u64, phase: PhaseTerm) -> NifResult<Atom> {
     with(&member, |cluster| {
         cluster.set_phase(Instant::from_micros(now), phase.into());
+        Ok(rustler::types::atom::ok())
+    })
+}
+
+/// `accept_traffic(cluster) :: :ok`
+#[rustler::nif]
+fn accept_traffic(member: ResourceArc<Member>) -> NifResult<Atom> {
+    with(&member, |cluster| {
+        cluster.accept_traffic();
         Ok(rustler::types::atom::ok())
     })
 }

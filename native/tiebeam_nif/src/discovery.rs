@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustler::{Atom, Error, NifResult, NifUnitEnum, ResourceArc, Term};
-use tiebeam_core::discovery::{self, Basename, Candidates, DialFailure, Json, PodNames, PodNaming};
+use rustler::{Atom, Error, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term};
+use tiebeam_core::discovery::{
+    self, Basename, Candidates, DialFailure, Json, Lookup, PodNames, PodNaming,
+};
 use tiebeam_core::{Duration, Instant};
 
 use crate::supervision::mirror;
@@ -41,6 +43,24 @@ fn discovery_found(
     complete: bool,
 ) -> Vec<String> {
     discovered.candidates().found(names, complete)
+}
+
+#[derive(NifTaggedEnum)]
+enum LookupTerm<'a> {
+    Found(Term<'a>),
+    NoNodes,
+    Failed,
+}
+
+/// `discovery_listing(lookup, previous) :: {listed, searching?}`
+#[rustler::nif]
+fn discovery_listing<'a>(lookup: LookupTerm<'a>, previous: Term<'a>) -> (Term<'a>, bool) {
+    let lookup = match lookup {
+        LookupTerm::Found(nodes) => Lookup::Found(nodes),
+        LookupTerm::NoNodes => Lookup::NoNodes,
+        LookupTerm::Failed => Lookup::Failed,
+    };
+    lookup.listing(previous)
 }
 
 /// `discovery_dials(discovered, now, room, connected) :: names`
@@ -183,9 +203,5 @@ impl Json for Decoded<'_> {
 
     fn text(&self) -> Option<String> {
         self.0.decode().ok()
-    }
-
-    fn is_false(&self) -> bool {
-        self.0.decode().is_ok_and(|truth: bool| !truth)
     }
 }

@@ -2,30 +2,73 @@
 
 use rustler::{NifMap, NifTaggedEnum, NifUnitEnum};
 use tiebeam_core::health::{HealthError, Observation};
-use tiebeam_core::leadership::group::Readiness;
+use tiebeam_core::leadership::group::{Phase, Readiness};
 
-use crate::contacts::PhaseTerm;
 use crate::supervision::mirror;
 
 mirror!(ReadinessTerm, Readiness: Founding, Alone, Joining, Ready);
+mirror!(PhaseTerm, Phase: Starting, Running, Stopping);
 
+/// Carries an [`Observation`] through the cluster's table, so that a check does not depend on the
+/// server.
 #[derive(NifMap)]
-struct ObservationTerm {
+pub(crate) struct ObservationTerm {
+    readiness: Option<ReadinessTerm>,
+    phase: PhaseTerm,
     multiplier: u32,
     minority: bool,
     is_member: bool,
     alive: usize,
-    readiness: Option<ReadinessTerm>,
     has_leader: bool,
     is_leader_alive: bool,
+    is_led_elsewhere: bool,
     is_raft_stopped: bool,
     sees_foreign_group: bool,
     is_witness_unavailable: bool,
     awaits_witness: bool,
     voters: usize,
     alive_voters: usize,
+    is_stalled: bool,
     accepts_traffic: bool,
-    phase: PhaseTerm,
+}
+
+/// Converts in both directions. The listed fields are copied.
+macro_rules! conversions {
+    ($($field:ident),+) => {
+        impl From<Observation> for ObservationTerm {
+            fn from(node: Observation) -> Self {
+                Self {
+                    readiness: node.readiness.map(|readiness| match readiness {
+                        Readiness::Founding => ReadinessTerm::Founding,
+                        Readiness::Alone => ReadinessTerm::Alone,
+                        Readiness::Joining => ReadinessTerm::Joining,
+                        Readiness::Ready => ReadinessTerm::Ready,
+                    }),
+                    phase: match node.phase {
+                        Phase::Starting => PhaseTerm::Starting,
+                        Phase::Stopping => PhaseTerm::Stopping,
+                        _ => PhaseTerm::Running,
+                    },
+                    $($field: node.$field),+
+                }
+            }
+        }
+
+        impl From<ObservationTerm> for Observation {
+            fn from(term: ObservationTerm) -> Self {
+                let mut node = Self::default();
+                (node.readiness, node.phase) = (term.readiness.map(Into::into), term.phase.into());
+                $(node.$field = term.$field;)+
+                node
+            }
+        }
+    };
+}
+
+conversions! {
+    multiplier, minority, is_member, alive, has_leader, is_leader_alive, is_led_elsewhere,
+    is_raft_stopped, sees_foreign_group, is_witness_unavailable, awaits_witness, voters,
+    alive_voters, is_stalled, accepts_traffic
 }
 
 #[derive(NifTaggedEnum)]
@@ -48,21 +91,7 @@ enum Outcome {
 /// `health_check(observation, check) :: outcome`
 #[rustler::nif]
 fn health_check(term: ObservationTerm, check: Check) -> Outcome {
-    let mut node = Observation::default();
-    node.multiplier = term.multiplier;
-    node.minority = term.minority;
-    node.is_member = term.is_member;
-    node.alive = term.alive;
-    node.readiness = term.readiness.map(Into::into);
-    node.has_leader = term.has_leader;
-    node.is_leader_alive = term.is_leader_alive;
-    node.is_raft_stopped = term.is_raft_stopped;
-    node.sees_foreign_group = term.sees_foreign_group;
-    node.is_witness_unavailable = term.is_witness_unavailable;
-    node.awaits_witness = term.awaits_witness;
-    (node.voters, node.alive_voters) = (term.voters, term.alive_voters);
-    node.accepts_traffic = term.accepts_traffic;
-    node.phase = term.phase.into();
+    let node = Observation::from(term);
     let result = match check {
         Check::Serving => node.check_serving(),
         Check::Health => node.check_health(),

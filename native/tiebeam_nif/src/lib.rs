@@ -28,6 +28,7 @@ mod reconciler;
 mod registry;
 mod replica;
 mod requested;
+mod setting;
 mod shared_binary;
 mod status;
 mod store;

@@ -1,14 +1,18 @@
 //! What the checks, the metrics and the status page read beside the health.
 
 use rustler::{Atom, Env, NifMap, NifResult, ResourceArc};
+use tiebeam_core::NodeName;
+use tiebeam_core::leadership::group;
 use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
 
+use crate::health_check::ObservationTerm;
 use crate::terms::node_atom;
 use crate::{Member, with};
 
 #[derive(NifMap)]
 struct Status {
-    accepts_traffic: bool,
+    observation: ObservationTerm,
+    quorum: Option<Quorum>,
     store: Option<Store>,
     zones: Vec<(Atom, String)>,
 }
@@ -19,6 +23,30 @@ struct Store {
     limit: usize,
 }
 
+#[derive(NifMap)]
+struct Quorum {
+    voters: Vec<Atom>,
+    lost: Vec<Atom>,
+    alive: usize,
+    needed: usize,
+    tolerates: usize,
+}
+
+impl Quorum {
+    fn new(env: Env<'_>, quorum: &group::Quorum) -> NifResult<Self> {
+        let atoms = |nodes: &[NodeName]| -> NifResult<Vec<Atom>> {
+            nodes.iter().map(|node| node_atom(env, node)).collect()
+        };
+        Ok(Self {
+            voters: atoms(&quorum.voters)?,
+            lost: atoms(&quorum.lost)?,
+            alive: quorum.alive,
+            needed: quorum.needed,
+            tolerates: quorum.tolerates,
+        })
+    }
+}
+
 /// `status(cluster) :: status`
 #[rustler::nif]
 fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status> {
@@ -26,7 +54,8 @@ fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status> {
         let (view, limit) = (cluster.view(), MAX_STORE_BYTES);
         let zone = |(node, zone): (_, &str)| Ok((node_atom(env, node)?, zone.to_owned()));
         Ok(Status {
-            accepts_traffic: view.accepts_traffic(),
+            observation: view.observation().into(),
+            quorum: (view.quorum().map(|quorum| Quorum::new(env, &quorum))).transpose()?,
             store: view.store_bytes().map(|bytes| Store { bytes, limit }),
             zones: view.zones().map(zone).collect::<NifResult<_>>()?,
         })

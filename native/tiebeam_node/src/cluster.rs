@@ -203,6 +203,14 @@ impl Node {
 
     async fn start_cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
         let name = |text: &str| NodeName::parse(text).map_err(ClusterError::Name);
+        let named_voters = match &config.voters {
+            Voters::Named(nodes) => &nodes[..],
+            Voters::None | Voters::Expect(_) => &[],
+        };
+        // These fail as `ClusterError::Name`, before the stricter check of the settings.
+        for node in config.join.iter().chain(named_voters) {
+            name(node)?;
+        }
         let ClusterConfig {
             cluster,
             join,
@@ -218,7 +226,7 @@ impl Node {
             replace_after,
             mut policy,
             witness,
-        } = config;
+        } = config.read_settings().map_err(ClusterError::Setting)?;
         let timeout = policy
             .witness_timeout
             .unwrap_or(group::DEFAULT_WITNESS_TIMEOUT);

@@ -91,9 +91,6 @@ impl Endpoints {
     }
 
     fn check_ready(&self) -> Result<(), HealthError> {
-        if self.node.is_starting() {
-            return Err(HealthError::Starting);
-        }
         match &self.cluster {
             Some(cluster) => cluster.check_ready_with(self.min_members, self.require_leader),
             None => self.node.check_ready(),
@@ -103,7 +100,6 @@ impl Endpoints {
 
 async fn serving(State(endpoints): State<Endpoints>) -> impl IntoResponse {
     check_response(match &endpoints.cluster {
-        _ if endpoints.node.is_starting() => Err(HealthError::Starting),
         Some(cluster) => cluster.check_serving(),
         None => endpoints.node.check_ready(),
     })

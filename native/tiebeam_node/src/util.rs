@@ -8,6 +8,7 @@ pub(crate) mod panic;
 pub(crate) mod paused_clock;
 pub(crate) mod pending_sockets;
 pub(crate) mod publisher;
+pub(crate) mod resolver;
 pub(crate) mod sync;
 pub(crate) mod text_file;
 pub(crate) mod time;

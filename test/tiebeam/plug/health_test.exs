@@ -95,22 +95,36 @@ defmodule Tiebeam.Plug.HealthTest do
   test "a minority is healthy unless it needs a leader" do
     start_supervised!({Tiebeam, name: Halved, process: :halved})
     start_supervised!({Tiebeam, name: Voting, process: :voting, voters: [node()]})
-    {:ok, _node, _term} = Tiebeam.Leader.await(Voting, timeout: 30_000)
-    eventually(fn -> Table.Readiness.get(Voting) == :ready end)
+    healthy("/ready", cluster: Voting, leader: true)
     # From here on, only the test writes to the tables.
     for process <- [:halved, :voting], do: :sys.suspend(process)
+
+    observe = fn cluster, changes ->
+      status = Table.Status.get(cluster)
+      Table.Status.put(cluster, update_in(status.observation, &Enum.into(changes, &1)))
+    end
+
     # Under load, degraded local health would be reported first.
-    health = &%{Table.Members.health(&1) | minority: true, group: &2, multiplier: 1}
-    cut_off = &Table.Members.refresh(&1, [], health.(&1, &2), Table.Members.metrics(&1))
-    cut_off.(Halved, :none)
-    cut_off.(Voting, :ok)
+    for cluster <- [Halved, Voting], do: observe.(cluster, minority: true, multiplier: 1)
     for path <- ["/health", "/ready"], do: assert(get(path, cluster: Halved).status == 200)
     for path <- ["/health", "/ready"], do: assert(get(path, cluster: Voting).status == 200)
 
-    :ets.insert(Voting, {:leader, nil, 7})
-    cut_off.(Voting, :no_leader)
+    observe.(Voting, has_leader: false, is_leader_alive: false)
     for path <- ["/health", "/ready"], do: assert(get(path, cluster: Voting).status == 503)
     for process <- [:halved, :voting], do: :sys.resume(process)
+  end
+
+  test "a node is neither ready nor serving while its application starts or stops" do
+    start_supervised!({Tiebeam, name: Phased, process: :phased})
+    healthy("/ready", cluster: Phased)
+
+    for {phase, text} <- [starting: "is starting", stopping: "is shutting down"] do
+      send(:phased, {:tiebeam_phase, phase})
+      :sys.get_state(:phased)
+
+      for path <- ["/ready", "/serving"],
+          do: assert(get(path, cluster: Phased).resp_body == "this node #{text}\n")
+    end
   end
 
   test "a lone node is ready unless a dial fails" do

@@ -160,6 +160,7 @@ fn peers(own: &NodeName, join: &[String]) -> Result<Vec<String>, Failure> {
 fn no_member(error: ClusterError) -> Failure {
     match error {
         ClusterError::Name(_)
+        | ClusterError::Setting(_)
         | ClusterError::Config(_)
         | ClusterError::Policy(_)
         | ClusterError::NothingToKeep => Failure::usage(error),

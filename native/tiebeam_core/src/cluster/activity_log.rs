@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use crate::activity::Activity;
 use crate::identity::NodeName;
-use crate::leadership::group::{Led, Readiness, Report};
+use crate::leadership::group::{Group, Led, Readiness, Report};
 use crate::membership::{Membership, Status};
 use crate::notice::Notice;
 use crate::ready::Ready;
@@ -88,15 +88,15 @@ struct Quorum {
 }
 
 impl ActivityLog {
-    /// Observes what a step has added to `ready` since `mark`. The quorum is checked only if this
-    /// node `knows_voters`.
+    /// Observes what a step has added to `ready` since `mark`. `group` is `None` unless this node
+    /// knows the voters.
     pub(super) fn observe(
         &mut self,
         now: Instant,
         ready: &Ready,
         mark: Mark,
         members: &Membership,
-        knows_voters: bool,
+        group: Option<&Group>,
     ) {
         let notices = ready.notices.get(mark.notices..).unwrap_or_default();
         let mut changed = !notices.is_empty();
@@ -112,8 +112,8 @@ impl ActivityLog {
                 self.output.push(now, activity);
             }
         }
-        if knows_voters && (changed || self.quorum.degraded.is_some()) {
-            self.check_quorum(now, members);
+        if let Some(group) = group.filter(|_| changed || self.quorum.degraded.is_some()) {
+            self.check_quorum(now, members, &group.lost_voters());
         }
         self.output.advance(now);
     }
@@ -189,7 +189,7 @@ impl ActivityLog {
         }
     }
 
-    fn check_quorum(&mut self, now: Instant, members: &Membership) {
+    fn check_quorum(&mut self, now: Instant, members: &Membership, lost: &[NodeName]) {
         let (quorum, me) = (&mut self.quorum, members.me());
         let voters = quorum.voters.len();
         if voters == 0 || me.status == Status::Left {
@@ -197,7 +197,8 @@ impl ActivityLog {
         }
         let is_alive = |node: &&NodeName| {
             let member = members.peer_member(node);
-            **node == me.node || member.is_some_and(|member| member.status == Status::Alive)
+            let runs = member.is_some_and(|member| member.status == Status::Alive);
+            (runs || **node == me.node) && !lost.contains(node)
         };
         let alive = quorum.voters.iter().filter(is_alive).count();
         let has_majority = alive > voters / 2;

@@ -7,9 +7,14 @@
 //!   bootstrapping one without this node, the wait lasts until that group exists;
 //! - replies to the hello and to a ping but announces nothing, so it does not run Raft;
 //! - is known not to run, or not to run Tiebeam. With a voter range, that may only mean that it is
-//!   booting, so a listed node and a connected seed get time for that; or
+//!   booting, so a listed node and a connected seed get time for that, unless the VM lacks
+//!   Tiebeam's code; or
 //! - stays silent for [`TIMEOUT`]. There is no such timeout for a node that discovery still lists,
 //!   nor, with a voter range, for a seed or for discovery itself.
+//!
+//! A member that was declared dead may only be cut off. So a seed is awaited even then, and a node
+//! that had a group's log is awaited without a timeout, until it is known to have exited or
+//! discovery drops it.
 //!
 //! A listing can also be empty or stale, so a node waits until it has the [`Evidence`] it needs.
 //!
@@ -26,7 +31,7 @@ use crate::discovery::STARTUP_GRACE;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{Announced, Evidence, Group, Hold};
-use crate::membership::{MAX_PEERS, Membership, Reach};
+use crate::membership::{MAX_PEERS, Membership, Reach, Status};
 use crate::ready::Task;
 use crate::time::{Duration, Instant};
 
@@ -73,6 +78,8 @@ pub(super) struct Bootstrap {
     unlisted: Option<Wait>,
     /// At most [`MAX_PEERS`] nodes that do not run Tiebeam, until their next connection.
     not_running: BTreeSet<NodeName>,
+    /// The same for those among them that lack Tiebeam's code.
+    without_tiebeam: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, Wait>,
     /// The current hold, if checks may be deferred: there are many peers, and this node cannot take
     /// part in a bootstrap before the next check.
@@ -144,7 +151,10 @@ impl Bootstrap {
     /// Records what an event says about whether a node runs Tiebeam.
     pub(super) fn observe(&mut self, event: &Event) {
         match event {
-            Event::Connected { to, .. } => drop(self.not_running.remove(to)),
+            Event::Connected { to, .. } => {
+                self.not_running.remove(to);
+                self.without_tiebeam.remove(to);
+            }
             Event::NoProcess { node } => insert(&mut self.not_running, node.clone()),
             Event::Woke => self.started = true,
             _ => {}
@@ -245,6 +255,7 @@ impl Cluster {
             Some(Contact::NotRunning(node)) if !self.membership.is_connected(&node) => {
                 insert(&mut bootstrap.not_running, node);
             }
+            Some(Contact::WithoutTiebeam(node)) => insert(&mut bootstrap.without_tiebeam, node),
             _ => {}
         }
         // Several reports may belong together, so the next event evaluates them.
@@ -322,8 +333,19 @@ impl Cluster {
         for node in &bootstrap.discovered {
             nodes.entry(node).or_insert(Reach::Unconnected);
         }
-        // A listed node may have restarted since it left or was declared dead.
-        for node in self.listing.latest.iter().flatten() {
+        let has_exited = |node: &NodeName| {
+            let member = self.membership.peer_member(node);
+            self.listing.exited.contains(node)
+                || member.is_some_and(|member| member.status == Status::Left)
+        };
+        let log_holders: BTreeSet<NodeName> = (group.lost_log_holders())
+            .filter(|node| self.membership.is_seed(node) || !self.listing.has_dropped(node))
+            .cloned()
+            .collect();
+        let cut_off =
+            (self.membership.seeds().chain(&log_holders)).filter(|node| !has_exited(node));
+        // A listed node may have restarted since it left or exited.
+        for node in self.listing.latest.iter().flatten().chain(cut_off) {
             if *node != self.membership.me().node && !self.membership.is_connected(node) {
                 nodes.insert(node, Reach::Unconnected);
             }
@@ -353,12 +375,15 @@ impl Cluster {
         let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut postponed = None;
         for (node, reach) in nodes {
-            let configured = bootstrap.is_configured(node, &self.listing, &self.membership);
+            let has_log = log_holders.contains(node);
+            let configured =
+                has_log || bootstrap.is_configured(node, &self.listing, &self.membership);
             let not_running = bootstrap.not_running.contains(node);
             let (is_listed, is_seed) = (self.listing.contains(node), self.membership.is_seed(node));
             // A seed that refuses connections may not exist at all.
-            let may_be_booting =
-                patience.boot.is_some() && (is_listed || is_seed && reach == Reach::Silent);
+            let may_be_booting = patience.boot.is_some()
+                && (is_listed || is_seed && reach == Reach::Silent)
+                && !bootstrap.without_tiebeam.contains(node);
             let missing = missing(group, node, reach, configured, not_running)
                 .filter(|&missing| missing != Missing::Boot || may_be_booting);
             let may_name_others = patience.needs_no_consent
@@ -380,7 +405,7 @@ impl Cluster {
             let timeout = match missing {
                 Missing::Boot => patience.boot,
                 Missing::Reply if is_former_host => Some(FORMER_HOST_TIMEOUT),
-                Missing::Reply if is_listed => patience.listed,
+                Missing::Reply if is_listed || has_log => patience.listed,
                 Missing::Reply if is_seed => patience.configured,
                 _ => None,
             };

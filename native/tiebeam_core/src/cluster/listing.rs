@@ -28,6 +28,8 @@ pub enum Contact {
     /// The node does not run: its host refuses the connection, its name is not registered with
     /// epmd, or its host name does not exist. A timeout proves nothing and must not be reported.
     NotRunning(NodeName),
+    /// The connected node is a VM without Tiebeam's code, so it is not about to start Tiebeam.
+    WithoutTiebeam(NodeName),
 }
 
 /// The state of the polled discoveries.
@@ -40,6 +42,8 @@ pub(super) struct Listing {
     /// The latest that was not empty. An empty one more likely indicates a fault than the loss of
     /// all nodes.
     trusted: Option<BTreeSet<NodeName>>,
+    /// The disconnected members whose processes are known to have exited.
+    pub(super) exited: BTreeSet<NodeName>,
 }
 
 impl Listing {
@@ -47,6 +51,11 @@ impl Listing {
         self.latest
             .as_ref()
             .is_some_and(|nodes| nodes.contains(node))
+    }
+
+    /// Whether discovery shows that `node` is no longer part of the cluster.
+    pub(super) fn has_dropped(&self, node: &NodeName) -> bool {
+        (self.trusted.as_ref()).is_some_and(|nodes| !nodes.contains(node))
     }
 
     fn replace(&mut self, nodes: Option<BTreeSet<NodeName>>) {
@@ -77,7 +86,7 @@ impl Cluster {
                     .replace(Some(nodes.into_iter().take(MAX_PEERS).collect()));
             }
             Contact::Unlisted => self.listing.replace(None),
-            Contact::Found(_) | Contact::NotRunning(_) => {
+            Contact::Found(_) | Contact::NotRunning(_) | Contact::WithoutTiebeam(_) => {
                 return self.review_contacts(now, Some(contact));
             }
         }
@@ -95,9 +104,19 @@ impl Cluster {
         group.set_listed(is_polled.then(|| nodes.cloned().collect()));
     }
 
+    /// Remembers that a member's process has exited, in case this node later looks for a group.
+    pub(super) fn record_exit(&mut self, node: &NodeName, creation: u32) {
+        let member = self.membership.peer_member(node);
+        if member.is_some_and(|member| member.creation == creation)
+            && !self.membership.is_connected(node)
+        {
+            self.listing.exited.insert(node.clone());
+        }
+    }
+
     /// Whether this node may dial `node`, if it is not connected.
     pub(super) fn may_dial(&self, node: &NodeName) -> bool {
-        (self.listing.trusted.as_ref()).is_none_or(|nodes| nodes.contains(node))
+        !self.listing.has_dropped(node)
             || self.membership.is_expected(node)
             // A node that has left keeps no peers, but still hands over to them.
             || self.has_left()

@@ -56,6 +56,7 @@ mod ownership;
 mod peers;
 mod phase;
 mod policy;
+mod quorum;
 mod readiness;
 mod report;
 mod roster;
@@ -64,6 +65,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod traffic;
 mod voters;
 mod watchdog;
 mod witness;
@@ -109,6 +111,7 @@ pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
 pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, SessionLease};
 pub use phase::Phase;
 pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
+pub use quorum::Quorum;
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
 pub use watchdog::{ClaimLease, Expiry, LeaseUpdate};
@@ -159,7 +162,6 @@ pub struct Group {
     /// True until the first call supplies the time.
     fresh: bool,
     logged: Logged,
-    accepts_traffic: bool,
     capacity: CapacityMonitor,
 }
 
@@ -213,6 +215,7 @@ impl Group {
             now: Instant::ZERO,
             state: State::Outside(Outside::new(Stored::default(), None)),
             phase: (Phase::Running, Instant::ZERO),
+            accepts_traffic: false,
             hold: None,
             former_tokens: Tokens::default(),
             witness: None,
@@ -236,7 +239,6 @@ impl Group {
             voters,
             fresh: true,
             logged: Logged::default(),
-            accepts_traffic: false,
             capacity: CapacityMonitor::default(),
         })
     }
@@ -641,6 +643,11 @@ impl Group {
         peer.is_some_and(|peer| peer.group().is_none()) && !self.cx.peers.is_leaving(node)
     }
 
+    /// The nodes that had a Raft group's log when this node lost its connection to them.
+    pub(crate) fn lost_log_holders(&self) -> impl Iterator<Item = &NodeName> {
+        self.cx.peers.lost_log_holders()
+    }
+
     /// Sets the nodes that discovery or the seeds name. `None` if no discovery is polled.
     pub(crate) fn set_listed(&mut self, nodes: Option<BTreeSet<NodeName>>) {
         self.cx.peers.listed = nodes;
@@ -678,6 +685,17 @@ impl Group {
         configuration
             .votes(self.cx.member)
             .then(|| (others.collect(), self.cx.timing.max_round_trip()))
+    }
+
+    /// The leader that this node has last reported, unless it has stopped.
+    pub(crate) fn leader(&self) -> Option<&NodeName> {
+        let leader = self.cx.last_reported.current_leader();
+        leader.filter(|_| !self.is_stopped())
+    }
+
+    /// See [`Context::hears_leader`].
+    pub(crate) fn hears_leader(&self) -> bool {
+        self.cx.hears_leader()
     }
 
     /// Whether this node follows a leader, or leads with a valid lease.

@@ -9,7 +9,7 @@ use super::member::Status;
 /// the others dead.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MemberCounts {
-    alive: u32,
+    pub(super) alive: u32,
     suspect: u32,
     /// The number of members in the last stable view, this node included.
     stable: u32,

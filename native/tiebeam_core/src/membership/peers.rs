@@ -139,6 +139,11 @@ impl Peers {
         self.counts.count()
     }
 
+    /// Number of members that are alive.
+    pub(super) fn alive(&self) -> usize {
+        self.counts.alive as usize
+    }
+
     /// Whether this node sees no majority of the last stable view.
     pub(super) fn minority(&self) -> bool {
         self.counts.minority()

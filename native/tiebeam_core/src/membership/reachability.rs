@@ -78,6 +78,11 @@ impl Membership {
         self.peers.get(node).is_some_and(|peer| peer.link.is_some())
     }
 
+    /// Number of other members that are alive.
+    pub(crate) fn alive_peers(&self) -> usize {
+        self.peers.alive()
+    }
+
     /// Another member that runs Tiebeam.
     pub(crate) fn peer_member(&self, node: &NodeName) -> Option<&Member> {
         let member = self.peers.member(node);

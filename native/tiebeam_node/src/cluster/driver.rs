@@ -28,7 +28,6 @@ mod witness_calls;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tiebeam_core::leadership::group::Phase;
 use tiebeam_core::{Answer, Cluster, Command, Event, Instant, NodeName, Question, Ready, Status};
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
@@ -147,16 +146,6 @@ impl Driver {
         }
     }
 
-    fn phase(&self) -> Phase {
-        if self.node.is_draining() {
-            Phase::Stopping
-        } else if self.node.is_starting() {
-            Phase::Starting
-        } else {
-            Phase::Running
-        }
-    }
-
     /// Steps the core once with a batch of signals, or with a wake-up if there are none.
     fn signals(&mut self, first: Option<Signal>, process: &mut Process) {
         let mut events = Vec::new();
@@ -168,7 +157,11 @@ impl Driver {
                 Signal::Down {
                     reference, reason, ..
                 } => {
-                    events.extend(self.observations.on_down(&reference, &reason));
+                    let event = self.observations.on_down(&reference, &reason);
+                    if let Some(Event::NoProcess { node }) = &event {
+                        self.contacts.check_code(&self.node, node);
+                    }
+                    events.extend(event);
                     self.event_subscribers.down(&reference);
                     events.extend(self.watched.down(&reference, process));
                 }
@@ -214,7 +207,7 @@ impl Driver {
     pub(super) fn step(&mut self, events: impl IntoIterator<Item = Event>, process: &Process) {
         let now = self.leadership.clock.now();
         self.core.set_wall_clock(now, wall_clock());
-        self.core.set_phase(now, self.phase());
+        self.core.set_phase(now, self.node.phase());
         let mut events: Vec<Event> = events.into_iter().collect();
         while !events.is_empty() {
             let generation = self.core.view().replica_generation();

@@ -6,6 +6,7 @@ pub(super) mod event;
 pub(super) mod handle;
 mod health;
 pub(crate) mod metrics;
+mod settings;
 
 pub use capability::{Announced, Announcement, Capabilities};
 pub use config::{ClusterConfig, ClusterError};
@@ -15,5 +16,5 @@ pub use metrics::METRICS_CONTENT_TYPE;
 pub use tiebeam_core::health::HealthError;
 pub use tiebeam_core::{
     Contest, Health, Kind, MAX_BROADCAST_BYTES, MAX_HEALTH_MULTIPLIER, MAX_METADATA_BYTES, Member,
-    Metrics, NodeName, Random, Status, Timing,
+    Metrics, NodeName, Random, SettingError, Status, Timing,
 };

@@ -1,6 +1,6 @@
 //! Discovery through DNS address records, like libcluster's `Cluster.Strategy.DNSPoll`.
 
-use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
+use super::resolver::{Answer, DnsSettings, Trust, dns_settings, read_query};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
@@ -38,7 +38,7 @@ impl Discovery for Dns {
         let Answer { records, complete } = self
             .settings
             .resolver
-            .addresses(&self.query, Trust::Every)
+            .addresses(&read_query(&self.query)?, Trust::Every)
             .await?;
         let nodes = records
             .into_iter()

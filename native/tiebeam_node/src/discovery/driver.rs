@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use tiebeam_core::discovery::{Candidates, DialFailure, pause};
+use tiebeam_core::discovery::{Candidates, DialFailure, Lookup, pause};
 use tiebeam_wire::handshake::NodeName;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -13,7 +13,7 @@ use tracing::{debug, info, warn};
 
 use super::epmd_hosts::NoEpmd;
 use super::identify::{EPMD, identify};
-use super::{Discovery, DiscoveryError, Found, Search};
+use super::{Discovery, Found, Search};
 use crate::node::Node;
 use crate::transport::{DialReason, DiscoveryPending};
 use crate::util::panic::caught;
@@ -62,25 +62,28 @@ async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, pending: Disc
     }
 }
 
+/// The result of a lookup, if it has one, and whether undiscovered peers may exist.
+type Polled = (Option<Found>, bool);
+
 /// Polls the strategy in a loop, waiting for each result to be consumed.
 async fn poll_loop<D: Discovery>(
     node: &Node,
     mut discovery: D,
     interval: Duration,
     label: &str,
-    results: mpsc::Sender<Result<Found, DiscoveryError>>,
+    results: mpsc::Sender<Polled>,
 ) {
     let mut failures = 0_u32;
     // The last logged failure, used to suppress repeats.
     let mut last_logged = None;
     let listing = node.transport().listing();
-    let mut last_unknown = Vec::new();
+    let (mut listed, mut last_unknown) = (Vec::new(), Vec::new());
     loop {
         // Catch the call too: it may panic before returning a future.
         let found = caught(async { discovery.find(node).await }).await;
         let mut found = found
             .unwrap_or_else(|reason| Err(format!("the strategy crashed with {reason}").into()));
-        match &mut found {
+        let lookup = match &mut found {
             Ok(found) => {
                 let unknown = identify(node, discovery.guesses_basename(), &mut found.nodes).await;
                 let is_new = |name: &&String| {
@@ -94,13 +97,11 @@ async fn poll_loop<D: Discovery>(
                          ignore it"
                     );
                 }
-                if !interval.is_zero() {
-                    listing.set([&found.nodes[..], &unknown].concat());
-                }
                 last_unknown = unknown;
                 failures = 0;
                 last_logged = None;
                 debug!(discovery = label, nodes = ?found.nodes, complete = found.complete, "found");
+                Lookup::Found([&found.nodes[..], &last_unknown].concat())
             }
             Err(error) => {
                 failures = failures.saturating_add(1);
@@ -112,9 +113,18 @@ async fn poll_loop<D: Discovery>(
                     );
                     last_logged = Some(reason);
                 }
+                match error.is::<NoEpmd>() {
+                    true => Lookup::NoNodes,
+                    false => Lookup::Failed,
+                }
             }
+        };
+        let is_searching;
+        (listed, is_searching) = lookup.listing(listed);
+        if !interval.is_zero() {
+            listing.set(listed.clone());
         }
-        if results.send(found).await.is_err() {
+        if results.send((found.ok(), is_searching)).await.is_err() {
             return;
         }
         let delay = pause(core_duration(interval), failures, rand::random());
@@ -128,7 +138,7 @@ async fn connect(
     label: &str,
     disconnect_vanished: bool,
     mut pending: Option<DiscoveryPending>,
-    mut received: mpsc::Receiver<Result<Found, DiscoveryError>>,
+    mut received: mpsc::Receiver<Polled>,
 ) {
     let start = Instant::now();
     let now = || core_instant(start.elapsed());
@@ -149,12 +159,12 @@ async fn connect(
         tokio::select! {
             looked = received.recv() => match looked {
                 None => return,
-                Some(Err(error)) if error.is::<NoEpmd>() => has_result = true,
-                Some(Err(_)) => {
+                Some((None, false)) => has_result = true,
+                Some((None, true)) => {
                     has_result = false;
                     pending = pending.or_else(|| Some(node.transport().discovery_pending()));
                 }
-                Some(Ok(found)) => {
+                Some((Some(found), _)) => {
                     has_result = true;
                     let nodes = names(found.nodes, label, &mut refused);
                     let known = std::mem::replace(&mut last, nodes.iter().cloned().collect());

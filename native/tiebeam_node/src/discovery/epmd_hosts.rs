@@ -12,6 +12,7 @@ use crate::epmd::{self, EpmdError};
 use crate::node::Node;
 use crate::transport::SETUP_TIME;
 use crate::util::list;
+use crate::util::resolver::is_unknown_host;
 
 /// Maximum number of addresses tried per host, in order, until one responds.
 const MAX_ADDRESSES: usize = 4;
@@ -121,7 +122,10 @@ pub(super) async fn list_names(host: &str, port: u16) -> Result<NamesResponse, D
     let lookup = timeout(SETUP_TIME, lookup_host((host, port))).await;
     let addresses: Vec<SocketAddr> = lookup
         .map_err(|_| format!("timed out resolving the host {host}"))?
-        .map_err(|error| NoEpmd(no_address(&format!(": {error}")).into()))?
+        .map_err(|error| match is_unknown_host(&error) {
+            true => NoEpmd(no_address(&format!(": {error}")).into()).into(),
+            false => DiscoveryError::from(format!("failed to resolve the host {host}: {error}")),
+        })?
         .take(MAX_ADDRESSES)
         .collect();
     let mut failures = Vec::new();

@@ -1,5 +1,7 @@
 //! A static list of nodes, which are dialled until connected, and redialled after a disconnect.
 
+use tiebeam_core::SettingError;
+
 use super::{Discovery, DiscoveryError, Found};
 use crate::node::Node;
 use crate::util::list;
@@ -15,6 +17,10 @@ impl NodeList {
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self(list::flatten(nodes))
     }
+
+    pub(super) fn check(&self) -> Result<(), SettingError> {
+        list::read_nodes(&self.0).map(drop)
+    }
 }
 
 impl Discovery for NodeList {
@@ -23,10 +29,11 @@ impl Discovery for NodeList {
     }
 
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
-        // A fixed list cannot be stale, which a list shows by including this node.
+        // A fixed list cannot be stale, which a list shows by including this node. One with a
+        // malformed name may hide a running node, so it is no reason to bootstrap a Raft group.
         let mut nodes = self.0.clone();
         let own = node.name().as_str().to_owned();
-        if !nodes.contains(&own) {
+        if !nodes.contains(&own) && self.check().is_ok() {
             nodes.push(own);
         }
         Ok(Found::all(nodes))

@@ -10,6 +10,7 @@ use hickory_resolver::config::{
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{IntoName, Name, RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
+use tiebeam_core::Setting;
 use tiebeam_core::discovery::full_names;
 use tokio::time::{Instant, timeout_at};
 
@@ -244,6 +245,14 @@ async fn query<T>(
         Err(error) if error.is_no_records_found() => Ok(Vec::new()),
         Err(error) => Err(format!("DNS query failed for {name} {kind}: {error}").into()),
     }
+}
+
+/// Reads a configured DNS name.
+pub(super) fn read_query(text: &str) -> Result<String, String> {
+    let name = Setting::Query
+        .read(text)
+        .map_err(|error| error.to_string())?;
+    name.ok_or_else(|| "the query is empty; give a DNS name, or turn discovery off".to_owned())
 }
 
 #[cfg(test)]

@@ -10,8 +10,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+use tiebeam_core::Setting;
 use tiebeam_wire::handshake::NodeName;
 
+use super::resolver::read_query;
 use super::{
     Discovery, Dns, EpmdHosts, ErlangHosts, GOSSIP_PORT, Gossip, Kubernetes, NodeList, PodNames,
     Resolver, Search, Srv,
@@ -71,7 +73,10 @@ impl Spec {
     ///
     /// Returns the reason why the first invalid spec was rejected.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        list::split(text).iter().map(|spec| spec.parse()).collect()
+        list::split(Setting::trim(text))
+            .iter()
+            .map(|spec| spec.parse())
+            .collect()
     }
 
     /// Starts discovery, which runs until the node stops.
@@ -138,11 +143,9 @@ impl FromStr for Spec {
         };
         let kind = match kind {
             "static" => {
-                let names = split_list(require_target("app@host,app@other")?);
-                let names: Result<Vec<_>, _> = names
-                    .map(|name| NodeName::parse(name).map(|name| name.as_str().to_owned()))
-                    .collect();
-                Kind::Static(NodeList::new(names.map_err(|error| error.to_string())?))
+                let nodes = NodeList::new([require_target("app@host,app@other")?]);
+                nodes.check().map_err(|error| error.to_string())?;
+                Kind::Static(nodes)
             }
             "epmd" => {
                 let mut hosts = EpmdHosts::new([require_target("host,other")?]);
@@ -168,14 +171,14 @@ impl FromStr for Spec {
                 Kind::Hosts(hosts)
             }
             "dns" => {
-                let mut dns = Dns::new(require_target("app.internal")?);
+                let mut dns = Dns::new(read_query(require_target("app.internal")?)?);
                 if let Some(basename) = options.basename()? {
                     dns = dns.basename(basename);
                 }
                 Kind::Dns(dns.resolver(options.resolver()?))
             }
             "srv" => {
-                let mut srv = Srv::new(require_target("_app._tcp.example.org")?);
+                let mut srv = Srv::new(read_query(require_target("_app._tcp.example.org")?)?);
                 if let Some(basename) = options.basename()? {
                     srv = srv.basename(basename);
                 }
@@ -416,7 +419,9 @@ mod tests {
             ("mdns:app", "unknown discovery strategy 'mdns'"),
             ("dns", "dns:app.internal"),
             ("dns:", "dns:app.internal"),
-            ("static:a", "'a'"),
+            ("static:a", "\"a\""),
+            ("static:a@h:4369", "without a port"),
+            ("dns:app:53", "not a DNS name"),
             ("dns:app?basename=a b", "'a b@host'"),
             ("dns:app?colour=red", "'colour'"),
             ("dns:app?interval=1&interval=2", "duplicate option"),

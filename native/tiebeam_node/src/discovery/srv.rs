@@ -1,6 +1,6 @@
 //! Discovery through DNS SRV records (RFC 2782).
 
-use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
+use super::resolver::{Answer, DnsSettings, Trust, dns_settings, read_query};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
@@ -39,7 +39,7 @@ impl Discovery for Srv {
         let Answer { records, complete } = self
             .settings
             .resolver
-            .targets(&self.query, Trust::Every)
+            .targets(&read_query(&self.query)?, Trust::Every)
             .await?;
         let nodes = records.iter().map(|host| names::at_host(basename, host));
         Ok(Found {

@@ -1,8 +1,9 @@
 //! The JSON document at `/status`.
 
 use serde::Serialize;
+use tiebeam_core::leadership::group;
 use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
-use tiebeam_core::{Kind, Member, NodeName, Status as MemberStatus};
+use tiebeam_core::{Kind, Member, Status as MemberStatus};
 
 use super::Endpoints;
 use crate::cluster::membership::ClusterHandle;
@@ -34,7 +35,7 @@ struct Cluster {
     term: u64,
     health: Health,
     metrics: Counters,
-    /// `None` without a Raft group.
+    /// `None` without a Raft group, or if this node does not know its voters.
     quorum: Option<Quorum>,
     /// `None` without a Raft group.
     store: Option<Store>,
@@ -127,8 +128,11 @@ impl Cluster {
         let metrics = cluster.metrics();
         let leader = cluster.leader().current().map(|(node, _)| node);
         let (voters, learners) = cluster.leader().composition();
+        let quorum = cluster.quorum();
+        let lost = quorum.as_ref().map_or(&[][..], |quorum| &quorum.lost);
         let row = |member: &Member| {
             let role = match &member.node {
+                node if lost.contains(node) => None,
                 node if leader.as_ref() == Some(node) => Some("leader"),
                 node if voters.contains(node) => Some("voter"),
                 node => learners.contains(node).then_some("learner"),
@@ -144,7 +148,7 @@ impl Cluster {
             can_take_over: status.can_take_over,
         });
         Self {
-            quorum: Quorum::new(&voters, &members, witness.as_ref()),
+            quorum: quorum.map(Quorum::from),
             store: cluster.store_bytes().map(|bytes| Store {
                 bytes,
                 limit: MAX_STORE_BYTES,
@@ -176,18 +180,14 @@ impl Cluster {
     }
 }
 
-impl Quorum {
-    fn new(voters: &[NodeName], members: &[MemberRow], witness: Option<&Witness>) -> Option<Self> {
-        let voters: Vec<String> = voters.iter().map(ToString::to_string).collect();
-        let alive = voters.iter().filter(|node| is_alive(members, node)).count();
-        let votes = alive + usize::from(witness.is_some_and(|witness| witness.can_take_over));
-        let needed = voters.len() / 2 + 1;
-        (!voters.is_empty()).then_some(Self {
-            voters,
-            alive,
-            needed,
-            tolerates: votes.saturating_sub(needed),
-        })
+impl From<group::Quorum> for Quorum {
+    fn from(quorum: group::Quorum) -> Self {
+        Self {
+            voters: quorum.voters.iter().map(ToString::to_string).collect(),
+            alive: quorum.alive,
+            needed: quorum.needed,
+            tolerates: quorum.tolerates,
+        }
     }
 }
 
@@ -206,12 +206,6 @@ impl MemberRow {
             round_trip: member.round_trip.map(|time| time.as_micros()),
         }
     }
-}
-
-fn is_alive(members: &[MemberRow], node: &str) -> bool {
-    members
-        .iter()
-        .any(|member| member.node == node && member.status == "alive")
 }
 
 const fn status_word(status: MemberStatus) -> &'static str {

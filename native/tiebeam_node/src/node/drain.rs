@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use tiebeam_core::leadership::group::Phase;
 use tiebeam_wire::Term;
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
@@ -62,14 +63,34 @@ impl Node {
         self.router().gate().is_closed.load(SeqCst)
     }
 
-    /// Whether the service that owns this node is still initializing.
-    pub(crate) fn is_starting(&self) -> bool {
-        self.router().gate().is_starting.load(SeqCst)
+    /// Sets whether the application is still starting, and may yet fail to. Meanwhile the node
+    /// fails [`/serving` and `/ready`](crate::guide::monitoring#checks), and the Raft group's
+    /// quorum does not come to depend on it. Defaults to `false`.
+    ///
+    /// ```no_run
+    /// # use tiebeam_node::{ClusterConfig, ClusterError, Node};
+    /// # async fn warm_caches() {}
+    /// # async fn start(node: Node) -> Result<(), ClusterError> {
+    /// node.set_starting(true);
+    /// let cluster = node.cluster(ClusterConfig::lan().expect_range(1..=3)).await?;
+    /// warm_caches().await;
+    /// node.set_starting(false);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn set_starting(&self, is_starting: bool) {
+        self.router().gate().is_starting.store(is_starting, SeqCst);
     }
 
-    #[cfg(feature = "service")]
-    pub(crate) fn set_starting(&self, is_starting: bool) {
-        self.router().gate().is_starting.store(is_starting, SeqCst);
+    /// The phase of the application.
+    pub(crate) fn phase(&self) -> Phase {
+        if self.is_draining() {
+            Phase::Stopping
+        } else if self.router().gate().is_starting.load(SeqCst) {
+            Phase::Starting
+        } else {
+            Phase::Running
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use tiebeam_wire::handshake::{NameError, NodeName};
 use super::HandshakeFailure;
 use crate::epmd::EpmdError;
 use crate::transport::tls::TlsError;
+use crate::util::resolver::is_unknown_host;
 
 /// An error starting a node.
 #[derive(Clone, thiserror::Error)]
@@ -194,8 +195,7 @@ impl ConnectError {
             | ConnectError::OwnName(_)
             | ConnectError::NotDistributed
             | ConnectError::NotRegistered { .. } => true,
-            // A DNS timeout says nothing about the peer.
-            ConnectError::Host { source, .. } => source.kind() != io::ErrorKind::TimedOut,
+            ConnectError::Host { source, .. } => is_unknown_host(source),
             ConnectError::Unreachable { source, .. } => {
                 source.kind() == io::ErrorKind::ConnectionRefused
             }

@@ -1,5 +1,7 @@
 //! Lists of node or host names, as people type them. `Tiebeam.Arguments` has the same rule.
 
+use tiebeam_core::{Setting, SettingError};
+
 /// Returns whether a character separates the items of a list.
 pub(crate) fn is_separator(character: char) -> bool {
     character == ',' || character.is_ascii_whitespace()
@@ -21,6 +23,12 @@ pub(crate) fn flatten(lists: impl IntoIterator<Item = impl Into<String>>) -> Vec
         names.extend(split_list(&list.into()).map(str::to_owned));
     }
     names
+}
+
+/// Checks that each item is a name that a node can have.
+pub(crate) fn read_nodes(names: &[String]) -> Result<Vec<String>, SettingError> {
+    let read = |name: &String| Setting::Node.read(name).transpose();
+    names.iter().filter_map(read).collect()
 }
 
 #[cfg(test)]

@@ -311,10 +311,12 @@ async fn invalid_settings_fail_without_leaks() {
         join.to_string(),
         "node name \"seed\" is not of the form name@host"
     );
-    let empty = node.cluster(settings().cluster("")).await.unwrap_err();
+    let port = node.cluster(settings().join(["b@h:4369"])).await;
+    assert!(port.unwrap_err().to_string().contains("without a port"));
+    let long = node.cluster(settings().cluster("x".repeat(256))).await;
     assert_eq!(
-        empty.to_string(),
-        "the cluster ID must have 1 to 255 bytes, got 0"
+        long.unwrap_err().to_string(),
+        "the cluster ID must have 1 to 255 bytes, got 256"
     );
     assert_eq!(node.whereis("tiebeam"), None);
 

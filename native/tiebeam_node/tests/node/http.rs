@@ -66,6 +66,21 @@ async fn readiness_follows_options_and_drain() {
 }
 
 #[tokio::test]
+async fn starting_application_gets_no_traffic() {
+    let cluster = TestCluster::start(1).await;
+    let member = serve(Endpoints::new(cluster.handle(0)).probes()).await;
+    let plain = serve(Endpoints::for_node(cluster.node(0)).probes()).await;
+    for (is_starting, status, text) in [(true, 503, "is starting"), (false, 200, "ok")] {
+        cluster.node(0).set_starting(is_starting);
+        for app in [member, plain] {
+            expect(app, "/serving", status, text).await;
+            expect(app, "/ready", status, text).await;
+            expect(app, "/health", 200, "ok").await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn survivor_without_a_quorum_serves() {
     let cluster = TestCluster::start(2).await;
     let endpoints = Endpoints::new(cluster.handle(0));

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::name;
 use super::world::World;
 use crate::leadership::group::{Condition, Readiness, Voters};
-use crate::{Contact, Diagnostic};
+use crate::{Contact, Diagnostic, Event};
 
 /// A world in which `old@h` has a group of its own, and is frozen.
 fn frozen_cluster() -> World {
@@ -172,6 +172,8 @@ fn voter_lost_during_bootstrap_is_replaced() {
             world.run(delay);
             world.kill("d@h");
             world.start(new, 3, &old);
+            // If the group already exists, the dead voter keeps its vote for a minute.
+            world.run_until(62_000, |world| world.is_ready(new));
             assert!(
                 converge(world, &["b@h", "c@h", new]),
                 "{new} replaced a voter after {delay} ms"
@@ -291,30 +293,12 @@ fn empty_discovery_delays_a_lone_bootstrap() {
     assert!((19_000..20_000).contains(&elapsed), "{elapsed} ms");
 }
 
-/// A world whose nodes expect one to three voters.
-fn with_range() -> World {
-    let mut world = World::default();
-    world.policy.max_voters = Some(3);
-    world
-}
-
-/// Makes the discovery of `node` list these nodes, and dial them.
-fn list(world: &mut World, node: &str, listed: &[&str]) {
-    world.contact(
-        node,
-        Contact::Listed(listed.iter().copied().map(name).collect()),
-    );
-    for other in listed.iter().filter(|other| **other != node) {
-        world.dial(node, other);
-    }
-}
-
 #[test]
 fn listing_without_this_node_is_no_evidence() {
     for stale in [&[][..], &["gone@h"]] {
-        let mut world = with_range();
+        let mut world = World::with_range();
         world.start("new@h", 1, &[]);
-        list(&mut world, "new@h", stale);
+        world.list("new@h", stale);
         world.run(100_000);
         let view = world.cluster("new@h").view();
         assert_eq!(view.readiness(), Some(Readiness::Founding), "{stale:?}");
@@ -323,18 +307,18 @@ fn listing_without_this_node_is_no_evidence() {
             Some(format!("{:#}", Diagnostic::BootstrapUnlisted))
         );
 
-        list(&mut world, "new@h", &["new@h"]);
+        world.list("new@h", &["new@h"]);
         assert!(world.await_ready(&["new@h"]) < 500);
     }
 }
 
 #[test]
 fn nodes_that_only_list_each_other_bootstrap_one_group() {
-    let mut world = with_range();
+    let mut world = World::with_range();
     world.start("a@h", 1, &[]);
     world.start("b@h", 1, &[]);
-    list(&mut world, "a@h", &["b@h"]);
-    list(&mut world, "b@h", &["a@h"]);
+    world.list("a@h", &["b@h"]);
+    world.list("b@h", &["a@h"]);
     assert!(world.await_ready(&["a@h", "b@h"]) < 2_000);
     assert_eq!(world.cluster("a@h").view().group(), Some(Condition::Led));
 }
@@ -347,13 +331,13 @@ fn node_that_may_be_booting_gets_a_minute() {
         (false, true, true),
         (false, false, false),
     ] {
-        let mut world = with_range();
+        let mut world = World::with_range();
         if has_vm {
             world.add("other@h", None);
         }
         world.start("new@h", 1, if is_listed { &[] } else { &["other@h"] });
         if is_listed {
-            list(&mut world, "new@h", &["new@h", "other@h"]);
+            world.list("new@h", &["new@h", "other@h"]);
         }
         let elapsed = world.run_until(62_000, |world| world.is_ready("new@h"));
         let expected = if waits { 60_000..62_000 } else { 0..1_000 };
@@ -366,10 +350,10 @@ fn node_that_may_be_booting_gets_a_minute() {
 
 #[test]
 fn ready_when_alone_bootstraps_from_any_listing() {
-    let mut world = with_range();
+    let mut world = World::with_range();
     world.policy.ready_when_alone = true;
     world.start("new@h", 1, &[]);
-    list(&mut world, "new@h", &["gone@h"]);
+    world.list("new@h", &["gone@h"]);
     assert!(world.await_ready(&["new@h"]) < 500);
 }
 
@@ -379,7 +363,75 @@ fn named_voters_are_dialled_although_they_are_unlisted() {
     let voters = Voters::Named([name("a@h"), name("b@h")].into());
     for node in ["a@h", "b@h"] {
         world.start_with(node, Some(voters.clone()), &[]);
-        list(&mut world, node, &[node]);
+        world.list(node, &[node]);
     }
     assert!(world.await_ready(&["a@h", "b@h"]) < 2_000);
+}
+
+#[test]
+fn vm_without_tiebeam_is_not_booting_it() {
+    let mut world = World::with_range();
+    world.add("stock@h", None);
+    world.start("new@h", 1, &[]);
+    world.list("new@h", &["new@h", "stock@h"]);
+    world.run(2_000);
+    assert!(!world.is_ready("new@h"));
+    world.contact("new@h", Contact::WithoutTiebeam(name("stock@h")));
+    assert!(world.await_ready(&["new@h"]) < 500);
+}
+
+#[test]
+fn wait_for_a_node_that_rejects_connections_names_the_first_deploy() {
+    let mut world = World::with_range();
+    world.add("stock@h", None);
+    world.isolate("stock@h");
+    world.start("new@h", 1, &[]);
+    world.list("new@h", &["new@h", "stock@h"]);
+    world.run(3_000);
+    let logged = world.node("new@h").diagnostics[0].to_string();
+    assert!(logged.contains("The first deploy"), "{logged}");
+    let observe = |world: &mut World| world.cluster("new@h").view().observation();
+    assert_eq!(observe(&mut world).check_health(), Ok(()));
+    world.run(120_000);
+    assert!(observe(&mut world).check_health().is_err());
+    assert!(observe(&mut world).check_serving().is_err());
+}
+
+/// A world in which `new@h` has met the group of `old@h`, and was cut off before it got the log.
+fn cut_off_while_joining(mut world: World, join: &[&str]) -> World {
+    world.start("old@h", 1, &[]);
+    world.await_ready(&["old@h"]);
+    world.start("new@h", 1, join);
+    world.dial("new@h", "old@h");
+    world.run_until(1_000, |world| !world.cluster("new@h").wants_contacts());
+    world.isolate("new@h");
+    world.run(200_000);
+    assert!(world.cluster("new@h").wants_contacts(), "a second group");
+    world
+}
+
+#[test]
+fn node_that_has_seen_a_group_waits_for_it() {
+    for join in [&["old@h"][..], &[]] {
+        for world in [World::with_range(), World::default()] {
+            let mut world = cut_off_while_joining(world, join);
+            world.isolated.clear();
+            assert!(world.await_ready(&["new@h"]) < 40_000);
+            assert!(converge(world, &["old@h", "new@h"]));
+        }
+    }
+}
+
+#[test]
+fn node_that_has_seen_a_group_starts_over_once_that_is_gone() {
+    let exited = |world: &mut World| {
+        let (node, creation) = (name("old@h"), 1);
+        world.send("new@h", Event::Gone { node, creation });
+    };
+    let unlisted = |world: &mut World| world.list("new@h", &["new@h"]);
+    for evidence in [exited, unlisted] {
+        let mut world = cut_off_while_joining(World::with_range(), &[]);
+        evidence(&mut world);
+        assert!(world.await_ready(&["new@h"]) < 1_000);
+    }
 }

@@ -1,6 +1,7 @@
-//! When a node accepts traffic.
+//! When a node accepts traffic, and what its checks say meanwhile.
 
 use super::world::World;
+use crate::health::HealthError;
 use crate::leadership::group::{DEFAULT_WITNESS_TIMEOUT, WitnessReply};
 use crate::{Duration, Instant};
 
@@ -26,12 +27,13 @@ fn node_accepts_traffic_from_its_join_through_a_lost_quorum() {
     assert!(accepts_traffic(&mut world, "a@h"));
 }
 
-/// Starts a node whose witness replies with `reply(milliseconds)`. Returns the second in which it
-/// accepts traffic, if that is within a minute.
+/// Starts a node that does not reach its peer, and whose witness replies with
+/// `reply(milliseconds)`. Returns the second in which it accepts traffic, if within a minute.
 fn successor(reply: impl Fn(u64) -> WitnessReply) -> Option<u64> {
     let mut world = World::default();
     world.policy.witness_timeout = Some(DEFAULT_WITNESS_TIMEOUT);
     world.start("new@h", 1, &[]);
+    world.list("new@h", &["new@h", "old@h"]);
     while world.now < 60_000 && !accepts_traffic(&mut world, "new@h") {
         world.run(10);
         let now = world.now;
@@ -62,4 +64,118 @@ fn successor_waits_while_the_record_may_be_renewed() {
         _ => found(now % 2_000),
     };
     assert_eq!(successor(after_outage), None);
+}
+
+const PODS: [&str; 3] = ["a@h", "b@h", "c@h"];
+
+/// Starts these nodes, with a discovery that lists `listed`.
+fn start_pods(world: &mut World, nodes: &[&str], listed: &[&str]) {
+    nodes.iter().for_each(|node| world.start(node, 1, &[]));
+    nodes.iter().for_each(|node| world.list(node, listed));
+}
+
+/// A group of three, of which `b@h` and `c@h` were killed.
+fn without_quorum() -> World {
+    let mut world = World::with_range();
+    start_pods(&mut world, &PODS, &PODS);
+    world.await_ready(&PODS);
+    world.run(5_000);
+    PODS[1..].iter().for_each(|node| world.kill(node));
+    world.run(100);
+    world
+}
+
+#[test]
+fn nodes_that_restart_without_data_serve_and_do_not_count_as_voters() {
+    let mut world = without_quorum();
+    start_pods(&mut world, &PODS[1..], &PODS);
+    world.run_until(12_000, |world| {
+        PODS.iter().all(|node| accepts_traffic(world, node))
+    });
+    for node in PODS {
+        let observation = world.cluster(node).view().observation();
+        assert_eq!(
+            observation.check_health(),
+            Err(HealthError::NoQuorum),
+            "{node}"
+        );
+    }
+    let survivor = world.cluster("a@h").view();
+    let quorum = survivor.quorum().unwrap();
+    assert_eq!((quorum.alive, quorum.needed, quorum.lost.len()), (1, 2, 2));
+    let reason = survivor.unavailable_reason().unwrap();
+    assert!(reason.contains("restarted without their data"), "{reason}");
+}
+
+#[test]
+fn new_nodes_wait_beside_one_that_serves() {
+    let mut world = without_quorum();
+    start_pods(&mut world, &["d@h", "e@h"], &["a@h", "d@h", "e@h"]);
+    world.run(120_000);
+    assert!(!accepts_traffic(&mut world, "d@h"));
+    let observation = world.cluster("d@h").view().observation();
+    assert_eq!(observation.check_health(), Err(HealthError::NoQuorum));
+}
+
+#[test]
+fn restarted_node_waits_until_it_has_reached_all_peers() {
+    let mut world = without_quorum();
+    world.add("c@h", None);
+    world.isolate("c@h");
+    start_pods(&mut world, &["b@h"], &PODS);
+    world.run(60_000);
+    assert!(!accepts_traffic(&mut world, "b@h"));
+}
+
+/// Runs for this many milliseconds, while every call of these nodes to the witness fails.
+fn run_without_witness(world: &mut World, nodes: &[&str], millis: u64) {
+    for _ in 0..millis / 10 {
+        world.run(10);
+        let now = Instant::from_millis(world.now);
+        for node in nodes {
+            let cluster = world.cluster(node);
+            if let Some(call) = cluster.witness_call() {
+                cluster.witness_replied(now, call.id, WitnessReply::Failed("down".into()));
+            }
+        }
+    }
+}
+
+#[test]
+fn nodes_that_start_without_their_witness_serve_but_a_later_one_waits() {
+    let mut world = World::with_range();
+    world.policy.witness_timeout = Some(DEFAULT_WITNESS_TIMEOUT);
+    start_pods(&mut world, &PODS[..2], &PODS[..2]);
+    run_without_witness(&mut world, &PODS[..2], 6_000);
+    start_pods(&mut world, &["c@h"], &PODS);
+    run_without_witness(&mut world, &PODS, 12_000);
+    assert!(PODS.iter().all(|node| accepts_traffic(&mut world, node)));
+
+    let all = ["a@h", "b@h", "c@h", "d@h"];
+    start_pods(&mut world, &["d@h"], &all);
+    run_without_witness(&mut world, &all, 30_000);
+    assert!(!accepts_traffic(&mut world, "d@h"));
+}
+
+#[test]
+fn node_without_discovery_waits_for_the_voters_that_it_expects() {
+    let mut world = World::default();
+    world.start("a@h", 3, &[]);
+    world.run(60_000);
+    assert!(!accepts_traffic(&mut world, "a@h"));
+}
+
+#[test]
+fn learner_notices_that_its_leader_has_lost_the_quorum() {
+    let mut world = World::with_range();
+    let all = ["a@h", "b@h", "c@h", "d@h", "e@h"];
+    start_pods(&mut world, &PODS, &PODS);
+    world.await_ready(&PODS);
+    world.run(5_000);
+    start_pods(&mut world, &all[3..], &all);
+    world.await_ready(&all);
+    PODS[1..].iter().for_each(|node| world.kill(node));
+    world.run(10_000);
+    let observation = world.cluster("e@h").view().observation();
+    assert_eq!(observation.check_health(), Err(HealthError::NoQuorum));
 }

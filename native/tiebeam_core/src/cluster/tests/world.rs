@@ -22,6 +22,10 @@ pub(super) struct World {
     pub(super) policy: group::Policy,
     nodes: BTreeMap<NodeName, Node>,
     links: BTreeSet<(NodeName, NodeName)>,
+    /// The nodes that can make no connections.
+    pub(super) isolated: BTreeSet<NodeName>,
+    /// The name of each node that has been started.
+    started: Vec<NodeName>,
 }
 
 pub(super) struct Node {
@@ -45,7 +49,9 @@ impl World {
     }
 
     pub(super) fn start_with(&mut self, node: &str, voters: Option<group::Voters>, join: &[&str]) {
-        let seed = self.nodes.len() as u64 + 1;
+        self.started.push(name(node));
+        let seed = self.started.len() as u64;
+        let creation = (self.started.iter()).filter(|other| other.as_str() == node);
         let config = Config {
             join: join.iter().copied().map(name).collect(),
             seed,
@@ -55,7 +61,7 @@ impl World {
                 timing: group::Timing::LAN,
                 stored: group::Stored::default(),
             }),
-            ..Config::new(name(node), 1, Kind::Rust)
+            ..Config::new(name(node), creation.count() as u32, Kind::Rust)
         };
         let cluster = Cluster::new(config).unwrap();
         self.add(
@@ -104,6 +110,10 @@ impl World {
         match self.nodes.get(&name(to)) {
             None => self.contact(from, Contact::NotRunning(name(to))),
             Some(node) if node.frozen => {}
+            Some(_)
+                if [from, to]
+                    .iter()
+                    .any(|node| self.isolated.contains(&name(node))) => {}
             Some(_) => {
                 for (local, remote) in [(from, to), (to, from)] {
                     if self.links.insert((name(local), name(remote))) {
@@ -124,6 +134,33 @@ impl World {
             let from = node.clone();
             other.inbox.push_back(Event::Disconnected { from });
         }
+    }
+
+    /// Closes the connections of a node, and lets it make no new ones.
+    pub(super) fn isolate(&mut self, node: &str) {
+        let node = name(node);
+        let (cut, kept) = (self.links.iter().cloned()).partition(|(a, b)| *a == node || *b == node);
+        self.links = kept;
+        for (local, from) in cut {
+            self.send(local.as_str(), Event::Disconnected { from });
+        }
+        self.isolated.insert(node);
+    }
+
+    /// Makes the discovery of `node` list these nodes, and dial them.
+    pub(super) fn list(&mut self, node: &str, listed: &[&str]) {
+        let names = listed.iter().copied().map(name).collect();
+        self.contact(node, Contact::Listed(names));
+        for other in listed.iter().filter(|other| **other != node) {
+            self.dial(node, other);
+        }
+    }
+
+    /// A world whose nodes expect one to three voters.
+    pub(super) fn with_range() -> Self {
+        let mut world = Self::default();
+        world.policy.max_voters = Some(3);
+        world
     }
 
     pub(super) fn run(&mut self, millis: u64) {

@@ -102,6 +102,8 @@ impl Context {
                 phase: self.phase.0,
                 is_stranger: !self.is_listed_with_group(to),
                 branch: self.announced_branch(),
+                awaits_traffic: !self.accepts_traffic,
+                knows_name: self.has_predecessor_of(to),
             },
         }
     }
@@ -172,7 +174,8 @@ impl Context {
         if has_moved {
             self.report_members();
         }
-        if !is_acknowledged {
+        // A restarted node must hear that its name is known before the leader replaces that member.
+        if !is_acknowledged || is_news && self.has_predecessor_of(from) {
             self.announce(from);
         }
     }

@@ -34,6 +34,7 @@
 //!             has_keys:8  has_leader:8  age:64  prevails:8  revision:64  term:64
 //!             nothing, or: (0:8 | 1:8 offer)  (nothing, or: extension)
 //! extension = phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
+//!             nothing, or: awaits_traffic:8  knows_name:8
 //!             the rest is ignored, and reserved for later versions
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
 //!             only from a node with a witness
@@ -211,6 +212,8 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
         out.put_u8(details.extension.phase as u8);
         out.put_flag(details.extension.is_stranger);
         out.put_option(details.extension.branch, Vec::put_u64);
+        out.put_flag(details.extension.awaits_traffic);
+        out.put_flag(details.extension.knows_name);
     }
 }
 
@@ -415,6 +418,8 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
                 phase: input.one_of("phase", &Phase::ALL)?,
                 is_stranger: input.flag("stranger")?,
                 branch: input.option("branch", Reader::u64)?,
+                awaits_traffic: !input.is_empty() && input.flag("awaits traffic")?,
+                knows_name: !input.is_empty() && input.flag("knows name")?,
             },
         },
     };
@@ -629,12 +634,16 @@ mod tests {
             phase: Phase::Stopping,
             is_stranger: true,
             branch: Some(7),
+            ..Extension::default()
         };
-        let bytes = bytes_of(Message::Announce(announce.clone()));
+        let older = [&plain[..], &[0], &[2, 1, 1], &7_u64.to_be_bytes()].concat();
         assert_eq!(
-            bytes,
-            [&plain[..], &[0], &[2, 1, 1], &7_u64.to_be_bytes()].concat()
+            decode(&older).unwrap().message,
+            Message::Announce(announce.clone())
         );
+        announce.details.as_mut().unwrap().extension.awaits_traffic = true;
+        let bytes = bytes_of(Message::Announce(announce.clone()));
+        assert_eq!(bytes, [&older[..], &[1, 0]].concat());
         let longer = [&bytes[..], &[9, 9]].concat();
         assert_eq!(
             decode(&longer).unwrap().message,

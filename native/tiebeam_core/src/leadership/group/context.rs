@@ -60,6 +60,8 @@ pub(super) struct Context {
     pub(super) state: State,
     /// The phase of this node's application, and when it began.
     pub(super) phase: (Phase, Instant),
+    /// See [`traffic`](super::traffic).
+    pub(super) accepts_traffic: bool,
     /// `None` unless the cluster watches for nodes that may already be in a Raft group.
     pub(super) hold: Option<Hold>,
     /// The highest tokens of the groups that this node's must outdo. See [`tokens`](super::tokens).

@@ -2,6 +2,7 @@
 
 use super::readiness::Readiness;
 use super::report::{Condition, Led, Report};
+use crate::identity::NodeName;
 use crate::leadership::raft::entry::RaftTerm;
 use crate::time::{Duration, Instant};
 
@@ -35,6 +36,10 @@ impl Default for LastReported {
 impl LastReported {
     pub(super) fn has_leader(&self) -> bool {
         self.leadership.leader.is_some()
+    }
+
+    pub(super) const fn current_leader(&self) -> Option<&NodeName> {
+        self.leadership.leader.as_ref()
     }
 
     /// Reports that this node has no Raft group any more. The next one has its own terms.

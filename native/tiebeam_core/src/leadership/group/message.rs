@@ -137,6 +137,10 @@ pub(super) struct Extension {
     /// The term in which the sender serves as a leader with a witness, or in which it has lost a
     /// fork.
     pub(super) branch: Option<RaftTerm>,
+    /// Whether the sender accepts no traffic yet.
+    pub(super) awaits_traffic: bool,
+    /// Whether the sender's configuration has an earlier member under the receiver's name.
+    pub(super) knows_name: bool,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.

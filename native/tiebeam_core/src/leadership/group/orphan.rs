@@ -2,7 +2,8 @@
 //!
 //! A new node adopts the bootstrap record of any member that has the log, and then waits for a
 //! leader to send it a copy. If the last such member goes first, nobody ever will. The node then
-//! starts over, as if it had never met that group.
+//! starts over. A broken link looks the same, so it bootstraps no other group until those members
+//! are known to be gone: see `cluster::bootstrap`.
 
 use super::Group;
 use super::life_cycle::Departure;

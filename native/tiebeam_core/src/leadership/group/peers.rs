@@ -31,6 +31,10 @@ pub(super) struct Peer {
     pub(super) disconnected_at: Option<Instant>,
     /// The phase that the node has announced on this connection, and when it first did.
     pub(super) phase: Option<(Phase, Instant)>,
+    /// Whether the node has announced on this connection that it accepts no traffic yet.
+    pub(super) awaited_traffic: bool,
+    /// Whether it has announced on this connection that an earlier member had this node's name.
+    pub(super) knew_name: bool,
     /// When the node announced that it is leaving.
     pub(super) leaving_since: Option<Instant>,
     /// When the node was asked to confirm its member ID, if it has been silent since.
@@ -142,8 +146,11 @@ impl Peers {
             return;
         };
         peer.has_announced = true;
-        let details = announce.details.as_ref();
-        let phase = details.map_or(Phase::Running, |details| details.extension.phase);
+        let extension = announce.details.as_ref().map(|details| details.extension);
+        let extension = extension.unwrap_or_default();
+        peer.awaited_traffic |= extension.awaits_traffic;
+        peer.knew_name |= extension.knows_name;
+        let phase = extension.phase;
         let is_same_member = (peer.announcement.as_ref()).is_some_and(|last| last.member == member);
         let known = peer
             .phase
@@ -278,6 +285,7 @@ impl Peers {
         };
         (peer.up, peer.has_announced, peer.disconnected_at) = (false, false, Some(now));
         (peer.has_details, peer.ignored, peer.phase) = (false, None, None);
+        (peer.awaited_traffic, peer.knew_name) = (false, false);
         self.foreign -= usize::from(core::mem::replace(&mut peer.foreign, false));
         true
     }
@@ -296,6 +304,13 @@ impl Peers {
     /// The connected nodes.
     pub(super) fn present(&self) -> impl Iterator<Item = (&NodeName, &Peer)> {
         self.nodes.iter().filter(|(_, peer)| peer.up)
+    }
+
+    /// The disconnected nodes that last announced a Raft group's log, and did not leave.
+    pub(super) fn lost_log_holders(&self) -> impl Iterator<Item = &NodeName> {
+        let lost = self.nodes.iter().filter(|(_, peer)| !peer.up);
+        lost.filter(|(node, peer)| peer.carries_group() && !self.is_leaving(node))
+            .map(|(node, _)| node)
     }
 
     /// The nodes that have announced themselves on their current connections.

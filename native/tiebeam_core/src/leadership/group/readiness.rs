@@ -8,14 +8,12 @@
 //! The check runs once, so a node stays ready through elections, which say nothing about its own
 //! health. Only a stalled disk makes it unready again, or a peer from another Raft group that
 //! outranks its own, because stopping the nodes of that group would lose their data.
-//!
-//! A node that has been ready once accepts traffic from then on.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::config::Voters;
-use super::report::{Condition, Report, list};
+use super::report::{Condition, Report};
 use super::state::{Member, State};
 use super::{Group, Hold, Timer, bootstrap};
 use crate::leadership::raft::mutation::Mutation;
@@ -86,7 +84,7 @@ impl Group {
             && (cx.state.engine().map(|engine| engine.configuration()))
                 .is_some_and(|voters| voters.has_pair() && voters.votes(cx.member));
         match self.condition() {
-            Condition::Led | Condition::Foreign(_) if cx.reachable_leader().is_some() => None,
+            Condition::Led | Condition::Foreign(_) if cx.hears_leader() => None,
             Condition::Led | Condition::Leaderless if cx.state.engine().is_none() => None,
             Condition::Led | Condition::Leaderless if !cx.holds_log() => Some(
                 "no leader has sent this node the Raft log yet; if that lasts, check on an older \
@@ -94,11 +92,7 @@ impl Group {
                     .into(),
             ),
             Condition::Led | Condition::Leaderless if !cx.sees_quorum() && !awaits_takeover => {
-                Some(format!(
-                    "the Raft group has no quorum without these voters: {}; restart them, or force \
-                     a new group if they are lost",
-                    list(&cx.absent_voters())
-                ))
+                Some(self.missing_quorum_reason())
             }
             Condition::Led => Some(Condition::Leaderless.to_string()),
             condition @ Condition::Unfounded(_) => Some(format!(
@@ -109,15 +103,10 @@ impl Group {
         }
     }
 
-    /// See [`View::accepts_traffic`](crate::View::accepts_traffic).
-    pub(crate) const fn accepts_traffic(&self) -> bool {
-        self.accepts_traffic
-    }
-
     /// Reports the readiness when it changed.
     pub(super) fn report_readiness(&mut self) {
         let readiness = self.readiness();
-        self.accepts_traffic |= readiness == Readiness::Ready || self.cx.awaits_lost_group();
+        self.cx.accepts_traffic |= readiness == Readiness::Ready || self.cx.awaits_lost_group();
         if core::mem::replace(&mut self.cx.last_reported.readiness, readiness) != readiness {
             self.cx.ready.reports.push(Report::Readiness(readiness));
         }

@@ -32,6 +32,14 @@ impl Context {
         (node == self.node || self.peers.is_up(&node)).then_some(node)
     }
 
+    /// Whether this node leads, or has recently heard from a reachable leader. A learner never
+    /// campaigns, so it would otherwise keep a leader that has stepped down for want of a quorum.
+    pub(super) fn hears_leader(&self) -> bool {
+        let contact = (self.state.engine()).and_then(|engine| engine.last_leader_contact);
+        let is_recent = |at| self.now.since(at) < self.timing.election.times(3);
+        self.is_leader() || self.reachable_leader().is_some() && contact.is_some_and(is_recent)
+    }
+
     /// The leader of the latest term. `None` until this node is in a Raft group.
     pub(super) fn leadership(&self) -> Option<Led> {
         Some(Led {

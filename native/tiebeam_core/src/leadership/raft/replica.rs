@@ -87,7 +87,7 @@ pub struct Replica {
     reported_configuration: Arc<Configuration>,
     /// When this member last heard from a leader, whose lease may depend on it for one election
     /// timeout. After a restart, the startup time is used instead.
-    pub(super) last_leader_contact: Option<Instant>,
+    pub(crate) last_leader_contact: Option<Instant>,
     /// Whether a hint reported the leader as down.
     pub(super) forgotten: bool,
     /// The term in which this member last gave way to another pre-candidate.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tiebeam_core::leadership::group;
 use tiebeam_core::registry::Limits;
-use tiebeam_core::{ConfigError, NodeNameError, Timing};
+use tiebeam_core::{ConfigError, NodeNameError, SettingError, Timing};
 #[cfg(feature = "store")]
 use tiebeam_store::StoreError;
 
@@ -50,8 +50,8 @@ pub struct ClusterConfig {
     /// Directory for this node's Raft votes and log, created if missing. Each node needs its own.
     ///
     /// By default the state is kept in memory, and the node is a new Raft member on each start.
-    /// Replacing a restarted voter then takes a few seconds, and all data is lost if a majority of
-    /// voters restarts within that time.
+    /// Replacing a restarted voter then takes a few seconds, and the quorum is lost if a majority
+    /// of voters crashes within that time.
     #[cfg(feature = "store")]
     pub data_dir: Option<PathBuf>,
     /// Election timing, and the session TTL for locks and strong names.
@@ -311,6 +311,8 @@ pub enum ClusterError {
     WitnessWithoutVoters,
     /// The node stopped while the cluster was starting.
     Stopped,
+    /// The cluster ID, the zone, the data directory or a listed node is malformed.
+    Setting(SettingError),
 }
 
 impl ClusterError {
@@ -336,6 +338,7 @@ impl fmt::Display for ClusterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(error) => error.fmt(f),
+            Self::Setting(error) => error.fmt(f),
             Self::Config(error) => error.fmt(f),
             Self::Policy(error) => error.fmt(f),
             Self::Process(error @ SpawnError::NameTaken(_)) => write!(

@@ -3,7 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::{Condition, Readiness, RequestOptions, WitnessStatus};
+use tiebeam_core::health::Observation;
+use tiebeam_core::leadership::group::{
+    Condition, Quorum, Readiness, RequestOptions, WitnessStatus,
+};
 use tiebeam_core::leadership::machine;
 use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics};
 use tiebeam_wire::Atom;
@@ -99,10 +102,10 @@ pub(in crate::cluster) struct CoreStatus {
     pub(in crate::cluster) health: Health,
     pub(in crate::cluster) metrics: Metrics,
     pub(in crate::cluster) group: Option<Condition>,
-    pub(super) readiness: Option<Readiness>,
+    observation: Observation,
+    quorum: Option<Quorum>,
     unavailable_reason: Option<String>,
     witness: Option<WitnessStatus>,
-    accepts_traffic: bool,
     store_bytes: Option<usize>,
 }
 
@@ -113,10 +116,10 @@ impl CoreStatus {
             health: view.health(),
             metrics: view.metrics(),
             group: view.group(),
-            readiness: view.readiness(),
+            observation: view.observation(),
+            quorum: view.quorum(),
             unavailable_reason: view.unavailable_reason(),
             witness: view.witness(),
-            accepts_traffic: view.accepts_traffic(),
             store_bytes: view.store_bytes(),
         }
     }
@@ -205,8 +208,14 @@ impl ClusterHandle {
         self.status.get().unavailable_reason
     }
 
-    pub(super) fn accepts_traffic(&self) -> bool {
-        self.status.get().accepts_traffic
+    pub(super) fn observation(&self) -> Observation {
+        self.status.get().observation
+    }
+
+    /// The voters, or `None` if this node does not know them.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub(crate) fn quorum(&self) -> Option<Quorum> {
+        self.status.get().quorum
     }
 
     /// The size of the local replica's keys and values, or `None` without a Raft group.
@@ -222,7 +231,7 @@ impl ClusterHandle {
     /// Returns whether this node has reached its intended Raft role, so that a rolling restart can
     /// proceed. Returns `None` if no voters are configured. Does not block.
     pub fn readiness(&self) -> Option<Readiness> {
-        let readiness = self.status.get().readiness;
+        let readiness = self.observation().readiness;
         // If all dials fail, or discovery does, this may not be the first node: its cookie,
         // certificate or network may be misconfigured.
         let may_miss_nodes = || self.node().transport().may_miss_nodes();

@@ -59,6 +59,7 @@ function uptime(seconds) {
 function condition({ cluster, waits }) {
   const quorum = cluster?.quorum;
   if (quorum && quorum.alive < quorum.needed) return ["Quorum lost", "bad"];
+  if (cluster?.health.trouble) return [`Unhealthy: ${cluster.health.trouble}`, "bad"];
   if (waits) return [`Not ready: ${waits}`, "warning"];
   if (quorum && !cluster.leader) return ["No leader", "warning"];
   const failing = cluster?.failing?.count;
@@ -108,12 +109,12 @@ function showStore(store) {
   put("store-note", `of the ${number(store.limit / 2 ** 20)} MiB store`);
 }
 
-function showMembers({ members, leader, term, quorum }, own) {
+function showMembers({ members, leader, term, quorum, store }, own) {
   const count = (status) => members.filter((member) => member.status === status).length;
   const away = ["suspect", "dead"].filter(count).map((status) => `${count(status)} ${status}`);
   put("alive", number(count("alive")));
   put("alive-note", ["members alive", ...away].join(", "));
-  put("leader", leader ? `leader ${leader}, term ${term}` : quorum ? "no leader" : "no voters");
+  put("leader", leader ? `leader ${leader}, term ${term}` : store ? "no leader" : "no voters");
   const unlisted = (quorum?.voters ?? [])
     .filter((node) => !members.some((member) => member.node === node))
     .map((node) => ({ node, role: "voter", status: "unknown", round_trip: null }));

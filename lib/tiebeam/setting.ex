@@ -1,0 +1,34 @@
+defmodule Tiebeam.Setting do
+  @moduledoc false
+  # Reads the options that deployments pass through environment variables, as they were meant. The
+  # rules are in `native/tiebeam_core/src/setting.rs`.
+
+  alias Tiebeam.Native
+
+  @type kind :: :cluster_id | :data_dir | :zone | :query | :node
+
+  # A directory with one of these holds a store.
+  @store_entries ["leadership.log", "leadership.redb", "nonode@nohost"]
+
+  @doc """
+  Returns the value, or `nil` if it is empty. Raises an `ArgumentError` that names `option` if it
+  is malformed. A path that already holds a store is taken literally, however it looks.
+  """
+  @spec read!(kind, String.t(), option :: String.t()) :: String.t() | nil
+  def read!(kind, text, option) do
+    result =
+      cond do
+        kind != :data_dir -> Native.read_setting(kind, text)
+        store?(text) -> {:ok, text}
+        true -> Native.read_setting({:data_dir, System.user_home()}, text)
+      end
+
+    case result do
+      {:ok, value} -> value
+      {:error, reason} -> raise ArgumentError, "invalid option #{option}: #{reason}"
+    end
+  end
+
+  defp store?(path),
+    do: path != "" and Enum.any?(@store_entries, &File.exists?(Path.join(path, &1)))
+end

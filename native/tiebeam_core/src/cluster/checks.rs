@@ -1,0 +1,140 @@
+//! The inputs of the [checks](crate::health), and how long Raft has been unavailable on this node.
+//!
+//! No timer is set: a node without a working Raft group wakes often enough to announce itself.
+
+use super::{Cluster, View};
+use crate::discovery::STARTUP_GRACE;
+use crate::health::Observation;
+use crate::identity::NodeName;
+use crate::leadership::group::{Condition, Group, Phase, Quorum};
+use crate::membership::Status;
+use crate::time::{Duration, Instant};
+
+/// Minimum interval between two reviews, which keeps them off the path of each request.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long Raft may be unavailable before a member is unhealthy. Covers an election.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a node that has reached its peers tries to get ready, before it may accept traffic
+/// without. Covers a takeover through the witness.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    pub(super) phase: Phase,
+    next_review: Instant,
+    /// Since when keys, locks and singletons have been unavailable.
+    unavailable_since: Option<Instant>,
+    /// Since when this node has been connected to all its peers, without accepting traffic.
+    waiting_since: Option<Instant>,
+    /// See [`Observation::is_stalled`].
+    is_stalled: bool,
+    /// See [`Observation::is_led_elsewhere`].
+    is_led_elsewhere: bool,
+}
+
+impl Cluster {
+    /// Makes this node accept traffic before it is ready. For a driver that replaces a core which
+    /// already did.
+    pub fn accept_traffic(&mut self) {
+        self.group.iter_mut().for_each(Group::accept_traffic);
+    }
+
+    pub(super) fn review_availability(&mut self, now: Instant) {
+        let Some(group) = (self.group.as_ref()).filter(|_| now >= self.checks.next_review) else {
+            return;
+        };
+        let is_unavailable = group.may_bootstrap() || self.view().unavailable_reason().is_some();
+        let is_waiting = !group.accepts_traffic() && self.has_reached_all(group);
+        let joining_since = group.waiting_since();
+        let has_lasted =
+            |since: Option<Instant>, span| since.is_some_and(|at| now.since(at) >= span);
+
+        let checks = &mut self.checks;
+        checks.next_review = now + REVIEW_INTERVAL;
+        checks.unavailable_since = is_unavailable.then(|| checks.unavailable_since.unwrap_or(now));
+        checks.waiting_since = is_waiting.then(|| checks.waiting_since.unwrap_or(now));
+        checks.is_led_elsewhere = joining_since.is_some() && group.is_led_elsewhere();
+        // Peers may still be starting, or the leader may be about to admit this node.
+        let timeout = match group.may_bootstrap() || checks.is_led_elsewhere {
+            true => STARTUP_GRACE,
+            false => OUTAGE_TIMEOUT,
+        };
+        // The wait for a bootstrap does not count against the election that follows it.
+        let outage_since = checks.unavailable_since.max(joining_since);
+        checks.is_stalled = is_unavailable && has_lasted(outage_since, timeout);
+
+        if has_lasted(checks.waiting_since, JOIN_TIMEOUT)
+            && has_lasted(checks.unavailable_since, OUTAGE_TIMEOUT)
+            && group.waits_in_vain(self.listed_peers(group))
+        {
+            self.accept_traffic();
+        }
+    }
+
+    /// The other nodes that discovery or the settings name.
+    fn listed_peers<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a NodeName> {
+        let discovered = self.listing.latest.iter().flatten();
+        let all = (discovered.chain(self.membership.seeds())).chain(group.named_voters());
+        all.filter(|node| **node != self.membership.me().node)
+    }
+
+    /// Whether this node knows who its peers are, and is connected to all of them.
+    fn has_reached_all(&self, group: &Group) -> bool {
+        let knows_peers = match &self.listing.latest {
+            _ if self.listing.is_searching => false,
+            Some(listed) => !listed.is_empty(),
+            // Another library may be failing to connect the nodes.
+            None => !group.is_isolated(),
+        };
+        knows_peers && (self.listed_peers(group)).all(|node| self.membership.is_connected(node))
+    }
+}
+
+impl View<'_> {
+    /// Returns what the checks need to know about this node.
+    pub fn observation(&self) -> Observation {
+        let (health, condition, quorum) = (self.health(), self.group(), self.quorum());
+        let leader = self.group.and_then(Group::leader);
+        let failing_witness = self.witness().filter(|status| status.error.is_some());
+        let is_member = self.me().status == Status::Alive;
+        Observation {
+            multiplier: health.multiplier,
+            minority: health.minority,
+            is_member,
+            alive: self.membership.alive_peers() + usize::from(is_member),
+            readiness: self.readiness(),
+            has_leader: leader.is_some(),
+            is_leader_alive: leader.is_some_and(|leader| self.is_alive(leader))
+                && self.group.is_some_and(Group::hears_leader),
+            is_led_elsewhere: self.checks.is_led_elsewhere,
+            is_raft_stopped: matches!(condition, Some(Condition::Stopped(_))),
+            sees_foreign_group: matches!(condition, Some(Condition::Foreign(_))),
+            is_witness_unavailable: failing_witness.is_some(),
+            awaits_witness: failing_witness
+                .is_some_and(|status| status.lease == Some(Duration::ZERO)),
+            voters: quorum.as_ref().map_or(0, |quorum| quorum.voters.len()),
+            alive_voters: quorum.map_or(0, |quorum| quorum.alive),
+            is_stalled: self.checks.is_stalled,
+            accepts_traffic: self.accepts_traffic(),
+            phase: match self.has_left {
+                true => Phase::Stopping,
+                false => self.checks.phase,
+            },
+        }
+    }
+
+    /// Counts the voters. `None` if this node does not know them, as before it has the Raft log.
+    pub fn quorum(&self) -> Option<Quorum> {
+        self.group?.quorum(|node| self.is_alive(node))
+    }
+
+    fn is_alive(&self, node: &NodeName) -> bool {
+        let member = match *node == self.me().node {
+            true => Some(self.me()),
+            false => self.membership.peer_member(node),
+        };
+        member.is_some_and(|member| member.status == Status::Alive)
+    }
+}

@@ -1,0 +1,98 @@
+//! Counts the voters for the health checks and the status.
+//!
+//! A voter is a member ID. A node that restarts under a voter's name without its data is a new
+//! member, and does not bring that vote back.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Group;
+use super::report::list;
+use crate::identity::NodeName;
+use crate::leadership::raft::entry::MemberId;
+
+/// The voters of the Raft group, as one node sees them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Quorum {
+    /// The last known names of the voters, sorted.
+    pub voters: Vec<NodeName>,
+    /// The names among them whose nodes have restarted without their data, and so do not vote.
+    pub lost: Vec<NodeName>,
+    /// Number of voters that are alive.
+    pub alive: usize,
+    /// Quorum size.
+    pub needed: usize,
+    /// Number of further voters that may fail.
+    pub tolerates: usize,
+}
+
+impl Group {
+    /// Counts the voters whose nodes are connected and alive. `None` if this node has no log, or
+    /// may have only its beginning, and so does not know the current voters.
+    pub(crate) fn quorum(&self, is_alive: impl Fn(&NodeName) -> bool) -> Option<Quorum> {
+        let (cx, member) = (&self.cx, self.cx.state.member()?);
+        let is_known =
+            self.knows_voters() || !member.is_log_current || cx.reachable_leader().is_some();
+        if !is_known || !cx.holds_log() {
+            return None;
+        }
+        let count = |half: &mut dyn Iterator<Item = MemberId>| {
+            let (mut voters, mut alive) = (Vec::new(), 0);
+            for voter in half {
+                let node = cx.node_of(voter)?;
+                alive += usize::from(cx.is_connected(voter) && is_alive(&node));
+                voters.push(node);
+            }
+            Some((voters, alive))
+        };
+        // During a change, the outgoing voters need a majority too. They count if they lack it.
+        let configuration = member.engine.configuration();
+        let outgoing = count(&mut configuration.outgoing())
+            .filter(|(voters, alive)| !voters.is_empty() && 2 * alive <= voters.len());
+        let (mut voters, alive) = outgoing.or_else(|| count(&mut configuration.voters()))?;
+        voters.sort_unstable();
+        let needed = voters.len() / 2 + 1;
+        let has_witness_vote = (self.witness_status()).is_some_and(|status| status.can_take_over);
+        Some(Quorum {
+            voters,
+            lost: self.lost_voters(),
+            alive,
+            needed,
+            tolerates: (alive + usize::from(has_witness_vote)).saturating_sub(needed),
+        })
+    }
+
+    /// See [`Quorum::lost`].
+    pub(crate) fn lost_voters(&self) -> Vec<NodeName> {
+        let cx = &self.cx;
+        let Some(configuration) = cx.state.engine().map(|engine| engine.configuration()) else {
+            return Vec::new();
+        };
+        let is_lost = |&voter: &MemberId| {
+            (cx.displaced_by(voter)).is_some_and(|successor| !configuration.votes(successor))
+        };
+        let lost = configuration.voters().filter(is_lost);
+        lost.filter_map(|voter| cx.node_of(voter)).collect()
+    }
+
+    /// Names the voters that the quorum lacks, and the remedy.
+    pub(super) fn missing_quorum_reason(&self) -> String {
+        let (absent, lost) = (self.cx.absent_voters(), self.lost_voters());
+        let remedy = match lost.len() {
+            0 => "restart them, or force a new group if they are lost".into(),
+            count if count == absent.len() => {
+                "they have restarted without their data, so force a new group".into()
+            }
+            _ => format!(
+                "{} restarted without data, so restart the others or force a new group",
+                list(&lost)
+            ),
+        };
+        format!(
+            "the Raft group has no quorum without these voters: {}; {remedy}",
+            list(&absent)
+        )
+    }
+}

@@ -1,0 +1,80 @@
+//! When a node starts to accept traffic, which it then does until it stops.
+//!
+//! A platform stops an old node once a new one accepts traffic, so a node normally waits until it
+//! is ready. That protects the old nodes and their data from a release that cannot join them.
+//!
+//! Without a quorum or the witness no node becomes ready, however sound its release. A node that
+//! has reached all its peers then waits only if it is new, and one of them serves. In any other
+//! case, the wait would only keep it from the requests that need no cluster.
+
+use super::config::Voters;
+use super::message::Activity;
+use super::peers::Peer;
+use super::state::State;
+use super::{Context, Group, Hold, bootstrap};
+use crate::identity::NodeName;
+
+impl Group {
+    /// See [`View::accepts_traffic`](crate::View::accepts_traffic).
+    pub(crate) const fn accepts_traffic(&self) -> bool {
+        self.cx.accepts_traffic
+    }
+
+    pub(crate) const fn accept_traffic(&mut self) {
+        self.cx.accepts_traffic = true;
+    }
+
+    /// The voters that the settings name.
+    pub(crate) fn named_voters(&self) -> &[NodeName] {
+        match &self.cx.voters {
+            Voters::Named(names) => names,
+            Voters::Expect(_) => &[],
+        }
+    }
+
+    /// Whether this node is connected to no Raft node, and knows that others should exist.
+    pub(crate) fn is_isolated(&self) -> bool {
+        let cx = &self.cx;
+        cx.peers.announcements().next().is_none()
+            && (bootstrap::missing(cx).is_some() || !cx.absent_voters().is_empty())
+    }
+
+    /// Whether a connected member of this node's Raft group has announced that it leads.
+    pub(crate) fn is_led_elsewhere(&self) -> bool {
+        let leads = |peer: &Peer| peer.activity() == Some(Activity::Leading);
+        let mut peers = self.cx.peers.announcements().map(|(_, peer)| peer);
+        peers.any(|peer| leads(peer) && peer.group() == self.cx.state.group())
+    }
+
+    /// Whether a node that cannot get ready protects nobody by waiting. It must have reached the
+    /// `listed` nodes.
+    pub(crate) fn waits_in_vain<'a>(&self, mut listed: impl Iterator<Item = &'a NodeName>) -> bool {
+        let cx = &self.cx;
+        let peers = || cx.peers.announcements().map(|(_, peer)| peer);
+        let has_resumed = match &cx.state {
+            State::Outside(_) if bootstrap::hold(cx) == Hold::None => false,
+            State::Member(member) => !member.is_log_current && cx.is_member(),
+            _ => return false,
+        };
+        let lacks_witness = (self.witness_status()).is_some_and(|status| status.error.is_some());
+        if self.awaits_running_group() || self.is_led_elsewhere() && !lacks_witness {
+            return false;
+        }
+        // Nodes that wait together do not count as serving for one another, or the first to accept
+        // traffic would hold up the rest. A node that announces nothing may well serve.
+        let awaited_traffic = |peer: &Peer| peer.awaited_traffic;
+        let none_serves = peers().all(awaited_traffic)
+            && listed.all(|node| cx.peers.get(node).is_some_and(awaited_traffic));
+        none_serves || has_resumed || peers().any(|peer| peer.knew_name)
+    }
+}
+
+impl Context {
+    /// Whether the configuration has a member on `node` other than the one that runs there now.
+    pub(super) fn has_predecessor_of(&self, node: &NodeName) -> bool {
+        let configured =
+            (self.state.engine()).and_then(|engine| engine.configuration().member_on(node));
+        (configured.zip(self.peers.member_of(node)))
+            .is_some_and(|(earlier, current)| earlier != current)
+    }
+}
