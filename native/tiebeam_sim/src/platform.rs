@@ -27,6 +27,7 @@ mod network;
 mod node;
 mod operations;
 mod plan;
+mod pods;
 mod scenario;
 mod transitions;
 pub(crate) mod witness;

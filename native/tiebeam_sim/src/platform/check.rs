@@ -31,6 +31,8 @@ pub enum Rule {
     Isolation,
     /// A leader keeps its lease, and is replaced in time.
     Leadership,
+    /// Without a quorum every node is unhealthy, and only new nodes are kept from traffic.
+    Checks,
 }
 
 /// A broken rule.
@@ -193,6 +195,8 @@ impl World {
         self.history.groups.extend(self.nodes[id].group);
         let allowed = match self.plan.scenario {
             Scenario::TwoGroups | Scenario::Neighbour | Scenario::LastCopy => usize::MAX,
+            // An operator forces a second group.
+            Scenario::Pods if !self.plan.has_volumes => 2,
             _ => 1,
         };
         self.require(

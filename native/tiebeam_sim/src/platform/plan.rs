@@ -15,7 +15,7 @@ const SCENARIOS: [Scenario; 16] = [
     Scenario::ZoneFailure,
     Scenario::Deploys,
     Scenario::TwoGroups,
-    Scenario::Deploys,
+    Scenario::Pods,
     Scenario::LastCopy,
     Scenario::SlowDiscovery,
     Scenario::Failover,
@@ -43,6 +43,7 @@ pub(super) enum Scenario {
     LateVolume,
     FullStop,
     DeadVoter,
+    Pods,
     Witness(WitnessScenario),
 }
 
@@ -101,6 +102,7 @@ impl Plan {
             has_volumes: match scenario {
                 Scenario::LastCopy => false,
                 Scenario::Neighbour | Scenario::LateVolume | Scenario::FullStop => true,
+                Scenario::Pods => random.below(4) != 0,
                 _ => random.below(2) == 0,
             },
             renames: random.below(2) == 0,

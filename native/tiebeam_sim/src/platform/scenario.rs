@@ -32,6 +32,8 @@ impl World {
             Scenario::LateVolume => self.late_volume(),
             Scenario::FullStop => self.full_stop(),
             Scenario::DeadVoter => self.dead_voter(),
+            Scenario::Pods if self.plan.has_volumes => self.pods(),
+            Scenario::Pods => self.pods_without_volumes(),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()

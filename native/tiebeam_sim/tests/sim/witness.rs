@@ -19,20 +19,20 @@ macro_rules! mutant {
 }
 
 const MUTANTS: &[Mutant] = &[
-    mutant!(PairChangesInOneStep, 257),
+    mutant!(PairChangesInOneStep, 817),
     mutant!(DeposedVoterTakesOver, 16),
-    mutant!(TakesOverFromAnyNode, 70),
+    mutant!(TakesOverFromAnyNode, 822),
     mutant!(LostPeerBypassesWitness, 5),
-    mutant!(ConflictCountsAsSwap, 2009),
+    mutant!(ConflictCountsAsSwap, 2345),
     mutant!(BootstrapIgnoresWitness, 36),
     mutant!(ServesWithoutWitness, 20),
     mutant!(SessionOutlastsWitness, 132),
     mutant!(WitnessLeaseFromArrival, 180),
-    mutant!(FirstVoterReleases, 724),
+    mutant!(FirstVoterReleases, 772),
     mutant!(WitnessForgetsTokens, 4),
     mutant!(ReadCountsAsSwap, 8),
     mutant!(ForkPersists, 11),
-    mutant!(ForkDropsWrites, 11),
+    mutant!(ForkDropsWrites, 91),
 ];
 
 /// The events without which the runs would be vacuous.

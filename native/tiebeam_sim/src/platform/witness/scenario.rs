@@ -24,7 +24,7 @@ pub(crate) const WITNESS_SCENARIOS: [WitnessScenario; 16] = [
     WitnessScenario::FreshStart,
     WitnessScenario::Restore,
     WitnessScenario::Fork,
-    WitnessScenario::Chaos,
+    WitnessScenario::Blackout,
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +39,7 @@ pub(crate) enum WitnessScenario {
     ZoneSplit,
     Fork,
     Restore,
+    Blackout,
 }
 
 const MODES: [Mode; 5] = [
@@ -62,6 +63,7 @@ impl World {
             WitnessScenario::ZoneSplit => self.zone_split(),
             WitnessScenario::Fork => self.fork(),
             WitnessScenario::Restore => self.restore(),
+            WitnessScenario::Blackout => self.blackout(),
         }
     }
 
@@ -244,6 +246,27 @@ impl World {
         self.await_singleton(15)?;
         self.nodes[outsider].side = 0;
         self.await_ready()
+    }
+
+    /// One node or all restart in place, after an outage of the database has suspended the work.
+    fn blackout(&mut self) -> Outcome {
+        self.plan.renames = false;
+        let old = self.start_new(3);
+        self.await_ready()?;
+        self.pass(Duration::from_secs(15))?;
+        self.set_database(Mode::Absent);
+        self.pass(self.plan.witness_timeout.plus(Duration::from_secs(5)))?;
+        let count = if self.chance() { 1 } else { old.len() };
+        self.history.may_end = count > 1 && !self.plan.has_volumes;
+        old[..count].iter().for_each(|&id| self.kill(id));
+        self.pass(Duration::from_secs(1))?;
+        for &id in &old[..count] {
+            self.start(self.nodes[id].machine);
+        }
+        self.await_serving()?;
+        self.expect_new_pod_to_wait()?;
+        self.set_database(Mode::Healthy);
+        self.await_singleton(self.record_lifetime())
     }
 
     /// All members stop, crash, freeze or lose the database, and a new node starts again.
