@@ -35,7 +35,7 @@ defmodule Integration.PlatformTest do
     assert warnings(platform) == []
   end
 
-  test "a Deployment replaces diskless pods one at a time" do
+  test "a Deployment replaces its pods one at a time" do
     platform = Platform.start("Kubernetes Deployment")
 
     deploy(platform, [1, 2, 3], fn machines, _release ->
@@ -47,6 +47,16 @@ defmodule Integration.PlatformTest do
     end)
 
     assert warnings(platform) == []
+  end
+
+  test "a Deployment keeps its quorum when two containers restart in their pods" do
+    platform = Platform.start("Kubernetes Deployment")
+
+    deploy(platform, [1, 2, 3], fn [survivor | others], _release ->
+      eventually(fn -> length(voters(survivor)) == 3 end)
+      Platform.stop(platform, others, :KILL)
+      boot(platform, Enum.map(others, & &1.n), []) ++ [survivor]
+    end)
   end
 
   test "a StatefulSet returns from a crash of all pods at each other's addresses" do
