@@ -8,6 +8,8 @@ defmodule Tiebeam.RustService.Server do
 
   require Logger
 
+  alias Tiebeam.{Command, Secret}
+
   alias Tiebeam.RustService.{
     Definition,
     Distribution,
@@ -56,7 +58,14 @@ defmodule Tiebeam.RustService.Server do
 
   defp argument(definition, options, on_demand) do
     options = Map.put(Definition.options!(definition, options), :on_demand, on_demand)
+    options = if Code.can_await_module_compilation?(), do: call_functions(options), else: options
     {Definition.without_env(definition), options}
+  end
+
+  # Only the compiler's own processes can wait for a module that is not compiled yet.
+  defp call_functions(%{init_arg: init_arg, env: env} = options) do
+    init_arg = init_arg && Secret.seal(init_arg.())
+    %{options | init_arg: init_arg, env: Secret.seal(Command.Env.read!(env))}
   end
 
   @doc "Stops the server if `OnDemand` has started it. Returns whether the name is then free."
