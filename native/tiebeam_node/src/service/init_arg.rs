@@ -37,6 +37,9 @@ impl InitArg {
             None => "TIEBEAM_INIT_ARG",
         };
         let result = match &self.0 {
+            Some(term) if is_unknown(term) => Err(format!(
+                "{source} is not set; give it a value, or nil for the default"
+            )),
             Some(term) => check_keys::<T>(term)
                 .and_then(|()| from_term(term).map_err(|error| error.to_string()))
                 .map_err(|error| format!("invalid value for {source}: {error}")),
@@ -51,6 +54,12 @@ impl InitArg {
 fn receive(channel: &Channel) -> Result<Term, InitError> {
     let mut packet = frame::read_packet(&mut *channel.input.lock())?;
     Ok(decode(&frame::take(&mut packet)?.term)?)
+}
+
+/// Whether this is what the VM sends when it starts the service without its supervisor, whose
+/// options it cannot see. The reference keeps older executables from decoding it.
+fn is_unknown(term: &Term) -> bool {
+    matches!(term.as_tuple(), Some([tag, Term::Reference(_)]) if tag.is_atom("$unknown"))
 }
 
 /// Refuses the keys of a keyword list that a struct would ignore.
