@@ -235,11 +235,13 @@ defmodule Tiebeam.RustService.Call do
 
   defp check_size(size) when size + @header <= @max_bytes, do: :ok
 
-  defp check_size(size),
-    do:
-      {:failed,
-       {:system_limit,
-        "the arguments (#{size} bytes) exceed the limit of #{div(@max_bytes, 1_048_576)} MiB"}}
+  defp check_size(size) do
+    message =
+      "the encoded arguments (#{size} bytes) exceed the limit of #{@max_bytes - @header} bytes; " <>
+        "split the data over several calls, or pass the path of a file"
+
+    {:failed, {:system_limit, message}}
+  end
 
   defp decode({:encoded, bytes}) do
     case :erlang.binary_to_term(IO.iodata_to_binary(bytes)) do

@@ -148,8 +148,8 @@ defmodule Tiebeam.RustService.CallsTest do
   test "oversized arguments and deep replies name the limit" do
     os_pid = Tiebeam.RustService.os_pid(Service)
     video = List.duplicate(:binary.copy("x", 1_000_000), 270)
-    assert_raise Error, ~r/limit of 256 MiB/, fn -> Service.echo(video) end
-    assert_raise Error, ~r/limit of 256 MiB/, fn -> Enum.to_list(Service.lines(video)) end
+    assert_raise Error, ~r/limit of 268431360 bytes/, fn -> Service.echo(video) end
+    assert_raise Error, ~r/limit of 268431360 bytes/, fn -> Enum.to_list(Service.lines(video)) end
     assert [[_]] = Service.tree(1_024)
 
     for depth <- [1_025, 200_000],
