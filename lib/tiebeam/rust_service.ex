@@ -46,9 +46,10 @@ defmodule Tiebeam.RustService do
     `:pg`, `:global` and `Phoenix.PubSub`. Default: `true`.
   - `:threads` - the maximum number of calls of each blocking method that run at a time. Default:
     the number of CPUs.
-  - `:busy_poll` - whether a lone caller and the service may poll for a quick reply or request,
-    for up to 90 µs, instead of sleeping. This trades CPU time for latency. They never poll on one
-    core or under a CPU quota. Default: `true`.
+  - `:busy_poll` - whether the VM and the service may poll for a quick reply or request, for up to
+    250 µs, instead of sleeping. This trades CPU time for latency. They stop by themselves where it
+    does not pay, as on a shared core. They never poll under a CPU quota, nor does the VM while
+    processes wait for a scheduler. Default: `true`.
   - `:max_calls` - the maximum number of running and queued calls of each method. Further calls
     fail with `:overloaded`. Default: 10,000.
   - `:max_handles` - the maximum number of open handles. Default: 100,000.

@@ -1,13 +1,21 @@
 defmodule Tiebeam.RustService.BusyPoll do
   @moduledoc false
-  # Decides whether a caller polls for its reply. Waking a scheduler takes longer than a quick
-  # method, so polling pays while replies come soon and no other process needs the CPU.
+  # Decides whether the owner of a channel polls for a reply. Waking a scheduler takes longer than
+  # a quick method, so polling pays while replies come soon and nothing else needs the core.
+  #
+  # A miss doubles a penalty, and the next `penalty / 16` waits sleep immediately. A hit takes a
+  # sixteenth off. `tiebeam_node/src/service/input.rs` has the same rule.
 
-  # The moving average of the time until a reply, in microseconds.
-  @opaque t :: :atomics.atomics_ref()
+  # Maximum duration of a poll, in microseconds.
+  @max_time 250
 
-  # Maximum time for which a caller polls, in microseconds.
-  @max_time 90
+  @min_penalty 15
+  @max_penalty 16_384
+
+  # `deadline` is the end of the current poll.
+  defstruct deadline: nil, penalty: @min_penalty, skip: 0
+
+  @type t :: %__MODULE__{}
 
   @doc """
   Returns `nil` if polling would take the CPU from the service. `cpus` is the number that the
@@ -16,30 +24,43 @@ defmodule Tiebeam.RustService.BusyPoll do
   @spec new(pos_integer) :: t | nil
   def new(cpus) do
     available = with :unknown <- :erlang.system_info(:logical_processors_available), do: cpus
-    if cpus > 1 and cpus >= available and System.schedulers_online() > 1, do: :atomics.new(1, [])
+    if cpus > 1 and cpus >= available and System.schedulers_online() > 1, do: %__MODULE__{}
   end
 
-  @doc "Calls `poll` while it returns `{:error, :timeout}`, and then, or instead, `wait`."
-  @spec run(t | nil, (-> result), (-> result)) :: result when result: term
-  def run(nil, _poll, wait), do: wait.()
+  @doc "Records that a request was written."
+  @spec sent(t | nil) :: t | nil
+  def sent(%{deadline: nil, skip: 0} = poll), do: %{poll | deadline: now() + @max_time}
+  def sent(%{deadline: nil, skip: skip} = poll), do: %{poll | skip: skip - 1}
+  def sent(poll), do: poll
 
-  def run(average, poll, wait) do
-    {start, recent} = {now(), :atomics.get(average, 1)}
+  @doc "Records that a packet has arrived."
+  @spec received(t | nil) :: t | nil
+  def received(%{deadline: deadline, penalty: penalty} = poll) when deadline != nil,
+    do: %{poll | deadline: nil, penalty: penalty - div(penalty, 16)}
 
-    result =
-      if recent <= @max_time and :erlang.statistics(:total_run_queue_lengths) == 0,
-        do: poll(poll, wait, start + @max_time),
-        else: wait.()
+  def received(poll), do: poll
 
-    # Two slow replies in a row stop the polling.
-    :atomics.put(average, 1, div(3 * recent + min(now() - start, 3 * @max_time), 4))
-    result
+  @doc "Decides what an owner with an empty mailbox does."
+  @spec next(t | nil) :: :poll | {:sleep, t | nil}
+  def next(%{deadline: deadline} = poll) when deadline != nil do
+    cond do
+      not idle_vm?() ->
+        {:sleep, %{poll | deadline: nil}}
+
+      now() <= deadline ->
+        :poll
+
+      true ->
+        penalty = min(2 * poll.penalty, @max_penalty)
+        {:sleep, %__MODULE__{penalty: penalty, skip: div(penalty, 16)}}
+    end
   end
 
-  defp poll(poll, wait, deadline) do
-    with {:error, :timeout} <- poll.(),
-         do: if(now() < deadline, do: poll(poll, wait, deadline), else: wait.())
-  end
+  def next(poll), do: {:sleep, poll}
+
+  @doc "Returns whether no process waits for a scheduler."
+  @spec idle_vm?() :: boolean
+  def idle_vm?, do: :erlang.statistics(:total_run_queue_lengths) == 0
 
   defp now, do: :erlang.monotonic_time(:microsecond)
 end

@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.Call do
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
   alias Tiebeam.Net.Relay
-  alias Tiebeam.RustService.{Collector, Direct, Exit, Frame, Request, Route, Router}
+  alias Tiebeam.RustService.{Collector, Exit, Frame, Request, Route, Router}
   alias Tiebeam.RustService.{StreamBuffer, Structs}
 
   # A stream. Signals go through `:via`: the owner of the channel, or a relay. Replies go to
@@ -35,41 +35,33 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  def run(%Route{channel: owner} = route, request, deadline) do
+  def run(route, request, deadline),
+    do: run_local(route, request.function, request.arguments, request.metadata, deadline)
+
+  @doc "Like `run/3`, for a route that has a channel."
+  @spec run_local(Route.t(), atom, [term], map, Router.deadline()) :: Router.result()
+  def run_local(%Route{channel: owner} = route, function, arguments, metadata, deadline) do
     id = System.unique_integer([:positive])
-    {_bytes, size} = frame = encode(route, request, :call, id)
+    {_bytes, size} = frame = encode(route, :call, id, function, arguments, metadata)
 
-    result =
-      with :ok <- check_size(size),
-           :unavailable <- call_direct(route, request, id, frame, deadline) do
-        call_batched(owner, id, request.function, frame, deadline)
-      end
-      |> decode()
-      |> accept(route, request.arguments, deadline)
-
-    if abandoned?(result), do: cancel(%{id: id, via: owner}, 0)
-    result
-  end
-
-  # A built-in method must follow the messages about handles that are still on the channel.
-  defp call_direct(route, request, id, frame, deadline) do
-    if route.pool != nil and not request.builtin? and not cancelling?(route.channel),
-      do: Direct.call(route, id, request.function, frame, deadline),
-      else: :unavailable
+    with :ok <- check_size(size) do
+      reply = exchange(owner, id, function, frame, Router.remaining(deadline))
+      result = reply |> decode() |> accept(route, arguments, deadline)
+      if abandoned?(result), do: cancel(%{id: id, via: owner}, 0)
+      result
+    end
   end
 
   # The alias is created here and passed on by itself, so that receives skip older messages.
-  defp call_batched(owner, id, function, frame, deadline) do
-    alias = :erlang.monitor(:process, owner, alias: :demonitor)
+  defp exchange(owner, id, function, frame, timeout) do
+    alias = :erlang.monitor(:process, owner, alias: :reply_demonitor)
     send(owner, {:request, id, {alias, self(), function}, frame})
-    reply = receive_reply(alias, Router.remaining(deadline))
-    Process.demonitor(alias, [:flush])
-    flush(alias)
 
-    if match?({:encoded, _bytes}, reply) and cancelling?(owner),
-      do: Process.put(__MODULE__, cancelling() -- [owner])
-
-    reply
+    with {:failed, :timeout} = failure <- receive_reply(alias, timeout) do
+      Process.demonitor(alias, [:flush])
+      flush(alias)
+      failure
+    end
   end
 
   @doc """
@@ -191,29 +183,30 @@ defmodule Tiebeam.RustService.Call do
   end
 
   defp send_request(%Route{channel: nil} = route, call, request, kind, deadline) do
-    message = Request.message(request, kind, call.id)
+    message = {kind, call.id, self(), request.function, request.arguments, request.metadata}
 
     with :ok <- check_size(:erlang.external_size(message)),
          do: send_remote(route.dispatcher, message, deadline)
   end
 
   defp send_request(%Route{channel: owner} = route, call, request, kind, _deadline) do
-    {_bytes, size} = frame = encode(route, request, kind, call.id)
+    %{function: function, arguments: arguments, metadata: metadata} = request
+    {_bytes, size} = frame = encode(route, kind, call.id, function, arguments, metadata)
 
     with :ok <- check_size(size) do
-      send(owner, {:request, call.id, {call.alias, self(), request.function}, frame})
+      send(owner, {:request, call.id, {call.alias, self(), function}, frame})
       :ok
     end
   end
 
-  defp encode(route, request, :call, id) when route.version >= 3,
-    do: Frame.encode(:request, id, Request.compact(request))
+  defp encode(route, :call, id, function, arguments, metadata) when route.version >= 3,
+    do: Frame.encode(:request, id, List.to_tuple([function, self(), metadata | arguments]))
 
-  defp encode(route, request, :batches, id) when route.version >= 4,
-    do: Frame.encode(:stream, id, Request.compact(request))
+  defp encode(route, :batches, id, function, arguments, metadata) when route.version >= 4,
+    do: Frame.encode(:stream, id, List.to_tuple([function, self(), metadata | arguments]))
 
-  defp encode(_route, request, kind, id),
-    do: Frame.encode(:call, id, Request.message(request, kind, id))
+  defp encode(_route, kind, id, function, arguments, metadata),
+    do: Frame.encode(:call, id, {kind, id, self(), function, arguments, metadata})
 
   # An instance that is not connected has exited.
   defp send_remote(dispatcher, message, deadline) do
@@ -274,17 +267,8 @@ defmodule Tiebeam.RustService.Call do
 
   defp cancel(%{via: nil}, _kept), do: :ok
 
-  defp cancel(%{id: id, via: via}, kept) do
-    if is_integer(id) and not cancelling?(via),
-      do: Process.put(__MODULE__, [via | Enum.filter(cancelling(), &Process.alive?/1)])
-
-    send(via, {:signal, if(kept == 0, do: {:cancel, id}, else: {:cancel, id, kept})})
-  end
-
-  # The owners of the channels on which this process has sent a cancellation, and has had no reply
-  # since. Its calls take those channels, so that they cannot overtake the cancelled one.
-  defp cancelling, do: with(:undefined <- :erlang.get(__MODULE__), do: [])
-  defp cancelling?(owner), do: :lists.member(owner, cancelling())
+  defp cancel(%{id: id, via: via}, kept),
+    do: send(via, {:signal, if(kept == 0, do: {:cancel, id}, else: {:cancel, id, kept})})
 
   defp release(call, alias) do
     if call.via, do: send(call.via, :done)

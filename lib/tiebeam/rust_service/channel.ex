@@ -3,22 +3,34 @@ defmodule Tiebeam.RustService.Channel do
   # The socket of a local instance, and the calls on it. Requests that arrive together are written
   # as one packet. Callers encode and decode their own terms, so the owner only routes bytes.
 
-  alias Tiebeam.RustService.{Frame, Parts}
+  alias Tiebeam.RustService.{Frame, Uploads}
 
-  # `calls` maps an id to `{alias, caller, function}`, and `queue` holds the unwritten frames as
-  # `{id, :request | :signal, frame, size}`. `monitors` maps an id to the monitor of its caller.
-  # For a caller on another node, both the alias and the caller are its `Proxy`. `version` is that
-  # of the service's protocol, which has `parts` since 4.
+  require Uploads
+
+  # `calls` maps an id to `{alias, caller, function}`, and `monitors` to the monitor of its caller.
+  # For a caller on another node, both the alias and the caller are its `Proxy`. `parts` maps an id
+  # to its incomplete reply, as `{kind, parts, missing size}`.
+  #
+  # `queue` holds the unwritten frames as `{id, :request | :signal, frame, size}`. The socket takes
+  # at least `room` more bytes. `version` is that of the service's protocol, and `node` the name of
+  # this node that the service knows.
   defstruct socket: nil,
             version: 2,
+            node: nil,
+            max_calls: nil,
+            accepting?: false,
+            sweep?: false,
             calls: %{},
             monitors: %{},
+            parts: %{},
             queue: :queue.new(),
             bytes: 0,
-            parts: %Parts{}
+            room: 0,
+            uploads: %Uploads{}
 
   @type t :: %__MODULE__{}
   @type id :: pos_integer
+  @type call :: {reference | pid, pid, atom}
 
   # A packet ends at this size, so that the service can work while the next one is written.
   @max_batch 8_192
@@ -26,14 +38,14 @@ defmodule Tiebeam.RustService.Channel do
   # Frames stay in the queue, where they can be cancelled, while the socket has this many bytes.
   @max_unwritten 8 * 1_048_576
 
-  # Parts wait while the socket has this many bytes, which the next small call has to follow.
-  @max_unwritten_parts 1_048_576
-
   # Maximum size of the queue, in bytes. Further calls fail with `:overloaded`.
   @max_queued 1_024 * 1_048_576
 
   # The memory that a queued frame takes besides its term, in bytes.
   @overhead 256
+
+  # Callers are monitored after at most this many milliseconds, so short calls need no monitor.
+  @sweep_delay 100
 
   @spec attach(t, port) :: t
   def attach(channel, socket) do
@@ -50,6 +62,13 @@ defmodule Tiebeam.RustService.Channel do
     channel
   end
 
+  @doc "Starts to accept requests."
+  @spec accept(t) :: t
+  def accept(channel), do: announce(%{channel | accepting?: true})
+
+  # Handles contain this pid, whose encoding changes when distribution starts or stops.
+  defp announce(channel), do: control(%{channel | node: node()}, {:owner, self()})
+
   @spec control(t, term) :: t
   def control(channel, message) do
     {frame, _size} = Frame.encode(:control, 0, message)
@@ -64,20 +83,37 @@ defmodule Tiebeam.RustService.Channel do
   def queue_control(channel, message),
     do: enqueue(channel, 0, :signal, Frame.encode(:control, 0, message))
 
-  @spec request(t, id, {reference | pid, pid, atom}, Frame.encoded()) :: t
+  @doc "Queues a request. The owner later gets `:sweep`, for `sweep/1`."
+  @spec request(t, id, call, Frame.encoded()) :: t
+  def request(%{accepting?: false} = channel, _id, call, _frame),
+    do: refuse(channel, call, :not_sent)
+
+  def request(channel, id, call, frame) when channel.node != node(),
+    do: request(announce(channel), id, call, frame)
+
+  def request(%{sweep?: false} = channel, id, call, frame),
+    do: request(schedule_sweep(channel), id, call, frame)
+
   def request(channel, _id, call, {_frame, size})
-      when channel.bytes + channel.parts.bytes + size > @max_queued do
-    fail(call, :overloaded)
-    channel
+      when channel.bytes + channel.uploads.bytes + size > @max_queued,
+      do: refuse(channel, call, :overloaded)
+
+  def request(channel, id, {_alias, _caller, function} = call, {_frame, size} = frame)
+      when Uploads.is_large(size) and channel.version >= 4 do
+    # The service cannot count the calls that wait here.
+    if channel.max_calls && count_calls(channel, function) >= channel.max_calls do
+      refuse(channel, call, :overloaded)
+    else
+      uploads = Uploads.put(channel.uploads, id, function, frame)
+      %{channel | calls: Map.put(channel.calls, id, call), uploads: uploads}
+    end
   end
 
-  def request(channel, id, call, frame) do
-    channel = %{channel | calls: Map.put(channel.calls, id, call)}
+  def request(channel, id, call, frame),
+    do: enqueue(%{channel | calls: Map.put(channel.calls, id, call)}, id, :request, frame)
 
-    if channel.version >= 4 and Parts.large?(frame),
-      do: %{channel | parts: Parts.put(channel.parts, id, frame)},
-      else: enqueue(channel, id, :request, frame)
-  end
+  defp count_calls(channel, function),
+    do: Enum.count(channel.calls, &match?({_id, {_alias, _caller, ^function}}, &1))
 
   @doc "Queues demand or a cancellation. Cancelling a finished call closes its reply's handles."
   @spec signal(t, tuple) :: t
@@ -89,10 +125,10 @@ defmodule Tiebeam.RustService.Channel do
 
     cond do
       elem(message, 0) == :cancel ->
-        channel |> enqueue(id, :signal, frame) |> forget(id)
+        channel |> enqueue(id, :signal, frame) |> forget(id) |> schedule_sweep()
 
-      Parts.unsent?(channel.parts, id) ->
-        update_in(channel.parts, &Parts.put_signal(&1, id, frame))
+      is_map_key(channel.uploads.unsent, id) ->
+        update_in(channel.uploads, &Uploads.put_signal(&1, id, frame))
 
       true ->
         enqueue(channel, id, :signal, frame)
@@ -101,57 +137,74 @@ defmodule Tiebeam.RustService.Channel do
 
   def signal(channel, _message), do: channel
 
-  @doc "Passes replies to their callers, up to the first other frame. Returns the rest."
-  @spec deliver(t, [Frame.t()]) :: {t, [Frame.t()]}
-  def deliver(channel, [{kind, id, term} | frames])
-      when kind in [:call, :items] and is_map_key(channel.calls, id) do
-    %{^id => {alias, _caller, _function}} = channel.calls
-    send(alias, {alias, :encoded, term})
-    deliver(if(kind == :call, do: forget(channel, id), else: channel), frames)
-  end
+  @doc "Passes a reply to its caller, unless that has cancelled. Returns `nil` for other frames."
+  @spec deliver(t, Frame.t()) :: t | nil
+  def deliver(channel, {kind, id, term}) when kind in [:call, :items, :part] do
+    case channel.calls do
+      %{^id => _call} when kind == :part ->
+        join(channel, id, term)
 
-  def deliver(channel, [{:part, id, part} | frames]) when is_map_key(channel.calls, id) do
-    case Parts.join(channel.parts, id, part) do
-      {nil, parts} -> deliver(%{channel | parts: parts}, frames)
-      {{kind, term}, parts} -> deliver(%{channel | parts: parts}, [{kind, id, term} | frames])
+      %{^id => {alias, _caller, _function}} ->
+        send(alias, {alias, :encoded, term})
+        if kind == :call, do: forget(channel, id), else: channel
+
+      _cancelled ->
+        channel
     end
   end
 
-  def deliver(channel, [{:part, _cancelled, _part} | frames]), do: deliver(channel, frames)
-  def deliver(channel, frames), do: {channel, frames}
+  def deliver(_channel, _frame), do: nil
+
+  defp join(channel, id, part) do
+    {{kind, term, missing}, parts} =
+      case Map.pop(channel.parts, id) do
+        {nil, parts} -> {Frame.first_part(part), parts}
+        {{kind, term, missing}, parts} -> {{kind, [term, part], missing - byte_size(part)}, parts}
+      end
+
+    if missing > 0,
+      do: %{channel | parts: Map.put(parts, id, {kind, term, missing})},
+      else: deliver(%{channel | parts: parts}, {kind, id, term})
+  end
 
   @doc """
-  Writes the queued frames, and then one part of a large one. Returns `:more` after a part, so that
-  new calls can go before the next. The frames of a failed write stay queued.
+  Writes the queued frames, and then the parts for which the service is ready. The frames of a
+  failed write stay queued.
   """
-  @spec flush(t) :: {:done | :more | :full | :closed, t}
-  def flush(%{bytes: 0, parts: %{bytes: 0}} = channel), do: {:done, channel}
+  @spec flush(t) :: {:idle | :written | :full | :closed, t}
+  def flush(channel), do: flush(channel, :idle)
 
-  def flush(%{bytes: 0} = channel) do
-    with :ok <- check_room(channel.socket, @max_unwritten_parts),
-         {packet, parts} = Parts.take(channel.parts),
-         :ok <- write(channel.socket, packet),
-         do: {:more, %{channel | parts: parts}},
-         else: (failure -> {failure, channel})
-  end
+  defp flush(%{bytes: 0, uploads: %{bytes: 0}} = channel, status), do: {status, channel}
+  defp flush(%{socket: nil} = channel, _status), do: {:closed, channel}
 
-  def flush(channel) do
-    with :ok <- check_room(channel.socket, @max_unwritten),
-         {batch, bytes, queue} = take(channel.queue, channel.calls, [], 0),
-         :ok <- write(channel.socket, batch),
-         do: flush(%{channel | queue: queue, bytes: channel.bytes - bytes}),
-         else: (failure -> {failure, channel})
-  end
-
-  defp check_room(socket, max_unwritten) do
-    case socket && :erlang.port_info(socket, :queue_size) do
-      {:queue_size, size} -> if size < max_unwritten, do: :ok, else: :full
-      _closed -> :closed
+  defp flush(%{bytes: 0} = channel, status) do
+    with {packet, id, uploads} <- Uploads.take(channel.uploads),
+         :ok <- :gen_tcp.send(channel.socket, packet) do
+      # An older service does not report the start.
+      uploads = if id && channel.version < 5, do: Uploads.drop(uploads, id), else: uploads
+      flush(%{channel | uploads: uploads}, status)
+    else
+      nil -> {status, channel}
+      {:error, _reason} -> {:closed, channel}
     end
   end
 
-  defp write(socket, packet),
-    do: with({:error, _reason} <- :gen_tcp.send(socket, packet), do: :closed)
+  defp flush(%{room: room} = channel, status) when room <= 0 do
+    case :erlang.port_info(channel.socket, :queue_size) do
+      {:queue_size, size} when size >= @max_unwritten -> {:full, channel}
+      {:queue_size, size} -> flush(%{channel | room: @max_unwritten - size}, status)
+      :undefined -> {:closed, channel}
+    end
+  end
+
+  defp flush(%{bytes: bytes, room: room} = channel, _status) do
+    {batch, size, queue} = take(channel.queue, channel.calls, [], 0)
+
+    case :gen_tcp.send(channel.socket, batch) do
+      :ok -> flush(%{channel | queue: queue, bytes: bytes - size, room: room - size}, :written)
+      {:error, _reason} -> {:closed, channel}
+    end
+  end
 
   @doc """
   Drops cancelled requests from the queue, and monitors the callers of the other calls. Their
@@ -165,7 +218,12 @@ defmodule Tiebeam.RustService.Channel do
           into: monitors,
           do: {id, :erlang.monitor(:process, caller, tag: {:caller, id})}
 
-    drop_requests(%{channel | monitors: monitors}, &(not is_map_key(calls, &1)))
+    drop_requests(%{channel | monitors: monitors, sweep?: false}, &(not is_map_key(calls, &1)))
+  end
+
+  defp schedule_sweep(channel) do
+    unless channel.sweep?, do: Process.send_after(self(), :sweep, @sweep_delay)
+    %{channel | sweep?: true}
   end
 
   @doc "Refuses the calls that have not been written, so that they go to another instance."
@@ -173,14 +231,20 @@ defmodule Tiebeam.RustService.Channel do
   def refuse_queued(channel) do
     whole = for {id, :request, _frame, _size} <- :queue.to_list(channel.queue), do: id
 
-    for id <- whole ++ Parts.unsent(channel.parts),
+    for id <- whole ++ Map.keys(channel.uploads.unsent),
         call = channel.calls[id],
-        reduce: drop_requests(channel, fn _id -> true end) do
-      channel ->
-        fail(call, :not_sent)
-        forget(channel, id)
+        reduce: drop_requests(%{channel | uploads: %Uploads{}}, fn _id -> true end) do
+      channel -> channel |> refuse(call, :not_sent) |> forget(id)
     end
   end
+
+  @doc """
+  Like `refuse_queued/1`, for a service that has failed. A request that is partly written remains,
+  because its size may be the cause, and would then kill one instance after another.
+  """
+  @spec abort(t) :: t
+  def abort(%{uploads: uploads} = channel),
+    do: refuse_queued(%{channel | uploads: Uploads.drop(uploads, uploads.partial)})
 
   @doc "Closes the socket without waiting for unwritten data. The written calls remain."
   @spec close(t) :: t
@@ -190,7 +254,7 @@ defmodule Tiebeam.RustService.Channel do
       :gen_tcp.close(channel.socket)
     end
 
-    %{refuse_queued(channel) | socket: nil, queue: :queue.new(), bytes: 0}
+    %{abort(channel) | socket: nil, queue: :queue.new(), bytes: 0}
   end
 
   @doc "Returns the names of the methods that have calls."
@@ -198,10 +262,13 @@ defmodule Tiebeam.RustService.Channel do
   def functions(channel), do: for({_id, call} <- channel.calls, uniq: true, do: elem(call, 2))
 
   @spec fail_all(t, term) :: :ok
-  def fail_all(channel, reason), do: Enum.each(channel.calls, &fail(elem(&1, 1), reason))
+  def fail_all(channel, reason),
+    do: Enum.each(channel.calls, &refuse(channel, elem(&1, 1), reason))
 
-  @spec fail({reference | pid, pid, atom}, term) :: term
-  def fail({alias, _caller, _function}, reason), do: send(alias, {alias, :failed, reason})
+  defp refuse(channel, {alias, _caller, _function}, reason) do
+    send(alias, {alias, :failed, reason})
+    channel
+  end
 
   defp enqueue(channel, id, kind, {frame, size}) do
     queue = :queue.in({id, kind, frame, size + @overhead}, channel.queue)
@@ -228,10 +295,16 @@ defmodule Tiebeam.RustService.Channel do
   end
 
   defp forget(channel, id) do
-    {monitor, monitors} = Map.pop(channel.monitors, id)
-    if monitor, do: Process.demonitor(monitor)
     {call, calls} = Map.pop(channel.calls, id)
     with {proxy, proxy, _function} <- call, do: send(proxy, :done)
-    %{channel | calls: calls, monitors: monitors, parts: Parts.drop(channel.parts, id)}
+    with %{^id => monitor} <- channel.monitors, do: Process.demonitor(monitor)
+
+    %{
+      channel
+      | calls: calls,
+        monitors: Map.delete(channel.monitors, id),
+        parts: Map.delete(channel.parts, id),
+        uploads: Uploads.drop(channel.uploads, id)
+    }
   end
 end

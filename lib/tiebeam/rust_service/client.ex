@@ -2,32 +2,55 @@ defmodule Tiebeam.RustService.Client do
   @moduledoc false
   # Calls a method that has a single reply. Runs in the calling process.
 
-  alias Tiebeam.RustService.{Call, Definition, Request, Router}
+  alias Tiebeam.RustService.{Call, Definition, Handle, Request, Route, Router, Server}
   alias Tiebeam.Telemetry
 
+  # Most calls have neither options nor handles, and succeed at the local instance. They need no
+  # `Request`, and no `Router`.
   @spec call(Definition.t(), atom, [term], [term], keyword) :: term
   def call(definition, function, arguments, with_handles, options) do
-    request = Request.new!(definition, function, arguments, with_handles, options)
+    with [] <- options,
+         %Route{timeout: timeout} = route when timeout != nil <-
+           Server.instance(definition.module),
+         nil <- Handle.locate(with_handles, definition.name) do
+      span(definition, function, fn ->
+        deadline = Router.deadline(timeout)
 
-    Telemetry.span([:rust_service, :call], Request.span_metadata(request), fn ->
-      run(request, function)
-    end)
+        case Call.run_local(route, function, arguments, Request.process_metadata(), deadline) do
+          {:ok, value} ->
+            value
+
+          failure ->
+            request = Request.new!(definition, function, arguments, with_handles, [])
+            outcome = Router.resume(request, attempt(request), deadline, {route, failure})
+            unwrap!(outcome, request)
+        end
+      end)
+    else
+      _other ->
+        request = Request.new!(definition, function, arguments, with_handles, options)
+
+        span(definition, function, fn ->
+          request |> Router.run(attempt(request)) |> unwrap!(request)
+        end)
+    end
   end
 
   @doc "Calls a method of `tiebeam_node/src/service/handle/methods.rs`."
   @spec builtin(Definition.t(), :close | :give_away | :count, [term], keyword) :: term
   def builtin(definition, function, arguments, options) do
     request = Request.new!(definition, :"$#{function}", arguments, arguments, options)
-    run(%{request | builtin?: true}, function)
+    request = %{request | builtin?: true}
+    request |> Router.run(attempt(request)) |> unwrap!(%{request | function: function})
   end
 
-  defp run(request, function) do
-    case Router.run(request, &Call.run(&1, request, &2)) do
-      {_route, {:ok, value}} ->
-        value
+  defp span(definition, function, call),
+    do: Telemetry.span([:rust_service, :call], Request.span_metadata(definition, function), call)
 
-      {route, {:failed, reason}} ->
-        raise Request.exception(%{request | function: function}, route, reason)
-    end
-  end
+  defp attempt(request), do: &Call.run(&1, request, &2)
+
+  defp unwrap!({_route, {:ok, value}}, _request), do: value
+
+  defp unwrap!({route, {:failed, reason}}, request),
+    do: raise(Request.exception(request, route, reason))
 end

@@ -1,7 +1,6 @@
 defmodule Tiebeam.RustService.Frame do
   @moduledoc false
-  # The frames in a packet of the channel or a direct connection. See
-  # `tiebeam_node/src/service/frame.rs`.
+  # The frames in a packet of the channel. See `tiebeam_node/src/service/frame.rs`.
 
   @type kind :: :call | :items | :control | :log | :error_log | :request | :part
 
@@ -10,7 +9,6 @@ defmodule Tiebeam.RustService.Frame do
   @typedoc "A frame, and the size of its term."
   @type encoded :: {[binary], non_neg_integer}
 
-  @header 13
   @kinds {:call, :items, :control, :log, :error_log, :request, :part}
 
   @doc "Encodes a frame. Large binaries are not copied."
@@ -35,10 +33,6 @@ defmodule Tiebeam.RustService.Frame do
   @spec first_part(binary) :: {kind, binary, integer}
   def first_part(<<kind, _id::64, size::32, start::binary>>),
     do: {elem(@kinds, kind), start, size - byte_size(start)}
-
-  @doc "Returns the packet of a single frame."
-  @spec packet(encoded) :: iodata
-  def packet({frame, size}), do: [<<size + @header::32>> | frame]
 
   @doc "Splits a packet, and leaves the terms encoded. A malformed rest becomes `:invalid`."
   @spec split(binary) :: [t]

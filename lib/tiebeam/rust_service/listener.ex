@@ -3,8 +3,7 @@ defmodule Tiebeam.RustService.Listener do
   # A Unix socket to which a service connects once. It is in a directory that only this OS
   # user can enter, and is removed once the service has connected.
 
-  @type api :: :gen_tcp | :socket
-  @type t :: %{api: api, socket: port | :socket.socket(), path: Path.t()}
+  @type t :: %{socket: port, path: Path.t()}
 
   # The watermarks are out of reach, so a send never suspends. `Channel` bounds the queue instead.
   @options [
@@ -20,32 +19,31 @@ defmodule Tiebeam.RustService.Listener do
   @max_path 103
 
   @doc "Listens, and later sends `{:accepted, path, socket}` to the caller, which then owns it."
-  @spec open(api) :: {:ok, t} | {:error, {:start_failed, String.t()} | {:spawn_failed, atom}}
-  def open(api \\ :gen_tcp) do
+  @spec open() :: {:ok, t} | {:error, {:start_failed, String.t()} | {:spawn_failed, atom}}
+  def open do
     [tmp | others] = Enum.map(~w(TMPDIR XDG_RUNTIME_DIR RELEASE_TMP), &System.get_env/1)
-    [tmp, "/tmp", "/dev/shm" | others] |> Enum.reject(&(&1 in [nil, ""])) |> open(api, [])
+    [tmp, "/tmp", "/dev/shm" | others] |> Enum.reject(&(&1 in [nil, ""])) |> open([])
   end
 
   @spec close(t) :: :ok
-  def close(%{api: api, socket: socket, path: path}) do
+  def close(%{socket: socket, path: path}) do
     remove(path)
-    api.close(socket)
-    :ok
+    :gen_tcp.close(socket)
   end
 
-  defp open([], _api, errors) do
+  defp open([], errors) do
     {:error,
      {:start_failed,
       "failed to create a socket in #{errors |> Enum.reverse() |> Enum.join(", ")}; " <>
         "set TMPDIR to a writable directory"}}
   end
 
-  defp open([directory | others], api, errors) do
+  defp open([directory | others], errors) do
     path = Path.join([directory, "tiebeam-" <> random(), random()])
 
-    case listen(api, path) do
+    case listen(path) do
       {:ok, socket} ->
-        {listener, owner} = {%{api: api, socket: socket, path: path}, self()}
+        {listener, owner} = {%{socket: socket, path: path}, self()}
         spawn(fn -> accept(listener, owner) end)
         {:ok, listener}
 
@@ -53,16 +51,16 @@ defmodule Tiebeam.RustService.Listener do
         {:error, {:spawn_failed, reason}}
 
       {:error, reason} ->
-        open(others, api, ["#{directory} (#{reason})" | errors])
+        open(others, ["#{directory} (#{reason})" | errors])
     end
   end
 
-  defp listen(_api, path) when byte_size(path) > @max_path, do: {:error, :enametoolong}
+  defp listen(path) when byte_size(path) > @max_path, do: {:error, :enametoolong}
 
-  defp listen(api, path) do
+  defp listen(path) do
     with :ok <- File.mkdir(Path.dirname(path)) do
       with :ok <- File.chmod(Path.dirname(path), 0o700),
-           {:ok, socket} <- bind(api, path) do
+           {:ok, socket} <- :gen_tcp.listen(0, @options ++ [ifaddr: {:local, path}]) do
         {:ok, socket}
       else
         error ->
@@ -72,35 +70,15 @@ defmodule Tiebeam.RustService.Listener do
     end
   end
 
-  defp bind(:gen_tcp, path), do: :gen_tcp.listen(0, @options ++ [ifaddr: {:local, path}])
-
-  defp bind(:socket, path) do
-    with {:ok, socket} <- :socket.open(:local, :stream) do
-      with :ok <- :socket.bind(socket, %{family: :local, path: path}),
-           :ok <- :socket.listen(socket) do
-        {:ok, socket}
-      else
-        error ->
-          :socket.close(socket)
-          error
-      end
-    end
-  end
-
   # Also cleans up if the owner is killed, which closes the listener.
-  defp accept(%{api: api} = listener, owner) do
-    accepted = api.accept(listener.socket)
+  defp accept(listener, owner) do
+    accepted = :gen_tcp.accept(listener.socket)
     close(listener)
 
     with {:ok, socket} <- accepted,
-         :ok <- transfer(api, socket, owner),
+         :ok <- :gen_tcp.controlling_process(socket, owner),
          do: send(owner, {:accepted, listener.path, socket})
   end
-
-  defp transfer(:gen_tcp, socket, owner), do: :gen_tcp.controlling_process(socket, owner)
-
-  defp transfer(:socket, socket, owner),
-    do: :socket.setopt(socket, {:otp, :controlling_process}, owner)
 
   defp remove(path) do
     File.rm(path)

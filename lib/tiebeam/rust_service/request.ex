@@ -1,7 +1,6 @@
 defmodule Tiebeam.RustService.Request do
   @moduledoc false
-  # An in-flight call: its options, message and errors. The protocol is described in
-  # `tiebeam_node/src/service/dispatcher.rs`.
+  # An in-flight call: its options, metadata and errors.
 
   alias Tiebeam.Arguments
   alias Tiebeam.RustService.{Definition, Error, Exit, OnDemand, Route, Server}
@@ -68,19 +67,9 @@ defmodule Tiebeam.RustService.Request do
   defp valid?(:traceparent, traceparent), do: traceparent == nil or traceparent?(traceparent)
   defp valid?(:max_demand, demand), do: demand in 1..1_000_000
 
-  @spec message(t, :call | :stream | :batches, reference | pos_integer) :: tuple
-  def message(request, kind, id),
-    do: {kind, id, self(), request.function, request.arguments, request.metadata}
-
-  @doc "Returns the request of version 3, which ends with the arguments."
-  @spec compact(t) :: tuple
-  def compact(request),
-    do: List.to_tuple([request.function, self(), request.metadata | request.arguments])
-
-  @doc "Returns the metadata of the call's telemetry span."
-  @spec span_metadata(t) :: map
-  def span_metadata(request),
-    do: %{service: request.definition.module, function: request.function}
+  @doc "Returns the metadata of a call's telemetry span."
+  @spec span_metadata(Definition.t(), atom) :: map
+  def span_metadata(definition, function), do: %{service: definition.module, function: function}
 
   @doc "Returns the exception for a call that failed at this instance."
   @spec exception(t, Route.t() | nil, term) :: Exception.t()
@@ -113,8 +102,9 @@ defmodule Tiebeam.RustService.Request do
     }
   end
 
-  # The result is cached in the process dictionary until the metadata changes.
-  defp process_metadata do
+  @doc "Returns the `Logger` metadata for a call, which the process caches until it changes."
+  @spec process_metadata() :: map
+  def process_metadata do
     case {:logger.get_process_metadata(), Process.get(__MODULE__)} do
       {:undefined, _cached} -> %{}
       {all, {all, metadata}} -> metadata

@@ -29,8 +29,7 @@ defmodule Tiebeam.RustService.Router do
 
     case Handle.locate(request.with_handles, request.definition.name) do
       nil ->
-        with {nil, {:failed, :unavailable}} <- run(request, attempt, deadline, [], @restart_grace),
-             do: run_on_demand(request, attempt)
+        run_anywhere(request, attempt, deadline, [])
 
       instance ->
         if request.definition.module == Handle or with_same_settings([instance], request) != [],
@@ -38,6 +37,13 @@ defmodule Tiebeam.RustService.Router do
           else: {nil, {:failed, {:bad_handle, :other_instance}}}
     end
   end
+
+  @doc "Continues `run/2` for a request without handles, whose first attempt had this outcome."
+  @spec resume(Request.t(), attempt, deadline, {Route.t(), result}) :: {Route.t() | nil, result}
+  def resume(request, attempt, deadline, {route, {:failed, reason}}) when reason in @refusals,
+    do: run_anywhere(request, attempt, deadline, [{route, reason}])
+
+  def resume(_request, _attempt, _deadline, outcome), do: outcome
 
   @doc "Returns the tags with which a supervised instance registers."
   @spec tags(Definition.t(), boolean) :: [String.t()]
@@ -56,6 +62,12 @@ defmodule Tiebeam.RustService.Router do
   @spec remaining(deadline) :: timeout
   def remaining(:infinity), do: :infinity
   def remaining(deadline), do: max(deadline - now(), 0)
+
+  defp run_anywhere(request, attempt, deadline, refused) do
+    with {nil, {:failed, :unavailable}} <-
+           run(request, attempt, deadline, refused, @restart_grace),
+         do: run_on_demand(request, attempt)
+  end
 
   # The start does not count towards the timeout.
   defp run_on_demand(%{definition: definition} = request, attempt) do

@@ -9,17 +9,7 @@ defmodule Tiebeam.RustService.Server do
   require Logger
 
   alias Tiebeam.{Command, Secret}
-
-  alias Tiebeam.RustService.{
-    Definition,
-    Distribution,
-    Executable,
-    Exit,
-    Instance,
-    Log,
-    Route,
-    SocketPool
-  }
+  alias Tiebeam.RustService.{Definition, Distribution, Executable, Exit, Instance, Log, Route}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -139,24 +129,9 @@ defmodule Tiebeam.RustService.Server do
   @spec supervised?(module) :: boolean
   def supervised?(service), do: match?(%{on_demand: nil}, call_defaults(service))
 
-  @doc "Returns `call_defaults/1` and `instance/1`, which the calling process caches."
+  @doc "Returns `call_defaults/1` and `instance/1`."
   @spec local(module) :: {map | nil, Route.t() | nil}
-  def local(service) do
-    cache = Process.get(__MODULE__, %{})
-
-    with %{^service => {_defaults, route} = local} <- cache,
-         false <- SocketPool.withdrawn?(route.pool) do
-      local
-    else
-      _missing_or_outdated ->
-        local = {call_defaults(service), instance(service)}
-
-        with {%{}, %Route{pool: %SocketPool{}}} <- local,
-             do: Process.put(__MODULE__, Map.put(cache, service, local))
-
-        local
-    end
-  end
+  def local(service), do: {call_defaults(service), instance(service)}
 
   defp lookup(service, key) do
     :ets.lookup_element(service, key, 2)

@@ -133,7 +133,8 @@ defmodule Tiebeam.RustService.Streaming do
   # An enumeration can be suspended, so it does not fit into `:telemetry.span/3`.
   defp start_span(request) do
     now = System.monotonic_time()
-    metadata = Map.put(Request.span_metadata(request), :telemetry_span_context, make_ref())
+    metadata = Request.span_metadata(request.definition, request.function)
+    metadata = Map.put(metadata, :telemetry_span_context, make_ref())
     emit(:start, %{monotonic_time: now, system_time: System.system_time()}, metadata)
     {now, metadata}
   end

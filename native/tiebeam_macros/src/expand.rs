@@ -156,10 +156,12 @@ fn handler(method: &Method, is_stream: bool, is_iterator: bool) -> TokenStream {
         (false, true) => reply,
         (false, false) => quote!(__call.blocking(move || #reply).await),
     };
+    let start = (is_stream || method.is_async).then(|| quote!(__call.report_start();));
     quote_spanned! {ident.span()=>
         |__service: ::std::sync::Arc<Self>, mut __call: __tiebeam::Invocation| {
             ::std::boxed::Box::pin(async move {
                 #(let #variables = #decode;)*
+                #start
                 #body
             })
         }

@@ -400,6 +400,12 @@ impl TestService {
         vec![1; bytes].into()
     }
 
+    /// Creates `started`, waits until `gate` exists, and returns the size of the data.
+    fn upload(&self, data: &[u8], started: &Path, gate: &Path) -> usize {
+        self.download(0, started, gate);
+        data.len()
+    }
+
     /// Rust refuses this reply if the divisor is zero, and Elixir otherwise.
     fn invalid_counter(&self, divisor: f64) -> (Counter, f64, IncompleteUri) {
         (self.counter(0), 1.0 / divisor, self.incomplete())

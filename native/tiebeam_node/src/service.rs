@@ -31,7 +31,6 @@ mod channel;
 mod context;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod contract;
-mod direct;
 mod dispatcher;
 mod environment;
 mod frame;
@@ -49,6 +48,7 @@ mod memory;
 mod parent;
 mod parts;
 mod probe;
+mod readers;
 mod remote;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod reply;

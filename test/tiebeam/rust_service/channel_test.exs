@@ -1,30 +1,28 @@
 defmodule Tiebeam.RustService.ChannelTest do
   use ExUnit.Case, async: true
 
-  alias Tiebeam.RustService.{Channel, Frame, Listener}
+  alias Tiebeam.RustService.{Channel, Frame, Listener, Uploads}
 
   setup do
     {:ok, %{path: path}} = Listener.open()
     {:ok, service} = :gen_tcp.connect({:local, path}, 0, [:binary, packet: 4, active: false])
     assert_receive {:accepted, ^path, socket}
-    %{channel: Channel.attach(%Channel{version: 4}, socket), service: service}
+    channel = Channel.attach(%Channel{version: 5, node: node(), accepting?: true}, socket)
+    %{channel: channel, service: service}
   end
 
-  defp request(channel, id, bytes) do
+  defp request(channel, id, bytes, function \\ :echo) do
     frame = Frame.encode(:request, id, :binary.copy("x", bytes))
-    Channel.request(channel, id, {self(), self(), :echo}, frame)
+    Channel.request(channel, id, {self(), self(), function}, frame)
   end
 
-  # Returns the kinds and IDs of the frames that the service reads.
-  defp transfer(channel, service, flushes \\ -1)
-  defp transfer(channel, _service, 0), do: {[], channel}
-
-  defp transfer(channel, service, flushes) do
-    {status, channel} = Channel.flush(channel)
+  # Returns the kinds and IDs of the frames that the service reads, and answers its pings.
+  defp transfer(channel, service) do
+    {_status, channel} = Channel.flush(channel)
     Channel.control(channel, :end)
-    frames = read(service)
-    {rest, channel} = transfer(channel, service, if(status == :done, do: 0, else: flushes - 1))
-    {frames ++ rest, channel}
+    {pings, frames} = Enum.split_with(read(service), &(&1 == {:control, 0}))
+    uploads = Enum.reduce(pings, channel.uploads, fn _, it -> Uploads.acknowledge(it) end)
+    {frames, %{channel | uploads: uploads}}
   end
 
   defp read(service) do
@@ -36,24 +34,55 @@ defmodule Tiebeam.RustService.ChannelTest do
     end
   end
 
-  test "a request overtakes larger ones, and a signal follows its own", context do
-    channel = context.channel |> request(1, 1_000_000) |> Channel.signal({:demand, 1, 32})
-    assert {[part: 1], channel} = transfer(channel, context.service, 1)
+  defp parts(id, count), do: List.duplicate({:part, id}, count)
 
-    {frames, _channel} =
-      channel |> request(2, 300_000) |> request(3, 9) |> transfer(context.service)
+  test "large requests follow each other, and a small one overtakes them", context do
+    channel = context.channel |> request(1, 2_500_000) |> Channel.signal({:demand, 1, 32})
+    {frames, channel} = channel |> request(2, 300_000, :other) |> transfer(context.service)
+    assert frames == parts(1, 8)
 
-    assert frames == [request: 3, part: 1, part: 2, part: 1, part: 2, part: 1, call: 1]
+    {frames, _channel} = channel |> request(3, 9) |> transfer(context.service)
+    assert frames == [request: 3] ++ parts(1, 2) ++ [call: 1] ++ parts(2, 2)
+  end
+
+  test "a large request waits until those before it have started or are cancelled", context do
+    channel = Enum.reduce(1..5, context.channel, &request(&2, &1, 2_200_000))
+
+    sent = fn channel ->
+      {first, channel} = transfer(channel, context.service)
+      {second, channel} = transfer(channel, context.service)
+      {first ++ second, channel}
+    end
+
+    {frames, channel} = sent.(channel)
+    assert frames == parts(1, 9)
+    {frames, channel} = sent.(update_in(channel.uploads, &Uploads.drop(&1, 1)))
+    assert frames == parts(2, 9)
+    {frames, _channel} = sent.(Enum.reduce([3, 2], channel, &Channel.signal(&2, {:cancel, &1})))
+    assert frames == [call: 3, call: 2] ++ parts(4, 9)
   end
 
   test "a request that is partly sent can be cancelled or refused", context do
-    channel = context.channel |> request(1, 1_000_000) |> request(2, 1_000_000)
-    assert {[part: 1, part: 2], channel} = transfer(channel, context.service, 2)
+    channel = context.channel |> request(1, 3_000_000) |> request(2, 3_000_000)
+    {_frames, channel} = transfer(channel, context.service)
+    {frames, channel} = channel |> Channel.signal({:cancel, 1}) |> transfer(context.service)
+    assert frames == [call: 1] ++ parts(2, 8)
 
-    channel = channel |> Channel.signal({:cancel, 1}) |> Channel.refuse_queued()
+    assert {[], channel} = channel |> Channel.refuse_queued() |> transfer(context.service)
     assert_received {_alias, :failed, :not_sent}
-    assert {[call: 1], channel} = transfer(channel, context.service)
-    assert {channel.calls, channel.parts.outgoing} == {%{}, %{}}
+    assert {channel.calls, channel.uploads} == {%{}, %Uploads{}}
+  end
+
+  test "a request that is partly sent fails with its service", context do
+    channel = context.channel |> request(1, 3_000_000) |> request(2, 3_000_000)
+    {_frames, channel} = transfer(channel, context.service)
+    assert Map.keys(Channel.close(channel).calls) == [1]
+  end
+
+  test "a service of version 4 need not report starts", context do
+    channel = %{context.channel | version: 4} |> request(1, 2_200_000) |> request(2, 300_000)
+    {_frames, channel} = transfer(channel, context.service)
+    assert {[part: 1, part: 2, part: 2], _channel} = transfer(channel, context.service)
   end
 
   test "a service before version 4 gets whole requests", context do

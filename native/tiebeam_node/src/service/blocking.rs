@@ -1,6 +1,5 @@
 //! Runs the calls of a method that is not `async`.
 
-use std::cell::Cell;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::block_in_place;
+
+use super::readers;
 
 /// Maximum typical duration of a method that runs on the scheduler: about what the two wakeups for
 /// a thread of the blocking pool cost.
@@ -21,17 +22,9 @@ const OUTLIER: Duration = Duration::from_millis(5);
 /// holds a scheduler's thread, and those are limited.
 const BLOCKED_ITERATORS: usize = 64;
 
-thread_local! {
-    static IS_DEDICATED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Declares that this thread serves one call at a time, so that any method may block it.
-pub(super) fn dedicate_thread() {
-    IS_DEDICATED.set(true);
-}
-
-/// The threads of one method. Calls on a scheduler go to Tokio's blocking pool, unless the recent
-/// ones were quick. If such a call blocks after all, its scheduler is replaced as for any process.
+/// The threads of one method. A call runs on the thread that has read it, if it can start at once.
+/// Calls on a scheduler go to Tokio's blocking pool, unless the recent ones were quick. If such a
+/// call blocks after all, its scheduler is replaced as for any process.
 pub(super) struct Threads {
     free: Arc<Semaphore>,
     pub(super) iterators: Arc<Semaphore>,
@@ -49,16 +42,13 @@ impl Threads {
 
     /// Returns a permit to run a call on this thread at once, if that is allowed.
     pub(super) fn try_inline(&self) -> Option<SemaphorePermit<'_>> {
-        let is_allowed = IS_DEDICATED.get() || self.average.is_quick();
-        is_allowed.then(|| self.free.try_acquire().ok())?
+        let thread = self.free.try_acquire().ok()?;
+        (self.average.is_quick() || readers::step_down()).then_some(thread)
     }
 
     /// Runs a call for which [`Threads::try_inline`] has returned a permit.
     pub(super) fn run_inline<T>(&self, call: impl FnOnce() -> T) -> T {
-        block_in_place(|| match IS_DEDICATED.get() {
-            true => call(),
-            false => self.average.time(call),
-        })
+        block_in_place(|| self.average.time(call))
     }
 
     /// Runs a call once a thread is free. Returns `None` if the call was not started.

@@ -4,19 +4,20 @@
 //! | from the VM | from the service | |
 //! |---|---|---|
 //! | the init argument | | comes first, if `TIEBEAM_INIT_ARG_FOLLOWS` is set |
-//! | | `{:version, 4, cpus}` | precedes `:ready`, unless the service is of version 2 |
-//! | `{:version, 4, max_memory \| nil}` | | the answer to version 4 or later, unless the VM is older |
+//! | | `{:version, 5, cpus}` | precedes `:ready`, unless the service is of version 2 |
+//! | `{:version, 5, max_memory \| nil}` | | the answer to version 4 or later, unless the VM is older |
+//! | `:busy_poll` | | lets the service poll for [input](super::input) (since version 5) |
+//! | | `{:started, id}` | the method of a large request runs (since version 5); see [`parts`](super::parts) |
 //! | | `:watching_memory`, `:memory_exceeded` | see [`memory`](super::memory) |
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
 //! | `{:down, id}` | `{:monitor, [{id, pid \| nil}]}` | monitors the owners of handles; `nil` demonitors |
 //! | the messages of collectors | `{:forward, id, message}` | sends a message to an owner |
 //! | | `{:handles, count}` | the number of open handles has changed |
-//! | `:ping` | `:pong` | the liveness check |
+//! | `:ping` | `:pong` | the liveness check, and the acknowledgement of a part |
 //! | | `{:fault, reason}` | asks to be replaced |
-//! | `{:connect, id, path, poll?}`, `{:disconnect, id}` | | opens and closes a direct connection |
+//! | `{:connect, id, path, poll?}`, `{:disconnect, id}` | | ignored; a VM of version 3 or 4 offers further sockets, but works without them |
 //! | `:stop`, `:restart` | | drain and exit; no call follows on the channel |
-//! | | `:drained` | every call that was started and not cancelled has its reply |
 //!
 //! Writes block, so nothing queues up here and a log record survives an abort that follows it. The
 //! VM never stops reading.
@@ -34,9 +35,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use socket2::SockRef;
 
 use super::barrier::Barrier;
-use super::frame::{Kind, Packet};
+use super::frame::{Kind, Packet, part_header};
 use super::input::Input;
 use super::parts::MAX_PART;
+use super::readers;
 use crate::term::Term;
 use crate::util::sync::Mutex;
 
@@ -61,22 +63,16 @@ pub(super) struct Channel {
     writing: Mutex<Packet>,
     /// Whether the VM can join the parts of a frame.
     pub(super) accepts_parts: AtomicBool,
-    /// Held while a part is written. It is fair, so large replies take turns.
-    part_turn: tokio::sync::Mutex<()>,
-}
-
-/// Connects to a socket of the VM.
-pub(super) fn connect(path: &str) -> io::Result<Socket> {
-    let socket = Socket::connect(path)?;
-    // A smaller buffer only costs throughput.
-    let _ = SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER);
-    Ok(socket)
+    /// Held while a large reply is written, so that each is freed as early as possible.
+    large_reply: tokio::sync::Mutex<()>,
 }
 
 impl Channel {
     pub(super) fn open(path: &str) -> io::Result<()> {
-        let socket = connect(path)?;
-        let input = Mutex::new(Input::buffered(&socket, false)?);
+        let socket = Socket::connect(path)?;
+        // A smaller buffer only costs throughput.
+        let _ = SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER);
+        let input = Mutex::new(Input::buffered(&socket)?);
         CHANNEL.get_or_init(|| Self {
             socket,
             input,
@@ -84,7 +80,7 @@ impl Channel {
             next: Mutex::default(),
             writing: Mutex::default(),
             accepts_parts: AtomicBool::new(false),
-            part_turn: tokio::sync::Mutex::default(),
+            large_reply: tokio::sync::Mutex::default(),
         });
         Ok(())
     }
@@ -99,27 +95,29 @@ impl Channel {
         self.enqueue(kind, |next| next.push(kind, call, term))
     }
 
-    /// Sends a frame that is already encoded, in one piece.
-    pub(super) fn send_packet(&self, kind: Kind, reply: Packet) {
-        self.enqueue(kind, |next| next.append(reply));
-    }
-
-    /// Like [`Channel::send_packet`], but lets other frames pass a large one. If this is cancelled,
-    /// the call must be too.
+    /// Sends a frame that is already encoded, and lets other frames pass a large one. If this is
+    /// cancelled, the call must be too.
     pub(super) async fn reply(&self, kind: Kind, call: i64, reply: Packet) {
         match reply.frames().len() > MAX_PART && self.accepts_parts.load(Ordering::Relaxed) {
             true => Box::pin(self.send_parts(call, reply)).await,
-            false => self.send_packet(kind, reply),
+            false => self.enqueue(kind, |next| next.append(reply)),
         }
     }
 
     async fn send_parts(&self, call: i64, reply: Packet) {
-        // The call may be running on the reader's thread.
-        tokio::task::yield_now().await;
+        readers::step_down();
+        let _turn = self.large_reply.lock().await;
         for part in reply.frames().chunks(MAX_PART) {
-            let _turn = self.part_turn.lock().await;
-            self.enqueue(Kind::Part, |next| next.push_part(call, part));
+            self.write_part(call, part);
+            tokio::task::consume_budget().await;
         }
+    }
+
+    fn write_part(&self, call: i64, part: &[u8]) {
+        self.flush_batch();
+        let _writing = self.writing.lock();
+        self.write(&part_header(call, part.len()));
+        self.write(part);
     }
 
     fn enqueue<T>(&self, kind: Kind, push: impl FnOnce(&mut Packet) -> T) -> T {
@@ -142,28 +140,32 @@ impl Channel {
         let _ = self.send(kind, 0, term);
     }
 
-    /// Writes the replies that this thread sends during `work` as one packet.
-    pub(super) fn batch<T>(&self, work: impl FnOnce() -> T) -> T {
+    /// Writes the replies that this thread sends during `work` as one packet. Also returns whether
+    /// there were any.
+    pub(super) fn batch<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
         IS_BATCHING.set(true);
         let result = work();
         IS_BATCHING.set(false);
-        self.flush_batch();
-        result
+        (result, self.flush_batch())
     }
 
-    /// Like [`Channel::flush`], but waits for another writer only if frames are queued.
-    pub(super) fn flush_batch(&self) {
-        if !self.next.lock().bytes().is_empty() {
-            self.flush();
-        }
+    /// Like [`Channel::flush`], but waits for another writer only if frames are queued, and returns
+    /// whether they were.
+    pub(super) fn flush_batch(&self) -> bool {
+        let has_frames = !self.next.lock().bytes().is_empty();
+        has_frames.then(|| self.flush()).is_some()
     }
 
     /// Returns when all frames sent so far are written.
     pub(super) fn flush(&self) {
         let mut packet = self.writing.lock();
         std::mem::swap(&mut *packet, &mut *self.next.lock());
-        // An error means that the VM is gone, which the reader handles.
-        let _ = (&self.socket).write_all(packet.bytes());
+        self.write(packet.bytes());
         packet.clear();
+    }
+
+    fn write(&self, bytes: &[u8]) {
+        // An error means that the VM is gone, which the reader handles.
+        let _ = (&self.socket).write_all(bytes);
     }
 }

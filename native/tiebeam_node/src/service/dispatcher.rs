@@ -1,7 +1,7 @@
-//! Starts and cancels calls, whether they arrive on a socket of the VM or over distribution.
+//! Starts and cancels calls, whether they arrive on the channel or over distribution.
 //!
-//! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on a
-//! socket, and otherwise the alias that gets the replies.
+//! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on the
+//! channel, and otherwise the alias that gets the replies.
 //!
 //! | to the service | |
 //! |---|---|
@@ -47,12 +47,12 @@ use super::handle::scope::{Scope, open_deferred};
 use super::handle::table::Table;
 use super::health::Health;
 use super::invocation::{Failure, Invocation, catch_panic};
-use super::parts::MAX_PART;
+use super::readers;
 use super::reply::Format;
 use super::request::{CURRENT, Request};
 use super::responder::{CallId, Responder};
 use super::streaming::Sender;
-use crate::node::runtime::{Schedulers, Work, may_block};
+use crate::node::runtime::{Schedulers, Work};
 use crate::term::{Atom, Map, Pid, Term};
 use crate::util::sync::Mutex;
 
@@ -83,7 +83,8 @@ pub(super) struct Capacity {
     threads: Arc<Threads>,
     /// How long a call runs before it first waits.
     first_poll: Average,
-    /// Whether a call runs on the reader's thread. If it blocks, no further one does.
+    /// Whether a call runs on a reader's thread. Further ones become tasks meanwhile, which bounds
+    /// the number of those threads.
     is_inline: AtomicBool,
 }
 
@@ -113,8 +114,8 @@ struct Call {
 pub(super) struct Admitted {
     id: CallId,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Where to record the next poll. `None` after the first one, for a stream, and for a large
-    /// request, none of which may run on the reader's thread.
+    /// Where to record the next poll. `None` after the first one, and for a stream, neither of
+    /// which runs on a reader's thread.
     timed: Option<Arc<Capacity>>,
 }
 
@@ -129,7 +130,7 @@ impl Admitted {
 }
 
 pub(super) struct Dispatcher<S> {
-    /// The threads for the channel's reader and its calls.
+    /// The threads for the tasks of the channel's calls.
     pub(super) schedulers: Schedulers,
     pub(super) health: Health,
     pub(super) handles: Arc<Table>,
@@ -165,8 +166,7 @@ impl<S: Interface> Dispatcher<S> {
         let methods = definition.methods.into_iter().chain(methods::all());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Arc::new(Self {
-            // The reader sleeps on one of them.
-            schedulers: Schedulers::start(Handle::current(), cores + 1)?,
+            schedulers: Schedulers::start(Handle::current(), cores)?,
             health: Health::default(),
             handles: Table::new(definition.name, limits.handles),
             service: Arc::downgrade(service),
@@ -228,7 +228,6 @@ impl<S: Interface> Dispatcher<S> {
         frame: Frame,
         responder: Responder,
     ) -> Option<Admitted> {
-        let is_large = frame.term.len() > MAX_PART;
         let kind = match frame.kind {
             Kind::Stream => "batches",
             _ => "call",
@@ -236,9 +235,7 @@ impl<S: Interface> Dispatcher<S> {
         let (function, origin, arguments) = parse_request(frame.term)
             .map_err(|error| responder.fail(Failure::undecodable(&error)))
             .ok()?;
-        let mut call = self.start(kind, function.as_str(), arguments, origin, responder)?;
-        call.timed.take_if(|_| is_large);
-        Some(call)
+        self.start(kind, function.as_str(), arguments, origin, responder)
     }
 
     /// Admits a call, or reports its refusal to the caller.
@@ -276,12 +273,14 @@ impl<S: Interface> Dispatcher<S> {
         }
     }
 
-    /// Starts a call on this thread if its method is usually quick, and otherwise as a task.
+    /// Starts a call on the thread that has read it. It becomes a task only if it has to wait.
     pub(super) fn run(&self, mut call: Admitted) {
         if let Some(method) = call.timed.clone()
-            && method.first_poll.is_quick()
             && !method.is_inline.swap(true, Ordering::Relaxed)
         {
+            if !method.first_poll.is_quick() {
+                readers::step_down();
+            }
             let poll = self.poll_here(&mut call);
             method.is_inline.store(false, Ordering::Relaxed);
             if poll.is_ready() {
@@ -291,20 +290,12 @@ impl<S: Interface> Dispatcher<S> {
         self.spawn(call, &self.schedulers);
     }
 
-    /// Starts a call on this thread, which it may block. It becomes a task only if it has to wait.
-    pub(super) fn run_here(&self, mut call: Admitted) {
-        call.timed = None;
-        if self.poll_here(&mut call).is_pending() {
-            self.spawn(call, &self.schedulers);
-        }
-    }
-
-    /// Polls a call as its task would: inside the runtime, and with a full cooperative budget. How
-    /// a call arrived depends on the load, so it must not decide which of Tokio's functions panic.
-    /// If the call waits, its task polls it again with a real waker.
+    /// Polls a call as its task would: inside the runtime, and with a full cooperative budget. The
+    /// load decides where a call runs, so that must not decide which of Tokio's functions panic. If
+    /// the call waits, its task polls it again with a real waker.
     fn poll_here(&self, call: &mut Admitted) -> Poll<()> {
         let poll = poll_fn(|_| Poll::Ready(call.poll(&mut Context::from_waker(Waker::noop()))));
-        may_block(|| self.schedulers.runtime().block_on(poll))
+        self.schedulers.runtime().block_on(poll)
     }
 
     pub(super) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {
@@ -351,13 +342,9 @@ impl<S: Interface> Dispatcher<S> {
         self.draining.closed().await;
     }
 
-    /// Whether a caller is waiting for a call or a stream.
-    pub(super) fn has_callers(&self) -> bool {
-        !self.calls.lock().is_empty()
-    }
-
+    /// Waits until no caller waits for a call or a stream.
     pub(super) async fn callers_finished(&self) {
-        while self.has_callers() {
+        while !self.calls.lock().is_empty() {
             sleep(DRAIN_INTERVAL).await;
         }
     }
@@ -429,6 +416,7 @@ impl<S: Interface> Dispatcher<S> {
         let invocation = Invocation {
             arguments,
             request: request.clone(),
+            local: responder.local(),
             threads: Arc::clone(&capacity.threads),
             stream,
             slot: Arc::clone(&slot),

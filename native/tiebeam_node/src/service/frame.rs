@@ -1,29 +1,22 @@
-//! The framing of the channel and the direct connections.
-//! `Tiebeam.RustService.Frame` is the other side.
+//! The framing of the channel. `Tiebeam.RustService.Frame` is the other side.
 //!
 //! A packet is `<<size::32, frames::binary>>`, and a frame is
 //! `<<kind::8, call::64, size::32, term::binary>>`. The header lets the VM route a frame without
 //! decoding its term.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, Read};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use serde::ser::Error as _;
 use tiebeam_wire::value::{Error, encode_into};
 
 use crate::term::Term;
 
 /// Size of a frame without its term.
-const HEADER: usize = 13;
-
-/// Maximum size of an incoming packet: a request of 256 MiB and the batch before it.
-pub(super) const MAX_PACKET: usize = 257 << 20;
+pub(super) const HEADER: usize = 13;
 
 /// Maximum size of an outgoing term. The VM cannot read a packet of twice that size.
 const MAX_TERM: usize = 1 << 30;
-
-/// Maximum allocation for a packet before its bytes have arrived.
-const MAX_RESERVED: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -100,15 +93,6 @@ impl Packet {
         Err(error)
     }
 
-    /// Appends a part of a large frame.
-    pub(super) fn push_part(&mut self, call: i64, part: &[u8]) {
-        // A part is far below the limit of a term.
-        let _ = self.push_with(Kind::Part, call, |out| {
-            out.extend_from_slice(part);
-            Ok(())
-        });
-    }
-
     /// Appends the frames of a packet that is not empty.
     pub(super) fn append(&mut self, other: Self) {
         if self.0.is_empty() && other.0.len() > self.0.capacity() {
@@ -140,49 +124,46 @@ impl Packet {
     }
 }
 
-/// Reads a packet, and returns its frames.
-pub(super) fn read_packet(input: &mut impl Read) -> io::Result<Bytes> {
-    let mut size = [0; 4];
-    input.read_exact(&mut size)?;
-    let size = u32::from_be_bytes(size) as usize;
-    if size > MAX_PACKET {
-        return Err(io::Error::new(ErrorKind::InvalidData, "oversized packet"));
-    }
-    let mut packet = Vec::with_capacity(size.min(MAX_RESERVED));
-    match input.take(size as u64).read_to_end(&mut packet)? == size {
-        true => Ok(packet.into()),
-        false => Err(ErrorKind::UnexpectedEof.into()),
-    }
+/// The start of a packet whose only frame is a part of this size.
+pub(super) fn part_header(call: i64, size: usize) -> [u8; 4 + HEADER] {
+    let mut header = [0; 4 + HEADER];
+    let mut out = &mut header[..];
+    out.put_u32((HEADER + size) as u32);
+    out.put_u8(Kind::Part as u8);
+    out.put_i64(call);
+    out.put_u32(size as u32);
+    header
 }
 
-/// The size of the frame that begins with these bytes, if they include its header.
-pub(super) fn size(start: &[u8]) -> Option<usize> {
-    let &[.., a, b, c, d] = start.first_chunk::<HEADER>()?;
-    Some(HEADER.saturating_add(u32::from_be_bytes([a, b, c, d]) as usize))
+#[derive(Clone, Copy)]
+pub(super) struct Header {
+    pub(super) kind: Kind,
+    pub(super) call: i64,
+    /// The size of the term.
+    pub(super) size: usize,
 }
 
-/// Removes the first frame.
-pub(super) fn take(frames: &mut Bytes) -> io::Result<Frame> {
-    let kind = match frames.try_get_u8()? {
-        kind if kind == Kind::Request as u8 => Kind::Request,
-        kind if kind == Kind::Part as u8 => Kind::Part,
-        kind if kind == Kind::Stream as u8 => Kind::Stream,
-        kind if kind == Kind::Control as u8 => Kind::Control,
-        _ => Kind::Call,
-    };
-    let (call, size) = (frames.try_get_i64()?, frames.try_get_u32()? as usize);
-    if size > frames.len() {
-        return Err(io::Error::new(ErrorKind::InvalidData, "truncated frame"));
+impl Header {
+    pub(super) fn read(input: &mut impl Read) -> io::Result<Self> {
+        let mut header = [0; HEADER];
+        input.read_exact(&mut header)?;
+        let mut header = &header[..];
+        let kind = match header.get_u8() {
+            kind if kind == Kind::Request as u8 => Kind::Request,
+            kind if kind == Kind::Part as u8 => Kind::Part,
+            kind if kind == Kind::Stream as u8 => Kind::Stream,
+            kind if kind == Kind::Control as u8 => Kind::Control,
+            _ => Kind::Call,
+        };
+        let (call, size) = (header.get_i64(), header.get_u32() as usize);
+        Ok(Self { kind, call, size })
     }
-    let term = frames.split_to(size);
-    Ok(Frame { kind, call, term })
 }
 
 #[cfg(test)]
 mod tests {
-    use tiebeam_wire::decode::decode;
-
     use super::*;
+    use crate::service::parts::tests::read;
 
     fn packet() -> Packet {
         let mut packet = Packet::default();
@@ -194,18 +175,6 @@ mod tests {
         other.push(Kind::Control, 0, &Term::atom("ping")).unwrap();
         packet.append(other);
         packet
-    }
-
-    fn read(mut input: &[u8]) -> io::Result<Vec<(Kind, i64, Option<Term>)>> {
-        let mut all = Vec::new();
-        while !input.is_empty() {
-            let mut frames = read_packet(&mut input)?;
-            while !frames.is_empty() {
-                let frame = take(&mut frames)?;
-                all.push((frame.kind, frame.call, decode(&frame.term).ok()));
-            }
-        }
-        Ok(all)
     }
 
     #[test]

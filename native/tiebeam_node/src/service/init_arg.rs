@@ -8,7 +8,8 @@ use tiebeam_wire::decode::decode;
 use super::channel::Channel;
 use super::environment::Variables;
 use super::lifecycle::InitError;
-use super::{frame, probe};
+use super::parts::Frames;
+use super::probe;
 use crate::term::{Map, Term, from_term};
 
 pub(super) struct InitArg(Option<Term>);
@@ -52,8 +53,8 @@ impl InitArg {
 }
 
 fn receive(channel: &Channel) -> Result<Term, InitError> {
-    let mut packet = frame::read_packet(&mut *channel.input.lock())?;
-    Ok(decode(&frame::take(&mut packet)?.term)?)
+    let frame = Frames::default().read(&mut *channel.input.lock())?;
+    Ok(decode(&frame.ok_or("incomplete frame")?.term)?)
 }
 
 /// Whether this is what the VM sends when it starts the service without its supervisor, whose

@@ -17,6 +17,7 @@ use super::arguments::Arguments;
 use super::blocking::Threads;
 use super::reply::Reply;
 use super::request::{CURRENT, Request};
+use super::responder::Local;
 use super::streaming::Sender;
 use crate::node::runtime::may_block;
 use crate::term::Term;
@@ -110,6 +111,7 @@ impl From<Failure> for Term {
 pub struct Invocation {
     pub(super) arguments: Arguments,
     pub(super) request: Request,
+    pub(super) local: Option<Local>,
     pub(super) threads: Arc<Threads>,
     pub(super) stream: Option<Arc<Sender>>,
     /// Counts the call towards its method's limit.
@@ -132,12 +134,21 @@ impl Invocation {
         }
     }
 
+    /// Precedes a method that needs no thread of its own.
+    pub fn report_start(&self) {
+        self.local.inspect(|local| local.report_start());
+    }
+
     /// Runs a blocking method once one of its threads is free.
     pub async fn blocking(self, method: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
+        let local = self.local;
         // The caller of a cancelled call may have made a later one, which must not be overtaken.
-        let unless_cancelled = |request: &Request| match request.is_cancelled() {
+        let unless_cancelled = move |request: &Request| match request.is_cancelled() {
             true => Err(Failure::Draining),
-            false => method(),
+            false => {
+                local.inspect(|local| local.report_start());
+                method()
+            }
         };
         if let Some(_thread) = self.threads.try_inline() {
             return self.threads.run_inline(|| unless_cancelled(&self.request));

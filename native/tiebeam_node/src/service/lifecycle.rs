@@ -214,7 +214,7 @@ async fn accept_calls<S: Interface>(
         node.set_starting(false);
     }
     if let Some(channel) = Channel::get() {
-        local::start(channel, Arc::clone(&dispatcher), stop.clone());
+        local::start(channel, Arc::clone(&dispatcher), stop.clone())?;
         report(
             channel,
             "ready",
@@ -267,11 +267,6 @@ async fn accept_calls<S: Interface>(
     };
     let start = Instant::now();
     let drained = tokio::join!(timeout(limit, drain(&dispatcher, reason, limit)), others);
-    if let Some(channel) = Channel::get()
-        && !dispatcher.has_callers()
-    {
-        channel.report(Kind::Control, &Term::atom("drained"));
-    }
     let drop_time = match reason {
         Stop::Shutdown => limit.saturating_sub(start.elapsed()).max(RESTART_GRACE),
         Stop::Restart => RESTART_GRACE,

@@ -1,35 +1,27 @@
 //! Reads the channel, and passes its calls to the dispatcher.
-//!
-//! A quick call runs on the thread that read it, which saves a wakeup. Each turn of the reader
-//! first queues the next one, so if a call blocks after all, the schedulers' watchdog moves the
-//! reader to another thread.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tiebeam_wire::decode::decode;
 use tokio::sync::watch;
 
 use super::channel::Channel;
-use super::direct::Connections;
 use super::dispatcher::{Admitted, Dispatcher, ignored};
-use super::frame::{self, Frame, Kind};
+use super::frame::{Frame, Kind};
 use super::handle::table::{Table, Transport};
 use super::invocation::Failure;
-use super::parts::Parts;
-use super::responder::Responder;
+use super::parts::{Frames, MAX_PART};
+use super::readers::{self, Readers};
+use super::responder::{Local, Responder};
 use super::{Interface, memory};
 use crate::term::Term;
 use crate::util::sync::Mutex;
 
-/// Version of the call protocol on the sockets of the VM.
-const VERSION: i64 = 4;
-
-/// Maximum number of frames per turn, so that the VM can handle replies while more calls run.
-const MAX_FRAMES: usize = 32;
+/// Version of the call protocol on the channel.
+const VERSION: i64 = 5;
 
 /// Minimum time between two reports of the number of handles.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,10 +37,8 @@ pub(super) enum Stop {
 struct Reader<S> {
     channel: &'static Channel,
     dispatcher: Arc<Dispatcher<S>>,
-    connections: Connections,
-    /// The rest of the last packet.
-    frames: Mutex<Bytes>,
-    parts: Mutex<Parts>,
+    may_poll: AtomicBool,
+    frames: Mutex<Frames>,
     stop: watch::Sender<Option<Stop>>,
 }
 
@@ -57,7 +47,7 @@ pub(super) fn start<S: Interface>(
     channel: &'static Channel,
     dispatcher: Arc<Dispatcher<S>>,
     stop: watch::Sender<Option<Stop>>,
-) {
+) -> io::Result<()> {
     // A CPU quota lowers this number.
     let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     let version = [Term::atom("version"), VERSION.into(), cpus.into()];
@@ -66,16 +56,19 @@ pub(super) fn start<S: Interface>(
     let owners = report_owners(channel, Arc::clone(handles));
     dispatcher.schedulers.spawn(owners).detach();
     tokio::spawn(report_count(channel, handles.count()));
-    let frames = Mutex::default();
-    Arc::new(Reader {
+    let reader = Reader {
         channel,
         dispatcher,
-        connections: Connections::default(),
-        frames,
-        parts: Mutex::default(),
+        may_poll: AtomicBool::new(false),
+        frames: Mutex::default(),
         stop,
+    };
+    Readers::start(move |readers| {
+        if let Err(error) = reader.lead(readers) {
+            tracing::error!("failed to read from the supervisor: {error}");
+            std::process::exit(1);
+        }
     })
-    .queue_turn();
 }
 
 /// Has the VM monitor the owners of handles, and pass requests to those that are collectors.
@@ -104,53 +97,50 @@ async fn report_count(channel: &Channel, mut count: watch::Receiver<usize>) {
 }
 
 impl<S: Interface> Reader<S> {
-    fn queue_turn(self: &Arc<Self>) {
-        let reader = Arc::clone(self);
-        let turn = async move {
-            if let Err(error) = reader.turn() {
-                tracing::error!("failed to read from the supervisor: {error}");
-                std::process::exit(1);
-            }
-        };
-        self.dispatcher.schedulers.spawn(turn).detach();
-    }
-
-    fn turn(self: &Arc<Self>) -> io::Result<()> {
-        // The previous turn may be blocked, with replies in its batch.
+    /// Handles packets while this thread is the leader.
+    fn lead(&self, readers: &'static Readers) -> io::Result<()> {
+        let _runtime = self.dispatcher.schedulers.runtime().enter();
+        // The previous leader may be blocked, with replies in its batch.
         self.channel.flush_batch();
-        if self.frames.lock().is_empty() {
-            let packet = frame::read_packet(&mut *self.channel.input.lock())?;
-            *self.frames.lock() = packet;
+        loop {
+            let (is_leader, has_replied) = self.channel.batch(|| self.handle_packet(readers));
+            if !is_leader? {
+                return Ok(());
+            }
+            // Without a reply, no caller is about to call again, and a method may need the core.
+            let may_poll = has_replied && self.may_poll.load(Ordering::Relaxed);
+            self.channel.input.lock().get_mut().may_poll = may_poll;
         }
-        let mut is_next_queued = false;
-        let mut queue_next = || {
-            if !std::mem::replace(&mut is_next_queued, true) {
-                self.queue_turn();
-            }
-        };
-        self.channel.batch(|| {
-            for _ in 0..MAX_FRAMES {
-                // The lock keeps the messages in order while turns overlap.
-                let mut frames = self.frames.lock();
-                if frames.is_empty() {
-                    break;
-                }
-                let frame = self.parts.lock().join(frame::take(&mut frames)?)?;
-                let call = frame.and_then(|frame| self.handle(frame));
-                drop(frames);
-                if let Some(call) = call {
-                    queue_next();
-                    self.dispatcher.run(call);
-                }
-            }
-            io::Result::Ok(())
-        })?;
-        queue_next();
-        Ok(())
     }
 
-    fn handle(&self, frame: Frame) -> Option<Admitted> {
-        let responder = Responder::Local(self.channel, frame.call);
+    /// Handles a packet, or its rest. Returns `false` if another thread has taken it over.
+    fn handle_packet(&self, readers: &'static Readers) -> io::Result<bool> {
+        loop {
+            let mut frames = self.frames.lock();
+            let frame = frames.read(&mut *self.channel.input.lock())?;
+            let has_more = frames.is_within_packet();
+            drop(frames);
+            let is_large = frame.as_ref().is_some_and(|it| it.term.len() > MAX_PART);
+            let run = |call| {
+                if is_large {
+                    readers::step_down();
+                }
+                self.dispatcher.run(call);
+            };
+            let call = frame.and_then(|frame| self.handle(frame, is_large));
+            let is_leader = call.is_none_or(|call| readers.run(|| run(call)));
+            if !is_leader || !has_more {
+                return Ok(is_leader);
+            }
+        }
+    }
+
+    fn handle(&self, frame: Frame, is_large: bool) -> Option<Admitted> {
+        let responder = Responder::Local(Local {
+            channel: self.channel,
+            call: frame.call,
+            is_large,
+        });
         if let Kind::Request | Kind::Stream = frame.kind {
             return self.dispatcher.request(frame, responder);
         }
@@ -186,16 +176,8 @@ impl<S: Interface> Reader<S> {
                 barrier.owner.get_or_init(|| pid.clone());
                 *handles.channel.lock() = Some(pid.clone());
             }
-            ("connect", [Term::Integer(id), Term::Binary(path), may_poll]) => {
-                let (path, may_poll) = (String::from_utf8_lossy(path), may_poll.is_atom("true"));
-                let connected =
-                    self.connections
-                        .connect(*id, &path, may_poll, self.channel, &self.dispatcher);
-                if let Err(error) = connected {
-                    tracing::warn!("failed to open a direct connection, calls are slower: {error}");
-                }
-            }
-            ("disconnect", [Term::Integer(id)]) => self.connections.disconnect(*id),
+            ("busy_poll", []) => self.may_poll.store(true, Ordering::Relaxed),
+            ("connect" | "disconnect", _) => {}
             ("down", [Term::Integer(owner)]) => handles.owner_exited(owner.unsigned_abs()),
             ("synced", [Term::Integer(count)]) => barrier.confirm(count.unsigned_abs()),
             _ if handles.handle(Transport::Channel, message) => {}

@@ -1,85 +1,133 @@
-//! Large frames cross the channel in parts, so that other frames can pass between them.
-//! `Tiebeam.RustService.Parts` is the other side.
+//! Reads the frames of the channel. Large ones cross it in parts, so that other frames can pass
+//! between them. `Tiebeam.RustService.Uploads` is the other side.
 //!
-//! The parts of a call concatenate to one whole frame, with its header. Any other frame of that
-//! call, such as a cancellation, discards an incomplete one.
+//! The parts of a call concatenate to one whole frame, whose header is in the first. Any other
+//! frame of that call, such as a cancellation, discards an incomplete one.
+//!
+//! The VM sends one large request at a time, and holds back further ones for a method until the
+//! service reports that the earlier ones have started. A VM of version 4 interleaves them.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 
-use bytes::Bytes;
 use foldhash::HashMap;
 
-use super::frame::{self, Frame, Kind, MAX_PACKET};
+use super::frame::{Frame, HEADER, Header, Kind};
 
 /// Maximum size of a part in bytes, and of a frame that is sent whole.
 pub(super) const MAX_PART: usize = 256 << 10;
 
-/// The incomplete frames, by call.
-#[derive(Default)]
-pub(super) struct Parts(HashMap<i64, Vec<u8>>);
+/// Maximum size of an incoming term: a request of 256 MiB.
+const MAX_TERM: usize = 256 << 20;
 
-impl Parts {
-    /// Returns a whole frame as it is, and the joined one for a last part.
-    pub(super) fn join(&mut self, frame: Frame) -> io::Result<Option<Frame>> {
-        let mut bytes = self.0.remove(&frame.call).unwrap_or_default();
-        if frame.kind != Kind::Part {
-            return Ok(Some(frame));
-        }
-        bytes.extend_from_slice(&frame.term);
-        match frame::size(&bytes) {
-            Some(size) if size > MAX_PACKET => {
-                Err(io::Error::new(ErrorKind::InvalidData, "oversized frame"))
-            }
-            Some(size) if size <= bytes.len() => frame::take(&mut Bytes::from(bytes)).map(Some),
-            _ => {
-                self.0.insert(frame.call, bytes);
-                Ok(None)
-            }
-        }
+/// Maximum allocation for a term before its bytes have arrived.
+const MAX_RESERVED: usize = 16 << 20;
+
+pub(super) trait Source: Read + Sized {
+    /// Appends `size` bytes, or fewer at the end of the input. Returns their number.
+    fn append(&mut self, size: usize, out: &mut Vec<u8>) -> io::Result<usize> {
+        self.take(size as u64).read_to_end(out)
     }
 }
 
+#[derive(Default)]
+pub(super) struct Frames {
+    /// The size of the rest of the current packet.
+    unread: usize,
+    /// The frames that lack parts, by call.
+    incomplete: HashMap<i64, (Header, Vec<u8>)>,
+}
+
+impl Frames {
+    pub(super) fn is_within_packet(&self) -> bool {
+        self.unread > 0
+    }
+
+    /// Reads a frame. Returns `None` for an empty packet, and for a part that is not the last.
+    pub(super) fn read(&mut self, input: &mut impl Source) -> io::Result<Option<Frame>> {
+        if self.unread == 0 {
+            let mut size = [0; 4];
+            input.read_exact(&mut size)?;
+            self.unread = u32::from_be_bytes(size) as usize;
+            if self.unread == 0 {
+                return Ok(None);
+            }
+        }
+        let outer = Header::read(input)?;
+        self.unread = subtract(subtract(self.unread, HEADER)?, outer.size)?;
+        let (size, (header, mut term)) = match (outer.kind, self.incomplete.remove(&outer.call)) {
+            (Kind::Part, Some(frame)) => (outer.size, frame),
+            (Kind::Part, None) => (subtract(outer.size, HEADER)?, begin(Header::read(input)?)?),
+            _ => (outer.size, begin(outer)?),
+        };
+        let missing = subtract(header.size - term.len(), size)?;
+        if input.append(size, &mut term)? < size {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        if missing > 0 {
+            self.incomplete.insert(outer.call, (header, term));
+            return Ok(None);
+        }
+        let (kind, call, term) = (header.kind, header.call, term.into());
+        Ok(Some(Frame { kind, call, term }))
+    }
+}
+
+fn begin(header: Header) -> io::Result<(Header, Vec<u8>)> {
+    subtract(MAX_TERM, header.size)?;
+    Ok((header, Vec::with_capacity(header.size.min(MAX_RESERVED))))
+}
+
+fn subtract(room: usize, size: usize) -> io::Result<usize> {
+    room.checked_sub(size)
+        .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "oversized frame"))
+}
+
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use tiebeam_wire::decode::decode;
+
     use super::*;
-    use crate::service::frame::Packet;
+    use crate::service::frame::{Packet, part_header};
     use crate::term::Term;
 
-    fn split(call: i64, size: usize) -> Vec<Frame> {
-        let packet = Packet::of(Kind::Request, call, &Term::from(call)).unwrap();
-        let part = |bytes| Frame {
-            kind: Kind::Part,
-            call,
-            term: Bytes::copy_from_slice(bytes),
-        };
+    impl Source for &[u8] {}
+
+    pub(in crate::service) fn read(mut input: &[u8]) -> io::Result<Vec<(Kind, i64, Option<Term>)>> {
+        let (mut frames, mut all) = (Frames::default(), Vec::new());
+        while !input.is_empty() || frames.is_within_packet() {
+            let frame = frames.read(&mut input)?;
+            all.extend(frame.map(|it| (it.kind, it.call, decode(&it.term).ok())));
+        }
+        Ok(all)
+    }
+
+    fn split(call: i64, size: usize) -> Vec<Vec<u8>> {
+        let packet = Packet::of(Kind::Request, call, &"x".repeat(40).into()).unwrap();
+        let part = |bytes: &[u8]| [&part_header(call, bytes.len()), bytes].concat();
         packet.frames().chunks(size).map(part).collect()
     }
 
     #[test]
     fn interleaved_parts_are_joined() {
-        for size in 1..=16 {
-            let mut parts = Parts::default();
-            let frames = split(1, size).into_iter().zip(split(2, size));
-            let frames = frames.flat_map(<[_; 2]>::from);
-            let joined = frames.filter_map(|frame| parts.join(frame).unwrap());
-            let joined: Vec<_> = joined.map(|it| (it.kind, it.call, it.term[2])).collect();
-            assert_eq!(joined, [(Kind::Request, 1, 1), (Kind::Request, 2, 2)]);
-            assert!(parts.0.is_empty());
+        for size in HEADER..64 {
+            let packets = split(1, size).into_iter().zip(split(2, size));
+            let input: Vec<_> = packets.flat_map(<[_; 2]>::from).flatten().collect();
+            let expected = [1, 2].map(|call| (Kind::Request, call, Some("x".repeat(40).into())));
+            assert_eq!(read(&input).unwrap(), expected);
         }
     }
 
     #[test]
     fn whole_frame_discards_parts() {
-        let mut parts = Parts::default();
-        assert!(parts.join(split(1, 14).remove(0)).unwrap().is_none());
-        let (kind, call, term) = (Kind::Call, 1, Bytes::new());
-        assert!(parts.join(Frame { kind, call, term }).unwrap().is_some());
-        assert!(parts.0.is_empty());
+        let (mut frames, cancel) = (Frames::default(), Packet::of(Kind::Call, 1, &1.into()));
+        assert!(frames.read(&mut &split(1, 14)[0][..]).unwrap().is_none());
+        assert!(frames.read(&mut cancel.unwrap().bytes()).unwrap().is_some());
+        assert!(frames.incomplete.is_empty());
     }
 
     #[test]
     fn oversized_frame_is_error() {
-        let (kind, call, term) = (Kind::Part, 1, Bytes::from_static(&[255; 13]));
-        assert!(Parts::default().join(Frame { kind, call, term }).is_err());
+        assert!(read(&[&part_header(1, HEADER)[..], &[255; HEADER]].concat()).is_err());
+        assert!(read(&[&split(1, 14)[0][..], &split(1, 64)[0]].concat()).is_err());
     }
 }

@@ -6,7 +6,6 @@ use tracing::warn;
 
 use super::batch::Batch;
 use super::channel::Channel;
-use super::direct::Connection;
 use super::frame::{Kind, Packet};
 use super::invocation::{Failure, Outcome};
 use super::reply::{Body, Reply};
@@ -21,10 +20,28 @@ pub(super) enum CallId {
     Rpc(Pid),
 }
 
+/// A call on the channel.
+#[derive(Clone, Copy)]
+pub(super) struct Local {
+    pub(super) channel: &'static Channel,
+    pub(super) call: i64,
+    /// Whether its request has arrived in [parts](super::parts).
+    pub(super) is_large: bool,
+}
+
+impl Local {
+    /// Lets the VM send the method's next large request.
+    pub(super) fn report_start(self) {
+        if self.is_large {
+            let message = Term::tuple([Term::atom("started"), self.call.into()]);
+            self.channel.report(Kind::Control, &message);
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(super) enum Responder {
-    Local(&'static Channel, i64),
-    Direct(Arc<Connection>, i64),
+    Local(Local),
     Remote(Node, Reference),
     Rpc(Arc<Collector>),
 }
@@ -32,20 +49,24 @@ pub(super) enum Responder {
 impl Responder {
     pub(super) fn id(&self) -> CallId {
         match self {
-            Self::Local(_, call) | Self::Direct(_, call) => CallId::Local(*call),
+            Self::Local(local) => CallId::Local(local.call),
             Self::Remote(_, alias) => CallId::Remote(alias.clone()),
             Self::Rpc(collector) => CallId::Rpc(collector.process.clone()),
+        }
+    }
+
+    pub(super) fn local(&self) -> Option<Local> {
+        match self {
+            Self::Local(local) => Some(*local),
+            _ => None,
         }
     }
 
     /// Reports a failure without waiting for the connection.
     pub(super) fn fail(&self, failure: Failure) {
         let sent = match self {
-            Self::Local(channel, call) => {
+            Self::Local(Local { channel, call, .. }) => {
                 channel.send(Kind::Call, *call, &message(*call, "failed", failure.into()))
-            }
-            Self::Direct(connection, call) => {
-                send_direct(connection, *call, "failed", failure.into())
             }
             Self::Remote(node, alias) => {
                 send(node, alias, message(alias, "failed", failure.into()))
@@ -64,15 +85,10 @@ impl Responder {
                 before_send();
                 return collector.finish(outcome);
             }
-            (Self::Local(channel, call), Ok(Reply(Body::Packet(reply)))) => {
+            (Self::Local(Local { channel, call, .. }), Ok(Reply(Body::Packet(reply)))) => {
                 channel.barrier.wait().await;
                 before_send();
                 return channel.reply(Kind::Call, *call, reply).await;
-            }
-            (Self::Direct(connection, _), Ok(Reply(Body::Packet(reply)))) => {
-                connection.channel.barrier.wait().await;
-                before_send();
-                return connection.send(reply);
             }
             (_, outcome) => match outcome.and_then(Reply::into_term) {
                 Ok(value) => ("ok", value),
@@ -91,7 +107,7 @@ impl Responder {
 
     pub(super) async fn send_batch(&self, batch: Batch) -> Result<(), String> {
         match self {
-            Self::Local(channel, call) if batch.is_encoded() => {
+            Self::Local(Local { channel, call, .. }) if batch.is_encoded() => {
                 let items = batch
                     .into_packet(*call)
                     .map_err(|error| error.to_string())?;
@@ -114,17 +130,12 @@ impl Responder {
         before_send: impl FnOnce(),
     ) -> Result<(), String> {
         match self {
-            Self::Local(channel, call) => {
+            Self::Local(Local { channel, call, .. }) => {
                 let reply = Packet::of(kind, *call, &message(*call, tag, value));
                 channel.barrier.wait().await;
                 before_send();
                 channel.reply(kind, *call, reply?).await;
                 Ok(())
-            }
-            Self::Direct(connection, call) => {
-                connection.channel.barrier.wait().await;
-                before_send();
-                send_direct(connection, *call, tag, value)
             }
             Self::Remote(node, alias) => {
                 let (router, to) = (node.router(), alias.clone().into());
@@ -143,11 +154,6 @@ impl Responder {
 fn send(node: &Node, alias: &Reference, message: Term) -> Result<(), String> {
     node.send(alias.clone(), message)
         .map_err(|error| error.to_string())
-}
-
-fn send_direct(to: &Connection, call: i64, tag: &'static str, value: Term) -> Result<(), String> {
-    to.send(Packet::of(Kind::Call, call, &message(call, tag, value))?);
-    Ok(())
 }
 
 fn message(id: impl Into<Term>, tag: &'static str, value: Term) -> Term {

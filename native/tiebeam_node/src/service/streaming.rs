@@ -46,7 +46,7 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) fn new(responder: Responder, schedulers: &Schedulers, is_batched: bool) -> Self {
         let schedulers = match &responder {
-            Responder::Local(..) | Responder::Direct(..) | Responder::Rpc(_) => schedulers,
+            Responder::Local(_) | Responder::Rpc(_) => schedulers,
             Responder::Remote(node, _) => node.runtime().schedulers(),
         };
         Self {

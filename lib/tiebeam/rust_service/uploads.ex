@@ -1,0 +1,132 @@
+defmodule Tiebeam.RustService.Uploads do
+  @moduledoc false
+  # The large requests of a channel. They cross it one after another, in parts, so that other
+  # frames can pass between them. `tiebeam_node/src/service/parts.rs` is the other side.
+  #
+  # A request is held while earlier ones for its method have yet to start. A burst thus waits here,
+  # where it shares its callers' binaries, and delays no other method.
+
+  alias Tiebeam.RustService.Frame
+
+  # A request moves from its method's queue in `held` to `ready`, and is then in `unstarted` as
+  # `{function, size}`. Until its last part is written, it is also in `unsent`, as
+  # `%{function, size, binaries, signals}`, and counts towards `bytes`. `partial` is the one whose
+  # first part is written.
+  defstruct held: %{},
+            ready: :queue.new(),
+            unstarted: %{},
+            unsent: %{},
+            bytes: 0,
+            partial: nil,
+            unacknowledged: 0
+
+  @type t :: %__MODULE__{}
+  @type id :: pos_integer
+
+  # Maximum size of a part in bytes, and of a frame that is sent whole.
+  @max_part 262_144
+
+  # Maximum number of parts that the service has not read, which a small call has to follow.
+  @window 8
+
+  # A method gets no further request while this many bytes of them have not started. It has the
+  # next one ready when a thread becomes free.
+  @max_unstarted 2 * 1_048_576
+
+  @doc "Whether a term of this size is sent in parts."
+  defguard is_large(size) when size > @max_part
+
+  @spec put(t, id, atom, Frame.encoded()) :: t
+  def put(uploads, id, function, {binaries, size}) do
+    request = %{function: function, size: size, binaries: binaries, signals: []}
+    held = :queue.in(id, Map.get(uploads.held, function, :queue.new()))
+
+    uploads = %{
+      uploads
+      | unsent: Map.put(uploads.unsent, id, request),
+        bytes: uploads.bytes + size
+    }
+
+    release(put_in(uploads.held[function], held), function)
+  end
+
+  @doc "Queues a signal behind the last part of its request."
+  @spec put_signal(t, id, Frame.encoded()) :: t
+  def put_signal(uploads, id, {signal, _size}),
+    do: update_in(uploads.unsent[id].signals, &[&1, signal])
+
+  @doc """
+  Returns the next packet, and its request if that is now complete. The packet has a ping, whose
+  answer must be passed to `acknowledge/1`.
+  """
+  @spec take(t) :: {iodata, id | nil, t} | nil
+  def take(%{unacknowledged: @window}), do: nil
+
+  def take(%{partial: nil} = uploads) do
+    case :queue.out(uploads.ready) do
+      {{:value, id}, ready} -> take(%{uploads | ready: ready, partial: id})
+      {:empty, _ready} -> nil
+    end
+  end
+
+  def take(%{partial: id} = uploads) do
+    %{binaries: binaries, signals: signals} = uploads.unsent[id]
+    {part, rest} = split(binaries, @max_part, [])
+    {ping, _size} = Frame.encode(:control, 0, :ping)
+    packet = [Frame.part(id, part), ping]
+    uploads = %{uploads | unacknowledged: uploads.unacknowledged + 1}
+
+    if rest == [],
+      do: {[packet, signals], id, remove(uploads, id)},
+      else: {packet, nil, put_in(uploads.unsent[id].binaries, rest)}
+  end
+
+  @doc "Records that the service has answered a ping."
+  @spec acknowledge(t) :: t
+  def acknowledge(uploads), do: %{uploads | unacknowledged: max(uploads.unacknowledged - 1, 0)}
+
+  @doc "Forgets a request that has started, finished or been cancelled."
+  @spec drop(t, id | nil) :: t
+  def drop(uploads, id) when is_map_key(uploads.unstarted, id) do
+    {{function, _size}, unstarted} = Map.pop!(uploads.unstarted, id)
+    uploads = %{uploads | unstarted: unstarted, ready: :queue.delete(id, uploads.ready)}
+    uploads |> remove(id) |> release(function)
+  end
+
+  def drop(uploads, id) when is_map_key(uploads.unsent, id) do
+    function = uploads.unsent[id].function
+    remove(update_in(uploads.held[function], &:queue.delete(id, &1)), id)
+  end
+
+  def drop(uploads, _id), do: uploads
+
+  defp release(uploads, function) do
+    sizes = for {_id, {^function, size}} <- uploads.unstarted, do: size
+
+    case Enum.sum(sizes) < @max_unstarted and :queue.out(uploads.held[function]) do
+      {{:value, id}, held} ->
+        uploads = put_in(uploads.unstarted[id], {function, uploads.unsent[id].size})
+        uploads = %{uploads | ready: :queue.in(id, uploads.ready)}
+        release(put_in(uploads.held[function], held), function)
+
+      _full_or_empty ->
+        uploads
+    end
+  end
+
+  defp remove(uploads, id) do
+    {%{size: size}, unsent} = Map.pop(uploads.unsent, id, %{size: 0})
+    partial = if uploads.partial != id, do: uploads.partial
+    %{uploads | unsent: unsent, bytes: uploads.bytes - size, partial: partial}
+  end
+
+  defp split([binary | rest], room, part) when byte_size(binary) <= room,
+    do: split(rest, room - byte_size(binary), [part, binary])
+
+  defp split([binary | rest], room, part) do
+    {head, tail} = :erlang.split_binary(binary, room)
+    {[part, head], [tail | rest]}
+  end
+
+  defp split([], _room, part), do: {part, []}
+end
