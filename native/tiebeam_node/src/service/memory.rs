@@ -26,11 +26,20 @@ pub(super) fn watch(
     runtime: Handle,
 ) -> io::Result<()> {
     system::used()?;
-    system::limit_caching(limit);
     let handles = Arc::downgrade(handles);
     let thread = ThreadBuilder::new().name("tiebeam-memory".to_owned());
     thread.spawn(move || {
-        while fits(limit) || recovers(limit, &handles, &runtime) {
+        let mut had_room = None;
+        loop {
+            // A failed measurement, as for lack of file descriptors, is no reason for a restart.
+            let used = system::used().unwrap_or(limit);
+            let has_room = used < limit / 4;
+            if had_room.replace(has_room) != Some(has_room) {
+                system::limit_caching(limit, has_room);
+            }
+            if used > limit && !fits(limit) && !recovers(limit, &handles, &runtime) {
+                break;
+            }
             std::thread::sleep(INTERVAL);
         }
         channel.report(Kind::Control, &Term::atom("memory_exceeded"));
@@ -39,7 +48,6 @@ pub(super) fn watch(
     Ok(())
 }
 
-/// A failed measurement, as for lack of file descriptors, is no reason for a restart.
 fn fits(limit: u64) -> bool {
     let is_within = |discount| system::used().map_or(true, |used| used <= limit + discount);
     is_within(0) || {

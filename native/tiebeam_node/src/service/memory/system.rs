@@ -67,9 +67,13 @@ mod allocator {
     /// Bounds the free memory that [`trim`] cannot return: that at the top of the threads' arenas.
     /// By default, each of the eight arenas per CPU may keep 64 MiB there, and any amount that was
     /// freed in small blocks. Together they now keep at most a quarter of `limit`.
-    pub(in crate::service::memory) fn limit_caching(limit: u64) {
+    ///
+    /// A block above an arena's share is mapped and faulted in each time, which is several times
+    /// slower. So while the process `has_room`, each arena may keep an eighth of `limit`.
+    pub(in crate::service::memory) fn limit_caching(limit: u64, has_room: bool) {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-        let threshold = (limit / (32 * cpus)).clamp(128 << 10, 32 << 20) as c_int;
+        let shares = if has_room { 8 } else { 32 * cpus };
+        let threshold = (limit / shares).clamp(128 << 10, 32 << 20) as c_int;
         mallopt(M_MXFAST, 0);
         mallopt(M_TRIM_THRESHOLD, threshold);
         mallopt(M_MMAP_THRESHOLD, threshold);
@@ -80,5 +84,5 @@ mod allocator {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 mod allocator {
     pub(in crate::service::memory) fn trim() {}
-    pub(in crate::service::memory) fn limit_caching(_: u64) {}
+    pub(in crate::service::memory) fn limit_caching(_: u64, _: bool) {}
 }
