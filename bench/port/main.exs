@@ -1,7 +1,8 @@
 # Calls an echo from Elixir in each way that a team could run it, in interleaved rounds.
 #
 # ROUNDS is the number of rounds (7). The CPU time is that of this VM and of all callees, on
-# Linux.
+# Linux. Some loads are repeated with pinned processes, because a wakeup on another core costs
+# several times more than one on the same core. That needs `taskset`.
 Code.require_file("../support/peer.exs", __DIR__)
 
 defmodule Bench.Port do
@@ -84,6 +85,7 @@ defmodule Bench.Calls do
           {"one caller", subjects, {small, 1, 5_000, 0}},
           {"one caller, 1 ms apart", subjects, {small, 1, 150, 1}},
           {"4 callers", subjects, {small, 4, 2_000, 0}},
+          {"16 callers", subjects, {small, 16, 1_000, 0}},
           {"64 callers", subjects, {small, 64, 300, 0}},
           {"1,000 rows", typed, {rows, 1, 100, 0}},
           {"1 MiB, one caller", subjects, {:rand.bytes(1_048_576), 1, 100, 0}}
@@ -91,8 +93,33 @@ defmodule Bench.Calls do
         do: compare(subjects, title, load, os_pids)
 
     compare_stream(Bench.Service, 100_000)
+
+    for {placement, vm_core, callee_core} <- placements() do
+      for os_pid <- os_pids, do: pin(os_pid, callee_core)
+      pin(System.pid(), vm_core)
+
+      for {title, callers, calls} <- [{"one caller", 1, 5_000}, {"16 callers", 16, 1_000}],
+          do: compare(subjects, "#{title}, #{placement}", {small, callers, calls, 0}, os_pids)
+    end
+
     :peer.stop(peer)
   end
+
+  defp placements do
+    with taskset when taskset != nil <- System.find_executable("taskset"),
+         {affinity, 0} <- System.cmd(taskset, ["-p", "-c", System.pid()]),
+         [_line, first, separator, next] <- Regex.run(~r/: (\d+)([-,])(\d+)/, affinity) do
+      second = if separator == "-", do: "#{String.to_integer(first) + 1}", else: next
+      [{"pinned to one core", first, first}, {"pinned to two cores", first, second}]
+    else
+      _other ->
+        IO.puts("\nSkipped the pinned loads, which need taskset and two cores.")
+        []
+    end
+  end
+
+  defp pin(os_pid, core),
+    do: {_, 0} = System.cmd("taskset", ["-a", "-p", "-c", core, "#{os_pid}"])
 
   defp start_service(module, executable, options) do
     own = [otp_app: :tiebeam, crate: :echo_service, executable: executable]
