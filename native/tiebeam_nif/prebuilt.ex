@@ -1,3 +1,5 @@
+Code.require_file("download.ex", __DIR__)
+
 defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   @moduledoc false
   # Selects and fetches the prebuilt NIF, or the prebuilt executable of a service.
@@ -10,11 +12,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   # The name and the checksum are those of the uncompressed file. If it is published as `NAME.gz`,
   # the list also has `{:gzip, name, sha256}`, so that nothing unverified is decompressed.
 
-  @connect_timeout 15_000
-  @timeout 300_000
-
-  # The delays before the retries of a download, in milliseconds.
-  @backoff [250, 1_000, 4_000]
+  alias __MODULE__.Download
 
   defstruct [:subject, :name, :sha256, :gzip_sha256, :address]
 
@@ -160,7 +158,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defp cache_dir do
     cond do
-      dir = variable("XDG_CACHE_HOME") -> Path.join(dir, "tiebeam")
+      (dir = System.get_env("XDG_CACHE_HOME", "")) != "" -> Path.join(dir, "tiebeam")
       System.get_env("HOME") -> :filename.basedir(:user_cache, "tiebeam")
       true -> nil
     end
@@ -172,7 +170,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     redacted = redact_credentials(location)
     Mix.shell().info("tiebeam: fetching the #{subject} from #{redacted}")
 
-    case if(url?(from), do: download(location), else: read(location)) do
+    case if(url?(from), do: Download.get(location), else: read(location)) do
       {:ok, bytes} -> {:ok, file, bytes}
       {:not_found, _reason} when others != [] -> get(from, others, subject)
       {_error, reason} -> {:error, "tiebeam: failed to fetch #{redacted}: #{reason}"}
@@ -196,7 +194,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   defp join(from, name), do: "#{String.trim_trailing(from, "/")}/#{name}"
 
   # Keep mirror credentials out of build logs.
-  defp redact_credentials(location), do: String.replace(location, ~r{^(https?://)[^/@]*@}i, "\\1")
+  defp redact_credentials(location), do: String.replace(location, ~r{^(https?://)[^/]*@}i, "\\1")
 
   defp remedy do
     "Set TIEBEAM_NIF_FROM to a directory or URL that has the file, or set TIEBEAM_BUILD=1 " <>
@@ -219,130 +217,5 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   defp read(location) do
     with {:error, reason} <- File.read(location),
          do: {if(reason == :enoent, do: :not_found, else: :error), :file.format_error(reason)}
-  end
-
-  defp download(address) do
-    Enum.each([:inets, :ssl], &start/1)
-    # A separate httpc profile leaves the settings of other tasks unchanged.
-    {:ok, _} = :inets.start(:httpc, profile: :tiebeam)
-    {proxies, login} = proxies(URI.parse(address).scheme)
-    :ok = :httpc.set_options(proxies, :tiebeam)
-
-    request = {to_charlist(address), [{~c"user-agent", ~c"tiebeam"}]}
-    options = [ssl: tls(), connect_timeout: @connect_timeout, timeout: @timeout] ++ login
-
-    try do
-      retry(@backoff, fn -> request(request, options) end)
-    after
-      :inets.stop(:httpc, :tiebeam)
-    end
-  end
-
-  # S3 answers 403 for a missing file.
-  defp request(request, options) do
-    case :httpc.request(:get, request, options, [body_format: :binary], :tiebeam) do
-      {:ok, {{_, 200, _}, _, bytes}} ->
-        {:ok, bytes}
-
-      {:ok, {{_, status, reason}, _, _}} ->
-        cond do
-          status in [403, 404] -> {:not_found, "HTTP #{status} #{reason}"}
-          status in [408, 429] or status >= 500 -> {:retry, "HTTP #{status} #{reason}"}
-          true -> {:error, "HTTP #{status} #{reason}"}
-        end
-
-      {:error, cause} ->
-        {:retry, unreachable(cause)}
-    end
-  end
-
-  defp retry(delays, attempt) do
-    case {attempt.(), delays} do
-      {{:retry, reason}, [delay | delays]} ->
-        Mix.shell().info("tiebeam: #{reason}; retrying in #{delay} ms")
-        Process.sleep(delay)
-        retry(delays, attempt)
-
-      {{:retry, reason}, []} ->
-        {:error, reason}
-
-      {result, _delays} ->
-        result
-    end
-  end
-
-  # Newer Mix versions prune undeclared OTP applications from the code path.
-  defp start(application) do
-    if function_exported?(Mix, :ensure_application!, 1),
-      do: apply(Mix, :ensure_application!, [application])
-
-    with {:error, _} <- Application.ensure_all_started(application) do
-      Mix.raise(
-        "tiebeam: failed to start the OTP application #{application}, which the download " <>
-          "requires (Debian: erlang-#{application}). #{remedy()}"
-      )
-    end
-  end
-
-  defp unreachable({:failed_connect, reasons}) do
-    case List.last(reasons) do
-      {_family, _options, {:tls_alert, {_, text}}} ->
-        to_string(text)
-
-      {_family, _options, reason} when is_atom(reason) ->
-        "failed to connect (#{reason}: #{:inet.format_error(reason)})"
-
-      other ->
-        inspect(other)
-    end
-  end
-
-  defp unreachable(:timeout), do: "request timed out"
-  defp unreachable(reason), do: inspect(reason)
-
-  defp tls do
-    authorities =
-      case System.get_env("HEX_CACERTS_PATH") do
-        nil -> [cacerts: system_cas()]
-        file -> [cacertfile: to_charlist(file)]
-      end
-
-    match = :public_key.pkix_verify_hostname_match_fun(:https)
-    [verify: :verify_peer, customize_hostname_check: [match_fun: match]] ++ authorities
-  end
-
-  # Without certificates no server is trusted, and the error says so.
-  defp system_cas do
-    :public_key.cacerts_get()
-  rescue
-    _ -> []
-  end
-
-  # Reads the variables that curl, git and Mix itself use for proxies.
-  defp proxies(scheme) do
-    except =
-      for host <- String.split(variable("no_proxy") || "", ~r/[\s,]+/, trim: true) do
-        to_charlist(if String.starts_with?(host, "."), do: "*" <> host, else: host)
-      end
-
-    found =
-      for {option, name} <- [proxy: "http_proxy", https_proxy: "https_proxy"],
-          address = variable(name),
-          %URI{host: host, port: port} = uri when is_binary(host) <- [URI.parse(address)],
-          do: {option, {{to_charlist(host), port}, except}, uri.userinfo}
-
-    login =
-      for {option, _, info} when is_binary(info) <- found,
-          option == if(scheme == "https", do: :https_proxy, else: :proxy),
-          [user, password] <- [String.split(URI.decode(info), ":", parts: 2)],
-          do: {:proxy_auth, {to_charlist(user), to_charlist(password)}}
-
-    {for({option, value, _} <- found, do: {option, value}), login}
-  end
-
-  defp variable(name) do
-    Enum.find_value([name, String.upcase(name)], fn name ->
-      with "" <- System.get_env(name), do: nil
-    end)
   end
 end
