@@ -8,15 +8,11 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Demand do
   @doc "Returns whether to install the NIF. The root project's setting overrides all others."
   def needed? do
     root = Path.dirname(Path.expand(Mix.Project.config()[:lockfile]))
-    projects = projects()
+    projects = Map.merge(projects(), script(root))
     settings = for {_directory, config} <- projects, do: setting(config, depends?(config) || nil)
 
-    cond do
-      generating_without_nif?() -> false
-      # A script's dependencies are in no `mix.exs`.
-      Mix.installed?() -> true
-      true -> setting(projects[root] || [], true in settings or false not in settings)
-    end
+    not generating_without_nif?() and
+      setting(projects[root] || [], true in settings or false not in settings)
   end
 
   # Mix compiles this package before it runs the generator, which then writes the setting.
@@ -34,6 +30,19 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Demand do
         text =~ "tiebeam",
         into: %{},
         do: {Path.dirname(source), config(module, Path.dirname(source))}
+  end
+
+  # The project of `Mix.install/2` has no `mix.exs`, and only a private function of Mix returns its
+  # configuration. If that function changes, a script keeps the NIF.
+  defp script(root) do
+    if File.exists?(Path.join(root, "mix.exs")), do: %{}, else: %{root => root_config()}
+  end
+
+  defp root_config do
+    {_current, %{config: config}} = apply(Mix.ProjectStack, :top_and_bottom, [])
+    config
+  rescue
+    _error -> [tiebeam_nif: true]
   end
 
   # A project that cannot be read keeps the NIF.

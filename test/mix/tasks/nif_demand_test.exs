@@ -62,6 +62,21 @@ defmodule Mix.Tasks.NifDemandTest do
   end
 
   @tag :full
+  test "a script gets the NIF like a project with its dependencies", %{dir: dir} do
+    project(dir, :geo, [:tiebeam], tiebeam_nif: false)
+    project(dir, :jobs, [:tiebeam])
+
+    for deps <- [[:geo], [:tiebeam], [:geo, :tiebeam], [:tiebeam, :geo], [:geo, :jobs]] do
+      write(dir, "shop/script.exs", """
+      System.put_env("MIX_INSTALL_DIR", #{inspect(Path.join(dir, "installs"))})
+      Mix.install(#{inspect(for dep <- deps, do: {dep, path: "../#{dep}"})})
+      """)
+
+      assert builds_nif?(dir, "elixir script.exs") == (deps != [:geo]), inspect(deps)
+    end
+  end
+
+  @tag :full
   test "the generator's option applies before it has written the setting", %{dir: dir} do
     project(dir, :shop, [:tiebeam])
     assert builds_nif?(dir, "mix tiebeam.gen.service billing")
