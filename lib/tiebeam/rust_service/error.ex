@@ -83,18 +83,23 @@ defmodule Tiebeam.RustService.Error do
   end
 
   defp explain(%{reason: :unavailable, service: service}) do
-    "failed: no instance of the service is running; add #{inspect(service)} to a supervisor, " <>
-      "or set the option :cluster to call instances on other nodes"
+    "failed: no instance of the service is running; retry if its application is starting. " <>
+      "Otherwise add #{inspect(service)} to a supervisor, before its callers, or set the option " <>
+      ":cluster to call instances on other nodes"
   end
 
-  defp explain(%{reason: :overloaded, node: node}),
-    do:
-      "failed: too many calls are queued on #{node}; retry later, or raise :threads or :max_calls"
+  defp explain(%{reason: :overloaded, node: node}) do
+    "failed: too many calls are queued on #{describe(node)}; retry later, or raise :threads or " <>
+      ":max_calls"
+  end
 
   defp explain(%{reason: :undefined_function, node: node}),
-    do: "is not defined by the service on #{node}; deploy a version that has it"
+    do: "is not defined by the service on #{describe(node)}; deploy a version that has it"
 
   defp explain(%{reason: :timeout}), do: "timed out; raise the option :timeout if it needs longer"
+
+  defp explain(%{reason: {:down, reason}, node: :nonode@nohost}),
+    do: "failed: the service went down (#{inspect(reason)})"
 
   defp explain(%{reason: {:down, reason}, node: node}),
     do: "failed: #{node} went down (#{inspect(reason)})"
@@ -108,6 +113,9 @@ defmodule Tiebeam.RustService.Error do
   defp explain(%{reason: {:bad_reply, message}}), do: "failed to reply: " <> message
   defp explain(%{reason: {:error, reason}}), do: "failed: " <> inspect(reason)
   defp explain(%{reason: reason}), do: "failed: " <> inspect(reason)
+
+  defp describe(:nonode@nohost), do: "this node"
+  defp describe(node), do: node
 
   defp bad_handle(:closed), do: "the handle is closed, or its owner has exited"
   defp bad_handle(:stale), do: "the handle is from before a restart or stop of the service"

@@ -12,13 +12,38 @@ defmodule Tiebeam.RustService.OnDemand do
   # The application controller does not reply while it stops an application. In milliseconds.
   @controller_timeout 1_000
 
-  @doc "Returns whether an application is known to be neither running, starting nor stopping."
+  @doc "Returns whether an application is known to be neither running, booting nor stopping."
   @spec unstarted?(atom) :: boolean
   def unstarted?(app) do
-    :application.get_application() != {:ok, app} and elem(:init.get_status(), 0) != :stopping and
-      not List.keymember?(Application.started_applications(@controller_timeout), app, 0)
+    {status, progress} = :init.get_status()
+    started = for {name, _, _} <- Application.started_applications(@controller_timeout), do: name
+    status != :stopping and app not in started and not booting?(app, started, progress)
   catch
     :exit, _busy -> false
+  end
+
+  # Peers, and the applications that a release has already started, can call before this one
+  # begins to start. Only a step that the boot waits for, such as `runtime.exs` or a dependency's
+  # `start/2`, gets a service on demand then, because it cannot try again later.
+  defp booting?(app, started, progress) do
+    starting = with_processes() -- started
+
+    cond do
+      app in starting -> true
+      node(Process.group_leader()) != node() -> progress != :started or starting != []
+      progress == :started -> false
+      true -> Enum.any?(started, &(:application.get_application() == {:ok, &1}))
+    end
+  end
+
+  # OTP documents no list of the applications that are starting, but each has a group leader.
+  defp with_processes do
+    leaders = for pid <- Process.list(), uniq: true, do: Process.info(pid, :group_leader)
+
+    for {:group_leader, leader} when node(leader) == node() <- leaders,
+        {:ok, app} <- [:application.get_application(leader)],
+        uniq: true,
+        do: app
   end
 
   @doc "Like `Server.local/1`, but first stops a server that has an outdated configuration."
@@ -58,7 +83,7 @@ defmodule Tiebeam.RustService.OnDemand do
 
   # The options in the application's list of children are out of reach. A library is written for
   # that, but an application's own service must not silently run with a default argument. It gets
-  # a reference instead, which decodes into no settings.
+  # a placeholder, for which `tiebeam_node/src/service/init_arg.rs` fails.
   defp options(%{module: service} = definition) do
     options =
       case service.child_spec([]) do
@@ -70,7 +95,7 @@ defmodule Tiebeam.RustService.OnDemand do
 
     if definition.library? or Keyword.has_key?(known, :init_arg),
       do: options,
-      else: [{:init_arg, make_ref()} | options]
+      else: [{:init_arg, {:"$unknown", make_ref()}} | options]
   end
 
   defp explain({:start_failed, message} = reason, %{module: service, otp_app: app}) do

@@ -1,14 +1,32 @@
-# The application of these services, `:on_demand`, is never started.
+# The application of these services, `:on_demand`, is never started in this VM.
 defmodule Tiebeam.RustService.OnDemandTest do
-  use ExUnit.Case, async: true
+  use Support.NodeCase, async: true
 
-  alias __MODULE__.{Bare, Service}
-  alias Support.Scratch
+  alias __MODULE__.{Bare, Gated, Service}
+  alias Support.{Beam, Net, Scratch}
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Error, Server}
 
-  Support.RustService.define(Service, otp_app: :on_demand, timeout: 30_000, init_arg: [fee: 1])
-  Support.RustService.define(Bare, otp_app: :on_demand, timeout: 30_000)
+  options = [otp_app: :on_demand, timeout: 30_000]
+  service = Support.RustService.define(Service, [init_arg: [fee: 1]] ++ options)
+  Support.RustService.define(Bare, options)
+
+  {:module, Gated, gated, _result} =
+    defmodule Gated do
+      def boot(app, test) do
+        :ok = Application.start(app)
+        send(test, :started)
+      end
+
+      def start(_type, test) do
+        send(test, {:starting, self()})
+
+        receive do: ({:start, children} ->
+                       Supervisor.start_link(children, strategy: :one_for_one))
+      end
+    end
+
+  @modules [{Service, service}, {Gated, gated}]
 
   setup do
     on_exit(fn ->
@@ -56,6 +74,58 @@ defmodule Tiebeam.RustService.OnDemandTest do
   end
 
   test "an application's own service does not guess its init argument" do
-    assert_raise Error, ~r/:init_arg.*only from `use` and from `config :on_demand/, &Bare.fee/0
+    message = ~r/:init_arg is not set; .*only from `use` and from `config :on_demand/
+    refute Exception.message(assert_raise(Error, message, &Bare.fee/0)) =~ ~r/reference|unknown/
   end
+
+  describe "on a booting node" do
+    setup do
+      peer = Beam.start_peer(Net.name("boot"))
+      for {module, bytecode} <- @modules, do: Support.RustService.load(peer, module, bytecode)
+      Beam.on(peer, Application, :ensure_all_started, [:tiebeam])
+      %{peer: peer}
+    end
+
+    test "no call starts the service of an application that is starting", %{peer: peer} do
+      application = boot(peer, :on_demand)
+      assert %Error{reason: :unavailable, application: nil} = refusal(peer)
+      assert_raise Error, ~r/retry if its application is starting/, fn -> call_locally(peer) end
+      assert :erpc.call(peer.node, Process, :whereis, [Service]) == nil
+
+      send(application, {:start, [{Service, init_arg: [fee: 3]}]})
+      assert_receive :started
+      assert :erpc.call(peer.node, Service, :fee, []) == 3
+    end
+
+    test "a peer's call starts none while a dependency is starting", %{peer: peer} do
+      application = boot(peer, :dependency)
+      assert %Error{reason: :unavailable} = refusal(peer)
+
+      send(application, {:start, []})
+      assert_receive :started
+      assert :erpc.call(peer.node, Service, :fee, []) == 1
+    end
+
+    test "a script's call does not depend on other applications", %{peer: peer} do
+      boot(peer, :unrelated)
+      assert call_locally(peer) == 1
+    end
+  end
+
+  # Returns the process that runs the application's `start/2`, which waits for its children.
+  defp boot(peer, app) do
+    :ok = Beam.on(peer, :application, :load, [{:application, app, mod: {Gated, self()}}])
+    Node.spawn(peer.node, Gated, :boot, [app, self()])
+    assert_receive {:starting, application}
+    application
+  end
+
+  defp refusal(peer) do
+    assert {:exception, error, _stacktrace} =
+             catch_error(:erpc.call(peer.node, Service, :fee, []))
+
+    error
+  end
+
+  defp call_locally(peer), do: Beam.on(peer, Service, :fee, [])
 end
