@@ -116,6 +116,7 @@ mod pairs;
 mod passthrough;
 mod record_fields;
 pub mod records;
+mod refused_struct;
 mod serde_check;
 mod serializer;
 mod single_pass;

@@ -112,8 +112,12 @@ impl<'de> Deserializer<'de> {
         self.buffers.key = None;
         self.buffers.outer_passes += usize::from(outer.is_some());
         let mut value = T::deserialize(&mut *self);
-        if self.buffers.pass.is_some() || self.null == Null::Declined {
+        let is_buffered = self.buffers.pass.is_some();
+        if is_buffered || self.null == Null::Declined {
             value = self.repeat(start, value);
+        }
+        if let Err(error) = &mut value {
+            self.name_struct(error, start, is_buffered);
         }
         self.buffers.outer_passes -= usize::from(outer.is_some());
         (self.buffers.pass, self.null) = (outer, null);

@@ -113,6 +113,15 @@ impl Error {
         self
     }
 
+    /// The message of a mismatch of the outermost value itself, or of its `__struct__`.
+    pub(super) fn outermost_message(&mut self) -> Option<&mut String> {
+        match (&mut self.0.reason, self.0.path.as_slice()) {
+            (Reason::Shape(message), []) => Some(message),
+            (Reason::Shape(message), [Segment::Key(key)]) if key == STRUCT => Some(message),
+            _ => None,
+        }
+    }
+
     pub(super) fn fallback(&self) -> Option<&Field> {
         self.0.fallback.as_ref()
     }

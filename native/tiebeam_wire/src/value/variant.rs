@@ -67,8 +67,14 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
                 .map_err(|error| error.in_key(self.tag));
         }
         self.expect(1)?;
+        let start = self.deserializer.input.checkpoint();
         seed.deserialize(&mut *self.deserializer)
-            .map_err(|error| error.in_key(self.tag))
+            .map_err(|mut error| {
+                let is_buffered = self.deserializer.buffers.filled() > 0;
+                self.deserializer
+                    .name_struct(&mut error, start, is_buffered);
+                error.in_key(self.tag)
+            })
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {

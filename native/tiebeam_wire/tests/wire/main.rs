@@ -14,6 +14,7 @@ mod garbage_terms;
 mod golden_handshakes;
 mod golden_terms;
 mod messages;
+mod refused_structs;
 mod releases;
 mod signals;
 mod structs;

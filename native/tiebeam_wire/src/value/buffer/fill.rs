@@ -53,6 +53,8 @@ pub(super) struct Run<'de> {
     pub(super) absent: Vec<Node<'de>>,
     /// The terms that no reader accepts.
     pub(super) rejected: Vec<(Node<'de>, Readers)>,
+    /// The maps that no reader accepts, but that are buffered as they are. Only errors use them.
+    pub(super) misfit_maps: Vec<(Node<'de>, Readers)>,
     pub(super) contested: Vec<Contest<'de>>,
     /// The addresses of the Elixir structs whose `__struct__` a type has read.
     pub(super) modules: Table<usize, ()>,
@@ -193,6 +195,8 @@ impl<'de> Pass<'de> {
             let form = view.natural().filter(|form| may_pass && is_harmless(form));
             if form.is_none() {
                 self.run.rejected.push((view.node, readers.clone()));
+            } else if is_misfit && matches!(view.head, Head::Map(_)) {
+                self.run.misfit_maps.push((view.node, readers.clone()));
             }
             return self.build(view, form.unwrap_or(Form::Sealed));
         };

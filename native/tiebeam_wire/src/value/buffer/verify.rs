@@ -6,11 +6,11 @@ use super::fill::{Contest, Probe, Run};
 use super::form::Form;
 use super::node::View;
 use super::reader::{Kind, Reader};
-use super::trace::Event;
+use super::trace::{Event, Found};
 use super::{Search, Step, budget, refusal};
 use crate::value::deserializer::{describe, unexpected};
 use crate::value::pairs::no_fields;
-use crate::value::{Error, number};
+use crate::value::{Error, number, refused_struct};
 
 impl<'de> Search<'_, 'de> {
     pub(super) fn verify(&mut self, run: &Run<'de>) -> Step {
@@ -36,7 +36,8 @@ impl<'de> Search<'_, 'de> {
             }
         }
         if !run.is_ok {
-            return self.explain(run).map_or(Ok(()), Err);
+            let error = self.explain(run).or_else(|| self.explain_struct(run));
+            return error.map_or(Ok(()), Err);
         }
         for contest in &run.contested {
             // Shared readers were checked on the term that revealed them.
@@ -66,11 +67,31 @@ impl<'de> Search<'_, 'de> {
             Some((node, readers.iter().find(|it| it.expected == *expected)?))
         })?;
         let view = self.view(*node);
-        Some(match reader.kind {
+        let mut error = match reader.kind {
             Kind::Struct if reader.lacks_fields => no_fields(expected),
             Kind::Float(digits) => number::float(&view.head, digits, &expected.as_str()).err()?,
             _ => unexpected(&view.head, &expected.as_str()),
-        })
+        };
+        refused_struct::explain(&mut error, self.input.at(node.position), false);
+        Some(error)
+    }
+
+    /// Names the Elixir struct that failed a pass, if one did.
+    fn explain_struct(&self, run: &Run<'de>) -> Option<Error> {
+        let mut misfits = run.misfit_maps.iter().chain(&run.rejected);
+        let (mut error, (node, _)) = match run.trace.events.last()? {
+            Event::Type(Found::Other, expected) => {
+                let is_reader = |reader: &Reader| reader.expected == *expected;
+                let misfit = misfits.find(|(_, readers)| readers.iter().any(is_reader))?;
+                (
+                    unexpected(&self.view(misfit.0).head, &expected.as_str()),
+                    misfit,
+                )
+            }
+            Event::Custom(message) => (Error::shape(message), misfits.next()?),
+            _ => return None,
+        };
+        refused_struct::explain(&mut error, self.input.at(node.position), false).then_some(error)
     }
 
     /// Fails if a variant of an untagged enum may have taken the form that another one needs.
