@@ -43,7 +43,7 @@ defmodule ServiceGuideTest do
     add_examples(project)
     add_library(project, Path.join(dir, "geo"))
     refute run.("mix compile --warnings-as-errors") =~ "warning"
-    %{project: project, run: run}
+    %{project: project, run: run, env: env}
   end
 
   test "every block is in the project" do
@@ -76,23 +76,27 @@ defmodule ServiceGuideTest do
     assert context.run.("mix run calls.exs") =~ ~r/^passed$/m
   end
 
-  test "a release starts services on demand, except for a call during its boot", context do
+  test "a peer starts no service while Mix boots the project", context do
+    node = Net.name("app")
+    mix = ~w(--name #{node} --cookie #{Net.cookie()} -S mix run --no-halt)
+    shell = ["-c", ~s(cd "$0" && exec elixir "$@"), context.project | mix]
+    boot(node, "sh", shell, [{"MIX_ENV", "dev"} | context.env])
+  end
+
+  test "a release runs the services in eval, supervised and remotely", context do
     context.run.("mix release")
     release = Path.join(context.project, "_build/dev/rel/my_app/bin/my_app")
     assert context.run.(~s[#{release} eval IO.inspect(MyApp.Rates.rate("DE"))]) =~ ~r/^0.19$/m
 
-    {node, gate} = {Net.name("app"), Scratch.path()}
-    env = %{"RELEASE_DISTRIBUTION" => "name", "RELEASE_NODE" => "#{node}", "GATE" => gate}
-    env = Enum.into([{"RELEASE_COOKIE", Net.cookie()} | UserShell.release_env()], env)
-    app = start_supervised!({OsProcess, {release, ["start"], env: env}})
-    assert {:ok, _} = OsProcess.await_line(app, ~r/^configuring with 0.19$/)
+    node = Net.name("app")
+    env = [{"RELEASE_DISTRIBUTION", "name"}, {"RELEASE_NODE", "#{node}"}]
 
-    assert {:exception, %Error{reason: :unavailable}, _stacktrace} =
-             catch_error(:erpc.call(node, MyApp.Shop, :open, []))
-
-    File.touch!(gate)
-    eventually(fn -> :erpc.call(node, :init, :get_status, []) |> elem(1) == :started end)
-    assert :erpc.call(node, MyApp.Billing, :add, [2, 3]) == 5
+    boot(
+      node,
+      release,
+      ["start"],
+      [{"RELEASE_COOKIE", Net.cookie()} | env] ++ UserShell.release_env()
+    )
 
     billing = Net.name("billing")
 
@@ -116,6 +120,27 @@ defmodule ServiceGuideTest do
 
     :ok = :erpc.call(node, Supervisor, :terminate_child, [MyApp.Supervisor, MyApp.Billing])
     eventually(fn -> match?(5, :rpc.call(node, MyApp.Billing, :add, [2, 3])) end)
+  end
+
+  # `runtime.exs` holds up the boot. It may start a service, but a peer may not.
+  defp boot(node, command, arguments, env) do
+    gate = Scratch.path()
+
+    app =
+      start_supervised!({OsProcess, {command, arguments, env: Map.new([{"GATE", gate} | env])}})
+
+    assert {:ok, _} = OsProcess.await_line(app, ~r/^configuring with 0.19$/)
+
+    assert {:exception, %Error{reason: :unavailable}, _stacktrace} =
+             catch_error(:erpc.call(node, MyApp.Shop, :open, []))
+
+    File.touch!(gate)
+
+    eventually(fn ->
+      List.keymember?(:erpc.call(node, Application, :started_applications, []), :my_app, 0)
+    end)
+
+    assert :erpc.call(node, MyApp.Billing, :add, [2, 3]) == 5
   end
 
   defp fragment(name), do: block(Keyword.fetch!(@fragments, name))

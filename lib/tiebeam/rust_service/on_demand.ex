@@ -29,11 +29,22 @@ defmodule Tiebeam.RustService.OnDemand do
     starting = with_processes() -- started
 
     cond do
-      app in starting -> true
-      node(Process.group_leader()) != node() -> progress != :started or starting != []
-      progress == :started -> false
-      true -> Enum.any?(started, &(:application.get_application() == {:ok, &1}))
+      app in starting ->
+        true
+
+      node(Process.group_leader()) != node() ->
+        progress != :started or starting != [] or mix_booting?(started)
+
+      true ->
+        progress != :started and
+          Enum.any?(started, &(:application.get_application() == {:ok, &1}))
     end
+  end
+
+  # Mix compiles and configures a project after the VM's own boot, and then starts it.
+  defp mix_booting?(started) do
+    :mix in started and Mix.Project.get() != nil and Mix.Project.config()[:app] not in started and
+      ~c"--no-start" not in :init.get_plain_arguments()
   end
 
   # OTP documents no list of the applications that are starting, but each has a group leader.
