@@ -115,6 +115,19 @@ defmodule Mix.Tiebeam.DownloadTest do
       refute_received {:mix_shell, _kind, _retry}
     end
 
+    test "a tunnel carries no credentials of its proxy", %{url: url} = context do
+      System.put_env("HTTPS_PROXY", "http://ada:secret@" <> serve(:proxy, &{:tunnel, &1}))
+
+      assert {:error, "the certificate of 127.0.0.1 is from an unknown CA" <> _} =
+               Download.get(url)
+
+      System.put_env("SSL_CERT_FILE", context.authority.ca)
+      assert Download.get(url) == {:ok, "content"}
+      login = %{"proxy-authorization" => basic("ada:secret")}
+      assert [{:proxy, _, ^login}, {:proxy, _, ^login}, {:server, _, headers}] = requests()
+      assert headers == %{}
+    end
+
     test "either variable supplies a CA", %{url: url, authority: authority} do
       other = Certificates.authority("Other Root")
 
@@ -163,13 +176,37 @@ defmodule Mix.Tiebeam.DownloadTest do
               do: {String.downcase(key), value}
 
         send(test, {:request, {name, target, headers}})
-        transport.send(socket, response(respond.(target)))
+
+        case respond.(target) do
+          {:tunnel, "127.0.0.1:" <> port} -> tunnel(socket, String.to_integer(port))
+          reply -> transport.send(socket, response(reply))
+        end
+
         transport.close(socket)
       end
     end
 
     start_supervised!({Task, accept}, id: name)
     "127.0.0.1:#{port}"
+  end
+
+  defp tunnel(client, port) do
+    {:ok, server} = :gen_tcp.connect({127, 0, 0, 1}, port, [:binary])
+    :ok = :gen_tcp.send(client, "HTTP/1.1 200 X\r\n\r\n")
+    :ok = :inet.setopts(client, active: true)
+    relay(%{client => server, server => client})
+    :gen_tcp.close(server)
+  end
+
+  defp relay(peers) do
+    receive do
+      {:tcp, socket, bytes} when is_map_key(peers, socket) ->
+        :gen_tcp.send(peers[socket], bytes)
+        relay(peers)
+
+      {:tcp_closed, socket} when is_map_key(peers, socket) ->
+        :ok
+    end
   end
 
   defp secure(socket, nil), do: {:gen_tcp, {:ok, socket}}
