@@ -8,7 +8,7 @@ use super::{Deserializer, Error};
 use crate::decode::Head;
 
 /// How a type says that it reads no map.
-const NO_MAP: &str = "invalid type: map,";
+pub(super) const NO_MAP: &str = "invalid type: map,";
 
 /// How a type that reads maps says that this one has other keys.
 const OTHER_KEYS: [&str; 5] = [

@@ -10,7 +10,8 @@ use super::trace::{Event, Found};
 use super::{Search, Step, budget, refusal};
 use crate::value::deserializer::{describe, unexpected};
 use crate::value::pairs::no_fields;
-use crate::value::{Error, number, refused_struct};
+use crate::value::refused_struct::{self, NO_MAP};
+use crate::value::{Error, number};
 
 impl<'de> Search<'_, 'de> {
     pub(super) fn verify(&mut self, run: &Run<'de>) -> Step {
@@ -79,18 +80,16 @@ impl<'de> Search<'_, 'de> {
     /// Names the Elixir struct that failed a pass, if one did.
     fn explain_struct(&self, run: &Run<'de>) -> Option<Error> {
         let mut misfits = run.misfit_maps.iter().chain(&run.rejected);
-        let (mut error, (node, _)) = match run.trace.events.last()? {
+        let (message, (node, _)) = match run.trace.events.last()? {
             Event::Type(Found::Other, expected) => {
                 let is_reader = |reader: &Reader| reader.expected == *expected;
                 let misfit = misfits.find(|(_, readers)| readers.iter().any(is_reader))?;
-                (
-                    unexpected(&self.view(misfit.0).head, &expected.as_str()),
-                    misfit,
-                )
+                (format!("{NO_MAP} expected {expected}"), misfit)
             }
-            Event::Custom(message) => (Error::shape(message), misfits.next()?),
+            Event::Custom(message) => (message.clone(), misfits.next()?),
             _ => return None,
         };
+        let mut error = Error::shape(message);
         refused_struct::explain(&mut error, self.input.at(node.position), false).then_some(error)
     }
 
