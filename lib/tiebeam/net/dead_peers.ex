@@ -37,7 +37,12 @@ defmodule Tiebeam.Net.DeadPeers do
         do: :net_kernel.setopts(node, linger: {true, 0})
   end
 
-  defp ping(node), do: {node, Connection.received(node), Connection.ping(node)}
+  # On a busy connection, the receive counter alone shows whether the node is alive.
+  defp ping(node) do
+    {received, {reference, ping}} = {Connection.received(node), Connection.ping()}
+    :erlang.send({:net_kernel, node}, ping, [:noconnect, :nosuspend])
+    {node, received, reference}
+  end
 
   # The reply may wait behind other data, so any traffic counts as one.
   defp silent(pings, deadline) do
