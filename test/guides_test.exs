@@ -93,6 +93,8 @@ defmodule GuidesTest do
      [{"native/tiebeam_node/src/service/environment.rs", "const MAX_HANDLES: usize = "}]},
     {"items of a stream called by RPC",
      [{"native/tiebeam_node/src/service/rpc.rs", "const MAX_ITEMS: usize = "}]},
+    {"requests over 256 KiB that a local method has received but not started",
+     [{"lib/tiebeam/rust_service/uploads.ex", "@max_unstarted "}]},
     {"unconsumed batches per stream",
      [{"native/tiebeam_node/src/service/streaming.rs", "const MAX_BATCHES: usize = "}]},
     {"messages in a `Tiebeam.Outbox`",
