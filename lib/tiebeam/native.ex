@@ -208,9 +208,16 @@ defmodule Tiebeam.Native do
 
   @type on_conflict :: :exit | :notify | :standby
 
-  @typedoc "The effects to perform, in order. Table updates precede messages and replies."
+  @typedoc "Many effects, which `next_effects/1` returns in chunks."
+  @opaque backlog :: reference
+
+  @typedoc """
+  The effects to perform, in order. Table updates precede messages and replies. A backlog is the
+  only element.
+  """
   @type ready :: [
-          {:sample, node}
+          {:backlog, backlog}
+          | {:sample, node}
           | {:check, id :: non_neg_integer, pid :: encoded}
           | {:names, [change]}
           | {:leadership, group_report}
@@ -339,6 +346,10 @@ defmodule Tiebeam.Native do
   @spec step_briefly(cluster, now :: non_neg_integer, [event]) ::
           {ready, deadline :: non_neg_integer | nil, rest :: [event]}
   def step_briefly(_cluster, _now, _events), do: :erlang.nif_error(missing())
+
+  @doc "Takes the next effects of a backlog. Returns `nil` after the last."
+  @spec next_effects(backlog) :: ready | nil
+  def next_effects(_backlog), do: :erlang.nif_error(missing())
 
   @doc "Frees the core's memory, on a dirty scheduler. Other functions then raise `:closed`."
   @spec close(cluster) :: :ok
@@ -540,8 +551,8 @@ defmodule Tiebeam.Native do
   @type reconciler_event ::
           :woke
           | :changed
-          | {:seen, [participant], held :: [{slot, node}], has_leader? :: boolean,
-             available? :: boolean, consistent? :: boolean}
+          | {:seen, [participant], held :: [{slot, node}], suspects :: [node],
+             has_leader? :: boolean, available? :: boolean, consistent? :: boolean}
           | {:published, boolean}
           | {:granted, slot, token :: pos_integer}
           | {:refused, slot, :held | :unanswered | :denied}

@@ -38,6 +38,12 @@ defmodule Tiebeam.Server do
   # For key writes, in milliseconds, as in the core.
   @batch_delay 5
 
+  # Maximum number of batched key writes.
+  @max_batched 256
+
+  # Without an old generation, garbage never adds up to a heap that needs a dirty scheduler.
+  @spawn_options [message_queue_data: :off_heap, fullsweep_after: 0, min_heap_size: 16_384]
+
   # `membership`, `names` and `group` are the states of the three driver modules. `follow_ups`
   # holds the events produced by the core's effects, and `batched` the key writes batched for the
   # next turn, newest first.
@@ -50,7 +56,7 @@ defmodule Tiebeam.Server do
     with {:error, {:already_started, pid}} <-
            GenServer.start_link(__MODULE__, argument,
              name: options.process,
-             spawn_opt: [message_queue_data: :off_heap]
+             spawn_opt: @spawn_options
            ) do
       {:error, %Error{reason: {:process_taken, options.process, pid}}}
     end
@@ -135,7 +141,7 @@ defmodule Tiebeam.Server do
 
     # A turn costs as much as many writes, so batch them until the next one, which the store's
     # reply or any other message triggers.
-    if Leadership.Driver.batch?(state.group, command) do
+    if Leadership.Driver.batch?(state.group, command) and length(state.batched) < @max_batched do
       if state.batched == [], do: Process.send_after(self(), :flush_batch, @batch_delay)
       {:noreply, %{state | batched: [message | state.batched]}}
     else
@@ -523,6 +529,13 @@ defmodule Tiebeam.Server do
     {Enum.reverse(state.follow_ups), %{state | follow_ups: []}}
   end
 
+  defp perform({:backlog, backlog} = effect, state) do
+    case Native.next_effects(backlog) do
+      nil -> state
+      effects -> perform(effect, Enum.reduce(effects, state, &perform/2))
+    end
+  end
+
   defp perform({:sample, node}, state),
     do: add_follow_up(state, {:sampled, node, Connection.received(node)})
 
@@ -574,6 +587,7 @@ defmodule Tiebeam.Server do
 
   defp perform({:notify, notice}, state) do
     Membership.record(state.membership, notice)
+    notify_managers(state, notice)
     publish(refresh_services(state, notice), notice)
   end
 
@@ -639,6 +653,12 @@ defmodule Tiebeam.Server do
     {changed, group} = Leadership.Driver.changed(state.group)
     update_in(%{state | group: group}.names.notifier, &Notifier.notify_strong(&1, changed))
   end
+
+  # Managers keep no slots free for a suspect.
+  defp notify_managers(state, {change, %Member{}}) when change in [:suspect, :recovered],
+    do: Table.Managers.notify_all(Table.members_of(state.options.name))
+
+  defp notify_managers(_state, _notice), do: :ok
 
   # A service inherits its node's status, so service watchers may need a notification.
   defp refresh_services(state, {change, %Member{}}) when change != :updated,

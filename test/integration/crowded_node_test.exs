@@ -44,6 +44,24 @@ defmodule Integration.CrowdedNodeTest do
     end
   end
 
+  test "bursts never grow a server's heap until it needs a dirty scheduler" do
+    nodes = BeamMember.start_voters(2)
+    monitors = for node <- nodes, do: Beam.on(node, Crowd, :monitor_heaps, [])
+
+    for call <- [:register, :read, :watch] do
+      burst = &Beam.on(&1, Crowd, :burst, [8_000, {Crowd, call, [@cluster]}])
+
+      for {:ok, results} <- Task.async_stream(nodes, burst, timeout: :infinity),
+          do: assert([{_result, 8_000}] = Map.to_list(results))
+    end
+
+    for {node, monitor} <- Enum.zip(nodes, monitors) do
+      server = Beam.on(node, Process, :whereis, [:tiebeam])
+      {:messages, messages} = Beam.on(node, Process, :info, [monitor, :messages])
+      assert for({:monitor, ^server, :large_heap, heap} <- messages, do: heap) == []
+    end
+  end
+
   @tag :full
   test "a crowded node suspends all of a singleton's processes before a successor starts" do
     [crowded | others] = nodes = BeamMember.start_voters(3)

@@ -20,6 +20,36 @@ defmodule Support.Crowd do
   @doc "Starts the loads, which last as long as the node."
   def start(switches), do: Enum.each(switches, &switch/1)
 
+  @doc """
+  Has `count` new processes make one call each, at once. They are passed their number, and stay
+  alive. Returns the frequencies of the results.
+  """
+  def burst(count, {module, function, arguments}) do
+    caller = self()
+
+    for number <- 1..count do
+      spawn(fn ->
+        send(caller, {:result, apply(module, function, arguments ++ [number])})
+        Process.sleep(:infinity)
+      end)
+    end
+
+    Enum.reduce(1..count, %{}, fn _number, results ->
+      receive do: ({:result, result} -> Map.update(results, result, 1, &(&1 + 1)))
+    end)
+  end
+
+  def register(cluster, number), do: Tiebeam.Registry.register(cluster, {node(), number}, self())
+  def read(cluster, _number), do: Tiebeam.KV.get(cluster, "missing", timeout: 60_000)
+  def watch(cluster, number), do: elem(Tiebeam.KV.watch(cluster, "#{number}"), 0)
+
+  @doc "Starts a process that receives a message for each heap that needs a dirty scheduler."
+  def monitor_heaps do
+    monitor = spawn(Process, :sleep, [:infinity])
+    :erlang.system_monitor(monitor, large_heap: 128 * 1024)
+    monitor
+  end
+
   # They are started in small batches, because a large heap needs a dirty scheduler.
   defp switch(:idle) do
     for _batch <- 1..100 do

@@ -54,7 +54,7 @@ defmodule Tiebeam.Leadership.Driver do
       in_flight: RemoteRequest.new_counter(),
       enabled?: Options.leadership?(options),
       subscribers: Server.Subscribers.new(options, :leader_subscriber),
-      watches: %Watches{cluster: options.name}
+      watches: Watches.new(options.name)
     }
   end
 

@@ -4,39 +4,30 @@ defmodule Tiebeam.Leadership.Watches do
 
   alias Tiebeam.{Codec, Table}
 
-  # `watches` maps ids to `{process, prefix, monitor}`. `ids` indexes them by process and prefix,
-  # and `monitors` by monitor.
-  @enforce_keys [:cluster]
-  defstruct @enforce_keys ++ [watches: %{}, ids: %{}, monitors: %{}, next: 0]
+  # `table` maps ids to `{process, prefix, monitor}`, and `{process, prefix}` and monitors to ids.
+  @enforce_keys [:cluster, :table]
+  defstruct @enforce_keys ++ [next: 0]
+
+  @spec new(Tiebeam.name()) :: struct
+  def new(cluster), do: %__MODULE__{cluster: cluster, table: :ets.new(__MODULE__, [:private])}
 
   @doc "Translates a request into a core command, which refers to a watch by id."
   @spec handle_request(struct, command :: term, pid) :: {command :: term, struct}
-  def handle_request(%{ids: ids, next: id} = state, {:watch, prefix}, pid) do
-    case ids do
-      %{{^pid, ^prefix} => known} ->
-        {{:watch, known, prefix}, state}
-
-      %{} ->
-        monitor = Process.monitor(pid)
-        :ets.insert(Table.members_of(state.cluster), {{:key_watcher, pid, prefix}})
-
-        {{:watch, id, prefix},
-         %{
-           state
-           | watches: Map.put(state.watches, id, {pid, prefix, monitor}),
-             ids: Map.put(ids, {pid, prefix}, id),
-             monitors: Map.put(state.monitors, monitor, id),
-             next: id + 1
-         }}
+  def handle_request(%{next: id} = state, {:watch, prefix}, pid) do
+    if known = get(state, {pid, prefix}) do
+      {{:watch, known, prefix}, state}
+    else
+      monitor = Process.monitor(pid)
+      :ets.insert(Table.members_of(state.cluster), {{:key_watcher, pid, prefix}})
+      :ets.insert(state.table, [{id, {pid, prefix, monitor}}, {{pid, prefix}, id}, {monitor, id}])
+      {{:watch, id, prefix}, %{state | next: id + 1}}
     end
   end
 
+  # The next id is unused, so the core simply replies with success.
   def handle_request(state, {:unwatch, prefix}, pid) do
-    case state.ids do
-      %{{^pid, ^prefix} => id} -> {{:unwatch, id}, remove(state, id)}
-      # This id is unused, so the core simply replies with success.
-      %{} -> {{:unwatch, state.next}, state}
-    end
+    id = get(state, {pid, prefix}) || state.next
+    {{:unwatch, id}, remove(state, id)}
   end
 
   def handle_request(state, command, _pid), do: {command, state}
@@ -53,22 +44,22 @@ defmodule Tiebeam.Leadership.Watches do
   """
   @spec handle_down(struct, monitor :: reference) :: {command :: term, struct} | nil
   def handle_down(state, monitor) do
-    with %{^monitor => id} <- state.monitors,
-         do: {{:unwatch, id}, remove(state, id)},
-         else: (%{} -> nil)
+    if id = get(state, monitor), do: {{:unwatch, id}, remove(state, id)}
+  end
+
+  defp get(state, key) do
+    with [{_key, value}] <- :ets.lookup(state.table, key), do: value, else: ([] -> nil)
   end
 
   defp remove(state, id) do
-    case Map.pop(state.watches, id) do
-      {nil, _watches} ->
-        state
-
-      {{pid, prefix, monitor}, watches} ->
-        Process.demonitor(monitor)
-        :ets.delete(Table.members_of(state.cluster), {:key_watcher, pid, prefix})
-        ids = Map.delete(state.ids, {pid, prefix})
-        %{state | watches: watches, ids: ids, monitors: Map.delete(state.monitors, monitor)}
+    with [{^id, {pid, prefix, monitor}}] <- :ets.take(state.table, id) do
+      Process.demonitor(monitor)
+      :ets.delete(Table.members_of(state.cluster), {:key_watcher, pid, prefix})
+      :ets.delete(state.table, {pid, prefix})
+      :ets.delete(state.table, monitor)
     end
+
+    state
   end
 
   @doc """
@@ -84,7 +75,8 @@ defmodule Tiebeam.Leadership.Watches do
       send(pid, {:tiebeam, cluster, {:kv, :unwatched, prefix}})
     end
 
-    Enum.reduce(Map.keys(state.watches), state, &remove(&2, &1))
+    ids = :ets.select(state.table, [{{:"$1", {:_, :_, :_}}, [], [:"$1"]}])
+    Enum.reduce(ids, state, &remove(&2, &1))
   end
 
   @doc "Notifies a watcher of a change. `value` is `nil` for a deletion."
@@ -97,7 +89,7 @@ defmodule Tiebeam.Leadership.Watches do
         ) ::
           :ok
   def notify(state, id, key, value, revision) do
-    with {pid, _prefix, _monitor} <- state.watches[id],
+    with {pid, _prefix, _monitor} <- get(state, id),
          {:ok, event} <- event(key, value, revision) do
       send(pid, {:tiebeam, state.cluster, event})
     end

@@ -34,7 +34,7 @@ defmodule Tiebeam.Placement.Reconciler do
   def step(reconciler, event) do
     now = System.monotonic_time(:microsecond) - reconciler.origin
 
-    seen? = match?({:seen, _participants, _held, _has_leader?, _available?, _consistent?}, event)
+    seen? = is_tuple(event) and elem(event, 0) == :seen
 
     {actions, deadline, long?} =
       if (reconciler.long? or seen?) and Native.Dirty.available?(),

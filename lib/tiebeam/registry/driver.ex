@@ -89,6 +89,7 @@ defmodule Tiebeam.Registry.Driver do
     state =
       recount(%{state | claims: claims, replaying: Map.new(local, &{elem(&1, 0), &1})}, names)
 
+    Enum.each(state.purges, &Purge.finish/1)
     state = Enum.reduce(others, %{state | purges: []}, &discard/2)
 
     {calls, state} =
@@ -583,7 +584,7 @@ defmodule Tiebeam.Registry.Driver do
 
     if Purge.done?(purge) do
       metadata = %{node: purge.node, reason: purge.reason}
-      Reporter.emit(state.reporter, [:registry, :purge], Purge.measurements(purge), metadata)
+      Reporter.emit(state.reporter, [:registry, :purge], Purge.finish(purge), metadata)
       state
     else
       send(self(), :purge)

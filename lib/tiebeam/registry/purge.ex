@@ -6,13 +6,13 @@ defmodule Tiebeam.Registry.Purge do
   alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.{Key, Scopes}
 
-  # Rows per batch: a few milliseconds of work.
-  @batch 1_024
+  # Rows per batch: about a millisecond of work, and a small part of the server's heap.
+  @batch 256
 
-  # `rewritten` holds the keys that have a newer row, which may belong to the same node again.
-  # `names` and `memberships` count the deleted rows.
-  @enforce_keys [:cluster, :node, :reason, :keys, :started]
-  defstruct @enforce_keys ++ [rewritten: %{}, names: 0, memberships: 0]
+  # The table `rewritten` holds the keys that have a newer row, which may belong to the same node
+  # again. `names` and `memberships` count the deleted rows.
+  @enforce_keys [:cluster, :node, :reason, :keys, :started, :rewritten]
+  defstruct @enforce_keys ++ [names: 0, memberships: 0]
 
   @type t :: %__MODULE__{}
   @type key :: Scopes.key() | {scope :: atom, group :: term, pid}
@@ -30,7 +30,8 @@ defmodule Tiebeam.Registry.Purge do
       node: node,
       reason: reason,
       keys: keys,
-      started: System.monotonic_time()
+      started: System.monotonic_time(),
+      rewritten: :ets.new(__MODULE__, [:private])
     }
   end
 
@@ -73,17 +74,24 @@ defmodule Tiebeam.Registry.Purge do
   end
 
   @spec exempt(t, key) :: t
-  def exempt(purge, key), do: put_in(purge.rewritten[key], true)
+  def exempt(purge, key) do
+    :ets.insert(purge.rewritten, {key})
+    purge
+  end
 
-  @spec measurements(t) :: map
-  def measurements(purge) do
+  @doc "Ends a purge. Returns its measurements."
+  @spec finish(t) :: map
+  def finish(purge) do
+    :ets.delete(purge.rewritten)
     duration = System.monotonic_time() - purge.started
     %{names: purge.names, memberships: purge.memberships, duration: duration}
   end
 
-  defp take(purge, key, _delete?) when is_map_key(purge.rewritten, key), do: {[], purge}
+  defp take(purge, key, delete?) do
+    if :ets.member(purge.rewritten, key), do: {[], purge}, else: take_row(purge, key, delete?)
+  end
 
-  defp take(%{node: node} = purge, {scope, name} = key, delete?) do
+  defp take_row(%{node: node} = purge, {scope, name} = key, delete?) do
     case Scopes.lookup(purge.cluster, key) do
       [{_key, pid, _meta, ^node}] ->
         if delete?, do: Scopes.delete(purge.cluster, key)
@@ -94,7 +102,7 @@ defmodule Tiebeam.Registry.Purge do
     end
   end
 
-  defp take(%{node: node} = purge, {scope, group, pid}, delete?) do
+  defp take_row(%{node: node} = purge, {scope, group, pid}, delete?) do
     groups = Table.groups_of(purge.cluster)
 
     case :ets.lookup(groups, {scope, Key.from_name(group), pid}) do

@@ -17,6 +17,7 @@ use rustler::sys::{ErlNifResourceDtor, ErlNifResourceFlags, ErlNifResourceTypeIn
 use rustler::{Env, Resource, ResourceArc, Term};
 
 use crate::Member;
+use crate::backlog::Backlog;
 use crate::delivery::{Handled, StoredMessage};
 use crate::discovery::Discovered;
 use crate::guard::Guard;
@@ -94,7 +95,7 @@ fn is_current(value: Term<'_>) -> bool {
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 12]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 13]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -109,6 +110,7 @@ fn open_types(env: Env<'_>) -> bool {
             "replica",
             "guard",
             "bytes",
+            "backlog",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -125,6 +127,7 @@ fn open_types(env: Env<'_>) -> bool {
         replica,
         guard,
         bytes,
+        backlog,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -138,6 +141,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<ReplicaResource>(env, replica)
         && open_type::<Guard>(env, guard)
         && open_type::<SharedBytes>(env, bytes)
+        && open_type::<Backlog>(env, backlog)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

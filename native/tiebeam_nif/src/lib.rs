@@ -13,6 +13,7 @@
 #[cfg(target_os = "linux")]
 mod allocator;
 mod atom;
+mod backlog;
 mod backup;
 mod contacts;
 mod delivery;

@@ -4,6 +4,7 @@ use rustler::{Atom, Encoder, Env, NifResult, Term};
 use tiebeam_core::leadership::group::{LeaseUpdate, SessionLease};
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
+use crate::backlog::{self, Backlog, CHUNK};
 use crate::leadership;
 use crate::registry;
 use crate::requested::Requested;
@@ -14,7 +15,7 @@ use crate::witness;
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
-        log, info, warning, event, node, term, singleton,
+        log, info, warning, event, node, term, singleton, backlog,
     }
 }
 
@@ -37,14 +38,39 @@ impl Published {
     }
 }
 
-/// Takes all effects of a step that started in the state `before`.
+/// Takes all effects of a step that started in the state `before`. Returns `[{:backlog, backlog}]`
+/// if there are many.
 pub(crate) fn drain<'a>(
     env: Env<'a>,
     cluster: &mut Cluster,
     before: Published,
-    requested: &Requested<'a>,
+    requested: &Requested<'_>,
 ) -> NifResult<Vec<Term<'a>>> {
     let ready = cluster.ready();
+    if ready.names.len() + ready.reports.len() + ready.answers.len() + ready.tasks.len()
+        <= 2 * CHUNK
+    {
+        return encode(env, cluster, ready, before, requested);
+    }
+    let backlog = Backlog::new(|env| {
+        let effects = encode(env, cluster, ready, before, requested)?;
+        let is_names = |term: &Term<'_>| matches!(term.decode::<(Atom, Term<'_>)>(), Ok((tag, _)) if tag == atoms::names());
+        let runs = effects.split_inclusive(is_names);
+        Ok(runs
+            .flat_map(|run| run.chunks(CHUNK))
+            .map(|chunk| chunk.encode(env))
+            .collect())
+    })?;
+    Ok(vec![(atoms::backlog(), backlog).encode(env)])
+}
+
+fn encode<'a>(
+    env: Env<'a>,
+    cluster: &mut Cluster,
+    ready: Ready,
+    before: Published,
+    requested: &Requested<'_>,
+) -> NifResult<Vec<Term<'a>>> {
     let after = Published::from_cluster(cluster);
     let mut list = terms(env, ready, &cluster.lease_updates(), requested)?;
     if after.lease != before.lease {
@@ -70,7 +96,7 @@ fn terms<'a>(
     env: Env<'a>,
     ready: Ready,
     leases: &[LeaseUpdate],
-    requested: &Requested<'a>,
+    requested: &Requested<'_>,
 ) -> NifResult<Vec<Term<'a>>> {
     let mut list = Vec::new();
     for query in &ready.questions {
@@ -79,12 +105,14 @@ fn terms<'a>(
             Question::Check { id, pid } => (atoms::check(), id, binary(env, pid)).encode(env),
         });
     }
-    let mut names = Vec::with_capacity(ready.names.len());
-    for change in &ready.names {
-        names.extend(registry::change(env, change, requested)?);
-    }
-    if !names.is_empty() {
-        list.push((atoms::names(), names).encode(env));
+    for changes in backlog::split(&ready.names) {
+        let mut names = Vec::with_capacity(changes.len());
+        for change in changes {
+            names.extend(registry::change(env, change, requested)?);
+        }
+        if !names.is_empty() {
+            list.push((atoms::names(), names).encode(env));
+        }
     }
     for report in &ready.reports {
         list.push(leadership::report(env, report)?);
@@ -106,7 +134,7 @@ fn terms<'a>(
     }
     for (call, reply) in &ready.answers {
         let term = || terms::encode_reply(env, reply);
-        match requested.claimed(*call) {
+        match requested.claimed(env, *call) {
             None => list.push((atoms::answer(), call.0, term()?).encode(env)),
             // The caller of a claim has already received `:ok`.
             Some(_) if *reply == Answer::Registry(tiebeam_core::registry::Answer::Done) => {}

@@ -54,10 +54,11 @@ enum SharingTerm {
 enum EventTerm<'a> {
     Woke,
     Changed,
-    /// `{seen, participants, held, led, able, alike}`
+    /// `{seen, participants, held, suspects, led, able, alike}`
     Seen(
         Vec<ParticipantTerm<'a>>,
         Vec<(usize, Term<'a>)>,
+        Vec<Term<'a>>,
         bool,
         bool,
         bool,
@@ -244,7 +245,7 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
     Ok(match event {
         EventTerm::Woke => Event::Woke,
         EventTerm::Changed => Event::Changed,
-        EventTerm::Seen(participants, held, led, able, alike) => {
+        EventTerm::Seen(participants, held, suspects, led, able, alike) => {
             let mut holders = vec![None; MAX_SLOTS];
             for (slot, node) in held {
                 if let Some(holder) = holders.get_mut(slot) {
@@ -252,13 +253,15 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
                 }
             }
             let participants = participants.into_iter().map(participant);
-            Event::Seen(Seen {
+            let suspects: NifResult<Vec<_>> = suspects.into_iter().map(node_name).collect();
+            let seen = Seen {
                 participants: participants.collect::<NifResult<_>>()?,
                 holders,
                 led,
                 able,
                 alike,
-            })
+            };
+            Event::Seen(seen.without_idle_suspects(&suspects?))
         }
         EventTerm::Published(known) => Event::Published(known),
         EventTerm::Granted(slot, token) => Event::Granted { slot, token },

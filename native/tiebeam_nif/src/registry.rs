@@ -157,7 +157,7 @@ pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'
 pub(crate) fn change<'a>(
     env: Env<'a>,
     change: &Change,
-    requested: &Requested<'a>,
+    requested: &Requested<'_>,
 ) -> NifResult<Option<Term<'a>>> {
     let row = |tag: Atom, entry: &Entry| {
         let row = match decoded_row(env, entry)? {
@@ -178,7 +178,7 @@ pub(crate) fn change<'a>(
     };
     match change {
         Change::Registered(entry) => match requested.call(entry) {
-            Some(call) => Ok(Some(match requested.claimed(call) {
+            Some(call) => Ok(Some(match requested.claimed(env, call) {
                 Some(row) => (atoms::registered(), row).encode(env),
                 None => (atoms::requested(), call.0).encode(env),
             })),

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use rustler::{Atom, Error, NifResult, Term};
+use rustler::{Atom, Env, Error, NifResult, Term};
 use tiebeam_core::registry::{self, Entry};
 use tiebeam_core::{CallId, Command, Event};
 
@@ -63,8 +63,8 @@ impl<'a> Requested<'a> {
     }
 
     /// Returns the row of a call that is a claim.
-    pub(crate) fn claimed(&self, call: CallId) -> Option<Term<'a>> {
+    pub(crate) fn claimed<'b>(&self, env: Env<'b>, call: CallId) -> Option<Term<'b>> {
         let index = usize::try_from(call.0.checked_sub(FIRST_CLAIM)?).ok()?;
-        self.claims.get(index).copied()
+        self.claims.get(index).map(|row| row.in_env(env))
     }
 }

@@ -105,6 +105,27 @@ defmodule Tiebeam.Placement.FaultsTest do
     Cluster.thaw(a)
   end
 
+  test "no partition waits for a stalled node that holds none", %{members: [a, b, c]} do
+    handler = {RingRecorder, Path.join(Scratch.dir(), "events")}
+    options = [cluster: @cluster, name: "r", partitions: 8, handler: handler, settle: 50]
+    spec = {Ring, [rebalance: [threshold: 8]] ++ options}
+    call = &Beam.on(b, Ring, :call, [{@cluster, "r"}, &1, :get, [timeout: 30_000]])
+
+    {:ok, _pid} = Beam.start_child(a, spec)
+
+    for key <- 1..64,
+        do: assert({:ok, _value} = Beam.on(a, Ring, :call, [{@cluster, "r"}, key, :get]))
+
+    for node <- [b, c], do: {:ok, _pid} = Beam.start_child(node, spec)
+    group = Tiebeam.Placement.Manager.group(:ring, "r")
+    eventually(fn -> length(Beam.on(b, Tiebeam.Group, :members, [@cluster, group])) == 3 end)
+
+    :ok = Beam.on(c, :sys, :suspend, [:tiebeam])
+    Beam.stop_child(a, {Ring, @cluster, "r"})
+    for key <- 1..64, do: assert({:ok, _value} = call.(key))
+    :ok = Beam.on(c, :sys, :resume, [:tiebeam])
+  end
+
   test "graceful stops of a ring fail no call", %{members: [a, b, _c]} do
     restart_ring_under_calls(a, b, 10, &Task.await(&1, 60_000))
   end

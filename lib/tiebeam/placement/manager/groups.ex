@@ -97,6 +97,8 @@ defmodule Tiebeam.Placement.Manager.Groups do
     participants =
       members |> View.participants() |> Map.drop(Manager.excluded_nodes(cluster, policy))
 
+    suspects = for {node, _} <- participants, Table.Members.suspect?(cluster, node), do: node
+
     participants =
       for {node, attributes} <- participants, do: Participant.to_native(node, attributes)
 
@@ -106,7 +108,8 @@ defmodule Tiebeam.Placement.Manager.Groups do
     # Even a singleton that needs no quorum must not run beside the cluster's own.
     has_leader? = has_leader? and not (kind == :singleton and Standalone.excluded?(cluster))
 
-    [{:seen, participants, held(state), has_leader?, available?, consistent?(members, state)}]
+    consistent? = consistent?(members, state)
+    [{:seen, participants, held(state), suspects, has_leader?, available?, consistent?}]
   rescue
     ArgumentError -> []
   end

@@ -11,6 +11,7 @@ mod settings;
 pub use capability::{Announced, Announcement, Capabilities};
 pub use config::{ClusterConfig, ClusterError};
 pub use event::{ClusterEvent, ClusterEvents};
+pub(crate) use handle::suspects;
 pub use handle::{ClusterHandle, CommandError};
 pub use metrics::METRICS_CONTENT_TYPE;
 pub use tiebeam_core::health::HealthError;

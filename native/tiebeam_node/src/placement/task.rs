@@ -20,7 +20,7 @@ use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant};
 use super::singleton::SingletonHolder;
 use crate::cluster::leadership::{Claims, Token};
-use crate::cluster::membership::ClusterHandle;
+use crate::cluster::membership::{ClusterHandle, suspects};
 use crate::node::Node;
 use crate::term::name::Name;
 use crate::util::time::core_duration;
@@ -236,6 +236,7 @@ impl Task {
             able: self.is_eventual() || !ineligible,
             alike,
         }
+        .without_idle_suspects(&suspects(&self.cluster.members()))
     }
 
     /// Returns the participant metadata to publish.

@@ -86,6 +86,20 @@ pub struct Seen {
     pub alike: bool,
 }
 
+impl Seen {
+    /// Removes the participants among `suspects` that hold no slot. The others would keep slots
+    /// free for a node that has stalled, and that has no session whose expiry would remove it.
+    #[must_use]
+    pub fn without_idle_suspects(mut self, suspects: &[NodeName]) -> Self {
+        for suspect in suspects {
+            if !self.holders.iter().flatten().any(|node| node == suspect) {
+                self.participants.remove(suspect);
+            }
+        }
+        self
+    }
+}
+
 /// Why a claim was not granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {

@@ -8,7 +8,7 @@ use tiebeam_core::leadership::group::{
     Condition, Quorum, Readiness, RequestOptions, WitnessStatus,
 };
 use tiebeam_core::leadership::machine;
-use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics};
+use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics, NodeName, Status};
 use tiebeam_wire::Atom;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -51,11 +51,18 @@ pub struct ClusterHandle {
     pub(in crate::cluster) leaving: watch::Sender<bool>,
 }
 
-/// Notifies slot placement of claim, group and leader changes.
+/// Notifies slot placement of changes to claims, groups, the leader and the suspects.
 pub(crate) struct PlacementUpdates {
     claimed: watch::Receiver<()>,
     grouped: watch::Receiver<()>,
     leader: watch::Receiver<LeaderUpdate>,
+    members: watch::Receiver<Arc<[Member]>>,
+    suspects: Vec<NodeName>,
+}
+
+pub(crate) fn suspects(members: &[Member]) -> Vec<NodeName> {
+    let suspects = members.iter().filter(|it| it.status == Status::Suspect);
+    suspects.map(|member| member.node.clone()).collect()
 }
 
 impl PlacementUpdates {
@@ -64,7 +71,12 @@ impl PlacementUpdates {
     /// # Cancel safety
     /// This method is cancel safe.
     pub(crate) async fn changed(&mut self) {
+        let suspected = async {
+            let members = self.members.wait_for(|it| suspects(it) != self.suspects);
+            members.await.map(|members| suspects(&members))
+        };
         let changed = tokio::select! {
+            changed = suspected => changed.map(|suspects| self.suspects = suspects),
             changed = self.claimed.changed() => changed,
             changed = self.grouped.changed() => changed,
             changed = self.leader.changed() => changed,
@@ -252,6 +264,8 @@ impl ClusterHandle {
             claimed: self.leadership.replica.claimed.subscribe(),
             grouped: self.registry.table.grouped.subscribe(),
             leader: self.leadership.replica.leader_updates.subscribe(),
+            members: self.members.clone(),
+            suspects: suspects(&self.members()),
         }
     }
 
