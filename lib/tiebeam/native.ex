@@ -595,6 +595,15 @@ defmodule Tiebeam.Native do
           | :withdraw
           | :end
 
+  @doc """
+  Returns how long a stopping manager waits for its next message, or `nil` if it should exit.
+  Times are in microseconds, and `now` starts at 0.
+  """
+  @spec linger_timeout(linger | nil, now :: non_neg_integer, wakeup :: %{atom => boolean}) ::
+          {timeout :: non_neg_integer, linger} | nil
+        when linger: tuple
+  def linger_timeout(_linger, _now, _wakeup), do: :erlang.nif_error(missing())
+
   @doc "Creates a slot reconciler."
   @spec keeper_new(reconciler_settings) :: reconciler
   def keeper_new(_settings), do: :erlang.nif_error(missing())
@@ -791,9 +800,13 @@ defmodule Tiebeam.Native do
         when listed: term
   def discovery_listing(_lookup, _previous), do: :erlang.nif_error(missing())
 
-  @doc "Returns how long dials may fail this way without a warning, in microseconds."
-  @spec dial_grace(dial_failure) :: pos_integer
-  def dial_grace(_failure), do: :erlang.nif_error(missing())
+  @doc """
+  Adds a failed dial to a node's outage. Returns whether it deserves a warning, and for how long
+  dials have failed this way, in microseconds.
+  """
+  @spec outage_record({dial_failure, age} | nil, dial_failure) :: {boolean, age}
+        when age: non_neg_integer
+  def outage_record(_outage, _failure), do: :erlang.nif_error(missing())
 
   @doc """
   Returns the delay before the next lookup, given the number of consecutive failures. Times are in

@@ -19,7 +19,7 @@ defmodule Support.RingStall do
   defp stall(manager) do
     :erlang.suspend_process(manager)
     calls = for _ <- 1..3, do: :gen_server.send_request(manager, @request)
-    Process.sleep(1_100)
+    Process.sleep(1_600)
     :erlang.resume_process(manager)
     Enum.map(calls, &:gen_server.receive_response(&1, :infinity))
   catch

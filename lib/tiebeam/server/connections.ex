@@ -93,14 +93,15 @@ defmodule Tiebeam.Server.Connections do
   defp log_diagnosis(connections, node, {failure, reason}) do
     now = Native.now()
     {outage, logged_reason, logged_at} = Map.get(connections.unreachable, node, {nil, nil, 0})
-    since = with {^failure, since} <- outage, do: since, else: (_other -> now)
+    previous = with {kind, since} <- outage, do: {kind, max(now - since, 0)}
+    {lasted?, age} = Native.outage_record(previous, failure)
+    since = now - age
 
     cond do
       node in Node.list(:connected) ->
         dial_succeeded(connections, node)
 
-      now - since >= Native.dial_grace(failure) and
-          (reason != logged_reason or now - logged_at >= @log_interval) ->
+      lasted? and (reason != logged_reason or now - logged_at >= @log_interval) ->
         Reporter.publish(connections.reporter, {:unreached, node, reason})
         put_unreachable(connections, node, {{failure, since}, reason, now})
 

@@ -46,6 +46,7 @@
 //! ```
 
 pub mod keeper;
+mod linger;
 mod participant;
 mod policy;
 mod share;
@@ -57,6 +58,7 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
+pub use linger::{Linger, LingerWakeup};
 pub use participant::{
     DEFAULT_WEIGHT, Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_PINS, MAX_WEIGHT, Participant,
 };

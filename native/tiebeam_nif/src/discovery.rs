@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustler::{Atom, Error, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term};
 use tiebeam_core::discovery::{
-    self, Basename, Candidates, DialFailure, Json, Lookup, PodNames, PodNaming,
+    self, Basename, Candidates, DialFailure, Json, Lookup, Outage, PodNames, PodNaming,
 };
 use tiebeam_core::{Duration, Instant};
 
@@ -123,10 +123,17 @@ fn discovery_has_lasted(
     discovered.candidates().has_lasted(&name, failure, now)
 }
 
-/// `dial_grace(failure) :: microseconds`
+/// `outage_record({failure, age} | nil, failure) :: {has_lasted, age}`
 #[rustler::nif]
-fn dial_grace(failure: Failure) -> u64 {
-    DialFailure::from(failure).grace().as_micros()
+fn outage_record(previous: Option<(Failure, u64)>, failure: Failure) -> (bool, u64) {
+    let (mut outage, mut now) = (Outage::default(), Instant::ZERO);
+    if let Some((failure, age)) = previous {
+        outage.record(failure.into(), now);
+        now = Instant::from_micros(age);
+    }
+    let has_lasted = outage.record(failure.into(), now);
+    let age = now.since(outage.since().unwrap_or(now));
+    (has_lasted, age.as_micros())
 }
 
 /// `discovery_is_news(discovered, name, reason) :: boolean`

@@ -22,6 +22,7 @@ mod entry;
 mod guard;
 mod health_check;
 mod leadership;
+mod linger;
 mod partition;
 mod placement;
 mod ready;

@@ -113,7 +113,7 @@ defmodule Tiebeam.Net.DiagnosisTest do
         await_hellos.()
         assert {_outage, nil, 0} = outage.()
 
-        lasting = {{:unreachable, since - Tiebeam.Native.dial_grace(:unreachable)}, nil, 0}
+        lasting = {{:unreachable, since - 60_000_000}, nil, 0}
 
         :sys.replace_state(
           :alone,

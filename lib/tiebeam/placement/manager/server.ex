@@ -8,19 +8,12 @@ defmodule Tiebeam.Placement.Manager.Server do
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
-  alias Tiebeam.{Standalone, Table}
+  alias Tiebeam.{Native, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
   alias Tiebeam.Placement.Manager.Workers
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
-
-  # A stopping ring exits after `@idle_periods` periods in a row without a call, which exceeds the
-  # callers' retry delay, or after `@max_linger`. Times are in milliseconds. A stall of this node
-  # counts as one period toward both limits, so the calls that arrive behind it are still refused.
-  @idle_period 10
-  @idle_periods 5
-  @max_linger 1_000
 
   @impl true
   def init(manager) do
@@ -226,7 +219,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     state = state |> dispatch(:stop) |> await_runners()
     Notices.flush(state.notices, state.manager.report)
     Groups.leave(state)
-    linger(state, 0, @max_linger)
+    linger(state, System.monotonic_time(:microsecond), {0, nil})
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -242,33 +235,30 @@ defmodule Tiebeam.Placement.Manager.Server do
     |> await_runners()
   end
 
-  # Calls arrive until all nodes have seen the released claims. A refusal makes the caller retry
-  # with the next owner, whereas an exit leaves the outcome unknown.
-  defp linger(state, idle, remaining) do
-    started = System.monotonic_time(:millisecond)
+  # Refuses late calls, so that their callers retry at the next owner.
+  defp linger(_state, _origin, nil), do: :ok
 
-    with {state, idle} when remaining > 0 <- await_call(state, idle) do
-      elapsed = System.monotonic_time(:millisecond) - started
-      linger(state, idle, remaining - min(elapsed, @idle_period))
-    end
-  end
+  defp linger(state, origin, {timeout, linger}) do
+    {received?, state} =
+      receive do
+        gen_call(from, request) ->
+          {true, request |> handle_call(from, state) |> next()}
 
-  # Waits for up to one period. Returns `nil` if there is nothing more to wait for.
-  defp await_call(state, idle) do
-    expects_calls? =
-      state.manager.kind == :ring and idle < @idle_periods and Node.list(:connected) != []
+        {:DOWN, _monitor, :process, _pid, _reason} = down ->
+          {true, next(handle_info(down, state))}
+      after
+        div(timeout, 1000) -> {false, state}
+      end
 
-    wait? = expects_calls? or Requests.sending?(state.requests)
+    wakeup = %{
+      has_received: received?,
+      routes_calls: state.manager.kind == :ring,
+      has_peers: Node.list(:connected) != [],
+      has_unsent_replies: Requests.sending?(state.requests)
+    }
 
-    receive do
-      gen_call(from, request) ->
-        {request |> handle_call(from, state) |> next(), 0}
-
-      {:DOWN, _monitor, :process, _pid, _reason} = down ->
-        {down |> handle_info(state) |> next(), 0}
-    after
-      if(wait?, do: @idle_period, else: 0) -> if wait?, do: {state, idle + 1}
-    end
+    now = System.monotonic_time(:microsecond) - origin
+    linger(state, origin, Native.linger_timeout(linger, now, wakeup))
   end
 
   defp next({:noreply, state}), do: state

@@ -35,6 +35,11 @@ impl DialFailure {
 pub struct Outage(Option<(DialFailure, Instant)>);
 
 impl Outage {
+    /// When dials began to fail in the latest way.
+    pub fn since(&self) -> Option<Instant> {
+        self.0.map(|(_, since)| since)
+    }
+
     /// Whether a dial has failed.
     pub const fn has_begun(&self) -> bool {
         self.0.is_some()

@@ -1,6 +1,7 @@
 //! The per-node process of a ring, pool or singleton. It executes the actions of the slot
 //! reconciler ([`Keeper`]) and forwards requests to the slots.
 
+mod linger;
 mod runners;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,7 +20,7 @@ use tracing::{debug, warn};
 use super::eventual::{self, NO_TOKEN};
 use super::lease::Lease;
 use super::request::{self, SlotRequest, not_owner, tagged_error};
-use super::runner::{self, MAX_CALLS, ReleaseReason, Report, RunnerId, Work};
+use super::runner::{self, ReleaseReason, Report, RunnerId, Work};
 use super::task::Task;
 use crate::cluster::leadership::{ClaimRequest, LeadershipError, Token, claim_status, lost_claim};
 use crate::cluster::membership::ClusterHandle;
@@ -29,14 +30,8 @@ use crate::node::runtime::Jobs;
 use crate::util::deferred_log::defer;
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
+use linger::linger;
 use runners::Runners;
-
-/// A stopping ring exits after [`IDLE_PERIODS`] such periods in a row without a request, or after
-/// [`MAX_LINGER`]. A stall of this node counts as one period toward both limits, so the calls that
-/// arrive behind it are still rejected.
-const IDLE_PERIOD: Duration = Duration::from_millis(10);
-const IDLE_PERIODS: u32 = 5;
-const MAX_LINGER: Duration = Duration::from_secs(1);
 
 /// How long a participant whose lease has ended waits for the cluster server: a small part of the
 /// time that it has to stop its work.
@@ -285,32 +280,11 @@ impl<W: Work> Driver<W> {
             }
         }
         self.work.stopped();
-        self.refuse_waiting(&mut process).await;
-        self.failed.map_or(Ok(()), Err)
-    }
-
-    /// Rejects the calls that arrive until all nodes have seen the released claims. A rejection
-    /// makes the caller retry at the next owner, whereas an exit leaves the outcome unknown.
-    async fn refuse_waiting(&mut self, process: &mut Process) {
         self.runners.clear();
-        let mut lingered = Duration::ZERO;
-        let mut idle = 0;
-        while self.task.kind == "ring" && idle < IDLE_PERIODS && lingered < MAX_LINGER {
-            let started = Instant::now();
-            match timeout(IDLE_PERIOD, process.recv()).await {
-                Ok(Some(signal)) => {
-                    self.receive(signal);
-                    idle = 0;
-                }
-                Ok(None) => break,
-                Err(_) => idle += 1,
-            }
-            lingered += started.elapsed().min(IDLE_PERIOD);
-        }
-        // The limit prevents a stream of casts from delaying the exit.
-        for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
-            self.receive(signal);
-        }
+        let (node, is_ring) = (self.task.node().clone(), self.task.kind == "ring");
+        let has_peers = || !node.router().connections().is_empty();
+        linger(&mut process, is_ring, has_peers, |it| _ = self.receive(it)).await;
+        self.failed.map_or(Ok(()), Err)
     }
 
     /// Feeds an event to the slot reconciler and executes its actions.
