@@ -6,6 +6,7 @@
 # - The doctests of `tiebeam_node`: Rust code in the guides.
 # - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust blocks
 #   of all pages, outside the workspace.
+# - `test/getting_started_test.exs`: the failover in that guide.
 # - `test/operations_doc_test.exs`: the table of Prometheus metrics.
 # - `test/examples_test.exs`: `examples/`.
 defmodule GuidesTest do
@@ -381,7 +382,7 @@ defmodule GuidesTest do
 
   # Returns the input lines of IEx transcripts.
   defp typed(path) do
-    for block <- blocks(path, "iex"), [_, code] <- Regex.scan(~r/^iex> (.*)$/m, block), do: code
+    for block <- blocks(path, "iex"), [_, code] <- Regex.scan(~r/^iex\S*> (.*)$/m, block), do: code
   end
 
   # Returns the inline code spans.

@@ -1,5 +1,6 @@
 # Follows the "Getting started" guide verbatim, in projects outside the checkout, once per
-# installation method. `service_installation_test.exs` covers its first step, the service.
+# installation method. `service_installation_test.exs` covers the service, and
+# `getting_started_test.exs` the failover.
 defmodule InstallationTest do
   use ExUnit.Case
 
@@ -242,7 +243,7 @@ defmodule InstallationTest do
   # Returns the guide's files, and the multi-node tests that the testing guide adds to them.
   defp files do
     [_one_node, tests] = String.split(File.read!("docs/testing.md"), "## Several nodes")
-    files(File.read!(@guide) <> tests)
+    files(guide() <> tests)
   end
 
   # Returns the code blocks whose first line is a comment with a path.
@@ -259,8 +260,14 @@ defmodule InstallationTest do
     end
   end
 
+  # The section on the Rust node replaces the children of the one on failover.
+  defp guide do
+    [before, rest] = String.split(File.read!(@guide), ~r/^## Fail over .*?(?=^## )/ms)
+    before <> rest
+  end
+
   defp block(language) do
-    [_, block] = Regex.run(~r/^```#{language}\n(.*?)^```$/ms, File.read!(@guide))
+    [_, block] = Regex.run(~r/^```#{language}\n(.*?)^```$/ms, guide())
     block
   end
 end

@@ -12,19 +12,21 @@ defmodule Support.UserShell do
   def run(command, dir, opts \\ []) do
     path = Enum.join(List.wrap(opts[:programs]) ++ [System.get_env("PATH")], ":")
 
-    clean =
-      for {name, _} <- System.get_env(), name =~ ~r/^(TIEBEAM|MIX_|ELIXIR_ERL)/, do: {name, nil}
-
     # The servers of a test are on the loopback interface, and its downloads are not cached.
     cache = Path.expand("_build/cache#{System.unique_integer([:positive])}", dir)
     own = [{"PATH", path}, {"no_proxy", "127.0.0.1"}, {"XDG_CACHE_HOME", cache}]
-    env = clean ++ own ++ (opts[:env] || [])
+    env = clean_env() ++ own ++ (opts[:env] || [])
     [program | arguments] = String.split(command)
     # `System.cmd/3` would search the PATH of this VM.
     program = to_string(:os.find_executable(to_charlist(program), to_charlist(path)) || program)
     release? = File.exists?(Path.expand("../../releases/start_erl.data", program))
     env = if release?, do: release_env() ++ env, else: env
     System.cmd(program, arguments, cd: dir, env: env, stderr_to_stdout: true)
+  end
+
+  @doc "Returns an environment that unsets the variables of the test run."
+  def clean_env do
+    for {name, _} <- System.get_env(), name =~ ~r/^(TIEBEAM|MIX_|ELIXIR_ERL)/, do: {name, nil}
   end
 
   @doc """
