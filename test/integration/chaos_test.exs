@@ -56,11 +56,13 @@ defmodule Integration.ChaosTest do
     run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, options)
   end
 
-  @tag :upgrade
-  test "a rolling upgrade from 77c38e8 preserves child state" do
-    ebin = Path.expand("_build/upgrade/77c38e8/_build/dev/lib/tiebeam/ebin")
-    assert File.dir?(ebin)
-    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
+  for commit <- ~w(77c38e8 7ef2e78) do
+    @tag :upgrade
+    test "a rolling upgrade from #{commit} preserves child state" do
+      ebin = Path.expand("_build/upgrade/#{unquote(commit)}/_build/dev/lib/tiebeam/ebin")
+      assert File.dir?(ebin)
+      run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
+    end
   end
 
   defp run(seed, plan, options) do

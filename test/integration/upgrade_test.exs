@@ -40,7 +40,7 @@ defmodule Integration.UpgradeTest do
         @deadline
       )
 
-  for commit <- ~w(44e6c1f 77c38e8 a29e387 a5d079c),
+  for commit <- ~w(44e6c1f 77c38e8 a29e387 a5d079c 7ef2e78),
       {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
     test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
@@ -88,12 +88,13 @@ defmodule Integration.UpgradeTest do
     end
   end
 
-  for size <- 1..3 do
-    test "#{size} a5d079c node(s) with a voter range hand over to new ones" do
+  for commit <- ~w(a5d079c 7ef2e78), size <- 1..3 do
+    test "#{size} #{commit} node(s) with a voter range hand over to new ones" do
       count = 1..unquote(size)
       {old, new} = {for(_ <- count, do: Net.name("r")), for(_ <- count, do: Net.name("n"))}
       start = fn name, program -> start_with(name, program, old ++ new, ["--expect", "1..3"]) end
-      nodes = for name <- old, do: start.(name, Path.expand("_build/upgrade/a5d079c/tiebeam"))
+      released = Path.expand("_build/upgrade/#{unquote(commit)}/tiebeam")
+      nodes = for name <- old, do: start.(name, released)
       Enum.each(nodes, &await_ready/1)
       put(hd(nodes), "first")
 
