@@ -343,12 +343,7 @@ defmodule GuidesTest do
   end
 
   test "quoted troubleshooting messages exist in the code" do
-    source =
-      ["lib/**/*.ex", "native/tiebeam_nif/*.ex", "native/*/src/**/*.rs"]
-      |> Enum.flat_map(&Path.wildcard(Path.join(@root, &1)))
-      # Joins the lines of a wrapped string literal, in Rust and in Elixir.
-      |> Enum.map_join(&String.replace(File.read!(&1), ~r/\\\n *|" <>\n *"/, ""))
-
+    source = source()
     page = File.read!(Path.join(@root, "docs/troubleshooting.md"))
 
     messages =
@@ -362,6 +357,25 @@ defmodule GuidesTest do
     assert Enum.reject(messages, fn text ->
              Enum.all?(String.split(text, "..."), &(source =~ &1))
            end) == []
+  end
+
+  test "quoted warnings are log texts, not event names" do
+    source = source()
+
+    warnings =
+      for path <- @guides,
+          [_, text] <- Regex.scan(~r/the\s+warning\s+`([^`]+)`/, File.read!(path)),
+          do: text
+
+    assert length(warnings) > 4
+    assert Enum.reject(warnings, &(&1 =~ " " and source =~ &1)) == []
+  end
+
+  defp source do
+    ["lib/**/*.ex", "native/tiebeam_nif/*.ex", "native/*/src/**/*.rs"]
+    |> Enum.flat_map(&Path.wildcard(Path.join(@root, &1)))
+    # Joins the lines of a wrapped string literal, in Rust and in Elixir.
+    |> Enum.map_join(&String.replace(File.read!(&1), ~r/\\\n *|" <>\n *"/, ""))
   end
 
   # Returns the cells by Elixir option, of the tables in docs/configuration.md whose first column
