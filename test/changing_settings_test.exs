@@ -41,9 +41,18 @@ defmodule ChangingSettingsTest do
 
   defp start(peers, options) do
     node = Test.start_node()
-    Test.start_child(node, {Tiebeam, [name: @cluster, join: Enum.map(peers, & &1.node)] ++ options})
+
+    Test.start_child(
+      node,
+      {Tiebeam, [name: @cluster, join: Enum.map(peers, & &1.node)] ++ options}
+    )
+
     checks = Health.init(cluster: @cluster)
-    eventually(fn -> match?({200, _, _}, Test.call(node, Health, :answer, [checks, ["ready"]])) end)
+
+    eventually(fn ->
+      match?({200, _, _}, Test.call(node, Health, :answer, [checks, ["ready"]]))
+    end)
+
     node
   end
 

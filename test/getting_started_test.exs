@@ -66,7 +66,11 @@ defmodule GettingStartedTest do
   end
 
   defp prompt(shell),
-    do: ~r/iex\(\S+\)\d+>/ |> Regex.scan(OsProcess.output(shell.process)) |> Enum.concat() |> List.last()
+    do:
+      ~r/iex\(\S+\)\d+>/
+      |> Regex.scan(OsProcess.output(shell.process))
+      |> Enum.concat()
+      |> List.last()
 
   defp type(shell, code), do: File.write!(shell.input, code <> "\n")
 

@@ -396,7 +396,9 @@ defmodule GuidesTest do
 
   # Returns the input lines of IEx transcripts.
   defp typed(path) do
-    for block <- blocks(path, "iex"), [_, code] <- Regex.scan(~r/^iex\S*> (.*)$/m, block), do: code
+    for block <- blocks(path, "iex"),
+        [_, code] <- Regex.scan(~r/^iex\S*> (.*)$/m, block),
+        do: code
   end
 
   # Returns the inline code spans.

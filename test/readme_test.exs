@@ -14,10 +14,13 @@ defmodule ReadmeTest do
     {"name registrations, 16 callers", {@names, "Tiebeam"}, {@names, "syn"}},
     {"starting 10,000 children", {@start, "Tiebeam"}, {@start, "Horde"}},
     {"recovering a killed node's children", {@recovery, "Tiebeam"}, {@recovery, "Horde"}},
-    {"small service calls, one caller, polling", {"one caller", "service"}, {"one caller", "port"}},
-    {"small service calls, one caller, no polling", {"one caller", "with `busy_poll: false`"}, {"one caller", "port"}},
+    {"small service calls, one caller, polling", {"one caller", "service"},
+     {"one caller", "port"}},
+    {"small service calls, one caller, no polling", {"one caller", "with `busy_poll: false`"},
+     {"one caller", "port"}},
     {"small service calls, 4 callers, polling", {"4 callers", "service"}, {"4 callers", "port"}},
-    {"small service calls, 64 callers, polling", {"64 callers", "service"}, {"64 callers", "port"}}
+    {"small service calls, 64 callers, polling", {"64 callers", "service"},
+     {"64 callers", "port"}}
   ]
 
   test "the README's figures match the benchmarks" do
@@ -29,7 +32,8 @@ defmodule ReadmeTest do
           do: {{without_version(row), without_version(column)}, number(value)}
 
     expected =
-      for {row, own, other} <- @figures, do: {row, Map.fetch!(cells, own), Map.fetch!(cells, other)}
+      for {row, own, other} <- @figures,
+          do: {row, Map.fetch!(cells, own), Map.fetch!(cells, other)}
 
     shown =
       for [["workload" | _] | rows] <- tables("README.md"),
