@@ -1,5 +1,5 @@
 # Types the failover of docs/getting_started.md into IEx shells in a new project, and compares their
-# output with the page. `installation_test.exs` covers the Rust node.
+# output with the page. `installation_test.exs` covers the dependency and the Rust node.
 defmodule GettingStartedTest do
   use Support.NodeCase
 
@@ -10,13 +10,12 @@ defmodule GettingStartedTest do
   test "a game keeps its score through a stop, and a singleton survives a crash" do
     [section] = Regex.run(~r/^## Fail over .*?(?=^## )/ms, File.read!("docs/getting_started.md"))
     project = project(section)
-    nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
-    UserShell.run!("mix compile --warnings-as-errors", project, env: [nif])
 
     # A private epmd keeps the guide's node names free.
     port = Net.free_port()
     Net.start_epmd(port)
-    env = Map.new(UserShell.clean_env() ++ [nif, {"ERL_EPMD_PORT", "#{port}"}])
+    libs = {"ERL_LIBS", Path.dirname(Mix.Project.app_path())}
+    env = Map.new(UserShell.clean_env() ++ [libs, {"ERL_EPMD_PORT", "#{port}"}])
 
     shells =
       for [_, block] <- Regex.scan(~r/^```iex\n(.*?)^```/ms, section),
@@ -82,8 +81,20 @@ defmodule GettingStartedTest do
     %{input: input, process: start_supervised!({OsProcess, {"sh", args, options}})}
   end
 
+  # Uses the package that is already compiled, instead of a dependency.
   defp project(section) do
-    project = UserShell.new_project(Scratch.dir(), File.cwd!())
+    dir = Scratch.dir()
+    UserShell.run!("mix new my_app --sup", dir)
+    project = Path.join(dir, "my_app")
+    manifest = Path.join(project, "mix.exs")
+
+    settings =
+      manifest
+      |> File.read!()
+      |> String.replace("[:logger]", "[:logger, :tiebeam]")
+      |> String.replace("deps: deps()", "deps: deps(), prune_code_paths: false")
+
+    File.write!(manifest, settings)
 
     for [_, file, code] <- Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, section) do
       path = Path.join(project, file)
