@@ -51,7 +51,8 @@ defmodule GettingStartedTest do
     eventually(fn -> Enum.map(expected, &String.split/1) -- words(eval(shell, code)) == [] end)
   end
 
-  defp check(shell, code, [result]), do: assert(eval(shell, code) =~ result)
+  defp check(shell, code, [result]),
+    do: assert(String.contains?(eval(shell, code), String.split(result, " # or ")))
 
   # The status aligns its columns to the longest label.
   defp words(output), do: output |> String.split("\n") |> Enum.map(&String.split/1)
