@@ -179,8 +179,8 @@ defmodule Tiebeam.Net.Diagnosis do
             "answers only to that; put the address in node names, or discover names with " <>
             "Tiebeam.Discovery.SRV. Otherwise check the cookie, TLS and the firewall",
         else:
-          "check for a cookie mismatch (the most common cause, shown in that node's log), " <>
-            "TLS on one side only, or a firewall"
+          "check for a cookie mismatch (the most common cause), a node with another host " <>
+            "name, such as a short one, TLS on one side only, or a firewall"
 
     "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; #{advice}"
   end

@@ -217,8 +217,9 @@ impl fmt::Display for Diagnostic {
                     Duration::MAX => {
                         advise(f, UNREACHED_ADVICE)?;
                         f.write_str(
-                            ". If they run a release without Tiebeam, or with another cookie, \
-                             follow \"The first deploy\" in the Deploying guide",
+                            ". If they run a release without Tiebeam, follow \"The first deploy\" \
+                             in the Deploying guide. If they run Tiebeam, they hold your data: \
+                             correct this node's cookie, or follow \"Changing the cookie\"",
                         )
                     }
                     timeout => write!(

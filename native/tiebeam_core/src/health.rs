@@ -129,7 +129,7 @@ impl Observation {
             _ if self.accepts_traffic => Ok(()),
             Some(Readiness::Founding) => Err(self.bootstrap_error()),
             Some(Readiness::Joining) if self.awaits_witness => Err(HealthError::WitnessUnavailable),
-            Some(Readiness::Joining) => Err(HealthError::Joining),
+            Some(Readiness::Joining) => Err(self.join_error()),
             Some(Readiness::Alone | Readiness::Ready) | None => Ok(()),
         }
     }
@@ -187,8 +187,16 @@ impl Observation {
             Some(Readiness::Alone) => Ok(()),
             Some(Readiness::Founding) => Err(self.bootstrap_error()),
             _ if require_leader && !self.has_leader => Err(HealthError::NoLeader),
-            Some(Readiness::Joining) => Err(HealthError::Joining),
+            Some(Readiness::Joining) => Err(self.join_error()),
             Some(Readiness::Ready) | None => Ok(()),
+        }
+    }
+
+    /// Why a node has not finished joining. Waiting does not help without a quorum.
+    fn join_error(&self) -> HealthError {
+        match self.check_health() {
+            Err(HealthError::NoQuorum) => HealthError::NoQuorum,
+            _ => HealthError::Joining,
         }
     }
 
@@ -289,6 +297,8 @@ mod tests {
         assert_eq!(node.check_health(), Err(NoLeader));
         (node.readiness, node.voters, node.alive_voters) = (Some(Readiness::Joining), 0, 0);
         assert_eq!(node.check_health(), Err(NoQuorum));
+        assert_eq!(node.check_serving(), Err(NoQuorum));
+        assert_eq!(node.check_ready(1, false), Err(NoQuorum));
         node.readiness = Some(Readiness::Founding);
         assert_eq!(node.check_health(), Err(Bootstrapping));
     }
