@@ -18,7 +18,8 @@
 //! # Life cycle
 //!
 //! A node is outside any Raft group, a member of one, has yielded to another, is signing off, or
-//! has stopped. `state.rs` draws these states, and `life_cycle.rs` has the transitions.
+//! has stopped. `state.rs` draws these states, and `life_cycle.rs` has the transitions. An
+//! event is matched on the state here, and code that needs a running engine gets a `Member`.
 //!
 //! # Bootstrap
 //!
@@ -49,6 +50,7 @@ mod last_reported;
 mod leader;
 mod life_cycle;
 mod machine_copy;
+mod member;
 mod merge;
 mod message;
 mod orphan;
@@ -77,7 +79,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::raft::consensus::Consensus;
-use super::raft::entry::{Index, PersistToken, RaftTerm};
+use super::raft::entry::{Index, PersistToken};
 use super::raft::mutation::{Mutation, Mutations};
 use super::raft::replica::Replica;
 use crate::call_id::CallId;
@@ -87,13 +89,15 @@ use crate::random::Random;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
-use bootstrap::Outside;
+use bootstrap::{Outside, Stage};
 use capacity::CapacityMonitor;
 use client::{Client, JobId};
 use context::Context;
 use disk_monitor::DiskMonitor;
 use last_reported::LastReported;
+use life_cycle::Flow;
 use machine_copy::MachineCopy;
+use member::MemberStep;
 use message::{AdminRequest, Message, Tokens};
 use peers::Peers;
 use snapshots::Logged;
@@ -156,12 +160,12 @@ enum Timer {
 #[derive(Debug)]
 #[doc(alias = "raft")]
 pub struct Group {
+    state: State,
     cx: Context,
     client: Client,
     voters: VoterManager,
     /// True until the first call supplies the time.
     fresh: bool,
-    logged: Logged,
     capacity: CapacityMonitor,
 }
 
@@ -200,7 +204,7 @@ impl Group {
         let former_name = configuration.node(member).cloned();
         let former_name =
             former_name.filter(|name| *name != node && configuration.voters().eq([member]));
-        let mut cx = Context {
+        let cx = Context {
             cluster: number_of(cluster),
             node,
             member,
@@ -213,7 +217,6 @@ impl Group {
             wall_clock_origin: 0,
             started_at: 0,
             now: Instant::ZERO,
-            state: State::Outside(Outside::new(Stored::default(), None)),
             phase: (Phase::Running, Instant::ZERO),
             accepts_traffic: false,
             hold: None,
@@ -226,19 +229,19 @@ impl Group {
             writes: Writes::default(),
             disk: DiskMonitor::new(timing),
             copy: MachineCopy::new(),
+            logged: Logged::default(),
             last_reported: LastReported::default(),
             ready: Ready::default(),
             diagnostics: Vec::new(),
             mutations: Mutations::NONE,
         };
         let voters = VoterManager::new(&cx, &stored);
-        cx.state = State::Outside(Outside::new(stored, former_name));
         Ok(Self {
+            state: State::Outside(Outside::new(stored, former_name)),
             cx,
             client: Client::new(timing.session),
             voters,
             fresh: true,
-            logged: Logged::default(),
             capacity: CapacityMonitor::default(),
         })
     }
@@ -275,7 +278,8 @@ impl Group {
     /// Gives up all claims of a group whose driver has crashed, or only those that cannot be
     /// [inherited](Self::inherit). The caller must notify their holders.
     pub(crate) fn forfeit(&mut self, all: bool) -> Vec<Lost> {
-        self.client.forfeit(&self.cx, all)
+        self.client
+            .forfeit(&self.cx, all || self.state.is_leaving())
     }
 
     /// Continues the session of `previous`, with the claims that it has not forfeited.
@@ -284,7 +288,8 @@ impl Group {
         previous: &mut Self,
         elapsed: Duration,
     ) -> Vec<(Arc<[u8]>, Index)> {
-        let previous = (&mut previous.client, &previous.cx);
+        let (group, applied) = (previous.state.group(), previous.cx.copy.applied);
+        let previous = (&mut previous.client, group, applied);
         self.client.inherit(&mut self.cx, previous, elapsed)
     }
 
@@ -302,14 +307,13 @@ impl Group {
             return;
         }
         match codec::decode(bytes) {
-            Ok(envelope) if envelope.cluster == self.cx.cluster => {
-                if self.cx.add_peer(from) {
-                    // A message may arrive before the connection event.
-                    self.cx.on_connected(from);
-                    self.handle_message(from, envelope.message);
-                }
+            Ok(envelope) if envelope.cluster != self.cx.cluster => {}
+            _ if !self.cx.add_peer(from, self.state.member()) => {}
+            Ok(envelope) => {
+                // A message may arrive before the connection event.
+                self.on_connected(from);
+                self.handle_message(from, envelope.message);
             }
-            Ok(_) => {}
             Err(error) => self.cx.ignore(from, error.to_string()),
         }
         self.settle();
@@ -320,8 +324,8 @@ impl Group {
         if !self.begin(now) || *node == self.cx.node {
             return;
         }
-        if self.cx.add_peer(node) {
-            self.cx.on_connected(node);
+        if self.cx.add_peer(node, self.state.member()) {
+            self.on_connected(node);
         }
         self.settle();
     }
@@ -339,12 +343,14 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        if self.cx.peers.mark_down(node, self.cx.now) {
-            self.cx.report_peers();
-        }
-        let leader = self.cx.leader().filter(|(_, leader)| leader == node);
-        if let (Some((member, _)), Some(engine)) = (leader, self.cx.state.engine_mut()) {
-            engine.forget_leader(now, member);
+        let was_up = self.cx.peers.mark_down(node, self.cx.now);
+        if let State::Member(me) = &mut self.state {
+            if was_up {
+                me.report_peers(&mut self.cx);
+            }
+            if let Some((member, _)) = me.leader(&self.cx).filter(|(_, leader)| leader == node) {
+                me.engine.forget_leader(now, member);
+            }
         }
         self.settle();
     }
@@ -376,64 +382,52 @@ impl Group {
         request: Request,
         options: RequestOptions,
     ) {
-        if !self.begin(now) || self.cx.state.is_leaving() {
+        if !self.begin(now) || self.state.is_leaving() {
             return self.cx.reply(call, Answer::Stopped);
         }
-        if let Some(limit) = self.cx.state.full() {
-            return self.cx.reply(call, Answer::NoReplica { limit });
+        let (cx, me) = (&mut self.cx, self.state.member_mut());
+        if let Some(limit) = me.as_ref().and_then(|me| me.full) {
+            return cx.reply(call, Answer::NoReplica { limit });
         }
-        let until = self.cx.now + request.timeout;
+        let until = cx.now + request.timeout;
+        let mut admin = |cx, me, request| self.voters.submit(cx, me, Some(call), until, request);
         match request.command {
-            Command::Get { .. } | Command::List { .. } | Command::Holder { .. } => {
-                self.client
-                    .submit_read(&mut self.cx, call, until, request.command);
+            read @ (Command::Get { .. } | Command::List { .. } | Command::Holder { .. }) => {
+                self.client.submit_read(cx, me, call, until, read);
             }
             Command::Watch { watch, prefix } => {
-                let reply = if self.cx.copy.watches.insert(watch, prefix) {
-                    Answer::Done(self.cx.copy.applied)
-                } else {
-                    Answer::Busy {
-                        limit: super::machine::MAX_WATCHES,
-                    }
-                };
-                self.cx.reply(call, reply);
+                let limit = super::machine::MAX_WATCHES;
+                match cx.copy.watches.insert(watch, prefix) {
+                    true => cx.reply(call, Answer::Done(cx.copy.applied)),
+                    false => cx.reply(call, Answer::Busy { limit }),
+                }
             }
             Command::Unwatch { watch } => {
-                self.cx.copy.watches.remove(watch);
-                self.cx.reply(call, Answer::Done(self.cx.copy.applied));
+                cx.copy.watches.remove(watch);
+                cx.reply(call, Answer::Done(cx.copy.applied));
             }
             Command::Members => {
-                let reply = Answer::Members(self.cx.member_statuses());
-                self.cx.reply(call, reply);
+                let members = me.map_or_else(Vec::new, |me| me.member_statuses(cx));
+                cx.reply(call, Answer::Members(members));
             }
-            Command::StepDown { to } => self.voters.on_local_request(
-                &mut self.cx,
-                call,
-                until,
-                AdminRequest::StepDown { to },
-            ),
-            Command::AddVoter(node) => self.voters.on_local_request(
-                &mut self.cx,
-                call,
-                until,
-                AdminRequest::AddVoter(node),
-            ),
-            Command::RemoveVoter(node) => self.voters.on_local_request(
-                &mut self.cx,
-                call,
-                until,
-                AdminRequest::RemoveVoter(node),
-            ),
-            Command::ForceNewGroup => {
-                // If this is the node's first call, its persisted state has not been applied yet.
-                self.drive();
-                self.force(call);
-            }
-            command => self
-                .client
-                .submit_write(&mut self.cx, call, until, command, options),
+            Command::StepDown { to } => admin(cx, me, AdminRequest::StepDown { to }),
+            Command::AddVoter(node) => admin(cx, me, AdminRequest::AddVoter(node)),
+            Command::RemoveVoter(node) => admin(cx, me, AdminRequest::RemoveVoter(node)),
+            Command::ForceNewGroup => self.force(call),
+            command => self.client.submit_write(cx, call, until, command, options),
         }
         self.settle();
+    }
+
+    fn force(&mut self, call: CallId) {
+        // If this is the node's first call, its persisted state has not been applied yet.
+        self.as_member(|step| step.drive());
+        let State::Member(me) = &self.state else {
+            return self.cx.reply(call, Answer::NoLeader);
+        };
+        if let Some(departure) = me.force(&mut self.cx, call) {
+            self.leave_group(departure);
+        }
     }
 
     /// Handles the exit of a local process: releases its claims and cancels its requests.
@@ -450,16 +444,16 @@ impl Group {
             return;
         }
         while let Some(purpose) = self.cx.writes.written(token) {
-            match (purpose, self.cx.state.engine_mut()) {
-                (Purpose::Bootstrap(group, agreed), _) => {
-                    if let Some(bootstrapped) = bootstrap::saved(&mut self.cx, group, agreed) {
-                        self.enter_group(bootstrapped);
-                        self.leave_ended_group();
-                        self.cx.announce_to_all();
+            match (purpose, &mut self.state) {
+                (Purpose::Bootstrap(group, agreed), state) => {
+                    if let Some(entered) = bootstrap::saved(&mut self.cx, state, group, agreed) {
+                        self.enter_group(entered);
+                        self.as_member(|step| step.me.leave_ended_group(step.cx));
+                        self.state.announce_to_all(&mut self.cx);
                     }
                 }
-                (Purpose::Engine(token), Some(engine)) => engine.persisted(now, token),
-                (Purpose::Engine(_), None) => {}
+                (Purpose::Engine(token), State::Member(me)) => me.engine.persisted(now, token),
+                (Purpose::Engine(_), _) => {}
             }
         }
         if let Some(recovered) = self.cx.disk.written(self.cx.writes.is_pending()) {
@@ -481,57 +475,81 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        if let Some(engine) = self.cx.state.engine_mut()
-            && engine.deadline() <= now
-        {
-            engine.wake(now);
-            self.drive();
-        }
-        while let Some(timer) = self.cx.timers.take_due(self.cx.now) {
-            match timer {
-                Timer::Announce => {
-                    self.leave_ended_group();
-                    self.resolve_conflict();
-                    bootstrap::advance(&mut self.cx);
-                    self.cx.announce_to_all();
-                    self.voters.request_promotion(&mut self.cx);
-                }
-                Timer::Job(job) => {
-                    let no_leader = self.no_leader();
-                    // The ID belongs to either a write or an admin request.
-                    self.client.time_out(&mut self.cx, job, no_leader.clone());
-                    self.voters.abandon(&mut self.cx, job, no_leader);
-                }
-                Timer::Read(read) => {
-                    let no_leader = self.no_leader();
-                    self.client.time_out_read(&mut self.cx, read, no_leader);
-                }
-                Timer::Repeat => self.retransmit(),
-                Timer::KeepAlive => self.client.keep_alive(&mut self.cx),
-                Timer::Expiry => self.client.expire(&mut self.cx),
-                Timer::Grace => self.client.tick_grace(&mut self.cx),
-                Timer::Tick => self.tick(),
-                Timer::Reconfigure => {
-                    self.voters.reconfigure(&mut self.cx);
-                    self.advance_tokens();
-                }
-                Timer::Leave => self.leave_if_done(),
-                Timer::Settle => self.check_readiness(),
-                Timer::Witness => self.tick_witness(),
+        self.as_member(|step| {
+            if step.me.engine.deadline() > now {
+                return Flow::Continue(());
             }
+            step.me.engine.wake(now);
+            step.drive()
+        });
+        while let Some(timer) = self.cx.timers.take_due(self.cx.now) {
+            self.on_timer(timer);
         }
         self.settle();
     }
 
+    fn on_timer(&mut self, timer: Timer) {
+        let (cx, client, voters) = (&mut self.cx, &mut self.client, &mut self.voters);
+        match (timer, self.state.member_mut()) {
+            (Timer::Announce, _) => self.review_and_announce(),
+            (Timer::Job(job), _) => {
+                let (no_leader, cx, me) = (self.no_leader(), &mut self.cx, self.state.member());
+                // The ID belongs to either a write or an admin request.
+                self.client.time_out(cx, me, job, no_leader.clone());
+                self.voters.abandon(cx, job, no_leader);
+            }
+            (Timer::Read(read), _) => {
+                let no_leader = self.no_leader();
+                self.client.time_out_read(&mut self.cx, read, no_leader);
+            }
+            (Timer::Repeat, me) => {
+                if let Some(me) = me {
+                    client.repeat(cx, me);
+                    voters.resend_all(cx, me);
+                }
+                if client.has_pending() || voters.has_pending_requests() {
+                    cx.timers.set(Timer::Repeat, cx.now + cx.retry_delay());
+                }
+            }
+            (Timer::KeepAlive, me) => client.keep_alive(cx, me),
+            (Timer::Expiry, _) => client.expire(cx),
+            (Timer::Grace, _) => client.tick_grace(cx),
+            (Timer::Witness, _) => self.tick_witness(),
+            (Timer::Leave, _) => self.as_member(|step| step.continue_leave()),
+            (Timer::Tick, Some(me)) => me.tick(cx),
+            (Timer::Reconfigure, Some(me)) => {
+                voters.reconfigure(cx, me);
+                me.advance_tokens(cx);
+            }
+            (Timer::Settle, Some(me)) => me.check_readiness(cx, client, voters),
+            // Set in a Raft group that this node has left since.
+            (Timer::Tick | Timer::Reconfigure | Timer::Settle, None) => {}
+        }
+    }
+
+    /// Makes the transitions that depend on time, and announces the resulting state.
+    fn review_and_announce(&mut self) {
+        self.as_member(|MemberStep { me, cx, .. }| {
+            me.leave_ended_group(cx)?;
+            me.resolve_conflict(cx)
+        });
+        self.join_prevailing_group();
+        self.advance_bootstrap();
+        self.state.announce_to_all(&mut self.cx);
+        if let State::Member(me) = &mut self.state {
+            self.voters.request_promotion(&mut self.cx, me);
+        }
+    }
+
     /// When [`Group::wake`] is due.
     pub fn deadline(&self) -> Option<Instant> {
-        if self.cx.state.is_stopped() {
+        if self.state.is_stopped() {
             return None;
         }
         if self.fresh {
             return Some(Instant::ZERO);
         }
-        let engine = self.cx.state.engine().map(Consensus::deadline);
+        let engine = self.state.member().map(|me| me.engine.deadline());
         [engine, self.cx.timers.next()].into_iter().flatten().min()
     }
 
@@ -539,11 +557,12 @@ impl Group {
     /// events, whose commands then share one write and one message to each member.
     #[must_use = "the driver must perform these effects"]
     pub fn ready(&mut self) -> Ready {
-        if let Some(engine) = self.cx.state.engine_mut()
-            && core::mem::take(&mut engine.is_corked)
-        {
-            self.drive();
-        }
+        self.as_member(
+            |step| match core::mem::take(&mut step.me.engine.is_corked) {
+                true => step.drive(),
+                false => Flow::Continue(()),
+            },
+        );
         self.client.finish_turn();
         core::mem::take(&mut self.cx.ready)
     }
@@ -563,7 +582,10 @@ impl Group {
 
     /// This node's session lease. Publish it before performing the effects of [`Group::ready`].
     pub fn session_lease(&self) -> SessionLease {
-        self.client.lease(&self.cx)
+        match self.state.is_leaving() || self.state.is_stopped() {
+            true => SessionLease::default(),
+            false => self.client.lease(),
+        }
     }
 
     /// Takes the notifications for the holders of retained claims. Deliver them after the effects
@@ -591,7 +613,7 @@ impl Group {
 
     /// Encodes this node's copy of the keys; `None` if it has no copy.
     pub(crate) fn export(&self) -> Option<Vec<u8>> {
-        let has_copy = self.cx.copy.applied > 0 && !self.cx.state.is_stopped();
+        let has_copy = self.cx.copy.applied > 0 && !self.state.is_stopped();
         has_copy.then(|| super::backup::encode(self.cx.copy.machine.store()))
     }
 
@@ -608,19 +630,15 @@ impl Group {
 
     /// Since when this node has been looking for a Raft group, or catching up with one.
     pub(crate) fn waiting_since(&self) -> Option<Instant> {
-        let is_joining = self
-            .cx
-            .state
-            .member()
-            .is_some_and(|member| !member.is_settled);
-        (is_joining || self.may_bootstrap() && !self.fresh).then(|| self.cx.state.since())
+        let is_joining = self.state.member().is_some_and(|me| !me.is_settled);
+        (is_joining || self.may_bootstrap() && !self.fresh).then(|| self.state.since())
     }
 
     /// Whether this node has caught up, or has resumed from its disk and found no leader. Otherwise
     /// its voters may be those of the distant past.
     pub(crate) fn knows_voters(&self) -> bool {
-        (self.cx.state.member())
-            .is_some_and(|member| member.is_settled || !member.had_leader && self.cx.holds_log())
+        (self.state.member())
+            .is_some_and(|me| me.is_settled || !me.had_leader && me.holds_log(&self.cx))
     }
 
     /// Takes the name and creation of the next node that lost claims with its session.
@@ -630,11 +648,11 @@ impl Group {
 
     /// Whether this node is running and not yet in a Raft group.
     pub(crate) fn may_bootstrap(&self) -> bool {
-        bootstrap::may_bootstrap(&self.cx)
+        self.state.stage().is_some_and(Stage::may_bootstrap)
     }
 
     pub(crate) fn announced(&self, node: &NodeName) -> Announced {
-        bootstrap::announced(&self.cx, node)
+        bootstrap::announced(&self.cx, &self.state, node)
     }
 
     /// Whether a connected node has announced that it is in no Raft group, and is not leaving.
@@ -667,7 +685,7 @@ impl Group {
     }
 
     pub(crate) fn patience(&self) -> Patience {
-        bootstrap::patience(&self.cx)
+        bootstrap::patience(&self.cx, &self.state)
     }
 
     /// See [`View::replica_generation`](crate::View::replica_generation).
@@ -677,14 +695,11 @@ impl Group {
 
     /// The other voters and the longest round trip that the timeouts allow, if this node votes.
     pub(crate) fn latency_budget(&self) -> Option<(Vec<NodeName>, Duration)> {
-        let configuration = self.cx.state.engine()?.configuration();
-        let others = configuration
-            .voters()
-            .filter(|&voter| voter != self.cx.member);
-        let others = others.filter_map(|voter| self.cx.node_of(voter));
-        configuration
-            .votes(self.cx.member)
-            .then(|| (others.collect(), self.cx.timing.max_round_trip()))
+        let (cx, me) = (&self.cx, self.state.member()?);
+        let configuration = me.configuration();
+        let others = configuration.voters().filter(|&voter| voter != cx.member);
+        let others = others.filter_map(|voter| me.node_of(cx, voter));
+        (configuration.votes(cx.member)).then(|| (others.collect(), cx.timing.max_round_trip()))
     }
 
     /// The leader that this node has last reported, unless it has stopped.
@@ -693,16 +708,16 @@ impl Group {
         leader.filter(|_| !self.is_stopped())
     }
 
-    /// See [`Context::hears_leader`].
+    /// See [`member::Member::hears_leader`].
     pub(crate) fn hears_leader(&self) -> bool {
-        self.cx.hears_leader()
+        matches!(&self.state, State::Member(me) if me.hears_leader(&self.cx))
     }
 
     /// Whether this node follows a leader, or leads with a valid lease.
     pub(crate) fn has_stable_leader(&self) -> bool {
-        match self.cx.is_leader() {
-            true => self.lease().is_some(),
-            false => self.cx.last_reported.has_leader(),
+        match &self.state {
+            State::Member(me) if me.is_leader() => me.lease(&self.cx).is_some(),
+            _ => self.cx.last_reported.has_leader(),
         }
     }
 
@@ -711,28 +726,28 @@ impl Group {
         if before == hold || self.fresh || !self.may_bootstrap() || !self.begin(now) {
             return;
         }
-        bootstrap::advance(&mut self.cx);
+        self.advance_bootstrap();
         // The announcement also makes an initiator repeat a request that was ignored meanwhile.
         if matches!(hold, Hold::None | Hold::All) || before == Hold::All {
-            self.cx.announce_to_all();
+            self.state.announce_to_all(&mut self.cx);
         }
         self.settle();
     }
 
     /// Whether the node has stopped or left, after which all calls are ignored.
     pub fn is_stopped(&self) -> bool {
-        self.cx.state.is_stopped()
+        self.state.is_stopped()
     }
 
     /// Returns this node's current Raft group health.
     pub fn condition(&self) -> Condition {
-        if let State::Stopped(reason) = &self.cx.state {
+        if let State::Stopped(reason) = &self.state {
             Condition::Stopped(reason.clone())
-        } else if let Some(missing) = bootstrap::missing(&self.cx) {
+        } else if let Some(missing) = self.missing() {
             Condition::Unfounded(missing)
-        } else if let Some(limit) = self.cx.state.full() {
+        } else if let Some(limit) = self.state.full() {
             Condition::NoReplica { limit }
-        } else if let State::Yielded(yielded) = &self.cx.state {
+        } else if let State::Yielded(yielded) = &self.state {
             Condition::Foreign(yielded.to.clone())
         } else if self.cx.peers.any_foreign() {
             Condition::Foreign(self.cx.peers.foreign())
@@ -746,20 +761,20 @@ impl Group {
     /// Returns whether this node is still participating. The first call starts it from its
     /// persisted state.
     fn begin(&mut self, now: Instant) -> bool {
-        if self.cx.state.is_stopped() {
+        if self.state.is_stopped() {
             return false;
         }
-        self.cx.advance(now);
+        self.cx.advance(now, self.state.member_mut());
         if core::mem::replace(&mut self.fresh, false) {
             self.cx.started_at = self.cx.wall_clock();
-            if let State::Outside(outside) = &mut self.cx.state {
+            if let State::Outside(outside) = &mut self.state {
                 outside.since = self.cx.now;
             }
-            if let Some(stored) = bootstrap::resume(&mut self.cx) {
+            if let Some(stored) = bootstrap::resume(&self.cx, &mut self.state) {
                 self.enter_group(stored);
             }
-            bootstrap::advance(&mut self.cx);
-            self.cx.announce_to_all();
+            self.advance_bootstrap();
+            self.state.announce_to_all(&mut self.cx);
             self.tick_witness();
         }
         true
@@ -769,119 +784,102 @@ impl Group {
         if let Some(peer) = self.cx.peers.get_mut(from) {
             peer.challenged_at = None;
         }
+        let Self { cx, state, .. } = self;
         match message {
             Message::Announce(announce) => self.on_announce(from, announce),
-            Message::Prepare(record) => bootstrap::on_prepare(&mut self.cx, from, record),
-            Message::Promise { group } => bootstrap::on_promise(&mut self.cx, from, group),
-            Message::Withdraw { group } => bootstrap::on_withdraw(&mut self.cx, from, group),
-            // Addressed to a former member ID of this node, or to another Raft group.
-            Message::Packet { group, to, .. }
-                if self.cx.state.group() != Some(group) || to != self.cx.member => {}
-            // Another node is using that member ID.
-            Message::Packet { from: member, .. } if self.cx.peers.rival(member, from).is_some() => {
+            Message::Prepare(record) => bootstrap::on_prepare(cx, state, from, record),
+            Message::Promise { group } => {
+                if let State::Outside(outside) = state {
+                    bootstrap::on_promise(cx, outside, from, group);
+                }
             }
-            Message::Packet { bytes, .. } => {
-                if let Some(engine) = self.cx.state.engine_mut()
-                    && let Err(error) = engine.receive(self.cx.now, &bytes)
+            Message::Withdraw { group } => {
+                if let State::Outside(outside) = state
+                    && bootstrap::on_withdraw(outside, from, group)
                 {
-                    self.cx.ignore(from, error.to_string());
+                    state.announce_to_all(cx);
+                    self.advance_bootstrap();
+                }
+            }
+            // Addressed to another Raft group.
+            Message::Packet { group, .. }
+            | Message::Propose { group, .. }
+            | Message::ReadIndex { group, .. }
+            | Message::AdminRequest { group, .. }
+            | Message::Full { group, .. }
+                if state.group() != Some(group) => {}
+            // Addressed to a former member ID of this node.
+            Message::Packet { to, .. } if to != cx.member => {}
+            // Another node is using that member ID.
+            Message::Packet { from: member, .. } if cx.peers.rival(member, from).is_some() => {}
+            Message::Packet { bytes, .. } => {
+                if let State::Member(me) = state
+                    && let Err(error) = me.engine.receive(cx.now, &bytes)
+                {
+                    cx.ignore(from, error.to_string());
                 }
             }
             Message::Propose {
-                group,
-                attempt,
-                command,
-            } => self.on_propose(from, group, attempt, &command),
+                attempt, command, ..
+            } => self.on_propose(from, attempt, &command),
             Message::Declined {
                 session,
                 number,
                 attempt,
             } => self.client.on_declined(session, number, attempt),
-            Message::Superseded { session, token } => {
-                self.client.on_superseded(&mut self.cx, session, token)
-            }
-            Message::ReadIndex { group, id } => {
-                self.client.on_read_index(&mut self.cx, from, group, id)
+            Message::Superseded { session, token } => self.client.on_superseded(cx, session, token),
+            Message::ReadIndex { id, .. } => {
+                self.client.on_read_index(cx, state.member_mut(), from, id);
             }
             Message::ReadAt { id, index } => {
                 self.client.on_read_at(id, index);
-                self.serve_reads();
+                if self.client.serve_reads(cx)
+                    && let State::Member(me) = state
+                {
+                    me.on_caught_up(cx, &mut self.voters);
+                }
             }
             Message::AdminRequest {
-                group,
-                id,
-                term,
-                request,
+                id, term, request, ..
             } => self
                 .voters
-                .on_admin_request(&mut self.cx, from, group, id, term, request),
-            Message::AdminReply { id, outcome } => {
-                self.voters.on_admin_reply(&mut self.cx, id, outcome)
+                .on_admin_request(cx, state.member_mut(), from, id, term, request),
+            Message::AdminReply { id, outcome } => self.voters.on_admin_reply(cx, id, outcome),
+            Message::Full { limit, .. } => {
+                if let State::Member(me) = state {
+                    me.on_full(cx, limit);
+                }
             }
-            Message::Full { group, limit } => self.cx.on_full(group, limit),
         }
     }
 
     /// Performs the engine's effects and their consequences until no work remains.
     fn settle(&mut self) {
-        if let Some(stored) = bootstrap::resume(&mut self.cx) {
+        if let Some(stored) = bootstrap::resume(&self.cx, &mut self.state) {
             self.enter_group(stored);
-            self.cx.announce_to_all();
+            self.state.announce_to_all(&mut self.cx);
         }
-        self.drive();
-        self.client.verify_inherited(&mut self.cx);
-        while !self.cx.state.is_stopped() && self.client.send_requests(&mut self.cx) {
-            self.drive();
-        }
-        if self.cx.state.is_stopped() {
-            return;
-        }
-        self.client.resume_if_confirmed(&mut self.cx);
-        // Report the lease first, so that it is visible to any observer of the new leader.
-        self.report_lease();
-        if let Some(leadership) = self.cx.leadership() {
-            if let Some(member) = self.cx.state.member_mut() {
-                member.had_leader |= leadership.leader.is_some();
+        match &self.state {
+            State::Member(_) => self.as_member(|step| step.settle()),
+            State::Stopped(_) => return,
+            // The session outlasts a Raft group that is superseded.
+            state => {
+                self.client.send_notices(&mut self.cx);
+                self.client.send_reads(&mut self.cx, None);
+                if !state.is_leaving() {
+                    self.client.resume_if_confirmed(&mut self.cx);
+                }
+                self.cx.report_lease(None);
             }
-            let report = self.cx.last_reported.leader(leadership);
-            self.cx.ready.reports.extend(report);
         }
-        self.leave_if_done();
         self.report_readiness();
         self.report_condition();
-        self.capacity.check(&mut self.cx);
-    }
-
-    /// This node's leader lease, unless it has expired or was given up.
-    fn lease(&self) -> Option<(RaftTerm, Instant)> {
-        let (term, until) = self.cx.state.engine()?.lease(self.cx.now)?;
-        let until = self
-            .cx
-            .service_limit()
-            .map_or(until, |limit| until.min(limit));
-        (until > self.cx.now && !self.cx.state.is_leaving())
-            .then(|| (term, self.reported_expiry(until)))
-    }
-
-    /// The lease expiry to report. Only mutants alter it.
-    fn reported_expiry(&self, until: Instant) -> Instant {
-        if self.cx.mutations.contains(Mutation::LeaseToldTooLong) {
-            until + Duration::from_millis(400)
-        } else if self.cx.mutations.contains(Mutation::LeaseWithoutEnd) {
-            Instant::from_micros(u64::MAX)
-        } else {
-            until
-        }
-    }
-
-    fn report_lease(&mut self) {
-        let (lease, heartbeat) = (self.lease(), self.cx.timing.heartbeat);
-        let report = self.cx.last_reported.lease(lease, heartbeat);
-        self.cx.ready.reports.extend(report);
+        let is_current = self.state.member().is_some_and(|me| me.is_settled);
+        self.capacity.check(&mut self.cx, is_current);
     }
 
     fn report_condition(&mut self) {
-        let (condition, since) = (self.condition(), self.cx.state.since());
+        let (condition, since) = (self.condition(), self.state.since());
         let report = self
             .cx
             .last_reported
@@ -891,20 +889,20 @@ impl Group {
 
     /// The reply to a request that timed out waiting for a leader.
     pub(super) fn no_leader(&self) -> Answer {
-        match (bootstrap::missing(&self.cx), self.cx.state.full()) {
+        match (self.missing(), self.state.full()) {
             (Some(missing), _) => Answer::Unfounded(missing),
             (None, Some(limit)) => Answer::NoReplica { limit },
             (None, None) => Answer::NoLeader,
         }
     }
 
-    fn retransmit(&mut self) {
-        self.client.repeat(&mut self.cx);
-        self.voters.resend_all(&mut self.cx);
-        if self.client.has_pending() || self.voters.has_pending_requests() {
-            self.cx
-                .timers
-                .set(Timer::Repeat, self.cx.now + self.cx.retry_delay());
+    fn missing(&self) -> Option<Missing> {
+        bootstrap::missing(&self.cx, self.state.stage()?)
+    }
+
+    fn advance_bootstrap(&mut self) {
+        if let State::Outside(outside) = &mut self.state {
+            bootstrap::advance(&mut self.cx, outside);
         }
     }
 }

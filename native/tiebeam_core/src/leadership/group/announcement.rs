@@ -3,11 +3,11 @@
 
 use alloc::collections::BTreeSet;
 
-use super::bootstrap::{self, Announced, Hold, Stage};
+use super::bootstrap::{self, Announced, Hold, Outside, Stage};
 use super::config::{Founding, Voters};
-use super::message::{
-    Activity, Announce, Details, Extension, LEAVING, Message, NAMED, Rank, WAITING,
-};
+use super::life_cycle::{Departure, Flow};
+use super::member::{Member, MemberStep};
+use super::message::{Activity, Announce, Details, Extension, LEAVING, Message, NAMED, WAITING};
 use super::peers::Peer;
 use super::report::Report;
 use super::state::State;
@@ -22,63 +22,17 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// promise requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// When the receiver of an announcement replies with its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reply {
+    /// Unless it has announced itself on this connection.
+    IfUnknown,
+    Always,
+}
+
 impl Context {
-    /// Announces this node to another one.
-    pub(super) fn announce(&mut self, to: &NodeName) {
-        let has_announced = self.peers.get(to).is_some_and(|peer| peer.has_announced);
-        self.send_announcement(to, has_announced);
-    }
-
-    /// Announces this node to another one, which replies with its own announcement.
-    pub(super) fn request_announcement(&mut self, to: &NodeName) {
-        self.send_announcement(to, false);
-    }
-
-    fn send_announcement(&mut self, to: &NodeName, acknowledged: bool) {
-        let is_persisting = self.state.stage().is_some_and(Stage::is_persisting);
-        let announce = Announce {
-            member: self.member,
-            record: self.state.record().cloned(),
-            expects: match &self.voters {
-                _ if self.state.is_leaving() => LEAVING,
-                _ if bootstrap::hold(self) == Hold::All || is_persisting => WAITING,
-                Voters::Expect(_) if !self.policy.declines_vote => *self.voter_range().end() as u8,
-                _ => NAMED,
-            },
-            acknowledged,
-            details: None,
-        };
-        let peer = self.peers.get(to);
-        let reads_details = peer.is_some_and(|peer| peer.has_details);
-        let details = Some(self.details(to));
-        self.send(
-            to,
-            Message::Announce(Announce {
-                details,
-                ..announce.clone()
-            }),
-        );
-        if !reads_details {
-            self.send(to, Message::Announce(announce));
-        }
-        if self.is_full_for(to)
-            && let Some(group) = self.state.group()
-        {
-            let limit = self.max_members as u64;
-            self.send(to, Message::Full { group, limit });
-        }
-    }
-
-    fn details(&self, to: &NodeName) -> Details {
-        let receiver = self.peers.get(to);
-        let (rank, prevails) = match &self.state {
-            State::Member(member) => {
-                let group = receiver.and_then(Peer::group);
-                (member.conflict.rank, member.conflict.has_defeated(group))
-            }
-            State::Yielded(yielded) => (yielded.rank, false),
-            _ => (Rank::default(), false),
-        };
+    /// What a node without a running engine announces.
+    fn details(&self, to: &NodeName, record: Option<&Founding>, group: Option<u64>) -> Details {
         Details {
             election: self.timing.election,
             started_at: self.started_at,
@@ -86,102 +40,169 @@ impl Context {
             range_start: self.range_start(),
             declines_vote: self.policy.declines_vote,
             durable: self.maintenance.durable,
-            resigning: self.state.is_resigning(),
-            has_log: self.holds_log() || matches!(self.state.stage(), Some(Stage::Resuming { .. })),
-            activity: match self.state {
-                State::Yielded(_) => Activity::Yielded,
-                _ if self.is_leader() => Activity::Leading,
-                _ if self.reachable_leader().is_some() => Activity::Following,
-                _ => Activity::Leaderless,
-            },
-            rank,
-            prevails,
+            activity: Activity::Leaderless,
             former_tokens: self.former_tokens,
-            offer: self.lease_offer(receiver),
+            offer: self.lease_offer(group, to),
             extension: Extension {
                 phase: self.phase.0,
-                is_stranger: !self.is_listed_with_group(to),
-                branch: self.announced_branch(),
+                is_stranger: !self.is_listed_with_group(to, record.map(|record| record.group)),
                 awaits_traffic: !self.accepts_traffic,
-                knows_name: self.has_predecessor_of(to),
+                ..Extension::default()
             },
+            ..Details::default()
         }
     }
 
-    /// Announces this node to all connected peers, and to disconnected members, which makes the
-    /// driver dial them.
-    pub(super) fn announce_to_all(&mut self) {
-        if self.state.is_stopped() {
-            return;
+    /// `status` is [`LEAVING`] or [`WAITING`], which replace the expected number of voters.
+    fn send_announcement(
+        &mut self,
+        to: &NodeName,
+        record: Option<&Founding>,
+        status: Option<u8>,
+        details: Details,
+        reply: Reply,
+    ) {
+        let peer = self.peers.get(to);
+        let announce = |details| Announce {
+            member: self.member,
+            record: record.cloned(),
+            expects: status.unwrap_or(match self.voters {
+                Voters::Expect(_) if !self.policy.declines_vote => *self.voter_range().end() as u8,
+                _ => NAMED,
+            }),
+            acknowledged: reply == Reply::IfUnknown && peer.is_some_and(|peer| peer.has_announced),
+            details,
+        };
+        let plain = (!peer.is_some_and(|peer| peer.has_details)).then(|| announce(None));
+        for announce in [announce(Some(details))].into_iter().chain(plain) {
+            self.send(to, Message::Announce(announce));
         }
-        let present = self.peers.present();
-        let mut nodes: BTreeSet<NodeName> = present.map(|(node, _)| node.clone()).collect();
-        match (self.state.engine(), &self.voters) {
-            (Some(engine), _) => {
-                let configuration = engine.configuration();
-                nodes.extend(
-                    configuration
-                        .members()
-                        .filter_map(|member| configuration.node(member).cloned()),
-                );
-            }
-            (None, Voters::Named(names)) => nodes.extend(names.iter().cloned()),
-            (None, Voters::Expect(_)) => {}
+    }
+
+    /// All connected peers, and the `expected` nodes, which an announcement makes the driver dial.
+    fn receivers<'a>(&'a self, expected: impl Iterator<Item = &'a NodeName>) -> BTreeSet<NodeName> {
+        let nodes = self.peers.present().map(|(node, _)| node).chain(expected);
+        nodes.filter(|&node| *node != self.node).cloned().collect()
+    }
+}
+
+impl Member {
+    pub(super) fn announce(&self, cx: &mut Context, to: &NodeName, reply: Reply) {
+        let (group, other) = (self.group(), cx.peers.get(to).and_then(Peer::group));
+        let mut details = cx.details(to, Some(&self.record), Some(group));
+        details.resigning = self.is_resigning();
+        details.has_log = self.holds_log(cx);
+        if self.is_leader() {
+            details.activity = Activity::Leading;
+        } else if self.reachable_leader(cx).is_some() {
+            details.activity = Activity::Following;
         }
-        nodes.remove(&self.node);
-        for node in nodes {
-            self.announce(&node);
+        (details.rank, details.prevails) = (self.conflict.rank, self.conflict.has_defeated(other));
+        details.extension.branch = self.leased_term(cx).filter(|_| self.may_serve(cx));
+        details.extension.knows_name = self.has_predecessor_of(cx, to);
+        let status = self.is_leaving().then_some(LEAVING);
+        cx.send_announcement(to, Some(&self.record), status, details, reply);
+        if self.is_full_for(cx, to) {
+            let limit = cx.max_members as u64;
+            cx.send(to, Message::Full { group, limit });
+        }
+    }
+
+    pub(super) fn announce_to_all(&self, cx: &mut Context) {
+        let current = self.configuration();
+        for node in cx.receivers(current.members().filter_map(|member| current.node(member))) {
+            self.announce(cx, &node, Reply::IfUnknown);
         }
         // The leader may have attributed the first announcement to this node's previous instance,
         // or may still be waiting for that instance to time out.
-        let has_joined = self
-            .state
-            .member()
-            .is_some_and(|member| member.had_leader && self.is_member() || member.full.is_some());
-        let interval = if !has_joined || self.peers.any_foreign() {
-            RETRY_INTERVAL
-        } else {
-            ANNOUNCE_INTERVAL
+        let has_joined = self.had_leader && current.contains(cx.member) || self.full.is_some();
+        let interval = match has_joined && !cx.peers.any_foreign() {
+            true => ANNOUNCE_INTERVAL,
+            false => RETRY_INTERVAL,
         };
-        self.timers.set(Timer::Announce, self.now + interval);
+        cx.timers.set(Timer::Announce, cx.now + interval);
+    }
+}
+
+impl State {
+    /// Announces this node to another one.
+    pub(super) fn announce(&self, cx: &mut Context, to: &NodeName, reply: Reply) {
+        if let Self::Member(me) = self {
+            return me.announce(cx, to, reply);
+        }
+        let mut details = cx.details(to, self.record(), self.group());
+        let mut status = self.is_leaving().then_some(LEAVING);
+        match self {
+            Self::Outside(Outside { stage, .. }) => {
+                details.has_log = matches!(stage, Stage::Resuming { .. });
+                status = (stage.hold(cx) == Hold::All || stage.is_persisting()).then_some(WAITING);
+            }
+            Self::Yielded(yielded) => {
+                (details.activity, details.rank) = (Activity::Yielded, yielded.rank);
+                details.extension.branch = yielded.branch;
+            }
+            Self::SigningOff(sign_off) => details.resigning = sign_off.has_resigned,
+            _ => {}
+        }
+        cx.send_announcement(to, self.record(), status, details, reply);
     }
 
+    /// Announces this node to all connected peers, and to disconnected members or named voters.
+    pub(super) fn announce_to_all(&self, cx: &mut Context) {
+        let named = match self {
+            Self::Member(me) => return me.announce_to_all(cx),
+            Self::Stopped(_) => return,
+            _ => cx.named_voters(),
+        };
+        for node in cx.receivers(named.iter()) {
+            self.announce(cx, &node, Reply::IfUnknown);
+        }
+        cx.timers.set(Timer::Announce, cx.now + RETRY_INTERVAL);
+    }
+}
+
+impl Group {
     /// Announces this node to a newly connected peer.
     pub(super) fn on_connected(&mut self, node: &NodeName) {
-        if let Some(peer) = self.peers.get_mut(node).filter(|peer| !peer.up) {
+        if let Some(peer) = self.cx.peers.get_mut(node).filter(|peer| !peer.up) {
             (peer.up, peer.disconnected_at) = (true, None);
-            self.announce(node);
+            self.state.announce(&mut self.cx, node, Reply::IfUnknown);
         }
     }
 
     /// Stores a peer's announcement, and replies to it if the peer lacks this node's.
     fn record_announcement(&mut self, from: &NodeName, announce: Announce) {
-        let (member, is_acknowledged) = (announce.member, announce.acknowledged);
-        let peer = self.peers.get(from).filter(|peer| peer.has_announced);
-        let has_moved = self.is_configured(member) && self.node_of(member).as_ref() != Some(from);
+        let Self { cx, state, .. } = self;
+        let (member, mut must_reply) = (announce.member, !announce.acknowledged);
+        let peer = cx.peers.get(from).filter(|peer| peer.has_announced);
         let timeout = announce.details.as_ref().map(|details| details.election);
         let is_news = peer
             .is_none_or(|peer| peer.details().map(|details| details.election) != timeout)
-            || self.peers.member_of(from) != Some(member);
-        let was_waiting = bootstrap::announced(self, from) == Announced::Waiting;
-        self.peers.announced(from, announce, self.now);
-        if !was_waiting && bootstrap::announced(self, from) == Announced::Waiting {
-            bootstrap::hold_until_review(self);
+            || cx.peers.member_of(from) != Some(member);
+        let was_waiting = bootstrap::announced(cx, state, from) == Announced::Waiting;
+        if let State::Member(me) = state {
+            let has_moved = me.node_of(cx, member).as_ref() != Some(from)
+                && me.configuration().contains(member);
+            cx.peers.announced(from, announce, cx.now);
+            if is_news {
+                me.report_peers(cx);
+            }
+            if has_moved {
+                me.report_members(cx);
+            }
+            // A restarted node must hear that its name is known before its member is replaced.
+            must_reply |= is_news && me.has_predecessor_of(cx, from);
+        } else {
+            cx.peers.announced(from, announce, cx.now);
         }
-        if is_news {
-            self.report_peers();
+        if !was_waiting && bootstrap::announced(cx, state, from) == Announced::Waiting {
+            bootstrap::hold_until_review(cx);
         }
-        if has_moved {
-            self.report_members();
-        }
-        // A restarted node must hear that its name is known before the leader replaces that member.
-        if !is_acknowledged || is_news && self.has_predecessor_of(from) {
-            self.announce(from);
+        if must_reply {
+            state.announce(cx, from, Reply::IfUnknown);
         }
     }
-}
 
-impl Group {
     pub(super) fn on_announce(&mut self, from: &NodeName, announce: Announce) {
         let Some(peer) = self.cx.peers.get_mut(from) else {
             return;
@@ -192,45 +213,52 @@ impl Group {
         {
             return;
         }
-        let is_newly_bound = self.cx.accept_lease_offer(&announce);
+        let is_newly_bound = self.cx.accept_lease_offer(self.state.group(), &announce);
         let (member, record) = (announce.member, announce.record.clone());
-        self.cx.record_announcement(from, announce);
+        self.record_announcement(from, announce);
+        let Self { cx, state, .. } = self;
         match record {
             Some(record) if record.agreed => self.on_group_announced(from, record),
-            Some(record) => bootstrap::on_promised_elsewhere(&mut self.cx, from, member, &record),
+            Some(record) => bootstrap::on_promised_elsewhere(cx, state, from, member, &record),
             None => {}
         }
-        bootstrap::advance(&mut self.cx);
+        self.advance_bootstrap();
         if is_newly_bound {
-            self.cx.on_bound();
+            self.on_bound();
         }
-        self.check_branch(from);
-        self.resolve_conflict();
-        if self.cx.is_leader()
-            && (self.cx.peers.get(from)).is_some_and(|peer| !self.cx.can_replicate(peer))
-        {
-            let reason =
-                "its version cannot join a Raft group that has absorbed another; upgrade it";
-            self.cx.ignore(from, reason.into());
-        }
+        self.as_member(|MemberStep { me, cx, .. }| {
+            me.check_branch(cx, from)?;
+            me.resolve_conflict(cx)?;
+            if me.is_leader() && (cx.peers.get(from)).is_some_and(|peer| !cx.can_replicate(peer)) {
+                let reason =
+                    "its version cannot join a Raft group that has absorbed another; upgrade it";
+                cx.ignore(from, reason.into());
+            }
+            Flow::Continue(())
+        });
+        self.join_prevailing_group();
     }
 
     /// Handles an announcement from a node that is already in a Raft group.
     fn on_group_announced(&mut self, from: &NodeName, record: Founding) {
-        let is_own = (self.cx.state.record()).is_some_and(|own| own.group == record.group);
+        let Self { cx, state, .. } = self;
         // The two sides of a fork share their group ID.
-        let is_own = is_own
-            && self.cx.has_lost_fork() == self.cx.peers.get(from).is_some_and(Peer::has_lost_fork);
-        match &self.cx.state {
-            State::Outside(_) => bootstrap::on_existing_group(&mut self.cx, from, record),
-            _ if is_own => self.cx.peers.accepts(from),
+        let has_lost_fork = matches!(state, State::Yielded(yielded) if yielded.branch.is_some());
+        let is_own = state.record().is_some_and(|own| own.group == record.group)
+            && has_lost_fork == cx.peers.get(from).is_some_and(Peer::has_lost_fork);
+        match state {
+            State::Outside(outside) => bootstrap::on_existing_group(cx, outside, from, record),
+            _ if is_own => cx.peers.accepts(from),
+            State::Member(me) if me.is_superseded_by(cx, record.group) => {
+                self.leave_group(Departure::Superseded(record));
+            }
             State::Member(_) => {
-                if !self.follow_successor(&record) && self.cx.peers.refuses(from) {
+                if cx.peers.refuses(from) {
                     let node = from.clone();
-                    self.cx.ready.reports.push(Report::Foreign { node });
+                    cx.ready.reports.push(Report::Foreign { node });
                 }
             }
-            _ => drop(self.cx.peers.refuses(from)),
+            _ => drop(cx.peers.refuses(from)),
         }
     }
 }

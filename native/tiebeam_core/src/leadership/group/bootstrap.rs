@@ -21,10 +21,10 @@ use crate::time::Instant;
 
 pub(super) use agreement::{
     advance, agree, check, missing, on_existing_group, on_prepare, on_promise,
-    on_promised_elsewhere, on_withdraw, proposal, saved,
+    on_promised_elsewhere, on_withdraw, persist_entry, proposal, saved,
 };
 pub(crate) use hold::{Announced, Evidence, Hold, Patience};
-pub(super) use hold::{announced, hold, hold_until_review, may_bootstrap, patience};
+pub(super) use hold::{announced, hold_until_review, patience};
 pub(super) use succession::succeeds;
 
 /// A node that is in no Raft group.
@@ -109,11 +109,11 @@ impl Outside {
     }
 
     /// A node that leaves its Raft group. That group's data stays on disk until it enters another.
-    pub(super) fn after_group(cx: &Context) -> Self {
+    pub(super) fn after(state: &State, now: Instant) -> Self {
         Self {
             stage: Stage::Searching,
-            since: cx.now,
-            former_group: cx.state.record().map(|record| record.group),
+            since: now,
+            former_group: state.record().map(|record| record.group),
             has_history: true,
         }
     }
@@ -137,26 +137,19 @@ impl Stage {
 
 /// Returns the stored Raft group once nothing delays it. A sole voter needs nobody's consent, so
 /// under a new name it first asks the other nodes: its directory may be a copy.
-pub(super) fn resume(cx: &mut Context) -> Option<Bootstrapped> {
-    if !matches!(cx.state.stage(), Some(Stage::Resuming { .. })) || hold(cx) != Hold::None {
-        return None;
+pub(super) fn resume(cx: &Context, state: &mut State) -> Option<Bootstrapped> {
+    if let State::Outside(Outside { stage, .. }) = state
+        && matches!(stage, Stage::Resuming { .. })
+        && stage.hold(cx) == Hold::None
+        && let Stage::Resuming { stored, .. } = core::mem::replace(stage, Stage::Searching)
+    {
+        return Some(*stored);
     }
-    match replace_stage(cx, Stage::Searching)? {
-        Stage::Resuming { stored, .. } => Some(*stored),
-        _ => None,
-    }
+    None
 }
 
 /// Forgets this node's identity in the Raft group that it has left, and which peers were foreign.
 pub(super) fn start_over(cx: &mut Context) {
     cx.member = cx.original_member;
     cx.peers.accept_all();
-}
-
-/// Has no effect unless this node is outside any Raft group.
-fn replace_stage(cx: &mut Context, stage: Stage) -> Option<Stage> {
-    match &mut cx.state {
-        State::Outside(outside) => Some(core::mem::replace(&mut outside.stage, stage)),
-        _ => None,
-    }
 }

@@ -15,11 +15,10 @@ pub(super) struct CapacityMonitor {
 }
 
 impl CapacityMonitor {
-    pub(super) fn check(&mut self, cx: &mut Context) {
+    /// A node that catches up replays sizes of the past, so it only warns once it `is_current`.
+    pub(super) fn check(&mut self, cx: &mut Context, is_current: bool) {
         let store = cx.copy.machine.store();
         let (bytes, limit) = (store.bytes(), store.capacity());
-        // A node that catches up replays sizes of the past.
-        let is_current = cx.state.member().is_some_and(|member| member.is_settled);
         if bytes < limit / 100 * RECOVERY_PERCENT {
             self.has_warned = false;
         } else if bytes >= limit / 100 * WARNING_PERCENT && is_current && !self.has_warned {

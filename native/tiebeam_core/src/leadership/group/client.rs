@@ -16,6 +16,7 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::member::Member;
 use super::{ClaimEvent, Context, Timer};
 use crate::time::Duration;
 use bulk::BulkQueue;
@@ -94,11 +95,11 @@ impl Client {
     }
 
     /// Resends all requests after a leader change.
-    pub(super) fn resend_all(&mut self, cx: &mut Context) {
+    pub(super) fn resend_all(&mut self, cx: &mut Context, me: &mut Member) {
         self.jobs.needs_resend = true;
         if self.claims.holds_any() {
             cx.timers.set_if_earlier(Timer::KeepAlive, cx.now);
         }
-        self.resend_reads(cx);
+        self.resend_reads(cx, me);
     }
 }

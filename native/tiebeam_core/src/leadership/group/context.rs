@@ -9,25 +9,22 @@ use super::command::Answer;
 use super::config::{Timing, Upkeep, Voters};
 use super::disk_monitor::DiskMonitor;
 use super::last_reported::LastReported;
-use super::leader::COMMAND;
 use super::machine_copy::MachineCopy;
+use super::member::Member;
 use super::message::{Envelope, Message, Tokens};
 use super::peers::Peers;
 use super::phase::Phase;
 use super::policy::Policy;
 use super::report::Disk;
-use super::state::{Member, State};
+use super::snapshots::Logged;
 use super::witness::Witness;
 use super::writes::{Purpose, Writes};
 use super::{Timer, codec};
 use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
-use crate::leadership::machine::{Command as Instruction, Operation};
-use crate::leadership::raft::consensus::{Consensus, Refusal};
 use crate::leadership::raft::entry::{MemberId, RaftTerm};
 use crate::leadership::raft::mutation::{Mutation, Mutations};
-use crate::leadership::raft::replica::Replica;
 use crate::notice::{Notice, Why};
 use crate::random::Random;
 use crate::ready::Ready;
@@ -38,7 +35,7 @@ use crate::timers::Timers;
 const MAX_DIAGNOSTICS: usize = 16;
 
 /// Lent to the client and the voter manager, which cannot reach one another. It holds what outlasts
-/// any one Raft group; the rest belongs to the [`State`].
+/// any one Raft group; the rest belongs to the [`State`](super::state::State).
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) node: NodeName,
@@ -57,7 +54,6 @@ pub(super) struct Context {
     pub(super) started_at: u64,
     /// The latest time seen.
     pub(super) now: Instant,
-    pub(super) state: State,
     /// The phase of this node's application, and when it began.
     pub(super) phase: (Phase, Instant),
     /// See [`traffic`](super::traffic).
@@ -74,6 +70,7 @@ pub(super) struct Context {
     pub(super) writes: Writes,
     pub(super) disk: DiskMonitor,
     pub(super) copy: MachineCopy,
+    pub(super) logged: Logged,
     pub(super) last_reported: LastReported,
     /// Pending effects for the driver.
     pub(super) ready: Ready,
@@ -83,31 +80,29 @@ pub(super) struct Context {
 
 impl Context {
     /// Advances the time at the start of a step.
-    pub(super) fn advance(&mut self, now: Instant) {
+    pub(super) fn advance(&mut self, now: Instant, me: Option<&mut Member>) {
         let before = self.now;
         self.now = before.max(now);
         let elapsed = self.now.since(before);
         // A leader runs at least once per heartbeat. While it stalls, no session can be renewed.
         let has_stalled = elapsed > self.timing.base_timeout()
             && !self.mutations.contains(Mutation::StallCounted);
-        // Nor while it may not serve.
-        let may_serve = self.may_serve();
-        if let Some(member) = self.state.member_mut() {
+        let mut commit = 0;
+        if let Some(me) = me {
             if has_stalled {
-                member.clock.skip(before + self.timing.heartbeat, now);
+                me.clock.skip(before + self.timing.heartbeat, now);
             }
-            if !may_serve {
-                member.clock.skip(before, self.now);
+            // Nor while it may not serve.
+            if !me.may_serve(self) {
+                me.clock.skip(before, self.now);
             }
+            commit = me.engine.commit.max(me.engine.leader_commit);
         }
-        if self.writes.is_pending() && !self.mutations.contains(Mutation::StalledDiskIgnored) {
-            let commit = self
-                .state
-                .engine()
-                .map_or(0, |engine| engine.commit.max(engine.leader_commit));
-            if let Some(stalled) = self.disk.wait(elapsed, commit) {
-                self.log(stalled);
-            }
+        if self.writes.is_pending()
+            && !self.mutations.contains(Mutation::StalledDiskIgnored)
+            && let Some(stalled) = self.disk.wait(elapsed, commit)
+        {
+            self.log(stalled);
         }
     }
 
@@ -124,10 +119,9 @@ impl Context {
 
     /// Adds a node to the peer table. Returns false if the table is full. Members that are down are
     /// never evicted, because the leader tracks their downtime.
-    pub(super) fn add_peer(&mut self, node: &NodeName) -> bool {
-        let configuration = self.state.engine().map(Replica::configuration);
+    pub(super) fn add_peer(&mut self, node: &NodeName, me: Option<&Member>) -> bool {
         self.peers.ensure(node, |node| {
-            configuration.is_some_and(|configuration| configuration.member_on(node).is_some())
+            me.is_some_and(|me| me.configuration().member_on(node).is_some())
         })
     }
 
@@ -145,10 +139,16 @@ impl Context {
             .push((call, crate::Answer::Leadership(reply)));
     }
 
-    /// Reports an ignored message. The sender may retry forever, so a repeated reason is reported
-    /// only once.
+    /// Reports this node's leader lease, if it has changed.
+    pub(super) fn report_lease(&mut self, lease: Option<(RaftTerm, Instant)>) {
+        let report = self.last_reported.lease(lease, self.timing.heartbeat);
+        self.ready.reports.extend(report);
+    }
+
+    /// Reports an ignored message from a known peer. That may retry forever, so a repeated reason
+    /// is reported only once.
     pub(super) fn ignore(&mut self, from: &NodeName, reason: String) {
-        if !(self.add_peer(from) && self.peers.ignores(from, &reason)) {
+        if !self.peers.ignores(from, &reason) {
             return;
         }
         let from = from.clone();
@@ -167,27 +167,6 @@ impl Context {
     /// Retry delay for a message to the same leader.
     pub(super) fn retry_delay(&self) -> Duration {
         self.timing.base_timeout().times(2)
-    }
-
-    /// Timestamps and appends a command on the leader. [`Group::ready`](super::Group::ready)
-    /// replicates it.
-    pub(super) fn append(&mut self, mut instruction: Instruction) -> Result<RaftTerm, Refusal> {
-        let now = self.now;
-        let may_serve = match instruction.operation {
-            Operation::Open { ttl } => self.may_open_session(ttl),
-            _ => self.may_serve(),
-        };
-        let Some(Member { engine, clock, .. }) = self.state.member_mut().filter(|_| may_serve)
-        else {
-            return Err(Refusal::Stopped);
-        };
-        instruction.time = clock.time(&self.copy.machine, now);
-        let command = instruction
-            .encode()
-            .map_err(|_| Refusal::TooLong { bytes: 0 })?;
-        engine.propose(now, COMMAND, command)?;
-        engine.is_corked = true;
-        Ok(engine.status().term)
     }
 
     /// Allocates the ID of a write or an admin request.

@@ -1,20 +1,44 @@
 //! Performs the Raft engine's effects.
 
-use super::report::{Disk, Report, Stopped};
+use super::Message;
+use super::life_cycle::{Departure, Flow};
+use super::member::MemberStep;
+use super::report::{Disk, Led, Report, Stopped};
 use super::writes::Purpose;
-use super::{Group, Message};
 use crate::leadership::machine::{ADVANCE, Command as Instruction};
 use crate::leadership::raft::consensus::{Consensus, Effect};
 use crate::leadership::raft::entry::{Index, Payload};
 
-impl Group {
-    pub(super) fn drive(&mut self) {
-        while let Some(effect) = self.cx.state.engine_mut().and_then(Consensus::poll) {
-            self.execute(effect);
+impl MemberStep<'_> {
+    /// Ends an event: performs the effects, sends the client's requests, and reports the leader.
+    pub(super) fn settle(&mut self) -> Flow {
+        self.drive()?;
+        self.client.verify_inherited(self.cx, self.me.group());
+        while self.client.send_requests(self.cx, self.me) {
+            self.drive()?;
         }
+        let Self { cx, me, client, .. } = self;
+        if !me.is_leaving() {
+            client.resume_if_confirmed(cx);
+        }
+        // Report the lease first, so that it is visible to any observer of the new leader.
+        cx.report_lease(me.lease(cx));
+        let (term, leader) = (me.engine.status().term, me.leader(cx).map(|(_, node)| node));
+        me.had_leader |= leader.is_some();
+        let report = cx.last_reported.leader(Led { term, leader });
+        cx.ready.reports.extend(report);
+        self.continue_leave()
     }
 
-    fn execute(&mut self, effect: Effect) {
+    pub(super) fn drive(&mut self) -> Flow {
+        while let Some(effect) = self.me.engine.poll() {
+            self.execute(effect)?;
+        }
+        Flow::Continue(())
+    }
+
+    fn execute(&mut self, effect: Effect) -> Flow {
+        let Self { cx, me, .. } = self;
         match effect {
             Effect::Persist(write) => {
                 let disk = Disk {
@@ -22,95 +46,95 @@ impl Group {
                     clear: false,
                     write,
                 };
-                self.cx.persist(Purpose::Engine(disk.write.token), disk);
+                cx.persist(Purpose::Engine(disk.write.token), disk);
             }
             Effect::Restore(snapshot) => {
-                self.restore(&snapshot);
-                self.voters.record_voters(&self.cx);
+                self.restore(&snapshot)?;
+                self.voters.record_voters(self.me);
             }
             Effect::Send { to, bytes } => {
-                if let (Some(node), Some(group)) = (self.cx.node_of(to), self.cx.state.group())
-                    && self.cx.peers.is_up(&node)
+                if let Some(node) = me.node_of(cx, to)
+                    && cx.peers.is_up(&node)
                 {
-                    let from = self.cx.member;
-                    self.cx.send(
-                        &node,
-                        Message::Packet {
-                            group,
-                            from,
-                            to,
-                            bytes,
-                        },
-                    );
+                    let (group, from) = (me.group(), cx.member);
+                    let packet = Message::Packet {
+                        group,
+                        from,
+                        to,
+                        bytes,
+                    };
+                    cx.send(&node, packet);
                 }
             }
             Effect::Apply { entry, request } => {
-                self.cx.copy.applied = entry.index;
+                cx.copy.applied = entry.index;
                 match &entry.payload {
                     Payload::Command(command) => self.apply(entry.index, command),
                     Payload::Configuration(configuration) => {
-                        self.voters.record_demotions(&self.cx, configuration)
+                        self.voters.record_demotions(cx, me, configuration)
                     }
                     Payload::Noop => {}
                 }
-                self.voters.applied_for(&mut self.cx, request);
+                self.voters.applied_for(self.cx, request);
                 self.serve_reads();
                 self.logged(&entry);
             }
             Effect::Read { request } => {
-                self.client.on_read(&mut self.cx, request);
+                self.client.on_read(cx, request);
                 self.serve_reads();
             }
-            Effect::Unread { request } => self.client.on_unread(&mut self.cx, request),
+            Effect::Unread { request } => self.client.on_unread(cx, request),
             Effect::Unknown { request } => self.voters.on_unknown(request),
             Effect::Leader { .. } => self.on_leader(),
             Effect::Configured(_) => {
-                self.cx.report_members();
-                self.cx.report_peers();
-                self.voters.maintain_voters(&mut self.cx);
+                me.report_members(cx);
+                me.report_peers(cx);
+                self.voters.maintain_voters(cx, me);
             }
             Effect::OldCopy {
                 member,
                 confirmed,
                 found,
             } => {
-                if let Some(node) = self.cx.node_of(member) {
+                if let Some(node) = me.node_of(cx, member) {
                     let missing = confirmed.saturating_sub(found);
-                    self.cx
-                        .ready
-                        .reports
-                        .push(Report::OldCopy { node, missing });
+                    cx.ready.reports.push(Report::OldCopy { node, missing });
                 }
             }
-            Effect::Stopped(fault) => self.stop(Stopped::Fault(fault)),
+            Effect::Stopped(fault) => {
+                return Flow::Break(Departure::Stopped(Stopped::Fault(fault)));
+            }
         }
+        Flow::Continue(())
     }
 
     /// Applies the next committed command.
     fn apply(&mut self, index: Index, command: &[u8]) {
         let (reply, changes) = self.cx.copy.apply(index, command);
-        if let Some(member) = self.cx.state.member_mut() {
-            member.clock.applied(&self.cx.copy.machine, self.cx.now);
-        }
+        self.me.clock.applied(&self.cx.copy.machine, self.cx.now);
         let origin = Instruction::origin(command);
         for change in &changes {
             self.cx.copy.report(change, &mut self.cx.ready.reports);
         }
-        if let Some(member) = self.cx.state.member_mut() {
-            member.branch.applied(&changes);
-        }
-        if self.client.is_replaying(&self.cx) {
-            return self.schedule_tick();
+        self.me.branch.applied(&changes);
+        if self.client.is_replaying(self.cx) {
+            return self.me.schedule_tick(self.cx);
         }
         if let Some((session, number)) = origin {
-            self.client.on_applied(&mut self.cx, session, number, reply);
+            self.client.on_applied(self.cx, session, number, reply);
             if session == ADVANCE {
-                self.client.restart_singletons(&mut self.cx);
+                self.client.restart_singletons(self.cx);
             }
         }
         for change in changes {
-            self.client.on_change(&mut self.cx, change);
+            self.client.on_change(self.cx, change);
         }
-        self.schedule_tick();
+        self.me.schedule_tick(self.cx);
+    }
+
+    pub(super) fn serve_reads(&mut self) {
+        if self.client.serve_reads(self.cx) {
+            self.me.on_caught_up(self.cx, self.voters);
+        }
     }
 }

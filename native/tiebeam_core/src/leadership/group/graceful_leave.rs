@@ -7,7 +7,7 @@
 //!    quorum. A learner resigns too, because its promotion may already be under way. The leader
 //!    may let a voter with a disk go with its vote: see `voters::full_stop`.
 //! 3. If it is the leader, it transfers leadership.
-//! 4. If it still votes and has no disk, it [signs off](super::state::State::SigningOff).
+//! 4. If it still votes and has no disk, it [signs off](State::SigningOff).
 //!
 //! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
 //! like a failed node. It waits longer only while the nodes that stay would have no quorum without
@@ -16,16 +16,17 @@
 use alloc::sync::Arc;
 
 use super::config::Voters;
-use super::life_cycle::Departure;
+use super::life_cycle::{Departure, Flow};
+use super::member::{Member, MemberStep};
 use super::message::AdminRequest;
 use super::peers::Peer;
 use super::report::Stopped;
-use super::{Group, Timer};
+use super::state::State;
+use super::{Context, Group, Timer};
 use crate::identity::NodeName;
 use crate::leadership::raft::configuration::Configuration;
-use crate::leadership::raft::consensus::{Consensus, Refusal};
+use crate::leadership::raft::consensus::{Consensus, Refusal, Role};
 use crate::leadership::raft::mutation::Mutation;
-use crate::leadership::raft::replica::Replica;
 use crate::time::{Duration, Instant};
 
 /// Maximum wait for a learner to catch up and take over the vote.
@@ -39,7 +40,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The progress of a leaving node.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct GracefulLeave {
     pub(super) since: Instant,
     /// Deadline at which the node leaves, even if steps remain.
@@ -80,175 +81,143 @@ impl Group {
     /// return as the same member, and transfers leadership. New calls are rejected. Reports
     /// [`Stopped::Left`] on completion or timeout, and must be driven as usual until then.
     pub fn leave(&mut self, now: Instant) {
-        if !self.begin(now) || self.cx.state.is_leaving() {
+        if !self.begin(now) || self.state.is_leaving() {
             return;
         }
-        let resigns = self.should_resign();
-        let Some(member) = self.cx.state.member_mut() else {
+        let (State::Member(me), now) = (&mut self.state, self.cx.now) else {
             return self.stop(Stopped::Left);
         };
+        let resigns = me.should_resign(&self.cx, self.voters.wants_vote);
         // Holders must stop their work before another process can acquire their claims.
         let delay = self.client.start_leave();
-        member.leave = Some(GracefulLeave {
-            since: self.cx.now,
-            until: self.cx.now + SUCCESSOR_TIMEOUT.max(self.cx.timing.election.times(2)),
-            quorum_until: self.cx.now + QUORUM_TIMEOUT,
-            last_leader_contact: self.cx.now,
-            release_at: self.cx.now + delay,
+        me.leave = Some(GracefulLeave {
+            since: now,
+            until: now + SUCCESSOR_TIMEOUT.max(self.cx.timing.election.times(2)),
+            quorum_until: now + QUORUM_TIMEOUT,
+            last_leader_contact: now,
+            release_at: now + delay,
             has_released: false,
             resignation: match resigns {
-                true => Resignation::DueBy(self.cx.now + SESSION_TIMEOUT),
+                true => Resignation::DueBy(now + SESSION_TIMEOUT),
                 false => Resignation::Never,
             },
             transfer: None,
-            configuration: Arc::clone(member.engine.log.configuration()),
+            configuration: Arc::clone(me.engine.log.configuration()),
         });
         self.abandon_all();
         if resigns {
-            self.cx.announce_to_all();
+            self.state.announce_to_all(&mut self.cx);
         }
-        self.cx
-            .timers
-            .set(Timer::Leave, self.cx.now + self.cx.timing.heartbeat);
+        let next = now + self.cx.timing.heartbeat;
+        self.cx.timers.set(Timer::Leave, next);
         self.settle();
     }
+}
 
+impl Member {
     /// Whether this node asks to be removed: it votes or may be promoted, and either will not
     /// return with the same ID or may be replaced by others.
-    fn should_resign(&self) -> bool {
-        let Some(engine) = self.cx.state.engine() else {
-            return false;
-        };
-        let may_be_promoted = match self.cx.voters {
-            Voters::Named(_) => self.voters.wants_vote,
+    fn should_resign(&self, cx: &Context, wants_vote: bool) -> bool {
+        let may_be_promoted = match cx.voters {
+            Voters::Named(_) => wants_vote,
             Voters::Expect(_) => true,
-        } && !self.cx.mutations.contains(Mutation::LearnerLeavesSilently);
-        let votes = engine.configuration().votes(self.cx.member) || may_be_promoted;
+        } && !cx.mutations.contains(Mutation::LearnerLeavesSilently);
+        let votes = self.configuration().votes(cx.member) || may_be_promoted;
         // This node may restart on an older version, which would not request the vote back.
-        let can_request =
-            |(node, _): (&NodeName, &Peer)| !self.cx.peers.may_never_request_vote(node);
-        let has_named_voters = matches!(self.cx.voters, Voters::Named(_));
-        let will_return = has_named_voters
-            && (self.cx.maintenance.durable || !self.cx.peers.present().all(can_request));
-        votes && !will_return && !self.cx.mutations.contains(Mutation::VoteTakenAlong)
+        let can_request = |(node, _): (&NodeName, &Peer)| !cx.peers.may_never_request_vote(node);
+        let has_named_voters = matches!(cx.voters, Voters::Named(_));
+        let will_return =
+            has_named_voters && (cx.maintenance.durable || !cx.peers.present().all(can_request));
+        votes && !will_return && !cx.mutations.contains(Mutation::VoteTakenAlong)
     }
+}
 
+impl MemberStep<'_> {
     /// Whether the nodes that stay have a quorum only together with those that are leaving.
-    fn is_vote_needed(&self, leave: &GracefulLeave) -> bool {
-        let cx = &self.cx;
-        let Some(engine) = cx.state.engine() else {
-            return false;
-        };
-        let (initial, latest) = (&leave.configuration, engine.configuration());
-        if !latest.votes(cx.member) && engine.has_applied_configuration() {
+    fn is_vote_needed(&self, initial: &Configuration) -> bool {
+        let Self { cx, me, .. } = self;
+        let latest = me.configuration();
+        if !latest.votes(cx.member) && me.engine.has_applied_configuration() {
             return false;
         }
-        let present = cx.present();
+        let present = me.present(cx);
         let is_staying = |member| present.values().any(|&other| other == member);
         let is_up = |member| cx.is_connected(member);
         let needs_own_vote = |voters: &Configuration| {
-            voters.majority(cx.mutations, &engine.lost, is_up)
-                && !voters.majority(cx.mutations, &engine.lost, is_staying)
+            voters.majority(cx.mutations, &me.engine.lost, is_up)
+                && !voters.majority(cx.mutations, &me.engine.lost, is_staying)
         };
-        self.voters.has_stayer(cx, latest) && (needs_own_vote(initial) || needs_own_vote(latest))
+        self.voters.has_stayer(cx, me) && (needs_own_vote(initial) || needs_own_vote(latest))
     }
 
-    /// Closes the session once the holders' grace period has elapsed or they have exited, and again
-    /// until that succeeds.
-    fn release_if_due(&mut self, leave: &mut GracefulLeave) {
-        if leave.release_at <= self.cx.now
-            || !leave.has_released && self.client.have_holders_exited()
+    /// Takes the steps of a leave that are due.
+    pub(super) fn continue_leave(&mut self) -> Flow {
+        let now = self.cx.now;
+        // The session is closed once the holders' grace period has elapsed or they have exited, and
+        // again until that succeeds.
+        if let Some(leave) = &mut self.me.leave
+            && (leave.release_at <= now || !leave.has_released && self.client.have_holders_exited())
         {
-            (leave.release_at, leave.has_released) =
-                (self.cx.now + self.cx.timing.base_timeout(), true);
-            self.client.close_session(&mut self.cx);
-            self.drive();
+            (leave.release_at, leave.has_released) = (now + self.cx.timing.base_timeout(), true);
+            self.client.close_session(self.cx, self.me);
+            self.drive()?;
         }
-    }
-
-    fn resign_if_due(&mut self, leave: &mut GracefulLeave) {
-        if let Resignation::DueBy(at) = leave.resignation
-            && (!self.client.has_session() || at <= self.cx.now)
+        if let Some(leave) = &mut self.me.leave
+            && let Resignation::DueBy(at) = leave.resignation
+            && (!self.client.has_session() || at <= now)
         {
             leave.resignation = Resignation::Requested;
-            self.store_leave(leave);
-            self.cx.announce_to_all();
-            let request = AdminRequest::RemoveVoter(self.cx.node.clone());
-            self.voters
-                .submit(&mut self.cx, None, leave.quorum_until, request);
+            let (until, cx) = (leave.quorum_until, &mut *self.cx);
+            self.me.announce_to_all(cx);
+            let request = AdminRequest::RemoveVoter(cx.node.clone());
+            self.voters.submit(cx, Some(self.me), None, until, request);
         }
-    }
-
-    fn store_leave(&mut self, leave: &GracefulLeave) {
-        if let Some(member) = self.cx.state.member_mut() {
-            member.leave = Some(leave.clone());
-        }
-    }
-
-    /// Whether this node has applied its own removal. It may not hear from the next leader.
-    fn is_removed(&self, leave: &GracefulLeave) -> bool {
-        leave.configuration.contains(self.cx.member)
-            && !self.cx.is_member()
-            && self
-                .cx
-                .state
-                .engine()
-                .is_some_and(Replica::has_applied_configuration)
+        self.leave_if_done()
     }
 
     /// Completes the leave once the claims, the vote and leadership are given up, or on timeout.
-    pub(super) fn leave_if_done(&mut self) {
-        let Some(mut leave) = self
-            .cx
-            .state
-            .member()
-            .and_then(|member| member.leave.clone())
-        else {
-            return;
+    fn leave_if_done(&mut self) -> Flow {
+        let Self { cx, me, .. } = self;
+        let reachable = me.is_leaving() && me.reachable_leader(cx).is_some();
+        let Some(leave) = &mut me.leave else {
+            return Flow::Continue(());
         };
-        self.release_if_due(&mut leave);
-        self.resign_if_due(&mut leave);
-        let reachable = self.cx.reachable_leader().is_some();
         if reachable {
-            leave.last_leader_contact = self.cx.now;
+            leave.last_leader_contact = cx.now;
         }
-        let is_removed = self.is_removed(&leave);
+        let (silence, until) = (cx.now.since(leave.last_leader_contact), leave.until);
+        let (initial, has_released) = (Arc::clone(&leave.configuration), leave.has_released);
+        // A node that has applied its own removal may not hear from the next leader.
+        let is_removed = initial.contains(cx.member)
+            && !me.engine.configuration().contains(cx.member)
+            && me.engine.has_applied_configuration();
         let is_resigning = !is_removed
             && (matches!(leave.resignation, Resignation::DueBy(_))
-                || self.voters.is_changing_own_vote(&self.cx));
-        if !is_resigning
-            && leave.transfer.is_none()
-            && self.cx.is_leader()
-            && let Some(engine) = self.cx.state.engine_mut()
-        {
+                || self.voters.is_changing_own_vote(cx));
+        let mut has_successor = leave.transfer == Some(true);
+        if !is_resigning && leave.transfer.is_none() && me.engine.status().role == Role::Leader {
             // A leader that gave up its vote transfers leadership automatically.
-            let transfer = engine.transfer(self.cx.now, None);
-            leave.transfer = Some(matches!(transfer, Ok(()) | Err(Refusal::Transferring)));
-            self.drive();
+            let transfer = me.engine.transfer(cx.now, None);
+            has_successor = matches!(transfer, Ok(()) | Err(Refusal::Transferring));
+            leave.transfer = Some(has_successor);
+            self.drive()?;
         }
 
+        let is_needed = is_resigning && self.is_vote_needed(&initial);
+        let Self { cx, me, client, .. } = self;
         // An election is worth waiting for only if enough voters are connected.
-        let timeout = match self.cx.sees_quorum() {
-            true => self.cx.timing.election.times(2),
-            false => self.cx.retry_delay(),
+        let timeout = match me.sees_quorum(cx) {
+            true => cx.timing.election.times(2),
+            false => cx.retry_delay(),
         };
-        let lost = !reachable && self.cx.now.since(leave.last_leader_contact) >= timeout;
-        let is_transferring = leave.transfer == Some(true) && self.cx.is_leader();
-        let must_close_session =
-            self.client.has_session() && reachable && !(is_removed && leave.has_released);
-        let done = !(is_resigning || is_transferring || must_close_session);
-        let needed = is_resigning && self.is_vote_needed(&leave);
-        let timed_out = lost || self.cx.now >= leave.until;
-        self.store_leave(&leave);
-        if done || timed_out && !needed {
-            let sign_off = self.cx.start_sign_off();
-            self.leave_group(
-                sign_off.map_or(Departure::Stopped(Stopped::Left), Departure::SigningOff),
-            );
-        } else {
-            self.cx
-                .timers
-                .set(Timer::Leave, self.cx.now + self.cx.timing.heartbeat);
+        let timed_out = !reachable && silence >= timeout || cx.now >= until;
+        let must_close_session = client.has_session() && reachable && !(is_removed && has_released);
+        let is_done = !(is_resigning || has_successor && me.is_leader() || must_close_session);
+        if is_done || timed_out && !is_needed {
+            let left = Departure::Stopped(Stopped::Left);
+            return Flow::Break(me.start_sign_off(cx).map_or(left, Departure::SigningOff));
         }
+        cx.timers.set(Timer::Leave, cx.now + cx.timing.heartbeat);
+        Flow::Continue(())
     }
 }

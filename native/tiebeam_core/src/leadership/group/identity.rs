@@ -8,7 +8,9 @@
 use alloc::collections::BTreeSet;
 use alloc::format;
 
+use super::announcement::Reply;
 use super::config::Voters;
+use super::member::Member;
 use super::message::Announce;
 use super::report::{COPIED, Stopped};
 use super::{Context, Group};
@@ -35,7 +37,7 @@ impl Group {
         let since = challenged.map_or(now, |peer| *peer.challenged_at.get_or_insert(now));
         let has_moved = now.since(since) >= self.cx.timing.election.times(2);
         if !has_moved {
-            self.cx.request_announcement(&rival);
+            self.state.announce(&mut self.cx, &rival, Reply::Always);
         }
         has_moved
     }
@@ -60,26 +62,26 @@ impl Group {
     }
 }
 
-impl Context {
+impl Member {
     /// The current name of a member's node, or the last known one.
-    pub(super) fn node_of(&self, member: MemberId) -> Option<NodeName> {
-        if member == self.member {
-            return Some(self.node.clone());
+    pub(super) fn node_of(&self, cx: &Context, member: MemberId) -> Option<NodeName> {
+        if member == cx.member {
+            return Some(cx.node.clone());
         }
-        let announced = self.peers.node_of(member);
-        let configured = || self.state.engine()?.configuration().node(member);
-        match self.mutations.contains(Mutation::NameIsMember) {
+        let announced = cx.peers.node_of(member);
+        let configured = || self.configuration().node(member);
+        match cx.mutations.contains(Mutation::NameIsMember) {
             true => configured().or(announced).cloned(),
             false => announced.or_else(configured).cloned(),
         }
     }
 
     /// The member that has taken the name of `member`, unless that one is known under another.
-    pub(super) fn displaced_by(&self, member: MemberId) -> Option<MemberId> {
-        let node = self.node_of(member)?;
-        let current = match node == self.node {
-            true => self.member,
-            false => self.peers.member_of(&node)?,
+    pub(super) fn displaced_by(&self, cx: &Context, member: MemberId) -> Option<MemberId> {
+        let node = self.node_of(cx, member)?;
+        let current = match node == cx.node {
+            true => cx.member,
+            false => cx.peers.member_of(&node)?,
         };
         (current != member).then_some(current)
     }
@@ -90,29 +92,23 @@ impl Context {
     /// must never both conclude that. A member whose name was taken may just have moved, and then
     /// sees this one under a name that was taken too. A node therefore relies only on what it has
     /// observed while its log was current, unless the voters have fixed names.
-    pub(super) fn report_peers(&mut self) {
-        let Some(member) = self.state.member() else {
-            return;
-        };
-        let configuration = member.engine.log.configuration().clone();
-        let observed = self
-            .peers
-            .displaced(|member| configuration.contains(member));
-        let lost = if self.may_be_deposed(&configuration) {
+    pub(super) fn report_peers(&mut self, cx: &mut Context) {
+        let configuration = self.configuration();
+        let observed = cx.peers.displaced(|member| configuration.contains(member));
+        let lost = if self.may_be_deposed(cx) {
             BTreeSet::new()
-        } else if matches!(self.voters, Voters::Named(_)) && !member.has_moved {
+        } else if matches!(cx.voters, Voters::Named(_)) && !self.has_moved {
             let members = configuration.members();
             members
-                .filter(|&member| self.displaced_by(member).is_some())
+                .filter(|&member| self.displaced_by(cx, member).is_some())
                 .collect()
-        } else if member.is_log_current {
+        } else if self.is_log_current {
             observed
         } else {
             BTreeSet::new()
         };
-        if let Some(engine) = self.state.engine_mut() {
-            engine.lost_for_good(self.now, lost);
-            engine.set_election_timeouts(self.peers.election_timeouts());
-        }
+        self.engine.lost_for_good(cx.now, lost);
+        self.engine
+            .set_election_timeouts(cx.peers.election_timeouts());
     }
 }

@@ -1,15 +1,18 @@
-//! Leader duties: timestamping commands and advancing the state machine's clock.
+//! Leader duties: its lease, timestamping commands, and advancing the state machine's clock.
 
+use super::member::{Member, MemberStep};
 use super::message::Message;
-use super::{Group, Timer};
+use super::{Context, Group, Timer};
 use crate::identity::NodeName;
 use crate::leadership::machine::{Command as Instruction, Machine, Operation, SessionId, Stamp};
-use crate::leadership::raft::consensus::RequestId;
-use crate::time::Instant;
+use crate::leadership::raft::consensus::{Consensus, RequestId};
+use crate::leadership::raft::entry::RaftTerm;
+use crate::leadership::raft::mutation::Mutation;
+use crate::time::{Duration, Instant};
 
 /// Request ID shared by all commands. It need not be unique, because outcomes are read from the
 /// log.
-pub(super) const COMMAND: RequestId = RequestId(0);
+const COMMAND: RequestId = RequestId(0);
 
 /// The leader's clock, which timestamps all commands.
 #[derive(Debug, Default)]
@@ -43,65 +46,38 @@ impl LeaderClock {
 }
 
 impl Group {
-    /// Handles a leader change.
-    pub(super) fn on_leader(&mut self) {
-        let is_leader = self.cx.is_leader();
-        let stamp = is_leader.then(|| Stamp::new(self.cx.copy.machine.time(), self.cx.now));
-        if let Some(member) = self.cx.state.member_mut() {
-            member.clock = LeaderClock(stamp);
-            if is_leader {
-                member.leader_since = self.cx.now;
-            }
-        }
-        self.schedule_tick();
-        self.voters.begin_reconfiguring(&mut self.cx);
-        self.client.resend_all(&mut self.cx);
-        self.voters.on_leader_change(&mut self.cx);
-    }
-
     /// Handles a command forwarded by a node that considers this one the leader.
-    pub(super) fn on_propose(&mut self, from: &NodeName, group: u64, attempt: u64, command: &[u8]) {
-        if self.cx.state.group() != Some(group) {
-            return;
-        }
+    pub(super) fn on_propose(&mut self, from: &NodeName, attempt: u64, command: &[u8]) {
+        let cx = &mut self.cx;
         let instruction = match Instruction::decode(command) {
             Ok(instruction) if instruction.operation != Operation::Tick => instruction,
-            Ok(_) => {
-                return self
-                    .cx
-                    .ignore(from, "invalid proposal: only the leader may tick".into());
-            }
-            Err(error) => return self.cx.ignore(from, alloc::format!("{error}")),
+            Ok(_) => return cx.ignore(from, "invalid proposal: only the leader may tick".into()),
+            Err(error) => return cx.ignore(from, alloc::format!("{error}")),
         };
         let (session, number) = (instruction.session, instruction.number);
-        if self.cx.append(instruction).is_err() {
-            self.decline(from, session, number, attempt);
-        }
-    }
-
-    fn decline(&mut self, to: &NodeName, session: SessionId, number: u64, attempt: u64) {
-        self.cx.send(
-            to,
-            Message::Declined {
+        if (self.state.member_mut()).is_none_or(|me| me.append(cx, instruction).is_none()) {
+            let declined = Message::Declined {
                 session,
                 number,
                 attempt,
-            },
-        );
+            };
+            cx.send(from, declined);
+        }
     }
+}
 
+impl Member {
     /// Sets the timer for the machine's next deadline, by this leader's clock.
-    pub(super) fn schedule_tick(&mut self) {
-        let stamp = self.cx.state.member().and_then(|member| member.clock.0);
-        match (stamp, self.cx.copy.machine.deadline()) {
-            (Some(stamp), Some(deadline)) => self.cx.timers.set(Timer::Tick, stamp.due(deadline)),
-            _ => self.cx.timers.cancel(&Timer::Tick),
+    pub(super) fn schedule_tick(&self, cx: &mut Context) {
+        match (self.clock.0, cx.copy.machine.deadline()) {
+            (Some(stamp), Some(deadline)) => cx.timers.set(Timer::Tick, stamp.due(deadline)),
+            _ => cx.timers.cancel(&Timer::Tick),
         }
     }
 
     /// Proposes a tick, which only advances the state machine's clock to its deadline.
-    pub(super) fn tick(&mut self) {
-        if !self.cx.is_leader() || self.cx.copy.machine.deadline().is_none() {
+    pub(super) fn tick(&mut self, cx: &mut Context) {
+        if !self.is_leader() || cx.copy.machine.deadline().is_none() {
             return;
         }
         let tick = Instruction {
@@ -112,9 +88,55 @@ impl Group {
             operation: Operation::Tick,
         };
         // If the tick is rejected or delayed, the timer retries.
-        let _ = self.cx.append(tick);
-        self.cx
-            .timers
-            .set(Timer::Tick, self.cx.now + self.cx.timing.base_timeout());
+        let _ = self.append(cx, tick);
+        cx.timers
+            .set(Timer::Tick, cx.now + cx.timing.base_timeout());
+    }
+
+    /// Timestamps and appends a command on the leader, and returns its term. [`Group::ready`]
+    /// replicates it.
+    pub(super) fn append(&mut self, cx: &Context, mut command: Instruction) -> Option<RaftTerm> {
+        let may_serve = match command.operation {
+            Operation::Open { ttl } => self.may_open_session(cx, ttl),
+            _ => self.may_serve(cx),
+        };
+        if !may_serve {
+            return None;
+        }
+        command.time = self.clock.time(&cx.copy.machine, cx.now);
+        let command = command.encode().ok()?;
+        self.engine.propose(cx.now, COMMAND, command).ok()?;
+        self.engine.is_corked = true;
+        Some(self.engine.status().term)
+    }
+
+    /// This node's leader lease, unless it has expired or was given up.
+    pub(super) fn lease(&self, cx: &Context) -> Option<(RaftTerm, Instant)> {
+        let (term, until) = self.engine.lease(cx.now)?;
+        let until = until.min(cx.service_limit(Some(self.group())).unwrap_or(until));
+        let reported = if cx.mutations.contains(Mutation::LeaseToldTooLong) {
+            until + Duration::from_millis(400)
+        } else if cx.mutations.contains(Mutation::LeaseWithoutEnd) {
+            Instant::from_micros(u64::MAX)
+        } else {
+            until
+        };
+        (until > cx.now && !self.is_leaving()).then_some((term, reported))
+    }
+}
+
+impl MemberStep<'_> {
+    /// Handles a leader change.
+    pub(super) fn on_leader(&mut self) {
+        let Self { cx, me, .. } = self;
+        me.clock = LeaderClock(None);
+        if me.is_leader() {
+            me.clock = LeaderClock(Some(Stamp::new(cx.copy.machine.time(), cx.now)));
+            me.leader_since = cx.now;
+        }
+        me.schedule_tick(cx);
+        self.voters.begin_reconfiguring(cx, me);
+        self.client.resend_all(cx, me);
+        self.voters.on_leader_change(cx, me);
     }
 }

@@ -1,42 +1,63 @@
-//! Entering and leaving a Raft group: the only places that start or end the engine. `state` has
-//! the diagram.
+//! All transitions between a node's states. `state` has the diagram.
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 
 use super::bootstrap::{self, Bootstrapped, Origin, Outside, Stage};
 use super::command::Answer;
-use super::config::{Stored, Timing};
+use super::config::{Founding, Stored, Timing};
+use super::member::{Member, MemberStep};
 use super::merge::Yielded;
 use super::report::{Report, Stopped};
-use super::state::{Member, State};
+use super::state::State;
 use super::voters::VoterManager;
 use super::witness::SignOff;
 use super::{Group, Timer};
+use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
 use crate::leadership::raft::replica::Replica;
 use crate::leadership::raft::settings::Settings;
 use crate::time::Instant;
 
+/// Whether a node is still a member after some work. With `?`, a departure skips the rest of it.
+pub(super) type Flow = ControlFlow<Departure>;
+
 /// Why a node leaves its Raft group.
 #[derive(Debug)]
 pub(super) enum Departure {
     /// A forced group continues it. The session and all requests carry over, as after a leader
     /// change.
-    Superseded,
+    Superseded(Founding),
+    /// This node has forced that group itself.
+    Forced(Box<Bootstrapped>),
     /// No copy of its log is left.
     Ended,
     /// It has lost to another group.
     Yielded(Yielded),
     /// A graceful leave has ended, and the witness must learn of it.
     SigningOff(SignOff),
-    /// The node takes no further part. Valid in any state.
+    /// The node takes no further part.
     Stopped(Stopped),
 }
 
 impl Group {
+    /// Runs `work` if this node is a member, and then performs the departure that it returns.
+    pub(super) fn as_member(&mut self, work: impl FnOnce(&mut MemberStep<'_>) -> Flow) {
+        if let State::Member(me) = &mut self.state
+            && let Flow::Break(departure) = work(&mut MemberStep {
+                me,
+                cx: &mut self.cx,
+                client: &mut self.client,
+                voters: &mut self.voters,
+            })
+        {
+            self.leave_group(departure);
+        }
+    }
+
     /// Starts the engine, once the bootstrap record is persisted.
     pub(super) fn enter_group(&mut self, bootstrapped: Bootstrapped) {
         let Bootstrapped {
@@ -53,6 +74,7 @@ impl Group {
             mutation: cx.mutations.0,
             ..settings
         };
+        let mut term = 0;
         match Replica::new(cx.now, settings, record.configuration.clone(), restored) {
             Ok(mut engine) => {
                 if engine.configuration().voters().eq([cx.member]) {
@@ -68,7 +90,7 @@ impl Group {
                     self.client.abandon_expired_session(cx);
                 }
                 let stored_name = engine.configuration().node(cx.member);
-                cx.state = State::Member(Box::new(Member {
+                let mut me = Box::new(Member {
                     has_moved: stored_name.is_some_and(|name| *name != cx.node),
                     is_log_current: origin != Origin::Stored,
                     record,
@@ -83,77 +105,83 @@ impl Group {
                     conflict: Default::default(),
                     branch: Default::default(),
                     leave: None,
-                }));
-                self.client.verify_inherited(cx);
-                cx.report_members();
-                self.voters.record_voters(cx);
-                cx.report_peers();
+                });
+                self.client.verify_inherited(cx, me.group());
+                me.report_members(cx);
+                self.voters.record_voters(&me);
+                me.report_peers(cx);
                 cx.timers.set(Timer::Settle, cx.now);
+                term = me.engine.status().term;
+                self.state = State::Member(me);
             }
             Err(error) => self.stop(Stopped::Disk(error.to_string())),
         }
         if let Origin::Forced(call) = origin {
-            let term = self.cx.leadership().map_or(0, |leadership| leadership.term);
             self.cx.reply(call, Answer::Done(term));
         }
     }
 
     /// Ends the engine, and whatever depends on it and cannot carry over.
     pub(super) fn leave_group(&mut self, departure: Departure) {
-        let cx = &mut self.cx;
-        let is_superseded = matches!(departure, Departure::Superseded);
-        let next = match departure {
-            _ if cx.state.is_stopped() => return,
-            Departure::Stopped(reason) => State::Stopped(reason),
-            Departure::SigningOff(sign_off) => State::SigningOff(sign_off),
+        match departure {
+            Departure::Stopped(reason) => self.stop(reason),
+            Departure::SigningOff(sign_off) => self.state = State::SigningOff(sign_off),
             // Nothing is left to hand over.
-            _ if cx.state.is_leaving() => State::Stopped(Stopped::Left),
-            Departure::Yielded(yielded) => State::Yielded(yielded),
-            Departure::Superseded | Departure::Ended => State::Outside(Outside::after_group(cx)),
-        };
-        if let State::Outside(Outside {
-            stage: Stage::Agreed(entered),
-            ..
-        }) = core::mem::replace(&mut cx.state, next)
-            && let Origin::Forced(call) = entered.origin
-        {
-            cx.reply(call, Answer::Unknown);
-        }
-        match &cx.state {
-            State::Stopped(reason) => {
-                let report = Report::Stopped(reason.clone());
-                self.abandon_all();
-                self.report_lease();
-                self.cx.timers.clear();
-                self.cx.ready.reports.push(report);
-                self.report_condition();
+            _ if self.state.is_leaving() => self.stop(Stopped::Left),
+            Departure::Superseded(record) => self.join(record),
+            Departure::Forced(entered) => {
+                let mut outside = Outside::after(&self.state, self.cx.now);
+                bootstrap::persist_entry(&mut self.cx, &mut outside, *entered);
+                self.state = State::Outside(outside);
             }
-            State::SigningOff(_) => {}
-            _ if is_superseded => {}
-            _ => {
-                self.client.abandon_session(cx);
-                self.voters.fail_all(cx);
-                self.voters = VoterManager::new(cx, &Stored::default());
-                self.report_lease();
-                let leader = self.cx.last_reported.leaves_group();
-                let members = Report::Members {
-                    voters: Vec::new(),
-                    learners: Vec::new(),
-                };
-                self.cx
-                    .ready
-                    .reports
-                    .extend(leader.into_iter().chain([members]));
-                if self.cx.state.stage().is_some() {
-                    bootstrap::start_over(&mut self.cx);
-                }
+            Departure::Ended => {
+                self.state = State::Outside(Outside::after(&self.state, self.cx.now));
+                self.abandon_group();
+                bootstrap::start_over(&mut self.cx);
+            }
+            Departure::Yielded(yielded) => {
+                self.state = State::Yielded(yielded);
+                self.abandon_group();
+                self.state.announce_to_all(&mut self.cx);
             }
         }
     }
 
-    /// Stops participating in the Raft group.
+    /// Moves from a Raft group that was superseded or has yielded to the one of `record`.
+    pub(super) fn join(&mut self, record: Founding) {
+        let mut outside = Outside::after(&self.state, self.cx.now);
+        bootstrap::agree(&mut self.cx, &mut outside, record);
+        self.state = State::Outside(outside);
+    }
+
+    /// Gives up the session and the admin requests, and reports that there are no members.
+    fn abandon_group(&mut self) {
+        let cx = &mut self.cx;
+        self.client.abandon_session(cx);
+        self.voters.fail_all(cx);
+        self.voters = VoterManager::new(cx, &Stored::default());
+        cx.report_lease(None);
+        cx.ready.reports.extend(cx.last_reported.leaves_group());
+        let (voters, learners) = (Vec::new(), Vec::new());
+        cx.ready.reports.push(Report::Members { voters, learners });
+    }
+
+    /// Stops participating in the Raft group. Valid in any state.
     pub(super) fn stop(&mut self, reason: Stopped) {
-        self.leave_group(Departure::Stopped(reason));
+        if self.state.is_stopped() {
+            return;
+        }
+        if let Some(Stage::Agreed(entered)) = self.state.stage()
+            && let Origin::Forced(call) = entered.origin
+        {
+            self.cx.reply(call, Answer::Unknown);
+        }
+        self.state = State::Stopped(reason.clone());
+        self.abandon_all();
+        self.cx.report_lease(None);
+        self.cx.timers.clear();
+        self.cx.ready.reports.push(Report::Stopped(reason));
+        self.report_condition();
     }
 
     /// Fails all pending calls, and reports all claims as lost.

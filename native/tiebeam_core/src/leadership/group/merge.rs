@@ -15,13 +15,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::bootstrap::{self, Outside, succeeds};
+use super::bootstrap::{self, succeeds};
 use super::config::Founding;
-use super::life_cycle::Departure;
+use super::life_cycle::{Departure, Flow};
+use super::member::Member;
 use super::message::{Activity, Rank};
 use super::peers::{MAX_NODES, Peer};
 use super::state::State;
-use super::{Context, Group, tokens};
+use super::{Context, Group};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::backup::is_application_key;
@@ -78,160 +79,122 @@ impl Yielded {
 }
 
 impl Group {
-    /// Acts on the announcements of the nodes that are in other Raft groups.
-    pub(super) fn resolve_conflict(&mut self) {
-        let cx = &mut self.cx;
-        if cx.mutations.contains(Mutation::NeverYields) {
-            return;
-        }
-        if let Some(member) = cx.state.member_mut() {
-            let (group, mut conflict) =
-                (member.record.group, core::mem::take(&mut member.conflict));
-            let verdict = conflict.review(cx, group);
-            let rank = conflict.rank;
-            if let Some(member) = cx.state.member_mut() {
-                member.conflict = conflict;
-            }
-            match verdict {
-                Verdict::Yield => {
-                    let working = rivals(cx).filter(|(_, peer)| peer.carries_group());
-                    let to = working.map(|(node, _)| node.clone()).collect();
-                    self.yield_group(to, rank, None);
-                }
-                Verdict::Announce => cx.announce_to_all(),
-                Verdict::Continue => {}
-            }
-        }
-        self.join_prevailing_group();
-    }
-
-    /// Stops the engine and all work that depends on it.
-    pub(super) fn yield_group(&mut self, to: Vec<NodeName>, rank: Rank, branch: Option<RaftTerm>) {
-        let cx = &mut self.cx;
-        let Some(record) = cx.state.record().cloned() else {
-            return;
-        };
-        cx.former_tokens = cx.former_tokens.max(tokens::highest(cx));
-        let yielded = Yielded {
-            record,
-            to,
-            rank,
-            branch,
-        };
-        cx.log(yielded.diagnostic());
-        self.leave_group(Departure::Yielded(yielded));
-        self.cx.announce_to_all();
-    }
-
-    fn join_prevailing_group(&mut self) {
+    pub(super) fn join_prevailing_group(&mut self) {
         let cx = &self.cx;
-        let State::Yielded(yielded) = &cx.state else {
+        let State::Yielded(yielded) = &self.state else {
             return;
         };
-        if yielded.rank.has_keys && !cx.mutations.contains(Mutation::YieldDropsKeys) {
+        if yielded.rank.has_keys && !cx.mutations.contains(Mutation::YieldDropsKeys)
+            || cx.mutations.contains(Mutation::NeverYields)
+        {
             return;
         }
         // If the other group has gone, the rest of this node's own may still be working.
         let own = cx.peers.announcements().filter(|(_, peer)| {
             !cx.peers.any_foreign() && peer.group() == Some(yielded.record.group)
         });
-        let record = rivals(cx)
+        let record = rivals(cx, yielded.record.group)
             .chain(own)
             .filter(|(_, peer)| peer.is_old() || is_working(peer))
             .find_map(|(_, peer)| peer.record().cloned());
         if let Some(record) = record {
             self.clear_replica();
-            self.cx.state = State::Outside(Outside::after_group(&self.cx));
             bootstrap::start_over(&mut self.cx);
-            bootstrap::agree(&mut self.cx, record);
+            self.join(record);
         }
     }
 }
 
-/// What a member does about the other groups.
-#[derive(Debug, Clone, Copy)]
-enum Verdict {
-    Continue,
-    /// It continues, and the others must learn of a change.
-    Announce,
-    Yield,
-}
-
-impl Conflict {
-    fn review(&mut self, cx: &Context, group: u64) -> Verdict {
-        if !cx.peers.any_foreign() {
-            (self.is_outranked, self.leaderless_since) = (false, None);
-            return Verdict::Continue;
+impl Member {
+    /// Acts on the announcements of the nodes that are in other Raft groups.
+    pub(super) fn resolve_conflict(&mut self, cx: &mut Context) -> Flow {
+        if !cx.peers.any_foreign() || cx.mutations.contains(Mutation::NeverYields) {
+            (self.conflict.is_outranked, self.conflict.leaderless_since) = (false, None);
+            return Flow::Continue(());
         }
+        let group = self.group();
         // A learner does not notice by itself that its leader has joined the other group.
         let is_own = |node: NodeName| !cx.peers.get(&node).is_some_and(|peer| peer.foreign);
         let rank = Rank {
-            has_keys: cx.holds_application_keys(),
-            has_leader: cx.reachable_leader().is_some_and(is_own),
+            has_keys: self.holds_application_keys(cx),
+            has_leader: self.reachable_leader(cx).is_some_and(is_own),
             age: cx.copy.machine.time().as_micros(),
         };
-        let is_news = core::mem::replace(&mut self.rank, rank).has_leader != rank.has_leader;
+        let is_news =
+            core::mem::replace(&mut self.conflict.rank, rank).has_leader != rank.has_leader;
         let outranks = |(_, peer): (&NodeName, &Peer)| outranks(peer, rank, group);
-        let witnessed = cx
-            .yields_to_witnessed_group()
-            .map(|yields| yields && rivals(cx).next().is_some());
-        self.is_outranked = witnessed.unwrap_or_else(|| rivals(cx).any(outranks));
-        let defeated = self.defeated.len();
+        let witnessed = self
+            .yields_to_witnessed_group(cx)
+            .map(|yields| yields && rivals(cx, group).next().is_some());
+        self.conflict.is_outranked = witnessed.unwrap_or_else(|| rivals(cx, group).any(outranks));
+        let defeated = self.conflict.defeated.len();
         // A node that has yielded with keys waits for an operator. This one may still follow the
         // successor of its group, once it has detected the loss of the other voters.
         let is_successor =
             |(_, peer): (_, &Peer)| peer.group().is_some_and(|other| succeeds(other, group));
         let may_follow = rank.has_keys && foreign_peers(cx).any(is_successor);
-        if witnessed.map_or_else(
-            || self.must_yield(cx, group),
-            |yields| yields && !may_follow,
-        ) {
-            Verdict::Yield
-        } else if is_news || self.defeated.len() > defeated {
-            Verdict::Announce
-        } else {
-            Verdict::Continue
+        if witnessed.map_or_else(|| self.must_yield(cx), |yields| yields && !may_follow) {
+            let working = rivals(cx, group).filter(|(_, peer)| peer.carries_group());
+            let to = working.map(|(node, _)| node.clone()).collect();
+            return self.yield_group(cx, to, rank, None);
         }
+        if is_news || self.conflict.defeated.len() > defeated {
+            self.announce_to_all(cx);
+        }
+        Flow::Continue(())
     }
 
-    fn must_yield(&mut self, cx: &Context, group: u64) -> bool {
-        let rank = self.rank;
-        let has_rival = rivals(cx).any(|(_, peer)| is_working(peer));
-        let waited = match has_rival && !rank.has_leader {
-            true => cx.now.since(*self.leaderless_since.get_or_insert(cx.now)),
-            false => {
-                self.leaderless_since = None;
-                Duration::ZERO
-            }
+    /// Stops the engine and all work that depends on it.
+    pub(super) fn yield_group(
+        &self,
+        cx: &mut Context,
+        to: Vec<NodeName>,
+        rank: Rank,
+        branch: Option<RaftTerm>,
+    ) -> Flow {
+        cx.former_tokens = cx.former_tokens.max(self.highest_tokens(cx));
+        let yielded = Yielded {
+            record: self.record.clone(),
+            to,
+            rank,
+            branch,
         };
+        cx.log(yielded.diagnostic());
+        Flow::Break(Departure::Yielded(yielded))
+    }
+
+    fn must_yield(&mut self, cx: &Context) -> bool {
+        let (group, rank) = (self.group(), self.conflict.rank);
+        let has_rival = rivals(cx, group).any(|(_, peer)| is_working(peer));
+        let since = &mut self.conflict.leaderless_since;
+        *since = (has_rival && !rank.has_leader).then(|| since.unwrap_or(cx.now));
+        let waited = since.map_or(Duration::ZERO, |since| cx.now.since(since));
         let own_peers = || {
             cx.peers
                 .announcements()
                 .filter(|(_, peer)| peer.group() == Some(group))
         };
         // A node that was never admitted may only have tired of waiting for a leader.
-        let is_member = |node| {
-            let engine = cx.state.engine();
-            engine.is_some_and(|engine| engine.configuration().member_on(node).is_some())
-        };
+        let is_member = |node| self.configuration().member_on(node).is_some();
         let has_group_yielded = own_peers().any(|(node, peer)| {
             peer.activity() == Some(Activity::Yielded) && (!rank.has_keys || is_member(node))
         });
-        if rivals(cx).any(|(_, peer)| peer.details().is_some_and(|details| details.prevails))
+        if rivals(cx, group).any(|(_, peer)| peer.details().is_some_and(|details| details.prevails))
             || has_rival && has_group_yielded
             || waited >= LEADERLESS_TIMEOUT && !rank.has_keys
         {
             return true;
         }
-        if !cx.is_leader() {
+        if !self.is_leader() {
             return false;
         }
         // Older nodes never yield, so a group without them does, if that loses no keys.
         let may_yield_to_old = !rank.has_keys && !own_peers().any(|(_, peer)| peer.is_old());
         let mut defeated = Vec::new();
         for (node, peer) in foreign_peers(cx) {
-            let may_yield = is_rival(cx, node, peer);
-            let Some(other) = peer.group().filter(|other| !self.defeated.contains(other)) else {
+            let may_yield = is_rival(cx, group, node, peer);
+            let is_defeated = self.conflict.has_defeated(peer.group());
+            let Some(other) = peer.group().filter(|_| !is_defeated) else {
                 continue;
             };
             match peer.details() {
@@ -251,17 +214,32 @@ impl Conflict {
                 _ => {}
             }
         }
-        if self.defeated.len() >= MAX_NODES {
-            self.defeated.clear();
+        if self.conflict.defeated.len() >= MAX_NODES {
+            self.conflict.defeated.clear();
         }
-        self.defeated.extend(defeated);
+        self.conflict.defeated.extend(defeated);
         false
+    }
+
+    /// Whether the replica or the rest of the log has a key that is not Tiebeam's own.
+    pub(super) fn holds_application_keys(&self, cx: &Context) -> bool {
+        let puts_key = |payload: &Payload| {
+            let Payload::Command(command) = payload else {
+                return false;
+            };
+            let operation = Instruction::decode(command).map(|command| command.operation);
+            matches!(operation, Ok(Operation::Put { key, .. }) if is_application_key(&key))
+        };
+        let mut keys = cx.copy.machine.store().list(&[]);
+        keys.any(|(key, _)| is_application_key(key))
+            || (self.engine.undelivered()).any(|entry| puts_key(&entry.payload))
     }
 }
 
 impl Context {
-    /// Whether discovery or the settings list a node, or another node of its Raft group.
-    pub(super) fn is_listed_with_group(&self, node: &NodeName) -> bool {
+    /// Whether discovery or the settings list a node, or another node of its Raft group. This
+    /// node's `own` group counts as listed.
+    pub(super) fn is_listed_with_group(&self, node: &NodeName, own: Option<u64>) -> bool {
         let Some(listed) = &self.peers.listed else {
             return true;
         };
@@ -270,31 +248,7 @@ impl Context {
             |(other, peer): (&NodeName, &Peer)| peer.group() == group && listed.contains(other);
         listed.contains(node)
             || self.is_named(node)
-            || group.is_some()
-                && (group == self.state.record().map(|record| record.group)
-                    || self.peers.announcements().any(lists_mate))
-    }
-
-    /// Whether the replica or the rest of the log has a key that is not Tiebeam's own.
-    pub(super) fn holds_application_keys(&self) -> bool {
-        let puts_key = |payload: &Payload| {
-            let Payload::Command(command) = payload else {
-                return false;
-            };
-            let operation = Instruction::decode(command).map(|command| command.operation);
-            matches!(operation, Ok(Operation::Put { key, .. }) if is_application_key(&key))
-        };
-        let mut unapplied = self
-            .state
-            .engine()
-            .into_iter()
-            .flat_map(|engine| engine.undelivered());
-        self.copy
-            .machine
-            .store()
-            .list(&[])
-            .any(|(key, _)| is_application_key(key))
-            || unapplied.any(|entry| puts_key(&entry.payload))
+            || group.is_some() && (group == own || self.peers.announcements().any(lists_mate))
     }
 }
 
@@ -303,18 +257,18 @@ fn foreign_peers(cx: &Context) -> impl Iterator<Item = (&NodeName, &Peer)> {
 }
 
 /// The nodes of other groups to which this one may yield.
-fn rivals(cx: &Context) -> impl Iterator<Item = (&NodeName, &Peer)> {
-    foreign_peers(cx).filter(|(node, peer)| is_rival(cx, node, peer))
+fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> {
+    foreign_peers(cx).filter(move |(node, peer)| is_rival(cx, group, node, peer))
 }
 
-fn is_rival(cx: &Context, node: &NodeName, peer: &Peer) -> bool {
+fn is_rival(cx: &Context, group: u64, node: &NodeName, peer: &Peer) -> bool {
     // A node of this deployment may have joined a stranger's group, and does not speak for that.
     let is_stranger = |(_, other): (_, &Peer)| {
         other.group() == peer.group() && other.details().is_some_and(|it| it.extension.is_stranger)
     };
     let lists_this_group = !foreign_peers(cx).any(is_stranger);
     cx.peers.listed.is_none()
-        || lists_this_group && cx.is_listed_with_group(node)
+        || lists_this_group && cx.is_listed_with_group(node, Some(group))
         || cx.mutations.contains(Mutation::YieldsToStranger)
 }
 

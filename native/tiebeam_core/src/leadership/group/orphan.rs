@@ -5,8 +5,9 @@
 //! starts over. A broken link looks the same, so it bootstraps no other group until those members
 //! are known to be gone: see `cluster::bootstrap`.
 
-use super::Group;
-use super::life_cycle::Departure;
+use super::Context;
+use super::life_cycle::{Departure, Flow};
+use super::member::Member;
 use crate::diagnostic::Diagnostic;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -23,15 +24,13 @@ pub(super) struct LogSources {
     gone_since: Option<Instant>,
 }
 
-impl Group {
+impl Member {
     /// Starts over if this node has no log, and no node that has one is expected back.
-    pub(super) fn leave_ended_group(&mut self) {
-        let cx = &mut self.cx;
-        let is_waiting = !cx.holds_log() && !cx.mutations.contains(Mutation::GroupOutlivesLog);
-        let Some(member) = cx.state.member_mut().filter(|_| is_waiting) else {
-            return;
-        };
-        let (group, sources) = (Some(member.record.group), &mut member.log_sources);
+    pub(super) fn leave_ended_group(&mut self, cx: &mut Context) -> Flow {
+        if self.holds_log(cx) || cx.mutations.contains(Mutation::GroupOutlivesLog) {
+            return Flow::Continue(());
+        }
+        let (group, sources) = (Some(self.group()), &mut self.log_sources);
         let mut has_source = false;
         for (node, peer) in cx.peers.announcements() {
             let details = peer.details();
@@ -42,7 +41,7 @@ impl Group {
         }
         if has_source {
             sources.gone_since = None;
-            return;
+            return Flow::Continue(());
         }
         let timeout = match sources.is_durable {
             true => cx.maintenance.replace_after,
@@ -50,7 +49,8 @@ impl Group {
         };
         if cx.now.since(*sources.gone_since.get_or_insert(cx.now)) >= timeout {
             cx.log(Diagnostic::GroupEnded);
-            self.leave_group(Departure::Ended);
+            return Flow::Break(Departure::Ended);
         }
+        Flow::Continue(())
     }
 }

@@ -1,5 +1,7 @@
 //! The phase of the application on each node, as its driver reports it.
 
+use super::member::Member;
+use super::state::State;
 use super::{Context, Group};
 use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
@@ -30,20 +32,22 @@ impl Group {
         }
         self.cx.phase = (phase, now);
         if !self.fresh && self.begin(now) {
-            self.cx.announce_to_all();
-            self.voters.maintain_voters(&mut self.cx);
+            self.state.announce_to_all(&mut self.cx);
+            if let State::Member(me) = &mut self.state {
+                self.voters.maintain_voters(&mut self.cx, me);
+            }
             self.settle();
         }
     }
 }
 
-impl Context {
+impl Member {
     /// The phase of a connected node, and for how long this node has seen it in that phase.
-    pub(super) fn phase_of(&self, node: &NodeName) -> Option<(Phase, Duration)> {
-        let (phase, since) = match *node == self.node {
-            true => (self.phase.0, self.phase.1.max(self.state.since())),
-            false => self.peers.get(node).filter(|peer| peer.up)?.phase?,
+    pub(super) fn phase_of(&self, cx: &Context, node: &NodeName) -> Option<(Phase, Duration)> {
+        let (phase, since) = match *node == cx.node {
+            true => (cx.phase.0, cx.phase.1.max(self.since)),
+            false => cx.peers.get(node).filter(|peer| peer.up)?.phase?,
         };
-        Some((phase, self.now.since(since)))
+        Some((phase, cx.now.since(since)))
     }
 }

@@ -4,11 +4,12 @@
 //! member, and does not bring that vote back.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::Group;
-use super::report::list;
+use super::member::Member;
+use super::report::{Condition, list};
+use super::{Context, Group};
 use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
 
@@ -32,23 +33,23 @@ impl Group {
     /// Counts the voters whose nodes are connected and alive. `None` if this node has no log, or
     /// may have only its beginning, and so does not know the current voters.
     pub(crate) fn quorum(&self, is_alive: impl Fn(&NodeName) -> bool) -> Option<Quorum> {
-        let (cx, member) = (&self.cx, self.cx.state.member()?);
+        let (cx, me) = (&self.cx, self.state.member()?);
         let is_known =
-            self.knows_voters() || !member.is_log_current || cx.reachable_leader().is_some();
-        if !is_known || !cx.holds_log() {
+            self.knows_voters() || !me.is_log_current || me.reachable_leader(cx).is_some();
+        if !is_known || !me.holds_log(cx) {
             return None;
         }
         let count = |half: &mut dyn Iterator<Item = MemberId>| {
             let (mut voters, mut alive) = (Vec::new(), 0);
             for voter in half {
-                let node = cx.node_of(voter)?;
+                let node = me.node_of(cx, voter)?;
                 alive += usize::from(cx.is_connected(voter) && is_alive(&node));
                 voters.push(node);
             }
             Some((voters, alive))
         };
         // During a change, the outgoing voters need a majority too. They count if they lack it.
-        let configuration = member.engine.configuration();
+        let configuration = me.configuration();
         let outgoing = count(&mut configuration.outgoing())
             .filter(|(voters, alive)| !voters.is_empty() && 2 * alive <= voters.len());
         let (mut voters, alive) = outgoing.or_else(|| count(&mut configuration.voters()))?;
@@ -57,7 +58,7 @@ impl Group {
         let has_witness_vote = (self.witness_status()).is_some_and(|status| status.can_take_over);
         Some(Quorum {
             voters,
-            lost: self.lost_voters(),
+            lost: me.lost_voters(cx),
             alive,
             needed,
             tolerates: (alive + usize::from(has_witness_vote)).saturating_sub(needed),
@@ -66,20 +67,32 @@ impl Group {
 
     /// See [`Quorum::lost`].
     pub(crate) fn lost_voters(&self) -> Vec<NodeName> {
-        let cx = &self.cx;
-        let Some(configuration) = cx.state.engine().map(|engine| engine.configuration()) else {
-            return Vec::new();
-        };
+        (self.state.member()).map_or_else(Vec::new, |me| me.lost_voters(&self.cx))
+    }
+}
+
+impl Member {
+    fn lost_voters(&self, cx: &Context) -> Vec<NodeName> {
+        let configuration = self.configuration();
         let is_lost = |&voter: &MemberId| {
-            (cx.displaced_by(voter)).is_some_and(|successor| !configuration.votes(successor))
+            (self.displaced_by(cx, voter)).is_some_and(|successor| !configuration.votes(successor))
         };
         let lost = configuration.voters().filter(is_lost);
-        lost.filter_map(|voter| cx.node_of(voter)).collect()
+        lost.filter_map(|voter| self.node_of(cx, voter)).collect()
     }
 
-    /// Names the voters that the quorum lacks, and the remedy.
-    pub(super) fn missing_quorum_reason(&self) -> String {
-        let (absent, lost) = (self.cx.absent_voters(), self.lost_voters());
+    /// Explains why this node hears no leader. Names any voters that it lacks, and the remedy.
+    pub(super) fn no_leader_reason(&self, cx: &Context) -> String {
+        if !self.holds_log(cx) {
+            return "no leader has sent this node the Raft log yet; if that lasts, check on an \
+                    older node whether the group has a quorum"
+                .into();
+        }
+        let is_in_pair = self.configuration().has_pair() && self.configuration().votes(cx.member);
+        if self.sees_quorum(cx) || is_in_pair && self.allows_takeover(cx) {
+            return Condition::Leaderless.to_string();
+        }
+        let (absent, lost) = (self.absent_voters(cx), self.lost_voters(cx));
         let remedy = match lost.len() {
             0 => "restart them, or force a new group if they are lost".into(),
             count if count == absent.len() => {

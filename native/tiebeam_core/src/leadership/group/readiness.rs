@@ -12,10 +12,13 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 
+use super::client::Client;
 use super::config::Voters;
+use super::member::Member;
 use super::report::{Condition, Report};
-use super::state::{Member, State};
-use super::{Group, Hold, Timer, bootstrap};
+use super::state::State;
+use super::voters::VoterManager;
+use super::{Context, Group, Hold, Timer};
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
@@ -44,12 +47,12 @@ impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.
     pub fn readiness(&self) -> Readiness {
         let cx = &self.cx;
-        match &cx.state {
+        match &self.state {
             State::Outside(outside) => {
                 let is_alone = (cx.policy.ready_when_alone
                     || cx.mutations.contains(Mutation::ReadyWithoutGroup))
                     && cx.now.since(outside.since) >= ISOLATION_TIMEOUT
-                    && bootstrap::hold(cx) <= Hold::Unlisted
+                    && outside.stage.hold(cx) <= Hold::Unlisted
                     && !self.awaits_running_group()
                     && cx.peers.never_connected();
                 match is_alone {
@@ -74,125 +77,109 @@ impl Group {
     /// or if only the cluster knows what delays the bootstrap.
     pub(crate) fn unavailable_reason(&self) -> Option<String> {
         let cx = &self.cx;
-        if let State::Yielded(yielded) = &cx.state {
+        if let State::Yielded(yielded) = &self.state {
             return Some(yielded.diagnostic().to_string());
         }
         if let Some(reason) = self.obstacle_reason() {
             return Some(reason);
         }
-        let awaits_takeover = cx.allows_takeover()
-            && (cx.state.engine().map(|engine| engine.configuration()))
-                .is_some_and(|voters| voters.has_pair() && voters.votes(cx.member));
-        match self.condition() {
-            Condition::Led | Condition::Foreign(_) if cx.hears_leader() => None,
-            Condition::Led | Condition::Leaderless if cx.state.engine().is_none() => None,
-            Condition::Led | Condition::Leaderless if !cx.holds_log() => Some(
-                "no leader has sent this node the Raft log yet; if that lasts, check on an older \
-                 node whether the group has a quorum"
-                    .into(),
-            ),
-            Condition::Led | Condition::Leaderless if !cx.sees_quorum() && !awaits_takeover => {
-                Some(self.missing_quorum_reason())
-            }
-            Condition::Led => Some(Condition::Leaderless.to_string()),
-            condition @ Condition::Unfounded(_) => Some(format!(
+        match (self.condition(), self.state.member()) {
+            (Condition::Led | Condition::Foreign(_), Some(me)) if me.hears_leader(cx) => None,
+            (Condition::Led | Condition::Leaderless, me) => me.map(|me| me.no_leader_reason(cx)),
+            (condition @ Condition::Unfounded(_), _) => Some(format!(
                 "{condition}; each voter must be running, connected, and configured with the same \
                  voters"
             )),
-            condition => Some(condition.to_string()),
+            (condition, _) => Some(condition.to_string()),
         }
     }
 
     /// Reports the readiness when it changed.
     pub(super) fn report_readiness(&mut self) {
         let readiness = self.readiness();
-        self.cx.accepts_traffic |= readiness == Readiness::Ready || self.cx.awaits_lost_group();
+        self.cx.accepts_traffic |= readiness == Readiness::Ready || self.awaits_lost_group();
         if core::mem::replace(&mut self.cx.last_reported.readiness, readiness) != readiness {
             self.cx.ready.reports.push(Report::Readiness(readiness));
         }
     }
+}
 
+impl Member {
     /// Starts a linearizable read, once this node is a voter or need not be one.
-    pub(super) fn check_readiness(&mut self) {
-        if self
-            .cx
-            .state
-            .member()
-            .is_none_or(|member| member.is_settled)
-        {
+    pub(super) fn check_readiness(
+        &mut self,
+        cx: &mut Context,
+        client: &mut Client,
+        manager: &VoterManager,
+    ) {
+        if self.is_settled {
             return;
         }
-        let period = self.cx.timing.heartbeat.times(2);
-        self.cx.timers.set(Timer::Settle, self.cx.now + period);
-        if self.has_final_role() && !self.client.is_checked() {
-            self.client.start_readiness_check(&mut self.cx);
+        let period = cx.timing.heartbeat.times(2);
+        cx.timers.set(Timer::Settle, cx.now + period);
+        if self.has_final_role(cx, manager) && !client.is_checked() {
+            client.start_readiness_check(cx, self);
         }
     }
 
-    /// Serves the reads that are due, and marks this node ready if its check is among them.
-    pub(super) fn serve_reads(&mut self) {
-        if self.client.serve_reads(&mut self.cx)
-            && self.has_final_role()
-            && let Some(member) = self.cx.state.member_mut()
-        {
-            (member.is_settled, member.is_log_current) = (true, true);
+    /// Marks this node ready, once the read of its check was served.
+    pub(super) fn on_caught_up(&mut self, cx: &mut Context, manager: &mut VoterManager) {
+        if self.has_final_role(cx, manager) {
+            (self.is_settled, self.is_log_current) = (true, true);
             // A name that was taken before now says nothing about its former member.
-            self.cx.peers.displaced(|_| false);
-            self.cx.timers.cancel(&Timer::Settle);
+            cx.peers.displaced(|_| false);
+            cx.timers.cancel(&Timer::Settle);
             // A voter must not request its vote again, even if an admin request demotes it right
             // away.
-            self.voters.request_promotion(&mut self.cx);
+            manager.request_promotion(cx, self);
         }
     }
 
     /// Whether this node is a voter, or a learner while no voter slot is vacant or about to be.
-    fn has_final_role(&self) -> bool {
-        let Some(Member { engine, since, .. }) = self.cx.state.member() else {
-            return false;
-        };
-        let configuration = engine.configuration();
-        if configuration.is_joint() || !engine.has_applied_configuration() {
+    fn has_final_role(&self, cx: &Context, manager: &VoterManager) -> bool {
+        let configuration = self.configuration();
+        if configuration.is_joint() || !self.engine.has_applied_configuration() {
             return false;
         }
-        if configuration.votes(self.cx.member) {
+        if configuration.votes(cx.member) {
             return true;
         }
         // This node is a voter that lost its member ID with its disk, and the leader is about to
         // promote the new ID. Until then one voter is missing, and losing another could break the
         // quorum.
-        let returned = |voter| self.cx.displaced_by(voter) == Some(self.cx.member);
+        let returned = |voter| self.displaced_by(cx, voter) == Some(cx.member);
         if configuration.voters().any(returned)
-            && !self.cx.policy.declines_vote
-            && !self.cx.mutations.contains(Mutation::ReadyWithoutPlace)
+            && !cx.policy.declines_vote
+            && !cx.mutations.contains(Mutation::ReadyWithoutPlace)
         {
             return false;
         }
         let voters = configuration.voters().count();
-        let slots_filled = match &self.cx.voters {
-            Voters::Named(names) => !self.voters.wants_vote || voters >= names.len(),
-            Voters::Expect(_) if self.cx.policy.declines_vote => true,
+        let slots_filled = match &cx.voters {
+            Voters::Named(names) => !manager.wants_vote || voters >= names.len(),
+            Voters::Expect(_) if cx.policy.declines_vote => true,
             Voters::Expect(_) => {
                 // A node whose disk failed stays connected, but does not announce itself to new
                 // peers.
                 let is_present = |voter| {
-                    let node = self.cx.peers.node_of(voter);
-                    let peer = node.and_then(|node| self.cx.peers.get(node));
+                    let node = cx.peers.node_of(voter);
+                    let peer = node.and_then(|node| cx.peers.get(node));
                     peer.is_some_and(|peer| peer.has_announced)
                 };
                 // Whether a sole voter gets company depends on the other learners. One that does not
                 // connect soon is dead.
-                let has_waited = self.cx.now.since(*since) >= self.cx.timing.election.times(2);
+                let has_waited = cx.now.since(self.since) >= cx.timing.election.times(2);
                 let is_known = |learner| {
                     let node = configuration.node(learner);
-                    learner == self.cx.member
-                        || self.cx.peers.node_of(learner).is_some()
-                        || has_waited && !node.is_some_and(|node| self.cx.peers.is_up(node))
+                    learner == cx.member
+                        || cx.peers.node_of(learner).is_some()
+                        || has_waited && !node.is_some_and(|node| cx.peers.is_up(node))
                 };
-                !self.voters.has_vacancy(&self.cx, configuration)
+                !manager.has_vacancy(cx, self)
                     && (voters > 1 || configuration.learners().all(is_known))
                     && configuration.voters().all(is_present)
             }
         };
-        configuration.contains(self.cx.member) && slots_filled
+        configuration.contains(cx.member) && slots_filled
     }
 }

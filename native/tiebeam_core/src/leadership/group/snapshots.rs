@@ -1,8 +1,11 @@
 //! Takes snapshots of the state machine, and installs those from the leader.
 
-use super::Group;
 use super::bootstrap::Stage;
+use super::client::Client;
+use super::life_cycle::{Departure, Flow};
+use super::member::MemberStep;
 use super::report::Stopped;
+use super::{Context, Group, Timer};
 use crate::leadership::machine::{Machine, Watches};
 use crate::leadership::raft::entry::{Entry, Index, Payload};
 use crate::leadership::raft::replica::{Fault, Replica};
@@ -42,6 +45,14 @@ pub(super) struct Logged {
     min_bytes: Option<usize>,
 }
 
+impl Logged {
+    /// Log size that triggers the next snapshot, in bytes.
+    fn next_snapshot(&self) -> usize {
+        let min_bytes = self.min_bytes.unwrap_or(MIN_LOG_BYTES);
+        min_bytes.max(self.snapshot.min(MAX_LOG_BYTES))
+    }
+}
+
 /// Maximum number of entries that a short step applies to a store of this size. With 100,000 keys,
 /// 32 entries take about 0.2 ms.
 fn max_entries_per_step(keys: usize) -> Index {
@@ -61,7 +72,7 @@ impl Group {
     /// applies, sends or drops much of the log. A leaving node drops the whole log.
     pub fn is_long(&self) -> bool {
         if self.fresh {
-            let Some(Stage::Resuming { stored, .. }) = self.cx.state.stage() else {
+            let Some(Stage::Resuming { stored, .. }) = self.state.stage() else {
                 return false;
             };
             return stored.restored.snapshot.is_some() || stored.restored.entries.len() > SMALL;
@@ -73,96 +84,75 @@ impl Group {
                 || engine.unapplied() > max_entries_per_step(keys)
                 || self.may_snapshot(engine) && large()
         };
-        self.cx.state.engine().is_some_and(long) || self.cx.state.is_leaving()
+        self.state.member().is_some_and(|me| long(&me.engine)) || self.state.is_leaving()
     }
 
     /// Whether the next step may apply enough entries to trigger a snapshot.
     fn may_snapshot(&self, engine: &Replica) -> bool {
         let unapplied: usize = engine.undelivered().map(entry_bytes).sum();
-        self.logged.bytes + unapplied + MESSAGE_BYTES >= self.next_snapshot()
-    }
-
-    /// Log size that triggers the next snapshot, in bytes.
-    fn next_snapshot(&self) -> usize {
-        let min_bytes = self.logged.min_bytes.unwrap_or(MIN_LOG_BYTES);
-        min_bytes.max(self.logged.snapshot.min(MAX_LOG_BYTES))
+        self.cx.logged.bytes + unapplied + MESSAGE_BYTES >= self.cx.logged.next_snapshot()
     }
 
     /// See [`Cluster::shrink_store`](crate::Cluster::shrink_store).
     pub(crate) fn shrink_store(&mut self, store_bytes: usize, log_bytes: usize) {
         self.cx.copy.machine.set_store_capacity(store_bytes);
-        self.logged.min_bytes = Some(log_bytes);
-    }
-
-    /// Counts an applied entry, and takes a snapshot when the log is long enough.
-    pub(super) fn logged(&mut self, entry: &Entry) {
-        self.logged.group = self.cx.state.group();
-        self.logged.bytes += entry_bytes(entry);
-        if self.logged.bytes < self.next_snapshot() {
-            return;
-        }
-        let machine = &self.cx.copy.machine;
-        let length = machine.encoded_len();
-        (self.logged.bytes, self.logged.snapshot) = (0, length);
-        if let Some(engine) = self.cx.state.engine_mut() {
-            engine.compact_with(self.cx.now, length, || machine.encode_shared());
-        }
-    }
-
-    /// Restores the state machine from a snapshot, and reports the differences as individual
-    /// changes.
-    pub(super) fn restore(&mut self, snapshot: &Snapshot) {
-        let machine = match Machine::decode(&snapshot.state) {
-            Ok(mut machine) => {
-                machine.switch(self.cx.mutations);
-                machine.set_store_capacity(self.cx.copy.machine.store().capacity());
-                machine
-            }
-            Err(error) => return self.stop(Stopped::Unreadable(error)),
-        };
-        if self.logged.group == self.cx.state.group()
-            && let Some(index) = lost(&self.cx.copy.machine, &machine)
-            && let Some((leader, _)) = self.cx.leader()
-        {
-            return self.stop(Stopped::Fault(Fault::Diverged { index, leader }));
-        }
-        self.logged = Logged {
-            bytes: 0,
-            snapshot: snapshot.state.len(),
-            group: self.cx.state.group(),
-            ..self.logged
-        };
-        self.install(machine, snapshot.index);
+        self.cx.logged.min_bytes = Some(log_bytes);
     }
 
     /// Empties the state machine and ends its watches, before this node joins another Raft group.
     pub(super) fn clear_replica(&mut self) {
-        let mut machine = Machine::new();
-        machine.switch(self.cx.mutations);
-        machine.set_store_capacity(self.cx.copy.machine.store().capacity());
-        self.logged = Logged {
-            min_bytes: self.logged.min_bytes,
+        self.cx.logged = Logged {
+            min_bytes: self.cx.logged.min_bytes,
             ..Logged::default()
         };
         self.cx.copy.watches = Watches::default();
         self.cx.copy.applied = 0;
         self.cx.copy.generation += 1;
-        self.install(machine, 0);
+        install(&mut self.cx, &mut self.client, Machine::new(), 0);
+        self.cx.timers.cancel(&Timer::Tick);
+        self.client.serve_reads(&mut self.cx);
+    }
+}
+
+impl MemberStep<'_> {
+    /// Counts an applied entry, and takes a snapshot when the log is long enough.
+    pub(super) fn logged(&mut self, entry: &Entry) {
+        self.cx.logged.group = Some(self.me.group());
+        self.cx.logged.bytes += entry_bytes(entry);
+        if self.cx.logged.bytes < self.cx.logged.next_snapshot() {
+            return;
+        }
+        let machine = &self.cx.copy.machine;
+        let length = machine.encoded_len();
+        (self.cx.logged.bytes, self.cx.logged.snapshot) = (0, length);
+        let encode = || machine.encode_shared();
+        self.me.engine.compact_with(self.cx.now, length, encode);
     }
 
-    fn install(&mut self, machine: Machine, index: Index) {
-        let changes = self.cx.copy.replace(machine, index);
-        for change in &changes {
-            self.cx.copy.report(change, &mut self.cx.ready.reports);
+    /// Restores the state machine from a snapshot, and reports the differences as individual
+    /// changes.
+    pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Flow {
+        let machine = match Machine::decode(&snapshot.state) {
+            Ok(machine) => machine,
+            Err(error) => return Flow::Break(Departure::Stopped(Stopped::Unreadable(error))),
+        };
+        if self.cx.logged.group == Some(self.me.group())
+            && let Some(index) = lost(&self.cx.copy.machine, &machine)
+            && let Some((leader, _)) = self.me.leader(self.cx)
+        {
+            let fault = Fault::Diverged { index, leader };
+            return Flow::Break(Departure::Stopped(Stopped::Fault(fault)));
         }
-        if !self.client.is_replaying(&self.cx) {
-            self.client.settle_unseen(&mut self.cx);
-            for change in changes {
-                self.client.on_change(&mut self.cx, change);
-            }
-        }
-        self.schedule_tick();
+        self.cx.logged = Logged {
+            bytes: 0,
+            snapshot: snapshot.state.len(),
+            group: Some(self.me.group()),
+            ..self.cx.logged
+        };
+        install(self.cx, self.client, machine, snapshot.index);
+        self.me.schedule_tick(self.cx);
         self.serve_reads();
+        Flow::Continue(())
     }
 }
 
@@ -183,4 +173,19 @@ fn lost(before: &Machine, after: &Machine) -> Option<Index> {
         (new.token < old.token).then_some(old.token)
     });
     keys.chain(claims).min()
+}
+
+fn install(cx: &mut Context, client: &mut Client, mut machine: Machine, index: Index) {
+    machine.switch(cx.mutations);
+    machine.set_store_capacity(cx.copy.machine.store().capacity());
+    let changes = cx.copy.replace(machine, index);
+    for change in &changes {
+        cx.copy.report(change, &mut cx.ready.reports);
+    }
+    if !client.is_replaying(cx) {
+        client.settle_unseen(cx);
+        for change in changes {
+            client.on_change(cx, change);
+        }
+    }
 }

@@ -8,20 +8,16 @@
 //!             └──── holds no keys ──── Yielded <───── yielded ────┘
 //! ```
 //!
-//! Any state leads to `Stopped` on a fault or a leave. `life_cycle` has the transitions into and
-//! out of `Member`.
+//! Any state leads to `Stopped` on a fault or a leave. `life_cycle` has all transitions.
 
 use alloc::boxed::Box;
 
 use super::bootstrap::{Outside, Stage};
 use super::config::Founding;
-use super::graceful_leave::GracefulLeave;
-use super::leader::LeaderClock;
-use super::merge::{Conflict, Yielded};
-use super::orphan::LogSources;
+use super::member::Member;
+use super::merge::Yielded;
 use super::report::Stopped;
-use super::witness::{Branch, SignOff};
-use crate::leadership::raft::replica::Replica;
+use super::witness::SignOff;
 use crate::time::Instant;
 
 #[derive(Debug)]
@@ -36,33 +32,6 @@ pub(super) enum State {
     SigningOff(SignOff),
     /// The node ignores all events.
     Stopped(Stopped),
-}
-
-/// What a node has only while its engine runs.
-#[derive(Debug)]
-pub(super) struct Member {
-    /// The group's bootstrap record, which holds its ID.
-    pub(super) record: Founding,
-    pub(super) engine: Replica,
-    /// When the engine started.
-    pub(super) since: Instant,
-    /// Whether the stored configuration has this member under another name.
-    pub(super) has_moved: bool,
-    /// Whether the engine started without a log, or has caught up since.
-    pub(super) is_log_current: bool,
-    /// Whether the node has caught up once, as a voter if it should be one.
-    pub(super) is_settled: bool,
-    /// Whether the engine has ever known a leader.
-    pub(super) had_leader: bool,
-    /// The member limit, if the Raft group is too full to admit this node.
-    pub(super) full: Option<usize>,
-    /// When this node last became leader. Downtime before that is unknown.
-    pub(super) leader_since: Instant,
-    pub(super) clock: LeaderClock,
-    pub(super) log_sources: LogSources,
-    pub(super) conflict: Conflict,
-    pub(super) branch: Branch,
-    pub(super) leave: Option<GracefulLeave>,
 }
 
 impl State {
@@ -80,14 +49,6 @@ impl State {
         }
     }
 
-    pub(super) fn engine(&self) -> Option<&Replica> {
-        self.member().map(|member| &member.engine)
-    }
-
-    pub(super) fn engine_mut(&mut self) -> Option<&mut Replica> {
-        self.member_mut().map(|member| &mut member.engine)
-    }
-
     /// The progress of a node that is outside any Raft group.
     pub(super) const fn stage(&self) -> Option<&Stage> {
         match self {
@@ -99,7 +60,7 @@ impl State {
     /// The ID of the Raft group for which this node acts.
     pub(super) fn group(&self) -> Option<u64> {
         match self {
-            Self::Member(member) => Some(member.record.group),
+            Self::Member(member) => Some(member.group()),
             Self::SigningOff(sign_off) => Some(sign_off.record.group),
             Self::Outside(_) | Self::Yielded(_) | Self::Stopped(_) => None,
         }
@@ -134,20 +95,8 @@ impl State {
     /// Whether this node is leaving or has left, and so starts no new work.
     pub(super) fn is_leaving(&self) -> bool {
         match self {
-            Self::Member(member) => member.leave.is_some(),
+            Self::Member(member) => member.is_leaving(),
             Self::SigningOff(_) | Self::Stopped(Stopped::Left) => true,
-            Self::Outside(_) | Self::Yielded(_) | Self::Stopped(_) => false,
-        }
-    }
-
-    /// Whether this leaving node has asked to be removed from the configuration.
-    pub(super) fn is_resigning(&self) -> bool {
-        match self {
-            Self::Member(member) => member
-                .leave
-                .as_ref()
-                .is_some_and(GracefulLeave::has_resigned),
-            Self::SigningOff(sign_off) => sign_off.has_resigned,
             Self::Outside(_) | Self::Yielded(_) | Self::Stopped(_) => false,
         }
     }

@@ -14,9 +14,10 @@
 //! No group commits an entry per microsecond, so tokens that start from the clock stay below those
 //! of any later group.
 
+use super::Context;
 use super::client::is_singleton;
+use super::member::Member;
 use super::message::Tokens;
-use super::{Context, Group};
 use crate::leadership::machine::{Command as Instruction, MAX_TOKEN};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Index;
@@ -50,16 +51,6 @@ pub(super) fn are_timed(cx: &Context) -> bool {
     cx.range_start().is_some() || cx.witness.is_some()
 }
 
-/// The highest tokens that this node knows its Raft group to have issued.
-pub(super) fn highest(cx: &Context) -> Tokens {
-    let status = cx.state.engine().map(Consensus::status);
-    let (last, term) = status.map_or((0, 0), |status| (status.last, status.term));
-    Tokens {
-        revision: last.max(cx.copy.revision()),
-        term,
-    }
-}
-
 /// The revision to which this node advances its group, as the leader, because of a former one.
 pub(super) fn advance_target(cx: &Context) -> Index {
     match cx.former_tokens.revision {
@@ -82,12 +73,20 @@ pub(super) fn lowest_next(cx: &Context, forced_from: Option<Index>) -> Index {
     })
 }
 
-impl Group {
+impl Member {
+    /// The highest tokens that this node knows its Raft group to have issued.
+    pub(super) fn highest_tokens(&self, cx: &Context) -> Tokens {
+        let status = self.engine.status();
+        Tokens {
+            revision: status.last.max(cx.copy.revision()),
+            term: status.term,
+        }
+    }
+
     /// On the leader, advances the tokens beyond those of the groups that this one has replaced.
-    pub(super) fn advance_tokens(&mut self) {
-        let cx = &mut self.cx;
+    pub(super) fn advance_tokens(&mut self, cx: &Context) {
         // Until its lease begins, a leader may not have applied an earlier advance.
-        let Some(term) = cx.state.engine().and_then(|engine| engine.token(cx.now)) else {
+        let Some(term) = self.engine.token(cx.now) else {
             return;
         };
         if cx.mutations.contains(Mutation::MergeKeepsTokens) {
@@ -101,7 +100,7 @@ impl Group {
         let has_old_member = || {
             cx.peers
                 .announcements()
-                .any(|(_, peer)| peer.is_old() && peer.group() == cx.state.group())
+                .any(|(_, peer)| peer.is_old() && peer.group() == Some(self.group()))
         };
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();
@@ -110,18 +109,17 @@ impl Group {
         if revision > 0
             && (revision > cx.copy.revision() || has_lower_token())
             && !has_old_member()
-            && cx.may_serve()
+            && self.may_serve(cx)
         {
             let target = revision + ADVANCE_MARGIN;
             let is_pending = |(advanced_in, to)| advanced_in == term && to >= revision;
-            if !(cx.state.member()).is_some_and(|member| is_pending(member.conflict.advanced))
-                && cx.append(Instruction::advance(target)).is_ok()
-                && let Some(member) = cx.state.member_mut()
+            if !is_pending(self.conflict.advanced)
+                && self.append(cx, Instruction::advance(target)).is_some()
             {
-                member.conflict.advanced = (term, target);
+                self.conflict.advanced = (term, target);
             }
-        } else if let Some(engine) = cx.state.engine_mut() {
-            engine.advance_term(former.term.min(MAX_TOKEN));
+        } else {
+            self.engine.advance_term(former.term.min(MAX_TOKEN));
         }
     }
 }

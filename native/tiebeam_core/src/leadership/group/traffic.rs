@@ -7,11 +7,11 @@
 //! has reached all its peers then waits only if it is new, and one of them serves. In any other
 //! case, the wait would only keep it from the requests that need no cluster.
 
-use super::config::Voters;
+use super::member::Member;
 use super::message::Activity;
 use super::peers::Peer;
 use super::state::State;
-use super::{Context, Group, Hold, bootstrap};
+use super::{Context, Group, Hold};
 use crate::identity::NodeName;
 
 impl Group {
@@ -26,24 +26,21 @@ impl Group {
 
     /// The voters that the settings name.
     pub(crate) fn named_voters(&self) -> &[NodeName] {
-        match &self.cx.voters {
-            Voters::Named(names) => names,
-            Voters::Expect(_) => &[],
-        }
+        self.cx.named_voters()
     }
 
     /// Whether this node is connected to no Raft node, and knows that others should exist.
     pub(crate) fn is_isolated(&self) -> bool {
-        let cx = &self.cx;
-        cx.peers.announcements().next().is_none()
-            && (bootstrap::missing(cx).is_some() || !cx.absent_voters().is_empty())
+        let lacks_voters = |me: &Member| !me.absent_voters(&self.cx).is_empty();
+        self.cx.peers.announcements().next().is_none()
+            && (self.missing().is_some() || self.state.member().is_some_and(lacks_voters))
     }
 
     /// Whether a connected member of this node's Raft group has announced that it leads.
     pub(crate) fn is_led_elsewhere(&self) -> bool {
         let leads = |peer: &Peer| peer.activity() == Some(Activity::Leading);
         let mut peers = self.cx.peers.announcements().map(|(_, peer)| peer);
-        peers.any(|peer| leads(peer) && peer.group() == self.cx.state.group())
+        peers.any(|peer| leads(peer) && peer.group() == self.state.group())
     }
 
     /// Whether a node that cannot get ready protects nobody by waiting. It must have reached the
@@ -51,9 +48,9 @@ impl Group {
     pub(crate) fn waits_in_vain<'a>(&self, mut listed: impl Iterator<Item = &'a NodeName>) -> bool {
         let cx = &self.cx;
         let peers = || cx.peers.announcements().map(|(_, peer)| peer);
-        let has_resumed = match &cx.state {
-            State::Outside(_) if bootstrap::hold(cx) == Hold::None => false,
-            State::Member(member) => !member.is_log_current && cx.is_member(),
+        let has_resumed = match &self.state {
+            State::Outside(outside) if outside.stage.hold(cx) == Hold::None => false,
+            State::Member(me) => !me.is_log_current && me.configuration().contains(cx.member),
             _ => return false,
         };
         let lacks_witness = (self.witness_status()).is_some_and(|status| status.error.is_some());
@@ -69,12 +66,11 @@ impl Group {
     }
 }
 
-impl Context {
+impl Member {
     /// Whether the configuration has a member on `node` other than the one that runs there now.
-    pub(super) fn has_predecessor_of(&self, node: &NodeName) -> bool {
-        let configured =
-            (self.state.engine()).and_then(|engine| engine.configuration().member_on(node));
-        (configured.zip(self.peers.member_of(node)))
+    pub(super) fn has_predecessor_of(&self, cx: &Context, node: &NodeName) -> bool {
+        let configured = self.configuration().member_on(node);
+        (configured.zip(cx.peers.member_of(node)))
             .is_some_and(|(earlier, current)| earlier != current)
     }
 }

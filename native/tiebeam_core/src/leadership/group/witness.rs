@@ -31,7 +31,6 @@ mod status;
 use alloc::string::String;
 use core::mem::Discriminant;
 
-use super::Context;
 use crate::leadership::raft::entry::MemberId;
 use crate::time::{Duration, Instant};
 use calls::Calls;
@@ -108,13 +107,6 @@ impl Seen {
     fn remaining(&self, now: Instant) -> Duration {
         let ttl = self.record().map_or(Duration::ZERO, |record| record.ttl);
         minus(ttl, self.age.plus(now.since(self.received_at)))
-    }
-}
-
-impl Context {
-    /// Whether this node's Raft group is known to have the record.
-    fn is_witnessed(&self) -> bool {
-        self.binding() == Some(Binding::Bound)
     }
 }
 

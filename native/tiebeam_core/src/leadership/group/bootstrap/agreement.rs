@@ -20,9 +20,10 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::candidates::{candidates, waiting_peers};
-use super::{Bootstrapped, Hold, Origin, Stage, hold, origin, replace_stage};
+use super::{Bootstrapped, Hold, Origin, Outside, Stage, origin};
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
+use crate::leadership::group::announcement::Reply;
 use crate::leadership::group::config::{Founding, Voters};
 use crate::leadership::group::message::Message;
 use crate::leadership::group::peers::Peer;
@@ -32,6 +33,7 @@ use crate::leadership::raft::configuration::MAX_VOTERS;
 use crate::leadership::raft::entry::{Index, MemberId};
 use crate::leadership::raft::mutation::Mutation;
 use crate::leadership::raft::restored::Restored;
+use crate::time::Instant;
 
 /// Returns the voter with the lowest node name.
 pub(super) fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
@@ -43,20 +45,23 @@ pub(super) fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
 }
 
 /// The proposal to which this node has promised, whether or not that is on disk.
-fn promised(cx: &Context) -> Option<&Founding> {
-    match cx.state.stage()? {
+fn promised(stage: &Stage) -> Option<&Founding> {
+    match stage {
         Stage::Promised { record, .. } => Some(record),
         _ => None,
     }
 }
 
 /// This node's own persisted proposal, and the other voters that have yet to promise.
-fn awaited_promises(cx: &Context) -> Option<(&Founding, Vec<&NodeName>)> {
-    let Some(Stage::Promised {
+fn awaited_promises<'a>(
+    cx: &Context,
+    stage: &'a Stage,
+) -> Option<(&'a Founding, Vec<&'a NodeName>)> {
+    let Stage::Promised {
         record,
         saved: true,
         promises,
-    }) = cx.state.stage()
+    } = stage
     else {
         return None;
     };
@@ -75,11 +80,12 @@ fn other_voters<'a>(
 
 /// Returns the nodes still needed for bootstrap, in this node's view. `None` if there are none, or
 /// if the Raft group exists or is being persisted.
-pub(crate) fn missing(cx: &Context) -> Option<Missing> {
-    if !matches!(cx.state.stage()?, Stage::Searching | Stage::Promised { .. }) {
+pub(crate) fn missing(cx: &Context, stage: &Stage) -> Option<Missing> {
+    if !matches!(stage, Stage::Searching | Stage::Promised { .. }) {
         return None;
     }
-    let is_silent = |node| awaited_promises(cx).is_some_and(|(_, nodes)| nodes.contains(&node));
+    let is_silent =
+        |node| awaited_promises(cx, stage).is_some_and(|(_, nodes)| nodes.contains(&node));
     match &cx.voters {
         Voters::Named(names) => {
             let is_present = |name| {
@@ -95,7 +101,7 @@ pub(crate) fn missing(cx: &Context) -> Option<Missing> {
             (!missing.is_empty()).then_some(Missing::Voters(missing))
         }
         Voters::Expect(count) => {
-            let initiators = awaited_initiators(cx);
+            let initiators = awaited_initiators(cx, stage);
             if !initiators.is_empty() {
                 return Some(Missing::Voters(initiators));
             }
@@ -107,25 +113,34 @@ pub(crate) fn missing(cx: &Context) -> Option<Missing> {
 }
 
 /// The group that this initiator is about to agree to, and its first token.
-pub(crate) fn proposal(cx: &Context) -> Option<(u64, Index)> {
-    let (record, awaited) = awaited_promises(cx)?;
-    let is_complete = awaited.is_empty() && hold(cx) == Hold::None;
+pub(crate) fn proposal(cx: &Context, stage: &Stage) -> Option<(u64, Index)> {
+    let (record, awaited) = awaited_promises(cx, stage)?;
+    let is_complete = awaited.is_empty() && stage.hold(cx) == Hold::None;
     is_complete.then(|| (record.group, origin::first_token(record.group)))
 }
 
 /// Handles an announcement from a node that is already in a Raft group.
-pub(crate) fn on_existing_group(cx: &mut Context, from: &NodeName, record: Founding) {
-    match cx.state.stage() {
-        None | Some(Stage::Agreed(_) | Stage::Resuming { .. }) => {}
-        Some(Stage::Promised { record: own, .. }) if own.group == record.group => agree(cx, record),
+pub(crate) fn on_existing_group(
+    cx: &mut Context,
+    outside: &mut Outside,
+    from: &NodeName,
+    record: Founding,
+) {
+    match &outside.stage {
+        Stage::Agreed(_) | Stage::Resuming { .. } => {}
+        Stage::Promised { record: own, .. } if own.group == record.group => {
+            agree(cx, outside, record)
+        }
         // A Raft group ends with the last copy of its log.
         _ if !cx.peers.get(from).is_some_and(Peer::carries_group)
             && !cx.mutations.contains(Mutation::GroupOutlivesLog) => {}
-        Some(Stage::Promised { record: own, .. })
-            if !is_obsolete(cx, own) && !is_initiator(cx, own) && !is_abandoned(cx, own) => {}
-        Some(Stage::Searching | Stage::Promised { .. }) => {
-            withdraw(cx);
-            agree(cx, record);
+        Stage::Promised { record: own, .. }
+            if !is_obsolete(cx, own)
+                && !is_initiator(cx, own)
+                && !is_abandoned(cx, outside.since, own) => {}
+        Stage::Searching | Stage::Promised { .. } => {
+            withdraw(cx, outside);
+            agree(cx, outside, record);
         }
     }
 }
@@ -133,14 +148,15 @@ pub(crate) fn on_existing_group(cx: &mut Context, from: &NodeName, record: Found
 /// Handles an announcement from a node that has given a promise, which may be obsolete.
 pub(crate) fn on_promised_elsewhere(
     cx: &mut Context,
+    state: &mut State,
     from: &NodeName,
     member: MemberId,
     record: &Founding,
 ) {
     if is_initiator(cx, record) {
-        let own = match cx.state.stage() {
+        let own = match state.stage() {
             Some(Stage::Agreed(entered)) => Some(&entered.record),
-            _ => promised(cx).or(cx.state.record()),
+            stage => stage.and_then(promised).or(state.record()),
         };
         let group = record.group;
         if own.is_none_or(|own| own.group != group) {
@@ -149,33 +165,31 @@ pub(crate) fn on_promised_elsewhere(
         return;
     }
     // If two initiators need the same member, the one with the lower node name wins.
-    if promised(cx).is_some_and(|own| own.configuration.contains(member))
+    if let State::Outside(outside) = state
+        && promised(&outside.stage).is_some_and(|own| own.configuration.contains(member))
         && initiator(record).is_some_and(|(_, node)| *node < cx.node)
     {
-        withdraw(cx);
+        withdraw(cx, outside);
     }
 }
 
 /// Whether other nodes are about to bootstrap this group or to receive its log, so that this node
 /// should join it afterwards.
-pub(super) fn is_in_progress_elsewhere(cx: &Context, record: &Founding) -> bool {
-    matches!(cx.state.stage(), Some(Stage::Searching))
+pub(super) fn is_in_progress_elsewhere(cx: &Context, state: &State, record: &Founding) -> bool {
+    matches!(state.stage(), Some(Stage::Searching))
         && (record.agreed || !record.configuration.contains(cx.member) && !is_obsolete(cx, record))
 }
 
 /// Whether the initiator has been down for so long that it is not expected to return.
-fn is_abandoned(cx: &Context, record: &Founding) -> bool {
-    let Some((_, node)) = initiator(record) else {
-        return true;
-    };
-    let downtime = cx.downtime(node).min(cx.now.since(cx.state.since()));
-    downtime >= cx.maintenance.replace_after
+fn is_abandoned(cx: &Context, since: Instant, record: &Founding) -> bool {
+    initiator(record)
+        .is_none_or(|(_, node)| cx.downtime(node, since) >= cx.maintenance.replace_after)
 }
 
 /// Returns the unreachable initiators that this node or a peer is waiting for.
-fn awaited_initiators(cx: &Context) -> Vec<NodeName> {
+fn awaited_initiators(cx: &Context, stage: &Stage) -> Vec<NodeName> {
     let others = cx.peers.present().filter_map(|(_, peer)| peer.record());
-    let promised = cx.state.record().into_iter().chain(others);
+    let promised = stage.persisted_record().into_iter().chain(others);
     let initiators: BTreeSet<&NodeName> = promised
         .filter(|record| !record.agreed && !is_obsolete(cx, record))
         .filter_map(|record| Some(initiator(record)?.1))
@@ -185,11 +199,12 @@ fn awaited_initiators(cx: &Context) -> Vec<NodeName> {
 }
 
 /// Withdraws this node's own bootstrap proposal, unless it is already agreed.
-fn withdraw(cx: &mut Context) {
-    let Some(record) = promised(cx).filter(|own| is_initiator(cx, own)).cloned() else {
+fn withdraw(cx: &mut Context, outside: &mut Outside) {
+    let own = promised(&outside.stage).filter(|own| is_initiator(cx, own));
+    let Some(record) = own.cloned() else {
         return;
     };
-    replace_stage(cx, Stage::Searching);
+    outside.stage = Stage::Searching;
     let group = record.group;
     for (_, node) in other_voters(cx, &record) {
         cx.send(node, Message::Withdraw { group });
@@ -197,31 +212,32 @@ fn withdraw(cx: &mut Context) {
 }
 
 /// Advances the bootstrap by one step.
-pub(crate) fn advance(cx: &mut Context) {
-    match cx.state.stage().filter(|_| hold(cx) == Hold::None) {
-        Some(Stage::Searching) => {
+pub(crate) fn advance(cx: &mut Context, outside: &mut Outside) {
+    match &outside.stage {
+        stage if stage.hold(cx) != Hold::None => {}
+        Stage::Searching => {
             if let Some(configuration) = candidates(cx).filter(|_| cx.may_propose()) {
                 let record = Founding {
                     group: origin::new_group_id(cx),
                     configuration,
                     agreed: false,
                 };
-                promise(cx, record);
+                promise(cx, outside, record);
             }
         }
-        Some(Stage::Promised { record, .. }) if is_initiator(cx, record) => {
-            advance_proposal(cx, record.clone());
+        Stage::Promised { record, .. } if is_initiator(cx, record) => {
+            advance_proposal(cx, outside, record.clone());
         }
-        Some(Stage::Promised { record, .. }) if is_obsolete(cx, record) => {
-            replace_stage(cx, Stage::Searching);
-            advance(cx);
+        Stage::Promised { record, .. } if is_obsolete(cx, record) => {
+            outside.stage = Stage::Searching;
+            advance(cx, outside);
         }
         _ => {}
     }
 }
 
 /// Withdraws this initiator's proposal, agrees to it, or requests the outstanding promises.
-fn advance_proposal(cx: &mut Context, record: Founding) {
+fn advance_proposal(cx: &mut Context, outside: &mut Outside, record: Founding) {
     let is_lost = other_voters(cx, &record).any(|(member, node)| {
         !cx.peers.is_up(node)
             || cx
@@ -231,21 +247,21 @@ fn advance_proposal(cx: &mut Context, record: Founding) {
     });
     // The promises must not bind the others: the next attempt may be another node's.
     if is_lost || !cx.may_keep_proposal(record.group, origin::first_token(record.group)) {
-        withdraw(cx);
-        return advance(cx);
+        withdraw(cx, outside);
+        return advance(cx, outside);
     }
-    let Some((_, awaited)) = awaited_promises(cx) else {
+    let Some((_, awaited)) = awaited_promises(cx, &outside.stage) else {
         return;
     };
     if awaited.is_empty() && cx.may_agree(record.group) {
-        return agree(cx, record);
+        return agree(cx, outside, record);
     }
-    for node in awaited.into_iter().cloned().collect::<Vec<_>>() {
-        cx.send(&node, Message::Prepare(record.clone()));
+    for node in awaited {
+        cx.send(node, Message::Prepare(record.clone()));
     }
 }
 
-pub(crate) fn on_prepare(cx: &mut Context, from: &NodeName, record: Founding) {
+pub(crate) fn on_prepare(cx: &mut Context, state: &mut State, from: &NodeName, record: Founding) {
     let from_initiator = initiator(&record).is_some_and(|(_, node)| node == from);
     let includes_self = record.configuration.node(cx.member) == Some(&cx.node);
     if !from_initiator || !includes_self || record.agreed {
@@ -285,81 +301,74 @@ pub(crate) fn on_prepare(cx: &mut Context, from: &NodeName, record: Founding) {
         );
         return cx.ignore(from, reason);
     }
-    if !cx.accepts_initial_voter(from) || hold(cx) != Hold::None {
+    if !cx.accepts_initial_voter(from) {
         return;
     }
-    let is_free = match cx.state.stage() {
-        Some(Stage::Searching) => true,
-        Some(Stage::Promised { record: own, .. }) if own.group == record.group => {
-            return send_promise(cx);
+    let State::Outside(outside) = state else {
+        return state.announce(cx, from, Reply::IfUnknown);
+    };
+    let is_free = match &outside.stage {
+        stage if stage.hold(cx) != Hold::None => return,
+        Stage::Searching => true,
+        Stage::Promised { record: own, .. } if own.group == record.group => {
+            return send_promise(cx, &outside.stage);
         }
-        Some(Stage::Promised { record: own, .. }) => {
+        Stage::Promised { record: own, .. } => {
             let before = initiator(own).map(|(_, node)| node);
             before == Some(from) || is_obsolete(cx, own) || is_initiator(cx, own) && *from < cx.node
         }
-        None | Some(Stage::Agreed(_) | Stage::Resuming { .. }) => false,
+        Stage::Agreed(_) | Stage::Resuming { .. } => false,
     };
     if is_free {
-        withdraw(cx);
-        promise(cx, record);
+        withdraw(cx, outside);
+        promise(cx, outside, record);
     } else {
-        cx.announce(from);
+        state.announce(cx, from, Reply::IfUnknown);
     }
 }
 
 /// Sends the promise to the initiator, once it is persisted.
-fn send_promise(cx: &mut Context) {
-    if let Some(Stage::Promised {
-        record,
-        saved: true,
-        ..
-    }) = cx.state.stage()
-        && let Some((_, node)) = initiator(record).filter(|(_, node)| **node != cx.node)
+fn send_promise(cx: &mut Context, stage: &Stage) {
+    if let Stage::Promised { record, saved, .. } = stage
+        && let Some((_, node)) = initiator(record).filter(|(_, node)| *saved && **node != cx.node)
     {
-        let (group, node) = (record.group, node.clone());
-        cx.send(&node, Message::Promise { group });
+        let group = record.group;
+        cx.send(node, Message::Promise { group });
     }
 }
 
-pub(crate) fn on_promise(cx: &mut Context, from: &NodeName, group: u64) {
-    let record = promised(cx).filter(|record| record.group == group);
+pub(crate) fn on_promise(cx: &mut Context, outside: &mut Outside, from: &NodeName, group: u64) {
+    let record = promised(&outside.stage).filter(|record| record.group == group);
     if let Some(member) = record.and_then(|record| record.configuration.member_on(from))
         && cx.accepts_initial_voter(from)
-        && let State::Outside(outside) = &mut cx.state
         && let Stage::Promised { promises, .. } = &mut outside.stage
     {
         promises.insert(member);
-        advance(cx);
+        advance(cx, outside);
     }
 }
 
-pub(crate) fn on_withdraw(cx: &mut Context, from: &NodeName, group: u64) {
-    let record = promised(cx).filter(|record| record.group == group);
-    if record
-        .and_then(initiator)
-        .is_some_and(|(_, node)| node == from)
-    {
-        replace_stage(cx, Stage::Searching);
-        cx.announce_to_all();
-        advance(cx);
+/// Returns whether the withdrawal releases this node from its promise.
+pub(crate) fn on_withdraw(outside: &mut Outside, from: &NodeName, group: u64) -> bool {
+    let record = promised(&outside.stage).filter(|record| record.group == group);
+    let is_released = (record.and_then(initiator)).is_some_and(|(_, node)| node == from);
+    if is_released {
+        outside.stage = Stage::Searching;
     }
+    is_released
 }
 
-fn promise(cx: &mut Context, record: Founding) {
+fn promise(cx: &mut Context, outside: &mut Outside, record: Founding) {
     origin::save(cx, record.clone(), &Restored::default());
-    let stage = Stage::Promised {
+    outside.stage = Stage::Promised {
         record,
         saved: false,
         promises: BTreeSet::new(),
     };
-    replace_stage(cx, stage);
 }
 
 /// Enters a Raft group that exists.
-pub(crate) fn agree(cx: &mut Context, record: Founding) {
-    let State::Outside(outside) = &cx.state else {
-        return;
-    };
+pub(crate) fn agree(cx: &mut Context, outside: &mut Outside, record: Founding) {
     // This node may have voted in that group before, and has forgotten it.
     let needs_new_id = outside.has_history && !record.configuration.votes(cx.member)
         || outside.former_group == Some(record.group)
@@ -373,26 +382,28 @@ pub(crate) fn agree(cx: &mut Context, record: Founding) {
         agreed: true,
         ..record.with_replacement_id(new_id)
     };
-    let origin = Origin::Agreed;
-    persist_entry(
-        cx,
-        Bootstrapped {
-            record,
-            restored,
-            origin,
-        },
-    );
+    let entered = Bootstrapped {
+        record,
+        restored,
+        origin: Origin::Agreed,
+    };
+    persist_entry(cx, outside, entered);
 }
 
 /// Persists this node's entry into a Raft group. [`saved`] returns the group afterwards.
-pub(super) fn persist_entry(cx: &mut Context, entered: Bootstrapped) {
+pub(crate) fn persist_entry(cx: &mut Context, outside: &mut Outside, entered: Bootstrapped) {
     origin::save(cx, entered.record.clone(), &entered.restored);
-    replace_stage(cx, Stage::Agreed(Box::new(entered)));
+    outside.stage = Stage::Agreed(Box::new(entered));
 }
 
 /// Resumes the bootstrap after its record was persisted. Returns the Raft group once it exists.
-pub(crate) fn saved(cx: &mut Context, group: u64, agreed: bool) -> Option<Bootstrapped> {
-    let State::Outside(outside) = &mut cx.state else {
+pub(crate) fn saved(
+    cx: &mut Context,
+    state: &mut State,
+    group: u64,
+    agreed: bool,
+) -> Option<Bootstrapped> {
+    let State::Outside(outside) = state else {
         return None;
     };
     match core::mem::replace(&mut outside.stage, Stage::Searching) {
@@ -408,9 +419,9 @@ pub(crate) fn saved(cx: &mut Context, group: u64, agreed: bool) -> Option<Bootst
                 saved: true,
                 promises,
             };
-            send_promise(cx);
-            advance(cx);
-            cx.announce_to_all();
+            send_promise(cx, &outside.stage);
+            advance(cx, outside);
+            state.announce_to_all(cx);
         }
         // The write was for an earlier stage.
         stage => outside.stage = stage,

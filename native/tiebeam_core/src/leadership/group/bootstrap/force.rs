@@ -1,16 +1,17 @@
 //! Forced bootstrap: after permanent quorum loss, one node creates a new Raft group from its own
 //! state.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::agreement::persist_entry;
 use super::succession::successor;
 use super::{Bootstrapped, Origin, origin};
 use crate::call_id::CallId;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::Founding;
 use crate::leadership::group::life_cycle::Departure;
-use crate::leadership::group::{Group, tokens};
+use crate::leadership::group::member::Member;
+use crate::leadership::group::{Context, tokens};
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Payload;
@@ -18,35 +19,29 @@ use crate::leadership::raft::entry::Payload;
 const NO_LOG: &str =
     "this node has no copy of the Raft log, but another node has; force the new group there";
 
-impl Group {
+impl Member {
     /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
-    pub(crate) fn force(&mut self, call: CallId) {
-        let cx = &mut self.cx;
-        let Some(engine) = cx.state.engine() else {
-            return cx.reply(call, Answer::NoLeader);
-        };
+    pub(crate) fn force(&self, cx: &mut Context, call: CallId) -> Option<Departure> {
         // The others would follow an empty group, and discard the last copies of the data.
-        let has_copy = (cx.peers.announcements()).any(|(_, peer)| peer.carries(cx.state.group()));
-        if has_copy && !cx.holds_log() {
-            return cx.reply(call, Answer::Refused(NO_LOG));
+        let has_copy = (cx.peers.announcements()).any(|(_, peer)| peer.carries(Some(self.group())));
+        if has_copy && !self.holds_log(cx) {
+            cx.reply(call, Answer::Refused(NO_LOG));
+            return None;
         }
         // The lost quorum may have committed the unapplied entries. Callers see their changes when
         // the new Raft group starts.
         let mut machine = cx.copy.machine.clone();
-        for entry in engine.undelivered() {
+        for entry in self.engine.undelivered() {
             if let Payload::Command(command) = &entry.payload {
                 machine.apply(entry.index, command, &mut Vec::new());
             }
         }
-        let status = engine.status();
+        let status = self.engine.status();
         // No other node has a log of the new group, so the ID from the data directory is unused.
         cx.member = cx.original_member;
-        let Ok(configuration) = Configuration::new([cx.member], []) else {
-            return;
-        };
-        let before = cx.state.group().unwrap_or_default();
+        let configuration = Configuration::new([cx.member], []).ok()?;
         let record = Founding {
-            group: successor(before, cx.random.bits()),
+            group: successor(self.group(), cx.random.bits()),
             configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
             agreed: true,
         };
@@ -58,7 +53,6 @@ impl Group {
             record,
             origin: Origin::Forced(call),
         };
-        self.leave_group(Departure::Superseded);
-        persist_entry(&mut self.cx, entered);
+        Some(Departure::Forced(Box::new(entered)))
     }
 }

@@ -6,6 +6,7 @@ use crate::identity::NodeName;
 use crate::leadership::group::Context;
 use crate::leadership::group::config::Voters;
 use crate::leadership::group::message::WAITING;
+use crate::leadership::group::state::State;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
@@ -67,24 +68,29 @@ pub(crate) struct Patience {
     pub(crate) needs_no_consent: bool,
 }
 
-/// Whether this node is running and not yet in a Raft group.
-pub(crate) fn may_bootstrap(cx: &Context) -> bool {
-    match cx.state.stage() {
-        Some(Stage::Searching | Stage::Promised { .. }) => true,
-        _ => former_name(cx).is_some(),
+impl Stage {
+    /// Whether this node has yet to decide on its Raft group.
+    pub(crate) fn may_bootstrap(&self) -> bool {
+        matches!(self, Self::Searching | Self::Promised { .. }) || self.former_name().is_some()
+    }
+
+    /// See [`Stage::Resuming`].
+    fn former_name(&self) -> Option<&NodeName> {
+        match self {
+            Self::Resuming { former_name, .. } => former_name.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// The hold that applies now: none once this node has decided.
+    pub(crate) fn hold(&self, cx: &Context) -> Hold {
+        let hold = cx.hold.filter(|_| self.may_bootstrap());
+        hold.unwrap_or(Hold::None)
     }
 }
 
-/// See [`Stage::Resuming`].
-fn former_name(cx: &Context) -> Option<&NodeName> {
-    match cx.state.stage()? {
-        Stage::Resuming { former_name, .. } => former_name.as_ref(),
-        _ => None,
-    }
-}
-
-pub(crate) fn patience(cx: &Context) -> Patience {
-    if let Some(name) = former_name(cx) {
+pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
+    if let Some(name) = state.stage().and_then(Stage::former_name) {
         return Patience {
             former_name: Some(name.clone()),
             ..Patience::default()
@@ -121,22 +127,17 @@ pub(crate) fn patience(cx: &Context) -> Patience {
     }
 }
 
-pub(crate) fn announced(cx: &Context, node: &NodeName) -> Announced {
+pub(crate) fn announced(cx: &Context, state: &State, node: &NodeName) -> Announced {
     let peer = cx.peers.get(node).filter(|peer| peer.has_announced);
     match peer.and_then(|peer| peer.announcement.as_ref()) {
         None => Announced::No,
-        Some(_) if former_name(cx).is_some() => Announced::Yes,
+        Some(_) if state.stage().and_then(Stage::former_name).is_some() => Announced::Yes,
         Some(announcement) if announcement.expects == WAITING => Announced::Waiting,
         Some(announcement) => match &announcement.record {
-            Some(record) if is_in_progress_elsewhere(cx, record) => Announced::Waiting,
+            Some(record) if is_in_progress_elsewhere(cx, state, record) => Announced::Waiting,
             _ => Announced::Yes,
         },
     }
-}
-
-/// The hold that applies now: none once this node is in a group.
-pub(crate) fn hold(cx: &Context) -> Hold {
-    cx.hold.filter(|_| may_bootstrap(cx)).unwrap_or(Hold::None)
 }
 
 /// Holds this node until the cluster has reviewed the hold, which it does after each event.

@@ -6,11 +6,9 @@
 //! of the old group, and voters that restarted with their disks, which may hold entries that the
 //! successor lacks.
 
-use super::agree;
 use crate::hash::siphash;
-use crate::leadership::group::config::Founding;
-use crate::leadership::group::life_cycle::Departure;
-use crate::leadership::group::{Context, Group};
+use crate::leadership::group::Context;
+use crate::leadership::group::member::Member;
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
 
@@ -31,48 +29,21 @@ pub(crate) fn succeeds(newer: u64, older: u64) -> bool {
     successor(older, newer) == newer
 }
 
-impl Group {
-    /// Switches from a Raft group that lost its quorum to its successor. Returns whether it did.
-    pub(crate) fn follow_successor(&mut self, record: &Founding) -> bool {
-        let cx = &self.cx;
-        let is_superseded = (cx.state.group()).is_some_and(|group| succeeds(record.group, group))
-            && !sees_majority(cx)
-            && !may_have_more(cx);
-        if is_superseded {
-            self.leave_group(Departure::Superseded);
-            agree(&mut self.cx, record.clone());
-        }
-        is_superseded
+impl Member {
+    /// Whether this node switches to `group`, as the successor of its own that lost its quorum.
+    pub(crate) fn is_superseded_by(&self, cx: &Context, group: u64) -> bool {
+        let is_present = |&voter: &MemberId| {
+            let peer = cx.peers.node_of(voter).and_then(|node| cx.peers.get(node));
+            let record = peer.filter(|peer| peer.up).and_then(|peer| peer.record());
+            voter == cx.member || record.is_some_and(|record| record.group == self.group())
+        };
+        let voters = || self.configuration().voters();
+        let sees_majority = 2 * voters().filter(is_present).count() > voters().count()
+            && !cx.mutations.contains(Mutation::SuccessorBesideMajority);
+        // A voter that has seen no leader since its restart may hold entries that the others lack.
+        let may_have_more = self.configuration().votes(cx.member) && !self.had_leader;
+        succeeds(group, self.group()) && !sees_majority && !may_have_more
     }
-}
-
-/// Whether this node is connected to a quorum of its Raft group.
-fn sees_majority(cx: &Context) -> bool {
-    let Some(engine) = cx.state.engine() else {
-        return false;
-    };
-    let group = cx.state.group();
-    let is_present = |member: MemberId| {
-        member == cx.member
-            || cx.peers.node_of(member).is_some_and(|node| {
-                let peer = cx.peers.get(node);
-                let record = peer.filter(|peer| peer.up).and_then(|peer| peer.record());
-                record.is_some_and(|record| Some(record.group) == group)
-            })
-    };
-    let voters = engine.configuration().voters();
-    let (count, seen) = voters.fold((0, 0), |(count, seen), voter| {
-        (count + 1, seen + usize::from(is_present(voter)))
-    });
-    2 * seen > count && !cx.mutations.contains(Mutation::SuccessorBesideMajority)
-}
-
-/// Whether this node is a voter that restarted with its disk and has seen no leader since. It
-/// may hold entries that the others lack.
-fn may_have_more(cx: &Context) -> bool {
-    let member = cx.state.member();
-    member
-        .is_some_and(|member| member.engine.configuration().votes(cx.member) && !member.had_leader)
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Sends the notices for the nodes that are reachable, and drops those for forgotten ones.
-    pub(super) fn send_notices(&mut self, cx: &mut Context) {
+    pub(crate) fn send_notices(&mut self, cx: &mut Context) {
         self.expired.unsent.retain(|node, notices| {
             if cx.peers.is_up(node) {
                 notices.drain(..).for_each(|notice| cx.send(node, notice));

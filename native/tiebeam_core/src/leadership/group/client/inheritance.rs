@@ -35,7 +35,7 @@ impl Held {
 impl Client {
     /// Marks claims as lost in a core that no longer runs: all, or those that cannot be inherited.
     pub(crate) fn forfeit(&mut self, cx: &Context, all: bool) -> Vec<Lost> {
-        let all = all || cx.state.is_leaving() || self.session.id().is_none();
+        let all = all || self.session.id().is_none();
         let claims = self.claims.held.iter_mut();
         let forfeited = claims
             .filter(|(key, held)| held.is_owned() && (all || !held.is_inheritable(key, cx.now)));
@@ -48,19 +48,16 @@ impl Client {
     }
 
     /// Takes the session of `previous`, whose clock started `elapsed` earlier, if it still has a
-    /// claim. Returns the holder and token of each claim that continues.
+    /// claim. `group` and `applied` are its position in the log. Returns the holder and token of
+    /// each claim that continues.
     pub(crate) fn inherit(
         &mut self,
         cx: &mut Context,
-        (previous, previous_cx): (&mut Self, &Context),
+        (previous, group, applied): (&mut Self, Option<u64>, Index),
         elapsed: Duration,
     ) -> Vec<(Arc<[u8]>, Index)> {
         let has_claim = previous.claims.held.values().any(Held::is_owned);
-        let applied = previous_cx.copy.applied;
-        let position = previous_cx
-            .state
-            .group()
-            .map(|group| Inherited { group, applied });
+        let position = group.map(|group| Inherited { group, applied });
         // The previous core may have crashed before it caught up itself.
         self.inherited = previous.inherited.or(position).filter(|_| has_claim);
         if self.inherited.is_none() {
@@ -99,8 +96,8 @@ impl Client {
 
     /// Gives up an inherited session in another Raft group. In its own, compares the claims with the
     /// state machine's once that has caught up.
-    pub(crate) fn verify_inherited(&mut self, cx: &mut Context) {
-        let (Some(inherited), Some(group)) = (self.inherited, cx.state.group()) else {
+    pub(crate) fn verify_inherited(&mut self, cx: &mut Context, group: u64) {
+        let Some(inherited) = self.inherited else {
             return;
         };
         if group != inherited.group {

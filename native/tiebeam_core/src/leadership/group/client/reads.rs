@@ -14,6 +14,7 @@ use super::Client;
 use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::leadership::group::command::{Answer, Command, Read};
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Message;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::MAX_KEY_BYTES;
@@ -70,6 +71,7 @@ impl Client {
     pub(crate) fn submit_read(
         &mut self,
         cx: &mut Context,
+        me: Option<&mut Member>,
         call: CallId,
         until: Instant,
         command: Command,
@@ -95,7 +97,7 @@ impl Client {
             Read::Local => Some(0),
             Read::AtLeast(index) => Some(self.inherited_index().max(*index)),
             Read::Linear if cx.mutations.contains(Mutation::LeaderReadsLocally) => {
-                cx.is_leader().then_some(0)
+                me.as_ref().is_some_and(|me| me.is_leader()).then_some(0)
             }
             Read::Linear => None,
         };
@@ -106,12 +108,12 @@ impl Client {
         if self.reads.pending.len() >= MAX_READS {
             return cx.reply(call, Answer::Busy { limit: MAX_READS });
         }
-        self.add_read(cx, Some(call), until, command, index);
+        self.add_read(cx, me, Some(call), until, command, index);
     }
 
     /// Starts the readiness check, which completes once this node has applied everything
     /// acknowledged so far.
-    pub(crate) fn start_readiness_check(&mut self, cx: &mut Context) {
+    pub(crate) fn start_readiness_check(&mut self, cx: &mut Context, me: &mut Member) {
         let until = cx.now + cx.timing.election.times(2);
         let read = Read::Linear;
         let command = Command::Get {
@@ -119,7 +121,7 @@ impl Client {
             read,
         };
         self.reads.has_check = true;
-        self.add_read(cx, None, until, command, None);
+        self.add_read(cx, Some(me), None, until, command, None);
     }
 
     /// Whether a readiness check is in progress.
@@ -130,6 +132,7 @@ impl Client {
     fn add_read(
         &mut self,
         cx: &mut Context,
+        me: Option<&mut Member>,
         call: Option<CallId>,
         until: Instant,
         command: Command,
@@ -153,51 +156,54 @@ impl Client {
         } else {
             self.reads.by_number.entry(number).or_default().insert(id);
             self.reads.unsent = Some(number);
-            self.send_reads(cx);
+            self.send_reads(cx, me);
         }
     }
 
     /// Sends the request that reads are waiting to share, if there is room. Returns whether it did.
-    pub(super) fn send_reads(&mut self, cx: &mut Context) -> bool {
+    pub(crate) fn send_reads(&mut self, cx: &mut Context, me: Option<&mut Member>) -> bool {
         let has_room = self.reads.by_number.len() <= MAX_REQUESTS;
         let Some(number) = self.reads.unsent.take_if(|_| has_room) else {
             return false;
         };
         cx.timers
             .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
-        self.request_index(cx, number);
+        if let Some(me) = me {
+            self.request_index(cx, me, number);
+        }
         true
     }
 
     /// Requests a read index from the leader, or from the local engine if this node leads.
-    fn request_index(&mut self, cx: &mut Context, number: u64) {
-        if cx.is_leader() {
-            self.submit_to_engine(cx, ReadOrigin::Local(number));
-        } else if let (Some(node), Some(group)) = (cx.reachable_leader(), cx.state.group()) {
+    fn request_index(&mut self, cx: &mut Context, me: &mut Member, number: u64) {
+        if me.is_leader() {
+            self.submit_to_engine(cx, me, ReadOrigin::Local(number));
+        } else if let Some(node) = me.reachable_leader(cx) {
+            let group = me.group();
             cx.send(&node, Message::ReadIndex { group, id: number });
         }
     }
 
     /// Submits a read to the engine. Returns whether it was accepted.
-    fn submit_to_engine(&mut self, cx: &mut Context, origin: ReadOrigin) -> bool {
+    fn submit_to_engine(&mut self, cx: &Context, me: &mut Member, origin: ReadOrigin) -> bool {
         self.reads.next_request += 1;
         let request = RequestId(self.reads.next_request << 1 | 1);
-        let now = cx.now;
-        let accepted = cx.may_serve()
-            && cx
-                .state
-                .engine_mut()
-                .is_some_and(|engine| engine.read(now, request).is_ok());
+        let accepted = me.may_serve(cx) && me.engine.read(cx.now, request).is_ok();
         if accepted {
             self.reads.in_engine.insert(request, origin);
         }
         accepted
     }
 
-    pub(crate) fn on_read_index(&mut self, cx: &mut Context, from: &NodeName, group: u64, id: u64) {
-        if cx.state.group() == Some(group)
-            && !self.submit_to_engine(cx, ReadOrigin::Remote(from.clone(), id))
-        {
+    pub(crate) fn on_read_index(
+        &mut self,
+        cx: &mut Context,
+        me: Option<&mut Member>,
+        from: &NodeName,
+        id: u64,
+    ) {
+        let origin = ReadOrigin::Remote(from.clone(), id);
+        if !me.is_some_and(|me| self.submit_to_engine(cx, me, origin)) {
             cx.send(from, Message::ReadAt { id, index: None });
         }
     }
@@ -298,14 +304,14 @@ impl Client {
 
     /// Retries pending read index requests. The local engine always replies, so the leader needs no
     /// retry.
-    pub(super) fn repeat_reads(&mut self, cx: &mut Context) {
-        if !cx.is_leader() {
-            self.resend_reads(cx);
+    pub(super) fn repeat_reads(&mut self, cx: &mut Context, me: &mut Member) {
+        if !me.is_leader() {
+            self.resend_reads(cx, me);
         }
     }
 
     /// Resends all pending read index requests to the current leader.
-    pub(super) fn resend_reads(&mut self, cx: &mut Context) {
+    pub(super) fn resend_reads(&mut self, cx: &mut Context, me: &mut Member) {
         let requests = self.reads.by_number.iter();
         let mut sent: Vec<_> = requests
             .filter(|(number, _)| self.reads.unsent != Some(**number))
@@ -314,7 +320,7 @@ impl Client {
         // Oldest first.
         sent.sort_unstable();
         for (_, number) in sent {
-            self.request_index(cx, number);
+            self.request_index(cx, me, number);
         }
     }
 }

@@ -12,6 +12,7 @@ use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
 use super::session::with_margin;
 use crate::call_id::CallId;
 use crate::leadership::group::command::{Answer, Command};
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Message;
 use crate::leadership::group::{Context, RequestOptions, Timer};
 use crate::leadership::machine::{
@@ -198,12 +199,19 @@ impl Client {
         }
     }
 
-    pub(crate) fn time_out(&mut self, cx: &mut Context, id: JobId, no_leader: Answer) {
+    pub(crate) fn time_out(
+        &mut self,
+        cx: &mut Context,
+        me: Option<&Member>,
+        id: JobId,
+        no_leader: Answer,
+    ) {
         let Some(job) = self.jobs.get(id).filter(|_| !self.is_fenced_in_flight(id)) else {
             return;
         };
-        let reply = abandoned_reply(cx, job, no_leader);
-        match self.bulk.deadline(cx, id).filter(|_| self.can_send(cx)) {
+        let reply = abandoned_reply(cx, me, job, no_leader);
+        let can_send = me.is_some_and(|me| self.can_send(cx, me));
+        match self.bulk.deadline(cx, id).filter(|_| can_send) {
             Some(deadline) if deadline > cx.now => cx.timers.set(Timer::Job(id), deadline),
             Some(_) => self.finish(cx, id, Answer::Full(Limit::Store)),
             None if job.releases_retained() => self.detach(cx, id, Answer::Unknown),
@@ -213,8 +221,8 @@ impl Client {
 
     /// Whether commands can be sent. Each renews the session, so a node whose disk has stalled
     /// sends them only to hand off its work, and only while it sees them applied.
-    fn can_send(&self, cx: &Context) -> bool {
-        cx.reachable_leader().is_some()
+    fn can_send(&self, cx: &Context, me: &Member) -> bool {
+        me.reachable_leader(cx).is_some()
             && (!cx.disk.is_bypassed() || cx.now < self.session.until() && !cx.disk.is_overdue())
     }
 
@@ -237,23 +245,23 @@ impl Client {
     }
 
     /// Sends all jobs and reads that are ready. Returns whether that changed the local engine's state.
-    pub(crate) fn send_requests(&mut self, cx: &mut Context) -> bool {
+    pub(crate) fn send_requests(&mut self, cx: &mut Context, me: &mut Member) -> bool {
         self.send_notices(cx);
-        let mut sent = self.send_reads(cx);
-        if !self.can_send(cx) {
-            return sent && cx.is_leader();
+        let mut sent = self.send_reads(cx, Some(me));
+        if !self.can_send(cx, me) {
+            return sent && me.is_leader();
         }
         while let Some(id) = self.bulk.admit(cx) {
             self.jobs.queue_last(id);
         }
         let needs_resend = core::mem::take(&mut self.jobs.needs_resend);
         if needs_resend {
-            self.resend(cx, Duration::ZERO);
+            self.resend(cx, me, Duration::ZERO);
         }
         if self.session.id().is_none() && self.jobs.front().is_some() {
             let requested_at = self.session.requested_at();
             if needs_resend || requested_at.is_none_or(|at| cx.now.since(at) >= cx.retry_delay()) {
-                self.open_session(cx);
+                self.open_session(cx, me);
                 sent = true;
             }
         }
@@ -268,14 +276,14 @@ impl Client {
             cx.timers
                 .set_if_earlier(Timer::KeepAlive, cx.now + self.session.period());
             self.jobs.dequeue(number, cx.now);
-            self.transmit(cx, number);
+            self.transmit(cx, me, number);
             sent = true;
         }
         if !self.jobs.is_empty() {
             let at = cx.now + cx.retry_delay();
             cx.timers.set_if_earlier(Timer::Repeat, at);
         }
-        sent && cx.is_leader()
+        sent && me.is_leader()
     }
 
     /// The session's lowest sequence number with an unknown outcome.
@@ -285,7 +293,7 @@ impl Client {
     }
 
     /// Sends the command with this sequence number to the leader.
-    fn transmit(&mut self, cx: &mut Context, number: u64) {
+    fn transmit(&mut self, cx: &mut Context, me: &mut Member, number: u64) {
         let (Some(session), known) = (self.session.id(), self.first_unknown()) else {
             return;
         };
@@ -299,11 +307,11 @@ impl Client {
             time: Instant::ZERO,
             operation,
         };
-        match submit(cx, attempt, instruction) {
+        match submit(cx, me, attempt, instruction) {
             Submitted::Appended(term) => {
                 self.jobs.appended(number, term);
                 if cx.mutations.contains(Mutation::GrantedBeforeCommit) {
-                    self.grant(cx, number);
+                    self.grant(cx, me, number);
                 }
             }
             Submitted::Sent => {}
@@ -312,17 +320,15 @@ impl Client {
     }
 
     /// Grants a free claim before it is committed. Only used by a mutant.
-    fn grant(&mut self, cx: &mut Context, number: u64) {
+    fn grant(&mut self, cx: &mut Context, me: &Member, number: u64) {
         let Some((id, job)) = self.jobs.get_by_number(number) else {
             return;
         };
         let is_acquire = matches!(job.operation, Operation::Acquire { .. });
         let key = ClaimKey::from_operation(&job.operation).filter(|_| is_acquire);
         let free = |key: ClaimKey| cx.copy.machine.claims().get(key.kind, &key.name).is_none();
-        if key.is_some_and(free)
-            && let Some(engine) = cx.state.engine()
-        {
-            let last = engine.status().last;
+        if key.is_some_and(free) {
+            let last = me.engine.status().last;
             self.on_reply(cx, id, Reply::Done(last));
         }
     }
@@ -335,63 +341,59 @@ impl Client {
     }
 
     /// Resends the commands that have been pending for at least `since`.
-    fn resend(&mut self, cx: &mut Context, since: Duration) {
-        let engine = cx.state.engine().filter(|_| cx.is_leader());
-        let leader_term = engine.map(|engine| engine.status().term);
+    fn resend(&mut self, cx: &mut Context, me: &mut Member, since: Duration) {
+        let leader_term = me.is_leader().then(|| me.engine.status().term);
         for number in self.jobs.unanswered(cx.now, since, leader_term) {
-            self.transmit(cx, number);
+            self.transmit(cx, me, number);
         }
     }
 
-    pub(crate) fn repeat(&mut self, cx: &mut Context) {
+    pub(crate) fn repeat(&mut self, cx: &mut Context, me: &mut Member) {
         let timeout = cx.retry_delay();
-        if self.can_send(cx) {
-            self.resend(cx, timeout);
+        if self.can_send(cx, me) {
+            self.resend(cx, me, timeout);
         }
-        self.repeat_reads(cx);
+        self.repeat_reads(cx, me);
     }
 
     /// Opens a session. The request is identified in the log by this node's member ID and a random
     /// number.
-    fn open_session(&mut self, cx: &mut Context) {
+    fn open_session(&mut self, cx: &mut Context, me: &mut Member) {
         let number = cx.random.bits();
-        let instruction = Instruction {
-            session: SessionId(cx.member.0),
-            number,
-            known: 0,
-            time: Instant::ZERO,
-            operation: self.session.opening(cx.now, number),
-        };
+        let open = self.session.opening(cx.now, number);
         // A lost request is retried.
-        let _ = submit(cx, 0, instruction);
+        submit_once(cx, me, SessionId(cx.member.0), number, 0, open);
     }
 
-    pub(crate) fn keep_alive(&mut self, cx: &mut Context) {
+    pub(crate) fn keep_alive(&mut self, cx: &mut Context, me: Option<&mut Member>) {
         let busy = !self.jobs.is_empty() || self.claims.holds_any();
         if self.session.id().is_none() || !busy && self.session.is_idle(cx.now) {
             return;
         }
-        if cx.reachable_leader().is_some() && !cx.disk.is_bypassed() {
-            self.send_keepalive(cx);
+        if let Some(me) = me.filter(|me| me.reachable_leader(cx).is_some())
+            && !cx.disk.is_bypassed()
+        {
+            self.send_keepalive(cx, me);
         }
         // A confirmation postpones the retry to the regular interval.
         let retry = Duration::from_micros(self.session.period().as_micros() / 4);
         cx.timers.set(Timer::KeepAlive, cx.now + retry);
     }
 
-    fn send_keepalive(&mut self, cx: &mut Context) {
+    fn send_keepalive(&mut self, cx: &mut Context, me: &mut Member) {
         let known = self.first_unknown();
         if let Some((session, number)) = self.session.next_keepalive_number(cx.now) {
+            let known = known.min(number);
             // If it is lost, another keepalive follows.
-            submit_once(cx, session, number, known.min(number), Operation::KeepAlive);
+            submit_once(cx, me, session, number, known, Operation::KeepAlive);
         }
     }
 
     /// Closes the session when this node leaves, which releases all its claims together.
-    pub(crate) fn close_session(&mut self, cx: &mut Context) {
+    pub(crate) fn close_session(&mut self, cx: &mut Context, me: &mut Member) {
         if let Some((session, number)) = self.session.number() {
             // If the command is lost, the session expires instead.
-            submit_once(cx, session, number, 0, Operation::Close);
+            submit_once(cx, me, session, number, 0, Operation::Close);
         }
     }
 
@@ -553,11 +555,11 @@ impl Client {
     }
 }
 
-fn abandoned_reply(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
+fn abandoned_reply(cx: &Context, me: Option<&Member>, job: &Job, no_leader: Answer) -> Answer {
     // Without a leader, the local replica may be stale: the other process may have lost the
     // claim.
     if job.state == JobState::AwaitingClaim
-        && cx.reachable_leader().is_some()
+        && me.is_some_and(|me| me.reachable_leader(cx).is_some())
         && let Some(key) = ClaimKey::from_operation(&job.operation)
         && let Some(claim) = cx.copy.machine.claims().get(key.kind, &key.name)
     {
@@ -574,33 +576,27 @@ fn abandoned_reply(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
 }
 
 /// Appends a command if this node leads, and otherwise sends it to the leader.
-fn submit(cx: &mut Context, attempt: u64, instruction: Instruction) -> Submitted {
-    if cx.is_leader() {
-        return match cx.append(instruction) {
-            Ok(term) => Submitted::Appended(term),
-            Err(_) => Submitted::Refused,
-        };
+fn submit(cx: &mut Context, me: &mut Member, attempt: u64, instruction: Instruction) -> Submitted {
+    if me.is_leader() {
+        let term = me.append(cx, instruction);
+        return term.map_or(Submitted::Refused, Submitted::Appended);
     }
-    let (Some(node), Some(group)) = (cx.reachable_leader(), cx.state.group()) else {
+    let (Some(node), Ok(command)) = (me.reachable_leader(cx), instruction.encode()) else {
         return Submitted::Refused;
     };
-    let Ok(command) = instruction.encode() else {
-        return Submitted::Refused;
+    let proposal = Message::Propose {
+        group: me.group(),
+        attempt,
+        command,
     };
-    cx.send(
-        &node,
-        Message::Propose {
-            group,
-            attempt,
-            command,
-        },
-    );
+    cx.send(&node, proposal);
     Submitted::Sent
 }
 
 /// Submits a command without retries.
 fn submit_once(
     cx: &mut Context,
+    me: &mut Member,
     session: SessionId,
     number: u64,
     known: u64,
@@ -613,7 +609,7 @@ fn submit_once(
         time: Instant::ZERO,
         operation,
     };
-    let _ = submit(cx, 0, instruction);
+    let _ = submit(cx, me, 0, instruction);
 }
 
 /// The outcome of an attempt to append a command.

@@ -44,13 +44,9 @@ impl Held {
 }
 
 impl Client {
-    pub(crate) fn lease(&self, cx: &Context) -> SessionLease {
-        match self.session.id() {
-            Some(id) if !cx.state.is_leaving() && !cx.state.is_stopped() => {
-                SessionLease::new(id, self.session.until())
-            }
-            _ => SessionLease::default(),
-        }
+    pub(crate) fn lease(&self) -> SessionLease {
+        let lease = |id| SessionLease::new(id, self.session.until());
+        self.session.id().map(lease).unwrap_or_default()
     }
 
     pub(crate) fn take_events(&mut self) -> Vec<ClaimEvent> {
@@ -90,7 +86,7 @@ impl Client {
 
     /// Resumes the suspended claims if the lease is valid again.
     pub(crate) fn resume_if_confirmed(&mut self, cx: &mut Context) {
-        if self.lease_expired && cx.now < self.lease(cx).until {
+        if self.lease_expired && cx.now < self.lease().until {
             self.lease_expired = false;
             cx.log(Diagnostic::LeaseConfirmed);
             for key in self.claims.select(|held| held.state == State::Suspended) {

@@ -12,7 +12,7 @@ fn groups(net: &Net) -> Vec<u64> {
     let mut groups: Vec<u64> = net
         .names()
         .into_iter()
-        .filter_map(|name| net.group(name).cx.state.group())
+        .filter_map(|name| net.group(name).state.group())
         .collect();
     groups.dedup();
     groups

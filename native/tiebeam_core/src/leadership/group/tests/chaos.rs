@@ -569,14 +569,7 @@ impl Simulation {
                 "seed {seed}: nobody was told of {name:?} {claim:?}"
             );
         }
-        let members = self
-            .net
-            .group('a')
-            .cx
-            .state
-            .engine()
-            .unwrap()
-            .configuration();
+        let members = self.net.group('a').state.member().unwrap().configuration();
         assert_eq!(members.voters().count(), 3, "seed {seed}");
         for name in VOTERS {
             let member = self.net.group(name).cx.member;

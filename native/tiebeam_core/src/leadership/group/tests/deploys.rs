@@ -291,14 +291,7 @@ impl Deploy {
             self.acknowledged.len() > 50,
             "seed {seed}: hardly anything was written"
         );
-        let configuration = self
-            .net
-            .group(one)
-            .cx
-            .state
-            .engine()
-            .unwrap()
-            .configuration();
+        let configuration = self.net.group(one).state.member().unwrap().configuration();
         let voters: Vec<_> = configuration
             .voters()
             .filter_map(|voter| configuration.node(voter))

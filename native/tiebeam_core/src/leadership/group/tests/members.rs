@@ -66,7 +66,7 @@ fn full_group_defers_join() {
     until_members(&mut net, 'a', "abc", "d");
     net.start('e', named_voters("abc"));
     let refused = Answer::NoReplica { limit: 4 };
-    net.until("it is told", |net| net.group('e').cx.state.full());
+    net.until("it is told", |net| net.group('e').state.full());
     assert_eq!(net.call('e', put("k", "v")), refused);
     assert_eq!(net.call('e', get("k", Read::Local)), refused);
     let reported = Recorded::Report(Report::Condition(Condition::NoReplica { limit: 4 }));
@@ -116,8 +116,7 @@ fn diskless_members_survive_rolling_restart() {
         let member = net.group(name).cx.member;
         net.until("it votes", |net| {
             let leader = net.leader()?;
-            let engine = net.group(leader).cx.state.engine()?;
-            let configuration = engine.configuration();
+            let configuration = net.group(leader).state.member()?.configuration();
             (configuration.votes(member) && !configuration.is_joint()).then_some(())
         });
     }

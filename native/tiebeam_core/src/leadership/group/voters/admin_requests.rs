@@ -9,6 +9,7 @@ use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::leadership::group::client::{JobId, MAX_WAITING};
 use crate::leadership::group::command::Answer;
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason};
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::raft::consensus::{Consensus, Refusal};
@@ -48,28 +49,19 @@ impl AdminRequests {
 }
 
 impl VoterManager {
-    /// Handles an admin request from a local process.
-    pub(crate) fn on_local_request(
-        &mut self,
-        cx: &mut Context,
-        call: CallId,
-        until: Instant,
-        request: AdminRequest,
-    ) {
-        if self.admin_requests.0.len() >= MAX_WAITING {
-            return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
-        }
-        self.submit(cx, Some(call), until, request);
-    }
-
-    /// Submits an admin request, and retries it until the given deadline.
+    /// Submits an admin request, and retries it until the given deadline. Only calls from local
+    /// processes are limited in number.
     pub(crate) fn submit(
         &mut self,
         cx: &mut Context,
+        me: Option<&mut Member>,
         call: Option<CallId>,
         until: Instant,
         request: AdminRequest,
     ) {
+        if let Some(call) = call.filter(|_| self.admin_requests.0.len() >= MAX_WAITING) {
+            return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
+        }
         let id = cx.next_job_id();
         let pending = Pending {
             call,
@@ -81,58 +73,48 @@ impl VoterManager {
         cx.timers.set(Timer::Job(id), until);
         cx.timers
             .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
-        self.send_to_leader(cx, id);
+        if let Some(me) = me {
+            self.send_to_leader(cx, me, id);
+        }
     }
 
     /// Sends an admin request to the leader, or executes it if this node is the leader.
-    fn send_to_leader(&mut self, cx: &mut Context, id: JobId) {
-        let Some((leader, node)) = cx.leader() else {
+    fn send_to_leader(&mut self, cx: &mut Context, me: &mut Member, id: JobId) {
+        let Some((leader, node)) = me.leader(cx) else {
             return;
         };
-        let (Some(group), Some(term)) = (
-            cx.state.group(),
-            cx.state.engine().map(|engine| engine.status().term),
-        ) else {
-            return;
-        };
+        let (group, term) = (me.group(), me.engine.status().term);
         let Some(pending) = self.admin_requests.0.get_mut(&id) else {
             return;
         };
         pending.sent_to = Some((leader, term));
         let (number, request) = (pending.id, pending.request.clone());
         if node == cx.node {
-            let outcome = self.execute(cx, Requester::Local(id), request);
+            let outcome = self.execute(cx, me, Requester::Local(id), request);
             self.on_outcome(cx, id, outcome);
         } else {
-            cx.send(
-                &node,
-                Message::AdminRequest {
-                    group,
-                    id: number,
-                    term,
-                    request,
-                },
-            );
+            let message = Message::AdminRequest {
+                group,
+                id: number,
+                term,
+                request,
+            };
+            cx.send(&node, message);
         }
     }
 
     pub(crate) fn on_admin_request(
         &mut self,
         cx: &mut Context,
+        me: Option<&mut Member>,
         from: &NodeName,
-        group: u64,
         id: u64,
         term: RaftTerm,
         request: AdminRequest,
     ) {
-        if cx.state.group() != Some(group) {
-            return;
-        }
-        let present = cx.state.engine().map(|engine| engine.status().term);
-        let outcome = if present == Some(term) && cx.is_leader() {
-            self.execute(cx, Requester::Remote(from.clone(), id), request)
-        } else {
-            Outcome::NotLeader
+        let outcome = match me.filter(|me| me.is_leader() && me.engine.status().term == term) {
+            Some(me) => self.execute(cx, me, Requester::Remote(from.clone(), id), request),
+            None => Outcome::NotLeader,
         };
         cx.send(from, Message::AdminReply { id, outcome });
     }
@@ -152,19 +134,16 @@ impl VoterManager {
     fn execute(
         &mut self,
         cx: &mut Context,
+        me: &mut Member,
         requester: Requester,
         request: AdminRequest,
     ) -> Outcome {
-        let now = cx.now;
-        let Some(engine) = cx.state.engine_mut() else {
-            return Outcome::NotLeader;
-        };
         match request {
             AdminRequest::StepDown { to: Some(to) } if to == cx.node => {
-                Outcome::Done(engine.status().term)
+                Outcome::Done(me.engine.status().term)
             }
             AdminRequest::StepDown { to } => {
-                let configuration = engine.configuration();
+                let configuration = me.configuration();
                 let member = match &to {
                     Some(node) => {
                         let known = cx.peers.member_of(node);
@@ -176,10 +155,10 @@ impl VoterManager {
                     }
                     None => None,
                 };
-                outcome(engine.transfer(now, member))
+                outcome(me.engine.transfer(cx.now, member))
             }
             AdminRequest::AddVoter(_) | AdminRequest::RemoveVoter(_) => {
-                self.request_change(cx, requester, request)
+                self.request_change(cx, me, requester, request)
             }
         }
     }
@@ -220,11 +199,8 @@ impl VoterManager {
 
     /// Handles a leader change: step-down requests complete once another member leads, and all
     /// other admin requests are resent.
-    pub(crate) fn on_leader_change(&mut self, cx: &mut Context) {
-        let Some(engine) = cx.state.engine() else {
-            return;
-        };
-        let status = engine.status();
+    pub(crate) fn on_leader_change(&mut self, cx: &mut Context, me: &mut Member) {
+        let status = me.engine.status();
         let Some(leader) = status.leader else {
             return;
         };
@@ -239,7 +215,7 @@ impl VoterManager {
                     self.complete(cx, id, Answer::Done(status.term));
                 }
                 (Some((_, term)), _) if term == status.term => {}
-                _ => self.send_to_leader(cx, id),
+                _ => self.send_to_leader(cx, me, id),
             }
         }
     }
@@ -250,9 +226,9 @@ impl VoterManager {
 
     /// Resends all admin requests, in case a message was lost or no leader was known. The leader
     /// executes each only once per term.
-    pub(crate) fn resend_all(&mut self, cx: &mut Context) {
+    pub(crate) fn resend_all(&mut self, cx: &mut Context, me: &mut Member) {
         for id in self.admin_requests.ids() {
-            self.send_to_leader(cx, id);
+            self.send_to_leader(cx, me, id);
         }
     }
 

@@ -9,6 +9,7 @@ use alloc::collections::BTreeSet;
 
 use super::slots::{has_replied, is_replying, is_up, min_voters};
 use crate::identity::NodeName;
+use crate::leadership::group::member::Member;
 use crate::leadership::group::{Context, Phase};
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::entry::MemberId;
@@ -26,7 +27,7 @@ const LINGER: Duration = Duration::from_secs(2);
 const FULL_STOP_LINGER: Duration = Duration::from_secs(15);
 
 /// Whether a node that leaves would help the group to restart if it kept its vote.
-fn is_worth_keeping(cx: &Context, current: &Configuration, node: &NodeName) -> bool {
+fn is_worth_keeping(cx: &Context, me: &Member, node: &NodeName) -> bool {
     let is_durable = match *node == cx.node {
         true => cx.maintenance.durable,
         false => cx
@@ -36,12 +37,13 @@ fn is_worth_keeping(cx: &Context, current: &Configuration, node: &NodeName) -> b
     };
     // A smaller group needs all its voters after a power cut too.
     is_durable
-        && current.voters().count() >= min_voters(cx)
+        && me.configuration().voters().count() >= min_voters(cx, me)
         && !cx.mutations.contains(Mutation::ShrinksDuringFullStop)
 }
 
-fn is_staying(cx: &Context, voter: MemberId) -> bool {
-    is_up(cx, voter) && cx.node_of(voter).is_some_and(|node| !cx.is_leaving(&node))
+fn is_staying(cx: &Context, me: &Member, voter: MemberId) -> bool {
+    let node = me.node_of(cx, voter);
+    is_up(cx, me, voter) && node.is_some_and(|node| !me.is_node_leaving(cx, &node))
 }
 
 fn is_majority(current: &Configuration, counts: impl Fn(MemberId) -> bool) -> bool {
@@ -50,37 +52,34 @@ fn is_majority(current: &Configuration, counts: impl Fn(MemberId) -> bool) -> bo
 
 /// Whether a resigning voter may leave before it is removed. That cannot be undone, so only voters
 /// that have replied count towards the remaining quorum.
-pub(super) fn may_leave_with_vote(cx: &Context, current: &Configuration, node: &NodeName) -> bool {
-    let remains = |voter| is_staying(cx, voter) && has_replied(cx, voter);
-    is_worth_keeping(cx, current, node) && is_majority(current, remains)
+pub(super) fn may_leave_with_vote(cx: &Context, me: &Member, node: &NodeName) -> bool {
+    let remains = |voter| is_staying(cx, me, voter) && has_replied(cx, me, voter);
+    is_worth_keeping(cx, me, node) && is_majority(me.configuration(), remains)
 }
 
 /// Whether a change must wait that removes the `outgoing` voters without replacing them.
-pub(super) fn defers_removal(
-    cx: &Context,
-    current: &Configuration,
-    outgoing: &BTreeSet<MemberId>,
-) -> bool {
-    let nodes = || outgoing.iter().filter_map(|&voter| cx.node_of(voter));
-    if !nodes().all(|node| cx.is_leaving(&node) && is_worth_keeping(cx, current, &node)) {
+pub(super) fn defers_removal(cx: &Context, me: &Member, outgoing: &BTreeSet<MemberId>) -> bool {
+    let current = me.configuration();
+    let nodes = || outgoing.iter().filter_map(|&voter| me.node_of(cx, voter));
+    if !nodes().all(|node| me.is_node_leaving(cx, &node) && is_worth_keeping(cx, me, &node)) {
         return false;
     }
-    if outgoing.is_empty() || is_majority(current, |voter| is_staying(cx, voter)) {
-        return nodes().any(|node| cx.leaving_for(&node) < VOTE_RETENTION);
+    if outgoing.is_empty() || is_majority(current, |voter| is_staying(cx, me, voter)) {
+        return nodes().any(|node| me.leaving_for(cx, &node) < VOTE_RETENTION);
     }
     let is_stopping = |node: &NodeName| {
-        cx.phase_of(node)
+        me.phase_of(cx, node)
             .is_some_and(|(phase, _)| phase == Phase::Stopping)
     };
-    let linger = match cx.present().keys().all(is_stopping) {
+    let linger = match me.present(cx).keys().all(is_stopping) {
         true => FULL_STOP_LINGER,
         false => LINGER,
     };
     // The voters that the quorum depends on may not have resigned yet.
-    let replying = current.voters().filter(|&voter| is_replying(cx, voter));
+    let replying = current.voters().filter(|&voter| is_replying(cx, me, voter));
     let lingering = replying
-        .filter_map(|voter| cx.node_of(voter))
-        .filter(|node| cx.is_leaving(node));
-    let longest = lingering.map(|node| cx.leaving_for(&node)).max();
+        .filter_map(|voter| me.node_of(cx, voter))
+        .filter(|node| me.is_node_leaving(cx, node));
+    let longest = lingering.map(|node| me.leaving_for(cx, &node)).max();
     longest.is_some_and(|longest| longest < linger)
 }

@@ -7,6 +7,7 @@
 
 use alloc::collections::BTreeSet;
 
+use crate::leadership::group::member::Member;
 use crate::leadership::group::{Context, Phase};
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
@@ -24,8 +25,8 @@ enum Maturity {
 }
 
 /// `None` if the member is not connected.
-fn maturity(cx: &Context, member: MemberId) -> Option<Maturity> {
-    Some(match cx.phase_of(&cx.node_of(member)?)? {
+fn maturity(cx: &Context, me: &Member, member: MemberId) -> Option<Maturity> {
+    Some(match me.phase_of(cx, &me.node_of(cx, member)?)? {
         (Phase::Starting, _) => Maturity::Starting,
         (Phase::Running, uptime) if uptime >= STABILIZATION_TIME => Maturity::Stable,
         _ => Maturity::Started,
@@ -36,6 +37,7 @@ fn maturity(cx: &Context, member: MemberId) -> Option<Maturity> {
 /// are those that already vote. They are only returned if the change removes a voter that stops.
 pub(super) fn weakest(
     cx: &Context,
+    me: &Member,
     voters: &BTreeSet<MemberId>,
     current: &BTreeSet<MemberId>,
     has_outgoing: bool,
@@ -46,7 +48,7 @@ pub(super) fn weakest(
         2 if !has_outgoing => Maturity::Stable,
         _ => Maturity::Started,
     };
-    let connected = (voters.iter()).filter_map(|&voter| Some((maturity(cx, voter)?, voter)));
+    let connected = (voters.iter()).filter_map(|&voter| Some((maturity(cx, me, voter)?, voter)));
     let stays = |voter: &MemberId| !has_outgoing && current.contains(voter);
     // A voter that is still starting proves nothing, or each promotion would justify the next.
     let is_proven = |&(maturity, voter): &(Maturity, MemberId)| {

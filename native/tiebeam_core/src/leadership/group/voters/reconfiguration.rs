@@ -6,13 +6,15 @@
 //! new member ID or with another replica, is a single joint change. `slots` selects the
 //! replacement.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{VoterManager, full_stop};
 use crate::identity::NodeName;
 use crate::leadership::group::client::{JobId, MAX_WAITING};
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason, WAITING};
+use crate::leadership::group::roster::Present;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::consensus::{Consensus, RequestId};
@@ -55,13 +57,13 @@ struct PendingChange {
 
 impl VoterManager {
     /// Starts managing the membership when this node becomes leader, and stops when it steps down.
-    pub(crate) fn begin_reconfiguring(&mut self, cx: &mut Context) {
+    pub(crate) fn begin_reconfiguring(&mut self, cx: &mut Context, me: &Member) {
         self.changes.change = None;
         let admin_requests = core::mem::take(&mut self.changes.admin_requests);
         for PendingChange { requester, .. } in admin_requests {
             self.reply_to_requester(cx, requester, Outcome::NotLeader);
         }
-        if cx.is_leader() {
+        if me.is_leader() {
             cx.timers
                 .set(Timer::Reconfigure, cx.now + reconfiguration_period(cx));
         } else {
@@ -73,6 +75,7 @@ impl VoterManager {
     pub(super) fn request_change(
         &mut self,
         cx: &mut Context,
+        me: &Member,
         requester: Requester,
         request: AdminRequest,
     ) -> Outcome {
@@ -85,7 +88,7 @@ impl VoterManager {
             known.at = at;
         } else {
             let is_resignation =
-                matches!(&request, AdminRequest::RemoveVoter(node) if cx.is_leaving(node));
+                matches!(&request, AdminRequest::RemoveVoter(node) if me.is_node_leaving(cx, node));
             self.changes.admin_requests.push(PendingChange {
                 is_resignation,
                 requester,
@@ -106,52 +109,46 @@ impl VoterManager {
     }
 
     /// Starts the next membership change, if one is due.
-    pub(crate) fn reconfigure(&mut self, cx: &mut Context) {
-        if !cx.is_leader() {
+    pub(crate) fn reconfigure(&mut self, cx: &mut Context, me: &mut Member) {
+        if !me.is_leader() {
             return;
         }
         cx.timers
             .set(Timer::Reconfigure, cx.now + reconfiguration_period(cx));
-        let Some(current) = cx
-            .state
-            .engine()
-            .filter(|engine| engine.has_applied_configuration())
-            .map(|engine| engine.configuration().clone())
-        else {
-            return;
-        };
-        if self.changes.change.is_some() || current.is_joint() {
+        let is_stable = me.engine.has_applied_configuration() && !me.configuration().is_joint();
+        if self.changes.change.is_some() || !is_stable {
             return;
         }
-        let present = cx.present();
-        self.complete_changes(cx, &current, &present);
+        let present = me.present(cx);
+        self.complete_changes(cx, me, &present);
         // A change that currently lacks a quorum is rejected. It does not block the others, and is
         // retried on the next tick.
-        let with_voters = |voters: BTreeSet<MemberId>| {
-            let learners = current
-                .learners()
-                .filter(|learner| !voters.contains(learner));
-            let learners = learners.collect();
-            configuration(&current, &present, voters, learners)
-        };
-        let _changed = self.change_to(cx, self.next_learners(cx, &current, &present))
-            || self.change_to(cx, self.requested_change(cx, &current, &present))
-            || self.change_to(
-                cx,
-                self.next_voters(cx, &current, &present)
-                    .and_then(with_voters),
-            );
+        for plan in [
+            Self::next_learners,
+            Self::requested_change,
+            Self::voter_change,
+        ] {
+            let Some(next) = plan(self, cx, me, &present) else {
+                continue;
+            };
+            self.changes.next_change += 1;
+            let request = RequestId(self.changes.next_change << 1);
+            if me.engine.change(cx.now, request, next).is_ok() {
+                self.changes.change = Some(request);
+                return;
+            }
+        }
     }
 
     /// Whether a node is leaving and ready to be removed. An older node shows that only by its
     /// request.
-    pub(super) fn is_resigning(&self, cx: &Context, node: &NodeName) -> bool {
+    pub(super) fn is_resigning(&self, cx: &Context, me: &Member, node: &NodeName) -> bool {
         let requests = |pending: &PendingChange| {
             pending.is_resignation
                 && matches!(&pending.request, AdminRequest::RemoveVoter(voter) if voter == node)
         };
         if *node == cx.node {
-            return cx.state.is_resigning();
+            return me.is_resigning();
         }
         cx.peers.is_leaving(node)
             && (cx
@@ -159,20 +156,6 @@ impl VoterManager {
                 .details(node)
                 .is_some_and(|details| details.resigning)
                 || self.changes.admin_requests.iter().any(requests))
-    }
-
-    /// Starts a membership change. Returns false if there is none, or if it is rejected.
-    fn change_to(&mut self, cx: &mut Context, next: Option<Configuration>) -> bool {
-        let (Some(to), Some(engine)) = (next, cx.state.engine_mut()) else {
-            return false;
-        };
-        self.changes.next_change += 1;
-        let request = RequestId(self.changes.next_change << 1);
-        let started = engine.change(cx.now, request, to).is_ok();
-        if started {
-            self.changes.change = Some(request);
-        }
-        started
     }
 
     /// Handles an applied entry, which may complete the current change.
@@ -193,20 +176,18 @@ impl VoterManager {
 
     /// The next configuration that adds new nodes as learners, removes departed learners, and
     /// records the names of members that have moved.
-    fn next_learners(
-        &self,
-        cx: &Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
-    ) -> Option<Configuration> {
+    fn next_learners(&self, cx: &Context, me: &Member, present: &Present) -> Option<Configuration> {
+        let current = me.configuration();
         let mut learners: BTreeSet<MemberId> = current.learners().collect();
         learners.retain(|&learner| {
-            let Some(node) = cx.node_of(learner) else {
+            let Some(node) = me.node_of(cx, learner) else {
                 return true;
             };
-            let has_left =
-                self.is_resigning(cx, &node) || cx.is_leaving(&node) && !cx.peers.is_up(&node);
-            !has_left && cx.displaced_by(learner).is_none() && cx.downtime(&node) < LEARNER_TIMEOUT
+            let has_left = self.is_resigning(cx, me, &node)
+                || me.is_node_leaving(cx, &node) && !cx.peers.is_up(&node);
+            !has_left
+                && me.displaced_by(cx, learner).is_none()
+                && cx.downtime(&node, me.leader_since) < LEARNER_TIMEOUT
         });
         let capacity = cx.max_members.saturating_sub(current.voters().count());
         for &member in present.values() {
@@ -222,9 +203,10 @@ impl VoterManager {
     fn requested_change(
         &self,
         cx: &Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
+        me: &Member,
+        present: &Present,
     ) -> Option<Configuration> {
+        let current = me.configuration();
         let mut voters: BTreeSet<MemberId> = current.voters().collect();
         let mut learners: BTreeSet<MemberId> = current.learners().collect();
         for pending in self
@@ -237,7 +219,7 @@ impl VoterManager {
                 AdminRequest::AddVoter(node) => {
                     // A node that has taken a voter's name replaces that voter instead.
                     let is_ready = |member: &&MemberId| {
-                        cx.has_log(**member) && voter_on(cx, current, node).is_none()
+                        me.engine.has_log(**member) && voter_on(cx, me, node).is_none()
                     };
                     let Some(&member) = present.get(node).filter(is_ready) else {
                         continue;
@@ -246,7 +228,7 @@ impl VoterManager {
                     learners.remove(&member);
                 }
                 AdminRequest::RemoveVoter(node) => {
-                    let Some(voter) = voter_on(cx, current, node) else {
+                    let Some(voter) = voter_on(cx, me, node) else {
                         continue;
                     };
                     voters.remove(&voter);
@@ -259,13 +241,16 @@ impl VoterManager {
         None
     }
 
+    /// The next configuration that fills, replaces or removes voter slots.
+    fn voter_change(&self, cx: &Context, me: &Member, present: &Present) -> Option<Configuration> {
+        let (current, voters) = (me.configuration(), self.next_voters(cx, me, present)?);
+        let learners = &current.learners().collect::<BTreeSet<_>>() - &voters;
+        configuration(current, present, voters, learners)
+    }
+
     /// Replies to the admin requests that are complete or impossible.
-    fn complete_changes(
-        &mut self,
-        cx: &mut Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
-    ) {
+    fn complete_changes(&mut self, cx: &mut Context, me: &Member, present: &Present) {
+        let current = me.configuration();
         let done = Outcome::Done(cx.copy.applied);
         // Nodes that are about to join the Raft group.
         let joining: BTreeSet<NodeName> = cx
@@ -282,15 +267,16 @@ impl VoterManager {
                 } else {
                     cx.peers.member_of(node)
                 };
-                match member.filter(|&member| current.contains(member) && cx.is_leaving(node)) {
+                let is_leaving = me.is_node_leaving(cx, node);
+                match member.filter(|&member| current.contains(member) && is_leaving) {
                     None => Some(done),
-                    Some(member) if current.votes(member) && !self.has_stayer(cx, current) => {
+                    Some(member) if current.votes(member) && !self.has_stayer(cx, me) => {
                         Some(Outcome::Refused(RejectReason::LastVoter))
                     }
                     Some(member)
                         if current.votes(member)
-                            && self.eligible_learners(cx, current, present).is_empty()
-                            && full_stop::may_leave_with_vote(cx, current, node) =>
+                            && self.eligible_learners(cx, me, present).is_empty()
+                            && full_stop::may_leave_with_vote(cx, me, node) =>
                     {
                         Some(done)
                     }
@@ -301,7 +287,7 @@ impl VoterManager {
                 Some(Outcome::Refused(RejectReason::DeclinesVote))
             }
             AdminRequest::AddVoter(node) => {
-                match (present.get(node), voter_on(cx, current, node)) {
+                match (present.get(node), voter_on(cx, me, node)) {
                     (Some(member), Some(_)) if current.votes(*member) => Some(done),
                     // The node is down or cut off, but it is a voter in the configuration.
                     (None, Some(_)) => Some(done),
@@ -312,7 +298,7 @@ impl VoterManager {
                     (Some(_), _) => None,
                 }
             }
-            AdminRequest::RemoveVoter(node) => match voter_on(cx, current, node) {
+            AdminRequest::RemoveVoter(node) => match voter_on(cx, me, node) {
                 Some(_) if current.voters().count() == 1 => {
                     Some(Outcome::Refused(RejectReason::LastVoter))
                 }
@@ -344,7 +330,7 @@ impl VoterManager {
     }
 
     /// Whether any node that is not leaving votes, or could vote after catching up.
-    pub(crate) fn has_stayer(&self, cx: &Context, current: &Configuration) -> bool {
+    pub(crate) fn has_stayer(&self, cx: &Context, me: &Member) -> bool {
         let peers = cx.peers.present().filter(|(_, peer)| !peer.foreign);
         let peers =
             peers.filter_map(|(node, peer)| Some((node, peer.announcement.as_ref()?.member)));
@@ -352,7 +338,9 @@ impl VoterManager {
             // A node that is still looking for the Raft group does not say yet what it expects.
             let may_vote =
                 self.may_vote(cx, node, member) || cx.peers.expects(node) == Some(WAITING);
-            !cx.is_leaving(node) && !cx.declines_vote(node) && (current.votes(member) || may_vote)
+            !me.is_node_leaving(cx, node)
+                && !cx.declines_vote(node)
+                && (me.configuration().votes(member) || may_vote)
         })
     }
 
@@ -370,7 +358,7 @@ fn reconfiguration_period(cx: &Context) -> Duration {
 
 fn configuration(
     current: &Configuration,
-    present: &BTreeMap<NodeName, MemberId>,
+    present: &Present,
     voters: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
 ) -> Option<Configuration> {
@@ -383,8 +371,8 @@ fn configuration(
 }
 
 /// The voter on a node, if there is one.
-fn voter_on(cx: &Context, current: &Configuration, node: &NodeName) -> Option<MemberId> {
-    current
+fn voter_on(cx: &Context, me: &Member, node: &NodeName) -> Option<MemberId> {
+    me.configuration()
         .voters()
-        .find(|&voter| cx.node_of(voter).as_ref() == Some(node))
+        .find(|&voter| me.node_of(cx, voter).as_ref() == Some(node))
 }

@@ -18,7 +18,7 @@
 //!
 //! [`Upkeep::replace_after`]: crate::leadership::group::Upkeep::replace_after
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
@@ -26,7 +26,9 @@ use super::selection::{Candidate, Seniority, select};
 use super::{VoterManager, full_stop, probation};
 use crate::identity::NodeName;
 use crate::leadership::group::config::{Stored, Voters};
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::AdminRequest;
+use crate::leadership::group::roster::Present;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::consensus::Consensus;
@@ -65,23 +67,22 @@ impl VoterManager {
     pub(super) fn next_voters(
         &self,
         cx: &Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
+        me: &Member,
+        present: &Present,
     ) -> Option<BTreeSet<MemberId>> {
+        let current = me.configuration();
         let gives_up_vote = |&voter: &MemberId| {
-            let node = cx.node_of(voter);
-            node.is_some_and(|node| self.is_resigning(cx, &node) || declines_vote(cx, &node))
+            let node = me.node_of(cx, voter);
+            node.is_some_and(|node| self.is_resigning(cx, me, &node) || declines_vote(cx, &node))
         };
         let (outgoing, staying): (BTreeSet<_>, _) = current.voters().partition(gives_up_vote);
-        let mut learners = self.eligible_learners(cx, current, present);
-        learners.retain(|&learner| cx.has_log(learner));
+        let mut learners = self.eligible_learners(cx, me, present);
+        learners.retain(|&learner| me.engine.has_log(learner));
         let voters = match cx.voters {
-            Voters::Named(_) => next_named(cx, staying, learners, outgoing.len()),
-            Voters::Expect(_) => next_expected(cx, staying, learners, !outgoing.is_empty()),
+            Voters::Named(_) => next_named(cx, me, staying, learners, outgoing.len()),
+            Voters::Expect(_) => next_expected(cx, me, staying, learners, !outgoing.is_empty()),
         };
-        if voters.len() < current.voters().count()
-            && full_stop::defers_removal(cx, current, &outgoing)
-        {
+        if voters.len() < current.voters().count() && full_stop::defers_removal(cx, me, &outgoing) {
             return None;
         }
         // If all nodes stop, each keeps its vote for when they return.
@@ -92,12 +93,12 @@ impl VoterManager {
     pub(super) fn eligible_learners(
         &self,
         cx: &Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
+        me: &Member,
+        present: &Present,
     ) -> BTreeSet<MemberId> {
-        let eligible = present
-            .iter()
-            .filter(|&(node, &member)| !current.votes(member) && self.may_vote(cx, node, member));
+        let eligible = present.iter().filter(|&(node, &member)| {
+            !me.configuration().votes(member) && self.may_vote(cx, node, member)
+        });
         eligible.map(|(_, &member)| member).collect()
     }
 
@@ -116,25 +117,22 @@ impl VoterManager {
     }
 
     /// Whether the group would have more voters if all its learners had caught up.
-    pub(crate) fn has_vacancy(&self, cx: &Context, current: &Configuration) -> bool {
-        let voters: BTreeSet<MemberId> = current.voters().collect();
+    pub(crate) fn has_vacancy(&self, cx: &Context, me: &Member) -> bool {
+        let voters: BTreeSet<MemberId> = me.configuration().voters().collect();
         if voters.len() >= *cx.voter_range().end() {
             return false;
         }
-        let learners = self.eligible_learners(cx, current, &cx.present());
-        select_proven(cx, &voters, &learners, cx.voter_range(), false).len() > voters.len()
+        let learners = self.eligible_learners(cx, me, &me.present(cx));
+        select_proven(cx, me, &voters, &learners, cx.voter_range(), false).len() > voters.len()
     }
 
     /// Requests this node's promotion, if it wants a vote and a voter slot is vacant.
-    pub(crate) fn request_promotion(&mut self, cx: &mut Context) {
-        let Some(engine) = cx.state.engine() else {
-            return;
-        };
-        let configuration = engine.configuration();
+    pub(crate) fn request_promotion(&mut self, cx: &mut Context, me: &mut Member) {
+        let configuration = me.configuration();
         let voters = configuration.voters().count();
         let free = match &cx.voters {
             Voters::Named(names) => voters < names.len(),
-            Voters::Expect(_) if self.wants_vote && self.has_vacancy(cx, configuration) => {
+            Voters::Expect(_) if self.wants_vote && self.has_vacancy(cx, me) => {
                 let vacant = *self.vacant.get_or_insert(cx.now);
                 // Stagger the learners' requests, so that one vacant slot gets one voter.
                 let before = configuration.learners().filter(|learner| {
@@ -152,32 +150,35 @@ impl VoterManager {
         self.wants_vote &= !configuration.votes(cx.member);
         if self.wants_vote
             && free
-            && !cx.state.is_leaving()
+            && !me.is_leaving()
             && !cx.policy.declines_vote
             && !self.admin_requests.change_vote_of(&cx.node)
         {
             let request = AdminRequest::AddVoter(cx.node.clone());
-            self.submit(cx, None, cx.now + PROMOTION_TIMEOUT, request);
+            self.submit(cx, Some(me), None, cx.now + PROMOTION_TIMEOUT, request);
         }
     }
 
     /// Records the current voters, without checking for demotions.
-    pub(crate) fn record_voters(&mut self, cx: &Context) {
-        if let Some(engine) = cx.state.engine() {
-            self.changes.last_voters = engine.configuration().voters().collect();
-        }
+    pub(crate) fn record_voters(&mut self, me: &Member) {
+        self.changes.last_voters = me.configuration().voters().collect();
     }
 
     /// Records the members demoted by an admin request, as each configuration is applied. Runs on
     /// every node, because the leader may have demoted itself.
-    pub(crate) fn record_demotions(&mut self, cx: &Context, configuration: &Configuration) {
+    pub(crate) fn record_demotions(
+        &mut self,
+        cx: &Context,
+        me: &Member,
+        configuration: &Configuration,
+    ) {
         if configuration.is_joint() {
             return;
         }
         let voters: BTreeSet<MemberId> = configuration.voters().collect();
         let before = core::mem::replace(&mut self.changes.last_voters, voters);
         let is_staying = |member| {
-            !cx.node_of(member)
+            !me.node_of(cx, member)
                 .is_some_and(|node| cx.peers.is_leaving(&node))
         };
         let removed = before
@@ -190,9 +191,9 @@ impl VoterManager {
     }
 
     /// Checks whether a membership change is due, and whether this node should request promotion.
-    pub(crate) fn maintain_voters(&mut self, cx: &mut Context) {
-        self.request_promotion(cx);
-        if cx.is_leader() {
+    pub(crate) fn maintain_voters(&mut self, cx: &mut Context, me: &mut Member) {
+        self.request_promotion(cx, me);
+        if me.is_leader() {
             cx.timers.set_if_earlier(Timer::Reconfigure, cx.now);
         }
     }
@@ -207,23 +208,24 @@ fn declines_vote(cx: &Context, node: &NodeName) -> bool {
 /// because a takeover removed it.
 fn next_named(
     cx: &Context,
+    me: &Member,
     mut voters: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
     vacated: usize,
 ) -> BTreeSet<MemberId> {
     for voter in voters.clone() {
-        let is_ready = |member: &MemberId| voters.contains(member) || cx.has_log(*member);
-        if let Some(member) = cx.displaced_by(voter).filter(is_ready) {
+        let is_ready = |member: &MemberId| voters.contains(member) || me.engine.has_log(*member);
+        if let Some(member) = me.displaced_by(cx, voter).filter(is_ready) {
             voters.remove(&voter);
             voters.insert(member);
         }
     }
     let successors = voters.len() + vacated;
     for learner in learners {
-        let is_silent = cx
-            .node_of(learner)
+        let is_silent = me
+            .node_of(cx, learner)
             .is_some_and(|node| cx.peers.may_never_request_vote(&node));
-        let is_unasked = is_silent || cx.allows_takeover();
+        let is_unasked = is_silent || me.allows_takeover(cx);
         if voters.len() < successors || is_unasked && voters.len() < *cx.voter_range().end() {
             voters.insert(learner);
         }
@@ -234,6 +236,7 @@ fn next_named(
 /// Selects the voters among those that stay and the caught-up learners.
 fn next_expected(
     cx: &Context,
+    me: &Member,
     staying: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
     has_outgoing: bool,
@@ -243,28 +246,23 @@ fn next_expected(
         false => cx.maintenance.replace_after,
     };
     let is_lost = |&voter: &MemberId| {
-        let details = cx.node_of(voter).and_then(|node| cx.peers.details(&node));
+        let details = me
+            .node_of(cx, voter)
+            .and_then(|node| cx.peers.details(&node));
         let is_diskless = details.is_some_and(|details| !details.durable);
         let timeout = match is_diskless && cx.range_start().is_some() {
             true => timeout.min(DISKLESS_TIMEOUT),
             false => timeout,
         };
-        silence(cx, voter) >= timeout || cx.displaced_by(voter).is_some()
+        silence(cx, me, voter) >= timeout || me.displaced_by(cx, voter).is_some()
     };
     let (mut lost, kept): (BTreeSet<_>, _) = staying.iter().copied().partition(is_lost);
     let (min, max) = cx.voter_range().into_inner();
     // An operator may have added voters beyond the maximum.
-    let select = |kept| {
-        select_proven(
-            cx,
-            kept,
-            &learners,
-            min..=max.max(staying.len()),
-            has_outgoing,
-        )
-    };
+    let count = min..=max.max(staying.len());
+    let select = |kept| select_proven(cx, me, kept, &learners, count.clone(), has_outgoing);
     let mut voters = select(&kept);
-    let (living, dead): (BTreeSet<_>, _) = kept.iter().partition(|&&voter| is_up(cx, voter));
+    let (living, dead): (BTreeSet<_>, _) = kept.iter().partition(|&&voter| is_up(cx, me, voter));
     if !living.is_subset(&voters)
         && !dead.is_disjoint(&voters)
         && !cx.mutations.contains(Mutation::ZonesBeforeLiveness)
@@ -272,11 +270,11 @@ fn next_expected(
         voters = select(&living);
         lost.extend(dead);
     }
-    let floor = min_voters(cx).clamp(min, max).min(staying.len());
+    let floor = min_voters(cx, me).clamp(min, max).min(staying.len());
     voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
 
     // Voters that are down must not outnumber the rest once the outgoing ones have gone.
-    let is_up = |voter: &MemberId| is_up(cx, *voter);
+    let is_up = |voter: &MemberId| is_up(cx, me, *voter);
     if has_outgoing && 2 * voters.iter().copied().filter(is_up).count() <= voters.len() {
         voters.retain(is_up);
     }
@@ -286,6 +284,7 @@ fn next_expected(
 /// Selects the voters, without the candidates whose probation would put the quorum at risk.
 fn select_proven(
     cx: &Context,
+    me: &Member,
     voters: &BTreeSet<MemberId>,
     learners: &BTreeSet<MemberId>,
     count: RangeInclusive<usize>,
@@ -293,8 +292,8 @@ fn select_proven(
 ) -> BTreeSet<MemberId> {
     let (mut voters, mut learners) = (voters.clone(), learners.clone());
     loop {
-        let selected = select(candidates(cx, &voters, &learners), count.clone());
-        let Some(weakest) = probation::weakest(cx, &selected, &voters, has_outgoing) else {
+        let selected = select(candidates(cx, me, &voters, &learners), count.clone());
+        let Some(weakest) = probation::weakest(cx, me, &selected, &voters, has_outgoing) else {
             return selected;
         };
         voters.remove(&weakest);
@@ -303,32 +302,33 @@ fn select_proven(
 }
 
 /// The fewest voters that survive the loss of one.
-pub(super) fn min_voters(cx: &Context) -> usize {
+pub(super) fn min_voters(cx: &Context, me: &Member) -> usize {
     // One of a pair can take over from the other.
-    MIN_SHRUNK_VOTERS - usize::from(cx.allows_takeover())
+    MIN_SHRUNK_VOTERS - usize::from(me.allows_takeover(cx))
 }
 
 /// Whether a member is connected, and replies to this leader.
-pub(super) fn is_up(cx: &Context, member: MemberId) -> bool {
-    cx.is_connected(member) && is_replying(cx, member)
+pub(super) fn is_up(cx: &Context, me: &Member, member: MemberId) -> bool {
+    cx.is_connected(member) && is_replying(cx, me, member)
 }
 
-pub(super) fn is_replying(cx: &Context, member: MemberId) -> bool {
-    silence(cx, member) < cx.timing.election.times(2)
+pub(super) fn is_replying(cx: &Context, me: &Member, member: MemberId) -> bool {
+    silence(cx, me, member) < cx.timing.election.times(2)
 }
 
 /// Whether a member has replied to this leader. A new one has no evidence about any member.
-pub(super) fn has_replied(cx: &Context, member: MemberId) -> bool {
-    member == cx.member || last_reply(cx, member).is_some()
+pub(super) fn has_replied(cx: &Context, me: &Member, member: MemberId) -> bool {
+    member == cx.member || last_reply(me, member).is_some()
 }
 
 fn candidates<'a>(
     cx: &'a Context,
+    me: &Member,
     voters: &BTreeSet<MemberId>,
     learners: &BTreeSet<MemberId>,
 ) -> Vec<Candidate<'a>> {
     let candidate = |&member: &MemberId| {
-        let node = cx.node_of(member)?;
+        let node = me.node_of(cx, member)?;
         Some(Candidate {
             member,
             zone: cx
@@ -351,15 +351,15 @@ fn candidates<'a>(
 
 /// How long this leader has had no reply from a member. Its node may be connected all the same, if
 /// its disk failed.
-fn silence(cx: &Context, member: MemberId) -> Duration {
+fn silence(cx: &Context, me: &Member, member: MemberId) -> Duration {
     if member == cx.member {
         return Duration::ZERO;
     }
-    let last_contact = last_reply(cx, member).unwrap_or_default();
+    let last_contact = last_reply(me, member).unwrap_or_default();
     // A new leader has not heard from any member yet.
-    cx.now.since(last_contact.max(cx.leader_since()))
+    cx.now.since(last_contact.max(me.leader_since))
 }
 
-fn last_reply(cx: &Context, member: MemberId) -> Option<Instant> {
-    cx.state.engine()?.progress(member)?.heard
+fn last_reply(me: &Member, member: MemberId) -> Option<Instant> {
+    me.engine.progress(member)?.heard
 }

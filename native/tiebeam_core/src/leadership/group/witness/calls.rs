@@ -5,6 +5,7 @@ use alloc::string::String;
 use super::Seen;
 use super::record::Record;
 use crate::diagnostic::Diagnostic;
+use crate::leadership::group::state::State;
 use crate::leadership::group::{Group, Timer};
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -241,7 +242,8 @@ impl Group {
         let Some(error) = self.calls().and_then(|calls| calls.failed(now, reason)) else {
             return;
         };
-        let lease = self.cx.service_limit().map(|until| until.since(now));
+        let limit = self.cx.service_limit(self.state.group());
+        let lease = limit.map(|until| until.since(now));
         let lease = lease.filter(|&lease| lease > Duration::ZERO);
         self.cx.log(Diagnostic::WitnessUnavailable { error, lease });
     }
@@ -263,8 +265,10 @@ impl Group {
             self.on_witness_failure("no reply in time");
         }
         let has_write = self.next_record().is_some();
-        let is_waiting =
-            self.cx.state.group().is_none() || !self.cx.may_serve() || self.cx.is_contesting();
+        let limit = self.cx.service_limit(self.state.group());
+        let is_waiting = self.state.group().is_none()
+            || limit.is_some_and(|until| until <= now)
+            || matches!(&self.state, State::Member(me) if me.is_contesting(&self.cx));
         let Some(calls) = self.calls().filter(|calls| calls.pending.is_none()) else {
             return;
         };

@@ -15,9 +15,11 @@ use super::record::Record;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::backup::is_application_key;
+use crate::leadership::group::Context;
+use crate::leadership::group::announcement::Reply;
+use crate::leadership::group::life_cycle::Flow;
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Rank;
-use crate::leadership::group::state::State;
-use crate::leadership::group::{Context, Group};
 use crate::leadership::machine::{Change, MAX_TOKEN};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::RaftTerm;
@@ -59,119 +61,97 @@ impl Branch {
     }
 }
 
-impl Context {
+impl Member {
     /// The term in which this node has the leader lease.
-    fn leased_term(&self) -> Option<RaftTerm> {
-        let is_enabled = !self.mutations.contains(Mutation::ForkPersists);
-        self.state
-            .engine()?
-            .token(self.now)
-            .filter(|_| self.is_witnessed() && is_enabled)
+    pub(crate) fn leased_term(&self, cx: &Context) -> Option<RaftTerm> {
+        let is_enabled = !cx.mutations.contains(Mutation::ForkPersists);
+        self.engine
+            .token(cx.now)
+            .filter(|_| self.is_witnessed(cx) && is_enabled)
     }
 
-    /// See [`Extension::branch`](crate::leadership::group::message::Extension::branch).
-    pub(crate) fn announced_branch(&self) -> Option<RaftTerm> {
-        match &self.state {
-            State::Yielded(yielded) => yielded.branch,
-            _ => self.leased_term().filter(|_| self.may_serve()),
-        }
-    }
-
-    pub(crate) fn has_lost_fork(&self) -> bool {
-        matches!(&self.state, State::Yielded(yielded) if yielded.branch.is_some())
-    }
-
-    pub(super) fn is_contesting(&self) -> bool {
-        (self.state.member()).is_some_and(|member| member.branch.recent_contests(self.now) > 0)
+    pub(super) fn is_contesting(&self, cx: &Context) -> bool {
+        self.branch.recent_contests(cx.now) > 0
     }
 
     /// Whether this node leads, and a record of its group names only voters that it does not have.
-    pub(super) fn is_of_other_branch(&self, record: &Record) -> bool {
-        let Some(engine) = self.state.engine().filter(|_| self.leased_term().is_some()) else {
-            return false;
-        };
+    pub(super) fn is_of_other_branch(&self, cx: &Context, record: &Record) -> bool {
         let mut named = record.voters.iter().chain(&record.taker);
-        !record.voters.is_empty() && !named.any(|&voter| engine.configuration().votes(voter))
+        self.leased_term(cx).is_some()
+            && !record.voters.is_empty()
+            && !named.any(|&voter| self.configuration().votes(voter))
     }
 
     /// Records when the leader lease of a term begins.
-    pub(super) fn review_branch(&mut self) {
-        let (Some(term), now) = (self.leased_term(), self.now) else {
-            return;
-        };
-        if let Some(member) = self.state.member_mut()
-            && member.branch.leased.is_none_or(|(known, _)| known != term)
+    pub(super) fn review_branch(&mut self, cx: &mut Context) {
+        if let Some(term) = self.leased_term(cx)
+            && self.branch.leased.is_none_or(|(known, _)| known != term)
         {
-            member.branch.leased = Some((term, now));
-            if self.is_contesting() {
-                self.announce_to_all();
+            self.branch.leased = Some((term, cx.now));
+            if self.is_contesting(cx) {
+                self.announce_to_all(cx);
             }
         }
     }
-}
 
-impl Group {
     /// Checks whether the latest announcement of a peer shows a fork.
-    pub(crate) fn check_branch(&mut self, from: &NodeName) {
-        let cx = &mut self.cx;
-        let (Some(member), Some(witness), Some(peer)) =
-            (cx.state.member(), &cx.witness, cx.peers.get(from))
-        else {
-            return;
+    pub(crate) fn check_branch(&mut self, cx: &mut Context, from: &NodeName) -> Flow {
+        let (Some(witness), Some(peer)) = (&cx.witness, cx.peers.get(from)) else {
+            return Flow::Continue(());
         };
         let branch = peer.details().and_then(|details| details.extension.branch);
-        let Some(term) = branch.filter(|_| peer.group() == Some(member.record.group)) else {
-            return;
+        let Some(term) = branch.filter(|_| peer.group() == Some(self.record.group)) else {
+            return Flow::Continue(());
         };
         if peer.has_lost_fork() {
-            if cx.leader().is_some_and(|(_, leader)| leader == *from) {
-                self.lose_fork(from, term);
+            if self.leader(cx).is_some_and(|(_, leader)| leader == *from) {
+                return self.lose_fork(cx, from, term);
             }
-            return;
+            return Flow::Continue(());
         }
         let Some((_, since)) =
-            (member.branch.leased).filter(|&(own, _)| cx.leased_term() == Some(own))
+            (self.branch.leased).filter(|&(own, _)| self.leased_term(cx) == Some(own))
         else {
-            return;
+            return Flow::Continue(());
         };
         // The peer had its lease after it received this stamp, and so while this node had its own.
         let echo = peer.lease_offer().and_then(|offer| offer.echo);
-        match echo.is_some_and(|echo| echo.instance == witness.instance && echo.at >= since) {
-            true => self.on_other_branch(from, term),
-            false => cx.request_announcement(from),
+        if echo.is_some_and(|echo| echo.instance == witness.instance && echo.at >= since) {
+            return self.on_other_branch(cx, from, term);
         }
+        self.announce(cx, from, Reply::Always);
+        Flow::Continue(())
     }
 
     /// Handles a sign that `node` leads another branch in `term`.
-    pub(super) fn on_other_branch(&mut self, node: &NodeName, term: RaftTerm) {
-        let cx = &mut self.cx;
-        let (Some(own), Some(member)) = (
-            cx.leased_term().filter(|&own| own <= term),
-            cx.state.member_mut(),
-        ) else {
-            return;
+    pub(super) fn on_other_branch(
+        &mut self,
+        cx: &mut Context,
+        node: &NodeName,
+        term: RaftTerm,
+    ) -> Flow {
+        let Some(own) = self.leased_term(cx).filter(|&own| own <= term) else {
+            return Flow::Continue(());
         };
-        let contests = member.branch.recent_contests(cx.now);
-        let allowed = if member.branch.is_unchanged { 1 } else { 2 };
+        let contests = self.branch.recent_contests(cx.now);
+        let allowed = if self.branch.is_unchanged { 1 } else { 2 };
         if own < term && contests >= allowed {
-            return self.lose_fork(node, own);
+            return self.lose_fork(cx, node, own);
         }
-        member.branch.contests = Some((contests.saturating_add(1), cx.now));
-        member.engine.advance_term(
-            term.saturating_add(cx.random.below(TERM_SPREAD))
-                .min(MAX_TOKEN),
-        );
+        self.branch.contests = Some((contests.saturating_add(1), cx.now));
+        let next = term.saturating_add(cx.random.below(TERM_SPREAD));
+        self.engine.advance_term(next.min(MAX_TOKEN));
+        Flow::Continue(())
     }
 
-    fn lose_fork(&mut self, node: &NodeName, term: RaftTerm) {
-        let cx = &mut self.cx;
-        let is_unchanged = (cx.state.member()).is_some_and(|member| member.branch.is_unchanged)
-            || cx.mutations.contains(Mutation::ForkDropsWrites);
+    fn lose_fork(&self, cx: &mut Context, node: &NodeName, term: RaftTerm) -> Flow {
+        let is_unchanged =
+            self.branch.is_unchanged || cx.mutations.contains(Mutation::ForkDropsWrites);
         let rank = Rank {
-            has_keys: !is_unchanged && cx.holds_application_keys(),
+            has_keys: !is_unchanged && self.holds_application_keys(cx),
             ..Rank::default()
         };
         cx.log(Diagnostic::GroupForked(node.clone()));
-        self.yield_group(vec![node.clone()], rank, Some(term));
+        self.yield_group(cx, vec![node.clone()], rank, Some(term))
     }
 }

@@ -3,8 +3,8 @@
 use super::Witness;
 use super::record::Record;
 use crate::identity::NodeName;
-use crate::leadership::group::Context;
-use crate::leadership::raft::configuration::Configuration;
+use crate::leadership::group::member::Member;
+use crate::leadership::group::{Context, Group};
 use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::mutation::Mutation;
 
@@ -46,13 +46,6 @@ impl Context {
         self.witness.as_ref().and_then(Witness::record).is_some() && self.may_propose()
     }
 
-    /// Whether this node has no Raft group, and the one that has the record seems to be lost. That
-    /// is no proof, as its members may only have lost the witness.
-    pub(crate) fn awaits_lost_group(&self) -> bool {
-        let is_abandoned = |witness: &Witness| witness.is_abandoned(self.state.since());
-        self.state.stage().is_some() && self.witness.as_ref().is_some_and(is_abandoned)
-    }
-
     /// Returns whether a node may be an initial voter beside this one. They must agree on whether
     /// there is a witness, which decides their first tokens.
     pub(crate) fn accepts_initial_voter(&mut self, node: &NodeName) -> bool {
@@ -69,16 +62,27 @@ impl Context {
         }
         has_witness == self.witness.is_some()
     }
+}
 
+impl Member {
     /// Whether one voter of a pair can take over from the other.
-    pub(crate) fn allows_takeover(&self) -> bool {
-        self.is_witnessed()
+    pub(crate) fn allows_takeover(&self, cx: &Context) -> bool {
+        self.is_witnessed(cx)
     }
 
     /// Whether the other voter of a pair may have taken over, which only the witness knows.
-    pub(crate) fn may_be_deposed(&self, configuration: &Configuration) -> bool {
-        self.needs_witness()
-            && configuration.has_pair()
-            && !self.mutations.contains(Mutation::LostPeerBypassesWitness)
+    pub(crate) fn may_be_deposed(&self, cx: &Context) -> bool {
+        cx.needs_witness(Some(self.group()))
+            && self.configuration().has_pair()
+            && !cx.mutations.contains(Mutation::LostPeerBypassesWitness)
+    }
+}
+
+impl Group {
+    /// Whether this node has no Raft group, and the one that has the record seems to be lost. That
+    /// is no proof, as its members may only have lost the witness.
+    pub(crate) fn awaits_lost_group(&self) -> bool {
+        let is_abandoned = |witness: &Witness| witness.is_abandoned(self.state.since());
+        self.state.stage().is_some() && self.cx.witness.as_ref().is_some_and(is_abandoned)
     }
 }

@@ -6,8 +6,10 @@
 
 use super::calls::POLL_INTERVAL;
 use super::{Seen, Witness, minus};
+use crate::identity::NodeName;
 use crate::leadership::group::Context;
 use crate::leadership::group::bootstrap::succeeds;
+use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Announce;
 use crate::leadership::group::peers::Peer;
 use crate::leadership::raft::mutation::Mutation;
@@ -67,6 +69,14 @@ impl Lease {
             *self = Self::default();
         }
         self.group = group;
+    }
+
+    /// The binding and the end of the lease, for a node that acts for `group`.
+    fn of(&self, group: Option<u64>) -> (Binding, Instant) {
+        match group == Some(self.group) {
+            true => (self.binding, self.until),
+            false => (Binding::Unknown, Instant::ZERO),
+        }
     }
 }
 
@@ -137,12 +147,6 @@ impl Witness {
 }
 
 impl Context {
-    /// `None` without a witness, or outside a Raft group.
-    pub(super) fn binding(&self) -> Option<Binding> {
-        let lease = &self.witness.as_ref()?.lease;
-        (self.state.group() == Some(lease.group)).then_some(lease.binding)
-    }
-
     /// Records that this node's engine starts in `group`.
     pub(crate) fn enter_witnessed_group(&mut self, group: u64, engine: &mut Replica) {
         if let Some(witness) = &mut self.witness {
@@ -152,45 +156,32 @@ impl Context {
     }
 
     /// Whether this node has a witness, and its Raft group may depend on it.
-    pub(super) fn needs_witness(&self) -> bool {
-        self.witness.is_some() && self.binding() != Some(Binding::Exempt)
+    pub(super) fn needs_witness(&self, group: Option<u64>) -> bool {
+        (self.witness.as_ref()).is_some_and(|witness| witness.lease.of(group).0 != Binding::Exempt)
     }
 
     /// Until when a leader may renew a session with this TTL. `None` if there is no limit.
-    fn serves_until(&self, session_ttl: Duration) -> Option<Instant> {
-        let witness = self.witness.as_ref().filter(|_| self.needs_witness())?;
-        let until = self
-            .binding()
-            .map_or(Instant::ZERO, |_| witness.lease.until);
+    fn serves_until(&self, group: Option<u64>, session_ttl: Duration) -> Option<Instant> {
+        let witness = self.witness.as_ref()?;
+        let (binding, until) = witness.lease.of(group);
         let margin = match self.mutations.contains(Mutation::SessionOutlastsWitness) {
             true => Duration::ZERO,
             false => witness.session_ttl.max(session_ttl),
         };
-        (!self.mutations.contains(Mutation::ServesWithoutWitness))
+        (binding != Binding::Exempt && !self.mutations.contains(Mutation::ServesWithoutWitness))
             .then(|| Instant::ZERO + minus(until.since(Instant::ZERO), margin))
     }
 
     /// Until when a leader may serve. `None` if there is no limit.
-    pub(crate) fn service_limit(&self) -> Option<Instant> {
-        self.serves_until(Duration::ZERO)
+    pub(crate) fn service_limit(&self, group: Option<u64>) -> Option<Instant> {
+        self.serves_until(group, Duration::ZERO)
     }
 
-    /// Whether the witness lets a leader accept commands and reads.
-    pub(crate) fn may_serve(&self) -> bool {
-        self.may_open_session(Duration::ZERO)
-    }
-
-    pub(crate) fn may_open_session(&self, ttl: Duration) -> bool {
-        self.serves_until(ttl).is_none_or(|until| self.now < until)
-    }
-
-    pub(crate) fn lease_offer(&self, receiver: Option<&Peer>) -> Option<LeaseOffer> {
-        let witness = self.witness.as_ref()?;
-        let until = self
-            .binding()
-            .map_or(Instant::ZERO, |_| witness.lease.until);
+    pub(crate) fn lease_offer(&self, group: Option<u64>, to: &NodeName) -> Option<LeaseOffer> {
+        let (witness, receiver) = (self.witness.as_ref()?, self.peers.get(to));
+        let (binding, until) = witness.lease.of(group);
         Some(LeaseOffer {
-            binding: self.binding().unwrap_or_default(),
+            binding,
             sent: Stamp {
                 instance: witness.instance,
                 at: self.now,
@@ -202,8 +193,8 @@ impl Context {
 
     /// Learns from a member of this node's Raft group, or of the one that it is about to join.
     /// Returns whether that binds the group.
-    pub(crate) fn accept_lease_offer(&mut self, announce: &Announce) -> bool {
-        let (own, now) = (self.state.group(), self.now);
+    pub(crate) fn accept_lease_offer(&mut self, own: Option<u64>, announce: &Announce) -> bool {
+        let now = self.now;
         let record = announce.record.as_ref().filter(|record| record.agreed);
         let group = record.map(|record| record.group);
         let group = group.filter(|&group| own.is_none_or(|own| own == group));
@@ -236,13 +227,31 @@ impl Context {
         witness.lease.binding = before.max(binding);
         binding == Binding::Bound && before != binding
     }
+}
+
+impl Member {
+    /// Whether this node's Raft group is known to have the record.
+    pub(super) fn is_witnessed(&self, cx: &Context) -> bool {
+        let group = Some(self.group());
+        (cx.witness.as_ref()).is_some_and(|witness| witness.lease.of(group).0 == Binding::Bound)
+    }
+
+    /// Whether the witness lets a leader accept commands and reads.
+    pub(crate) fn may_serve(&self, cx: &Context) -> bool {
+        self.may_open_session(cx, Duration::ZERO)
+    }
+
+    pub(crate) fn may_open_session(&self, cx: &Context, ttl: Duration) -> bool {
+        cx.serves_until(Some(self.group()), ttl)
+            .is_none_or(|until| cx.now < until)
+    }
 
     /// Whether this node's Raft group must yield to another that it has met. `None` unless all
     /// of them depend on the witness.
-    pub(crate) fn yields_to_witnessed_group(&self) -> Option<bool> {
-        let witness = self.witness.as_ref().filter(|_| self.needs_witness())?;
-        let (group, mut has_rival) = (self.state.group()?, false);
-        for (_, peer) in self.peers.announcements().filter(|(_, peer)| peer.foreign) {
+    pub(crate) fn yields_to_witnessed_group(&self, cx: &Context) -> Option<bool> {
+        let (group, mut has_rival) = (self.group(), false);
+        let witness = (cx.witness.as_ref()).filter(|_| cx.needs_witness(Some(group)))?;
+        for (_, peer) in cx.peers.announcements().filter(|(_, peer)| peer.foreign) {
             let offer = peer
                 .lease_offer()
                 .filter(|offer| offer.binding != Binding::Exempt)?;
@@ -250,7 +259,7 @@ impl Context {
             let is_predecessor = peer.group().is_some_and(|other| succeeds(group, other));
             has_rival |= offer.remaining > Duration::ZERO && !is_predecessor;
         }
-        Some(has_rival && !witness.has_lease(group, self.now))
+        Some(has_rival && !witness.has_lease(group, cx.now))
     }
 }
 

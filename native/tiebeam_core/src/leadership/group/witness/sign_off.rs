@@ -8,6 +8,7 @@ use super::lease::with_drift;
 use super::record::Record;
 use super::rules::set_voters;
 use crate::leadership::group::config::Founding;
+use crate::leadership::group::member::Member;
 use crate::leadership::group::report::Stopped;
 use crate::leadership::group::state::State;
 use crate::leadership::group::{Context, Group};
@@ -33,38 +34,9 @@ pub(crate) struct SignOff {
 }
 
 impl Context {
-    /// Starts to sign off, if this leaving node takes its vote and its data with it.
-    pub(crate) fn start_sign_off(&mut self) -> Option<SignOff> {
-        let is_gone = self.is_witnessed() && !self.maintenance.durable;
-        let tokens = self.highest_token();
-        let (witness, member) = (self.witness.as_mut()?, self.state.member()?);
-        let configuration = member.engine.configuration();
-        if !is_gone
-            || !configuration.votes(self.member)
-            || configuration.is_joint()
-            || witness.calls.error.is_some()
-        {
-            return None;
-        }
-        // Only a sole voter knows of every session.
-        let is_idle =
-            configuration.voters().count() == 1 && self.copy.machine.sessions().count() == 0;
-        witness.calls.read(self.now);
-        Some(SignOff {
-            record: member.record.clone(),
-            has_resigned: self.state.is_resigning(),
-            voters: configuration.voters().collect(),
-            tokens,
-            ttl: match is_idle {
-                true => Duration::ZERO,
-                false => with_drift(witness.session_ttl),
-            },
-            until: self.now + TIMEOUT,
-        })
-    }
-
     pub(super) fn sign_off_record(&self, sign_off: &SignOff, seen: &Seen) -> Option<Record> {
-        let mut next = self.renewed(seen, self.own_record()?.group, Duration::ZERO);
+        let group = self.record_of(sign_off.record.group)?.group;
+        let mut next = self.renewed(seen, group, Duration::ZERO);
         next.tokens = next.tokens.max(sign_off.tokens).min(MAX_TOKEN);
         set_voters(&mut next, sign_off.voters.iter().copied());
         let is_new = next.stopped.insert(self.member);
@@ -77,12 +49,43 @@ impl Context {
 
 impl Group {
     pub(super) fn finish_sign_off(&mut self) {
-        if let (State::SigningOff(sign_off), Some(witness)) = (&self.cx.state, &self.cx.witness)
+        if let (State::SigningOff(sign_off), Some(witness)) = (&self.state, &self.cx.witness)
             && (self.cx.now >= sign_off.until
                 || witness.calls.error.is_some()
                 || self.next_record().is_none())
         {
             self.stop(Stopped::Left);
         }
+    }
+}
+
+impl Member {
+    /// Starts to sign off, if this leaving node takes its vote and its data with it.
+    pub(crate) fn start_sign_off(&self, cx: &mut Context) -> Option<SignOff> {
+        let is_gone = self.is_witnessed(cx) && !cx.maintenance.durable;
+        let tokens = self.highest_token(cx);
+        let (witness, configuration) = (cx.witness.as_mut()?, self.configuration());
+        if !is_gone
+            || !configuration.votes(cx.member)
+            || configuration.is_joint()
+            || witness.calls.error.is_some()
+        {
+            return None;
+        }
+        // Only a sole voter knows of every session.
+        let is_idle =
+            configuration.voters().count() == 1 && cx.copy.machine.sessions().count() == 0;
+        witness.calls.read(cx.now);
+        Some(SignOff {
+            record: self.record.clone(),
+            has_resigned: self.is_resigning(),
+            voters: configuration.voters().collect(),
+            tokens,
+            ttl: match is_idle {
+                true => Duration::ZERO,
+                false => with_drift(witness.session_ttl),
+            },
+            until: cx.now + TIMEOUT,
+        })
     }
 }

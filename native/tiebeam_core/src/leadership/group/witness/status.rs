@@ -7,9 +7,9 @@ use super::Witness;
 use super::rules::ABANDONED_AGE;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
+use crate::leadership::group::member::Member;
 use crate::leadership::group::state::State;
 use crate::leadership::group::{Context, Group};
-use crate::leadership::raft::replica::Replica;
 use crate::time::Duration;
 
 /// The witness, as one node sees it.
@@ -103,53 +103,13 @@ impl fmt::Display for Obstacle {
     }
 }
 
-impl Context {
-    fn obstacle(&self, witness: &Witness) -> Option<Obstacle> {
-        let unavailable = || witness.calls.error.clone().map(Obstacle::Unavailable);
-        let other = witness.record().filter(|_| self.own_record().is_none());
-        let other = other.zip(witness.seen.as_ref().map(|seen| seen.remaining(self.now)));
-        let Some(engine) = self.state.engine() else {
-            let held = other.filter(|(record, remaining)| {
-                *remaining > Duration::ZERO && !witness.has_lease(record.group, self.now)
-            });
-            return unavailable().or(held.map(|(record, remaining)| Obstacle::Held(record.node.clone(), remaining)));
-        };
-        if !self.may_serve() {
-            return unavailable().or(
-                other.map(|(record, remaining)| Obstacle::Replaced(record.node.clone(), remaining))
-            );
-        }
-        if !self.holds_log() && self.reachable_leader().is_none() {
-            let record = self.own_record()?;
-            let taker = record.taker.filter(|taker| record.voters.contains(taker))?;
-            let node = self.peers.node_of(taker);
-            let is_connected = node.is_some_and(|node| self.peers.is_up(node));
-            return (!is_connected).then_some(Obstacle::TakerAbsent);
-        }
-        witness.missing?;
-        match self.may_take_over(engine, self.own_record()?) {
-            true => unavailable(),
-            false => Some(Obstacle::Deposed),
-        }
-    }
-
-    fn can_take_over(&self, engine: &Replica) -> bool {
-        let configuration = engine.configuration();
-        configuration.voters().count() == 2
-            && configuration.votes(self.member)
-            && configuration.voters().all(|voter| self.uses_witness(voter))
-            && self
-                .own_record()
-                .is_some_and(|record| self.may_take_over(engine, record))
-    }
-}
-
 impl Group {
     /// The witness as this node sees it, or `None` if it has none.
     pub fn witness_status(&self) -> Option<WitnessStatus> {
         let cx = &self.cx;
         let error = cx.witness.as_ref()?.calls.error.clone();
-        let state = match (&error, cx.own_record()) {
+        let group = self.state.group();
+        let state = match (&error, group.and_then(|group| cx.record_of(group))) {
             (Some(_), _) => WitnessState::Unavailable,
             (None, Some(_)) => WitnessState::Ok,
             (None, None) => WitnessState::Waiting,
@@ -157,26 +117,30 @@ impl Group {
         Some(WitnessStatus {
             state,
             error,
-            lease: cx.service_limit().map(|until| until.since(cx.now)),
+            lease: cx.service_limit(group).map(|until| until.since(cx.now)),
             can_take_over: state == WitnessState::Ok
-                && cx
-                    .state
-                    .engine()
-                    .is_some_and(|engine| cx.can_take_over(engine)),
+                && self.state.member().is_some_and(|me| me.can_take_over(cx)),
         })
     }
 
     fn obstacle(&self) -> Option<Obstacle> {
-        let state = &self.cx.state;
-        let is_running =
-            matches!(state, State::Outside(_) | State::Member(_)) && !state.is_leaving();
-        self.cx
-            .obstacle(self.cx.witness.as_ref().filter(|_| is_running)?)
+        let (witness, now) = (self.cx.witness.as_ref()?, self.cx.now);
+        match (&self.state, &witness.calls.error) {
+            (State::Member(me), _) if !me.is_leaving() => me.obstacle(&self.cx, witness),
+            (State::Outside(_), Some(error)) => Some(Obstacle::Unavailable(error.clone())),
+            (State::Outside(_), None) => {
+                let (record, remaining) =
+                    (witness.record()?, witness.seen.as_ref()?.remaining(now));
+                let is_held = remaining > Duration::ZERO && !witness.has_lease(record.group, now);
+                is_held.then(|| Obstacle::Held(record.node.clone(), remaining))
+            }
+            _ => None,
+        }
     }
 
     /// Whether this node waits for a Raft group that has the record.
     pub(crate) fn awaits_running_group(&self) -> bool {
-        self.cx.state.engine().is_none() && matches!(self.obstacle(), Some(Obstacle::Held(..)))
+        matches!(self.obstacle(), Some(Obstacle::Held(..)))
     }
 
     /// Explains why the witness keeps this node from serving, if it does.
@@ -187,7 +151,7 @@ impl Group {
     /// Logs each new kind of obstacle. Every new node finds the record held until it has joined.
     pub(super) fn log_obstacle(&mut self) {
         const DELAY: Duration = Duration::from_secs(2);
-        let waited = self.cx.now.since(self.cx.state.since());
+        let waited = self.cx.now.since(self.state.since());
         let obstacle = self.obstacle().filter(|obstacle| match obstacle {
             Obstacle::Held(..) => waited >= ABANDONED_AGE,
             _ => waited >= DELAY,
@@ -199,5 +163,39 @@ impl Group {
         {
             self.cx.log(Diagnostic::WitnessBlocks(obstacle.to_string()));
         }
+    }
+}
+
+impl Member {
+    fn obstacle(&self, cx: &Context, witness: &Witness) -> Option<Obstacle> {
+        let unavailable = || witness.calls.error.clone().map(Obstacle::Unavailable);
+        if !self.may_serve(cx) {
+            return unavailable().or_else(|| {
+                let seen = witness.seen.as_ref()?;
+                let other = seen.record().filter(|it| it.group != self.group())?;
+                let remaining = seen.remaining(cx.now);
+                Some(Obstacle::Replaced(other.node.clone(), remaining))
+            });
+        }
+        if !self.holds_log(cx) && self.reachable_leader(cx).is_none() {
+            let record = cx.record_of(self.group())?;
+            let taker = record.taker.filter(|taker| record.voters.contains(taker))?;
+            let node = cx.peers.node_of(taker);
+            let is_connected = node.is_some_and(|node| cx.peers.is_up(node));
+            return (!is_connected).then_some(Obstacle::TakerAbsent);
+        }
+        witness.missing?;
+        match self.may_take_over(cx, cx.record_of(self.group())?) {
+            true => unavailable(),
+            false => Some(Obstacle::Deposed),
+        }
+    }
+
+    fn can_take_over(&self, cx: &Context) -> bool {
+        let (current, record) = (self.configuration(), cx.record_of(self.group()));
+        current.voters().count() == 2
+            && current.votes(cx.member)
+            && current.voters().all(|voter| self.uses_witness(cx, voter))
+            && record.is_some_and(|record| self.may_take_over(cx, record))
     }
 }
