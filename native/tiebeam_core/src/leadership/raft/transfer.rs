@@ -16,8 +16,17 @@ use crate::time::Instant;
 pub(super) struct Transfer {
     to: MemberId,
     until: Instant,
-    /// Set once `TimeoutNow` is sent: whether the leader had its own lease to release by then.
-    timeout_now_sent: Option<bool>,
+    stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The successor does not have the whole log yet.
+    CatchingUp,
+    /// `TimeoutNow` was sent. `released` is whether the leader's own lease had begun by then. If it
+    /// still had to wait 100 ms for its predecessor's lease to end, it had none to release, and its
+    /// successor must wait out a lease too.
+    Sent { released: bool },
 }
 
 impl Replica {
@@ -56,7 +65,7 @@ impl Replica {
         leader.transfer = Some(Transfer {
             to,
             until,
-            timeout_now_sent: None,
+            stage: Stage::CatchingUp,
         });
         leader.heartbeat_due = true;
         self.try_transfer();
@@ -76,11 +85,11 @@ impl Replica {
             .others
             .get(&transfer.to)
             .is_some_and(|other| other.matched == last);
-        if !caught_up || transfer.timeout_now_sent.is_some() {
+        if !caught_up || transfer.stage != Stage::CatchingUp {
             return;
         }
         let released = now >= leader.exclusive_from;
-        transfer.timeout_now_sent = Some(released);
+        transfer.stage = Stage::Sent { released };
         leader.released = true;
         let to = transfer.to;
         self.send(to, Message::TimeoutNow { released });
@@ -96,17 +105,17 @@ impl Replica {
         let Some(transfer) = &leader.transfer else {
             return;
         };
-        let (to, timeout_now_sent) = (transfer.to, transfer.timeout_now_sent);
+        let (to, is_overdue) = (transfer.to, now >= transfer.until);
         let (since, configuration) = self.log.configured();
         let removed = since <= self.commit && !configuration.votes(self.settings.me);
-        match timeout_now_sent {
+        match transfer.stage {
             // A removed leader steps down even if no successor took over (4.2.2).
-            _ if now >= transfer.until && removed => self.follow(self.hard_state.term, None),
-            None if now >= transfer.until => leader.transfer = None,
-            None => {}
-            Some(true) if now >= transfer.until => self.campaign(Cause::Released),
-            Some(false) if now >= transfer.until => self.campaign(Cause::Transfer),
-            Some(released) => self.send(to, Message::TimeoutNow { released }),
+            _ if is_overdue && removed => self.follow(self.hard_state.term, None),
+            Stage::CatchingUp if is_overdue => leader.transfer = None,
+            Stage::CatchingUp => {}
+            Stage::Sent { released: true } if is_overdue => self.campaign(Cause::Released),
+            Stage::Sent { released: false } if is_overdue => self.campaign(Cause::Transfer),
+            Stage::Sent { released } => self.send(to, Message::TimeoutNow { released }),
         }
     }
 
