@@ -229,7 +229,9 @@ pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String 
     names.join(", ")
 }
 
-/// The start of the reason in [`Stopped::Disk`] if the disk is intact, but copied.
+/// Starts the reason of a node that stops because its data directory is a copy, as when `b@host`
+/// boots from a clone of the volume of a running `a@host`. Its disk is intact, so its message omits
+/// the advice to fix it. [`Stopped`] is public and exhaustive, so it cannot get another variant.
 pub(super) const COPIED: &str = "this node's data directory is a copy of the one that";
 
 /// Why a node no longer participates in the Raft group.

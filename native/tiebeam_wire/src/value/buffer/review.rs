@@ -1,6 +1,11 @@
 //! Decides whether the result of a [single pass](crate::value::single_pass) stands. It does for
-//! JSON data, unless a type has rejected a term that it converts as a plain field. For any other
-//! suspect, one term of each class is replaced with a marker, to see its readers.
+//! JSON data, unless a type has rejected a term that it converts as a plain field. A term that may
+//! have been misread is probed: the value is read again with a marker in its place, which reveals
+//! the types that try to read it.
+//!
+//! For example, `#{name => [104, 105]}` holds a list to a `Vec<u8>`, but `"hi"` to a `String`.
+//! Similar terms in the same field and at the same depth form a class, and share one probe. A list
+//! of 1,000 such maps therefore needs one probe, not 1,000.
 
 use super::Search;
 use super::content::{Content, PROBE, Whole};
@@ -12,7 +17,9 @@ use super::trace::{Event, Found};
 use crate::decode::Head;
 use crate::value::single_pass::Suspect;
 
-/// Maximum number of classes that are probed. More than that are the keys of data, not fields.
+/// Maximum number of classes that are probed. Each costs a pass over the value, and each field
+/// name starts a new class. A struct rarely has 64 fields, but a map with 10,000 user names as its
+/// keys would otherwise take 10,000 passes.
 const CLASSES_MAX: usize = 64;
 
 /// Number of classes up to which each atom has its own.

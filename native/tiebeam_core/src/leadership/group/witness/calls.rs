@@ -25,7 +25,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a lasting failure is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The same if the error has changed.
+/// Minimum interval before a different error is logged. If "connection refused" is logged at 0 s
+/// and turns into "timeout" at 3 s, that is logged at 10 s instead of 60 s.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum length of an error message from the driver, in characters.
