@@ -12,7 +12,7 @@
 //! | `lifecycle` | a child's next step, and its start |
 //! | `exits` | restarts, backoff and deletion |
 //! | `release` | paced handoff, reservations, and the partition's exit |
-//! | `queue` | the order and the retries of store requests |
+//! | `queue` | the order, batching and retries of store requests |
 //!
 //! # Invariants
 //!
@@ -137,6 +137,8 @@ enum Timer {
     /// A child that was failing has run for the restart period.
     Healthy(ChildId),
     RetryStore,
+    /// A write has waited long enough for further changes.
+    Flush(Job),
     ReadReservation,
     /// Checks whether a partition that declined a release can move again.
     Movable,
@@ -187,6 +189,7 @@ impl Partition {
         }
         if !self.has_exited {
             self.start_queued();
+            self.prune_consumed_states();
             self.continue_release();
             self.send_store_request();
             self.exit_if_released();
@@ -234,6 +237,7 @@ impl Partition {
             Timer::Backoff(id) => self.advance(&id),
             Timer::Healthy(id) => self.on_healthy(&id),
             Timer::RetryStore => self.retry_store_request(),
+            Timer::Flush(job) => self.store.push_once(job),
             Timer::ReadReservation => self.store.push_once(Job::ReadReservation),
             Timer::Movable => self.check_movable(),
             Timer::Release(timer) => self.on_release_timer(timer),

@@ -133,11 +133,11 @@ impl Partition {
         } else if has_failed {
             self.set_timer(Timer::Healthy(id.clone()), self.settings.limits.period);
         }
-        if had_state {
+        if had_state && is_new {
             self.discard_stored_states(id);
-            if is_new {
-                self.notify(id, Notice::StateDropped(DropCause::StartFailed));
-            }
+            self.notify(id, Notice::StateDropped(DropCause::StartFailed));
+        } else if had_state {
+            self.states.discard(id);
         }
         self.advance(id);
     }

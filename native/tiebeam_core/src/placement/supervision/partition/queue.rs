@@ -11,6 +11,10 @@ use crate::time::Duration;
 /// Backoff after a failed request.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// Maximum time that a write of a handoff waits for further changes. Only an overloaded node
+/// reaches it, where a write for each child would add to the load.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(500);
+
 /// A queued [`StoreRequest`]. Its contents are determined when it is sent, which batches changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
@@ -46,6 +50,10 @@ impl StoreQueue {
         matches!(&self.in_flight, Some(StoreRequest::Load(ids)) if ids.as_ref().is_none_or(includes))
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_none()
+    }
+
     /// Whether an exit would lose a write.
     pub(super) fn has_writes(&self) -> bool {
         use StoreRequest::{Load, ReadReservation};
@@ -56,11 +64,22 @@ impl StoreQueue {
 }
 
 impl Partition {
+    /// Queues a write once its batch is complete, or after [`MAX_BATCH_DELAY`].
+    pub(super) fn push_batched(&mut self, job: Job, is_complete: bool) {
+        if is_complete {
+            self.store.push_once(job);
+        } else {
+            let deadline = self.now + MAX_BATCH_DELAY;
+            self.timers.set_if_earlier(Timer::Flush(job), deadline);
+        }
+    }
+
     pub(super) fn send_store_request(&mut self) {
         while self.store.in_flight.is_none()
             && let Some(job) = self.store.order.pop_front()
         {
             self.store.queued.remove(&job);
+            self.timers.cancel(&Timer::Flush(job.clone()));
             self.store.in_flight = self.store_request(job);
             self.retry_store_request();
         }
@@ -192,7 +211,20 @@ impl Partition {
     pub(super) fn delete(&mut self, id: &ChildId, job: fn(ChildId) -> Job) {
         if let Some(child) = self.children.get_mut(id) {
             child.record = Record::Deleting;
+            // A later child with this id must not find a state of this one.
+            if self.states.has_obsolete() {
+                self.store.push_once(Job::Prune);
+            }
             self.store.push_once(job(id.clone()));
+        }
+    }
+
+    /// Removes the states that children have started with. With voters that rewrites the rest of
+    /// each batch, so it waits for the other starts.
+    pub(super) fn prune_consumed_states(&mut self) {
+        if self.states.has_obsolete() && !self.is_detached() {
+            let may_wait = self.is_active() && !self.settings.eventual;
+            self.push_batched(Job::Prune, self.starting.is_empty() || !may_wait);
         }
     }
 

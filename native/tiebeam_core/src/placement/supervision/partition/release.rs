@@ -5,6 +5,9 @@
 //! next owner starts all others, and each reserved child as soon as it is off the list. A busy
 //! child therefore delays only itself, even if it calls a neighbour, and the store never has to
 //! hold all states at once.
+//!
+//! Children move in batches. Each costs three writes: its states, the shorter list, and the next
+//! owner's deletion of the states.
 
 mod window;
 
@@ -186,16 +189,32 @@ impl Partition {
                 _ => release.window.finish_drain(&id),
             }
         }
+        // A write in flight may already cover the changes.
+        if self.store.is_idle() {
+            self.queue_release_writes();
+        }
+    }
+
+    fn queue_release_writes(&mut self) {
         let Some(release) = &self.release else {
             return;
         };
+        let (window, count) = (&release.window, self.children.len());
         let is_due = |timer| !self.timers.is_set(&Timer::Release(timer));
-        let is_listed = release.reservation == Some(self.children.len());
-        if release.may_detach && !is_listed && is_due(ReleaseTimer::Reserve) {
-            self.store.push_once(Job::Reserve);
+        let may_reserve = release.may_detach && is_due(ReleaseTimer::Reserve);
+        let needs_reserve = may_reserve && release.reservation != Some(count);
+        let needs_save =
+            (window.has_unsaved() || release.needs_flush) && is_due(ReleaseTimer::Save);
+        // Until the partition detaches, no node accepts its requests.
+        let is_urgent = may_reserve && release.reservation.is_none();
+        let left = release.reservation.unwrap_or(0).saturating_sub(count);
+        let (is_list_complete, is_batch_complete) =
+            (window.is_complete(left), window.has_complete_batch());
+        if needs_reserve {
+            self.push_batched(Job::Reserve, is_urgent || is_list_complete);
         }
-        if (release.window.has_unsaved() || release.needs_flush) && is_due(ReleaseTimer::Save) {
-            self.store.push_once(Job::Save);
+        if needs_save {
+            self.push_batched(Job::Save, is_urgent || is_batch_complete);
         }
     }
 
@@ -233,6 +252,10 @@ impl Partition {
                 child.is_unsaved = false;
             }
             self.advance(id);
+        }
+        // These children have already waited for their batch.
+        if self.is_detached() {
+            self.store.push_once(Job::Reserve);
         }
         self.record_progress();
     }

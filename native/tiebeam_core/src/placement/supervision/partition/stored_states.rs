@@ -47,6 +47,10 @@ impl StoredStates {
         true
     }
 
+    pub(super) fn has_obsolete(&self) -> bool {
+        !self.obsolete.is_empty()
+    }
+
     /// Returns what remains of each batch with obsolete states.
     pub(super) fn take_pruned(&mut self) -> Vec<Batch> {
         let keys = core::mem::take(&mut self.obsolete).into_keys();

@@ -1,5 +1,7 @@
 //! Scenarios for one partition. The simulator runs whole clusters.
 
+mod handoff;
+
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -175,7 +177,8 @@ fn store_that_fills_up_cancels_rebalance_move() {
     let mut host = Host::running(2, Restart::Permanent);
     host.send(Event::Release(Release::Balance));
     for number in 0..2 {
-        host.send(Event::Drained(id(number), Handoff::State([7].into())));
+        let whole_batch = Handoff::State(vec![7; MAX_STATE_BYTES].into());
+        host.send(Event::Drained(id(number), whole_batch));
         host.send(Event::Exited(id(number), Exit::Shutdown));
     }
     host.send(Event::Store(StoreReply::Done));

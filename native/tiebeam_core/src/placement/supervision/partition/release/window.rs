@@ -20,6 +20,9 @@ const SKIP_DELAY_STEP: Duration = Duration::from_millis(25);
 /// Maximum number of children that have stopped serving calls, and are not stored yet.
 const MAX_CHILDREN: usize = 64;
 
+/// Number of children that are worth a write: one batch is in flight while the next one drains.
+const BATCH_CHILDREN: usize = MAX_CHILDREN / 2;
+
 /// Maximum expected size of their states: one batch in flight, and the next.
 const MAX_BYTES: usize = 2 * MAX_STATE_BYTES;
 
@@ -102,6 +105,16 @@ impl Window {
 
     pub(super) fn has_unsaved(&self) -> bool {
         !self.unsaved.is_empty()
+    }
+
+    /// Whether a write for this many children has nothing to gain from the drains in progress.
+    pub(super) fn is_complete(&self, children: usize) -> bool {
+        self.draining.is_empty() || children >= BATCH_CHILDREN
+    }
+
+    pub(super) fn has_complete_batch(&self) -> bool {
+        self.is_complete(self.unsaved.len())
+            || self.unsaved.values().sum::<usize>() >= MAX_STATE_BYTES
     }
 
     /// The children whose states form the next batch.
