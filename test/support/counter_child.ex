@@ -38,6 +38,9 @@ defmodule Support.CounterChild do
     receive do: (:signal -> Tiebeam.DynamicSupervisor.call(supervisor, id, :get))
   end
 
+  @doc "As the function of `{:run, function}`, keeps a child busy until it receives `:signal`."
+  def await_signal(state), do: receive(do: (:signal -> {:noreply, state}))
+
   @doc "Increments these children's counters in a loop until `stop_load/1`."
   def start_load(supervisor, ids) do
     for ids <- Enum.chunk_every(ids, 10), do: spawn(fn -> load(supervisor, ids, []) end)

@@ -108,6 +108,11 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       "node lost its Raft session"
   end
 
+  defp text(:move_postponed, children, _cause) do
+    "failed to move #{children}: the key-value store is full; restarting each on this node " <>
+      "with its state, and retrying until there is room"
+  end
+
   defp text(:not_deleted, children, _cause),
     do: "failed to delete #{children} in time; finished work may start again"
 

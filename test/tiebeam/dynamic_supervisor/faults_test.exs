@@ -296,6 +296,35 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
   end
 
   @tag :full
+  test "a store that fills during a rebalance costs no state", %{nodes: [one, two] = nodes} do
+    start(one, release_timeout: 8_000)
+    state = :binary.copy("x", 100_000)
+    put = &Beam.on(one, KV, :put, [@cluster, "#{&1}", state])
+    Enum.find(1..1_000, &match?({:error, {:full, _limit}}, put.(&1)))
+    {:ok, _revision} = Beam.on(one, KV, :delete, [@cluster, "1"])
+    pids = start_counters(one, @ids)
+
+    # A partition with a busy child gives up its claim before it has tried to store a state.
+    for {id, pid} <- Enum.zip(@ids, pids) do
+      {:ok, :ok} = call(one, id, {:put, state})
+      Beam.on(one, :erlang, :send, [pid, {:run, &Counter.await_signal/1}])
+    end
+
+    start(two)
+    moved? = &(Beam.on(one, Ring, :node_for, [@supervisor, &1]) == two.node)
+    moved = eventually(fn -> Enum.find(@ids, moved?) end)
+    {:ok, _revision} = put.(1)
+    for pid <- pids, do: Beam.on(one, :erlang, :send, [pid, :signal])
+    assert Enum.reject(@ids, &(call(one, &1, :get) == {:ok, state})) == []
+    assert call(two, moved, {:apply, :erlang, :node, []}) == {:ok, one.node}
+
+    for key <- 1..100, do: {:ok, _revision} = Beam.on(one, KV, :delete, [@cluster, "#{key}"])
+    eventually(fn -> call(two, moved, {:apply, :erlang, :node, []}) == {:ok, two.node} end)
+    await_settled(nodes)
+    assert Enum.reject(@ids, &(call(one, &1, :get) == {:ok, state})) == []
+  end
+
+  @tag :full
   test "a handoff exceeding free store space keeps all states", %{
     nodes: [one, two] = nodes
   } do

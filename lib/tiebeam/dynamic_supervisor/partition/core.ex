@@ -60,6 +60,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   @type notice ::
           (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
           | :shutdown_cut_short
+          | :move_postponed
           | {:state_dropped, cause :: atom}
 
   @spec new(Config.t()) :: t

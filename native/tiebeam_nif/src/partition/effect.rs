@@ -56,6 +56,7 @@ pub(super) enum NoticeTerm {
     TemporaryEnded,
     NotDeleted,
     ShutdownCutShort,
+    MovePostponed,
     StateDropped(CauseTerm),
 }
 
@@ -131,6 +132,7 @@ fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
         Notice::TemporaryEnded => NoticeTerm::TemporaryEnded,
         Notice::NotDeleted => NoticeTerm::NotDeleted,
         Notice::ShutdownCutShort => NoticeTerm::ShutdownCutShort,
+        Notice::MovePostponed => NoticeTerm::MovePostponed,
         Notice::StateDropped(cause) => NoticeTerm::StateDropped(match cause {
             DropCause::HandoffFailed => CauseTerm::HandoffFailed,
             DropCause::Busy => CauseTerm::Busy,

@@ -101,6 +101,7 @@ impl World {
             Effect::Resume => "resumptions",
             Effect::Detach => "reservations",
             Effect::Decline => "declined moves",
+            Effect::Notify(_, Notice::MovePostponed) => "postponed moves",
             Effect::HandOn => "moves of failing children",
             Effect::Notify(_, Notice::GaveUp) => "children given up",
             Effect::Notify(_, Notice::StateDropped(_)) => "states dropped",

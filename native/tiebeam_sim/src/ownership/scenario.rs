@@ -266,13 +266,19 @@ impl World {
         self.fill_store(0, capacity);
         self.wait(200, 500)?;
         if self.one_in(3) {
-            return self.join_node(SPARE_NODE);
+            self.join_node(SPARE_NODE)?;
+            self.wait(15_000, 30_000)?;
+        } else {
+            self.set_writer(Some((0, capacity / 10)));
+            self.stop(1);
+            self.wait(1_000, 1_000)?;
+            self.set_writer(None);
+            self.stop_node(1)?;
         }
-        self.set_writer(Some((0, capacity / 10)));
-        self.stop(1);
-        self.wait(1_000, 1_000)?;
-        self.set_writer(None);
-        self.stop_node(1)
+        if self.history.tolerance == Tolerance::StoreFull {
+            self.free_store(0);
+        }
+        Ok(())
     }
 
     /// The database is down for longer than the supervisor takes to give up.

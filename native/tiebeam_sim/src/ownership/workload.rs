@@ -89,6 +89,11 @@ impl World {
         );
     }
 
+    /// Undoes [`World::fill_store`].
+    pub(super) fn free_store(&mut self, node: usize) {
+        self.write(node, Key::Application.with(&[0]), None);
+    }
+
     /// Keeps writing and deleting a value on a node, or stops doing so.
     pub(super) fn set_writer(&mut self, writer: Option<(usize, usize)>) {
         self.workload.writer = writer;

@@ -319,6 +319,7 @@ impl Driver {
             Notice::TemporaryEnded => Cause::TemporaryExited,
             Notice::NotDeleted => Cause::NotDeleted,
             Notice::ShutdownCutShort => Cause::ShutdownCutShort,
+            Notice::MovePostponed => Cause::MovePostponed,
             Notice::StateDropped(cause) => Cause::StateDropped(cause),
             other => return debug_assert!(false, "unhandled notice: {other:?}"),
         };

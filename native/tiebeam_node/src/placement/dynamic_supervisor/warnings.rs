@@ -34,6 +34,7 @@ pub(super) enum Cause {
     NoState,
     Unanswered,
     ShutdownCutShort,
+    MovePostponed,
     StateDropped(DropCause),
 }
 
@@ -61,6 +62,10 @@ impl Cause {
             Self::ShutdownCutShort => {
                 "killed children within their shutdown timeout, because `Ring::release_timeout` \
                  elapsed, the node stopped or their partitions were lost"
+            }
+            Self::MovePostponed => {
+                "failed to move children because the store is full; restarting them on this node \
+                 with their states, and retrying until there is room"
             }
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",

@@ -17,8 +17,7 @@ pub(crate) enum Tolerance {
     Nothing,
     /// Requests may fail, but the store has room for every state.
     Requests,
-    /// The store has room for no state. A stop drops them. A move for balance is cancelled, except
-    /// for a busy child that its partition has left behind.
+    /// The store has room for no state. A stop drops them. Any other move is cancelled or postponed.
     StoreFull,
     /// Up to `max` nodes may lose their children's states. Without voters, the younger of two
     /// copies may also lose its state.
@@ -75,8 +74,7 @@ impl World {
             }
             _ => return,
         };
-        let must_move = self.nodes[node].status != Status::Running
-            || matches!(self.plan.role(id), Role::Slow | Role::Nested);
+        let must_move = self.nodes[node].status != Status::Running;
         let rule = match (&mut self.history.tolerance, notice) {
             (Tolerance::Anything, _) => return,
             (

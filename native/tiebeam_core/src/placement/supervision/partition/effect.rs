@@ -114,6 +114,8 @@ pub enum Notice {
     StateDropped(DropCause),
     /// It is killed while it stops, because the release of its partition has run out of time.
     ShutdownCutShort,
+    /// The store had no room for its state, so it restarts here with that, and moves later.
+    MovePostponed,
 }
 
 /// Why a child's state was dropped.

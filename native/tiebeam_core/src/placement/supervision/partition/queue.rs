@@ -50,8 +50,9 @@ impl StoreQueue {
         matches!(&self.in_flight, Some(StoreRequest::Load(ids)) if ids.as_ref().is_none_or(includes))
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_none()
+    pub(super) fn is_handing_off(&self) -> bool {
+        use StoreRequest::{Reserve, Save};
+        matches!(self.in_flight, Some(Save(_) | Reserve(_)))
     }
 
     /// Whether an exit would lose a write.

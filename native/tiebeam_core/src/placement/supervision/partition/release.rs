@@ -9,6 +9,7 @@
 //! Children move in batches. Each costs three writes: its states, the shorter list, and the next
 //! owner's deletion of the states.
 
+mod full_store;
 mod window;
 
 use alloc::format;
@@ -28,10 +29,7 @@ const DETACH_DELAY: Duration = Duration::from_millis(100);
 /// How often a partition with an immovable child checks whether that has exited.
 const MOVABLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a partition stays after the store had no room for its states.
-const STORE_FULL_BACKOFF: Duration = Duration::from_secs(60);
-
-/// How often an overdue release checks whether it still waits for a child's shutdown.
+/// How often an overdue release checks whether it still waits for a child or for the store.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -47,6 +45,8 @@ pub(super) struct Releasing {
     /// Without voters, whether the next owner may still lack acknowledged writes.
     needs_flush: bool,
     is_store_full: bool,
+    /// Whether children have restarted here for lack of room, and no state was stored since.
+    is_postponed: bool,
     /// Without voters, whether another node owns the partition too.
     is_lost: bool,
 }
@@ -58,6 +58,8 @@ pub(super) enum ReleaseTimer {
     Reserve,
     /// While set, delays the next batch.
     Save,
+    /// While set, a postponed release drains no child.
+    Probe,
     Skip(ChildId),
     Busy(ChildId),
     /// The handoff makes no progress, so the remaining children must stop while there is time.
@@ -67,6 +69,9 @@ pub(super) enum ReleaseTimer {
 
 impl Partition {
     pub(super) fn on_release(&mut self, reason: Release) {
+        if reason == Release::Shutdown && self.awaits_room() {
+            self.end_postponement();
+        }
         if let Some(release) = &mut self.release {
             if reason != Release::Balance && release.reason != Release::Shutdown {
                 release.reason = reason;
@@ -91,6 +96,7 @@ impl Partition {
             has_saved: false,
             needs_flush: self.settings.eventual,
             is_store_full: false,
+            is_postponed: false,
             is_lost: false,
         });
         self.timers.cancel(&Timer::Movable);
@@ -177,7 +183,8 @@ impl Partition {
         if self.is_suspended || !self.starting.is_empty() {
             return;
         }
-        while let Some(release) = &mut self.release
+        while self.may_drain()
+            && let Some(release) = &mut self.release
             && let Some(id) = release.window.admit(release.is_paced)
         {
             match self.children.get_mut(&id) {
@@ -190,7 +197,7 @@ impl Partition {
             }
         }
         // A write in flight may already cover the changes.
-        if self.store.is_idle() {
+        if !self.store.is_handing_off() {
             self.queue_release_writes();
         }
     }
@@ -247,6 +254,9 @@ impl Partition {
         for (id, _) in &batch.states {
             release.window.remove(id);
         }
+        if release.is_postponed {
+            self.end_postponement();
+        }
         for (id, _) in &batch.states {
             if let Some(child) = self.children.get_mut(id) {
                 child.is_unsaved = false;
@@ -258,23 +268,6 @@ impl Partition {
             self.store.push_once(Job::Reserve);
         }
         self.record_progress();
-    }
-
-    pub(super) fn on_save_rejected(&mut self, batch: &Batch) {
-        let Some(release) = &mut self.release else {
-            return;
-        };
-        if release.is_cancellable() {
-            // Balance is not worth a state. The children restart here.
-            self.release = None;
-            self.decline(STORE_FULL_BACKOFF);
-            self.is_loaded = false;
-            self.reload(None);
-            return self.advance_all();
-        }
-        release.is_store_full = true;
-        release.window.shrink_batches(batch.states.len());
-        self.set_release_timer(ReleaseTimer::Save, RETRY_DELAY);
     }
 
     // ---- the reservation
@@ -351,7 +344,8 @@ impl Partition {
     }
 
     pub(super) fn on_release_timer(&mut self, timer: ReleaseTimer) {
-        if timer == ReleaseTimer::Exit && self.awaits_shutdown() {
+        let awaits_room = self.awaits_room();
+        if timer == ReleaseTimer::Exit && (awaits_room || self.awaits_shutdown()) {
             return self.set_release_timer(timer, SHUTDOWN_INTERVAL);
         }
         let Some(release) = &mut self.release else {
@@ -366,6 +360,8 @@ impl Partition {
                 }
             }
             _ if self.is_suspended => {}
+            ReleaseTimer::Probe => self.restart_release_timers(),
+            ReleaseTimer::Unpace if awaits_room => {}
             ReleaseTimer::Unpace => {
                 release.is_paced = false;
                 // Even the last node detaches now, because a slow shutdown may outlast the slot

@@ -107,6 +107,11 @@ impl Window {
         !self.unsaved.is_empty()
     }
 
+    /// Whether no child is draining or has an unsaved state.
+    pub(super) fn is_idle(&self) -> bool {
+        self.draining.is_empty() && self.unsaved.is_empty()
+    }
+
     /// Whether a write for this many children has nothing to gain from the drains in progress.
     pub(super) fn is_complete(&self, children: usize) -> bool {
         self.draining.is_empty() || children >= BATCH_CHILDREN

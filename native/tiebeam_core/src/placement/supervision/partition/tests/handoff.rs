@@ -127,3 +127,61 @@ fn slow_start_delays_no_prune_that_matters() {
         ));
     }
 }
+
+/// A release that detached 20 s ago, just before the store filled up.
+fn postponed(reason: Release) -> SlowHost {
+    let mut host = SlowHost::new(Host::running(200, Restart::Permanent));
+    host.send(Event::Release(reason));
+    host.run_for(1);
+    assert!(host.effects.contains(&Effect::Detach));
+    host.is_store_full = true;
+    host.run_for(19);
+    host
+}
+
+fn is_drop(effect: &Effect) -> bool {
+    matches!(
+        effect,
+        Effect::Notify(_, Notice::StateDropped(_) | Notice::TemporaryEnded)
+    )
+}
+
+#[test]
+fn full_store_postpones_detached_release() {
+    for reason in [Release::Balance, Release::Move] {
+        let mut host = postponed(reason);
+        let mut children = host.host.partition.children.values();
+        assert!(children.len() > 100);
+        assert!(children.all(|child| child.process == child::Process::Running));
+
+        let is_restart = |effect: &Effect| matches!(effect, Effect::Start { state: Some(_), .. });
+        let before = host.count(is_restart);
+        host.run_for(60);
+        assert_eq!(host.count(is_restart) - before, 4);
+
+        host.is_store_full = false;
+        host.run_for(30);
+        assert_eq!(host.effects.last(), Some(&Effect::Exit));
+        assert_eq!(host.count(is_drop), 0);
+        assert_eq!(
+            host.count(|e| matches!(e, Effect::Start { state: None, .. })),
+            0
+        );
+    }
+}
+
+#[test]
+fn shutdown_ends_postponed_release() {
+    for is_store_full in [false, true] {
+        let mut host = postponed(Release::Balance);
+        let remaining = host.host.partition.child_count();
+        host.is_store_full = is_store_full;
+        host.send(Event::Release(Release::Shutdown));
+        host.run_for(20);
+        assert_eq!(host.effects.last(), Some(&Effect::Exit));
+        assert_eq!(
+            host.count(is_drop),
+            if is_store_full { remaining } else { 0 }
+        );
+    }
+}

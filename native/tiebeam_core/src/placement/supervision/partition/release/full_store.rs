@@ -1,0 +1,93 @@
+//! A release whose states the store has no room for.
+//!
+//! | release | outcome |
+//! |---|---|
+//! | for balance, before it has detached | cancelled: the partition stays |
+//! | detached, on a node that keeps running | postponed: the reserved children run on here, and one of them tries again from time to time |
+//! | any other | retried until its timeout, when the states are dropped |
+
+use alloc::vec::Vec;
+
+use super::{Batch, Notice, Partition, Process, RETRY_DELAY, Record, Release, ReleaseTimer, Timer};
+use crate::time::Duration;
+
+/// How long a partition stays after its release was cancelled.
+const STORE_FULL_BACKOFF: Duration = Duration::from_secs(60);
+
+/// How often a postponed release tries again. Each failed attempt restarts one child, but until one
+/// succeeds, no reserved child can be terminated.
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
+
+impl Partition {
+    pub(in super::super) fn on_save_rejected(&mut self, batch: &Batch) {
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        if release.is_cancellable() {
+            // Balance is not worth a state. The children restart here.
+            self.release = None;
+            self.decline(STORE_FULL_BACKOFF);
+            self.is_loaded = false;
+            self.reload(None);
+            return self.advance_all();
+        }
+        release.is_store_full = true;
+        release.window.shrink_batches(batch.states.len());
+        // The store is often full only until the next owners have consumed earlier batches.
+        let is_stuck =
+            release.is_postponed || !self.timers.is_set(&Timer::Release(ReleaseTimer::Unpace));
+        self.set_release_timer(ReleaseTimer::Save, RETRY_DELAY);
+        if is_stuck && self.awaits_room() && !self.is_suspended {
+            self.postpone();
+        }
+    }
+
+    /// Whether the release outlasts its timeout, because an exit would needlessly drop states.
+    pub(super) fn awaits_room(&self) -> bool {
+        self.release.as_ref().is_some_and(|release| {
+            (release.is_store_full || release.window.has_unsaved())
+                && release.reservation.is_some()
+                && release.reason != Release::Shutdown
+                && !self.settings.eventual
+        })
+    }
+
+    /// Restarts the stopped children with their states. No batch may be in flight, or the store
+    /// could end up with the outdated state of a running child.
+    fn postpone(&mut self) {
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        (release.is_postponed, release.is_paced) = (true, true);
+        let mut stopped = Vec::new();
+        for (id, child) in &self.children {
+            if child.is_unsaved && (child.record, child.process) == (Record::Stored, Process::Idle)
+            {
+                release.window.remove(id);
+                stopped.push(id.clone());
+            }
+        }
+        for id in stopped {
+            self.notify(&id, Notice::MovePostponed);
+            self.start(&id);
+        }
+        self.timers
+            .cancel(&Timer::Release(ReleaseTimer::AbortStarts));
+        self.set_release_timer(ReleaseTimer::Probe, PROBE_INTERVAL);
+    }
+
+    pub(super) fn may_drain(&self) -> bool {
+        let postponed = self.release.as_ref().filter(|release| release.is_postponed);
+        postponed.is_none_or(|release| {
+            release.window.is_idle() && !self.timers.is_set(&Timer::Release(ReleaseTimer::Probe))
+        })
+    }
+
+    pub(super) fn end_postponement(&mut self) {
+        if let Some(release) = &mut self.release {
+            release.is_postponed = false;
+        }
+        self.timers.cancel(&Timer::Release(ReleaseTimer::Probe));
+        self.restart_release_timers();
+    }
+}
