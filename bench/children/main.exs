@@ -1,4 +1,5 @@
-# `bin/bench children`: 16 callers start processes on three BEAM nodes. Each run uses fresh nodes.
+# `bin/bench children`: 16 callers start processes on three BEAM nodes. Each run uses fresh nodes,
+# and fails unless each child runs once, and each node has a share of them.
 #
 #     PARTS   start,failover,move,names,steps
 #     COUNT   the number of children (10000); a fifth as many start under names
@@ -10,9 +11,13 @@ Code.require_file("../support/peer.exs", __DIR__)
 {on_nodes, _binding} = Code.eval_file("on_nodes.exs", __DIR__)
 
 defmodule Bench.Children do
-  alias Bench.Children.{Callers, Global, Horde, Steps}
+  alias Bench.Children.{Callers, Counter, Global, Horde, Steps}
 
   @tiebeam Bench.Children.Tiebeam
+
+  # In milliseconds.
+  @poll_interval 20
+  @timeout 300_000
 
   def run(on_nodes) do
     count = integer("COUNT", 10_000)
@@ -37,7 +42,7 @@ defmodule Bench.Children do
 
         "names" ->
           subjects = builds ++ [{":global", Global, []}]
-          start = &:erpc.call(hd(&2), Callers, :start_named, [&1, div(count, 5)])
+          start = &start_named(&1, &2, div(count, 5))
 
           compare(
             "#{div(count, 5)} processes start under strong names",
@@ -50,6 +55,8 @@ defmodule Bench.Children do
           for {label, _system, _paths} = build <- builds do
             IO.puts("steps per start on all nodes, #{label}")
             with_nodes(build, on_nodes, &steps(&1, &2, count))
+            IO.puts("log entries per moved child, #{label}")
+            with_nodes(build, on_nodes, &move_entries(&1, &2, count))
           end
       end
     end
@@ -64,34 +71,65 @@ defmodule Bench.Children do
 
   # ---- the parts, which return a time in microseconds
 
-  defp start(system, [first, second, _last] = nodes, count) do
+  defp start(system, [first | _] = nodes, count) do
     time = :erpc.call(first, Callers, :start_children, [system, count])
-    await(fn -> running([first, second], system, nodes) == count end)
+    # Horde replies before it replicates, and a kill would lose the rest.
+    for node <- nodes, do: await(fn -> :erpc.call(node, system, :replicated, []) == count end)
+    check_children!(nodes, count, 0)
+    time
+  end
+
+  defp start_named(system, [first | _] = nodes, count) do
+    time = :erpc.call(first, Callers, :start_named, [system, count])
+
+    for node <- nodes,
+        do: await(fn -> :erpc.call(node, Callers, :count_named, [system, count]) == count end)
+
     time
   end
 
   defp failover(system, [first, second, last] = nodes, count) do
     start(system, nodes, count)
     os_pid = :erpc.call(last, :os, :getpid, [])
-
-    time(fn ->
-      System.cmd("kill", ["-KILL", "#{os_pid}"])
-      await(fn -> running([first, second], system, [first, second]) == count end)
-    end)
+    kill = fn -> {_output, 0} = System.cmd("kill", ["-KILL", "#{os_pid}"]) end
+    take_over([first, second], count, 0, kill)
   end
 
-  defp move(system, [first, second, last] = nodes, count) do
+  defp move(system, [first | _] = nodes, count) do
     start(system, nodes, count)
     :erpc.call(first, Callers, :increment_all, [system])
+    stop_last(system, nodes, count, 1)
+  end
 
-    time =
-      time(fn ->
-        :ok = :erpc.call(last, system, :stop, [])
-        await(fn -> running([first, second], system, [first, second]) == count end)
-      end)
+  defp stop_last(system, [first, second, last], count, value) do
+    stop = fn -> :ok = :erpc.call(last, system, :stop, []) end
+    take_over([first, second], count, value, stop)
+  end
 
-    [2] = Enum.uniq(:erpc.call(first, Callers, :increment_all, [system]))
+  # Times `fault`, until the remaining nodes have started all children.
+  defp take_over(nodes, count, value, fault) do
+    {time, _} = :timer.tc(fn -> fault.() && await(fn -> starts(nodes) >= count end) end)
+    check_children!(nodes, count, value)
     time
+  end
+
+  # ---- counts
+
+  defp move_entries(system, [first, _second, last] = nodes, count) do
+    start(system, nodes, count)
+    index = fn -> :erpc.call(first, system, :log_index, []) end
+
+    measure = fn label, members, change ->
+      {entries, starts} = {index.(), starts(nodes)}
+      change.()
+      await(fn -> Enum.all?(members, &:erpc.call(&1, system, :ready?, [members])) end)
+      await(fn -> :erpc.call(first, system, :placed?, [count]) end)
+      IO.puts("  #{label}: #{Float.round((index.() - entries) / (starts(nodes) - starts), 2)}")
+    end
+
+    measure.("stop", nodes -- [last], fn -> stop_last(system, nodes, count, 0) end)
+    measure.("join", nodes, fn -> {:ok, _} = :erpc.call(last, system, :restart, []) end)
+    check_children!(nodes, count, 0)
   end
 
   defp steps(system, [first | _] = nodes, count) do
@@ -110,15 +148,25 @@ defmodule Bench.Children do
         do: IO.puts("  #{step}: #{Float.round(Enum.sum(totals) / count, 1)}")
   end
 
-  # Counts the children running on `on` as seen by each of `nodes`, and returns the minimum.
-  defp running(nodes, system, on) do
-    Enum.min(
-      for node <- nodes, do: Enum.count(:erpc.call(node, system, :pids, []), &(node(&1) in on))
-    )
+  # ---- checks
+
+  defp starts(nodes), do: Enum.sum(for node <- nodes, do: :erpc.call(node, Counter, :starts, []))
+
+  defp check_children!(nodes, count, value) do
+    states = for node <- nodes, do: :erpc.call(node, Counter, :states, [])
+    shares = Enum.zip(nodes, Enum.map(states, &length/1))
+
+    if Enum.sort(Enum.concat(states)) != for(id <- 1..count, do: {id, value}),
+      do: raise("children are missing, run twice or have lost their state: #{inspect(shares)}")
+
+    if Enum.any?(states, &(length(&1) < 0.75 * count / length(nodes))),
+      do: raise("the children are not spread evenly: #{inspect(shares)}")
   end
 
-  defp time(fun), do: elem(:timer.tc(fun), 0)
-  defp await(fun), do: fun.() || (Process.sleep(100) && await(fun))
+  defp await(fun, remaining \\ @timeout) do
+    if remaining <= 0, do: raise("timed out waiting for #{inspect(fun)}")
+    fun.() || (Process.sleep(@poll_interval) && await(fun, remaining - @poll_interval))
+  end
 
   # ---- runs
 
@@ -164,6 +212,7 @@ defmodule Bench.Children do
     for node <- nodes do
       {:ok, _} = :erpc.call(node, Application, :ensure_all_started, [:logger])
       :ok = :erpc.call(node, :logger, :set_primary_config, [:level, :emergency])
+      :ok = :erpc.call(node, Counter, :count_starts, [])
       :ok = :erpc.call(node, system, :start, [nodes])
     end
 

@@ -5,16 +5,30 @@
     use GenServer
     @behaviour Tiebeam.DynamicSupervisor
 
-    def start_link(count), do: GenServer.start_link(__MODULE__, count)
+    def start_link(id, count \\ 0), do: GenServer.start_link(__MODULE__, {id, count})
+
+    # A node counts its starts, so that a timed wait asks nothing of the system under test.
+    def count_starts, do: :persistent_term.put(__MODULE__, :counters.new(1, []))
+    def starts, do: :counters.get(:persistent_term.get(__MODULE__), 1)
+
+    # Returns the ids and counts of this node's counters.
+    def states do
+      for pid <- Process.list(),
+          :proc_lib.translate_initial_call(pid) == {__MODULE__, :init, 1},
+          do: :sys.get_state(pid)
+    end
 
     @impl GenServer
-    def init(count), do: {:ok, count}
+    def init(state) do
+      if starts = :persistent_term.get(__MODULE__, nil), do: :counters.add(starts, 1, 1)
+      {:ok, state}
+    end
 
     @impl GenServer
-    def handle_call(:increment, _from, count), do: {:reply, count + 1, count + 1}
+    def handle_call(:increment, _from, {id, count}), do: {:reply, :ok, {id, count + 1}}
 
     @impl Tiebeam.DynamicSupervisor
-    def handoff(count), do: [count]
+    def handoff({id, count}), do: [id, count]
   end,
   defmodule Bench.Children.Tiebeam do
     @cluster Bench.Cluster
@@ -27,6 +41,8 @@
       {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child_spec())
       :ok
     end
+
+    def restart, do: :supervisor.restart_child(:kernel_safe_sup, child_spec().id)
 
     def stop, do: :supervisor.terminate_child(:kernel_safe_sup, child_spec().id)
 
@@ -41,6 +57,15 @@
 
     def pids,
       do: for({_id, pid} <- Tiebeam.DynamicSupervisor.children(@supervisor), is_pid(pid), do: pid)
+
+    def replicated, do: Tiebeam.DynamicSupervisor.count_children(@supervisor).active
+
+    def placed?(count) do
+      Enum.all?(1..count, fn id ->
+        pid = Tiebeam.DynamicSupervisor.whereis(@supervisor, id)
+        pid != nil and node(pid) == Tiebeam.Ring.node_for(@supervisor, id)
+      end)
+    end
 
     def name(id), do: {:via, Tiebeam.Registry, {@cluster, :strong, id}}
 
@@ -62,6 +87,10 @@
 
     def start_child(child), do: Horde.DynamicSupervisor.start_child(@supervisor, child)
 
+    # `count_children/1` would ask the other nodes, instead of reading this node's copy.
+    def replicated,
+      do: GenServer.call(@supervisor, :get_telemetry, :infinity).global_supervised_process_count
+
     def pids,
       do:
         for(
@@ -80,13 +109,16 @@
 
     @callers 16
 
+    # Horde places a child by its specification without the id, so the arguments must differ too.
     def start_children(system, count),
-      do: run(count, &system.start_child(%{id: &1, start: {Counter, :start_link, [0]}}))
+      do: run(count, &system.start_child(%{id: &1, start: {Counter, :start_link, [&1]}}))
 
     def start_named(system, count),
-      do: run(count, &GenServer.start(Counter, 0, name: system.name(&1)))
+      do: run(count, &GenServer.start(Counter, {&1, 0}, name: system.name(&1)))
 
-    def increment_all(system), do: Enum.map(system.pids(), &GenServer.call(&1, :increment))
+    def count_named(system, count), do: Enum.count(1..count, &GenServer.whereis(system.name(&1)))
+
+    def increment_all(system), do: Enum.each(system.pids(), &GenServer.call(&1, :increment))
 
     # Returns the time in microseconds.
     defp run(count, start) do
