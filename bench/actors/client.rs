@@ -19,6 +19,7 @@ pub trait Sum: Clone + Send + Sync + 'static {
 
 /// Runs the workload and prints the results.
 pub async fn measure(sum: &impl Sum, calls: u64) -> Result<(), Box<dyn Error>> {
+    let initial = sum.call(0).await?;
     one_at_a_time(sum, calls / 20).await?;
     let start = Instant::now();
     one_at_a_time(sum, calls).await?;
@@ -38,6 +39,8 @@ pub async fn measure(sum: &impl Sum, calls: u64) -> Result<(), Box<dyn Error>> {
 
     let casts = 10 * calls;
     let before = sum.call(0).await?;
+    let expected = calls / 20 + calls + 4 * calls / CALLERS * CALLERS;
+    assert_eq!(before - initial, expected, "the server missed calls");
     let start = Instant::now();
     for _ in 0..casts {
         sum.cast(1)?;

@@ -85,6 +85,13 @@ pub fn cases() -> Vec<Case> {
 
 fn case<T: Serialize + DeserializeOwned>(what: &'static str, value: T) -> Case {
     let (term, json) = (to_vec(&value).unwrap(), serde_json::to_vec(&value).unwrap());
+    let from_term = from_bytes::<T>(&term).unwrap();
+    for read in [from_term, serde_json::from_slice(&json).unwrap()] {
+        assert!(
+            serde_json::to_vec(&read).unwrap() == json,
+            "misread: {what}"
+        );
+    }
     Case {
         what,
         len: term.len(),

@@ -193,6 +193,15 @@ fn encoders(bytes: &Bytes) -> Vec<Codec<'static>> {
     tiebeam_wire::encode::encode(&ours, &mut out);
     assert_eq!(out, bytes[..], "encoding differs from the BEAM's");
     let mut reused = Vec::new();
+    eetf.encode(&mut reused).unwrap();
+    for (name, encoded) in [
+        ("eetf", reused.clone()),
+        ("erltf", erltf::encode(&erltf).unwrap()),
+        ("erlang-term", raw.clone().to_bytes()),
+    ] {
+        let decoded = tiebeam_wire::decode::decode(&Bytes::from(encoded)).unwrap();
+        assert!(decoded == ours, "{name} changes the term in a round trip");
+    }
     vec![
         // Reuse the output buffer where the codec supports it.
         codec(OURS, move |count| {

@@ -68,6 +68,8 @@ waited() -> persistent_term:get({workload, waited}).
 %% Nanoseconds per lookup in a single process; the best of several rounds.
 lookups(Adapter, Function, Prefix, Count, Rounds) ->
     Names = list_to_tuple([name(Prefix, I * 7919 rem Count + 1) || I <- lists:seq(1, 1000)]),
+    %% A miss would be cheaper than a hit.
+    [] = [Name || Name <- tuple_to_list(Names), lists:member(Adapter:Function(Name), [undefined, nil, []])],
     lists:min([time(Adapter, Function, Names, 20000) || _ <- lists:seq(1, Rounds)]).
 
 time(Adapter, Function, Names, Count) ->
@@ -125,7 +127,7 @@ poll_one(Adapter, I, Node) ->
 spin(Adapter, Name) ->
     case Adapter:whereis(Name) of
         undefined -> spin(Adapter, Name);
-        _ -> now_us()
+        Pid when is_pid(Pid) -> now_us()
     end.
 
 polled() -> persistent_term:get({workload, polled}).

@@ -38,6 +38,8 @@ times(Port, Times) ->
     receive
         {Port, {data, {eol, "done"}}} -> Times;
         {Port, {data, {eol, Time}}} -> times(Port, [list_to_integer(Time) | Times]);
-        {Port, {exit_status, Status}} -> exit({etcd_client, Status})
+        {Port, {exit_status, Status}} -> exit({etcd_client, Status});
+        %% The other two would go on, with less to replicate.
+        {_Node, {exit_status, Status}} -> exit({node_exited, Status})
     after 60000 -> exit({etcd_client, is_not_ready})
     end.
