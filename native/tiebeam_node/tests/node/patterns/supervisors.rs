@@ -860,3 +860,54 @@ async fn started_child_is_found_at_once_from_another_node() {
     }
     fixture.stop().await;
 }
+
+/// Stands in for an owner whose reply overtakes the child's name, by not registering that.
+struct UnlistedOwner {
+    child: Pid,
+    replies: Arc<Semaphore>,
+}
+
+impl tiebeam_node::RingHandler for UnlistedOwner {
+    type Call = Term;
+    type Reply = Term;
+
+    async fn on_own(&self, _: u32, _: tiebeam_node::Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _: u32, _: tiebeam_node::ReleaseReason) {}
+
+    async fn handle_call(&self, _: u32, _: Term, _: Term) -> Term {
+        self.replies.add_permits(1);
+        let started = Term::tuple([Term::atom("ok"), Term::from(&self.child)]);
+        Term::tuple([Term::atom("answer"), started])
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn start_returns_only_once_the_name_is_visible() {
+    let (node, cluster) = single_node().await;
+    let (child, replies) = (node.spawn_anonymous().unwrap(), Arc::new(Semaphore::new(0)));
+    let owner = UnlistedOwner {
+        child: child.pid().clone(),
+        replies: Arc::clone(&replies),
+    };
+    let _member = cluster.ring("late", 256).start(owner).unwrap();
+    let client = cluster.dynamic_supervisor("late");
+    let start = async {
+        let pid = client.start_child("x", ClusterChild::new("any", &())).await;
+        assert_eq!(client.whereis("x"), Some(pid.unwrap()));
+    };
+    let register = async {
+        let _replied = replies.acquire().await;
+        // These follow the owner's reply, so a start that did not wait has returned by then.
+        for _ in 0..10 {
+            let ring = cluster.ring("late", 256);
+            let _: Term = ring.call("x", &(), DEADLINE).await.unwrap();
+        }
+        let names = cluster.registry().scope("tiebeam_children");
+        names.register(("late", "x"), child.pid()).await.unwrap();
+    };
+    with_deadline("the start", async { tokio::join!(start, register) }).await;
+    node.stop().await;
+}
