@@ -3,6 +3,7 @@ defmodule VectorsTest do
   use ExUnit.Case, async: true
 
   alias Tiebeam.CircuitBreaker.Machine
+  alias Tiebeam.Registry.SupervisedChild
   alias Tiebeam.Retry
   alias Tiebeam.StateMachine.Log
 
@@ -21,6 +22,30 @@ defmodule VectorsTest do
       [delay, max, retry] = integers(words)
       policy = Retry.new(delay: delay, max: max, attempts: retry + 2, jitter: :none)
       {List.last(Retry.delays(policy)), nil}
+    end)
+  end
+
+  test "the restart after a lost name matches the shared vectors" do
+    replay("lost_name.txt", fn [restart, winner, start], nil ->
+      error = %{"taken" => {:already_started, self()}, "error" => :no_database}[start]
+
+      start = fn ->
+        if Process.put(:started?, true) && error,
+          do: {:error, error},
+          else: Agent.start_link(Map, :new, [])
+      end
+
+      spec = %{id: 1, restart: String.to_atom(restart), start: {:erlang, :apply, [start, []]}}
+      {:ok, supervisor} = Supervisor.start_link([], strategy: :one_for_one)
+      {:ok, pid} = Supervisor.start_child(supervisor, spec)
+      {:ok, child} = SupervisedChild.stop(supervisor, pid)
+      result = SupervisedChild.restart(child, if(winner == "pid", do: self()))
+
+      case {result, Supervisor.count_children(supervisor).active} do
+        {:ok, 1} -> {:running, nil}
+        {:ok, 0} -> {:down, nil}
+        {{:error, _reason}, 0} -> {:failed, nil}
+      end
     end)
   end
 

@@ -80,9 +80,9 @@ defmodule Tiebeam.Registry do
   - A supervised child is stopped by its supervisor, as with `Supervisor.terminate_child/2`. This
     does not count towards the restart intensity, however many names are lost together. A
     `:permanent` child of a `Supervisor` is then restarted once: its start function sees the
-    current holder, and may return `:ignore`. Children of the standard `DynamicSupervisor`, and
-    children that are not `:permanent`, are not restarted. `Tiebeam.DynamicSupervisor` restarts
-    its children when the name is free.
+    current holder, and may return `:ignore`. So is a `:transient` one if the name has no holder.
+    Other children, and those of the standard `DynamicSupervisor`, are not restarted.
+    `Tiebeam.DynamicSupervisor` restarts its children when the name is free.
   - Any other process exits with reason `{:shutdown, {:name_conflict, name, kept}}`. If it traps
     exits and is still running after five seconds, it is killed.
 

@@ -198,7 +198,7 @@ defmodule Tiebeam.Registry.Guard do
         restart(state, child, backoff)
 
       true ->
-        with {:error, reason} <- SupervisedChild.restart(child),
+        with {:error, reason} <- SupervisedChild.restart(child, nil),
              status when status != :taken <- read_name(state) do
           if backoff == @poll_interval, do: log_failure(state, reason)
           Process.sleep(backoff)

@@ -39,8 +39,8 @@ defmodule Tiebeam.Registry.Loser do
 
   defp stop(pid, reason) when node(pid) != node(), do: signal(pid, reason)
 
-  defp stop(pid, reason) do
-    unless stopped_by_supervisor?(pid) do
+  defp stop(pid, {:shutdown, {:name_conflict, _name, winner}} = reason) do
+    unless stopped_by_supervisor?(pid, winner) do
       case {Process.info(pid, :trap_exit), Tiebeam.OTP.initial_call(pid)} do
         {{:trap_exit, true}, {:supervisor, _module, _arity}} ->
           stop_gracefully(pid, reason, :infinity)
@@ -75,11 +75,11 @@ defmodule Tiebeam.Registry.Loser do
     end
   end
 
-  defp stopped_by_supervisor?(pid) do
+  defp stopped_by_supervisor?(pid, winner) do
     stopped = SupervisedChild.stop(SupervisedChild.supervisor(pid), pid)
 
-    with {:ok, %{restart: :permanent} = child} <- stopped,
-         {:error, reason} <- SupervisedChild.restart(child) do
+    with {:ok, child} <- stopped,
+         {:error, reason} <- SupervisedChild.restart(child, winner) do
       Logger.warning(
         "failed to restart child #{inspect(child.id)} " <>
           "after it lost its name: #{Exception.format_exit(reason)}"

@@ -74,9 +74,15 @@ defmodule Tiebeam.Registry.SupervisedChild do
     :exit, _reason -> :unsupervised
   end
 
-  @doc "Starts a stopped child. Returns an error only if another attempt could succeed."
-  @spec restart(t) :: :ok | {:error, reason :: term}
-  def restart(child) do
+  @doc """
+  Starts a stopped child, unless it is transient and a winner continues its work. Returns an error
+  only if another attempt could succeed. `lost_name.txt` has the test vectors shared with Rust.
+  """
+  @spec restart(t | nil, winner :: pid | nil) :: :ok | {:error, reason :: term}
+  def restart(nil, _winner), do: :ok
+  def restart(%{restart: :transient}, winner) when winner != nil, do: :ok
+
+  def restart(child, _winner) do
     case start(child) do
       {:error, {:already_started, holder}} when is_pid(holder) -> :ok
       {:error, reason} when reason not in [:running, :restarting, :not_found] -> {:error, reason}

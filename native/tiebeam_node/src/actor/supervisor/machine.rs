@@ -556,7 +556,7 @@ impl Machine {
                 match child.rules.restart {
                     // Many children can lose their names together when a netsplit heals. That must
                     // not count toward the restart intensity.
-                    Restart::Permanent if is_conflict(&reason) => {
+                    restart if restarts_after_conflict(restart, &reason) => {
                         self.plan
                             .push_back(Step::Start(key, StartCause::Conflict(0)));
                     }
@@ -692,11 +692,25 @@ pub(crate) fn is_expected(reason: &Term) -> bool {
 
 /// Whether this exit reason indicates a lost name: `{shutdown, {name_conflict, _, _}}`.
 pub(crate) fn is_conflict(reason: &Term) -> bool {
-    let cause = match reason {
-        Term::Tuple(elements) if is_expected(reason) => elements[1].as_tuple(),
+    conflict_winner(reason).is_some()
+}
+
+/// The pid of the process that won a lost name, or `nil` if none is known.
+fn conflict_winner(reason: &Term) -> Option<&Term> {
+    match reason.as_tuple().filter(|_| is_expected(reason))?[1].as_tuple()? {
+        [tag, _name, winner] if tag.is_atom("name_conflict") => Some(winner),
         _ => None,
-    };
-    cause.is_some_and(|cause| cause.len() == 3 && cause[0].is_atom("name_conflict"))
+    }
+}
+
+/// Whether a child has lost its name, and is started again. `tests/vectors/lost_name.txt` has the
+/// shared test vectors.
+fn restarts_after_conflict(restart: Restart, reason: &Term) -> bool {
+    conflict_winner(reason).is_some_and(|winner| match restart {
+        Restart::Permanent => true,
+        Restart::Transient => winner.is_atom("nil"),
+        Restart::Temporary => false,
+    })
 }
 
 /// Whether a start failed because another process has the name: `{already_started, _}`.

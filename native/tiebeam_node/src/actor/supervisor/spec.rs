@@ -36,7 +36,8 @@ pub enum Restart {
     /// `{already_started, Pid}`.
     #[default]
     Permanent,
-    /// The child is restarted unless it exits with `normal`, `shutdown` or `{shutdown, _}`.
+    /// The child is restarted unless it exits with `normal`, `shutdown` or `{shutdown, _}`. If it
+    /// has lost a strong name, or any name without a winner, it is started like a permanent child.
     Transient,
     /// The child is never restarted, and its specification is removed when it exits.
     Temporary,

@@ -482,11 +482,35 @@ fn name_loss_does_not_count_toward_intensity() {
         harness.request(ChildRequest::Restart(Key(1))),
         "start 1, answer 7 Started(Key(1))"
     );
+}
 
-    let mut harness = Harness::new(settings(Strategy::OneForOne), &[Restart::Transient]);
-    assert_eq!(harness.take_actions(), "start 0, ready");
-    harness.exit(0, conflict);
-    assert_eq!(harness.take_actions(), "");
+#[test]
+fn name_loss_matches_shared_vectors() {
+    let vectors = include_str!("../../../../tests/vectors/lost_name.txt");
+    crate::vectors::replay(vectors, |words| {
+        let restart = match words[0] {
+            "permanent" => Restart::Permanent,
+            "transient" => Restart::Transient,
+            _ => Restart::Temporary,
+        };
+        let mut harness = Harness::new(settings(Strategy::OneForOne), &[restart]);
+        match words[2] {
+            "ok" => {}
+            "taken" => (harness.broken, harness.failure) = (vec![0], "{already_started,other}"),
+            _ => harness.broken = vec![0],
+        }
+        let reason = match words[1] {
+            "nil" => "{shutdown,{name_conflict,db,nil}}",
+            _ => "{shutdown,{name_conflict,db,winner}}",
+        };
+        harness.exit(0, reason);
+        let outcome = match (harness.machine.state(Key(0)), harness.machine.deadline()) {
+            (Some(State::Up), _) => "running",
+            (_, Some(_)) => "failed",
+            (_, None) => "down",
+        };
+        outcome.to_owned()
+    });
 }
 
 #[test]
