@@ -14,6 +14,7 @@ defmodule Tiebeam.Leadership.Watchdog do
 
   # Outside a release, modules load on first use, which waits for the code server and the disk.
   @stopping_modules [
+    :sys,
     Descendants,
     Descendants.FencedCall,
     Descendants.Scanner,
