@@ -62,6 +62,16 @@ defmodule Tiebeam.Descendants do
     end
   end
 
+  @doc """
+  Runs a short function at a high priority. A process answers `Process.info/2` at the priority of
+  the one that asks. At a normal one, each answer would queue behind all runnable processes.
+  """
+  @spec with_priority((-> result)) :: result when result: term
+  def with_priority(fun) do
+    priority = Process.flag(:priority, :high)
+    tap(fun.(), fn _result -> Process.flag(:priority, priority) end)
+  end
+
   @doc "Returns a value from the dictionary of a local process, or `nil`."
   @spec dictionary_value(pid, key :: atom) :: term
   if String.to_integer(System.otp_release()) >= 27 do

@@ -38,21 +38,22 @@ defmodule Tiebeam.Descendants.Scanner do
   def request(roots, tag) do
     server = server()
     monitor = :erlang.monitor(:process, server, tag: tag, alias: :reply_demonitor)
-    GenServer.cast(server, {{tag, monitor}, roots})
+    GenServer.cast(server, {{tag, monitor}, roots, sequence_number()})
     monitor
   end
 
   @doc "Asynchronously kills the descendants of processes, which may have exited."
   @spec kill_descendants([pid]) :: :ok
   def kill_descendants([]), do: :ok
-  def kill_descendants(roots), do: GenServer.cast(server(), {:kill, roots})
+  def kill_descendants(roots), do: GenServer.cast(server(), {:kill, roots, sequence_number()})
 
   defp server do
     with nil <- Process.whereis(__MODULE__) do
       options = [
         name: __MODULE__,
         hibernate_after: 1_000,
-        spawn_opt: [message_queue_data: :off_heap]
+        # It must register before thousands of other callers have each started one too.
+        spawn_opt: [priority: :high, message_queue_data: :off_heap]
       ]
 
       case GenServer.start(__MODULE__, [], options) do
@@ -63,62 +64,75 @@ defmodule Tiebeam.Descendants.Scanner do
   end
 
   @impl true
-  def init(requests) do
+  def init([]) do
     exempt()
+    Process.flag(:priority, :normal)
     # It must outlive the application that happened to start it.
     Process.group_leader(self(), Process.whereis(:init))
-    {:ok, requests}
+    {:ok, nil}
   end
 
-  # The timeout fires when the mailbox is empty. At a higher priority than its callers, this process
-  # would scan once for each of them.
+  # A scan serves all requests that were made before it began. They stay in the mailbox until their
+  # turn, and the index is in ETS, because garbage collections would multiply their size. At a higher
+  # priority than its callers, this process would scan once for each of them.
   @impl true
-  def handle_cast(request, requests), do: {:noreply, [request | requests], 0}
+  def handle_cast({_from, _roots, made} = request, index)
+      when index == nil or index.began < made do
+    delete(index)
+    handle_cast(request, index())
+  end
 
-  @impl true
-  def handle_info(_timeout, requests) do
-    index = index()
-    owners = port_owners()
+  def handle_cast({from, roots, _made}, index) do
+    roots = MapSet.new(roots)
+    found = Descendants.with_priority(fn -> walk(Enum.to_list(roots), roots, index, %{}) end)
+    pids = Map.keys(found)
 
-    for {from, roots} <- requests do
-      roots = MapSet.new(roots)
-      found = with_priority(fn -> walk(Enum.to_list(roots), roots, index, %{}) end)
-      pids = Map.keys(found)
+    case from do
+      {tag, monitor} ->
+        owns_port? = Enum.any?(Enum.concat(roots, pids), &MapSet.member?(index.owners, &1))
+        send(monitor, {tag, monitor, {found, owns_port?}})
 
-      case from do
-        {tag, monitor} ->
-          owns_port? = Enum.any?(Enum.concat(roots, pids), &MapSet.member?(owners, &1))
-          send(monitor, {tag, monitor, {found, owns_port?}})
-
-        :kill ->
-          Enum.each(pids, &Process.exit(&1, :kill))
-          # They may have spawned others since the scan.
-          kill_descendants(pids)
-      end
+      :kill ->
+        Enum.each(pids, &Process.exit(&1, :kill))
+        # They may have spawned others since the scan.
+        kill_descendants(pids)
     end
 
-    {:noreply, []}
+    {:noreply, index, 0}
   end
+
+  # The timeout fires when the mailbox is empty.
+  @impl true
+  def handle_info(_timeout, index) do
+    delete(index)
+    {:noreply, nil}
+  end
+
+  defp delete(nil), do: :ok
+  defp delete(index), do: Enum.each([index.children, index.tasks], &:ets.delete/1)
+
+  defp sequence_number, do: System.unique_integer([:monotonic])
 
   # Lists the processes by parent, and the tasks by caller.
   defp index do
+    began = sequence_number()
     task = task_module()
+    [children, calls] = for _table <- 1..2, do: :ets.new(__MODULE__, [:duplicate_bag, :private])
 
-    {children, tasks} =
+    tasks =
       for pid <- Process.list(),
           [parent: parent, initial_call: call] <- [Process.info(pid, [:parent, :initial_call])],
-          reduce: {%{}, []} do
-        {children, tasks} ->
-          {Map.update(children, parent, [pid], &[pid | &1]),
-           if(elem(call, 0) == task, do: [pid | tasks], else: tasks)}
-      end
+          :ets.insert(children, {parent, pid}) and elem(call, 0) == task,
+          do: pid
 
-    calls = Enum.flat_map(Enum.chunk_every(tasks, @batch), &calls/1)
+    for batch <- Enum.chunk_every(tasks, @batch), do: :ets.insert(calls, calls(batch))
 
     %{
+      began: began,
       children: children,
-      tasks: Enum.group_by(calls, &elem(&1, 0), &elem(&1, 1)),
-      global: MapSet.new(:global.registered_names(), &:global.whereis_name/1)
+      tasks: calls,
+      global: MapSet.new(:global.registered_names(), &:global.whereis_name/1),
+      owners: port_owners()
     }
   end
 
@@ -133,24 +147,20 @@ defmodule Tiebeam.Descendants.Scanner do
   defp calls(tasks) do
     :erlang.yield()
 
-    with_priority(fn ->
+    Descendants.with_priority(fn ->
       for task <- tasks, caller <- Descendants.callers(task), do: {caller, task}
     end)
-  end
-
-  # A process answers at the priority of the one that asks. At a normal one, each answer would
-  # queue behind all processes that compute.
-  defp with_priority(fun) do
-    Process.flag(:priority, :high)
-    tap(fun.(), fn _result -> Process.flag(:priority, :normal) end)
   end
 
   defp walk([], _roots, _index, found), do: found
 
   defp walk([origin | rest], roots, index, found) do
     [children, tasks] =
-      for started <- [index.children, index.tasks],
-          do: started |> Map.get(origin, []) |> Enum.reject(&(&1 in roots or exempt?(&1)))
+      for started <- [index.children, index.tasks] do
+        for {_origin, pid} <- :ets.lookup(started, origin),
+            not (pid in roots or exempt?(pid)),
+            do: pid
+      end
 
     pids = Enum.uniq(tasks ++ Enum.reject(children, &shared?(&1, origin, index.global)))
     new = Enum.reject(pids, &is_map_key(found, &1))

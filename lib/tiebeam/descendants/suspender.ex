@@ -31,7 +31,8 @@ defmodule Tiebeam.Descendants.Suspender do
       options = [
         name: __MODULE__,
         hibernate_after: 1_000,
-        spawn_opt: [message_queue_data: :off_heap]
+        # It must register before thousands of other callers have each started one too.
+        spawn_opt: [priority: :high, message_queue_data: :off_heap]
       ]
 
       case GenServer.start(__MODULE__, [], options) do
@@ -105,7 +106,6 @@ defmodule Tiebeam.Descendants.Suspender do
   @impl true
   def init([]) do
     Scanner.exempt()
-    Process.flag(:priority, :high)
     # It must outlive the application that happened to start it.
     Process.group_leader(self(), Process.whereis(:init))
     :ets.new(__MODULE__, [:bag, :named_table, read_concurrency: true])

@@ -13,6 +13,9 @@ defmodule Tiebeam.Descendants.Suspension do
   #
   # Links and monitors lead to most descendants, at a cost that depends only on the child. When
   # those have settled, `Tiebeam.Descendants.Scanner` looks for the others in the background.
+  #
+  # A holder takes each step at a high priority. Otherwise, whenever it waits for another process,
+  # it would queue behind all other holders, and their heaps would grow at the same time.
 
   alias Tiebeam.{Descendants, OTP}
   alias Tiebeam.Descendants.{FencedCall, Scanner, Suspender}
@@ -55,7 +58,10 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @doc "Begins to suspend `child` and all descendants. `deadline` is in monotonic milliseconds."
   @spec start(child :: pid | nil, server? :: boolean, deadline :: integer) :: t
-  def start(child, server?, deadline) do
+  def start(child, server?, deadline),
+    do: Descendants.with_priority(fn -> begin(child, server?, deadline) end)
+
+  defp begin(child, server?, deadline) do
     first = for pid <- List.wrap(child), into: %{}, do: {pid, server? or OTP.suspendable?(pid)}
 
     suspension = %__MODULE__{
@@ -70,21 +76,24 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @doc "Handles a message about the suspension, and ignores one about an earlier suspension."
   @spec handle(t, message :: tuple) :: {outcome, t}
-  def handle(suspension, {{:suspension, monitor}, :ok})
-      when is_map_key(suspension.pending, monitor),
-      do: {:ok, settle(suspension, [monitor])}
+  def handle(suspension, message),
+    do: Descendants.with_priority(fn -> step(suspension, message) end)
 
-  def handle(suspension, {:suspension, monitor, :process, _pid, _reason})
-      when is_map_key(suspension.pending, monitor),
-      do: {:ok, settle(suspension, [monitor])}
+  defp step(suspension, {{:suspension, monitor}, :ok})
+       when is_map_key(suspension.pending, monitor),
+       do: {:ok, settle(suspension, [monitor])}
 
-  def handle(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :poll}),
+  defp step(suspension, {:suspension, monitor, :process, _pid, _reason})
+       when is_map_key(suspension.pending, monitor),
+       do: {:ok, settle(suspension, [monitor])}
+
+  defp step(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :poll}),
     do: {:ok, poll(suspension)}
 
-  def handle(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :overdue}),
+  defp step(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :overdue}),
     do: {:busy, suspension}
 
-  def handle(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, owns_port?}}) do
+  defp step(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, owns_port?}}) do
     case next_generation(found) do
       next when next != %{} -> {:ok, hold(suspension, next)}
       _none when owns_port? -> {:ok, await(suspension, %{port: :port})}
@@ -92,26 +101,26 @@ defmodule Tiebeam.Descendants.Suspension do
     end
   end
 
-  def handle(
-        %{phase: {:scanning, scan}} = suspension,
-        {:suspension, scan, :process, _pid, _reason}
-      ),
-      do: {:ok, advance(suspension)}
+  defp step(
+         %{phase: {:scanning, scan}} = suspension,
+         {:suspension, scan, :process, _pid, _reason}
+       ),
+       do: {:ok, advance(suspension)}
 
-  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
-      when is_map_key(suspension.processes, pid),
-      do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
+  defp step(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
+       when is_map_key(suspension.processes, pid),
+       do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
 
-  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
+  defp step(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
     expiry = FencedCall.expiry(pid)
     {if(expiry != nil and expiry <= now(), do: :expired, else: :ok), suspension}
   end
 
   # Nothing holds the calls back any more.
-  def handle(%{monitor: monitor} = suspension, {:suspension, monitor, :process, _pid, _reason}),
+  defp step(%{monitor: monitor} = suspension, {:suspension, monitor, :process, _pid, _reason}),
     do: {:expired, suspension}
 
-  def handle(suspension, _message), do: {:ok, suspension}
+  defp step(suspension, _message), do: {:ok, suspension}
 
   @doc "Returns the processes found so far."
   @spec pids(t | nil) :: [pid]
@@ -130,7 +139,7 @@ defmodule Tiebeam.Descendants.Suspension do
   def resume(suspension) do
     cancel_scan(suspension)
     demonitor([suspension.monitor | Map.keys(suspension.pending)])
-    Suspender.release()
+    Descendants.with_priority(&Suspender.release/0)
   end
 
   defp hold(suspension, generation) do

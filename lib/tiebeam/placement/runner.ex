@@ -18,6 +18,10 @@ defmodule Tiebeam.Placement.Runner do
   # | the exit `{:shutdown, {:exited, reason}}` | to the owner | the child has exited |
   #
   # A runner reads no messages while its child starts, so its owner must then kill it instead.
+  #
+  # A suspension wakes all runners of a node at once, so each hibernates after every step of it.
+  # Their heaps would otherwise grow together. It does so after a timeout of 0, because with a
+  # message waiting, `:hibernate` only sends it to the back of the run queue with a full heap.
 
   use GenServer
 
@@ -30,9 +34,6 @@ defmodule Tiebeam.Placement.Runner do
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
-
-  # In words: enough to start a typical child without a garbage collection.
-  @min_heap_size 987
 
   # How long a child that could not be suspended has to hand off its state and exit, in
   # milliseconds. `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
@@ -100,7 +101,7 @@ defmodule Tiebeam.Placement.Runner do
   @spec start_link(module, argument :: term) :: pid
   def start_link(module, argument) do
     arguments = [{%__MODULE__{owner: self(), module: module}, argument}]
-    :proc_lib.spawn_opt(__MODULE__, :init, arguments, [:link, min_heap_size: @min_heap_size])
+    :proc_lib.spawn_link(__MODULE__, :init, arguments)
   end
 
   @doc "Calls a start function like a supervisor does, and links to the child."
@@ -221,7 +222,7 @@ defmodule Tiebeam.Placement.Runner do
       do: Suspender.pin(runner.pid)
 
     Process.send_after(self(), {:check_mailboxes, deadline}, @mailbox_interval)
-    {:noreply, %{runner | suspended: Suspension.start(runner.pid, server?, deadline)}}
+    suspended({:ok, Suspension.start(runner.pid, server?, deadline)}, runner)
   end
 
   def handle_info(message, runner)
@@ -237,7 +238,7 @@ defmodule Tiebeam.Placement.Runner do
     case Enum.find(Suspension.pids(runner.suspended), &overflowing?/1) do
       nil ->
         Process.send_after(self(), check, @mailbox_interval)
-        {:noreply, runner}
+        {:noreply, runner, 0}
 
       pid ->
         Logger.warning(
@@ -249,13 +250,19 @@ defmodule Tiebeam.Placement.Runner do
     end
   end
 
+  # The timers and replies of a suspension that has ended.
+  def handle_info(message, runner)
+      when Suspension.is_message(message) or elem(message, 0) == :check_mailboxes,
+      do: {:noreply, runner, 0}
+
   def handle_info({:resume, token}, runner) do
     if token && runner.gate, do: Lease.put_token(runner.gate.lease, token)
-    {:noreply, resume(runner)}
+    {:noreply, resume(runner), 0}
   end
 
   def handle_info({:drain, timeout}, runner), do: drain(runner, timeout)
   def handle_info(:drain_timeout, %{status: :draining} = runner), do: read_state(runner)
+  def handle_info(:timeout, runner), do: {:noreply, runner, :hibernate}
   def handle_info(:stop, runner), do: stop(runner)
   def handle_info(:warn_links, runner), do: {:noreply, %{runner | warn_links?: true}}
 
@@ -286,7 +293,7 @@ defmodule Tiebeam.Placement.Runner do
     runner = %{runner | suspended: suspension}
 
     case outcome do
-      :ok -> {:noreply, runner}
+      :ok -> {:noreply, runner, 0}
       :busy -> interrupt(runner, @interrupt_timeout)
       :expired -> give_up(runner, @interrupt_timeout)
     end

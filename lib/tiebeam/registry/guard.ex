@@ -94,22 +94,21 @@ defmodule Tiebeam.Registry.Guard do
   def handle_info(:granted, state), do: watch_tables(%{state | granted?: true})
 
   def handle_info({:suspend, deadline}, %{suspended: nil} = state) do
-    {:noreply,
-     %{state | suspended: Suspension.start(state.pid, false, deadline + @interrupt_timeout)}}
+    suspension = Suspension.start(state.pid, false, deadline + @interrupt_timeout)
+    {:noreply, %{state | suspended: suspension}, 0}
   end
 
   def handle_info(message, state)
       when Suspension.is_message(message) and state.suspended != nil do
     case Suspension.handle(state.suspended, message) do
-      {:ok, %{phase: :suspended} = done} -> {:noreply, %{state | suspended: done}, :hibernate}
-      {:ok, suspension} -> {:noreply, %{state | suspended: suspension}}
+      {:ok, suspension} -> {:noreply, %{state | suspended: suspension}, 0}
       {_busy_or_expired, suspension} -> stop(%{state | suspended: suspension}, :busy)
     end
   end
 
   def handle_info({:resume, _token}, state) do
     Suspension.resume(state.suspended)
-    {:noreply, %{state | suspended: nil}, :hibernate}
+    {:noreply, %{state | suspended: nil}, 0}
   end
 
   def handle_info({:release, :lost}, state), do: stop(state, :lost)
@@ -122,7 +121,9 @@ defmodule Tiebeam.Registry.Guard do
 
   def handle_info(:registered, %{granted?: false} = state), do: {:stop, :normal, state}
   def handle_info(:remove, state), do: {:stop, :normal, state}
-  def handle_info(_message, state), do: {:noreply, state, :hibernate}
+  # All guards wake at once, so each hibernates as soon as its mailbox is empty.
+  def handle_info(:timeout, state), do: {:noreply, state, :hibernate}
+  def handle_info(_message, state), do: {:noreply, state, 0}
 
   @impl true
   def terminate(_reason, state) do

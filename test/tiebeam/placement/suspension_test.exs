@@ -7,7 +7,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
   import Support.Runner
 
   alias Support.CounterChild, as: Counter
-  alias Tiebeam.Descendants.Scanner
+  alias Tiebeam.Descendants.{FencedCall, Scanner, Suspender, Suspension}
   alias Tiebeam.Placement.Worker
 
   @moduletag :capture_log
@@ -60,6 +60,26 @@ defmodule Tiebeam.Placement.SuspensionTest do
     assert GenServer.call(child, :get) == 1
     eventually(fn -> Enum.all?(servers, &(status(&1) == :running)) end)
     GenServer.stop(unlinked)
+  end
+
+  test "the runners of a node do not all grow while they suspend" do
+    worker = %Worker{cluster: nil, kind: :pool, child: {Counter, 1}}
+    runners = for slot <- 1..2_000, do: Worker.start_link(worker, slot, nil)
+    for runner <- runners, do: assert_receive({:worker, ^runner, _child, _metadata})
+    :code.ensure_modules_loaded([:sys, Scanner, Suspender, Suspension, FencedCall])
+    children = Enum.flat_map(runners, &Tiebeam.Descendants.linked_children/1)
+    words = fn -> Enum.sum(for pid <- runners, do: elem(Process.info(pid, :heap_size), 1)) end
+
+    # Each measurement runs ahead of the runners that wait for a scheduler.
+    Process.flag(:priority, :high)
+
+    for step <- [&suspend(&1, @never), &send(&1, {:resume, nil})] do
+      before = status(hd(children))
+      Enum.each(runners, step)
+
+      eventually(fn -> Enum.all?(children, &(status(&1) != before)) end)
+      assert words.() < 300 * length(runners)
+    end
   end
 
   test "a callback finishes first, using its helper and a task", %{runner: runner} = context do
