@@ -11,8 +11,11 @@ use super::{Batch, ChildId, DropCause, Notice, Partition, Reply, Spec, Timer};
 use crate::placement::supervision::replaces;
 use crate::time::Duration;
 
-/// How often the reservation is read while children are reserved.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the reservation is read while children are reserved. A read takes time in proportion
+/// to their number, so the interval grows with it.
+const POLL_INTERVAL_PER_CHILD: Duration = Duration::from_millis(2);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Without voters, a child may appear because another node also owns the partition. Its start is
 /// delayed, so that the other node's claim, name or state can arrive.
@@ -159,7 +162,8 @@ impl Partition {
 
     fn poll_reservation(&mut self) {
         if !self.reserved.is_empty() {
-            let at = self.now + POLL_INTERVAL;
+            let interval = POLL_INTERVAL_PER_CHILD.times(self.reserved.len() as u64);
+            let at = self.now + interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
             self.timers.set_if_earlier(Timer::ReadReservation, at);
         }
     }

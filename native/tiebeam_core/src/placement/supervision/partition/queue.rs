@@ -12,8 +12,9 @@ use crate::time::Duration;
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Maximum time that a write of a handoff waits for further changes. Only an overloaded node
-/// reaches it, where a write for each child would add to the load.
-const MAX_BATCH_DELAY: Duration = Duration::from_millis(500);
+/// reaches it, where a write for each child would add to the load. A caller may wait for two of
+/// these, which stays below the default call timeout.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(1_500);
 
 /// A queued [`StoreRequest`]. Its contents are determined when it is sent, which batches changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

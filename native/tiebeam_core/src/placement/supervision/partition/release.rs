@@ -215,10 +215,15 @@ impl Partition {
         // Until the partition detaches, no node accepts its requests.
         let is_urgent = may_reserve && release.reservation.is_none();
         let left = release.reservation.unwrap_or(0).saturating_sub(count);
-        let (is_list_complete, is_batch_complete) =
-            (window.is_complete(left), window.has_complete_batch());
-        if needs_reserve {
+        let is_list_complete = window.is_complete(left);
+        let is_batch_complete = window.has_complete_batch() || release.is_store_full;
+        // Each stored batch is followed by an update of the list.
+        let awaits_batch = needs_save && !release.is_store_full;
+        if needs_reserve && (is_urgent || !awaits_batch) {
             self.push_batched(Job::Reserve, is_urgent || is_list_complete);
+        }
+        if awaits_batch {
+            self.timers.cancel(&Timer::Flush(Job::Reserve));
         }
         if needs_save {
             self.push_batched(Job::Save, is_urgent || is_batch_complete);

@@ -98,7 +98,7 @@ fn incomplete_batch_is_not_held_back_for_long() {
     host.send(Event::Release(Release::Shutdown));
     for _ in 0..10 {
         let before = host.host.partition.child_count();
-        host.run_for(1);
+        host.run_for(2);
         assert!(host.host.partition.child_count() < before);
     }
 }
