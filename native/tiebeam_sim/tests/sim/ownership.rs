@@ -40,10 +40,10 @@ type Pinned = ((&'static str, Mutant), Rule, u64);
 
 const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
-    (mutant!(raft, StallCounted), Rule::Suspension, 1301),
-    (mutant!(partition, IgnoresSuspend), Rule::Suspension, 41),
-    (mutant!(raft, UnfencedWrite), Rule::Fencing, 488),
-    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 1529),
+    (mutant!(raft, StallCounted), Rule::Suspension, 2761),
+    (mutant!(partition, IgnoresSuspend), Rule::Suspension, 61),
+    (mutant!(raft, UnfencedWrite), Rule::Fencing, 648),
+    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 3829),
     (mutant!(partition, IgnoresReservation), Rule::Fencing, 60),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
@@ -53,9 +53,9 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(replica, NoSync), Rule::Durability, 2095),
     (mutant!(replica, RepliesEarly), Rule::Durability, 3454),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
-    (mutant!(partition, NeverDetaches), Rule::Handoff, 640),
-    (mutant!(raft, UnpacedBulk), Rule::Handoff, 145),
-    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 403),
+    (mutant!(partition, NeverDetaches), Rule::Handoff, 940),
+    (mutant!(raft, UnpacedBulk), Rule::Handoff, 165),
+    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 683),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
