@@ -50,6 +50,7 @@ defmodule Tiebeam.RustService.Exit do
   defp cause({:start_failed, message}), do: "failed to start: #{message}"
   defp cause({:spawn_failed, :e2big}), do: "failed to start: :env exceeds the OS size limit"
   defp cause(:start_timeout), do: "failed to start within :start_timeout"
+  defp cause(:not_ready), do: "is not ready yet"
   defp cause(:restart), do: "was asked to restart"
   defp cause(:shutdown), do: "was stopped"
   defp cause(:unresponsive), do: "stopped responding and was killed"

@@ -9,14 +9,17 @@ defmodule Tiebeam.RustService.OnDemand do
 
   alias Tiebeam.RustService.{Definition, Exit, Route, Server}
 
-  # The application controller does not reply while it stops an application. In milliseconds.
-  @controller_timeout 1_000
+  # The application controller does not reply while it stops an application. A call waits for it
+  # for its own timeout, within these bounds. In milliseconds.
+  @min_controller_timeout 100
+  @max_controller_timeout 1_000
 
   @doc "Returns whether an application is known to be neither running, booting nor stopping."
-  @spec unstarted?(atom) :: boolean
-  def unstarted?(app) do
+  @spec unstarted?(atom, timeout) :: boolean
+  def unstarted?(app, timeout) do
     {status, progress} = :init.get_status()
-    started = for {name, _, _} <- Application.started_applications(@controller_timeout), do: name
+    timeout = timeout |> min(@max_controller_timeout) |> max(@min_controller_timeout)
+    started = for {name, _, _} <- Application.started_applications(timeout), do: name
     status != :stopping and app not in started and not booting?(app, started, progress)
   catch
     :exit, _busy -> false
@@ -29,7 +32,7 @@ defmodule Tiebeam.RustService.OnDemand do
     starting = with_processes() -- started
 
     cond do
-      app in starting ->
+      app in starting or :application.get_application() == {:ok, app} ->
         true
 
       node(Process.group_leader()) != node() ->
@@ -48,7 +51,32 @@ defmodule Tiebeam.RustService.OnDemand do
   end
 
   # OTP documents no list of the applications that are starting, but each has a group leader.
+  # Concurrent callers share one scan, whose exit reason has the result.
   defp with_processes do
+    {_pid, monitor} =
+      case Process.whereis(__MODULE__) do
+        nil -> spawn_monitor(__MODULE__, :run_scan, [])
+        pid -> {pid, Process.monitor(pid)}
+      end
+
+    receive do
+      {:DOWN, ^monitor, :process, _pid, {:shutdown, apps}} -> apps
+      {:DOWN, ^monitor, :process, _pid, :noproc} -> with_processes()
+      {:DOWN, ^monitor, :process, _pid, reason} -> exit(reason)
+    end
+  end
+
+  @doc false
+  @spec run_scan() :: no_return
+  def run_scan do
+    Process.register(self(), __MODULE__)
+  rescue
+    ArgumentError -> exit({:shutdown, with_processes()})
+  else
+    true -> exit({:shutdown, scan()})
+  end
+
+  defp scan do
     leaders = for pid <- Process.list(), uniq: true, do: Process.info(pid, :group_leader)
 
     for {:group_leader, leader} when node(leader) == node() <- leaders,

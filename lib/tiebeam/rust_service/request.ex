@@ -85,11 +85,12 @@ defmodule Tiebeam.RustService.Request do
       case reason do
         {:down, %Exit{} = exit} -> {{:down, exit.cause}, exit}
         {:unavailable, %Exit{} = exit} -> {:unavailable, exit}
-        :unavailable -> {reason, Server.last_exit(request.definition.module)}
+        :unavailable -> {reason, last_exit(request.definition.module)}
         _other -> {reason, nil}
       end
 
     app = request.definition.otp_app
+    unstarted? = reason == :unavailable and OnDemand.unstarted?(app, request.timeout)
 
     %Error{
       service: request.definition.module,
@@ -97,10 +98,14 @@ defmodule Tiebeam.RustService.Request do
       arity: length(request.arguments),
       node: route && node(route.dispatcher || route.channel),
       detail: exit && Exit.describe(exit),
-      application: if(reason == :unavailable and OnDemand.unstarted?(app), do: app),
+      application: if(unstarted?, do: app),
       reason: reason
     }
   end
+
+  # An instance stops accepting calls before its server learns why.
+  defp last_exit(service),
+    do: Server.last_exit(service) || if(Server.supervised?(service), do: %Exit{cause: :not_ready})
 
   @doc "Returns the `Logger` metadata for a call, which the process caches until it changes."
   @spec process_metadata() :: map

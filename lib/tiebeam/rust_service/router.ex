@@ -73,7 +73,7 @@ defmodule Tiebeam.RustService.Router do
   defp run_on_demand(%{definition: definition} = request, attempt) do
     with true <- request.cluster == nil and not request.builtin?,
          false <- Server.supervised?(definition.module),
-         true <- OnDemand.unstarted?(definition.otp_app),
+         true <- OnDemand.unstarted?(definition.otp_app, request.timeout),
          :ok <- OnDemand.start(definition) do
       run(%{request | local: nil}, attempt, deadline(request.timeout), [], @restart_grace)
     else

@@ -18,6 +18,13 @@ defmodule Tiebeam.RustService.OnDemandTest do
         send(test, :started)
       end
 
+      def reductions_of_check(processes) do
+        for _ <- 1..processes, do: spawn(Process, :sleep, [:infinity])
+        {:reductions, before} = Process.info(self(), :reductions)
+        false = Tiebeam.RustService.OnDemand.unstarted?(:on_demand, :infinity)
+        elem(Process.info(self(), :reductions), 1) - before
+      end
+
       def start(_type, test) do
         send(test, {:starting, self()})
 
@@ -104,6 +111,11 @@ defmodule Tiebeam.RustService.OnDemandTest do
       send(application, {:start, []})
       assert_receive :started
       assert :erpc.call(peer.node, Service, :fee, []) == 1
+    end
+
+    test "no caller scans the VM's processes itself", %{peer: peer} do
+      boot(peer, :on_demand)
+      assert Beam.on(peer, Gated, :reductions_of_check, [20_000]) < 20_000
     end
 
     test "a script's call does not depend on other applications", %{peer: peer} do
