@@ -59,18 +59,18 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
-const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 61)];
+const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];
 
 const RING_MUTANTS: &[Pinned] = &[
     (mutant!(slots, RunsUnclaimed), Rule::Fencing, 25),
     (mutant!(slots, GiveBackBeforeEnd), Rule::Fencing, 5),
-    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 7269),
+    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 8689),
     (mutant!(slots, LossWithoutHurry), Rule::Suspension, 5),
     (mutant!(slots, LossWhileEndingIgnored), Rule::Suspension, 25),
-    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 6),
+    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 26),
     (mutant!(slots, NoKill), Rule::Suspension, 5),
-    (mutant!(slots, GivenBackOnce), Rule::Liveness, 49),
-    (mutant!(slots, AskedOnce), Rule::Liveness, 1125),
+    (mutant!(slots, GivenBackOnce), Rule::Liveness, 329),
+    (mutant!(slots, AskedOnce), Rule::Liveness, 1225),
     (mutant!(slots, DrainTakesGrants), Rule::Liveness, 3405),
     (mutant!(slots, UnableKeepsShare), Rule::Liveness, 29),
 ];
