@@ -15,6 +15,7 @@ impl Node {
         is_responsive.then_some(()).ok_or(HealthError::Unresponsive)
     }
 
+    #[cfg(feature = "http")]
     pub(crate) fn check_ready(&self) -> Result<(), HealthError> {
         self.check_health()?;
         self.phase().check()
