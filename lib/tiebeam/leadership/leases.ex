@@ -12,7 +12,7 @@ defmodule Tiebeam.Leadership.Leases do
 
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Registry.Guard
+  alias Tiebeam.Registry.{Guard, Key}
 
   @enforce_keys [:cluster, :table, :watchdog]
   defstruct @enforce_keys
@@ -153,11 +153,21 @@ defmodule Tiebeam.Leadership.Leases do
 
   defp deliver(%{cluster: cluster} = leases, pid, status, kind, name, token) do
     if kind == :lock, do: :ets.insert(leases.table, {:lock_version, System.unique_integer()})
+    if kind == :lock and status == :lost, do: unlist_lock(cluster, name, token)
 
     with {:ok, name} <- Codec.decode(name),
          false <- Forwarder.stale?(pid),
          false <- kind == :name and Guard.notify(cluster, name, pid, status),
          do: send(pid, {:tiebeam, cluster, {status, kind, name, token}})
+  end
+
+  # The server may be stalled, or may be writing the next holder's row.
+  defp unlist_lock(cluster, name, token) do
+    table = Table.raft_of(cluster)
+
+    with {:ok, name} <- Codec.decode(name),
+         [{_key, ^token, _pid, _meta} = row] <- :ets.lookup(table, {:lock, Key.from_name(name)}),
+         do: :ets.delete_object(table, row)
   end
 
   defp insert(table, {key, %{token: token, until: until}, nil} = row) do

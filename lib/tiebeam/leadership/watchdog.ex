@@ -22,6 +22,7 @@ defmodule Tiebeam.Leadership.Watchdog do
     Descendants.Suspension,
     Tiebeam.Net.Forwarder,
     Tiebeam.Registry.Guard,
+    Tiebeam.Registry.Key,
     Tiebeam.Registry.SupervisedChild
   ]
 

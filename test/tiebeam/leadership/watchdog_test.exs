@@ -102,7 +102,12 @@ defmodule Tiebeam.Leadership.WatchdogTest do
   test "a lock expires with its TTL, and spares the others" do
     {:ok, _token} = Lock.acquire(@cluster, "other")
     {:ok, token} = Lock.acquire(@cluster, "timed", ttl: 1_000)
-    stalled(fn -> assert_receive {:tiebeam, @cluster, {:lost, :lock, "timed", ^token}} end)
+
+    stalled(fn ->
+      assert_receive {:tiebeam, @cluster, {:lost, :lock, "timed", ^token}}
+      assert [%{name: "other"}] = Lock.list(@cluster)
+    end)
+
     assert {:ok, _token} = Lock.acquire(@cluster, "timed", timeout: 30_000)
     refute_received {:tiebeam, @cluster, _event}
   end

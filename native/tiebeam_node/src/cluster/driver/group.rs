@@ -27,7 +27,6 @@ impl Driver {
                 replica.lease.send_replace(lease);
             }
             Report::Lost(lost) => {
-                replica.forget_claim(lost.kind, &lost.name, lost.token);
                 let key = (lost.kind, lost.name);
                 self.watchdog
                     .notify(key, &lost.pid, lost.token, Status::Lost);

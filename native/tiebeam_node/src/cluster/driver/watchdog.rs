@@ -233,6 +233,9 @@ impl Shared {
     }
 
     fn notify(&self, state: &mut State, key: Key, pid: &[u8], token: u64, status: Status) {
+        if status == Status::Lost {
+            self.replica.forget_claim(key.0, &key.1, token);
+        }
         let known = state.claims.get(&key);
         if let Some((lease, told)) = known.filter(|(lease, _)| lease.token == token).cloned() {
             if status != Status::Resumed && (told == Some(status) || told == Some(Status::Lost)) {

@@ -56,6 +56,7 @@ async fn lock_is_lost_during_a_stall_and_then_released() {
     let mut lock = locks.acquire("lock", None).await.unwrap();
     let stalled = stall(&cluster);
     soon(lock.lost()).await;
+    assert_eq!(locks.held(), []);
     drop(stalled);
     let next = locks.acquire("lock", None).await.unwrap();
     assert!(next.token() > lock.token());
@@ -70,6 +71,7 @@ async fn lock_expires_with_its_ttl_during_a_stall() {
     let mut lock = locks.acquire("lock", ttl).await.unwrap();
     let stalled = stall(&cluster);
     soon(lock.lost()).await;
+    assert_eq!(locks.held(), []);
     drop(stalled);
     node.stop().await;
 }
