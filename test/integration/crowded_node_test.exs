@@ -48,11 +48,12 @@ defmodule Integration.CrowdedNodeTest do
     nodes = BeamMember.start_voters(2)
     monitors = for node <- nodes, do: Beam.on(node, Crowd, :monitor_heaps, [])
 
-    for call <- [:register, :read, :watch] do
-      burst = &Beam.on(&1, Crowd, :burst, [8_000, {Crowd, call, [@cluster]}])
+    # A node has at most 4,096 watches.
+    for {call, count} <- [register: 8_000, read: 8_000, watch: 4_096] do
+      burst = &Beam.on(&1, Crowd, :burst, [count, {Crowd, call, [@cluster]}])
 
       for {:ok, results} <- Task.async_stream(nodes, burst, timeout: :infinity),
-          do: assert([{_result, 8_000}] = Map.to_list(results))
+          do: assert([{_result, ^count}] = Map.to_list(results))
     end
 
     for {node, monitor} <- Enum.zip(nodes, monitors) do

@@ -304,7 +304,7 @@ defmodule Tiebeam.LeadershipTest do
       {:ok, r3} = KV.put(@cluster, "x", 1)
       eventually(fn -> Holder.events(watcher) == [{:kv, :put, "x", 1, r3}] end)
       crash(watcher)
-      eventually(fn -> :sys.get_state(server()).group.watches.watches == %{} end)
+      eventually(fn -> :ets.info(:sys.get_state(server()).group.watches.table, :size) == 0 end)
 
       # The restarted server does not know the watch.
       {:ok, _} = KV.watch(@cluster, "y")

@@ -163,9 +163,8 @@ defmodule Tiebeam.Leadership.Leases do
 
   # The server may be stalled, or may be writing the next holder's row.
   defp unlist_lock(cluster, name, token) do
-    table = Table.raft_of(cluster)
-
-    with {:ok, name} <- Codec.decode(name),
+    with table when table != nil <- Table.if_running(nil, fn -> Table.raft_of(cluster) end),
+         {:ok, name} <- Codec.decode(name),
          [{_key, ^token, _pid, _meta} = row] <- :ets.lookup(table, {:lock, Key.from_name(name)}),
          do: :ets.delete_object(table, row)
   end
