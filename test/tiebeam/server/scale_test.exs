@@ -90,12 +90,12 @@ defmodule Tiebeam.Server.ScaleTest do
     {:ok, child} = DynamicSupervisor.start_child({@cluster, "s"}, Counter.spec(1), 30_000)
     :ok = Group.join(@cluster, "group", child)
     %{node: node} = Beam.start_peer(Net.name("p"))
-    remote = :erpc.call(node, :erlang, :whereis, [:net_kernel])
-    {ping, timeout} = {Tiebeam.OTP.ping_request(), [timeout: 30_000]}
+    {:ok, remote} = :erpc.call(node, GenServer, :start, [Counter, {1, 0}])
+    timeout = [timeout: 30_000]
     {:process, _name, counters, _open?} = hd(:ets.lookup(@cluster, :process))
 
     calls = [
-      remote: fn -> {:ok, :yes} = Forwarder.call_one(remote, ping, 30_000, fn -> false end) end,
+      remote: fn -> {:ok, _} = Forwarder.call_one(remote, :up, 30_000, fn -> false end) end,
       child: fn -> {:ok, _} = DynamicSupervisor.call({@cluster, "s"}, 1, :up, timeout) end,
       start_child: fn ->
         {:ok, _} =
