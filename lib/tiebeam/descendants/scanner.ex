@@ -122,8 +122,11 @@ defmodule Tiebeam.Descendants.Scanner do
     tasks =
       for pid <- Process.list(),
           [parent: parent, initial_call: call] <- [Process.info(pid, [:parent, :initial_call])],
-          :ets.insert(children, {parent, pid}) and elem(call, 0) == task,
-          do: pid
+          reduce: [] do
+        tasks ->
+          :ets.insert(children, {parent, pid})
+          if elem(call, 0) == task, do: [pid | tasks], else: tasks
+      end
 
     for batch <- Enum.chunk_every(tasks, @batch), do: :ets.insert(calls, calls(batch))
 
