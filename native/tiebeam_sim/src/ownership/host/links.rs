@@ -12,6 +12,7 @@ pub(super) const WARNING: Duration = Duration::from_secs(65);
 
 impl World {
     /// Links each process of a child to a process of its target, unless that is about to exit.
+    /// A link between nodes needs a connection.
     pub(crate) fn link(&mut self, id: Id) {
         let target = self.plan.link_target(id);
         let target = self.children().find(|child| {
@@ -20,9 +21,13 @@ impl World {
         let Some(target) = target.map(|child| child.pid) else {
             return;
         };
+        let target_node = crate::node(target.node);
+        let is_reachable =
+            |node| node == target.node || self.cluster.connected(&crate::node(node), &target_node);
         for process in self.processes.values_mut() {
             if let Process::Child(child) = process
                 && child.id == id
+                && is_reachable(child.pid.node)
             {
                 child.link(target);
             }
