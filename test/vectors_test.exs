@@ -5,6 +5,7 @@ defmodule VectorsTest do
   alias Tiebeam.CircuitBreaker.Machine
   alias Tiebeam.Registry.SupervisedChild
   alias Tiebeam.Retry
+  alias Tiebeam.RustService.BusyPoll
   alias Tiebeam.StateMachine.Log
 
   test "the state machine log matches the shared vectors" do
@@ -22,6 +23,15 @@ defmodule VectorsTest do
       [delay, max, retry] = integers(words)
       policy = Retry.new(delay: delay, max: max, attempts: retry + 2, jitter: :none)
       {List.last(Retry.delays(policy)), nil}
+    end)
+  end
+
+  test "the backoff of polling matches the shared vectors" do
+    replay("busy_poll.txt", fn [hits], poll ->
+      polls = Stream.iterate(poll || %BusyPoll{}, &BusyPoll.received(BusyPoll.sent(&1)))
+      missed = polls |> Enum.at(String.to_integer(hits)) |> BusyPoll.missed()
+      waits = missed |> Stream.iterate(&BusyPoll.sent/1) |> Enum.take_while(&(!&1.deadline))
+      {length(waits) - 1, List.last(waits)}
     end)
   end
 

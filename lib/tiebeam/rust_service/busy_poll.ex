@@ -40,19 +40,20 @@ defmodule Tiebeam.RustService.BusyPoll do
 
   def received(poll), do: poll
 
+  @doc "Records that a poll has ended without a packet."
+  @spec missed(t) :: t
+  def missed(poll) do
+    penalty = min(2 * poll.penalty, @max_penalty)
+    %__MODULE__{penalty: penalty, skip: div(penalty, 16)}
+  end
+
   @doc "Decides what an owner with an empty mailbox does."
   @spec next(t | nil) :: :poll | {:sleep, t | nil}
   def next(%{deadline: deadline} = poll) when deadline != nil do
     cond do
-      not idle_vm?() ->
-        {:sleep, %{poll | deadline: nil}}
-
-      now() <= deadline ->
-        :poll
-
-      true ->
-        penalty = min(2 * poll.penalty, @max_penalty)
-        {:sleep, %__MODULE__{penalty: penalty, skip: div(penalty, 16)}}
+      not idle_vm?() -> {:sleep, %{poll | deadline: nil}}
+      now() <= deadline -> :poll
+      true -> {:sleep, missed(poll)}
     end
   end
 

@@ -156,6 +156,17 @@ mod tests {
     }
 
     #[test]
+    fn backoff_matches_shared_vectors() {
+        let mut backoff = Backoff::default();
+        crate::vectors::replay(include_str!("../../tests/vectors/busy_poll.txt"), |words| {
+            (0..words[0].parse::<u32>().unwrap()).for_each(|_| backoff.hit());
+            backoff.miss();
+            let polls = std::iter::repeat_with(|| backoff.should_poll());
+            polls.take_while(|polls| !polls).count().to_string()
+        });
+    }
+
+    #[test]
     fn polling_stops_after_misses_and_resumes() {
         let mut backoff = Backoff::default();
         assert!(polls(&mut backoff, 1) < 120);
