@@ -81,16 +81,15 @@ defmodule Tiebeam.RustService.Request do
   end
 
   def exception(request, route, reason) do
+    application = if match?({:unstarted, _exit}, reason), do: request.definition.otp_app
+
     {reason, exit} =
       case reason do
         {:down, %Exit{} = exit} -> {{:down, exit.cause}, exit}
-        {:unavailable, %Exit{} = exit} -> {:unavailable, exit}
+        {:unstarted, exit} -> {:unavailable, exit || last_exit(request.definition.module)}
         :unavailable -> {reason, last_exit(request.definition.module)}
         _other -> {reason, nil}
       end
-
-    app = request.definition.otp_app
-    unstarted? = reason == :unavailable and OnDemand.unstarted?(app, request.timeout)
 
     %Error{
       service: request.definition.module,
@@ -98,7 +97,7 @@ defmodule Tiebeam.RustService.Request do
       arity: length(request.arguments),
       node: route && node(route.dispatcher || route.channel),
       detail: exit && Exit.describe(exit),
-      application: if(unstarted?, do: app),
+      application: application,
       reason: reason
     }
   end

@@ -18,6 +18,8 @@ defmodule Tiebeam.RustService.Router do
   @final [:overloaded, :undefined_function]
   @refusals [:draining, :not_sent | @final]
 
+  @unavailable {nil, {:failed, :unavailable}}
+
   @type result :: {tag :: atom, value :: term}
   @type deadline :: integer | :infinity
   @type attempt :: (Route.t(), deadline -> result)
@@ -64,21 +66,25 @@ defmodule Tiebeam.RustService.Router do
   def remaining(deadline), do: max(deadline - now(), 0)
 
   defp run_anywhere(request, attempt, deadline, refused) do
-    with {nil, {:failed, :unavailable}} <-
-           run(request, attempt, deadline, refused, @restart_grace),
-         do: run_on_demand(request, attempt)
+    outcome = run(request, attempt, deadline, refused, @restart_grace)
+
+    if outcome == @unavailable and
+         OnDemand.unstarted?(request.definition.otp_app, request.timeout),
+       do: run_unstarted(request, attempt),
+       else: outcome
   end
 
-  # The start does not count towards the timeout.
-  defp run_on_demand(%{definition: definition} = request, attempt) do
+  # Starts the service on demand, if possible. The start does not count towards the timeout.
+  defp run_unstarted(%{definition: definition} = request, attempt) do
     with true <- request.cluster == nil and not request.builtin?,
          false <- Server.supervised?(definition.module),
-         true <- OnDemand.unstarted?(definition.otp_app, request.timeout),
-         :ok <- OnDemand.start(definition) do
-      run(%{request | local: nil}, attempt, deadline(request.timeout), [], @restart_grace)
+         :ok <- OnDemand.start(definition),
+         outcome when outcome != @unavailable <-
+           run(%{request | local: nil}, attempt, deadline(request.timeout), [], @restart_grace) do
+      outcome
     else
-      {:error, exit} -> {nil, {:failed, {:unavailable, exit}}}
-      _supervised_or_remote -> {nil, {:failed, :unavailable}}
+      {:error, exit} -> {nil, {:failed, {:unstarted, exit}}}
+      _unavailable -> {nil, {:failed, {:unstarted, nil}}}
     end
   end
 
@@ -101,7 +107,7 @@ defmodule Tiebeam.RustService.Router do
       grace = if starting?, do: @restart_grace, else: grace - @poll_interval
 
       if grace < 0 or remaining(deadline) == 0 or (final != [] and not starting?) do
-        List.first(final, {nil, {:failed, :unavailable}})
+        List.first(final, @unavailable)
       else
         Process.sleep(min(@poll_interval, remaining(deadline)))
         run(request, attempt, deadline, refused, grace)
