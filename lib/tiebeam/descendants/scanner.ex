@@ -13,6 +13,7 @@ defmodule Tiebeam.Descendants.Scanner do
   use GenServer
 
   alias Tiebeam.{Descendants, OTP}
+  alias Tiebeam.Descendants.SharedServer
 
   # Number of tasks that are asked at a high priority before other processes get a turn.
   @batch 256
@@ -47,28 +48,13 @@ defmodule Tiebeam.Descendants.Scanner do
   def kill_descendants([]), do: :ok
   def kill_descendants(roots), do: GenServer.cast(server(), {:kill, roots, sequence_number()})
 
-  defp server do
-    with nil <- Process.whereis(__MODULE__) do
-      options = [
-        name: __MODULE__,
-        hibernate_after: 1_000,
-        # It must register before thousands of other callers have each started one too.
-        spawn_opt: [priority: :high, message_queue_data: :off_heap]
-      ]
-
-      case GenServer.start(__MODULE__, [], options) do
-        {:ok, pid} -> pid
-        {:error, {:already_started, pid}} -> pid
-      end
-    end
-  end
+  defp server, do: SharedServer.ensure_started(__MODULE__)
 
   @impl true
   def init([]) do
     exempt()
     Process.flag(:priority, :normal)
-    # It must outlive the application that happened to start it.
-    Process.group_leader(self(), Process.whereis(:init))
+    SharedServer.detach()
     {:ok, nil}
   end
 

@@ -12,7 +12,7 @@ defmodule Tiebeam.Descendants.Suspender do
 
   use GenServer
 
-  alias Tiebeam.Descendants.Scanner
+  alias Tiebeam.Descendants.{Scanner, SharedServer}
   alias Tiebeam.OTP
 
   # How long a server stays resumed for a caller, in milliseconds. Covers a series of quick calls.
@@ -26,21 +26,7 @@ defmodule Tiebeam.Descendants.Suspender do
 
   @doc "Returns the process, which is started if necessary."
   @spec server :: pid
-  def server do
-    with nil <- Process.whereis(__MODULE__) do
-      options = [
-        name: __MODULE__,
-        hibernate_after: 1_000,
-        # It must register before thousands of other callers have each started one too.
-        spawn_opt: [priority: :high, message_queue_data: :off_heap]
-      ]
-
-      case GenServer.start(__MODULE__, [], options) do
-        {:ok, pid} -> pid
-        {:error, {:already_started, pid}} -> pid
-      end
-    end
-  end
+  def server, do: SharedServer.ensure_started(__MODULE__)
 
   @doc """
   Places the caller's hold on processes. Each that has a tag is asked to suspend, and then sends
@@ -106,8 +92,7 @@ defmodule Tiebeam.Descendants.Suspender do
   @impl true
   def init([]) do
     Scanner.exempt()
-    # It must outlive the application that happened to start it.
-    Process.group_leader(self(), Process.whereis(:init))
+    SharedServer.detach()
     :ets.new(__MODULE__, [:bag, :named_table, read_concurrency: true])
     {:ok, :ets.new(__MODULE__, [:ordered_set, :private])}
   end

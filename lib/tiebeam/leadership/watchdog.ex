@@ -18,6 +18,7 @@ defmodule Tiebeam.Leadership.Watchdog do
     Descendants,
     Descendants.FencedCall,
     Descendants.Scanner,
+    Descendants.SharedServer,
     Descendants.Suspender,
     Descendants.Suspension,
     Tiebeam.Net.Forwarder,
