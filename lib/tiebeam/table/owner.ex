@@ -2,7 +2,7 @@ defmodule Tiebeam.Table.Owner do
   @moduledoc false
   # Owns a cluster's tables from before its server starts until after it exits, even if the
   # cluster's supervisor is killed. A terminating server or watchdog reads the tables to notify
-  # local processes of lost claims. If this process is killed instead, the supervisor inherits the
+  # local processes of lost claims. If this process crashes instead, the supervisor inherits the
   # tables, and passes them to its successor.
 
   # Copying a million registry entries takes longer than the default shutdown timeout.
@@ -68,7 +68,8 @@ defmodule Tiebeam.Table.Owner do
   def handle_info(_message, name), do: {:noreply, name}
 
   @impl true
-  def terminate(_reason, name) do
+  def terminate(reason, name)
+      when reason in [:shutdown, :killed] or elem(reason, 0) == :shutdown do
     with server when is_pid(server) <- Table.Config.server(name), do: await_exit(server)
     await_exit(Watchdog.process(name))
     await_exit(Publisher.new(name).process)
@@ -79,6 +80,8 @@ defmodule Tiebeam.Table.Owner do
     await_exit(Store.process(name))
     for table <- owned_tables(), do: :ets.setopts(table, {:heir, :none})
   end
+
+  def terminate(_crash, _name), do: :ok
 
   # Waits for the table owner of a previous cluster with this name, whose supervisor was killed
   # and whose server is about to exit.

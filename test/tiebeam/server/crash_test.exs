@@ -69,7 +69,9 @@ defmodule Tiebeam.Server.CrashTest do
         assert DynamicSupervisor.call(@games, 1, {:add, 1}, timeout: 30_000) == {:ok, count}
         pid = child.()
         :sys.get_state(pid)
-        if count < 3, do: Process.exit(pid, :kill) && eventually(fn -> child.() != pid end)
+        if count == 1, do: :sys.terminate(pid, :crash)
+        if count == 2, do: Process.exit(pid, :kill)
+        if count < 3, do: eventually(fn -> child.() != pid end)
       end
 
       assert Registry.whereis(@cluster, "scoped", scope: :other) == self()
