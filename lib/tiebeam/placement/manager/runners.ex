@@ -118,14 +118,14 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @doc "Kills a runner that timed out."
   @spec kill(State.t(), Native.slot(), stopping? :: boolean) :: State.t()
   def kill(state, slot, stopping?) do
-    phase =
+    reason =
       cond do
-        not stopping? -> "starting"
-        release_reason(state, slot) == :lost -> "stopping"
-        true -> "stopping; raise :release_timeout to give it longer"
+        not stopping? -> "timed out while starting"
+        release_reason(state, slot) == :lost -> "its claim is lost, so its successor may start"
+        true -> "timed out while stopping; raise :release_timeout to give it longer"
       end
 
-    log(state, "#{describe(state, slot)} was killed: timed out while #{phase}")
+    log(state, "#{describe(state, slot)} was killed: #{reason}")
     with %{^slot => {runner, _status}} <- state.slots, do: Descendants.kill_all([runner])
     state
   end
