@@ -162,7 +162,13 @@ for {name, text} <- ExamplesTest.Readme.all() do
       start_supervised!({OsProcess, {"epmd", ["-port", "#{port}"], label: "epmd"}})
       Support.Eventually.eventually(fn -> match?({:ok, _}, Net.epmd_names(port)) end)
 
-      env = %{"ERL_EPMD_PORT" => "#{port}", "LC_ALL" => "C.UTF-8", "MIX_ENV" => "test"}
+      env = %{
+        "ERL_EPMD_PORT" => "#{port}",
+        "LC_ALL" => "C.UTF-8",
+        "MIX_ENV" => "test",
+        # The examples run concurrently and compile nothing. Mix would print its wait for the lock.
+        "MIX_OS_CONCURRENCY_LOCK" => "0"
+      }
 
       {shells, commands} = @text |> Readme.commands() |> Enum.split_with(&(hd(&1) == "iex"))
       {servers, [script]} = Enum.split(commands, -1)
