@@ -193,7 +193,7 @@ defmodule Tiebeam.Native do
           | {:led, term :: non_neg_integer, node | nil}
           | {:lease, term :: non_neg_integer, deadline :: non_neg_integer | nil}
           | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer}
-          | {:disk_stalled, boolean}
+          | {:lagging, boolean}
           | :replica_replaced
           | claim_report
           | {:leases, [lease_update]}

@@ -13,7 +13,7 @@ defmodule Tiebeam.Table do
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
-  # | | `:leader`, `:lease`, `:session_lease`, `:disk_stalled`, `:raft_members` | `Table.Raft` |
+  # | | `:leader`, `:lease`, `:session_lease`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | | `:observed` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |

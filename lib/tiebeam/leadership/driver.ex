@@ -77,7 +77,7 @@ defmodule Tiebeam.Leadership.Driver do
     state = %{state | watches: Watches.restart(state.watches)}
     :ets.delete_all_objects(state.raft_table)
     :ets.delete(state.cluster, :raft_members)
-    :ets.delete(state.cluster, :disk_stalled)
+    :ets.delete(state.cluster, :lagging)
 
     state = put_leader(state, nil, 0)
     if state.enabled?, do: :ets.insert(state.cluster, {:readiness, :founding})
@@ -283,7 +283,7 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
-  def perform(state, {:disk_stalled, _stalled?} = row) do
+  def perform(state, {:lagging, _lagging?} = row) do
     :ets.insert(state.cluster, row)
     Table.Managers.notify_all(state.members)
     state

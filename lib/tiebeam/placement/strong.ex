@@ -26,8 +26,8 @@ defmodule Tiebeam.Placement.Strong do
   def available?(cluster) do
     case Table.Members.health(cluster).group do
       {:stopped, _reason} -> match?(%{status: :left}, Table.Members.get(cluster, node()))
-      {condition, _detail} -> condition != :no_replica
-      _condition -> not Table.Raft.disk_stalled?(cluster)
+      {:no_replica, _detail} -> false
+      _condition -> not Table.Raft.lagging?(cluster)
     end
   end
 

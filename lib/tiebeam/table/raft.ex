@@ -62,10 +62,10 @@ defmodule Tiebeam.Table.Raft do
     System.monotonic_time(:millisecond) + max(margin - 100, div(margin, 2))
   end
 
-  @doc "Returns whether this node's disk has stalled while the Raft group commits without it."
-  @spec disk_stalled?(atom) :: boolean
-  def disk_stalled?(cluster),
-    do: read(cluster, fn -> :ets.lookup(cluster, :disk_stalled) end) == [disk_stalled: true]
+  @doc "Returns whether this node should leave its work to others, because its log is behind."
+  @spec lagging?(atom) :: boolean
+  def lagging?(cluster),
+    do: read(cluster, fn -> :ets.lookup(cluster, :lagging) end) == [lagging: true]
 
   @doc "Returns the voters and the learners, as far as this node knows."
   @spec members(atom) :: {voters :: [node], learners :: [node]}

@@ -735,6 +735,11 @@ impl<'a> View<'a> {
         self.group.map(Group::session_lease).unwrap_or_default()
     }
 
+    /// See [`Group::is_lagging`].
+    pub fn is_lagging(&self) -> bool {
+        self.group.is_some_and(Group::is_lagging)
+    }
+
     /// See [`Group::is_disk_stalled`].
     pub fn is_disk_stalled(&self) -> bool {
         self.group.is_some_and(Group::is_disk_stalled)

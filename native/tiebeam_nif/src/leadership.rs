@@ -33,7 +33,7 @@ mod atoms {
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
         // Reports.
         row, deleted, claimed, freed, led, lease, lost, watched, foreign, old_copy, fault, disk, left,
-        condition, ok, none, session_lease, disk_stalled, replica_replaced,
+        condition, ok, none, session_lease, lagging, replica_replaced,
         readiness, founding, alone, joining, ready,
     }
 }
@@ -429,9 +429,9 @@ pub(crate) fn session_lease(env: Env<'_>, lease: SessionLease) -> Term<'_> {
     (atoms::leadership(), report).encode(env)
 }
 
-/// `{:leadership, {:disk_stalled, boolean}}`
-pub(crate) fn disk_stalled(env: Env<'_>, stalled: bool) -> Term<'_> {
-    (atoms::leadership(), (atoms::disk_stalled(), stalled)).encode(env)
+/// `{:leadership, {:lagging, boolean}}`
+pub(crate) fn lagging(env: Env<'_>, lagging: bool) -> Term<'_> {
+    (atoms::leadership(), (atoms::lagging(), lagging)).encode(env)
 }
 
 /// `{:leadership, :replica_replaced}`

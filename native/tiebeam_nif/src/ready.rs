@@ -23,7 +23,7 @@ mod atoms {
 #[derive(Clone, Copy)]
 pub(crate) struct Published {
     lease: SessionLease,
-    disk_stalled: bool,
+    lagging: bool,
     replica_generation: u64,
 }
 
@@ -32,7 +32,7 @@ impl Published {
         let view = cluster.view();
         Self {
             lease: view.session_lease(),
-            disk_stalled: view.is_disk_stalled(),
+            lagging: view.is_lagging(),
             replica_generation: view.replica_generation(),
         }
     }
@@ -76,8 +76,8 @@ fn encode<'a>(
     if after.lease != before.lease {
         list.insert(0, leadership::session_lease(env, after.lease));
     }
-    if after.disk_stalled != before.disk_stalled {
-        list.push(leadership::disk_stalled(env, after.disk_stalled));
+    if after.lagging != before.lagging {
+        list.push(leadership::lagging(env, after.lagging));
     }
     if after.replica_generation != before.replica_generation {
         list.push(leadership::replica_replaced(env));

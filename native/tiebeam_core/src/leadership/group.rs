@@ -594,8 +594,7 @@ impl Group {
         self.client.take_events()
     }
 
-    /// Whether this node's disk has stalled while the Raft group commits without it. Its work
-    /// should move to other nodes.
+    /// Whether this node's disk has stalled while the Raft group commits without it.
     pub fn is_disk_stalled(&self) -> bool {
         self.cx.disk.is_bypassed()
     }

@@ -209,7 +209,7 @@ impl<W: Work> Driver<W> {
         let own = process.pid().clone();
         let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
         let mut background = std::pin::pin!(work.background());
-        let (mut served, mut is_disk_stalled) = (true, false);
+        let (mut served, mut is_lagging) = (true, false);
         let mut updates = self.task.cluster.placement_updates();
         if self.task.followers > 0 {
             let (follow, followed) = watch::channel(BTreeSet::new());
@@ -260,8 +260,8 @@ impl<W: Work> Driver<W> {
                     None
                 }
                 never = &mut background => match never {},
-                () = claims.disk_changed(is_disk_stalled) => {
-                    is_disk_stalled = !is_disk_stalled;
+                () = claims.lagging_changed(is_lagging) => {
+                    is_lagging = !is_lagging;
                     Some(Event::Changed)
                 }
                 signal = process.recv() => match signal {

@@ -221,9 +221,9 @@ impl Task {
             // The nodes of another Raft group cannot claim the slots of this one.
             Some(Condition::Foreign(nodes)) => {
                 participants.retain(|node, _| !nodes.contains(node));
-                self.claims.is_disk_stalled()
+                self.claims.is_lagging()
             }
-            _ => self.claims.is_disk_stalled(),
+            _ => self.claims.is_lagging(),
         };
         Seen {
             participants,

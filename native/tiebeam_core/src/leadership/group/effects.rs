@@ -25,6 +25,7 @@ impl MemberStep<'_> {
         cx.report_lease(me.lease(cx));
         let (term, leader) = (me.engine.status().term, me.leader(cx).map(|(_, node)| node));
         me.had_leader |= leader.is_some();
+        me.is_catching_up = me.is_catching_up && !me.has_applied_commits(cx);
         let report = cx.last_reported.leader(Led { term, leader });
         cx.ready.reports.extend(report);
         self.continue_leave()

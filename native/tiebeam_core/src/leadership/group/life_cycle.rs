@@ -90,12 +90,14 @@ impl Group {
                     self.client.abandon_expired_session(cx);
                 }
                 let stored_name = engine.configuration().node(cx.member);
+                let is_initial_voter = origin == Origin::Agreed && stored_name.is_some();
                 let mut me = Box::new(Member {
                     has_moved: stored_name.is_some_and(|name| *name != cx.node),
                     is_log_current: origin != Origin::Stored,
                     record,
                     engine,
                     since: cx.now,
+                    is_catching_up: !is_initial_voter,
                     is_settled: false,
                     had_leader: false,
                     full: None,

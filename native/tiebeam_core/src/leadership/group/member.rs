@@ -27,6 +27,8 @@ pub(super) struct Member {
     pub(super) has_moved: bool,
     /// Whether the engine started without a log, or has caught up since.
     pub(super) is_log_current: bool,
+    /// Whether the engine has yet to apply, for the first time, all that its leader has committed.
+    pub(super) is_catching_up: bool,
     /// Whether the node has caught up once, as a voter if it should be one.
     pub(super) is_settled: bool,
     /// Whether the engine has ever known a leader.

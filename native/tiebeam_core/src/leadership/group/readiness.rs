@@ -73,6 +73,16 @@ impl Group {
         }
     }
 
+    /// Whether work should run on other nodes, because this one would learn of a claim late: its
+    /// disk has stalled, or it is still fetching the log after its start.
+    ///
+    /// Unlike readiness, this does not wait for a vote. Work that has outlasted a restart of the
+    /// driver stays where it is.
+    pub fn is_lagging(&self) -> bool {
+        let is_catching_up = self.state.member().is_some_and(|me| me.is_catching_up);
+        self.is_disk_stalled() || is_catching_up && !self.client.holds_claims()
+    }
+
     /// Explains why claims and writes are unavailable on this node. `None` if they are available,
     /// or if only the cluster knows what delays the bootstrap.
     pub(crate) fn unavailable_reason(&self) -> Option<String> {
@@ -105,6 +115,12 @@ impl Group {
 }
 
 impl Member {
+    /// Whether this node has applied what its leader is known to have committed.
+    pub(super) fn has_applied_commits(&self, cx: &Context) -> bool {
+        let commit = self.engine.leader_commit;
+        self.is_settled || self.is_leader() || commit > 0 && cx.copy.applied >= commit
+    }
+
     /// Starts a linearizable read, once this node is a voter or need not be one.
     pub(super) fn check_readiness(
         &mut self,

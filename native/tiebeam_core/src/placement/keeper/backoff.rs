@@ -19,7 +19,8 @@ const MAX: Duration = Duration::from_secs(300);
 pub enum CordonReason {
     /// An operator has cordoned it.
     Operator,
-    /// It cannot hold claims: its disk has stalled or failed, or it is not in the Raft group.
+    /// It cannot hold claims: it is catching up, its disk has stalled or failed, or it is not in
+    /// the Raft group.
     Unable,
     /// It is in a backoff, because a slot's work failed on it.
     Failing,

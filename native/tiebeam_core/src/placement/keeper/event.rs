@@ -80,7 +80,8 @@ pub struct Seen {
     pub holders: Vec<Option<NodeName>>,
     /// Whether there is a leader to grant claims.
     pub led: bool,
-    /// Whether this node can hold claims: it is in the Raft group, or about to join.
+    /// Whether this node can hold claims: it is in the Raft group or about to join, and is not
+    /// [lagging](crate::View::is_lagging).
     pub able: bool,
     /// Whether all participants agree on the settings that must match.
     pub alike: bool,

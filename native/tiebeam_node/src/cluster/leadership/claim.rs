@@ -131,19 +131,19 @@ impl Claims {
         LeaseReader::new(&self.shared)
     }
 
-    /// Whether this node should give up its work because its disk has stalled.
-    pub(crate) fn is_disk_stalled(&self) -> bool {
-        *self.shared.replica.disk_stalled.borrow()
+    /// Whether this node should leave its work to others, because its log is behind.
+    pub(crate) fn is_lagging(&self) -> bool {
+        *self.shared.replica.lagging.borrow()
     }
 
-    /// Waits until [`Claims::is_disk_stalled`] differs from `stalled`.
+    /// Waits until [`Claims::is_lagging`] differs from `lagging`.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(crate) async fn disk_changed(&self, stalled: bool) {
-        let mut changes = self.shared.replica.disk_stalled.subscribe();
+    pub(crate) async fn lagging_changed(&self, lagging: bool) {
+        let mut changes = self.shared.replica.lagging.subscribe();
         // This handle keeps the sender alive.
-        let _ = changes.wait_for(|now| *now != stalled).await;
+        let _ = changes.wait_for(|now| *now != lagging).await;
     }
 
     /// Returns whether this node was started with voters.

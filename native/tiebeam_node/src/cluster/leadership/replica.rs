@@ -71,7 +71,7 @@ pub(in crate::cluster) struct Replica {
     pub(in crate::cluster) lease: watch::Sender<Lease>,
     /// `None` once the replica has ended.
     pub(super) session: watch::Sender<Option<SessionLease>>,
-    pub(in crate::cluster) disk_stalled: watch::Sender<bool>,
+    pub(in crate::cluster) lagging: watch::Sender<bool>,
     pub(in crate::cluster) composition: watch::Sender<Composition>,
     zones: RwLock<Vec<(NodeName, String)>>,
     pub(in crate::cluster) stopped: watch::Sender<Option<Stopped>>,
@@ -101,7 +101,7 @@ impl Default for Replica {
             }),
             lease: watch::Sender::new(lease),
             session: watch::Sender::new(Some(SessionLease::default())),
-            disk_stalled: watch::Sender::default(),
+            lagging: watch::Sender::default(),
             composition: watch::Sender::default(),
             zones: RwLock::default(),
             stopped: watch::Sender::new(None),
@@ -112,13 +112,13 @@ impl Default for Replica {
 }
 
 impl Replica {
-    /// Publishes the session lease, the state of the disk, and the zones.
+    /// Publishes the session lease, whether the log is behind, and the zones.
     pub(in crate::cluster) fn publish(&self, core: &Cluster) {
-        let (lease, stalled) = (core.view().session_lease(), core.view().is_disk_stalled());
+        let (lease, lagging) = (core.view().session_lease(), core.view().is_lagging());
         self.session
             .send_if_modified(|old| old.is_some() && old.replace(lease) != Some(lease));
-        self.disk_stalled
-            .send_if_modified(|old| std::mem::replace(old, stalled) != stalled);
+        self.lagging
+            .send_if_modified(|old| std::mem::replace(old, lagging) != lagging);
         let is_known = (self.zones.read().iter())
             .map(|(node, zone)| (node, zone.as_str()))
             .eq(core.view().zones());

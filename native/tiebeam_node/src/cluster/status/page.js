@@ -169,7 +169,7 @@ function bar(fraction) {
 
 const CORDON_REASONS = {
   operator: "cordoned by an operator",
-  unable: "avoided: its disk has stalled or failed, or it is not in the Raft group",
+  unable: "avoided: it is catching up, its disk has stalled or failed, or it is not in the Raft group",
   failing: "avoided for now: children failed on it",
 };
 

@@ -210,6 +210,10 @@ impl Claims {
 }
 
 impl Client {
+    pub(crate) fn holds_claims(&self) -> bool {
+        self.claims.holds_any()
+    }
+
     /// Records that a claim was granted, renewed or released. Returns false if the claim expired
     /// before its grant arrived, in which case the caller must not see the grant.
     pub(super) fn settle_claim(

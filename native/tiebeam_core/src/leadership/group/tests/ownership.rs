@@ -458,6 +458,45 @@ fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
 }
 
 #[test]
+fn starting_node_lags_until_it_has_applied_the_log() {
+    for keeps_disk in [true, false] {
+        let (mut net, leader) = Net::with_leader("abc");
+        let [name, _] = followers(leader);
+        net.crash(name);
+        if !keeps_disk {
+            net.wipe(name);
+        }
+        let value = "v".repeat(50_000);
+        let writes = (0..50).map(|_| done(net.call(leader, put("k", &value))));
+        let last = writes.max().unwrap();
+
+        net.restart(name);
+        let lags = |net: &Net| net.group(name).is_lagging();
+        net.until("it has joined", |net| lags(net).then_some(()));
+        net.until("it has caught up", |net| (!lags(net)).then_some(()));
+        assert!(net.group(name).cx.copy.applied >= last);
+        net.isolate(name);
+        net.pass(5_000);
+        assert!(!lags(&net));
+    }
+}
+
+#[test]
+fn restarted_driver_lags_only_without_claims() {
+    let (mut net, leader) = Net::with_leader("abc");
+    let [holder, idle] = followers(leader);
+    retain(&mut net, holder, "x", Retention::Reacquire);
+    net.pass(200);
+    for name in [holder, idle] {
+        net.restart_driver(name);
+        net.until("it has resumed", |net| net.group(name).state.group());
+        let group = net.group(name);
+        assert!(group.state.member().unwrap().is_catching_up);
+        assert_eq!(group.is_lagging(), name == idle);
+    }
+}
+
+#[test]
 fn stall_of_all_disks_only_suspends_claims() {
     let (mut net, _) = Net::with_leader("abc");
     let token = retain(&mut net, 'a', "x", Retention::Session);

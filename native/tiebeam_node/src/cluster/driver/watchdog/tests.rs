@@ -35,7 +35,7 @@ fn stall(cluster: &ClusterHandle) -> mpsc::Sender<()> {
     let replica = Arc::clone(&cluster.leadership.replica);
     let (resume, resumed) = mpsc::channel();
     std::thread::spawn(move || {
-        let _read_lock = replica.disk_stalled.borrow();
+        let _read_lock = replica.lagging.borrow();
         let _ = resumed.recv();
     });
     resume
