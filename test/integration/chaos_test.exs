@@ -7,7 +7,7 @@
 # - children that call each other have kept their states through a pause of all nodes;
 # - there is one Raft group, and it has its keys.
 #
-# With odd seeds, the BEAM servers are crowded: see `Support.Crowd`.
+# With odd seeds, the BEAM servers are crowded, and have the default timing: see `Support.Crowd`.
 #
 # A seed determines the steps and their pauses, but not the scheduling. To run one seed:
 #

@@ -101,11 +101,14 @@ defmodule Support.Chaos do
   def boot(chaos, mode) do
     server = start_node(prefix: "server", args: if(chaos.ebin, do: ["-pa", chaos.ebin], else: []))
     :ok = call(server, Hook, :install, [mode, chaos.duplicates])
+    if chaos.crowd != [], do: call(server, Support.Crowd, :load_modules, [])
     server
   end
 
   @doc "Starts the cluster and the supervisors on a server."
   def join(chaos, server, seeds) do
+    # It stops last, so the handoff is crowded too.
+    start_child(server, Support.Crowd)
     start_child(server, cluster(chaos, seeds))
 
     for promise <- promises(chaos) do
@@ -113,15 +116,26 @@ defmodule Support.Chaos do
       start_child(server, {DynamicSupervisor, options})
     end
 
-    :ok = call(server, Support.Crowd, :start, [chaos.crowd], 120_000)
+    :ok = call(server, Support.Crowd, :start, [switches(chaos, seeds)], 120_000)
     server
+  end
+
+  # The servers share the cores. If all of them computed and sent in bulk, a plain call between two
+  # would take longer than a session lasts.
+  defp switches(%{crowd: crowd}, servers) do
+    if crowd != [] and Enum.any?(servers, &(call(&1, Support.Crowd, :started, []) == crowd)),
+      do: crowd -- [:compute, :bulk],
+      else: crowd
   end
 
   defp cluster(chaos, seeds) do
     join = for seed <- seeds, do: seed.node
 
+    # Bulk traffic delays any message for longer than the election timeout of `:fast`.
+    profile = if chaos.crowd == [], do: :fast, else: :lan
+
     {Tiebeam,
-     name: @cluster, profile: :fast, expect: chaos.expect, replace_after: 1_000, join: join}
+     name: @cluster, profile: profile, expect: chaos.expect, replace_after: 1_000, join: join}
   end
 
   @doc "Waits for readiness, as a deployment platform does before stopping the next node."

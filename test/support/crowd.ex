@@ -11,14 +11,31 @@ defmodule Support.Crowd do
   | `:slow_log` | a log handler that takes a second for each entry |
   """
 
-  # Longer than the default session TTL, in milliseconds.
-  @nif_time 4_000
-
   @doc "The switches that a node can run on indefinitely. Its own disk needs dirty I/O."
   def switches, do: [:idle, :compute, :dirty_cpu, :bulk, :slow_log]
 
-  @doc "Starts the loads, which last as long as the node."
-  def start(switches), do: Enum.each(switches, &switch/1)
+  @doc """
+  A child whose stop ends the loops of a later `start/1`. OTP needs dirty schedulers to kill 100,000
+  processes, so even a VM without Tiebeam takes most of a minute to exit while they are held.
+  """
+  def child_spec([]),
+    do: %{id: __MODULE__, start: {Agent, :start_link, [Map, :new, [], [name: __MODULE__]]}}
+
+  @doc "Loads all modules, as a release does. Loading one later would need a dirty scheduler."
+  def load_modules do
+    for app <- [:kernel, :stdlib, :elixir, :logger, :tiebeam] do
+      Application.load(app)
+      :code.ensure_modules_loaded(Application.spec(app, :modules))
+    end
+  end
+
+  @doc "Starts the loads."
+  def start(switches) do
+    :persistent_term.put(__MODULE__, switches)
+    Enum.each(switches, &switch/1)
+  end
+
+  def started, do: :persistent_term.get(__MODULE__, [])
 
   @doc """
   Has `count` new processes make one call each, at once. They are passed their number, and stay
@@ -60,18 +77,8 @@ defmodule Support.Crowd do
 
   defp switch(:compute), do: repeat(2, fn -> Enum.map_join(1..1_000, &to_string/1) end)
 
-  # These occupy a scheduler as a NIF does, without using the CPU.
-  defp switch(:dirty_cpu),
-    do:
-      repeat(:erlang.system_info(:dirty_cpu_schedulers_online), fn ->
-        :erts_debug.dirty_cpu(:wait, @nif_time)
-      end)
-
-  defp switch(:dirty_io),
-    do:
-      repeat(:erlang.system_info(:dirty_io_schedulers), fn ->
-        :erts_debug.dirty_io(:wait, @nif_time)
-      end)
+  defp switch(:dirty_cpu), do: hold(:dirty_cpu, :dirty_cpu_schedulers_online)
+  defp switch(:dirty_io), do: hold(:dirty_io, :dirty_io_schedulers)
 
   defp switch(:bulk) do
     piece = :binary.copy("x", 60_000)
@@ -82,10 +89,31 @@ defmodule Support.Crowd do
     end)
   end
 
-  defp switch(:slow_log), do: :ok = :logger.add_handler(__MODULE__, __MODULE__, %{level: :info})
+  # Test nodes log nothing by default. Their other handlers stay quiet.
+  defp switch(:slow_log) do
+    %{level: level} = :logger.get_primary_config()
+    for id <- :logger.get_handler_ids(), do: :logger.set_handler_config(id, :level, level)
+    :ok = :logger.add_handler(__MODULE__, __MODULE__, %{})
+    :ok = :logger.set_primary_config(:level, :info)
+  end
 
-  defp repeat(count, fun),
-    do: for(_ <- 1..count, do: spawn(fn -> Stream.run(Stream.repeatedly(fun)) end))
+  # Each call occupies a scheduler for 6 s, twice the default session TTL. It sleeps, because all
+  # nodes of a test share the cores.
+  defp hold(type, schedulers) do
+    repeat(:erlang.system_info(schedulers), fn ->
+      :ok = apply(:erts_debug, type, [:ready_wait6_done, self()])
+      for step <- [:ready, :done], do: receive(do: ({^step, _pid} -> :ok))
+    end)
+  end
+
+  defp repeat(count, fun) do
+    for _ <- 1..count do
+      spawn(fn ->
+        if owner = Process.whereis(__MODULE__), do: Process.link(owner)
+        Stream.run(Stream.repeatedly(fun))
+      end)
+    end
+  end
 
   @doc false
   def log(_event, _config), do: Process.sleep(1_000)

@@ -7,7 +7,11 @@ defmodule Support.Chaos.Hook do
   """
 
   @doc "Makes the starts on this node `:healthy`, `:slow` or `:failing`."
-  def install(mode, duplicates), do: Support.CounterChild.hook(&run(mode, duplicates, &1, &2))
+  def install(mode, duplicates) do
+    # Lists the `:eventual` children, so that no check has to scan a crowded node.
+    Agent.start(:ets, :new, [__MODULE__, [:named_table, :public]], name: __MODULE__)
+    Support.CounterChild.hook(&run(mode, duplicates, &1, &2))
+  end
 
   @doc "Records the duplicates that Rust children report. Never returns."
   def record_reports(duplicates) do
@@ -24,9 +28,8 @@ defmodule Support.Chaos.Hook do
 
   @doc "Returns the `:eventual` children that run on this node, and whether it owns them."
   def eventual_copies(supervisor) do
-    for pid <- Process.list(),
-        {:dictionary, dictionary} <- [Process.info(pid, :dictionary)],
-        {__MODULE__, id} <- dictionary,
+    for {pid, id} <- :ets.tab2list(__MODULE__),
+        Process.alive?(pid),
         do: {id, if(Tiebeam.Ring.owns?(supervisor, id), do: :at_owner, else: :elsewhere)}
   end
 
@@ -45,7 +48,8 @@ defmodule Support.Chaos.Hook do
     Process.sleep(700)
   end
 
-  defp run(:healthy, _duplicates, :init, {:eventual, _port} = id), do: Process.put(__MODULE__, id)
+  defp run(:healthy, _duplicates, :init, {:eventual, _port} = id),
+    do: :ets.insert(__MODULE__, {self(), id})
 
   defp run(:healthy, duplicates, :init, {:strong, port}) do
     with {:error, _reason} <- :gen_udp.open(port, ip: {127, 0, 0, 1}),
