@@ -5,6 +5,7 @@ defmodule ReadmeTest do
   @writes "writes per second"
   @names "registrations per second"
   @start "start 10,000 children"
+  @recovery "SIGKILL, until that node's children run again"
 
   # The README's rows, each with the row and column of its two figures.
   @figures [
@@ -12,6 +13,7 @@ defmodule ReadmeTest do
     {"durable writes, 64 clients, three BEAM nodes", {"BEAM nodes", @writes}, {"ra", @writes}},
     {"name registrations, 16 callers", {@names, "Tiebeam"}, {@names, "syn"}},
     {"starting 10,000 children", {@start, "Tiebeam"}, {@start, "Horde"}},
+    {"recovering a killed node's children", {@recovery, "Tiebeam"}, {@recovery, "Horde"}},
     {"small service calls, one caller, polling", {"one caller", "service"},
      {"one caller", "port"}},
     {"small service calls, one caller, no polling", {"one caller", "with `busy_poll: false`"},

@@ -1,5 +1,6 @@
 # `bin/bench children`: 16 callers start processes on three BEAM nodes. Each run uses fresh nodes,
-# and fails unless each child runs once, and each node has a share of them.
+# and fails unless each child runs once, and each node has a share of them. After a kill, Horde may
+# run some children twice, which is only reported.
 #
 #     PARTS   start,failover,move,names,steps
 #     COUNT   the number of children (10000); a fifth as many start under names
@@ -75,7 +76,7 @@ defmodule Bench.Children do
     time = :erpc.call(first, Callers, :start_children, [system, count])
     # Horde replies before it replicates, and a kill would lose the rest.
     for node <- nodes, do: await(fn -> :erpc.call(node, system, :replicated, []) == count end)
-    check_children!(nodes, count, 0)
+    check_children!(system, nodes, count, 0)
     time
   end
 
@@ -92,7 +93,7 @@ defmodule Bench.Children do
     start(system, nodes, count)
     os_pid = :erpc.call(last, :os, :getpid, [])
     kill = fn -> {_output, 0} = System.cmd("kill", ["-KILL", "#{os_pid}"]) end
-    take_over([first, second], count, 0, kill)
+    take_over(system, [first, second], count, 0, kill)
   end
 
   defp move(system, [first | _] = nodes, count) do
@@ -103,13 +104,13 @@ defmodule Bench.Children do
 
   defp stop_last(system, [first, second, last], count, value) do
     stop = fn -> :ok = :erpc.call(last, system, :stop, []) end
-    take_over([first, second], count, value, stop)
+    take_over(system, [first, second], count, value, stop)
   end
 
   # Times `fault`, until the remaining nodes have started all children.
-  defp take_over(nodes, count, value, fault) do
-    {time, _} = :timer.tc(fn -> fault.() && await(fn -> starts(nodes) >= count end) end)
-    check_children!(nodes, count, value)
+  defp take_over(system, nodes, count, value, fault) do
+    {time, _} = :timer.tc(fn -> fault.() && await(fn -> all_started?(nodes, count) end) end)
+    check_children!(system, nodes, count, value)
     time
   end
 
@@ -129,7 +130,7 @@ defmodule Bench.Children do
 
     measure.("stop", nodes -- [last], fn -> stop_last(system, nodes, count, 0) end)
     measure.("join", nodes, fn -> {:ok, _} = :erpc.call(last, system, :restart, []) end)
-    check_children!(nodes, count, 0)
+    check_children!(system, nodes, count, 0)
   end
 
   defp steps(system, [first | _] = nodes, count) do
@@ -152,15 +153,28 @@ defmodule Bench.Children do
 
   defp starts(nodes), do: Enum.sum(for node <- nodes, do: :erpc.call(node, Counter, :starts, []))
 
-  defp check_children!(nodes, count, value) do
+  defp all_started?(nodes, count) do
+    ids = &:erpc.call(&1, Counter, :started_ids, [])
+    starts(nodes) >= count and nodes |> Enum.flat_map(ids) |> Enum.uniq() |> length() == count
+  end
+
+  defp check_children!(system, nodes, count, value) do
     states = for node <- nodes, do: :erpc.call(node, Counter, :states, [])
     shares = Enum.zip(nodes, Enum.map(states, &length/1))
+    fail = &raise("#{inspect(system)}: #{&1}: #{inspect(shares)}")
+    all = states |> Enum.concat() |> Enum.sort()
 
-    if Enum.sort(Enum.concat(states)) != for(id <- 1..count, do: {id, value}),
-      do: raise("children are missing, run twice or have lost their state: #{inspect(shares)}")
+    if Enum.dedup(all) != for(id <- 1..count, do: {id, value}),
+      do: fail.("children are missing, or have lost their state")
+
+    case length(all) - count do
+      0 -> :ok
+      extra when system == Horde -> IO.puts("  Horde runs #{extra} duplicates")
+      _extra -> fail.("children run twice")
+    end
 
     if Enum.any?(states, &(length(&1) < 0.75 * count / length(nodes))),
-      do: raise("the children are not spread evenly: #{inspect(shares)}")
+      do: fail.("the children are not spread evenly")
   end
 
   defp await(fun, remaining \\ @timeout) do

@@ -7,9 +7,15 @@
 
     def start_link(id, count \\ 0), do: GenServer.start_link(__MODULE__, {id, count})
 
-    # A node counts its starts, so that a timed wait asks nothing of the system under test.
-    def count_starts, do: :persistent_term.put(__MODULE__, :counters.new(1, []))
-    def starts, do: :counters.get(:persistent_term.get(__MODULE__), 1)
+    # A node records its starts, so that a timed wait asks nothing of the system under test.
+    def count_starts do
+      options = [:duplicate_bag, :named_table, :public]
+      {:ok, _owner} = Agent.start(:ets, :new, [__MODULE__, options])
+      :ok
+    end
+
+    def starts, do: :ets.info(__MODULE__, :size)
+    def started_ids, do: :ets.select(__MODULE__, [{{:"$1"}, [], [:"$1"]}])
 
     # Returns the ids and counts of this node's counters.
     def states do
@@ -19,8 +25,8 @@
     end
 
     @impl GenServer
-    def init(state) do
-      if starts = :persistent_term.get(__MODULE__, nil), do: :counters.add(starts, 1, 1)
+    def init({id, _count} = state) do
+      if :ets.whereis(__MODULE__) != :undefined, do: :ets.insert(__MODULE__, {id})
       {:ok, state}
     end
 
@@ -157,7 +163,7 @@
         "signals between nodes": Enum.sum(for {_node, info} <- connections, do: info[:out]),
         "local messages": :counters.get(counters, 1),
         processes: :counters.get(counters, 2),
-        "ETS writes": calls(ets_writes()),
+        "ETS writes": calls(ets_writes()) - Bench.Children.Counter.starts(),
         "NIF calls": calls(nifs()),
         reductions: elem(:erlang.statistics(:exact_reductions), 0) - tracer_reductions()
       ]
