@@ -73,7 +73,7 @@ pub(in crate::cluster) struct Replica {
     pub(super) session: watch::Sender<Option<SessionLease>>,
     pub(in crate::cluster) lagging: watch::Sender<bool>,
     pub(in crate::cluster) composition: watch::Sender<Composition>,
-    zones: RwLock<Vec<(NodeName, String)>>,
+    pub(in crate::cluster) zones: RwLock<Vec<(NodeName, String)>>,
     pub(in crate::cluster) stopped: watch::Sender<Option<Stopped>>,
     /// Whether this node has been a ready member of the Raft group, which ends its boot.
     pub(in crate::cluster) has_booted: AtomicBool,

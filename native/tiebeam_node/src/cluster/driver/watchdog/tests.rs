@@ -35,7 +35,8 @@ fn stall(cluster: &ClusterHandle) -> mpsc::Sender<()> {
     let replica = Arc::clone(&cluster.leadership.replica);
     let (resume, resumed) = mpsc::channel();
     std::thread::spawn(move || {
-        let _read_lock = replica.lagging.borrow();
+        // No holder reads the zones, so only the driver blocks.
+        let _lock = replica.zones.write();
         let _ = resumed.recv();
     });
     resume
