@@ -88,4 +88,11 @@ defmodule Tiebeam.Descendants do
            do: value
     end
   end
+
+  @doc """
+  Lets the caller outlive the application that happened to start it, whose stop kills the processes
+  of its group leader.
+  """
+  @spec leave_application :: true
+  def leave_application, do: Process.group_leader(self(), Process.whereis(:init))
 end

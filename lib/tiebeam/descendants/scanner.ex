@@ -54,7 +54,7 @@ defmodule Tiebeam.Descendants.Scanner do
   def init([]) do
     exempt()
     Process.flag(:priority, :normal)
-    SharedServer.detach()
+    Descendants.leave_application()
     {:ok, nil}
   end
 

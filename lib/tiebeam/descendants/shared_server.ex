@@ -19,8 +19,4 @@ defmodule Tiebeam.Descendants.SharedServer do
       end
     end
   end
-
-  @doc "Lets the calling server outlive the application that happened to start it."
-  @spec detach :: true
-  def detach, do: Process.group_leader(self(), Process.whereis(:init))
 end

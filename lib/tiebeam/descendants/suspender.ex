@@ -12,8 +12,8 @@ defmodule Tiebeam.Descendants.Suspender do
 
   use GenServer
 
+  alias Tiebeam.{Descendants, OTP}
   alias Tiebeam.Descendants.{Scanner, SharedServer}
-  alias Tiebeam.OTP
 
   # How long a server stays resumed for a caller, in milliseconds. Covers a series of quick calls.
   @serve_time 5
@@ -92,7 +92,7 @@ defmodule Tiebeam.Descendants.Suspender do
   @impl true
   def init([]) do
     Scanner.exempt()
-    SharedServer.detach()
+    Descendants.leave_application()
     :ets.new(__MODULE__, [:bag, :named_table, read_concurrency: true])
     {:ok, :ets.new(__MODULE__, [:ordered_set, :private])}
   end

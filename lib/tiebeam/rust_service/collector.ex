@@ -87,8 +87,7 @@ defmodule Tiebeam.RustService.Collector do
   @doc false
   @spec init(pid, non_neg_integer) :: term
   def init(target, instance) do
-    # An application that stops kills the processes of its group leader.
-    Process.group_leader(self(), Process.whereis(:init))
+    Tiebeam.Descendants.leave_application()
     collector = elect(target, instance)
     :proc_lib.init_ack(collector)
 

@@ -173,7 +173,7 @@ defmodule Tiebeam.RustService.Server do
   # The server must not stop with its first caller, nor with that caller's application.
   defp detach do
     Tiebeam.Descendants.Scanner.exempt()
-    Process.group_leader(self(), Process.whereis(:init))
+    Tiebeam.Descendants.leave_application()
   end
 
   defp await_first_start(%{instance: instance} = state) do
