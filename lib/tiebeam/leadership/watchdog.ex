@@ -91,9 +91,10 @@ defmodule Tiebeam.Leadership.Watchdog do
 
     case Leases.next_expiry(leases) do
       {at, token, expiry} when at <= now ->
-        Leases.expire(leases, token)
+        # The server hears first, because the holder may react with an attempt to renew.
         server = Process.whereis(Table.process(leases.cluster))
         if server && expiry != reported, do: send(server, {:lease_expired, expiry})
+        Leases.expire(leases, token)
         check(state, expiry)
 
       # Any number is less than `nil`.

@@ -55,6 +55,10 @@ defmodule Tiebeam.Server.Mailbox do
         gen_call(_from, {:leadership, _command, _timeout, _pid}) = message ->
           message
 
+        # No request may overtake it.
+        {:lease_expired, _expiry} = message ->
+          message
+
         {:tiebeam_store, _instance_id, _result} = message ->
           message
 

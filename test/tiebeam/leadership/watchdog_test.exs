@@ -112,6 +112,18 @@ defmodule Tiebeam.Leadership.WatchdogTest do
     refute_received {:tiebeam, @cluster, _event}
   end
 
+  @tag session_ttl: 120_000
+  test "a holder cannot renew a lock once it is notified of the loss" do
+    renew = fn name ->
+      {:ok, token} = Lock.acquire(@cluster, name, ttl: 1_000 + 10 * name, timeout: 30_000)
+      assert_receive {:tiebeam, @cluster, {:lost, :lock, ^name, ^token}}
+      Lock.renew(@cluster, name, token, 60_000, timeout: 30_000)
+    end
+
+    for {:ok, reply} <- Task.async_stream(1..50, renew, max_concurrency: 50, timeout: :infinity),
+        do: assert(reply == {:error, :not_held})
+  end
+
   test "a manager that waits for the server, beside a blocked log, still stops its work" do
     start_supervised!(
       {Pool, cluster: @cluster, name: "n", child: {Counter, 1}, replicas: 1, settle: 0}

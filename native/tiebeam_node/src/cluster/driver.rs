@@ -134,12 +134,7 @@ impl Driver {
                     self.core.witness_replied(clock.now(), id, reply);
                     self.step([Event::Woke], &process);
                 }
-                expired = self.watchdog.expired() => {
-                    for expiry in expired {
-                        self.core.lease_expired(clock.now(), expiry);
-                    }
-                    self.step([Event::Woke], &process);
-                }
+                () = self.watchdog.expired() => self.step([Event::Woke], &process),
                 // Handle queued signals before the timer: the core may be waiting for them.
                 () = sleep_until(clock, deadline) => self.signals(None, &mut process),
             }
@@ -205,9 +200,14 @@ impl Driver {
     /// Feeds events to the core and executes its effects until no further events result. The core
     /// always gets the actual time, however late the step is.
     pub(super) fn step(&mut self, events: impl IntoIterator<Item = Event>, process: &Process) {
+        let expired = self.watchdog.take_expired();
         let now = self.leadership.clock.now();
         self.core.set_wall_clock(now, wall_clock());
         self.core.set_phase(now, self.node.phase());
+        // An event may be a holder's reaction to an expiry, such as an attempt to renew.
+        for expiry in expired {
+            self.core.lease_expired(now, expiry);
+        }
         let mut events: Vec<Event> = events.into_iter().collect();
         while !events.is_empty() {
             let generation = self.core.view().replica_generation();

@@ -137,12 +137,16 @@ impl Watchdog {
         self.wake_if_due();
     }
 
-    /// Waits for expiries that the holders have been notified of.
+    /// Waits until a holder has been notified of an expiry.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(super) async fn expired(&self) -> Vec<Expiry> {
+    pub(super) async fn expired(&self) {
         self.shared.has_expired.notified().await;
+    }
+
+    /// Takes the expiries that the holders have been notified of.
+    pub(super) fn take_expired(&self) -> Vec<Expiry> {
         std::mem::take(&mut self.shared.state.lock().expired)
     }
 

@@ -11,7 +11,9 @@ use tokio::sync::watch;
 
 use crate::cluster::driver::tests::start;
 use crate::cluster::leadership::claim::Claims;
-use crate::cluster::leadership::{ClaimRequest, claim_status, lost_claim};
+use crate::cluster::leadership::{
+    ClaimRequest, LeadershipError, LockGuard, claim_status, lost_claim,
+};
 use crate::cluster::membership::{ClusterConfig, ClusterHandle};
 use crate::node::Node;
 use crate::node::process::Process;
@@ -42,6 +44,15 @@ fn stall(cluster: &ClusterHandle) -> mpsc::Sender<()> {
     resume
 }
 
+/// Queues a renewal, and ends the stall.
+async fn assert_renewal_fails(lock: &LockGuard, stalled: mpsc::Sender<()>) {
+    let (renewal, ()) = tokio::join!(lock.renew(TIMEOUT), async { drop(stalled) });
+    assert!(
+        matches!(renewal, Err(LeadershipError::NotHeld)),
+        "{renewal:?}"
+    );
+}
+
 async fn next_status(holder: &mut Process) -> &'static str {
     let signal = soon(holder.recv()).await.unwrap();
     match claim_status(&signal) {
@@ -58,7 +69,7 @@ async fn lock_is_lost_during_a_stall_and_then_released() {
     let stalled = stall(&cluster);
     soon(lock.lost()).await;
     assert_eq!(locks.held(), []);
-    drop(stalled);
+    assert_renewal_fails(&lock, stalled).await;
     let next = locks.acquire("lock", None).await.unwrap();
     assert!(next.token() > lock.token());
     node.stop().await;
@@ -73,7 +84,7 @@ async fn lock_expires_with_its_ttl_during_a_stall() {
     let stalled = stall(&cluster);
     soon(lock.lost()).await;
     assert_eq!(locks.held(), []);
-    drop(stalled);
+    assert_renewal_fails(&lock, stalled).await;
     node.stop().await;
 }
 
