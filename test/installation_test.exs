@@ -200,7 +200,7 @@ defmodule InstallationTest do
       profile = """
 
       [profile.dev]
-      debug = "line-tables-only"
+      debug = false
       lto = "off"
       """
 
