@@ -317,8 +317,18 @@ defmodule Support.Chaos do
       for {id, count} <- counts,
           expected = chaos.counts[id] + Map.get(handled, id, 0),
           count != expected,
-          do: {id, expected: expected, got: count}
+          do: {id, expected: expected, got: count, jumps: jumps(chaos, results, id)}
 
     assert wrong == []
+  end
+
+  # Returns the consecutive replies that do not count up. A jump to 1 is a start without the state,
+  # and a repeated count is a second start with it.
+  defp jumps(chaos, results, id) do
+    replies = for {^id, {:ok, count}} <- Enum.reverse(results), do: count
+
+    for {from, to} <- Enum.zip([chaos.counts[id] | replies], replies),
+        to != from + 1,
+        do: {from, to}
   end
 end
