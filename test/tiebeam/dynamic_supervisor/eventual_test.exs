@@ -31,9 +31,9 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
   defp on(node, function, arguments \\ []),
     do: Beam.on(node, DynamicSupervisor, function, [@supervisor | arguments], 60_000)
 
-  # These tests discard the children's start notifications.
+  # Without a `:sink`, the children's start notifications are discarded.
   defp start_children(node, ids, options \\ []) do
-    sink = Beam.on(node, Process, :whereis, [:init])
+    {sink, options} = Keyword.pop(options, :sink, Beam.on(node, Process, :whereis, [:init]))
 
     for id <- ids do
       child = Supervisor.child_spec({Game, {id, sink}}, [id: id] ++ options)
@@ -170,6 +170,52 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
     assert Beam.on(late, Node, :connect, [one.node])
     running([late | nodes], @ids)
     eventually(fn -> Enum.all?(@ids, &(call(one, &1, {:add, 0}) == &1)) end)
+  end
+
+  for order <- [:before, :after] do
+    @tag :full
+    test "a slow link duplicates no child (supervisor starts #{order} the join)", %{
+      nodes: [one, two, three] = nodes,
+      options: options
+    } do
+      sink = Beam.on(one, :erlang, :spawn, [Process, :sleep, [:infinity]])
+      start_children(one, @ids, sink: sink)
+      running(nodes, @ids)
+      add_scores(one, @ids)
+      earlier = fresh_starts(one, sink)
+
+      late = BeamMember.start(Net.name("b"), join: [])
+      Beam.on(late, :erlang, :set_cookie, [three.node, :cut])
+      join(unquote(order), late, [one, two], options)
+      # The duration of the fault.
+      Process.sleep(3_000)
+      heal([late], nodes)
+      assert Beam.on(late, Node, :connect, [three.node])
+
+      running([late | nodes], @ids)
+      assert fresh_starts(one, sink) -- earlier == []
+      for id <- @ids, do: assert(on(one, :call, [id, {:add, 0}]) == {:ok, id})
+    end
+  end
+
+  defp join(:before, node, peers, options) do
+    start(node, options)
+
+    eventually(fn ->
+      length(Beam.on(node, Tiebeam.Ring, :partitions, [@supervisor, node.node])) == 256
+    end)
+
+    for peer <- peers, do: assert(Beam.on(node, Node, :connect, [peer.node]))
+  end
+
+  defp join(:after, node, peers, options) do
+    for peer <- peers, do: assert(Beam.on(node, Node, :connect, [peer.node]))
+    start(node, options)
+  end
+
+  defp fresh_starts(node, sink) do
+    {:messages, messages} = Beam.on(node, Process, :info, [sink, :messages])
+    for {:started, id, 0} <- messages, do: id
   end
 
   test "a leaving node's children move to its peers", %{

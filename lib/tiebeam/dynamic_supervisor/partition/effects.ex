@@ -94,8 +94,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   defp request(config, _store, {:read_reservation, ids}), do: {:reserved, reserved(config, ids)}
 
   defp request(config, store, {:load, _ids} = request) do
-    with {:loaded, [], children, batches} <- Replica.request(store.partition_id, request),
-         do: {:loaded, reserved(config, for({id, _spec} <- children, do: id)), children, batches}
+    with {:loaded, on_late_peers, children, batches} <-
+           Replica.request(store.partition_id, request) do
+      registered = reserved(config, for({id, _spec} <- children, do: id))
+      {:loaded, on_late_peers ++ registered, children, batches}
+    end
   end
 
   defp request(_config, store, request), do: Replica.request(store.partition_id, request)

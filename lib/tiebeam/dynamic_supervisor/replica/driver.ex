@@ -56,8 +56,15 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   @spec request(t, Tiebeam.Ring.partition(), Store.request(), GenServer.from()) :: t
   def request(driver, partition, request, from) do
     {driver, id} = {ensure_current(driver), System.unique_integer([:positive])}
+    driver = if match?({:load, _ids}, request), do: put_members(driver), else: driver
     event = {:request, id, partition, request, System.os_time(:millisecond)}
     step(put_in(driver.callers[id], from), event)
+  end
+
+  defp put_members(driver) do
+    members = Table.if_running([], fn -> Table.Members.list(driver.config.cluster) end)
+    nodes = for member <- members, member.status in [:alive, :suspect], do: member.node
+    step(driver, {:members, nodes})
   end
 
   @doc "Begins the final sync, also with peers that have reconnected but are not yet listed."

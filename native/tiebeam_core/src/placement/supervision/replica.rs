@@ -9,9 +9,11 @@
 //!   stopped responding.
 //! - Replicas compare digests when they connect, periodically, and before a graceful stop, and send
 //!   each other the partitions that differ.
+//! - A load reserves the children that may be running on a member that is not a peer yet.
 
 mod entry;
 mod interface;
+mod late_peers;
 mod mutation;
 mod peer;
 mod requests;
@@ -32,6 +34,7 @@ use super::partition::ChildId;
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
+use late_peers::LatePeers;
 use peer::{HANDOFF_PROBES, Peer};
 use requests::PendingWrite;
 use table::Table;
@@ -59,6 +62,7 @@ pub struct Replica {
     random: Random,
     table: Table,
     peers: BTreeMap<NodeName, Peer>,
+    late_peers: LatePeers,
     /// By partition. Each owner has at most one request in flight.
     writes: BTreeMap<u32, Vec<PendingWrite>>,
     started: Instant,
@@ -75,6 +79,7 @@ impl Replica {
             random: Random::from_seed(seed),
             table: Table::default(),
             peers: BTreeMap::new(),
+            late_peers: LatePeers::default(),
             writes: BTreeMap::new(),
             started: now,
             next_check: now + CHECK_INTERVAL,
@@ -98,9 +103,14 @@ impl Replica {
                 self.writes.entry(partition).or_default().push(write);
                 self.complete_writes(partition, effects);
             }
-            Event::PeerUp(node) => self.reset_peer(node),
+            Event::Members(nodes) => self.late_peers.set_members(nodes),
+            Event::PeerUp(node) => {
+                self.late_peers.on_peer_up(now, &node);
+                self.reset_peer(node);
+            }
             Event::PeerDown(node) => {
                 self.peers.remove(&node);
+                self.late_peers.on_peer_down(&node);
                 self.complete_all_writes(effects);
             }
             Event::Message(from, message) => self.on_message(now, from, message, effects),
@@ -145,6 +155,7 @@ impl Replica {
         }
         if now >= self.next_check {
             self.next_check = now + CHECK_INTERVAL;
+            self.late_peers.prune(now);
             let index = self.random.below(self.peers.len().max(1) as u64) as usize;
             if let Some(node) = self.peers.keys().nth(index) {
                 let message = Message::Check(self.table.digests(false));
@@ -239,6 +250,10 @@ impl Replica {
             if let Some(entry) = combined {
                 changed.push(self.write(partition, entry, effects));
             } else if is_newer {
+                let writer = &theirs.version.node;
+                if *writer != self.me && !self.peers.contains_key(writer) {
+                    self.late_peers.on_entry(now, writer);
+                }
                 changed.push(theirs.id.clone());
                 self.table.put(partition, theirs, effects);
             }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use tiebeam_core::NodeName;
 use tiebeam_core::placement::supervision::partition::{
     self, ChildId, RequestId, StoreReply, StoreRequest,
 };
 use tiebeam_core::placement::supervision::replica::{Effect, Event, Replica};
+use tiebeam_core::{NodeName, Status};
 
 use super::codec::node_index;
 use super::server::REPLICAS;
@@ -76,6 +76,9 @@ impl ReplicaProcess {
                 let (id, partition, wall_clock) =
                     (world.next_id(), slot as u32, world.now.as_micros() / 1000);
                 self.requests.insert(id, runner);
+                if matches!(request, StoreRequest::Load(_)) {
+                    self.update_members(world);
+                }
                 self.step(
                     world,
                     Event::Request {
@@ -101,6 +104,16 @@ impl ReplicaProcess {
         }
         world.nodes[self.pid.node].replica = None;
         world.supervise(self.pid.node);
+    }
+
+    fn update_members(&mut self, world: &mut World) {
+        let view = world.cluster.view(&crate::node(self.pid.node));
+        let members = view
+            .into_iter()
+            .flatten()
+            .filter(|member| matches!(member.status, Status::Alive | Status::Suspect))
+            .map(|member| member.node);
+        self.step(world, Event::Members(members.collect()));
     }
 
     fn update_peers(&mut self, world: &mut World) {

@@ -116,7 +116,8 @@ impl Runner {
                     None,
                 ) = (&mut reply, &self.store)
                 {
-                    *reserved = world.reserved_names(self.pid, children.iter().map(|(id, _)| id));
+                    let ids = children.iter().map(|(id, _)| id);
+                    reserved.extend(world.reserved_names(self.pid, ids));
                 }
                 Event::Store(reply)
             }

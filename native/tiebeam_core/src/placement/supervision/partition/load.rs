@@ -73,14 +73,15 @@ impl Partition {
         };
         let is_merge = core::mem::replace(&mut self.is_loaded, true) && self.settings.eventual;
         for id in ids {
+            let spec = specs.remove(&id);
+            let is_known = self.reserved.remove(&id) || self.children.contains_key(&id);
+            if is_merge && !is_known && spec.is_some() {
+                self.set_timer(Timer::Backoff(id.clone()), MERGE_DELAY);
+            }
             let child = self.children.get(&id);
             if reserved.contains(&id) && child.is_none_or(|child| child.process == Process::Idle) {
                 self.reserved.insert(id);
                 continue;
-            }
-            let spec = specs.remove(&id);
-            if !self.reserved.remove(&id) && is_merge && child.is_none() && spec.is_some() {
-                self.set_timer(Timer::Backoff(id.clone()), MERGE_DELAY);
             }
             self.merge_spec(&id, spec);
             self.merge_state(&id);

@@ -37,6 +37,8 @@ pub enum Event {
     Recover(u32, Vec<Entry>),
     /// Sync with all peers, then report [`Effect::Stopped`]. Events are still handled.
     Stop,
+    /// The cluster's alive and suspect members. Must precede each [`StoreRequest::Load`].
+    Members(Vec<NodeName>),
 }
 
 /// An effect that the host of a [`Replica`](super::Replica) performs, without blocking.

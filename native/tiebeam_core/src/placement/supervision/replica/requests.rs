@@ -70,7 +70,7 @@ impl Replica {
     ) -> (StoreReply, Vec<ChildId>) {
         let done = |entry: Option<Entry>| (StoreReply::Done, Vec::from_iter(entry));
         let (reply, entries) = match request {
-            StoreRequest::Load(ids) => (self.load(partition, ids.as_deref()), Vec::new()),
+            StoreRequest::Load(ids) => (self.load(now, partition, ids.as_deref()), Vec::new()),
             StoreRequest::ReadReservation(_) => (StoreReply::Reserved(Vec::new()), Vec::new()),
             StoreRequest::Reserve(_) => done(None),
             StoreRequest::Create(id, spec) => {
@@ -128,9 +128,13 @@ impl Replica {
         }
     }
 
-    fn load(&mut self, partition: u32, ids: Option<&[ChildId]>) -> StoreReply {
-        let child = |entry: &Entry| {
+    fn load(&mut self, now: Instant, partition: u32, ids: Option<&[ChildId]>) -> StoreReply {
+        let mut reserved = Vec::new();
+        let mut child = |entry: &Entry| {
             let mut spec = entry.spec.clone()?;
+            if self.late_peers.may_run(now, entry) {
+                reserved.push(entry.id.clone());
+            }
             (spec.generation, spec.supersedes) = (entry.version.generation, entry.supersedes);
             Some((entry.id.clone(), spec))
         };
@@ -143,7 +147,7 @@ impl Replica {
             self.table.mark_known(partition, id);
         }
         StoreReply::Loaded {
-            reserved: Vec::new(),
+            reserved,
             children,
             batches: self.table.batches(partition),
         }

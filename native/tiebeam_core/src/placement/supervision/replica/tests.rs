@@ -126,6 +126,33 @@ impl Network {
         }
     }
 
+    /// Node 2 has a child of node 0 through node 1, and knows node 0 only as a member.
+    fn with_late_peer() -> Self {
+        let mut net = Self::disconnected();
+        net.request(0, create(1));
+        for (a, b) in [(0, 1), (1, 2)] {
+            net.handle(a, Event::PeerUp(node(b)));
+            net.handle(b, Event::PeerUp(node(a)));
+            net.run(10);
+        }
+        net.handle(2, Event::Members((0..3).map(node).collect()));
+        net
+    }
+
+    /// Passes the latest writes of node 0 on to node 2.
+    fn relay(&mut self) {
+        self.run(10);
+        self.handle(2, Event::PeerUp(node(1)));
+        self.run(10);
+    }
+
+    fn reserved(&mut self, at: usize) -> Vec<ChildId> {
+        match self.request(at, Load(None)) {
+            Some(StoreReply::Loaded { reserved, .. }) => reserved,
+            other => panic!("unexpected reply: {other:?}"),
+        }
+    }
+
     fn ids(&mut self, at: usize) -> Vec<ChildId> {
         self.load(at).0.into_iter().map(|(id, _)| id).collect()
     }
@@ -435,4 +462,43 @@ fn slow_clock_does_not_prevent_a_new_start() {
     network.request(0, create(1));
     network.run(1_000);
     assert_eq!(network.ids(2), [id(1)]);
+}
+
+#[test]
+fn reserves_children_of_late_peer_until_grace_ends() {
+    for (delay, grace) in [(100, 100), (6_000, 1_000)] {
+        let mut net = Network::with_late_peer();
+        net.request(1, create(2));
+        net.run(delay);
+        assert_eq!(net.reserved(2), [id(1)]);
+        net.handle(2, Event::PeerUp(node(0)));
+        net.run(grace - 20);
+        assert_eq!(net.reserved(2), [id(1)]);
+        net.run(40);
+        assert_eq!(net.reserved(2), []);
+    }
+}
+
+#[test]
+fn waits_for_unreachable_member_only_once() {
+    let mut net = Network::with_late_peer();
+    net.run(10_000);
+    assert_eq!(net.reserved(2), []);
+    net.run(10_000);
+    net.request(0, create(2));
+    net.relay();
+    assert_eq!(net.ids(2), [id(1), id(2)]);
+    assert_eq!(net.reserved(2), []);
+}
+
+#[test]
+fn late_peer_delays_neither_failover_nor_handoff() {
+    let mut net = Network::with_late_peer();
+    net.handle(2, Event::Members(vec![node(1), node(2)]));
+    assert_eq!(net.reserved(2), []);
+
+    let mut net = Network::with_late_peer();
+    net.request(0, save(1, 5));
+    net.relay();
+    assert_eq!(net.reserved(2), []);
 }
