@@ -175,6 +175,18 @@ impl Claims {
         held.is_some_and(|held| held.token == *token && matches!(held.state, State::Lapsed(_)))
     }
 
+    /// Whether an applied operation renews a claim that was lost in the meantime. After a pause,
+    /// its TTL may have passed before the timer has fired.
+    pub(super) fn is_late_renewal(&self, operation: &Operation, now: Instant) -> bool {
+        let Operation::Renew { token, .. } = operation else {
+            return false;
+        };
+        let held = ClaimKey::from_operation(operation).and_then(|key| self.held.get(&key));
+        !held.is_some_and(|held| {
+            held.token == *token && held.is_owned() && held.until.is_none_or(|until| now < until)
+        })
+    }
+
     pub(super) fn add_pending(&mut self, pid: Arc<[u8]>, job: JobId) {
         self.pending.insert((pid, job));
     }

@@ -461,6 +461,9 @@ impl Client {
             return;
         };
         let reply = match reply {
+            Reply::Done(_) if self.claims.is_late_renewal(&job.operation, cx.now) => {
+                Answer::NotHeld
+            }
             Reply::Done(done) => {
                 if let Some(key) = ClaimKey::from_operation(&job.operation)
                     && !self.settle_claim(cx, id, &key, done)

@@ -302,6 +302,33 @@ fn claim_loss_rejects_pending_renewal() {
     assert_eq!(reply, Answer::NotHeld);
 }
 
+/// The renewal is committed in time, but its node is paused before it sees that.
+#[test]
+fn claim_loss_rejects_renewal_in_flight() {
+    for pause in (100..2_000).step_by(200) {
+        let (mut net, leader) = Net::with_leader("abc");
+        let [a, _] = others(leader);
+        let token = done(net.call(a, acquire_for("l", "p", 1_000)));
+        let renew = Command::Renew {
+            kind: Kind::Lock,
+            name: b"l".to_vec(),
+            token,
+            ttl: Duration::from_secs(10),
+        };
+        let call = net.request_with_timeout(a, renew, Duration::from_secs(50));
+        net.pause(a);
+        net.pass(pause);
+        net.thaw(a);
+        let reply = net.until("it is answered", |net| net.reply_to(call));
+        net.pass(100);
+        let expected = match pause {
+            ..1_000 => (Answer::Done(token), 0),
+            _ => (Answer::NotHeld, 1),
+        };
+        assert_eq!((reply, lost(&net, a).len()), expected, "after {pause} ms");
+    }
+}
+
 /// A node is paused while it is granted a lock, and isolated as soon as it sees the grant.
 fn check_late_grant_expires(mut net: Net) {
     for name in ['a', 'b', 'c'] {
