@@ -40,9 +40,9 @@ type Pinned = ((&'static str, Mutant), Rule, u64);
 
 const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
-    (mutant!(raft, StallCounted), Rule::Suspension, 2761),
+    (mutant!(raft, StallCounted), Rule::Suspension, 2861),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 61),
-    (mutant!(raft, UnfencedWrite), Rule::Fencing, 648),
+    (mutant!(raft, UnfencedWrite), Rule::Fencing, 708),
     (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 3829),
     (mutant!(partition, IgnoresReservation), Rule::Fencing, 60),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
@@ -53,7 +53,7 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(replica, NoSync), Rule::Durability, 2095),
     (mutant!(replica, RepliesEarly), Rule::Durability, 3454),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
-    (mutant!(partition, NeverDetaches), Rule::Handoff, 940),
+    (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
     (mutant!(raft, UnpacedBulk), Rule::Handoff, 165),
     (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 683),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
@@ -62,15 +62,15 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
 const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];
 
 const RING_MUTANTS: &[Pinned] = &[
-    (mutant!(slots, RunsUnclaimed), Rule::Fencing, 25),
+    (mutant!(slots, RunsUnclaimed), Rule::Fencing, 225),
     (mutant!(slots, GiveBackBeforeEnd), Rule::Fencing, 5),
-    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 8689),
-    (mutant!(slots, LossWithoutHurry), Rule::Suspension, 5),
+    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 9749),
+    (mutant!(slots, LossWithoutHurry), Rule::Suspension, 25),
     (mutant!(slots, LossWhileEndingIgnored), Rule::Suspension, 25),
     (mutant!(slots, ServerNotNeeded), Rule::Suspension, 26),
-    (mutant!(slots, NoKill), Rule::Suspension, 5),
+    (mutant!(slots, NoKill), Rule::Suspension, 25),
     (mutant!(slots, GivenBackOnce), Rule::Liveness, 329),
-    (mutant!(slots, AskedOnce), Rule::Liveness, 1225),
+    (mutant!(slots, AskedOnce), Rule::Liveness, 1365),
     (mutant!(slots, DrainTakesGrants), Rule::Liveness, 3405),
     (mutant!(slots, UnableKeepsShare), Rule::Liveness, 29),
 ];
