@@ -172,7 +172,8 @@ defmodule Tiebeam.DynamicSupervisor do
   With `consistency: :eventual`, no voters are needed, and children run as long as one node
   remains. The API is the same. In exchange, a child may run twice:
 
-  - on each side of a netsplit;
+  - on each side of a netsplit, or of a link that stays broken;
+  - briefly, when a node resumes after a pause in which it was declared dead;
   - briefly, when a node takes longer than `:settle` to discover the others.
 
   Once the nodes see each other, one process per child remains, on the node that has owned the

@@ -11,8 +11,8 @@ use tiebeam_core::placement::supervision::replica::{
 use tiebeam_core::{Duration, Instant};
 
 use crate::partition::store::{
-    ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_nodes,
-    decode_spec, encode_batch, encode_ids, encode_spec,
+    ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_spec,
+    encode_batch, encode_ids, encode_spec,
 };
 use crate::partition::unsupported;
 use crate::placement::atoms_of;
@@ -48,7 +48,7 @@ enum MessageTerm<'a> {
 enum EventTerm<'a> {
     Timer,
     Request(u64, u32, RequestTerm<'a>, u64),
-    Members(Term<'a>),
+    Members(Vec<(Term<'a>, bool)>),
     PeerUp(Term<'a>),
     PeerDown(Term<'a>),
     Message(Term<'a>, MessageTerm<'a>),
@@ -124,7 +124,10 @@ fn decode_event(event: EventTerm<'_>) -> NifResult<Event> {
             request: decode_request(request),
             wall_clock,
         },
-        EventTerm::Members(nodes) => Event::Members(decode_nodes(nodes)),
+        EventTerm::Members(members) => {
+            let decode = |(node, is_connected)| Some((node_name(node).ok()?, is_connected));
+            Event::Members(members.into_iter().filter_map(decode).collect())
+        }
         EventTerm::PeerUp(node) => Event::PeerUp(node_name(node)?),
         EventTerm::PeerDown(node) => Event::PeerDown(node_name(node)?),
         EventTerm::Message(node, term) => Event::Message(node_name(node)?, decode_message(term)?),

@@ -30,7 +30,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
           :timer
           | :stop
           | {:request, pos_integer, Ring.partition(), Store.request(), wall_clock :: integer}
-          | {:members, [node]}
+          | {:members, [{node, connected? :: boolean}]}
           | {:peer_up | :peer_down, node}
           | {:message, node, message}
           | {:differs, node, [Ring.partition()]}
@@ -76,7 +76,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
     do: length(entries) <= 16
 
   defp short?({:message, _node, {:ack, _sequence}}, core), do: not core.backlog?
-  defp short?({:members, _nodes}, _core), do: true
+  defp short?({:members, _members}, _core), do: true
   defp short?(_event, _core), do: false
 
   defp arm({_reference, at} = timer, event, deadline, _now)

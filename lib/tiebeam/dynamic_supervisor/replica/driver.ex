@@ -63,8 +63,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   defp put_members(driver) do
     members = Table.if_running([], fn -> Table.Members.list(driver.config.cluster) end)
-    nodes = for member <- members, member.status in [:alive, :suspect], do: member.node
-    step(driver, {:members, nodes})
+    live = for member <- members, member.status in [:alive, :suspect], do: member.node
+    connected = Node.list(:connected)
+    step(driver, {:members, for(node <- live, do: {node, node in connected})})
   end
 
   @doc "Begins the final sync, also with peers that have reconnected but are not yet listed."

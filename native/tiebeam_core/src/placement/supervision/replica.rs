@@ -103,14 +103,19 @@ impl Replica {
                 self.writes.entry(partition).or_default().push(write);
                 self.complete_writes(partition, effects);
             }
-            Event::Members(nodes) => self.late_peers.set_members(nodes),
+            Event::Members(members) => {
+                if self.late_peers.on_members(now, members) {
+                    for peer in self.peers.values_mut() {
+                        peer.request_digests(false);
+                    }
+                }
+            }
             Event::PeerUp(node) => {
                 self.late_peers.on_peer_up(now, &node);
                 self.reset_peer(node);
             }
             Event::PeerDown(node) => {
                 self.peers.remove(&node);
-                self.late_peers.on_peer_down(&node);
                 self.complete_all_writes(effects);
             }
             Event::Message(from, message) => self.on_message(now, from, message, effects),
@@ -251,8 +256,8 @@ impl Replica {
                 changed.push(self.write(partition, entry, effects));
             } else if is_newer {
                 let writer = &theirs.version.node;
-                if *writer != self.me && !self.peers.contains_key(writer) {
-                    self.late_peers.on_entry(now, writer);
+                if theirs.spec.is_some() && *writer != self.me && !self.peers.contains_key(writer) {
+                    self.late_peers.on_child(now, writer);
                 }
                 changed.push(theirs.id.clone());
                 self.table.put(partition, theirs, effects);

@@ -107,13 +107,18 @@ impl ReplicaProcess {
     }
 
     fn update_members(&mut self, world: &mut World) {
-        let view = world.cluster.view(&crate::node(self.pid.node));
+        let me = crate::node(self.pid.node);
+        let view = world.cluster.view(&me);
         let members = view
             .into_iter()
             .flatten()
             .filter(|member| matches!(member.status, Status::Alive | Status::Suspect))
-            .map(|member| member.node);
-        self.step(world, Event::Members(members.collect()));
+            .map(|member| {
+                let is_connected = world.cluster.connected(&me, &member.node);
+                (member.node, is_connected)
+            })
+            .collect();
+        self.step(world, Event::Members(members));
     }
 
     fn update_peers(&mut self, world: &mut World) {

@@ -37,8 +37,9 @@ pub enum Event {
     Recover(u32, Vec<Entry>),
     /// Sync with all peers, then report [`Effect::Stopped`]. Events are still handled.
     Stop,
-    /// The cluster's alive and suspect members. Must precede each [`StoreRequest::Load`].
-    Members(Vec<NodeName>),
+    /// The cluster's alive and suspect members, and whether each is connected. Must precede each
+    /// [`StoreRequest::Load`].
+    Members(Vec<(NodeName, bool)>),
 }
 
 /// An effect that the host of a [`Replica`](super::Replica) performs, without blocking.

@@ -1,70 +1,102 @@
-//! Reserves the children of a member that this replica has not discovered yet.
+//! Tracks the members that have run children, but that this replica has not discovered yet.
 //!
 //! Any peer passes on a child's entry, but only the child's node sends its name and its partition's
-//! claim. Until those arrive, a child that runs there looks like one that needs a restart. The
-//! entry's writer is where the child was created, or last started with a state.
+//! claim. Until those arrive, a child that runs there looks like one that needs a restart. It may
+//! be any child, because a failover, or a move without a state, does not change the entry.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::Entry;
 use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
 
-/// Maximum wait for a member, which may be unreachable or no longer run the supervisor. Above OTP's
-/// default `net_setuptime`, so that a failed handshake can be retried.
+/// Maximum wait for a member, whose link may stay broken. Above OTP's default `net_setuptime`, so
+/// that a failed handshake can be retried.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// Maximum wait for a peer's names once it is discovered.
+/// Maximum wait for a connected member, which may no longer run the supervisor.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum wait for a member's names once it is discovered, or for its states once it is down.
 const MAX_GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Not known as a live member, and so not awaited.
+    Absent,
+    Disconnected,
+    Connected,
+    Grace,
+}
 
 #[derive(Debug)]
 struct Wait {
+    phase: Phase,
     since: Instant,
     until: Instant,
+}
+
+impl Wait {
+    /// The grace period grows with the delay so far, so that a normal join has almost none.
+    fn start_grace(&mut self, now: Instant) {
+        self.phase = Phase::Grace;
+        self.until = self.until.min(now + now.since(self.since).min(MAX_GRACE));
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LatePeers {
     waits: BTreeMap<NodeName, Wait>,
-    members: BTreeSet<NodeName>,
 }
 
 impl LatePeers {
-    pub(super) fn set_members(&mut self, members: Vec<NodeName>) {
-        self.members = members.into_iter().collect();
-    }
-
-    /// An entry has arrived from a writer that is not a peer.
-    pub(super) fn on_entry(&mut self, now: Instant, writer: &NodeName) {
+    /// A child has arrived whose writer is not a peer.
+    pub(super) fn on_child(&mut self, now: Instant, writer: &NodeName) {
         self.waits.entry(writer.clone()).or_insert(Wait {
+            phase: Phase::Absent,
             since: now,
-            until: now + MAX_WAIT,
+            until: now + DISCOVERY_TIMEOUT,
         });
     }
 
-    /// The grace period grows with the peer's delay, so that a normal join has almost none.
+    /// Returns whether a member went down without a connection. Only the peers then have the states
+    /// that it handed off.
+    pub(super) fn on_members(&mut self, now: Instant, members: Vec<(NodeName, bool)>) -> bool {
+        let is_connected = BTreeMap::from_iter(members);
+        let mut needs_sync = false;
+        for (node, wait) in &mut self.waits {
+            match (wait.phase, is_connected.get(node)) {
+                (Phase::Grace, _) => {}
+                (_, Some(true)) => wait.phase = Phase::Connected,
+                (_, Some(false)) => {
+                    wait.phase = Phase::Disconnected;
+                    wait.until = (now + DISCOVERY_TIMEOUT).min(wait.since + MAX_WAIT);
+                }
+                (Phase::Disconnected, None) => {
+                    wait.start_grace(now);
+                    needs_sync = true;
+                }
+                (_, None) => wait.phase = Phase::Absent,
+            }
+        }
+        needs_sync
+    }
+
     pub(super) fn on_peer_up(&mut self, now: Instant, node: &NodeName) {
-        if let Some(wait) = self.waits.get_mut(node) {
-            wait.until = wait.until.min(now + now.since(wait.since).min(MAX_GRACE));
+        match self.waits.get_mut(node) {
+            Some(wait) if wait.phase != Phase::Absent => wait.start_grace(now),
+            _ => drop(self.waits.remove(node)),
         }
     }
 
-    pub(super) fn on_peer_down(&mut self, node: &NodeName) {
-        self.waits.remove(node);
-    }
-
-    /// Keeps the expired waits of members, so that further entries do not renew them.
+    /// Keeps the wait for a disconnected member, so that its further writes do not renew it.
     pub(super) fn prune(&mut self, now: Instant) {
         self.waits
-            .retain(|node, wait| now < wait.until || self.members.contains(node));
+            .retain(|_, wait| now < wait.since + MAX_WAIT || wait.phase == Phase::Disconnected);
     }
 
-    /// Whether a child may be running on a late peer. One with a stored state has stopped.
-    pub(super) fn may_run(&self, now: Instant, entry: &Entry) -> bool {
-        let writer = &entry.version.node;
-        entry.state.is_none()
-            && self.waits.get(writer).is_some_and(|wait| now < wait.until)
-            && self.members.contains(writer)
+    pub(super) fn is_waiting(&self, now: Instant) -> bool {
+        let mut waits = self.waits.values();
+        waits.any(|wait| wait.phase != Phase::Absent && now < wait.until)
     }
 }

@@ -129,10 +129,12 @@ impl Replica {
     }
 
     fn load(&mut self, now: Instant, partition: u32, ids: Option<&[ChildId]>) -> StoreReply {
+        let has_late_peer = self.late_peers.is_waiting(now);
         let mut reserved = Vec::new();
         let mut child = |entry: &Entry| {
             let mut spec = entry.spec.clone()?;
-            if self.late_peers.may_run(now, entry) {
+            // A child with a stored state has stopped.
+            if has_late_peer && entry.state.is_none() {
                 reserved.push(entry.id.clone());
             }
             (spec.generation, spec.supersedes) = (entry.version.generation, entry.supersedes);

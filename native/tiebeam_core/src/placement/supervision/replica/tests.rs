@@ -126,7 +126,7 @@ impl Network {
         }
     }
 
-    /// Node 2 has a child of node 0 through node 1, and knows node 0 only as a member.
+    /// Node 2 has a child of node 0 through node 1, but has not discovered node 0.
     fn with_late_peer() -> Self {
         let mut net = Self::disconnected();
         net.request(0, create(1));
@@ -135,7 +135,6 @@ impl Network {
             net.handle(b, Event::PeerUp(node(a)));
             net.run(10);
         }
-        net.handle(2, Event::Members((0..3).map(node).collect()));
         net
     }
 
@@ -146,8 +145,11 @@ impl Network {
         self.run(10);
     }
 
-    fn reserved(&mut self, at: usize) -> Vec<ChildId> {
-        match self.request(at, Load(None)) {
+    /// What node 2 reserves if node 0 is connected, disconnected, or (`None`) not a live member.
+    fn reserved(&mut self, is_connected: Option<bool>) -> Vec<ChildId> {
+        let member = is_connected.map(|is_connected| (node(0), is_connected));
+        self.handle(2, Event::Members(Vec::from_iter(member)));
+        match self.request(2, Load(None)) {
             Some(StoreReply::Loaded { reserved, .. }) => reserved,
             other => panic!("unexpected reply: {other:?}"),
         }
@@ -465,40 +467,55 @@ fn slow_clock_does_not_prevent_a_new_start() {
 }
 
 #[test]
-fn reserves_children_of_late_peer_until_grace_ends() {
+fn late_peer_reserves_children_until_grace_ends() {
     for (delay, grace) in [(100, 100), (6_000, 1_000)] {
         let mut net = Network::with_late_peer();
         net.request(1, create(2));
         net.run(delay);
-        assert_eq!(net.reserved(2), [id(1)]);
+        assert_eq!(net.reserved(Some(false)), [id(1), id(2)]);
         net.handle(2, Event::PeerUp(node(0)));
         net.run(grace - 20);
-        assert_eq!(net.reserved(2), [id(1)]);
+        assert_eq!(net.reserved(Some(true)), [id(1), id(2)]);
         net.run(40);
-        assert_eq!(net.reserved(2), []);
+        assert_eq!(net.reserved(Some(true)), []);
     }
 }
 
 #[test]
-fn waits_for_unreachable_member_only_once() {
-    let mut net = Network::with_late_peer();
-    net.run(10_000);
-    assert_eq!(net.reserved(2), []);
-    net.run(10_000);
-    net.request(0, create(2));
-    net.relay();
-    assert_eq!(net.ids(2), [id(1), id(2)]);
-    assert_eq!(net.reserved(2), []);
+fn wait_for_late_peer_is_bounded() {
+    for (is_connected, limit) in [(true, 3_000), (false, 10_000)] {
+        let mut net = Network::with_late_peer();
+        net.run(limit - 100);
+        assert_eq!(net.reserved(Some(is_connected)), [id(1)]);
+        net.run(100);
+        assert_eq!(net.reserved(Some(is_connected)), []);
+    }
 }
 
 #[test]
-fn late_peer_delays_neither_failover_nor_handoff() {
+fn writes_do_not_renew_wait_for_late_peer() {
     let mut net = Network::with_late_peer();
-    net.handle(2, Event::Members(vec![node(1), node(2)]));
-    assert_eq!(net.reserved(2), []);
+    assert_eq!(net.reserved(Some(false)), [id(1)]);
+    net.run(20_000);
+    net.request(0, create(2));
+    net.relay();
+    assert_eq!(net.ids(2), [id(1), id(2)]);
+    assert_eq!(net.reserved(Some(false)), []);
+}
 
+#[test]
+fn former_member_reserves_nothing() {
+    assert_eq!(Network::with_late_peer().reserved(None), []);
+}
+
+#[test]
+fn fetches_states_of_late_peer_that_left() {
     let mut net = Network::with_late_peer();
     net.request(0, save(1, 5));
-    net.relay();
-    assert_eq!(net.reserved(2), []);
+    net.run(1_000);
+    assert_eq!(net.reserved(Some(false)), [id(1)]);
+    assert_eq!(net.reserved(None), [id(1)]);
+    net.run(10);
+    assert_eq!(net.ages(2), [5]);
+    assert_eq!(net.reserved(None), []);
 }
