@@ -25,7 +25,7 @@ defmodule Tiebeam.Lock do
   """
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Registry, Table, Telemetry}
-  alias Tiebeam.Leadership.Guard
+  alias Tiebeam.Leadership.{Guard, Leases}
   alias Tiebeam.Lock.Transaction
   alias Tiebeam.Registry.{Key, Name}
 
@@ -176,7 +176,13 @@ defmodule Tiebeam.Lock do
 
     with {:ok, bytes} <- Name.encode(name) do
       command = {:renew, :lock, bytes, token!(token), ttl}
-      span(cluster, :renew, name, fn -> submit(cluster, command, timeout) end)
+
+      span(cluster, :renew, name, fn ->
+        # The watchdog may have ended the lock before the new expiry reached it.
+        with :ok <- submit(cluster, command, timeout) do
+          if Leases.held?(cluster, :lock, bytes, token), do: :ok, else: {:error, :not_held}
+        end
+      end)
     end
   end
 

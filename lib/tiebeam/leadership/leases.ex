@@ -122,6 +122,13 @@ defmodule Tiebeam.Leadership.Leases do
     end)
   end
 
+  @doc "Returns whether the local holder of a claim may still act under this token."
+  @spec held?(Tiebeam.name(), kind :: atom, name :: binary, token :: pos_integer) :: boolean
+  def held?(cluster, kind, name, token) do
+    read = fn -> :ets.lookup(Table.leases_of(cluster), {:claim, kind, name}) end
+    match?([{_key, %{token: ^token}, nil}], Table.if_running([], read))
+  end
+
   @doc "Returns a term that changes before any lock holder is notified, and with the cluster."
   @spec lock_version(Tiebeam.name()) :: term
   def lock_version(cluster) do

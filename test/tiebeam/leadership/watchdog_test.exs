@@ -8,7 +8,7 @@ defmodule Tiebeam.Leadership.WatchdogTest do
   alias Support.CounterChild, as: Counter
   alias Support.Holder
   alias Tiebeam.{DynamicSupervisor, Leader, Lock, Placement, Pool, Registry, Ring, Singleton}
-  alias Tiebeam.Leadership.Watchdog
+  alias Tiebeam.Leadership.{Leases, Watchdog}
 
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
@@ -122,6 +122,25 @@ defmodule Tiebeam.Leadership.WatchdogTest do
 
     for {:ok, reply} <- Task.async_stream(1..50, renew, max_concurrency: 50, timeout: :infinity),
         do: assert(reply == {:error, :not_held})
+  end
+
+  @tag session_ttl: 120_000
+  test "a renewal fails if the lock expires before the watchdog learns of it" do
+    {:ok, token} = Lock.acquire(@cluster, "timed", ttl: 2_000)
+    watchdog = Process.whereis(Watchdog.process(@cluster))
+    leases = Leases.new(@cluster, watchdog)
+    :sys.suspend(watchdog)
+    {expires_at, ^token, _expiry} = Leases.next_expiry(leases)
+
+    # After this request, the watchdog checks the time before it reads the new expiry.
+    earlier = Task.async(Watchdog, :update, [leases, [], 0])
+    eventually(fn -> Tiebeam.OTP.called_by?(watchdog, earlier.pid) end)
+    renewal = Task.async(Lock, :renew, [@cluster, "timed", token, 60_000, [timeout: 30_000]])
+    eventually(fn -> Tiebeam.Native.now() > expires_at end)
+    :sys.resume(watchdog)
+
+    assert_receive {:tiebeam, @cluster, {:lost, :lock, "timed", ^token}}
+    assert Task.await(renewal, 30_000) == {:error, :not_held}
   end
 
   test "a manager that waits for the server, beside a blocked log, still stops its work" do

@@ -255,7 +255,12 @@ impl Claims {
             token: token.0,
             ttl: core_duration(ttl),
         };
-        self.shared.done(command).await.map(drop)
+        self.shared.done(command).await?;
+        // The watchdog may have ended the claim before the new expiry reached it.
+        match self.shared.replica.claim(self.kind, name.bytes()) {
+            Some(claim) if claim.token == token.0 => Ok(()),
+            _ => Err(LeadershipError::NotHeld),
+        }
     }
 
     fn with_timeout(&self, timeout: Duration) -> Shared {

@@ -36,11 +36,14 @@ async fn voter(session: Duration) -> (Node, ClusterHandle) {
 fn stall(cluster: &ClusterHandle) -> mpsc::Sender<()> {
     let replica = Arc::clone(&cluster.leadership.replica);
     let (resume, resumed) = mpsc::channel();
+    let (locked_tx, locked_rx) = mpsc::channel();
     std::thread::spawn(move || {
         // No holder reads the zones, so only the driver blocks.
         let _lock = replica.zones.write();
+        locked_tx.send(()).unwrap();
         let _ = resumed.recv();
     });
+    locked_rx.recv().unwrap();
     resume
 }
 
@@ -85,6 +88,27 @@ async fn lock_expires_with_its_ttl_during_a_stall() {
     soon(lock.lost()).await;
     assert_eq!(locks.held(), []);
     assert_renewal_fails(&lock, stalled).await;
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn renewal_fails_if_the_lock_expires_during_its_step() {
+    let (node, cluster) = voter(TIMEOUT * 4).await;
+    let locks = cluster.locks().timeout(TIMEOUT);
+    let ttl = Some(Duration::from_secs(1));
+    let lock = locks.acquire("lock", ttl).await.unwrap();
+    let stalled = stall(&cluster);
+    let resume_after_expiry = async {
+        while !locks.held().is_empty() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        drop(stalled);
+    };
+    let (renewal, ()) = tokio::join!(lock.renew(TIMEOUT), soon(resume_after_expiry));
+    assert!(
+        matches!(renewal, Err(LeadershipError::NotHeld)),
+        "{renewal:?}"
+    );
     node.stop().await;
 }
 
