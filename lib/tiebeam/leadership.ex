@@ -9,12 +9,9 @@ defmodule Tiebeam.Leadership do
 
   alias Tiebeam.{Codec, Standalone, Table}
   alias Tiebeam.Descendants.FencedCall
+  alias Tiebeam.Leadership.TimedCall
 
   @timeout 5_000
-
-  # The core replies within the timeout. A server that takes this many milliseconds longer is
-  # hung.
-  @timeout_margin 5_000
 
   @doc """
   Sends a request and waits for the reply. `pid` is the process that will hold the claim, if any.
@@ -40,16 +37,16 @@ defmodule Tiebeam.Leadership do
     request = {:leadership, command, timeout, pid}
 
     FencedCall.run(timeout, fn ->
-      GenServer.call(Table.process(cluster), request, call_timeout(command, timeout))
+      if outlasts_timeout?(command),
+        do: GenServer.call(Table.process(cluster), request, :infinity),
+        else: TimedCall.call(Table.process(cluster), request, timeout)
     end)
   end
 
-  # Fenced and bulk writes may outlast their timeout.
-  defp call_timeout({:with, _command, options}, _timeout)
-       when is_map_key(options, :fence) or is_map_key(options, :bulk_prefix),
-       do: :infinity
+  defp outlasts_timeout?({:with, _command, options}),
+    do: is_map_key(options, :fence) or is_map_key(options, :bulk_prefix)
 
-  defp call_timeout(_command, timeout), do: timeout + @timeout_margin
+  defp outlasts_timeout?(_command), do: false
 
   @doc "Returns whether a local process has exited. Remote processes count as alive."
   @spec exited?(pid) :: boolean
