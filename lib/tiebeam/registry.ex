@@ -299,10 +299,9 @@ defmodule Tiebeam.Registry do
       iex> options = [scope: :chat, on_conflict: :exit]
       iex> Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, self(), nil, options)
       :ok
+      iex> {:ok, other} = Agent.start_link(fn -> nil end)
       iex> {:error, {:taken, pid}} =
-      ...>   Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, spawn(fn -> :ok end), nil,
-      ...>     scope: :chat
-      ...>   )
+      ...>   Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, other, nil, scope: :chat)
       iex> pid == self()
       true
       iex> Tiebeam.Registry.register(MyApp.Cluster, {:report, ~D[2030-01-31]}, self())
