@@ -221,6 +221,11 @@ impl Router {
     }
 
     #[cfg(test)]
+    pub(crate) fn is_connecting(&self, node: &Atom) -> bool {
+        matches!(self.peers.get(node).as_deref(), Some(Peer::Connecting(_)))
+    }
+
+    #[cfg(test)]
     pub(crate) fn monitored_names(&self) -> usize {
         self.by_name.len()
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use tiebeam_wire::control::{Control, ExitTarget};
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 
-use crate::node::connection::{Refused, Urgency};
+use crate::node::connection::{Refused, Rejected, Urgency};
 use crate::node::error::SendError;
 use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, Target};
@@ -166,6 +166,26 @@ impl Router {
         }
     }
 
+    /// Like [`Router::route`], but never dials, and is not refused by a busy connection.
+    pub(crate) fn route_if_connected(
+        &self,
+        sender: &Pid,
+        node: Atom,
+        control: Control,
+        payload: Option<Term>,
+    ) {
+        if node == self.name {
+            return self.route(node, control, payload);
+        }
+        let enqueued = match self.connection(&node) {
+            Some(open) => open.enqueue(control, payload, Some(sender), Urgency::Required),
+            None => Err(Rejected::new(control, Refused::Closed)),
+        };
+        if let Err(rejected) = enqueued {
+            self.rejected(vec![*rejected]);
+        }
+    }
+
     /// Waits until the destination's connection has capacity for this message from `sender`.
     pub(crate) async fn wait_for_capacity(&self, sender: &Pid, to: &Destination, message: &Term) {
         let node = match to {
@@ -242,6 +262,15 @@ impl Router {
         reference
     }
 
+    /// Like [`Router::monitor`], but fires with `noconnection` instead of dialing.
+    pub(crate) fn monitor_if_connected(&self, entry: &Entry, target: Destination) -> Reference {
+        let reference = self.make_reference();
+        self.add_monitor(entry, target, reference.clone(), |node, control| {
+            self.route_if_connected(&entry.pid, node, control, None);
+        });
+        reference
+    }
+
     /// Monitors a target using an existing reference, ordered with the messages from `sender`. The
     /// urgency may be `Deferred` if a message to the same node follows.
     pub(crate) fn monitor_as(
@@ -251,6 +280,23 @@ impl Router {
         target: Destination,
         reference: Reference,
         urgency: Urgency,
+    ) {
+        self.add_monitor(entry, target, reference, |node, control| {
+            self.start(Routed {
+                urgency,
+                sender: Some(sender.clone()),
+                ..Routed::new(node, control, None)
+            });
+        });
+    }
+
+    /// Records a monitor, and passes its signal to `send`.
+    fn add_monitor(
+        &self,
+        entry: &Entry,
+        target: Destination,
+        reference: Reference,
+        send: impl FnOnce(Atom, Control),
     ) {
         let (node, target) = match target {
             Destination::Pid(pid) => (pid.node.clone(), Target::Pid(pid)),
@@ -276,11 +322,7 @@ impl Router {
             target: target.clone(),
             reference: reference.clone(),
         };
-        self.start(Routed {
-            urgency,
-            sender: Some(sender.clone()),
-            ..Routed::new(node.clone(), control, None)
-        });
+        send(node.clone(), control);
         // If the process was killed concurrently, its demonitor may have preceded the monitor.
         if !entry.is_alive() {
             let control = Control::Demonitor {

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tiebeam_core::Instant;
+use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Reference, Term};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, warn};
@@ -387,11 +388,7 @@ impl Driver {
                 node,
                 message,
                 connect,
-            } => {
-                if connect || self.is_connected(&node) {
-                    self.send(from, (Atom::of(NAME), node), message);
-                }
-            }
+            } => self.send_to_name_server(from, node, message, connect),
             Action::Send { from, to, message } => self.send(from, to, message),
             Action::Call {
                 call,
@@ -467,8 +464,14 @@ impl Driver {
         }
     }
 
-    fn is_connected(&self, node: &Atom) -> bool {
-        self.node.router().connection(node).is_some()
+    fn send_to_name_server(&self, from: Actor, node: Atom, message: Term, connect: bool) {
+        let name = Atom::of(NAME);
+        if connect {
+            return self.send(from, (name, node), message);
+        }
+        let (router, sender) = (self.node.router(), self.process(from).pid());
+        let from = sender.clone();
+        router.route_if_connected(sender, node, Control::RegSend { from, name }, Some(message));
     }
 
     fn send(&self, from: Actor, to: impl Into<Destination>, message: Term) {
@@ -505,13 +508,12 @@ impl Driver {
         request: &NameServerRequest,
         connect: bool,
     ) {
-        if !connect && !self.is_connected(&node) {
-            let reply = None;
-            drop(self.task_events_tx.send(Event::Reply { from, call, reply }));
-            return;
-        }
-        let to = (Atom::of(NAME), node);
-        let reference = self.process(from).monitor(to.clone());
+        let (router, entry) = (self.node.router(), self.process(from).entry());
+        let server = Destination::from((Atom::of(NAME), node.clone()));
+        let reference = match connect {
+            true => router.monitor(entry, server),
+            false => router.monitor_if_connected(entry, server),
+        };
         self.calls.insert(reference.clone(), (from, call));
         let caller = Term::from(self.process(from).pid());
         let message = Term::tuple([
@@ -519,7 +521,7 @@ impl Driver {
             Term::tuple([caller, Term::from(&reference)]),
             request.to_term(),
         ]);
-        self.send(from, to, message);
+        self.send_to_name_server(from, node, message, connect);
     }
 }
 
@@ -547,3 +549,6 @@ async fn resolve_all(node: &Node, conflicts: Vec<Conflict>) -> Vec<Verdict> {
     }
     verdicts
 }
+
+#[cfg(test)]
+mod tests;

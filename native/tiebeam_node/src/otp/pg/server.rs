@@ -159,10 +159,9 @@ impl Server {
             Action::Monitor(pid) => {
                 // A monitor must not trigger a reconnect: the peer is forgotten along with its lost
                 // connection.
-                if self.is_own(&pid) || self.router.connection(&pid.node).is_some() {
-                    let monitor = self.router.monitor(&state.process, (&pid).into());
-                    state.monitors.insert(pid, monitor);
-                }
+                let target = (&pid).into();
+                let monitor = self.router.monitor_if_connected(&state.process, target);
+                state.monitors.insert(pid, monitor);
             }
             Action::Demonitor(pid) => {
                 if let Some(monitor) = state.monitors.remove(&pid) {
