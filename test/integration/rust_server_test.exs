@@ -33,8 +33,12 @@ defmodule Integration.RustServerTest do
     parent = self()
     server = {:stream, u.node}
 
-    assert [{^server, {:error, :timeout}}] =
-             Tiebeam.Net.Forwarder.call([server], {:wait, parent}, 50)
+    # A call that times out before its forwarder has run never reaches the server.
+    eventually(fn ->
+      result = Tiebeam.Net.Forwarder.call([server], {:wait, parent}, 50)
+      assert result == [{server, {:error, :timeout}}]
+      receive do: ({:waiting, ^parent} -> true), after: (0 -> false)
+    end)
 
     assert_receive {:given_up, ^parent}, 60_000
   end
@@ -44,12 +48,7 @@ defmodule Integration.RustServerTest do
 
     for server <- @servers do
       caller = spawn(fn -> GenServer.call({server, u.node}, {:wait, parent}, :infinity) end)
-
-      # The caller has sent its request once it monitors the server and waits.
-      eventually(fn ->
-        match?([status: :waiting, monitors: [_]], Process.info(caller, [:status, :monitors]))
-      end)
-
+      assert_receive {:waiting, ^caller}, 60_000
       refute_receive {:given_up, ^caller}, 50
       Process.exit(caller, :kill)
       assert_receive {:given_up, ^caller}, 60_000
