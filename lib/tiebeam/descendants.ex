@@ -5,21 +5,49 @@ defmodule Tiebeam.Descendants do
   # awaits, which takes a scan of the VM.
 
   alias Tiebeam.Descendants.Scanner
+  alias Tiebeam.OTP
 
   @doc """
-  Kills a process and its linked descendants, even if they trap exits, and returns them. Other
-  linked processes receive the usual exit signal.
+  Kills a process and its linked descendants, even if they trap exits. Other linked processes
+  receive the usual exit signal.
   """
-  @spec kill(pid) :: [pid]
-  def kill(pid) do
-    # Collect all descendants first, because killing a process removes its links. Kill parents
-    # before children, which a supervisor would otherwise restart.
-    for process <- [pid | linked(pid)], Process.exit(process, :kill), do: process
+  @spec kill(pid) :: :ok
+  def kill(pid), do: kill_together(with_linked([pid]))
+
+  @doc """
+  Like `kill/1`, but then kills all other descendants too, in the background. `reason` is as in
+  `kill_together/2`.
+  """
+  @spec kill_all([pid], reason :: term) :: :ok
+  def kill_all(pids, reason \\ :kill) do
+    pids = with_linked(pids)
+    kill_together(pids, reason)
+    Scanner.kill_descendants(pids)
   end
 
-  @doc "Like `kill/1`, but then kills all other descendants too, in the background."
-  @spec kill_all([pid]) :: :ok
-  def kill_all(pids), do: pids |> Enum.flat_map(&kill/1) |> Scanner.kill_descendants()
+  @doc """
+  Kills processes so that no server among them handles the exit of another: none runs
+  `terminate/2`, or restarts a child. The first exits with `reason`, unless it traps exits.
+  """
+  @spec kill_together([pid], reason :: term) :: :ok
+  def kill_together(pids, reason \\ :kill)
+  def kill_together([], _reason), do: :ok
+
+  def kill_together([first | rest] = pids, reason) do
+    with_priority(fn ->
+      # No order of signals suffices, because each exit spreads over links in both directions.
+      for pid <- rest, traps_exits?(pid) and OTP.suspendable?(pid), do: OTP.block(pid)
+      if reason != :kill and not traps_exits?(first), do: Process.exit(first, reason)
+      Enum.each(pids, &Process.exit(&1, :kill))
+    end)
+  end
+
+  defp traps_exits?(pid),
+    do: node(pid) == node() and Process.info(pid, :trap_exit) == {:trap_exit, true}
+
+  # Parents come first, because a process that is no server could restart its children.
+  defp with_linked(pids),
+    do: with_priority(fn -> pids |> Enum.flat_map(&[&1 | linked(&1)]) |> Enum.uniq() end)
 
   @doc "Like `kill/1`, but waits for the exit. Ignores `nil` and remote processes."
   @spec kill_and_wait(pid | nil) :: :ok

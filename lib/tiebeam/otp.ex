@@ -59,12 +59,29 @@ defmodule Tiebeam.OTP do
   end
 
   @doc """
+  Keeps a local server from handling any later message, even its parent's exit, which a suspended
+  server still handles. The caller must kill it. If the caller exits first, so does the server.
+  """
+  @spec block(pid) :: term
+  def block(pid) do
+    caller = self()
+
+    wait = fn _state ->
+      monitor = Process.monitor(caller)
+      receive do: ({:DOWN, ^monitor, :process, _caller, _reason} -> Process.exit(self(), :kill))
+    end
+
+    request_replace_state(pid, wait)
+    # Signals are ordered only per sender. This returns when the request has been delivered.
+    Process.alive?(pid)
+  end
+
+  @doc """
   Makes a supervisor ignore the exit of a child that the caller stops next, however long it is
   busy. The caller then receives `{:unlinked, pid, argument}`. If the supervisor has no child ids,
   `argument` is what its `start_child` needs to start the child again. Otherwise it is `nil`.
   """
   @spec request_unlink(supervisor :: pid, pid) :: term
-  @dialyzer {:no_improper_lists, request_unlink: 2}
   def request_unlink(supervisor, pid) do
     caller = self()
 
@@ -75,10 +92,16 @@ defmodule Tiebeam.OTP do
       state
     end
 
-    # The reply is the supervisor's whole state, which an inactive alias discards.
+    request_replace_state(supervisor, unlink)
+  end
+
+  # Like `:sys.replace_state/2`, but asynchronous.
+  @dialyzer {:no_improper_lists, request_replace_state: 2}
+  defp request_replace_state(pid, fun) do
+    # The reply is the server's whole state, which an inactive alias discards.
     alias = :erlang.alias()
     :erlang.unalias(alias)
-    send(supervisor, {:system, {caller, alias_tag(alias)}, {:replace_state, unlink}})
+    send(pid, {:system, {self(), alias_tag(alias)}, {:replace_state, fun}})
   end
 
   defp dynamic_child(%DynamicSupervisor{children: children}, pid) do

@@ -17,6 +17,13 @@ defmodule Support.Account do
     Supervisor.start_link(children, strategy: :one_for_one, max_restarts: 0)
   end
 
+  @doc "Makes an account start linked accounts, which report to the caller."
+  def start_helpers(account, count) do
+    observer = self()
+    start = fn -> for _ <- 1..count, do: elem(GenServer.start_link(__MODULE__, observer), 1) end
+    GenServer.call(account, start, :infinity)
+  end
+
   @impl true
   def init(observer) do
     Process.flag(:trap_exit, true)

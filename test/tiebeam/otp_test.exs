@@ -45,6 +45,16 @@ defmodule Tiebeam.OTPTest do
     end
   end
 
+  test "a blocked server handles no message, and exits with the caller" do
+    for server <- servers() do
+      Process.unlink(server)
+      {:ok, caller} = Agent.start_link(fn -> OTP.block(server) end)
+      request = :gen_server.send_request(server, :get)
+      Agent.stop(caller)
+      assert :gen_server.receive_response(request, 30_000) == {:error, {:killed, server}}
+    end
+  end
+
   test "a busy supervisor can be made to ignore a child's exit" do
     for module <- [Supervisor, DynamicSupervisor] do
       options = [strategy: :one_for_one, max_restarts: 0]

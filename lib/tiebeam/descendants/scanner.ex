@@ -79,7 +79,7 @@ defmodule Tiebeam.Descendants.Scanner do
         send(monitor, {tag, monitor, {found, owns_port?}})
 
       :kill ->
-        Enum.each(pids, &Process.exit(&1, :kill))
+        Descendants.kill_together(pids)
         # They may have spawned others since the scan.
         kill_descendants(pids)
     end

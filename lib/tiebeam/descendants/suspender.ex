@@ -150,7 +150,7 @@ defmodule Tiebeam.Descendants.Suspender do
 
   def handle_info({:DOWN, _monitor, :process, holder, _reason}, table) do
     pids = for {pid, _times} <- holds_of(table, holder), do: pid
-    Enum.each(pids, &Process.exit(&1, :kill))
+    Descendants.kill_together(pids)
     # This waits for the signals, so that no call returns in between.
     Enum.each(pids, &Process.alive?/1)
     release(table, holder)

@@ -145,14 +145,11 @@ defmodule Tiebeam.Registry.Guard do
   # is killed first, and its supervisor is told afterwards.
   defp stop(%{pid: pid} = state, cause) do
     alive? = Process.alive?(pid)
-    processes = Descendants.linked(pid) ++ Suspension.pids(state.suspended)
-    traps? = Process.info(pid, :trap_exit) != {:trap_exit, false}
-    reason = if traps?, do: :kill, else: {:shutdown, {:name_conflict, state.name, nil}}
+    reason = {:shutdown, {:name_conflict, state.name, nil}}
 
     child =
       SupervisedChild.kill(pid, fn ->
-        Process.exit(pid, reason)
-        Descendants.kill_all([pid | processes])
+        Descendants.kill_all([pid | Suspension.pids(state.suspended)], reason)
         delete_row(state)
         if alive?, do: log(state, cause)
       end)

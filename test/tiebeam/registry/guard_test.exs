@@ -83,6 +83,20 @@ defmodule Tiebeam.Registry.GuardTest do
     end
   end
 
+  for {trap_exit, reason} <- [true: :killed, false: {:shutdown, {:name_conflict, 1, nil}}] do
+    test "a holder's servers stop silently if its trap_exit is #{trap_exit}" do
+      {_supervisor, [{1, pid}]} = start_accounts(Supervisor, 1)
+      monitor = Process.monitor(pid)
+      GenServer.call(pid, fn -> Process.flag(:trap_exit, unquote(trap_exit)) end)
+      helpers = Account.start_helpers(pid, 3_000)
+      notify(1, pid, :lost)
+
+      assert_receive {:DOWN, ^monitor, :process, _pid, unquote(Macro.escape(reason))}
+      eventually(fn -> not Enum.any?(helpers, &Process.alive?/1) end)
+      refute_received {:terminate, _pid}
+    end
+  end
+
   test "a holder that stays busy is stopped with its task, and restarted" do
     {supervisor, [{1, pid}]} = start_accounts(Supervisor, 1)
     task = GenServer.call(pid, fn -> spawn(Process, :sleep, [:infinity]) end)
