@@ -2,6 +2,7 @@
 
 mod bulk;
 mod claims;
+mod deadlines;
 mod expiry;
 mod fencing;
 mod inheritance;

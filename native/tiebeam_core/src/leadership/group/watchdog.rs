@@ -25,7 +25,7 @@ pub struct LeaseUpdate {
 }
 
 /// When the holder of a claim must stop acting, and what it is told then.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ClaimLease {
     /// The holder.

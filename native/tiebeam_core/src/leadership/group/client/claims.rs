@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Client;
+use super::deadlines::Deadlines;
 use super::jobs::{Job, JobId, JobState};
 use super::session::minus_drift;
 use crate::leadership::group::command::Answer;
@@ -87,13 +88,16 @@ pub(super) enum State {
 }
 
 impl Held {
-    /// Deadline of the current state, given a session that expires at `session`.
-    fn deadline(&self, session: Instant) -> Option<Instant> {
+    /// Deadline of the current state, whatever happens to the session.
+    fn deadline(&self) -> Option<Instant> {
         match self.state {
             State::Lapsed(until) => Some(until),
-            State::Valid | State::Releasing => Some(self.until.unwrap_or(session).min(session)),
-            State::Suspended | State::Reacquiring(_) => None,
+            _ => self.until,
         }
+    }
+
+    fn ends_with_session(&self) -> bool {
+        matches!(self.state, State::Valid | State::Releasing)
     }
 
     /// Whether the holder has neither released the claim nor been notified of its loss.
@@ -132,6 +136,7 @@ pub(super) struct Claims {
     /// The claims whose lease may have changed in this turn.
     pub(super) changed: BTreeSet<ClaimKey>,
     by_pid: BTreeSet<(Arc<[u8]>, ClaimKey)>,
+    pub(super) deadlines: Deadlines,
     /// Pending jobs, by requesting process.
     pending: BTreeSet<(Arc<[u8]>, JobId)>,
     /// FIFO queue of waiting jobs per claim. Only the head is submitted to the Raft group.
@@ -149,6 +154,13 @@ impl Claims {
         let held = self.held.get_mut(key)?;
         self.changed.insert(key.clone());
         Some(held)
+    }
+
+    /// Must follow each change of [`Held::deadline`].
+    fn index_deadline(&mut self, key: &ClaimKey) {
+        if let Some(held) = self.held.get(key) {
+            self.deadlines.set(key, held.token, held.deadline());
+        }
     }
 
     pub(super) fn holds_any(&self) -> bool {
@@ -210,11 +222,13 @@ impl Claims {
     pub(super) fn insert(&mut self, key: ClaimKey, held: Held) {
         self.by_pid.insert((held.pid.clone(), key.clone()));
         self.changed.insert(key.clone());
+        self.deadlines.set(&key, held.token, held.deadline());
         self.held.insert(key, held);
     }
 
     fn remove(&mut self, key: &ClaimKey) -> Option<Held> {
         let held = self.held.remove(key)?;
+        self.deadlines.set(key, held.token, None);
         self.by_pid.remove(&(held.pid.clone(), key.clone()));
         self.changed.insert(key.clone());
         Some(held)
@@ -275,6 +289,7 @@ impl Client {
                     && held.token == token
                 {
                     held.state = State::Releasing;
+                    self.claims.index_deadline(key);
                 }
             }
             (Operation::Renew { ttl, .. }, _) => {
@@ -283,6 +298,7 @@ impl Client {
                     && held.token == token
                 {
                     held.until = held.until.map(|until| until.max(extended));
+                    self.claims.index_deadline(key);
                 }
             }
             _ => {}
@@ -333,6 +349,7 @@ impl Client {
         if let Some(held) = self.claims.change(key) {
             let until = cx.now + self.session.margin();
             held.state = State::Lapsed(until);
+            self.claims.index_deadline(key);
             cx.timers.set_if_earlier(Timer::Expiry, until);
         }
     }
@@ -414,14 +431,17 @@ impl Client {
     /// Marks a claim as being released. Returns its token if it still needs a release command.
     fn start_release(&mut self, cx: &mut Context, key: &ClaimKey) -> Option<Index> {
         let held = self.claims.change(key)?;
-        match core::mem::replace(&mut held.state, State::Releasing) {
+        let (state, token) = (held.state, held.token);
+        held.state = State::Releasing;
+        self.claims.index_deadline(key);
+        match state {
             State::Releasing => None,
             State::Reacquiring(job) => {
                 self.drop_job(cx, job);
                 self.lose(cx, key);
                 None
             }
-            State::Valid | State::Suspended | State::Lapsed(_) => Some(held.token),
+            State::Valid | State::Suspended | State::Lapsed(_) => Some(token),
         }
     }
 
@@ -529,35 +549,38 @@ impl Client {
             return;
         }
         let (now, session) = (cx.now, self.session.until());
+        let mut due: BTreeSet<ClaimKey> = self.claims.deadlines.due(now).cloned().collect();
+        if session <= now {
+            due.extend(self.claims.select(Held::ends_with_session));
+        }
         let mut lapsed = false;
-        for key in self
-            .claims
-            .select(|held| held.deadline(session).is_some_and(|end| end <= now))
-        {
-            let Some(held) = self.claims.held.get(&key) else {
-                continue;
-            };
-            let (state, token) = (held.state, held.token);
-            if state == State::Valid && held.until.is_none_or(|until| until > now) {
-                lapsed |= self.expire_with_session(cx, &key);
-                continue;
-            }
-            self.lose(cx, &key);
-            if state != State::Releasing {
-                self.release_claim(cx, key, token);
+        for key in due {
+            let has_time =
+                |held: &Held| held.state == State::Valid && held.until.is_none_or(|at| at > now);
+            match self.claims.held.get(&key).is_some_and(has_time) {
+                true => lapsed |= self.expire_with_session(cx, &key),
+                false => self.expire_claim(cx, key),
             }
         }
         if lapsed {
             self.refuse_lapsed(cx);
         }
         // Reschedule for the remaining claims, whose session may have been renewed meanwhile.
-        let deadlines = self
-            .claims
-            .held
-            .values()
-            .filter_map(|held| held.deadline(session));
-        if let Some(first) = deadlines.min() {
+        let needs_session = self.claims.held.values().any(Held::ends_with_session);
+        let deadlines = [self.claims.deadlines.first(), needs_session.then_some(session)];
+        if let Some(first) = deadlines.into_iter().flatten().min() {
             cx.timers.set(Timer::Expiry, first);
+        }
+    }
+
+    /// Removes and releases a claim whose own deadline has passed.
+    pub(super) fn expire_claim(&mut self, cx: &mut Context, key: ClaimKey) {
+        let Some(&Held { state, token, .. }) = self.claims.held.get(&key) else {
+            return;
+        };
+        self.lose(cx, &key);
+        if state != State::Releasing {
+            self.release_claim(cx, key, token);
         }
     }
 }

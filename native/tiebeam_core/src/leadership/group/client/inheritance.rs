@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::Client;
 use super::claims::{ClaimKey, Held, State};
+use super::deadlines::Deadlines;
 use crate::leadership::group::{Context, Lost, Timer};
 use crate::leadership::machine::Kind;
 use crate::leadership::raft::entry::Index;
@@ -65,6 +66,7 @@ impl Client {
         }
         self.session.inherit(&mut previous.session, elapsed);
         self.lease_expired = previous.lease_expired;
+        previous.claims.deadlines = Deadlines::default();
         let mut continued = Vec::new();
         for (key, mut held) in core::mem::take(&mut previous.claims.held) {
             if held.is_owned() {

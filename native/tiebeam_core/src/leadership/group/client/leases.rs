@@ -50,14 +50,11 @@ impl Client {
                 self.refuse_lapsed(cx);
             }
             Expiry::Claim(token) => {
-                if let Some(held) = self
-                    .claims
-                    .held
-                    .values_mut()
-                    .find(|held| held.token == token)
+                // The holder of a lapsed claim keeps its time to stop.
+                if let Some(key) = self.claims.deadlines.key(token)
+                    && self.claims.held.get(key).is_some_and(Held::is_owned)
                 {
-                    held.until = held.until.map(|until| until.min(cx.now));
-                    self.expire(cx);
+                    self.expire_claim(cx, key.clone());
                 }
             }
         }

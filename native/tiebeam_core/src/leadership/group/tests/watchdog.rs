@@ -94,3 +94,26 @@ fn reported_ttl_ends_only_that_claim() {
     assert_eq!(events(&net, 'a', "other"), Vec::new());
     assert_eq!(net.call('a', holder("timed")), Answer::Holder(None));
 }
+
+#[test]
+fn ttls_end_in_order_of_their_deadlines() {
+    let (mut net, _) = Net::with_leader("abc");
+    let claims = [("last", 6000), ("first", 2000), ("second", 4000)];
+    for (name, ttl) in claims {
+        done(net.call('a', acquire_for(name, "p", ttl)));
+    }
+    for expected in [[true, false, true], [true, false, false], [false; 3]] {
+        net.pass(2000);
+        assert_eq!(claims.map(|(name, _)| lease(&net, 'a', name).is_some()), expected);
+    }
+}
+
+#[test]
+fn reported_ttl_spares_the_next_grant() {
+    let (mut net, _) = Net::with_leader("abc");
+    let first = done(net.call('a', acquire_for("timed", "p", 60_000)));
+    done(net.call('a', release("timed", first)));
+    done(net.call('a', acquire_for("timed", "p", 60_000)));
+    net.with_group('a', |group, now| group.lease_expired(now, Expiry::Claim(first)));
+    assert_eq!(events(&net, 'a', "timed"), Vec::new());
+}
