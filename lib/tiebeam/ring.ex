@@ -301,51 +301,51 @@ defmodule Tiebeam.Ring do
     options = if is_integer(options), do: [timeout: options], else: options
     options = Arguments.options!(options, timeout: 5_000)
     Arguments.check!(options, :timeout, "milliseconds", &is_integer/1)
-    call(ring, key, request, options.timeout, nil)
+    call(ring, key, request, options.timeout, %{deliver: &Forwarder.call_one/4, resend?: false})
   end
 
   @doc false
-  # `deliver` stands in for `Forwarder.call_one/4`. With it, a request is also sent to the successor
-  # of an owner that hangs.
-  @spec call(t, Registry.name(), term, non_neg_integer, function | nil) ::
+  # `deliver` works like `Forwarder.call_one/4`. With `resend?`, a request is also sent to the
+  # successor of an owner that hangs.
+  @spec call(t, Registry.name(), term, non_neg_integer, %{deliver: function, resend?: boolean}) ::
           {:ok, term} | {:error, term}
-  def call({cluster, name} = ring, key, request, timeout, deliver) when is_integer(timeout) do
+  def call({cluster, name} = ring, key, request, timeout, delivery) when is_integer(timeout) do
     check_key!(key)
 
     Telemetry.span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
-      FencedCall.run(timeout, fn -> call_owner(ring, key, request, now() + timeout, deliver) end)
+      FencedCall.run(timeout, fn -> call_owner(ring, key, request, now() + timeout, delivery) end)
     end)
   end
 
-  defp call_owner(ring, key, request, deadline, deliver) do
+  defp call_owner(ring, key, request, deadline, delivery) do
     remaining = max(deadline - now(), 0)
 
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition),
          true <- node(pid) in [node() | Node.list(:connected)],
          replaced? = fn -> replaced?(ring, partition, pid) end,
-         call = deliver || (&Forwarder.call_one/4),
-         {:ok, reply} <- call.(pid, {:ring_call, partition, key, request}, remaining, replaced?) do
+         call = {:ring_call, partition, key, request},
+         {:ok, reply} <- delivery.deliver.(pid, call, remaining, replaced?) do
       case reply do
-        {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, deliver)
+        {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, delivery)
         {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
         reply -> {:ok, reply}
       end
     else
-      {:error, reason} when deliver != nil and reason in [:timeout, {:down, :replaced}] ->
+      {:error, reason} when delivery.resend? and reason in [:timeout, {:down, :replaced}] ->
         # The first request may have taken effect.
-        with {:error, :no_owner} <- retry_call(ring, key, request, deadline, deliver),
+        with {:error, :no_owner} <- retry_call(ring, key, request, deadline, delivery),
              do: {:error, :timeout}
 
       {:error, :noproc} ->
-        retry_call(ring, key, request, deadline, deliver)
+        retry_call(ring, key, request, deadline, delivery)
 
       {:error, reason} ->
         {:error, reason}
 
       # A disconnected owner is down or cut off, so the partition will be reassigned.
       unreachable when unreachable in [nil, false] ->
-        retry_call(ring, key, request, deadline, deliver)
+        retry_call(ring, key, request, deadline, delivery)
     end
   end
 
@@ -355,7 +355,7 @@ defmodule Tiebeam.Ring do
     end)
   end
 
-  defp retry_call({cluster, name} = ring, key, request, deadline, deliver) do
+  defp retry_call({cluster, name} = ring, key, request, deadline, delivery) do
     case deadline - now() do
       remaining when remaining <= 0 ->
         {:error, :no_owner}
@@ -364,7 +364,7 @@ defmodule Tiebeam.Ring do
         with :ok <- Manager.check_quorum(cluster, :ring, name) do
           Process.sleep(min(remaining, @poll_interval))
           FencedCall.await_lease()
-          call_owner(ring, key, request, deadline, deliver)
+          call_owner(ring, key, request, deadline, delivery)
         end
     end
   end

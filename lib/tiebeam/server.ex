@@ -357,9 +357,12 @@ defmodule Tiebeam.Server do
 
     if previous, do: Core.stop(previous)
 
-    # An inherited claim counts as granted at time 0.
+    # A session's expiry concerns the claims that were granted before it. Inherited ones count as
+    # granted at the new core's origin.
+    granted_at = 0
+
     if Watchdog.retain(group.leases, MapSet.new(inherited, &elem(&1, 1))),
-      do: Native.lease_expired(core.cluster, 0, {:session, 1})
+      do: Native.lease_expired(core.cluster, granted_at, {:session, granted_at + 1})
 
     pids = for {pid, _token} <- inherited, {:ok, pid} <- [Codec.decode(pid)], uniq: true, do: pid
     state = update_in(state.names.holders, &Holders.add_local(&1, pids))

@@ -13,7 +13,7 @@ defmodule Tiebeam.DynamicSupervisor.Client do
   @spec call(Tiebeam.DynamicSupervisor.t(), Registry.name(), request :: tuple, non_neg_integer) ::
           {:ok, {:answer, term}} | {:error, term}
   def call(supervisor, id, request, timeout),
-    do: Ring.call(supervisor, id, request, timeout, &deliver/4)
+    do: Ring.call(supervisor, id, request, timeout, %{deliver: &deliver/4, resend?: true})
 
   # A local owner is never abandoned.
   defp deliver(pid, {:ring_call, _, _, request} = call, timeout, replaced?)

@@ -5,7 +5,7 @@ defmodule Tiebeam.Registry.Index do
   # | row | purpose |
   # |---|---|
   # | `{{scope, kind}, count}` | the number of registrations |
-  # | `{{scope, kind, pid, key}, numbers}` | the keys of a process; `nil` for a unique key |
+  # | `{{scope, kind, pid, key}, numbers}` | the keys of a process; `:unique` for one without entry rows |
   # | `{{scope, :entry, key, number}, pid, value}` | the entries of a key, in registration order |
   #
   # Unique keys have entry rows only while the cluster is stopped.
@@ -75,7 +75,8 @@ defmodule Tiebeam.Registry.Index do
 
     numbers =
       if kind == :duplicate or view.offline != nil,
-        do: merge(table, id, rows(table, id, previous), values)
+        do: merge(table, id, rows(table, id, previous), values),
+        else: :unique
 
     if values == [], do: :ets.delete(table, id), else: :ets.insert(table, {id, numbers})
     :ets.update_counter(table, {scope, kind}, length(values) - size(previous))
@@ -142,6 +143,6 @@ defmodule Tiebeam.Registry.Index do
   defp rows(table, {scope, _kind, _pid, key}, numbers),
     do: Enum.flat_map(numbers, &:ets.lookup(table, {scope, :entry, key, &1}))
 
-  defp size(nil), do: 1
+  defp size(:unique), do: 1
   defp size(numbers), do: length(numbers)
 end

@@ -387,7 +387,7 @@ async fn parent(node: &Node, server: &Pid) -> Pid {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_outlive_their_supervisor() {
+async fn child_restarts_after_its_supervisor_is_killed() {
     let (node, cluster) = single_node().await;
     let tracker = Arc::new(DeviceTracker::default());
     let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
