@@ -2,9 +2,10 @@
 defmodule VectorsTest do
   use ExUnit.Case, async: true
 
+  alias Tiebeam.{Codec, Retry, Table}
   alias Tiebeam.CircuitBreaker.Machine
-  alias Tiebeam.Registry.SupervisedChild
-  alias Tiebeam.Retry
+  alias Tiebeam.Leadership.Leases
+  alias Tiebeam.Registry.{Key, SupervisedChild}
   alias Tiebeam.RustService.BusyPoll
   alias Tiebeam.StateMachine.Log
 
@@ -59,6 +60,16 @@ defmodule VectorsTest do
     end)
   end
 
+  test "the watchdog matches the shared vectors" do
+    Table.new(__MODULE__, :no_server)
+    leases = Leases.new(__MODULE__, self())
+
+    replay("watchdog.txt", fn words, nil ->
+      result = watchdog_step(Enum.map(words, &atom_or_integer/1), leases) ++ notifications()
+      {if(result == [], do: "-", else: Enum.join(result, " ")), nil}
+    end)
+  end
+
   defp replay(file, step) do
     lines = String.split(File.read!("native/tiebeam_node/tests/vectors/" <> file), "\n")
 
@@ -72,6 +83,53 @@ defmodule VectorsTest do
   end
 
   defp integers(words), do: Enum.map(words, &String.to_integer/1)
+
+  defp atom_or_integer(word),
+    do: if(word =~ ~r/^\d/, do: String.to_integer(word), else: String.to_atom(word))
+
+  defp watchdog_step([:session, id, until], _leases) do
+    :ets.insert(__MODULE__, {:session_lease, id, until, :no_server, self()})
+    []
+  end
+
+  defp watchdog_step([:lease, kind, token, ttl, on_expiry], leases) do
+    unless Process.put({:granted, token}, true),
+      do: :ets.insert(Table.raft_of(__MODULE__), {claim_key(kind), token, self(), nil})
+
+    lease = {Codec.encode(self()), token, if(ttl > 0, do: ttl), on_expiry}
+    Leases.update(leases, [{kind, Codec.encode(kind), lease}], 0)
+    []
+  end
+
+  defp watchdog_step([:end, kind], leases) do
+    Leases.update(leases, [{kind, Codec.encode(kind), nil}], 0)
+    []
+  end
+
+  defp watchdog_step([:notify, kind, token, status], leases) do
+    Leases.notify(leases, {status, Codec.encode(self()), kind, Codec.encode(kind), token})
+    []
+  end
+
+  defp watchdog_step([:expire], leases) do
+    case Leases.next_expiry(leases) do
+      {at, token, {cause, _value}} -> Leases.expire(leases, token) && [cause, at]
+      nil -> []
+    end
+  end
+
+  defp watchdog_step([:listed], _leases),
+    do: Enum.filter([:lock, :name, :singleton], &:ets.member(Table.raft_of(__MODULE__), claim_key(&1)))
+
+  defp claim_key(kind), do: {kind, Key.from_name(kind)}
+
+  defp notifications do
+    receive do
+      {:tiebeam, __MODULE__, {status, _kind, _name, token}} -> [status, token | notifications()]
+    after
+      0 -> []
+    end
+  end
 
   defp log_argument(word) do
     case integers(String.split(word, ":")) do

@@ -35,10 +35,13 @@ defmodule Tiebeam.Descendants do
 
   def kill_together([first | rest] = pids, reason) do
     with_priority(fn ->
+      ports = Enum.flat_map(pids, &ports/1)
       # No order of signals suffices, because each exit spreads over links in both directions.
       for pid <- rest, traps_exits?(pid) and OTP.suspendable?(pid), do: OTP.block(pid)
       if reason != :kill and not traps_exits?(first), do: Process.exit(first, reason)
       Enum.each(pids, &Process.exit(&1, :kill))
+      # A killed process closes its ports only after a turn in the run queue.
+      Enum.each(ports, &:erlang.exit(&1, :killed))
     end)
   end
 
@@ -69,6 +72,15 @@ defmodule Tiebeam.Descendants do
     for {:links, links} <- [node(pid) == node() and Process.info(pid, :links)],
         link when is_pid(link) and node(link) == node() <- links,
         Process.info(link, :parent) == {:parent, pid},
+        do: link
+  end
+
+  @doc "Returns the ports that a process owns and is linked to, which includes most sockets."
+  @spec ports(pid) :: [port]
+  def ports(pid) do
+    for {:links, links} <- [node(pid) == node() and Process.info(pid, :links)],
+        link when is_port(link) <- links,
+        Port.info(link, :connected) == {:connected, pid},
         do: link
   end
 

@@ -169,17 +169,26 @@ defmodule Tiebeam.OTP do
     special? or server?(pid)
   end
 
-  @doc "Returns whether a server is outside its callbacks, and only waits for a scheduler."
-  @spec starved?(pid) :: boolean
-  def starved?(pid) do
-    case Process.info(pid, [:current_function, :status]) do
-      [current_function: {module, function, _arity}, status: status] when status != :waiting ->
-        module in [:gen_server, :gen_statem, :sys, :proc_lib] or function == :hibernate
-
-      _other ->
-        false
+  @doc """
+  Returns whether a server that was asked to suspend only waits for a scheduler: it is outside its
+  callbacks, and has no message for them ahead of the request.
+  """
+  @spec suspends_next?(pid) :: boolean
+  def suspends_next?(pid) do
+    with [current_function: {module, function, _arity}, status: status] when status != :waiting <-
+           Process.info(pid, [:current_function, :status]),
+         true <- module in [:gen_server, :gen_statem, :sys, :proc_lib] or function == :hibernate,
+         {:messages, messages} <- Process.info(pid, :messages) do
+      {system, rest} = Enum.split_while(messages, &match?({:system, _from, _request}, &1))
+      suspends? = function == :suspend_loop or requested?(system, :suspend)
+      rest == [] or (suspends? and not requested?(messages, :resume))
+    else
+      _other -> false
     end
   end
+
+  defp requested?(messages, request),
+    do: Enum.any?(messages, &match?({:system, _from, ^request}, &1))
 
   @doc """
   Returns the processes that a local process may be waiting for, in a call or in `Task.await/2`.

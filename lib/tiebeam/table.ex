@@ -13,7 +13,7 @@ defmodule Tiebeam.Table do
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
-  # | | `:leader`, `:lease`, `:session_lease`, `:lagging`, `:raft_members` | `Table.Raft` |
+  # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | | `:observed` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
@@ -21,6 +21,7 @@ defmodule Tiebeam.Table do
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
   # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
+  # | | `{{:unlisted, _}, token, pid, meta}` | `Table.Raft` |
   # | leases | all | `Leadership.Leases` |
   # | subscriptions | all | `Server.Publisher` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |

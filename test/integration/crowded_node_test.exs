@@ -64,6 +64,12 @@ defmodule Integration.CrowdedNodeTest do
   end
 
   @tag :full
+  test "no work outlives its lease behind a long run queue, and idle work keeps its state" do
+    [node] = BeamMember.start_voters(1)
+    assert Beam.on(node, Support.Overload, :run, [@cluster]) == {[], true}
+  end
+
+  @tag :full
   test "a crowded node suspends all of a singleton's processes before a successor starts" do
     [crowded | others] = nodes = BeamMember.start_voters(3)
 

@@ -6,6 +6,7 @@ defmodule Support.Crowd do
   |---|---|
   | `:idle` | 100,000 idle servers |
   | `:compute` | two processes that compute |
+  | `:run_queue` | 20,000 processes that compute, so that a turn in the run queue takes seconds |
   | `:dirty_cpu`, `:dirty_io` | NIFs that hold every such scheduler for seconds |
   | `:bulk` | bursts of large messages to every connected node |
   | `:slow_log` | a log handler that takes a second for each entry |
@@ -76,6 +77,12 @@ defmodule Support.Crowd do
   end
 
   defp switch(:compute), do: repeat(2, fn -> Enum.map_join(1..1_000, &to_string/1) end)
+
+  # The caller keeps a high priority, or else its next step would wait behind them.
+  defp switch(:run_queue) do
+    Process.flag(:priority, :high)
+    repeat(20_000, fn -> Enum.map_join(1..100, &to_string/1) end)
+  end
 
   defp switch(:dirty_cpu), do: hold(:dirty_cpu, :dirty_cpu_schedulers_online)
   defp switch(:dirty_io), do: hold(:dirty_io, :dirty_io_schedulers)

@@ -113,7 +113,7 @@ defmodule Tiebeam.OTPTest do
     {:ok, caller} = Task.start_link(:gen_server, :call, [silent, :get, :infinity])
     eventually(fn -> Process.info(silent, :message_queue_len) == {:message_queue_len, 1} end)
     eventually(fn -> Process.info(caller, :status) == {:status, :waiting} end)
-    for pid <- [silent, caller], do: refute(OTP.suspendable?(pid) or OTP.starved?(pid))
+    for pid <- [silent, caller], do: refute(OTP.suspendable?(pid) or OTP.suspends_next?(pid))
   end
 
   test "the process of an open file is recognized" do

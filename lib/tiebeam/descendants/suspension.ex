@@ -14,14 +14,14 @@ defmodule Tiebeam.Descendants.Suspension do
   # Links and monitors lead to most descendants, at a cost that depends only on the child. When
   # those have settled, `Tiebeam.Descendants.Scanner` looks for the others in the background.
   #
-  # A holder takes each step at a high priority. Otherwise, whenever it waits for another process,
-  # it would queue behind all other holders, and their heaps would grow at the same time.
+  # The holder must have a high priority. It then needs only its own timer to reach a verdict at
+  # the deadline. Polls merely save the state of more processes, and wait in the normal run queue.
 
   alias Tiebeam.{Descendants, OTP}
-  alias Tiebeam.Descendants.{FencedCall, Scanner, Suspender}
+  alias Tiebeam.Descendants.{FencedCall, PollTimer, Scanner, Suspender}
 
-  # How often unsettled processes are inspected, in milliseconds. An idle server has that long to
-  # reply if it is asked at or after the deadline.
+  # How often unsettled processes are inspected, in milliseconds. A process has that long to settle
+  # if it is found at or after the deadline.
   @poll_interval 10
 
   # How many calls are followed from an unsettled process: it may wait for a task or a shared
@@ -29,20 +29,24 @@ defmodule Tiebeam.Descendants.Suspension do
   @max_depth 2
 
   @enforce_keys [:settle_until, :deadline, :monitor]
-  defstruct @enforce_keys ++ [phase: :suspended, processes: %{}, pending: %{}]
+  defstruct @enforce_keys ++
+              [:timer, phase: :suspended, processes: %{}, pending: %{}, owns_port?: false]
 
   @typedoc """
-  `processes` are those found so far, and whether each handles system messages. `pending` has the
-  unsettled ones by monitor, or `:port` for a port or a socket, which can only be closed. `monitor`
-  is that of the `Tiebeam.Descendants.Suspender`.
+  - `processes` - those found so far, and whether each handles system messages.
+  - `pending` - the unsettled ones, by monitor.
+  - `owns_port?` - whether one has a port or a socket, which can only be closed.
+  - `monitor` - that of the `Tiebeam.Descendants.Suspender`.
   """
   @type t :: %__MODULE__{
           phase: {:settling, poll :: reference} | {:scanning, monitor :: reference} | :suspended,
           settle_until: integer,
           deadline: integer,
+          timer: reference | nil,
           monitor: reference,
           processes: %{pid => boolean},
-          pending: %{(reference | :port) => {pid, server? :: boolean} | :port}
+          pending: %{reference => {pid, :server | :active_server | :plain}},
+          owns_port?: boolean
         }
 
   @typedoc """
@@ -58,10 +62,7 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @doc "Begins to suspend `child` and all descendants. `deadline` is in monotonic milliseconds."
   @spec start(child :: pid | nil, server? :: boolean, deadline :: integer) :: t
-  def start(child, server?, deadline),
-    do: Descendants.with_priority(fn -> begin(child, server?, deadline) end)
-
-  defp begin(child, server?, deadline) do
+  def start(child, server?, deadline) do
     first = for pid <- List.wrap(child), into: %{}, do: {pid, server? or OTP.suspendable?(pid)}
 
     suspension = %__MODULE__{
@@ -76,51 +77,61 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @doc "Handles a message about the suspension, and ignores one about an earlier suspension."
   @spec handle(t, message :: tuple) :: {outcome, t}
-  def handle(suspension, message),
-    do: Descendants.with_priority(fn -> step(suspension, message) end)
-
-  defp step(suspension, {{:suspension, monitor}, :ok})
+  def handle(suspension, {{:suspension, monitor}, :ok})
        when is_map_key(suspension.pending, monitor),
        do: {:ok, settle(suspension, [monitor])}
 
-  defp step(suspension, {:suspension, monitor, :process, _pid, _reason})
+  def handle(suspension, {:suspension, monitor, :process, _pid, _reason})
        when is_map_key(suspension.pending, monitor),
        do: {:ok, settle(suspension, [monitor])}
 
-  defp step(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :poll}),
-    do: {:ok, poll(suspension)}
+  def handle(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :poll}),
+    do: {:ok, suspension |> schedule_poll() |> check()}
 
-  defp step(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :overdue}),
-    do: {:busy, suspension}
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, :check}),
+    do: {:ok, check(suspension)}
 
-  defp step(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, owns_port?}}) do
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:overdue, monitors}}) do
+    if suspension.owns_port? or Enum.any?(monitors, &is_map_key(suspension.pending, &1)),
+      do: {:busy, suspension},
+      else: {:ok, check(suspension)}
+  end
+
+  def handle(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, owns_port?}}) do
     case next_generation(found) do
       next when next != %{} -> {:ok, hold(suspension, next)}
-      _none when owns_port? -> {:ok, await(suspension, %{port: :port})}
-      _none -> {:ok, %{suspension | phase: :suspended}}
+      _none -> {:ok, put_port(%{suspension | phase: :suspended}, owns_port?)}
     end
   end
 
-  defp step(
+  def handle(
          %{phase: {:scanning, scan}} = suspension,
          {:suspension, scan, :process, _pid, _reason}
        ),
        do: {:ok, advance(suspension)}
 
-  defp step(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
        when is_map_key(suspension.processes, pid),
        do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
 
-  defp step(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
     expiry = FencedCall.expiry(pid)
     {if(expiry != nil and expiry <= now(), do: :expired, else: :ok), suspension}
   end
 
   # Nothing holds the calls back any more.
-  defp step(%{monitor: monitor} = suspension, {:suspension, monitor, :process, _pid, _reason}),
+  def handle(%{monitor: monitor} = suspension, {:suspension, monitor, :process, _pid, _reason}),
     do: {:expired, suspension}
 
-  defp step(suspension, _message), do: {:ok, suspension}
+  def handle(suspension, _message), do: {:ok, suspension}
+
+  @doc "Returns whether none of the processes found so far can act."
+  @spec settled?(t) :: boolean
+  def settled?(suspension), do: suspension.pending == %{} and not suspension.owns_port?
+
+  @doc "Returns whether one of `pids/1` has settled."
+  @spec settled?(t, pid | nil) :: boolean
+  def settled?(suspension, pid), do: not List.keymember?(Map.values(suspension.pending), pid, 0)
 
   @doc "Returns the processes found so far."
   @spec pids(t | nil) :: [pid]
@@ -138,22 +149,38 @@ defmodule Tiebeam.Descendants.Suspension do
 
   def resume(suspension) do
     cancel_scan(suspension)
-    demonitor([suspension.monitor | Map.keys(suspension.pending)])
-    Descendants.with_priority(&Suspender.release/0)
+    cancel_timer(suspension)
+    Enum.each([suspension.monitor | Map.keys(suspension.pending)], &Process.demonitor/1)
+    Suspender.release()
   end
 
   defp hold(suspension, generation) do
     pending =
       Map.new(generation, fn {pid, server?} ->
-        {:erlang.monitor(:process, pid, tag: :suspension), {pid, server?}}
+        kind = kind(pid, server?)
+        {:erlang.monitor(:process, pid, tag: :suspension), {pid, kind}}
       end)
 
     holds =
-      for {monitor, {pid, server?}} <- pending, do: {pid, if(server?, do: {:suspension, monitor})}
+      for {monitor, {pid, kind}} <- pending,
+          do: {pid, if(kind != :plain, do: {:suspension, monitor})}
 
     Suspender.hold(holds, {suspension.settle_until, suspension.deadline})
-    await(%{suspension | processes: Map.merge(suspension.processes, generation)}, pending)
+
+    %{suspension | processes: Map.merge(suspension.processes, generation)}
+    |> await(pending)
+    |> check_at(max(suspension.settle_until, now() + @poll_interval))
   end
+
+  # A server that is runnable without a message is in a callback, or about to handle its timeout.
+  defp kind(pid, true = _server?) do
+    case Process.info(pid, [:status, :message_queue_len]) do
+      [status: :runnable, message_queue_len: 0] -> :active_server
+      _other -> :server
+    end
+  end
+
+  defp kind(_pid, false), do: :plain
 
   defp await(%{phase: {:settling, _poll}} = suspension, pending) when suspension.pending != %{},
     do: %{suspension | pending: Map.merge(suspension.pending, pending)}
@@ -165,20 +192,33 @@ defmodule Tiebeam.Descendants.Suspension do
   end
 
   defp schedule_poll(%{phase: {:settling, poll}} = suspension) do
-    Process.send_after(self(), {:suspension, poll, :poll}, @poll_interval)
+    PollTimer.start({:suspension, poll, :poll}, @poll_interval)
     suspension
   end
 
+  defp check_at(suspension, time) do
+    message = {:suspension, suspension.deadline, :check}
+    %{cancel_timer(suspension) | timer: Process.send_after(self(), message, time, abs: true)}
+  end
+
+  defp cancel_timer(suspension) do
+    if suspension.timer, do: Process.cancel_timer(suspension.timer, async: true, info: false)
+    %{suspension | timer: nil}
+  end
+
+  defp settle(suspension, []), do: suspension
+
   defp settle(suspension, monitors) do
-    demonitor(monitors)
+    Enum.each(monitors, &Process.demonitor/1)
     suspension = %{suspension | pending: Map.drop(suspension.pending, monitors)}
     if suspension.pending == %{}, do: advance(suspension), else: suspension
   end
 
-  # All known processes have settled.
+  # No known process will run user code again.
   defp advance(%{processes: processes} = suspension) do
     known = pids(suspension)
-    linked = Enum.flat_map([self() | known], &Descendants.linked_children/1)
+    roots = [self() | known]
+    linked = Enum.flat_map(roots, &Descendants.linked_children/1)
 
     found =
       for pid <- linked ++ Enum.flat_map(known, &Descendants.awaited_tasks/1),
@@ -188,9 +228,21 @@ defmodule Tiebeam.Descendants.Suspension do
 
     case next_generation(found) do
       next when next != %{} -> hold(suspension, next)
-      _none -> %{suspension | phase: {:scanning, Scanner.request([self() | known], :suspension)}}
+      _none -> suspension |> scan() |> put_port(Enum.any?(roots, &(Descendants.ports(&1) != [])))
     end
   end
+
+  defp scan(suspension) when suspension.pending == %{} do
+    monitor = Scanner.request([self() | pids(suspension)], :suspension)
+    cancel_timer(%{suspension | phase: {:scanning, monitor}})
+  end
+
+  defp scan(suspension), do: suspension
+
+  defp put_port(suspension, false), do: %{suspension | owns_port?: false}
+
+  defp put_port(suspension, true),
+    do: check_at(%{suspension | owns_port?: true}, suspension.deadline)
 
   defp next_generation(found) do
     found = Map.reject(found, fn {pid, _origins} -> OTP.file?(pid) end)
@@ -202,27 +254,28 @@ defmodule Tiebeam.Descendants.Suspension do
     end
   end
 
-  defp poll(%{phase: {:settling, poll}} = suspension) do
-    settled =
-      for {monitor, process} <- suspension.pending, settled?(process, suspension), do: monitor
+  defp check(%{deadline: deadline} = suspension) do
+    now = now()
+    settled = for {monitor, process} <- suspension.pending, fenced?(process, deadline), do: monitor
+    unsettled = Map.drop(suspension.pending, settled)
 
-    unsettled = Map.values(Map.drop(suspension.pending, settled))
+    if now < suspension.settle_until do
+      for {_monitor, {pid, _kind}} <- unsettled, do: serve_callees(pid, @max_depth)
+      settle(suspension, settled)
+    else
+      running = for {monitor, process} <- unsettled, not suspends_next?(process), do: monitor
 
-    if now() < suspension.settle_until,
-      do: for({pid, _server?} <- unsettled, do: serve_callees(pid, @max_depth))
+      # A server may reply during this check, so the verdict waits behind what has arrived.
+      if now >= deadline and (running != [] or suspension.owns_port?),
+        do: send(self(), {:suspension, deadline, {:overdue, running}})
 
-    # Waking thousands of idle children can take longer than the margin. A server may also reply
-    # during this check, so the verdict waits behind the messages that have arrived.
-    if now() >= suspension.deadline and not Enum.all?(unsettled, &starved?/1),
-      do: send(self(), {:suspension, poll, :overdue}),
-      else: schedule_poll(suspension)
-
-    settle(suspension, settled)
+      suspension = if now < deadline, do: check_at(suspension, deadline), else: suspension
+      suspension = settle(suspension, settled)
+      if running == [] and unsettled != %{}, do: advance(suspension), else: suspension
+    end
   end
 
-  defp settled?(:port, _suspension), do: false
-
-  defp settled?({pid, server?}, %{deadline: deadline}) do
+  defp fenced?({pid, kind}, deadline) do
     expiry = FencedCall.expiry(pid)
 
     if expiry != nil and expiry > now() do
@@ -231,7 +284,7 @@ defmodule Tiebeam.Descendants.Suspension do
       true
     else
       # The scan may have found a helper before its first instruction.
-      not server? and Scanner.exempt?(pid)
+      kind == :plain and Scanner.exempt?(pid)
     end
   end
 
@@ -245,14 +298,11 @@ defmodule Tiebeam.Descendants.Suspension do
     end
   end
 
-  defp starved?({pid, true}), do: OTP.starved?(pid)
-  defp starved?(_task_or_port), do: false
+  # Waking an idle server can take longer than the margin, behind thousands of other processes.
+  defp suspends_next?({pid, kind}), do: kind == :server and OTP.suspends_next?(pid)
 
   defp cancel_scan(%{phase: {:scanning, monitor}}), do: Process.demonitor(monitor)
   defp cancel_scan(_suspension), do: true
-
-  defp demonitor(monitors),
-    do: for(ref when is_reference(ref) <- monitors, do: Process.demonitor(ref))
 
   defp now, do: System.monotonic_time(:millisecond)
 end

@@ -19,7 +19,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   def start_link(config, partition, token) do
     {:ok, pid} =
       GenServer.start_link(__MODULE__, {config, self(), partition, token},
-        spawn_opt: [min_heap_size: @min_heap_size]
+        # It must be scheduled ahead of the children that it may have to suspend.
+        spawn_opt: [priority: :high, min_heap_size: @min_heap_size]
       )
 
     pid
@@ -27,8 +28,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   @impl true
   def init({config, manager, partition, token}) do
-    # It must be scheduled ahead of the children that it may have to suspend.
-    Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
     store = Store.new({config.cluster, config.name, partition}, token)
     if config.consistency == :eventual, do: Replica.subscribe(store.partition_id)

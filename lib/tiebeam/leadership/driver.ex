@@ -111,8 +111,8 @@ defmodule Tiebeam.Leadership.Driver do
     Watchdog.revoke(state.leases)
 
     for kind <- [:lock, :singleton, :name],
-        {{_kind, key}, token, pid, _meta} <-
-          :ets.select(state.raft_table, [{{{kind, :_}, :_, :_, :_}, [], [:"$_"]}]),
+        pattern <- [{kind, :"$1"}, {:unlisted, {kind, :"$1"}}],
+        [key, token, pid] <- :ets.match(state.raft_table, {pattern, :"$2", :"$3", :_}),
         is_pid(pid) and node(pid) == node(),
         reduce: revoke_lease(state),
         do: (state -> remove_claim(state, kind, Key.to_name(key), token))
@@ -345,13 +345,9 @@ defmodule Tiebeam.Leadership.Driver do
   def changed(state), do: {Enum.reverse(state.changed), %{state | changed: []}}
 
   defp remove_claim(state, kind, name, token) do
-    case :ets.lookup(state.raft_table, {kind, Key.from_name(name)}) do
-      [{key, ^token, pid, meta}] ->
-        :ets.delete(state.raft_table, key)
-        changed(state, kind, name, {:unregistered, pid, meta})
-
-      _ ->
-        state
+    case Table.Raft.take_claim(state.raft_table, {kind, Key.from_name(name)}, token) do
+      {pid, meta} -> changed(state, kind, name, {:unregistered, pid, meta})
+      nil -> state
     end
   end
 

@@ -2,6 +2,7 @@ defmodule Tiebeam.Leadership.Leases do
   @moduledoc false
   # The claims of local processes: when each expires, and what its holder has been told. The table
   # outlives a crash of `Tiebeam.Leadership.Watchdog`, which runs the functions that change it.
+  # `watchdog.txt` has the test vectors shared with Rust.
   #
   # | row | meaning |
   # |---|---|
@@ -160,7 +161,9 @@ defmodule Tiebeam.Leadership.Leases do
 
   defp deliver(%{cluster: cluster} = leases, pid, status, kind, name, token) do
     if kind == :lock, do: :ets.insert(leases.table, {:lock_version, System.unique_integer()})
-    if kind == :lock and status == :lost, do: unlist_lock(cluster, name, token)
+    if status == :lost, do: unlist(cluster, kind, name, token)
+    # This fixes the deadline, however late the holder reads the notification.
+    if status == :suspended, do: Table.Raft.suspension_deadline(cluster)
 
     with {:ok, name} <- Codec.decode(name),
          false <- Forwarder.stale?(pid),
@@ -168,12 +171,10 @@ defmodule Tiebeam.Leadership.Leases do
          do: send(pid, {:tiebeam, cluster, {status, kind, name, token}})
   end
 
-  # The server may be stalled, or may be writing the next holder's row.
-  defp unlist_lock(cluster, name, token) do
+  defp unlist(cluster, kind, name, token) do
     with table when table != nil <- Table.if_running(nil, fn -> Table.raft_of(cluster) end),
          {:ok, name} <- Codec.decode(name),
-         [{_key, ^token, _pid, _meta} = row] <- :ets.lookup(table, {:lock, Key.from_name(name)}),
-         do: :ets.delete_object(table, row)
+         do: Table.Raft.unlist_claim(table, {kind, Key.from_name(name)}, token)
   end
 
   defp insert(table, {key, %{token: token, until: until}, nil} = row) do

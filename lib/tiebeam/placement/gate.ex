@@ -23,7 +23,7 @@ defmodule Tiebeam.Placement.Gate do
   import Tiebeam.OTP, only: :macros
 
   alias Tiebeam.{OTP, Table}
-  alias Tiebeam.Descendants.Scanner
+  alias Tiebeam.Descendants.{PollTimer, Scanner}
   alias Tiebeam.Placement.Lease
   alias Tiebeam.Server.Reporter
 
@@ -121,7 +121,7 @@ defmodule Tiebeam.Placement.Gate do
   defp start_holding(gate), do: gate
 
   defp poll(gate) do
-    Process.send_after(self(), {__MODULE__, :poll}, Lease.poll_interval())
+    PollTimer.start({__MODULE__, :poll}, Lease.poll_interval())
     gate
   end
 

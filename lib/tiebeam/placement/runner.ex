@@ -17,7 +17,18 @@ defmodule Tiebeam.Placement.Runner do
   # | `{:resume, token or nil}` | to the runner | the lease is confirmed, maybe with a new token |
   # | the exit `{:shutdown, {:exited, reason}}` | to the owner | the child has exited |
   #
-  # A runner reads no messages while its child starts, so its owner must then kill it instead.
+  # A runner reads no messages while its child starts, so its owner must then kill it instead. It
+  # has a high priority from the child's start to its exit, and runs no user code in that time.
+  #
+  # Beside the `status` of a drain or stop, it is in one `phase` of its lease:
+  #
+  # | phase | the child | at the phase's timeout |
+  # |---|---|---|
+  # | `:running` | may act | |
+  # | `:suspending` | may finish its callbacks | the `Tiebeam.Descendants.Suspension` reports it as busy |
+  # | `:suspended` | waits for the lease | its mailboxes are checked |
+  # | `:interrupted` | was busy, and hands off and stops in the rest of the margin | it is killed |
+  # | `:given_up` | hands off, but must not run `terminate/2`: it may have a successor | it is killed |
   #
   # A suspension wakes all runners of a node at once, so each hibernates after every step of it.
   # Their heaps would otherwise grow together. It does so after a timeout of 0, because with a
@@ -35,8 +46,8 @@ defmodule Tiebeam.Placement.Runner do
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
 
-  # How long a child that could not be suspended has to hand off its state and exit, in
-  # milliseconds. `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
+  # How long after the deadline a busy child has to hand off its state and exit, in milliseconds.
+  # `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
   @interrupt_timeout 50
 
   # An outage may last any time, so suspended work is given up if a mailbox exceeds this many
@@ -58,10 +69,14 @@ defmodule Tiebeam.Placement.Runner do
   # Stands for `:infinity` in 32 bits of milliseconds.
   @max_duration 0xFFFFFFFF - @warning_period
 
+  # The phases that a confirmed lease ends.
+  @resumable [:suspending, :suspended]
+
   @enforce_keys [:owner, :module]
   defstruct @enforce_keys ++
-              [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspended] ++
-              [:warned_until, callers: [], status: :serving, warn_links?: false]
+              [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspension] ++
+              [:timer, :warned_until, phase: :running, status: :serving] ++
+              [callers: [], warn_links?: false]
 
   @typedoc """
   `c:start/2` sets:
@@ -84,7 +99,9 @@ defmodule Tiebeam.Placement.Runner do
           read_state: {module, atom, [term]} | nil,
           context: term,
           cause: {:release | :interrupt, reason :: term} | :lease_expired | nil,
-          suspended: Suspension.t() | nil,
+          phase: :running | :suspending | :suspended | :interrupted | :given_up,
+          timer: reference | nil,
+          suspension: Suspension.t() | nil,
           warned_until: integer | nil,
           warn_links?: boolean,
           callers: [GenServer.from()],
@@ -109,12 +126,14 @@ defmodule Tiebeam.Placement.Runner do
   def start_child(start) do
     case start.() do
       started when elem(started, 0) == :ok and is_pid(elem(started, 1)) ->
+        Process.flag(:priority, :high)
         Process.link(elem(started, 1))
         # The child may unlink itself.
         Process.monitor(elem(started, 1))
         started
 
       :ignore ->
+        Process.flag(:priority, :high)
         :ignore
 
       {:error, reason} ->
@@ -210,50 +229,30 @@ defmodule Tiebeam.Placement.Runner do
 
   def handle_info({:release, reason} = cause, runner) do
     # Another node may be about to start the child, and a graceful stop would run its code.
-    if runner.suspended || (reason == :lost and runner.gate != nil and runner.gate.lease != nil),
-      do: handle_info(:kill, %{runner | cause: cause}),
+    lost? = reason == :lost and runner.gate != nil and runner.gate.lease != nil
+
+    if lost? or runner.phase != :running,
+      do: kill_and_exit(%{runner | cause: cause}),
       else: drain_and_stop(runner, cause, runner.timeouts)
   end
 
-  def handle_info({:suspend, deadline}, %{suspended: nil, gate: gate} = runner) do
+  def handle_info({:suspend, deadline}, %{phase: :running, gate: gate} = runner) do
     server? = gate != nil and gate.observable?
 
     if runner.read_state && runner.status not in [:serving, :draining],
       do: Suspender.pin(runner.pid)
 
-    Process.send_after(self(), {:check_mailboxes, deadline}, @mailbox_interval)
-    suspended({:ok, Suspension.start(runner.pid, server?, deadline)}, runner)
+    settle({:ok, Suspension.start(runner.pid, server?, deadline)}, runner)
   end
 
-  def handle_info(message, runner)
-      when Suspension.is_message(message) and runner.suspended != nil and
-             runner.cause != :lease_expired,
-      do: runner.suspended |> Suspension.handle(message) |> suspended(runner)
-
-  def handle_info(
-        {:check_mailboxes, deadline} = check,
-        %{suspended: %{deadline: deadline}} = runner
-      )
-      when runner.cause != :lease_expired do
-    case Enum.find(Suspension.pids(runner.suspended), &overflowing?/1) do
-      nil ->
-        Process.send_after(self(), check, @mailbox_interval)
-        {:noreply, runner, 0}
-
-      pid ->
-        Logger.warning(
-          "stopping the suspended child #{inspect(runner.pid)}, and dropping its messages: " <>
-            "#{inspect(pid)} has more than #{@max_suspended_messages} waiting for a quorum"
-        )
-
-        give_up(runner, @give_up_timeout)
-    end
+  def handle_info(message, runner) when Suspension.is_message(message) do
+    if runner.phase in @resumable,
+      do: runner.suspension |> Suspension.handle(message) |> settle(runner),
+      else: {:noreply, runner, 0}
   end
 
-  # The timers and replies of a suspension that has ended.
-  def handle_info(message, runner)
-      when Suspension.is_message(message) or elem(message, 0) == :check_mailboxes,
-      do: {:noreply, runner, 0}
+  def handle_info({:timeout, timer, :phase}, %{timer: timer} = runner),
+    do: if(runner.phase == :suspended, do: check_mailboxes(runner), else: kill_and_exit(runner))
 
   def handle_info({:resume, token}, runner) do
     if token && runner.gate, do: Lease.put_token(runner.gate.lease, token)
@@ -269,13 +268,8 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info({:link_warning, duration}, runner),
     do: {:noreply, put_warning(runner, duration)}
 
-  def handle_info(:kill, runner) do
-    kill(runner)
-    exited(runner, :killed)
-  end
-
-  def handle_info(:shutdown_timeout, runner) do
-    Process.exit(runner.pid, :kill)
+  def handle_info({:kill, child_or_task}, runner) do
+    Process.exit(child_or_task, :kill)
     {:noreply, runner}
   end
 
@@ -287,15 +281,50 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info(message, runner),
     do: advance(%{runner | gate: runner.gate && Gate.handle_info(runner.gate, message)})
 
-  # ---- suspension
+  # ---- phases
 
-  defp suspended({outcome, suspension}, runner) do
-    runner = %{runner | suspended: suspension}
+  defp enter(runner, phase, timeout) do
+    if runner.timer, do: Process.cancel_timer(runner.timer, async: true, info: false)
+    timer = if timeout != :infinity, do: :erlang.start_timer(timeout, self(), :phase)
+    %{runner | phase: phase, timer: timer}
+  end
 
-    case outcome do
-      :ok -> {:noreply, runner, 0}
-      :busy -> interrupt(runner, @interrupt_timeout)
-      :expired -> give_up(runner, @interrupt_timeout)
+  defp settle({:ok, suspension}, runner) do
+    runner = %{runner | suspension: suspension}
+
+    cond do
+      not Suspension.settled?(suspension) -> {:noreply, enter(runner, :suspending, :infinity), 0}
+      runner.phase == :suspended -> {:noreply, runner, 0}
+      true -> {:noreply, enter(runner, :suspended, @mailbox_interval), 0}
+    end
+  end
+
+  defp settle({verdict, suspension}, runner) do
+    runner = %{runner | suspension: suspension}
+    remaining = suspension.deadline + @interrupt_timeout - now()
+
+    cond do
+      verdict == :busy and remaining > 0 -> interrupt(runner, :interrupted, remaining)
+      Suspension.settled?(suspension, runner.pid) -> interrupt(runner, :given_up, @interrupt_timeout)
+      true -> kill_and_exit(%{runner | cause: :lease_expired})
+    end
+  end
+
+  defp check_mailboxes(%{pid: child} = runner) do
+    case Enum.find(Suspension.pids(runner.suspension), &overflowing?/1) do
+      nil ->
+        {:noreply, enter(runner, :suspended, @mailbox_interval), 0}
+
+      pid ->
+        # Log handlers are user code, and may block.
+        spawn(fn ->
+          Logger.warning(
+            "stopping the suspended child #{inspect(child)}, and dropping its messages: " <>
+              "#{inspect(pid)} has more than #{@max_suspended_messages} waiting for a quorum"
+          )
+        end)
+
+        interrupt(runner, :given_up, @give_up_timeout)
     end
   end
 
@@ -306,23 +335,22 @@ defmodule Tiebeam.Placement.Runner do
         Process.info(pid, :message_queue_len)
       )
 
-  # Another node may run the child by now, so `terminate/2` must not.
-  defp give_up(runner, timeout),
-    do: interrupt(put_in(runner.spec.shutdown, :brutal_kill), timeout)
-
-  defp interrupt(runner, timeout) do
+  defp interrupt(runner, phase, timeout) do
     # They are killed with the child, even if they lose their links to it.
-    suspended = Suspension.add(runner.suspended, Descendants.linked(self()))
-    Process.send_after(self(), :kill, timeout)
-    drain(%{runner | cause: :lease_expired, suspended: suspended}, 0)
+    suspension = Suspension.add(runner.suspension, Descendants.linked(self()))
+    drain(enter(%{runner | cause: :lease_expired, suspension: suspension}, phase, timeout), 0)
   end
 
-  defp resume(runner) when runner.suspended == nil or runner.cause == :lease_expired, do: runner
-
-  defp resume(runner) do
-    Suspension.resume(runner.suspended)
-    %{runner | suspended: nil}
+  defp resume(runner) when runner.phase in @resumable do
+    Suspension.resume(runner.suspension)
+    enter(%{runner | suspension: nil}, :running, :infinity)
   end
+
+  defp resume(runner), do: runner
+
+  # Chooses between stopping and killing. Only a phase that ends in time may run `terminate/2`.
+  defp shutdown(runner) when runner.phase in [:running, :interrupted], do: runner.spec.shutdown
+  defp shutdown(_runner), do: :brutal_kill
 
   # ---- draining and stopping
 
@@ -386,7 +414,8 @@ defmodule Tiebeam.Placement.Runner do
   defp stop(%{status: status} = runner) when status == :stopping or elem(status, 0) == :warning,
     do: {:noreply, runner}
 
-  defp stop(%{spec: %{shutdown: shutdown}} = runner) do
+  defp stop(runner) do
+    shutdown = shutdown(runner)
     with {:reading, task} <- runner.status, do: Descendants.kill(task)
     # Any number is less than an atom.
     duration = if shutdown == :brutal_kill, do: 0, else: min(shutdown, @max_duration)
@@ -400,22 +429,28 @@ defmodule Tiebeam.Placement.Runner do
 
       linked ->
         task = spawn_link(Links, :warn_all, [linked, duration + @warning_period])
-        :timer.kill_after(@warning_timeout, task)
+        Process.send_after(self(), {:kill, task}, @warning_timeout)
         {:noreply, %{runner | status: {:warning, task}}}
     end
   end
 
-  defp signal(%{spec: %{shutdown: shutdown}} = runner) do
+  defp signal(runner) do
+    shutdown = shutdown(runner)
     # Suspended descendants would run `terminate/2` on their parent's exit.
-    if runner.suspended && shutdown == :brutal_kill, do: kill(runner)
+    if runner.phase != :running and shutdown == :brutal_kill, do: kill(runner)
     Process.exit(runner.pid, if(shutdown == :brutal_kill, do: :kill, else: :shutdown))
-    if is_integer(shutdown), do: Process.send_after(self(), :shutdown_timeout, shutdown)
+    if is_integer(shutdown), do: Process.send_after(self(), {:kill, runner.pid}, shutdown)
     if shutdown > 5_000, do: Process.send_after(self(), :slow_stop, @slow_stop)
     {:noreply, %{runner | status: :stopping}}
   end
 
+  defp kill_and_exit(runner) do
+    kill(runner)
+    exited(runner, :killed)
+  end
+
   defp kill(runner) do
-    Descendants.kill_all(List.wrap(runner.pid) ++ Suspension.pids(runner.suspended))
+    Descendants.kill_all(List.wrap(runner.pid) ++ Suspension.pids(runner.suspension))
     Descendants.kill_and_wait(runner.pid)
   end
 
@@ -427,10 +462,11 @@ defmodule Tiebeam.Placement.Runner do
   @impl true
   def terminate(reason, runner) do
     # The child is still running only if the owner has exited. Nothing may stay suspended.
-    if runner.suspended || not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
+    if runner.phase != :running or not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
     with {_step, task} <- runner.status, do: Descendants.kill(task)
     for from <- runner.callers, do: GenServer.reply(from, :ok)
     if runner.gate, do: Gate.close(runner.gate)
+    Process.flag(:priority, :normal)
     runner.module.exited(runner, with({:shutdown, {:exited, reason}} <- reason, do: reason))
   end
 end

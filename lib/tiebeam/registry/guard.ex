@@ -84,6 +84,8 @@ defmodule Tiebeam.Registry.Guard do
   @impl true
   @spec init({struct, caller :: pid, reference}) :: no_return
   def init({state, caller, started}) do
+    # It must be scheduled ahead of the processes that it may have to stop.
+    Process.flag(:priority, :high)
     Scanner.exempt()
     Process.monitor(state.pid)
     send(caller, started)
@@ -151,6 +153,7 @@ defmodule Tiebeam.Registry.Guard do
       SupervisedChild.kill(pid, fn ->
         Descendants.kill_all([pid | Suspension.pids(state.suspended)], reason)
         delete_row(state)
+        Process.flag(:priority, :normal)
         if alive?, do: log(state, cause)
       end)
 

@@ -11,7 +11,9 @@ defmodule Tiebeam.Ring.Follower do
   @doc "Starts the process, linked to the caller."
   @spec start_link(module, argument :: term) :: pid
   def start_link(module, argument) do
-    {:ok, pid} = GenServer.start_link(__MODULE__, %__MODULE__{module: module, argument: argument})
+    follower = %__MODULE__{module: module, argument: argument}
+    # The manager must not wait for the run queue.
+    {:ok, pid} = GenServer.start_link(__MODULE__, follower, spawn_opt: [priority: :high])
     pid
   end
 
@@ -23,6 +25,7 @@ defmodule Tiebeam.Ring.Follower do
   def init(follower) do
     # On a graceful shutdown, `terminate/2` calls `on_unfollow`.
     Process.flag(:trap_exit, true)
+    Process.flag(:priority, :normal)
     {:ok, follower}
   end
 

@@ -25,7 +25,8 @@ defmodule Tiebeam.Ring.Partition do
       state: argument
     }
 
-    {:ok, pid} = GenServer.start_link(__MODULE__, runner)
+    # The manager must not wait for the run queue.
+    {:ok, pid} = GenServer.start_link(__MODULE__, runner, spawn_opt: [priority: :high])
     pid
   end
 
@@ -34,6 +35,8 @@ defmodule Tiebeam.Ring.Partition do
 
   @impl true
   def handle_continue(:own, runner) do
+    Process.flag(:priority, :normal)
+
     case runner.module.on_own(runner.partition, Lease.token(runner.lease), runner.state) do
       {:ok, state} ->
         send(runner.manager, {:started, self()})

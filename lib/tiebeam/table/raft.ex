@@ -52,14 +52,65 @@ defmodule Tiebeam.Table.Raft do
   end
 
   @doc """
-  Returns when work must be suspended if the lease has just run out, in monotonic milliseconds. No
-  other node can acquire its claim for a quarter of the session TTL. Up to 100 ms of that are kept
-  for stopping what still runs.
+  Returns when work must be suspended, in monotonic milliseconds. No other node can acquire its
+  claim for a quarter of the session TTL after the lease's end. Up to 100 ms of that margin are
+  kept for stopping what still runs.
+
+  The watchdog asks when the lease ends, and later callers get the same deadline. If it wakes only
+  after the margin, the whole VM was paused. No deadline can be met then, so the margin begins
+  again: otherwise, a pause of all nodes would cost the state of every child with a message.
   """
   @spec suspension_deadline(atom) :: integer
   def suspension_deadline(cluster) do
+    now = Tiebeam.Native.now()
+
+    case {:ets.lookup(cluster, :session_lease), :ets.lookup(cluster, :suspension)} do
+      {[{_key, _session, until, _name, _server}], [{:suspension, until, deadline}]} ->
+        deadline
+
+      {[{_key, session, until, _name, _server}], _earlier} when session > 0 and until <= now ->
+        deadline = deadline(cluster, div(now - until, 1000))
+        :ets.insert(cluster, {:suspension, until, deadline})
+        deadline
+
+      _renewed_or_revoked ->
+        deadline(cluster, 0)
+    end
+  end
+
+  defp deadline(cluster, elapsed) do
     margin = div(Tiebeam.Table.Config.session_ttl(cluster), @margin_divisor)
-    System.monotonic_time(:millisecond) + max(margin - 100, div(margin, 2))
+    ended = System.monotonic_time(:millisecond) - if(elapsed < margin, do: elapsed, else: 0)
+    ended + max(margin - 100, div(margin, 2))
+  end
+
+  @doc """
+  Hides a lost claim from lookups, although the server may be stalled, or may be writing the next
+  holder's row. The server later notifies the subscribers, after `take_claim/3`.
+  """
+  @spec unlist_claim(:ets.table(), key :: {atom, term}, token :: pos_integer) :: term
+  def unlist_claim(table, key, token) do
+    with [{_key, ^token, pid, meta} = row] <- :ets.lookup(table, key) do
+      :ets.insert(table, {{:unlisted, key}, token, pid, meta})
+
+      # The server may have taken the claim before the copy existed.
+      if :ets.lookup(table, key) == [row],
+        do: :ets.delete_object(table, row),
+        else: :ets.delete(table, {:unlisted, key})
+    end
+  end
+
+  @doc "Removes the claim with this token, listed or not. Returns its holder, or `nil`."
+  @spec take_claim(:ets.table(), key :: {atom, term}, token :: pos_integer) ::
+          {pid | nil, meta :: term} | nil
+  def take_claim(table, key, token) do
+    for key <- [key, {:unlisted, key}],
+        {_key, ^token, pid, meta} <- :ets.lookup(table, key),
+        reduce: nil do
+      _holder ->
+        :ets.delete(table, key)
+        {pid, meta}
+    end
   end
 
   @doc "Returns whether this node should leave its work to others, because its log is behind."

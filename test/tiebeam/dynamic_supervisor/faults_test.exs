@@ -95,7 +95,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
       deadline = Beam.on(node, System, :monotonic_time, [:millisecond]) + 600_000
       Beam.on(node, :erlang, :send, [runner, {:suspend, deadline}])
       state = fn -> Beam.on(node, :sys, :get_state, [runner, 30_000]) end
-      eventually(fn -> state.().suspended.phase == :suspended end)
+      eventually(fn -> state.().suspension.phase == :suspended end)
       assert state.().cause == nil
     end
 
@@ -149,11 +149,10 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
     {:parent, runner} = Beam.on(one, Process, :info, [pid, :parent])
 
     while_paused(two, fn ->
-      %{deadline: deadline} =
-        eventually(fn -> Beam.on(one, :sys, :get_state, [runner]).suspended end)
-
+      state = fn -> Beam.on(one, :sys, :get_state, [runner]) end
+      eventually(fn -> state.().phase == :suspended end)
       Beam.on(one, Code, :eval_string, ["for _ <- 0..10_000, do: send(pid, :tick)", [pid: pid]])
-      Beam.on(one, :erlang, :send, [runner, {:check_mailboxes, deadline}])
+      Beam.on(one, :erlang, :send, [runner, {:timeout, state.().timer, :phase}])
       eventually(fn -> not Beam.on(one, Process, :alive?, [pid]) end)
     end)
 

@@ -98,6 +98,30 @@ defmodule Tiebeam.Leadership.WatchdogTest do
     refute_received {:tiebeam, @cluster, _event}
   end
 
+  test "a lost name is unlisted at once, and its subscribers are notified later" do
+    :ok = Registry.register(@cluster, "name", self(), nil, scope: :strong)
+    Registry.subscribe(@cluster, scope: :strong)
+
+    stalled(fn ->
+      assert_receive {:tiebeam, @cluster, {:lost, :name, "name", _token}}
+      assert Registry.whereis(@cluster, "name", scope: :strong) == nil
+    end)
+
+    assert_receive {:tiebeam, @cluster, event} when elem(event, 0) == :unregistered
+    eventually(fn -> Registry.whereis(@cluster, "name", scope: :strong) == self() end)
+  end
+
+  test "a holder that reads its notification late gets no later deadline" do
+    named = start_supervised!({Counter, 1})
+    :ok = Registry.register(@cluster, "guarded", named, nil, scope: :strong, on_conflict: :exit)
+
+    stalled(fn ->
+      {_settle_until, deadline} = eventually(fn -> Tiebeam.Descendants.Suspender.times(named) end)
+      eventually(fn -> System.monotonic_time(:millisecond) > deadline + 100 end)
+      assert Tiebeam.Table.Raft.suspension_deadline(@cluster) <= deadline
+    end)
+  end
+
   @tag session_ttl: 120_000
   test "a lock expires with its TTL, and spares the others" do
     {:ok, _token} = Lock.acquire(@cluster, "other")

@@ -128,6 +128,14 @@ defmodule Tiebeam.Placement.SuspensionTest do
       assert GenServer.call(worker, :up) == 1
     end
 
+    test "a linked helper's port stops the child", %{runner: runner, child: child} do
+      {:ok, helper} = run(child, fn -> Agent.start_link(Port, :open, [{:spawn, "cat"}, []]) end)
+      monitor = Port.monitor(Agent.get(helper, & &1))
+      suspend(runner, 0)
+      assert_receive {:interrupted, ^runner}
+      assert_receive {:DOWN, ^monitor, :port, _port, _reason}
+    end
+
     test "a task that the child awaits stops it", %{runner: runner} = context do
       monitor = monitor_alive(run(context.child, fn -> start_work(:async, context.tasks) end))
       suspend(runner, 0)
@@ -144,6 +152,26 @@ defmodule Tiebeam.Placement.SuspensionTest do
     await_settled(runner)
     send(child, :go)
     assert GenServer.call(child, :up) == 1
+  end
+
+  test "a verdict after the margin kills the child", %{runner: runner, child: child} do
+    {:ok, _socket} = run(child, fn -> :socket.open(:inet, :stream, :tcp) end)
+    monitor = monitor_alive(child)
+    suspend(runner, -1_000)
+    assert_receive {:interrupted, ^runner}
+    assert_receive {:DOWN, ^monitor, :process, _pid, :killed}
+  end
+
+  test "callbacks have a normal priority, and the runner a high one in between" do
+    test = self()
+    report = fn _argument -> send(test, Process.info(self(), :priority)) && {Counter, 1} end
+    worker = %Worker{cluster: nil, kind: :singleton, child: report}
+    runner = Worker.start_link(%{worker | on_active: report, on_passive: report}, 0, nil)
+    assert_receive {:worker, ^runner, child, _metadata}
+    assert Process.info(runner, :priority) == {:priority, :high}
+    assert Process.info(child, :priority) == {:priority, :normal}
+    send(runner, {:release, :shutdown})
+    for _callback <- 1..3, do: assert_receive({:priority, :normal})
   end
 
   test "a child that stays in a callback is stopped", %{runner: runner, child: child} do
@@ -208,12 +236,12 @@ defmodule Tiebeam.Placement.SuspensionTest do
 
   test "suspended work is given up only when a mailbox overflows", %{runner: runner} = context do
     suspend(runner, 0)
-    check = {:check_mailboxes, :sys.get_state(runner, 30_000).suspended.deadline}
+    await_settled(runner)
     for _ <- 1..10_000, do: GenServer.cast(context.child, :up)
-    send(runner, check)
+    check_mailboxes(runner)
     await_settled(runner)
     GenServer.cast(context.child, :up)
-    send(runner, check)
+    check_mailboxes(runner)
     assert_receive {:interrupted, ^runner}
     refute Process.alive?(context.child)
   end

@@ -72,6 +72,13 @@ struct State {
 }
 
 impl State {
+    fn update(&mut self, key: Key, lease: Option<ClaimLease>) {
+        let told = self.remove(&key, lease.as_ref().map(|lease| lease.token));
+        if let Some(lease) = lease {
+            self.insert(key, lease, told);
+        }
+    }
+
     fn insert(&mut self, key: Key, lease: ClaimLease, told: Option<Status>) {
         if told.is_none() {
             self.armed.insert(lease.token, key.clone());
@@ -120,11 +127,7 @@ impl Watchdog {
         }
         let mut state = self.shared.state.lock();
         for update in updates {
-            let key = (update.kind, update.name);
-            let told = state.remove(&key, update.lease.as_ref().map(|lease| lease.token));
-            if let Some(lease) = update.lease {
-                state.insert(key, lease, told);
-            }
+            state.update((update.kind, update.name), update.lease);
         }
         drop(state);
         self.wake_if_due();

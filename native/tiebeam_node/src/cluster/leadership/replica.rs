@@ -70,7 +70,7 @@ pub(in crate::cluster) struct Replica {
     pub(in crate::cluster) leader_updates: watch::Sender<LeaderUpdate>,
     pub(in crate::cluster) lease: watch::Sender<Lease>,
     /// `None` once the replica has ended.
-    pub(super) session: watch::Sender<Option<SessionLease>>,
+    pub(in crate::cluster) session: watch::Sender<Option<SessionLease>>,
     pub(in crate::cluster) lagging: watch::Sender<bool>,
     pub(in crate::cluster) composition: watch::Sender<Composition>,
     pub(in crate::cluster) zones: RwLock<Vec<(NodeName, String)>>,

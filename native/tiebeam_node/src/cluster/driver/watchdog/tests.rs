@@ -1,5 +1,7 @@
 //! Leases end on time while the driver is stalled.
 
+mod vectors;
+
 use std::future::{Future, pending};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
