@@ -2,39 +2,64 @@ defmodule Tiebeam.Arguments do
   @moduledoc false
   # Validates function and process options. Cluster options are in `Tiebeam.Options`.
 
-  # One day, in milliseconds. Callers that need longer can call again.
-  @max_timeout 86_400_000
+  alias Tiebeam.OptionType
+
+  # What a timeout of `:infinity` becomes, in milliseconds: 49 days, which with any margin still
+  # fits the 32 bits of a timer and of a request to another node.
+  @forever 49 * 86_400_000
+
+  @call_timeout 5_000
 
   @separators [",", " ", "\t", "\n", "\f", "\r"]
   @max_atom_length 255
 
   @doc """
-  Checks the options and returns them as a map. `nil` stands for the default, because
-  `Application.get_env/2` returns it for a missing key.
+  Checks the options against their `types`, and returns them as a map. `nil` stands for the
+  default, because `Application.get_env/2` returns it for a missing key.
   """
-  @spec options!(keyword, keyword) :: map
-  def options!(options, defaults), do: options!(options, defaults, &valid?/2)
+  @spec options!(keyword, defaults :: keyword, types :: keyword(OptionType.t())) :: map
+  def options!(options, defaults, types \\ []) do
+    check_types!(options, Keyword.keys(defaults), types)
+    for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
+  end
 
   @doc """
-  Like `options!/2`, for a singleton or a supervisor. Its `:consistency` has other values than
-  that of a read, and the alias `:promise`.
+  Like `options!/3`, for a call. It also has a `:timeout`, which may stand in place of the options,
+  as in `GenServer.call/3`. The result has that in milliseconds.
   """
+  @spec call_options!(keyword | timeout, keyword, keyword(OptionType.t())) :: map
+  def call_options!(options, defaults \\ [], types \\ []) do
+    options = if is_integer(options) or options == :infinity, do: [timeout: options], else: options
+
+    with %{timeout: :infinity} = options <-
+           options!(options, [timeout: @call_timeout] ++ defaults, types ++ [timeout: :timeout]),
+         do: %{options | timeout: @forever}
+  end
+
+  @doc "Like `call_options!/3`, for a Raft request. Its options are always a keyword list."
+  @spec request_options!(keyword, keyword, keyword(OptionType.t())) :: map
+  def request_options!(options, defaults \\ [], types \\ []),
+    do: call_options!(keyword!(options), defaults, [timeout: :request_timeout] ++ types)
+
+  @doc "Like `options!/2`, for a singleton or a supervisor."
   @spec work_options!(keyword, keyword) :: map
   def work_options!(options, defaults) do
     options
     |> resolve_alias!(:promise, :consistency)
-    |> options!(defaults, &(&1 == :consistency or valid?(&1, &2)))
+    |> options!(defaults)
     |> check!(:consistency, ":strong or :eventual", &(&1 in [:strong, :eventual]))
   end
 
-  defp options!(options, defaults, valid?) do
-    check_known!(options, Keyword.keys(defaults), &(&2 == nil or valid?.(&1, &2)))
-    for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
+  @doc "Returns the options if all of them are known, and are `nil` or have their type."
+  @spec check_types!(keyword, [atom], keyword(OptionType.t())) :: keyword
+  def check_types!(options, known, types) do
+    valid? = &(&2 == nil or OptionType.valid?(Keyword.get(types, &1, :any), &2))
+    check_known!(options, known, valid?, &hint(types[&1]))
   end
 
   @doc "Returns the options if all of them are known and valid."
-  @spec check_known!(keyword, [atom], (atom, term -> boolean)) :: keyword
-  def check_known!(options, known, valid?) do
+  @spec check_known!(keyword, [atom], (atom, term -> boolean), (atom -> String.t())) :: keyword
+  def check_known!(options, known, valid?, hint \\ fn _key -> "" end) do
     for {key, value} <- keyword!(options) do
       cond do
         key not in known ->
@@ -43,7 +68,7 @@ defmodule Tiebeam.Arguments do
 
         not valid?.(key, value) ->
           raise ArgumentError,
-                "the option #{inspect(key)} cannot be #{inspect(value)}#{choices(key)}"
+                "the option #{inspect(key)} cannot be #{inspect(value)}#{hint.(key)}"
 
         true ->
           :ok
@@ -53,9 +78,9 @@ defmodule Tiebeam.Arguments do
     options
   end
 
-  # Elsewhere the option has other values, so users confuse them.
-  defp choices(:consistency), do: "; a read is :linear or :local"
-  defp choices(_key), do: ""
+  # Elsewhere `:consistency` has other values, so users confuse them.
+  defp hint(:read), do: "; a read is #{OptionType.describe(:read)}"
+  defp hint(type), do: "; it must be #{OptionType.describe(type)}"
 
   @doc """
   Checks that the options are a keyword list. Callers often pass a bare timeout, so the error
@@ -186,16 +211,5 @@ defmodule Tiebeam.Arguments do
 
   @doc "Returns whether a term is a valid revision or fencing token."
   @spec revision?(term) :: boolean
-  def revision?(value), do: is_integer(value) and value in 0..0xFFFFFFFFFFFFFFFF
-
-  defp valid?(:timeout, value), do: is_integer(value) and value in 1..@max_timeout
-  defp valid?(:ttl, value), do: valid?(:timeout, value)
-  defp valid?(:consistency, value), do: value in [:linear, :local]
-  defp valid?(:min_revision, value), do: revision?(value)
-  defp valid?(:expect, :absent), do: true
-  defp valid?(:expect, {:value, _value}), do: true
-  defp valid?(:expect, value), do: revision?(value)
-  defp valid?(:on_follower, value), do: value in [:forward, :error]
-  defp valid?(:i_know, value), do: is_boolean(value)
-  defp valid?(_key, _value), do: true
+  def revision?(value), do: OptionType.valid?(:revision, value)
 end

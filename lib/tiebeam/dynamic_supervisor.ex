@@ -464,11 +464,12 @@ defmodule Tiebeam.DynamicSupervisor do
 
   ## Options
 
-  - `:timeout` - milliseconds for the whole call, including all waiting. Default: 5,000.
+  - `:timeout` - milliseconds for the whole call, including all waiting, or `:infinity`.
+    Default: 5,000. A timeout can stand in place of the options, as in `GenServer.call/3`.
   - `:start` - a child as for `start_child/3`, which is started if there is no child `id`. Its own
     `:id` is ignored.
   """
-  @spec call(t, id, request :: term, keyword) :: {:ok, reply :: term} | {:error, call_error}
+  @spec call(t, id, request :: term, keyword | timeout) :: {:ok, reply :: term} | {:error, call_error}
   def call(supervisor, id, request, options \\ []) do
     {locator, timeout} = locator(supervisor, id, options)
     Gate.Caller.call(locator, request, timeout)
@@ -480,14 +481,14 @@ defmodule Tiebeam.DynamicSupervisor do
 
   After `:ok`, the child handles the request before it moves, unless it exits by itself first.
   """
-  @spec cast(t, id, request :: term, keyword) :: :ok | {:error, call_error}
+  @spec cast(t, id, request :: term, keyword | timeout) :: :ok | {:error, call_error}
   def cast(supervisor, id, request, options \\ []) do
     {locator, timeout} = locator(supervisor, id, options)
     Gate.Caller.cast(locator, request, timeout)
   end
 
   defp locator(supervisor, id, options) do
-    %{timeout: timeout, start: start} = Arguments.options!(options, timeout: 5_000, start: nil)
+    %{timeout: timeout, start: start} = Arguments.call_options!(options, start: nil)
     check_id!(supervisor, id)
     child = start && start |> with_id(id) |> Child.new!()
     if child, do: Report.anonymous_functions(supervisor, child)

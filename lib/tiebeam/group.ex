@@ -35,8 +35,6 @@ defmodule Tiebeam.Group do
   # arrive together. The limit is divided among nodes in proportion to their members.
   @max_in_flight 1_000
 
-  @max_timeout 0xFFFFFFFF
-
   @doc """
   Adds a local process to a group, or updates its metadata if it is already a member. Accepts the
   `:scope` option.
@@ -145,9 +143,10 @@ defmodule Tiebeam.Group do
   Use it as an acknowledged broadcast. Up to 1,000 members are called concurrently, and no request
   is retried.
 
-  Blocks until all members have replied or failed, or until `:timeout` (in milliseconds, default
-  5,000). Late replies are dropped. Also accepts the options of `members/3`. A `GenServer` that
-  calls its own group gets no reply from itself.
+  Blocks until all members have replied or failed, or until `:timeout` (milliseconds or
+  `:infinity`, default 5,000), which can stand in place of the options. Late replies are dropped.
+  Also accepts the options of `members/3`. A `GenServer` that calls its own group gets no reply
+  from itself.
 
   - `{:error, :timeout}` - no reply arrived in time. The member may have handled the request, or
     may still do so.
@@ -160,17 +159,12 @@ defmodule Tiebeam.Group do
       ...>     do: Enum.at(members, n - 1) == member
       [true, true]
   """
-  @spec call(Tiebeam.name(), Registry.name(), request :: term, keyword) ::
+  @spec call(Tiebeam.name(), Registry.name(), request :: term, keyword | timeout) ::
           [{pid, {:ok, reply :: term} | {:error, :timeout | :noproc | {:down, reason :: term}}}]
   def call(cluster, group, request, options \\ []) do
-    {timeout, options} = options |> Arguments.keyword!() |> Keyword.pop(:timeout)
-    timeout = with nil <- timeout, do: 5_000
+    {timeout, options} = options |> Arguments.call_options!(scope: nil, hide_suspect: nil) |> Map.pop!(:timeout)
 
-    unless is_integer(timeout) and timeout in 0..@max_timeout do
-      raise ArgumentError, "the option :timeout must be milliseconds, got: #{inspect(timeout)}"
-    end
-
-    case members(cluster, group, options) do
+    case members(cluster, group, Map.to_list(options)) do
       [] -> []
       members -> FencedCall.run(timeout, fn -> call_members(members, request, timeout) end)
     end

@@ -134,7 +134,7 @@ defmodule Tiebeam.KV do
 
   # `command` builds the command from a precondition.
   defp write(cluster, operation, key, command, expect, options) do
-    options = Arguments.options!(options, timeout: Leadership.timeout(), on_follower: :forward)
+    options = Arguments.request_options!(options, [on_follower: :forward], on_follower: {:in, [:forward, :error]})
     deadline = now() + options.timeout
 
     span(cluster, operation, key, fn ->
@@ -297,11 +297,7 @@ defmodule Tiebeam.KV do
 
   defp read!(options) do
     options =
-      Arguments.options!(options,
-        consistency: :linear,
-        min_revision: nil,
-        timeout: Leadership.timeout()
-      )
+      Arguments.request_options!(options, [consistency: :linear, min_revision: nil], consistency: :read, min_revision: :revision)
 
     case options do
       %{min_revision: nil, consistency: consistency} -> {consistency, options.timeout}
@@ -340,7 +336,7 @@ defmodule Tiebeam.KV do
   """
   @spec import(Tiebeam.name(), binary, keyword) :: {:ok, non_neg_integer} | {:error, import_error}
   def import(cluster, backup, options \\ []) when is_binary(backup) do
-    options = Arguments.options!(options, timeout: Leadership.timeout())
+    options = Arguments.request_options!(options)
 
     with {:ok, restored} <- Backup.restore(cluster, backup, false, options.timeout),
          do: {:ok, restored.written}
@@ -365,7 +361,7 @@ defmodule Tiebeam.KV do
   """
   @spec restore(Tiebeam.name(), binary, keyword) :: {:ok, restored} | {:error, import_error}
   def restore(cluster, backup, options \\ []) when is_binary(backup) do
-    options = Arguments.options!(options, timeout: Leadership.timeout())
+    options = Arguments.request_options!(options)
     Backup.restore(cluster, backup, true, options.timeout)
   end
 

@@ -185,12 +185,8 @@ defmodule Tiebeam.Leader do
           {:ok, node, term :: token} | {:error, :timeout | :no_group | {:no_group, String.t()}}
   def await(cluster, options \\ [])
 
-  def await(cluster, options) when is_list(options) do
-    {timeout, others} = options |> Arguments.keyword!() |> Keyword.pop(:timeout)
-    timeout = with nil <- timeout, do: Leadership.timeout()
-    Arguments.options!(others, timeout: timeout)
-    await(cluster, timeout)
-  end
+  def await(cluster, options) when is_list(options),
+    do: await(cluster, Arguments.options!(options, timeout: Leadership.timeout()).timeout)
 
   def await(cluster, timeout) do
     unless timeout == :infinity or (is_integer(timeout) and timeout >= 0) do
@@ -320,7 +316,7 @@ defmodule Tiebeam.Leader do
   """
   @spec members(Tiebeam.name(), keyword) :: {:ok, [member]} | {:error, error}
   def members(cluster, options \\ []) do
-    %{timeout: timeout} = Arguments.options!(options, timeout: Leadership.timeout())
+    %{timeout: timeout} = Arguments.request_options!(options)
 
     case Leadership.request(cluster, :members, timeout) do
       {:members, members} -> {:ok, members}
@@ -371,7 +367,7 @@ defmodule Tiebeam.Leader do
   @spec force_new_cluster(Tiebeam.name(), keyword) ::
           :ok | {:error, {:refused, String.t()} | error}
   def force_new_cluster(cluster, options \\ []) do
-    options = Arguments.options!(options, i_know: false, timeout: Leadership.timeout())
+    options = Arguments.request_options!(options, [i_know: false], i_know: :boolean)
 
     unless options.i_know do
       raise ArgumentError,
@@ -388,7 +384,7 @@ defmodule Tiebeam.Leader do
   end
 
   defp submit(cluster, command, options) do
-    %{timeout: timeout} = Arguments.options!(options, timeout: Leadership.timeout())
+    %{timeout: timeout} = Arguments.request_options!(options)
     Leadership.submit(cluster, command, timeout)
   end
 end

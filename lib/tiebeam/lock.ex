@@ -59,7 +59,7 @@ defmodule Tiebeam.Lock do
 
   ## Options
 
-  - `:timeout` - how long to wait, in milliseconds. Default: 5,000.
+  - `:timeout` - how long to wait, in milliseconds or `:infinity`. Default: 5,000.
   - `:ttl` - the lifetime of the lock in milliseconds, from 500 to 64,800,000 (18 hours). By
     default it is held until it is released or the process exits.
   - `:metadata` - a term that `list/1` reports.
@@ -89,7 +89,7 @@ defmodule Tiebeam.Lock do
   def try_acquire(cluster, name, options \\ []), do: request_lock(cluster, name, false, options)
 
   defp request_lock(cluster, name, wait?, options) do
-    options = Arguments.options!(options, timeout: Leadership.timeout(), ttl: nil, metadata: nil)
+    options = Arguments.request_options!(options, [ttl: nil, metadata: nil], ttl: :duration)
     pid = self()
     value = Leadership.holder(pid, options.metadata)
 
@@ -172,7 +172,7 @@ defmodule Tiebeam.Lock do
           :ok | {:error, :not_held | error}
   def renew(cluster, name, token, ttl, options \\ []) do
     %{ttl: ttl, timeout: timeout} =
-      Arguments.options!([{:ttl, ttl} | options], ttl: nil, timeout: Leadership.timeout())
+      Arguments.request_options!([{:ttl, ttl} | options], [ttl: nil], ttl: :duration)
 
     with {:ok, bytes} <- Name.encode(name) do
       command = {:renew, :lock, bytes, token!(token), ttl}
@@ -194,7 +194,7 @@ defmodule Tiebeam.Lock do
   """
   @spec release(Tiebeam.name(), name, token, keyword) :: :ok | {:error, :not_held | error}
   def release(cluster, name, token, options \\ []) do
-    %{timeout: timeout} = Arguments.options!(options, timeout: Leadership.timeout())
+    %{timeout: timeout} = Arguments.request_options!(options)
 
     with {:ok, bytes} <- Name.encode(name) do
       command = {:release, :lock, bytes, token!(token)}
@@ -273,8 +273,7 @@ defmodule Tiebeam.Lock do
   @spec trans(Tiebeam.name(), name, keyword, (-> result) | (token -> result)) :: result | :aborted
         when result: term
   def trans(cluster, name, options \\ [], fun) when is_function(fun, 0) or is_function(fun, 1) do
-    options = options |> Arguments.keyword!() |> Enum.reject(&(&1 == {:timeout, :infinity}))
-    options = Arguments.options!(options, timeout: :infinity, metadata: nil)
+    options = Arguments.options!(options, [timeout: :infinity, metadata: nil], timeout: :request_timeout)
     fun = if is_function(fun, 0), do: fn _token -> fun.() end, else: fun
     Transaction.run(cluster, name, options.timeout, options.metadata, fun)
   end

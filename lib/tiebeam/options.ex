@@ -3,7 +3,7 @@ defmodule Tiebeam.Options do
   # The options of `Tiebeam.start_link/1`: one schema validates them and renders their
   # documentation.
 
-  alias Tiebeam.{Arguments, Discovery, Native, Registry, Setting, Witness}
+  alias Tiebeam.{Arguments, Discovery, Native, OptionType, Registry, Setting, Witness}
 
   @profiles [:lan, :fast, :wan]
 
@@ -75,7 +75,7 @@ defmodule Tiebeam.Options do
        "The registered name that members send to, the same on all nodes of the cluster. A " <>
          "second cluster on one node needs another one."},
     profile:
-      {:profile, :lan,
+      {{:in, @profiles}, :lan,
        "The timing profile, which sets how soon a hung node is declared dead. Must be the " <>
          "same on all members. `:lan` is for round trips of up to 250 ms, takes about ten " <>
          "seconds, and tolerates message loss. `:fast` is for one network whose nodes never " <>
@@ -386,7 +386,7 @@ defmodule Tiebeam.Options do
   end
 
   defp read!(key, value, path) when key in [:cluster_id, :data_dir, :zone],
-    do: if(valid?(:string, value), do: Setting.read!(key, value, path), else: value)
+    do: if(OptionType.valid?(:string, value), do: Setting.read!(key, value, path), else: value)
 
   defp read!(_key, value, _path), do: value
 
@@ -400,9 +400,9 @@ defmodule Tiebeam.Options do
   end
 
   defp check!(type, value, path),
-    do: if(valid?(type, value), do: value, else: invalid!(type, value, path))
+    do: if(OptionType.valid?(type, value), do: value, else: invalid!(type, value, path))
 
-  @spec invalid!(atom, term, String.t()) :: no_return
+  @spec invalid!(OptionType.t(), term, String.t()) :: no_return
   defp invalid!(type, value, path) do
     actual = if type in [:list, :witness], do: redact(value), else: inspect(value)
     raise ArgumentError, "expected the option #{path} to be #{describe(type)}, got: #{actual}"
@@ -418,51 +418,8 @@ defmodule Tiebeam.Options do
   def redact(value) when is_map(value), do: "a map"
   def redact(value), do: inspect(value)
 
-  defp valid?(:atom, value), do: is_atom(value) and value not in [nil, true, false]
-  defp valid?(:string, value), do: is_binary(value) and String.valid?(value)
-  defp valid?(:list, value), do: is_list(value)
-  defp valid?(:binary, value), do: is_binary(value)
-
-  defp valid?(:directory, value),
-    do: value == :memory or valid?(:string, value)
-
-  defp valid?(:on_conflict, value), do: value in [:exit, :notify, :standby]
-
-  defp valid?(:function, {module, function}),
-    do: valid?(:atom, module) and valid?(:atom, function)
-
-  defp valid?(:function, _value), do: false
-
-  defp valid?(:witness, {module, options}),
-    do: valid?(:atom, module) and Keyword.keyword?(options)
-
-  defp valid?(:witness, module), do: valid?(:atom, module)
-  defp valid?(:boolean, value), do: is_boolean(value)
-  defp valid?(:profile, value), do: value in @profiles
-  # The range that the core's type can hold. The core checks the allowed range.
-  defp valid?(:count, value), do: is_integer(value) and value in 0..0xFFFFFFFF
-
-  defp valid?(:voter_count, %Range{first: first, last: last, step: step}),
-    do: step == 1 and first > 0 and valid?(:count, first) and valid?(:count, last)
-
-  defp valid?(:voter_count, value), do: valid?(:count, value)
-  defp valid?(:milliseconds, value), do: is_integer(value) and value in 1..0xFFFFFFFF
-
-  defp describe(:atom), do: "an atom"
-  defp describe(:string), do: "a string"
-  defp describe(:nodes), do: "a list of node names, or a string such as \"a@host, b@host\""
-  defp describe(:list), do: "a list"
-  defp describe(:binary), do: "a binary"
-  defp describe(:directory), do: ":memory or a path"
-  defp describe(:on_conflict), do: ":exit, :notify or :standby"
-  defp describe(:function), do: "{module, function}"
-  defp describe(:witness), do: "a module, or a module with options"
-  defp describe(:boolean), do: "true or false"
-  defp describe(:profile), do: ":lan, :fast or :wan"
-  defp describe(:count), do: "a number"
-  defp describe(:voter_count), do: "a number, or an ascending range such as 1..3"
-  defp describe(:milliseconds), do: "a positive number of milliseconds"
   defp describe({:keyword, _schema}), do: "a keyword list"
+  defp describe(type), do: OptionType.describe(type)
 
   defp docs(schema, indent) do
     Enum.map_join(schema, "\n", fn {key, {type, default, doc}} ->

@@ -226,7 +226,8 @@ defmodule Tiebeam.Pool do
   Options:
 
   - `:route` - see `t:route/0`. Default: `:any`.
-  - `:timeout` - in milliseconds, including any wait for a worker. Default: 5,000.
+  - `:timeout` - milliseconds or `:infinity`, including any wait for a worker. Default: 5,000.
+    A timeout can stand in place of the options, as in `GenServer.call/3`.
 
   With `route: :all`, the workers are called concurrently. The result is a list of
   `{worker, reply}`, which is empty if there are no workers.
@@ -234,10 +235,10 @@ defmodule Tiebeam.Pool do
   With other routes, a call that a worker had not started handling when it stopped or crashed is
   sent to another worker. No call is handled twice.
   """
-  @spec call(t, request :: term, keyword) ::
+  @spec call(t, request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, error} | [{pid, {:ok, reply :: term} | {:error, error}}]
   def call({cluster, name} = pool, request, options \\ []) do
-    %{route: route, timeout: timeout} = options!(options, route: :any, timeout: 5_000)
+    %{route: route, timeout: timeout} = options |> Arguments.call_options!(route: :any) |> check_route!()
 
     Telemetry.span([:pool, :call], %{cluster: cluster, pool: name, route: route}, fn ->
       if route == :all,
@@ -286,7 +287,7 @@ defmodule Tiebeam.Pool do
   @spec cast(t, request :: term, keyword) ::
           :ok | {:error, :no_worker | {:busy, limit :: pos_integer}}
   def cast(pool, request, options \\ []) do
-    case options!(options, route: :any).route do
+    case check_route!(Arguments.options!(options, route: :any)).route do
       :all ->
         results = for worker <- workers(pool), do: Forwarder.cast(worker, request)
         # A caller may retry after an error, and some workers would then receive duplicates.
@@ -356,9 +357,7 @@ defmodule Tiebeam.Pool do
   @spec drain(t, timeout) :: :ok | {:error, :not_started}
   def drain({cluster, name}, timeout \\ 30_000), do: Manager.drain(cluster, :pool, name, timeout)
 
-  defp options!(options, defaults) do
-    options = Arguments.options!(options, defaults)
-
+  defp check_route!(options) do
     case options.route do
       route when route in [:any, :local_first, :leader, :all] -> options
       {:key, _key} -> options

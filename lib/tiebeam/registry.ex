@@ -529,11 +529,6 @@ defmodule Tiebeam.Registry do
     scope = options[:scope] || :default
     timeout = Keyword.get(options, :timeout, 5_000)
 
-    unless timeout == :infinity or (is_integer(timeout) and timeout in 0..0xFFFFFFFF) do
-      raise ArgumentError,
-            "expected :timeout to be milliseconds or :infinity, got: #{inspect(timeout)}"
-    end
-
     with :ok <- if(scope == :strong, do: :ok, else: Name.check_scope(scope)),
          {:ok, _bytes} <- Name.encode(name) do
       GenServer.call(Table.process(cluster), {:await, {scope, name}, timeout}, :infinity)

@@ -292,15 +292,13 @@ defmodule Tiebeam.Ring do
   Calls the owner of `key`, on any node, and returns the reply of its `c:handle_call/4`. While the
   partition moves, the call waits for the new owner.
 
-  The option `:timeout` covers all waiting; the default is 5,000 milliseconds. A number of
-  milliseconds can stand in place of the options.
+  The option `:timeout` covers all waiting; the default is 5,000 milliseconds. A timeout can
+  stand in place of the options, as in `GenServer.call/3`.
   """
-  @spec call(t, Registry.name(), request :: term, keyword | pos_integer) ::
+  @spec call(t, Registry.name(), request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, error}
   def call(ring, key, request, options \\ []) do
-    options = if is_integer(options), do: [timeout: options], else: options
-    options = Arguments.options!(options, timeout: 5_000)
-    Arguments.check!(options, :timeout, "milliseconds", &is_integer/1)
+    options = Arguments.call_options!(options)
     call(ring, key, request, options.timeout, %{deliver: &Forwarder.call_one/4, resend?: false})
   end
 

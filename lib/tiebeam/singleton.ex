@@ -249,9 +249,9 @@ defmodule Tiebeam.Singleton do
 
   While the child moves or restarts, the call waits for the next process. It is sent again only if
   it was certainly not handled. The option `:timeout` covers all attempts; the default is 5,000
-  milliseconds.
+  milliseconds. A timeout can stand in place of the options, as in `GenServer.call/3`.
   """
-  @spec call({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
+  @spec call({Tiebeam.name(), Registry.name()}, request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, call_error}
   def call(singleton, request, options \\ []),
     do: Gate.Caller.call(locator(singleton), request, timeout!(options))
@@ -260,12 +260,12 @@ defmodule Tiebeam.Singleton do
   Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the
   request in its mailbox. The child handles it before a graceful stop.
   """
-  @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
+  @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword | timeout) ::
           :ok | {:error, call_error}
   def cast(singleton, request, options \\ []),
     do: Gate.Caller.cast(locator(singleton), request, timeout!(options))
 
-  defp timeout!(options), do: Arguments.options!(options, timeout: 5_000).timeout
+  defp timeout!(options), do: Arguments.call_options!(options).timeout
 
   defp locator({cluster, name} = singleton) do
     find = fn _timeout ->

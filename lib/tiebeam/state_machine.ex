@@ -242,7 +242,8 @@ defmodule Tiebeam.StateMachine do
 
   @doc """
   Applies a command on all nodes, and returns the reply once this node has applied it. The
-  `:timeout` option is in milliseconds, and defaults to 5,000.
+  `:timeout` option is in milliseconds or `:infinity`, and defaults to 5,000. It can stand in place
+  of the options.
 
       iex> MyApp.Bank.command({:deposit, "alice", 5})
       {:ok, :ok}
@@ -251,9 +252,9 @@ defmodule Tiebeam.StateMachine do
       iex> MyApp.Bank.command({:transfer, "alice", "bob", 2})
       {:ok, :ok}
   """
-  @spec command(server, term, keyword) :: {:ok, reply :: term} | {:error, error}
+  @spec command(server, term, keyword | timeout) :: {:ok, reply :: term} | {:error, error}
   def command(server, command, options \\ []) do
-    %{timeout: timeout} = Arguments.options!(options, timeout: Leadership.timeout())
+    %{timeout: timeout} = Arguments.call_options!(options, [], timeout: :request_timeout)
     bytes = Leadership.encode(command)
 
     Telemetry.span([:state_machine, :command], %{machine: server}, fn ->
@@ -276,9 +277,9 @@ defmodule Tiebeam.StateMachine do
       iex> MyApp.Bank.query({:balance, "carol"}, consistency: :linear)
       {:ok, 3}
   """
-  @spec query(server, term, keyword) :: {:ok, reply :: term} | {:error, error}
+  @spec query(server, term, keyword | timeout) :: {:ok, reply :: term} | {:error, error}
   def query(server, query, options \\ []) do
-    options = Arguments.options!(options, consistency: :local, timeout: Leadership.timeout())
+    options = Arguments.call_options!(options, [consistency: :local], consistency: :read, timeout: :request_timeout)
     request = {:query, query, options.consistency, options.timeout}
 
     Telemetry.span([:state_machine, :query], %{machine: server}, fn ->

@@ -484,8 +484,8 @@ defmodule Tiebeam.RegistryTest do
                monitors: []
              ]
 
-      assert_raise ArgumentError, ~r/:timeout must be milliseconds/, fn ->
-        Group.call(@cluster, "late", :late, timeout: :infinity)
+      assert_raise ArgumentError, ~r/:timeout cannot be :never; it must be milliseconds/, fn ->
+        Group.call(@cluster, "late", :late, timeout: :never)
       end
     end
   end

@@ -40,8 +40,7 @@ defmodule Tiebeam.RustService.Definition do
     env: %{}
   ]
 
-  # Maximum timeout of `receive`.
-  @max_timeout 0xFFFFFFFF
+
 
   # An hour in milliseconds, which is also above any useful count.
   @max_setting 3_600_000
@@ -91,16 +90,13 @@ defmodule Tiebeam.RustService.Definition do
   end
 
   @spec timeout?(term) :: boolean
-  def timeout?(timeout), do: timeout == :infinity or timeout in 0..@max_timeout
+  def timeout?(timeout), do: Tiebeam.OptionType.valid?(:timeout, timeout)
 
   defp check!(options) do
-    # The timeout is validated separately.
-    {timeout, options} = Keyword.pop(options, :timeout)
     numbers = [:threads, :max_calls, :drain_timeout, :start_timeout]
 
     options
     |> Arguments.options!(@defaults)
-    |> Map.update!(:timeout, &(timeout || &1))
     |> Arguments.check!(:timeout, "milliseconds or :infinity", &timeout?/1)
     |> Arguments.check!(
       :stuck_timeout,
