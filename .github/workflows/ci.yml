@@ -47,7 +47,7 @@ jobs:
           - { runner: ubuntu-24.04, otp: "27.3.4", elixir: "1.18.4", part: elixir }
           - { runner: ubuntu-24.04, otp: "28.5", elixir: "1.18.4-otp-27", part: elixir }
           - { runner: ubuntu-24.04, otp: "28.5", elixir: "1.19.5", part: all }
-          - { runner: ubuntu-24.04, otp: "29.0.1", elixir: "1.19.5-otp-28", part: all }
+          - { runner: ubuntu-24.04, otp: "29.0.1", elixir: "1.20", part: all }
           - { runner: macos-15, otp: "28.5", elixir: "1.19.5", part: all }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -121,7 +121,7 @@ jobs:
       matrix:
         include:
           - { tier: full, otp: "27.3.4", elixir: "1.18.4" }
-          - { tier: full, otp: "29.0.1", elixir: "1.19.5-otp-28" }
+          - { tier: full, otp: "29.0.1", elixir: "1.20" }
           - { tier: releases, otp: "25.3", elixir: "1.14.5" }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
