@@ -6,7 +6,8 @@ defmodule Tiebeam.MixProject do
   use Mix.Project
 
   @version "0.2.0"
-  @source "https://github.com/tiebeam/tiebeam"
+  # Only set for `bin/release`.
+  @source System.get_env("TIEBEAM_REPOSITORY")
 
   def project do
     [
@@ -137,7 +138,7 @@ defmodule Tiebeam.MixProject do
   defp package do
     [
       licenses: ["Apache-2.0", "MIT"],
-      links: %{"GitHub" => @source},
+      links: Map.new(List.wrap(@source), &{"Source", &1}),
       # The crates are for Rust services, and for the NIF if there is no prebuilt one.
       files:
         ~w(lib mix.exs .formatter.exs README.md CHANGELOG.md LICENSE docs Cargo.toml native/tiebeam_nif) ++

@@ -182,12 +182,9 @@ defmodule GuidesTest do
   end
 
   test "links point to existing files and headings" do
-    own = ~r{^#{Mix.Project.config()[:source_url]}/(?:blob|tree)/HEAD}
-
     links =
       for path <- @pages,
           link <- links(path),
-          link = Regex.replace(own, link, @root),
           not String.contains?(link, "://"),
           do: {path, link}
 

@@ -9,8 +9,8 @@ defmodule InstallationTest do
   alias Support.{FailureLog, FileServer, Net, OsProcess, UserShell}
 
   @guide "docs/getting_started.md"
-  # Where the guide's Rust application finds the dependency of the Elixir application.
-  @checkout "../my_app/deps/tiebeam"
+  # Where the guide's applications find Tiebeam.
+  @checkout "../tiebeam"
   @library "_build/test/lib/tiebeam/priv/native/tiebeam_nif.so"
   @moduletag timeout: 900_000
 
@@ -134,7 +134,7 @@ defmodule InstallationTest do
       option = String.slice(inspect(source), 1..-2//1)
 
       local =
-        String.replace(dependencies, "git: #{inspect(Mix.Project.config()[:source_url])}", option)
+        String.replace(dependencies, "path: #{inspect(@checkout)}", option)
 
       assert local != dependencies
       add_entries(Path.join(project, "mix.exs"), local)

@@ -60,9 +60,16 @@ defmodule PublishTest do
     assert published(dir) == []
   end
 
+  test "refuses to publish without being told the repository", %{dir: dir} do
+    options = [programs: Path.join(dir, "mocks")]
+    assert {output, 1} = UserShell.run("sh bin/release publish", dir, options)
+    assert output =~ "TIEBEAM_REPOSITORY is not set"
+  end
+
   defp publish(dir, refused \\ :nothing) do
     env = [
       {"REGISTRY", Path.join(dir, "registry")},
+      {"TIEBEAM_REPOSITORY", "https://example.com/tiebeam"},
       {"REFUSE", to_string(refused)},
       {"VERSION", Mix.Project.config()[:version]}
     ]

@@ -69,6 +69,7 @@ jobs:
           merge-multiple: true
       - name: Pack
         env:
+          TIEBEAM_REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
           RELEASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
         run: |
           bin/setup
