@@ -20,11 +20,12 @@ use tiebeam_wire::epmd::{
     Alive2Response, Entry, MAX_RESPONSE, NamesResponse, PortResponse, Request, ResponseError,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::util::host::lookup_host;
 pub(crate) use directory::Directory;
 use server::Server;
 
@@ -235,9 +236,8 @@ async fn keep_registered(
 /// This happens after registering with the embedded epmd of a node whose name has a loopback
 /// address, because that epmd is only reachable locally.
 async fn unserved_address(settings: &Settings) -> Option<SocketAddr> {
-    let host = (settings.host.as_str(), settings.port);
     let mut unserved = None;
-    for address in lookup_host(host).await.ok()? {
+    for address in lookup_host(&settings.host, settings.port).await.ok()? {
         // Behind a gateway, the name may resolve to another machine, which this node should not
         // probe.
         let is_own = TcpListener::bind((address.ip(), 0)).await.is_ok();

@@ -35,6 +35,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The soft limit of open files is raised to this. A macOS terminal allows 256, which a few
+/// parallel tests exceed.
+const OPEN_FILES: u64 = 65_536;
+
 /// Maximum number of voters by default.
 const VOTERS: usize = 5;
 
@@ -63,6 +67,8 @@ impl TestCluster {
         mut configure: impl FnMut(usize, ClusterConfig) -> ClusterConfig,
     ) -> Self {
         assert!((1..=26).contains(&size), "a test cluster has 1 to 26 nodes");
+        // If that fails, the current limit may still be enough.
+        let _ = rlimit::increase_nofile_limit(OPEN_FILES);
         let names: Vec<_> = ('a'..)
             .take(size)
             .map(|name| format!("{name}@127.0.0.1"))

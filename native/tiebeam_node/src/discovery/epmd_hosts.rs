@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use tiebeam_wire::epmd::NamesResponse;
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -11,6 +10,7 @@ use super::{Discovery, DiscoveryError, Found, names};
 use crate::epmd::{self, EpmdError};
 use crate::node::Node;
 use crate::transport::SETUP_TIME;
+use crate::util::host::lookup_host;
 use crate::util::list;
 use crate::util::resolver::is_unknown_host;
 
@@ -119,13 +119,14 @@ pub(super) struct NoEpmd(DiscoveryError);
 
 pub(super) async fn list_names(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
     let no_address = |reason: &str| format!("the host {host} has no address{reason}");
-    let lookup = timeout(SETUP_TIME, lookup_host((host, port))).await;
+    let lookup = timeout(SETUP_TIME, lookup_host(host, port)).await;
     let addresses: Vec<SocketAddr> = lookup
         .map_err(|_| format!("timed out resolving the host {host}"))?
         .map_err(|error| match is_unknown_host(&error) {
             true => NoEpmd(no_address(&format!(": {error}")).into()).into(),
             false => DiscoveryError::from(format!("failed to resolve the host {host}: {error}")),
         })?
+        .into_iter()
         .take(MAX_ADDRESSES)
         .collect();
     let mut failures = Vec::new();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tiebeam_wire::handshake::{NodeName, Status, send_name};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::messages::{Handshaken, Messages};
@@ -14,6 +14,7 @@ use super::slots::Attempt;
 use super::{ConnectError, DialReason, HandshakeFailure, Inner, Stream, socket, total_setup_time};
 use crate::epmd::{self, EpmdMode};
 use crate::resilience::Backoff;
+use crate::util::host::lookup_host;
 
 /// Maximum number of addresses tried per host.
 const MAX_ADDRESSES: usize = 8;
@@ -217,14 +218,12 @@ async fn hosts(inner: &Inner, peer: &NodeName) -> Result<Vec<SocketAddr>, Connec
         // There is no way to learn the port.
         return Err(ConnectError::NoAddress(peer.clone()));
     }
-    let found = timeout(inner.config.setup_time, lookup_host((peer.host(), 0)));
+    let found = timeout(inner.config.setup_time, lookup_host(peer.host(), 0));
     let found = found.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    let mut hosts: Vec<_> = found
-        .map_err(|source| ConnectError::Host {
-            peer: peer.clone(),
-            source: Arc::new(source),
-        })?
-        .collect();
+    let mut hosts = found.map_err(|source| ConnectError::Host {
+        peer: peer.clone(),
+        source: Arc::new(source),
+    })?;
     hosts.sort_by_key(|host| host.is_ipv6() != inner.config.listen.is_ipv6());
     hosts.truncate(MAX_ADDRESSES);
     Ok(hosts)

@@ -567,7 +567,10 @@ impl Client {
         }
         // Reschedule for the remaining claims, whose session may have been renewed meanwhile.
         let needs_session = self.claims.held.values().any(Held::ends_with_session);
-        let deadlines = [self.claims.deadlines.first(), needs_session.then_some(session)];
+        let deadlines = [
+            self.claims.deadlines.first(),
+            needs_session.then_some(session),
+        ];
         if let Some(first) = deadlines.into_iter().flatten().min() {
             cx.timers.set(Timer::Expiry, first);
         }

@@ -104,7 +104,10 @@ fn ttls_end_in_order_of_their_deadlines() {
     }
     for expected in [[true, false, true], [true, false, false], [false; 3]] {
         net.pass(2000);
-        assert_eq!(claims.map(|(name, _)| lease(&net, 'a', name).is_some()), expected);
+        assert_eq!(
+            claims.map(|(name, _)| lease(&net, 'a', name).is_some()),
+            expected
+        );
     }
 }
 
@@ -114,6 +117,8 @@ fn reported_ttl_spares_the_next_grant() {
     let first = done(net.call('a', acquire_for("timed", "p", 60_000)));
     done(net.call('a', release("timed", first)));
     done(net.call('a', acquire_for("timed", "p", 60_000)));
-    net.with_group('a', |group, now| group.lease_expired(now, Expiry::Claim(first)));
+    net.with_group('a', |group, now| {
+        group.lease_expired(now, Expiry::Claim(first))
+    });
     assert_eq!(events(&net, 'a', "timed"), Vec::new());
 }
