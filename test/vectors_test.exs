@@ -119,7 +119,11 @@ defmodule VectorsTest do
   end
 
   defp watchdog_step([:listed], _leases),
-    do: Enum.filter([:lock, :name, :singleton], &:ets.member(Table.raft_of(__MODULE__), claim_key(&1)))
+    do:
+      Enum.filter(
+        [:lock, :name, :singleton],
+        &:ets.member(Table.raft_of(__MODULE__), claim_key(&1))
+      )
 
   defp claim_key(kind), do: {kind, Key.from_name(kind)}
 

@@ -29,7 +29,8 @@ defmodule Tiebeam.Arguments do
   """
   @spec call_options!(keyword | timeout, keyword, keyword(OptionType.t())) :: map
   def call_options!(options, defaults \\ [], types \\ []) do
-    options = if is_integer(options) or options == :infinity, do: [timeout: options], else: options
+    options =
+      if is_integer(options) or options == :infinity, do: [timeout: options], else: options
 
     with %{timeout: :infinity} = options <-
            options!(options, [timeout: @call_timeout] ++ defaults, types ++ [timeout: :timeout]),

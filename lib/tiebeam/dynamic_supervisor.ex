@@ -469,7 +469,8 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:start` - a child as for `start_child/3`, which is started if there is no child `id`. Its own
     `:id` is ignored.
   """
-  @spec call(t, id, request :: term, keyword | timeout) :: {:ok, reply :: term} | {:error, call_error}
+  @spec call(t, id, request :: term, keyword | timeout) ::
+          {:ok, reply :: term} | {:error, call_error}
   def call(supervisor, id, request, options \\ []) do
     {locator, timeout} = locator(supervisor, id, options)
     Gate.Caller.call(locator, request, timeout)

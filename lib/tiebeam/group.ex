@@ -162,7 +162,8 @@ defmodule Tiebeam.Group do
   @spec call(Tiebeam.name(), Registry.name(), request :: term, keyword | timeout) ::
           [{pid, {:ok, reply :: term} | {:error, :timeout | :noproc | {:down, reason :: term}}}]
   def call(cluster, group, request, options \\ []) do
-    {timeout, options} = options |> Arguments.call_options!(scope: nil, hide_suspect: nil) |> Map.pop!(:timeout)
+    {timeout, options} =
+      options |> Arguments.call_options!(scope: nil, hide_suspect: nil) |> Map.pop!(:timeout)
 
     case members(cluster, group, Map.to_list(options)) do
       [] -> []

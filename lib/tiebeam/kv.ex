@@ -134,7 +134,11 @@ defmodule Tiebeam.KV do
 
   # `command` builds the command from a precondition.
   defp write(cluster, operation, key, command, expect, options) do
-    options = Arguments.request_options!(options, [on_follower: :forward], on_follower: {:in, [:forward, :error]})
+    options =
+      Arguments.request_options!(options, [on_follower: :forward],
+        on_follower: {:in, [:forward, :error]}
+      )
+
     deadline = now() + options.timeout
 
     span(cluster, operation, key, fn ->
@@ -297,7 +301,10 @@ defmodule Tiebeam.KV do
 
   defp read!(options) do
     options =
-      Arguments.request_options!(options, [consistency: :linear, min_revision: nil], consistency: :read, min_revision: :revision)
+      Arguments.request_options!(options, [consistency: :linear, min_revision: nil],
+        consistency: :read,
+        min_revision: :revision
+      )
 
     case options do
       %{min_revision: nil, consistency: consistency} -> {consistency, options.timeout}

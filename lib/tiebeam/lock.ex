@@ -273,7 +273,9 @@ defmodule Tiebeam.Lock do
   @spec trans(Tiebeam.name(), name, keyword, (-> result) | (token -> result)) :: result | :aborted
         when result: term
   def trans(cluster, name, options \\ [], fun) when is_function(fun, 0) or is_function(fun, 1) do
-    options = Arguments.options!(options, [timeout: :infinity, metadata: nil], timeout: :request_timeout)
+    options =
+      Arguments.options!(options, [timeout: :infinity, metadata: nil], timeout: :request_timeout)
+
     fun = if is_function(fun, 0), do: fn _token -> fun.() end, else: fun
     Transaction.run(cluster, name, options.timeout, options.metadata, fun)
   end

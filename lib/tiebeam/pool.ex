@@ -238,7 +238,8 @@ defmodule Tiebeam.Pool do
   @spec call(t, request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, error} | [{pid, {:ok, reply :: term} | {:error, error}}]
   def call({cluster, name} = pool, request, options \\ []) do
-    %{route: route, timeout: timeout} = options |> Arguments.call_options!(route: :any) |> check_route!()
+    %{route: route, timeout: timeout} =
+      options |> Arguments.call_options!(route: :any) |> check_route!()
 
     Telemetry.span([:pool, :call], %{cluster: cluster, pool: name, route: route}, fn ->
       if route == :all,

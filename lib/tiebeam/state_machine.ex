@@ -279,7 +279,12 @@ defmodule Tiebeam.StateMachine do
   """
   @spec query(server, term, keyword | timeout) :: {:ok, reply :: term} | {:error, error}
   def query(server, query, options \\ []) do
-    options = Arguments.call_options!(options, [consistency: :local], consistency: :read, timeout: :request_timeout)
+    options =
+      Arguments.call_options!(options, [consistency: :local],
+        consistency: :read,
+        timeout: :request_timeout
+      )
+
     request = {:query, query, options.consistency, options.timeout}
 
     Telemetry.span([:state_machine, :query], %{machine: server}, fn ->

@@ -82,7 +82,10 @@ defmodule Support.Overload do
   defp start_work(cluster) do
     options = &[cluster: cluster, name: &1, settle: 0]
     tree = &%{id: 1, start: {Supervisor, :start_link, [[&1], [strategy: :one_for_one]]}}
-    singletons = [tree.(tree.({Worker, :tree})) | Enum.map([:one, :port, :timeout], &{Worker, &1})]
+
+    singletons = [
+      tree.(tree.({Worker, :tree})) | Enum.map([:one, :port, :timeout], &{Worker, &1})
+    ]
 
     children =
       Enum.with_index(singletons, &{Singleton, [child: &1] ++ options.(&2)}) ++

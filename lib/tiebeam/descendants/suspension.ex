@@ -78,15 +78,15 @@ defmodule Tiebeam.Descendants.Suspension do
   @doc "Handles a message about the suspension, and ignores one about an earlier suspension."
   @spec handle(t, message :: tuple) :: {outcome, t}
   def handle(suspension, {{:suspension, monitor}, :ok})
-       when is_map_key(suspension.pending, monitor),
-       do: {:ok, settle(suspension, [monitor])}
+      when is_map_key(suspension.pending, monitor),
+      do: {:ok, settle(suspension, [monitor])}
 
   def handle(suspension, {:suspension, monitor, :process, _pid, _reason})
-       when is_map_key(suspension.pending, monitor),
-       do: {:ok, settle(suspension, [monitor])}
+      when is_map_key(suspension.pending, monitor),
+      do: {:ok, settle(suspension, [monitor])}
 
   def handle(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :poll}),
-    do: {:ok, suspension |> schedule_poll() |> check()}
+    do: {:ok, suspension |> schedule_poll(poll) |> check()}
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, :check}),
     do: {:ok, check(suspension)}
@@ -105,14 +105,14 @@ defmodule Tiebeam.Descendants.Suspension do
   end
 
   def handle(
-         %{phase: {:scanning, scan}} = suspension,
-         {:suspension, scan, :process, _pid, _reason}
-       ),
-       do: {:ok, advance(suspension)}
+        %{phase: {:scanning, scan}} = suspension,
+        {:suspension, scan, :process, _pid, _reason}
+      ),
+      do: {:ok, advance(suspension)}
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
-       when is_map_key(suspension.processes, pid),
-       do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
+      when is_map_key(suspension.processes, pid),
+      do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
     expiry = FencedCall.expiry(pid)
@@ -188,12 +188,12 @@ defmodule Tiebeam.Descendants.Suspension do
   # A process that runs again may start others, which a scan in progress would miss.
   defp await(suspension, pending) do
     cancel_scan(suspension)
-    schedule_poll(%{suspension | phase: {:settling, make_ref()}, pending: pending})
+    schedule_poll(%{suspension | pending: pending}, make_ref())
   end
 
-  defp schedule_poll(%{phase: {:settling, poll}} = suspension) do
+  defp schedule_poll(suspension, poll) do
     PollTimer.start({:suspension, poll, :poll}, @poll_interval)
-    suspension
+    %{suspension | phase: {:settling, poll}}
   end
 
   defp check_at(suspension, time) do
@@ -256,7 +256,10 @@ defmodule Tiebeam.Descendants.Suspension do
 
   defp check(%{deadline: deadline} = suspension) do
     now = now()
-    settled = for {monitor, process} <- suspension.pending, fenced?(process, deadline), do: monitor
+
+    settled =
+      for {monitor, process} <- suspension.pending, fenced?(process, deadline), do: monitor
+
     unsettled = Map.drop(suspension.pending, settled)
 
     if now < suspension.settle_until do

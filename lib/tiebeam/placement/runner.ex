@@ -304,9 +304,14 @@ defmodule Tiebeam.Placement.Runner do
     remaining = suspension.deadline + @interrupt_timeout - now()
 
     cond do
-      verdict == :busy and remaining > 0 -> interrupt(runner, :interrupted, remaining)
-      Suspension.settled?(suspension, runner.pid) -> interrupt(runner, :given_up, @interrupt_timeout)
-      true -> kill_and_exit(%{runner | cause: :lease_expired})
+      verdict == :busy and remaining > 0 ->
+        interrupt(runner, :interrupted, remaining)
+
+      Suspension.settled?(suspension, runner.pid) ->
+        interrupt(runner, :given_up, @interrupt_timeout)
+
+      true ->
+        kill_and_exit(%{runner | cause: :lease_expired})
     end
   end
 

@@ -5,7 +5,13 @@ defmodule Tiebeam.Registry.Options do
   alias Tiebeam.{Arguments, Table}
 
   @types [
- on_conflict: :on_conflict, resolve: :function, pid: :pid, hide_suspect: :boolean, limit: :limit, timeout: :timeout]
+    on_conflict: :on_conflict,
+    resolve: :function,
+    pid: :pid,
+    hide_suspect: :boolean,
+    limit: :limit,
+    timeout: :timeout
+  ]
 
   # Fast path for lookups, which rarely have options.
   def options!([], _known), do: []

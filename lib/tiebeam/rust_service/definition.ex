@@ -40,8 +40,6 @@ defmodule Tiebeam.RustService.Definition do
     env: %{}
   ]
 
-
-
   # An hour in milliseconds, which is also above any useful count.
   @max_setting 3_600_000
 
