@@ -35,7 +35,7 @@ mod gossip;
 mod identify;
 #[cfg(feature = "discovery")]
 mod kubernetes;
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "kubernetes-no-provider")]
 mod kubernetes_api;
 mod names;
 mod node_list;
@@ -62,7 +62,7 @@ pub use erlang_hosts::ErlangHosts;
 pub use gossip::{GOSSIP_ADDRESS, GOSSIP_PORT, Gossip};
 #[cfg(feature = "discovery")]
 pub use kubernetes::Kubernetes;
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "kubernetes-no-provider")]
 pub use kubernetes_api::{KubernetesApi, KubernetesResource};
 pub use node_list::NodeList;
 #[cfg(feature = "discovery")]

@@ -18,7 +18,7 @@ use super::{
     Discovery, Dns, EpmdHosts, ErlangHosts, GOSSIP_PORT, Gossip, Kubernetes, NodeList, PodNames,
     Resolver, Search, Srv,
 };
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "kubernetes-no-provider")]
 use super::{KubernetesApi, KubernetesResource};
 use crate::node::Node;
 use crate::util::list::split_list;
@@ -40,7 +40,7 @@ enum Kind {
     Dns(Dns),
     Srv(Srv),
     Kubernetes(Kubernetes),
-    #[cfg(feature = "kubernetes")]
+    #[cfg(feature = "kubernetes-no-provider")]
     KubernetesApi(KubernetesApi),
     Gossip(GossipSettings),
 }
@@ -88,7 +88,7 @@ impl Spec {
             Kind::Dns(dns) => self.run(node, dns),
             Kind::Srv(srv) => self.run(node, srv),
             Kind::Kubernetes(service) => self.run(node, service),
-            #[cfg(feature = "kubernetes")]
+            #[cfg(feature = "kubernetes-no-provider")]
             Kind::KubernetesApi(api) => self.run(node, api),
             Kind::Gossip(settings) => self.run(node, settings.gossip()),
         }
@@ -185,11 +185,11 @@ impl FromStr for Spec {
                 Kind::Srv(srv.resolver(options.resolver()?))
             }
             "k8s" => Kind::Kubernetes(kubernetes(require_target("app-headless")?, &mut options)?),
-            #[cfg(not(feature = "kubernetes"))]
+            #[cfg(not(feature = "kubernetes-no-provider"))]
             "k8s-api" => {
                 return Err("k8s-api requires the feature `kubernetes` of tiebeam_node".to_owned());
             }
-            #[cfg(feature = "kubernetes")]
+            #[cfg(feature = "kubernetes-no-provider")]
             "k8s-api" => {
                 Kind::KubernetesApi(kubernetes_api(require_target("app=my_app")?, &mut options)?)
             }
@@ -235,7 +235,7 @@ fn kubernetes(service: &str, options: &mut Options<'_>) -> Result<Kubernetes, St
     Ok(kubernetes.names(names).resolver(options.resolver()?))
 }
 
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "kubernetes-no-provider")]
 fn kubernetes_api(selector: &str, options: &mut Options<'_>) -> Result<KubernetesApi, String> {
     let mut api = KubernetesApi::new(selector).names(options.pod_names()?);
     if let Some(resource) = options.take("resource") {
@@ -381,7 +381,7 @@ impl<'a> Options<'a> {
 mod tests {
     use super::*;
 
-    #[cfg(feature = "kubernetes")]
+    #[cfg(feature = "kubernetes-no-provider")]
     #[test]
     fn all_strategies_parse() {
         for text in [
@@ -411,7 +411,7 @@ mod tests {
         assert!(discover.disconnect);
     }
 
-    #[cfg(feature = "kubernetes")]
+    #[cfg(feature = "kubernetes-no-provider")]
     #[test]
     fn invalid_spec_error_has_hint() {
         for (text, expected) in [

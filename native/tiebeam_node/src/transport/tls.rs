@@ -6,25 +6,26 @@
 //! Source: OTP manual, *Secure Socket Layer User's Guide*, "Erlang Distribution over TLS";
 //! `inet_tls_dist.erl`.
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 mod disabled;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod pem;
 mod reload;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod rustls;
 
 use std::io;
 use std::path::PathBuf;
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 pub(crate) use disabled::{Tls, TlsStream};
 pub(crate) use reload::ReloadingConfig;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub(crate) use rustls::{Tls, TlsStream};
 
 /// TLS configuration for all of a node's connections. Requires the `tls` feature. Either all nodes
-/// in a cluster use TLS, or none.
+/// in a cluster use TLS, or none. See [Crypto providers](crate::guide::networking#crypto-providers)
+/// if your application also uses rustls.
 ///
 /// The files are in PEM format. They are loaded at startup, and reloaded for the next connection
 /// after they change. If the new files are invalid, the node logs a warning and keeps the old ones.
@@ -134,6 +135,12 @@ pub enum TlsError {
     /// The node accepts incoming connections, but has no certificate to present.
     #[error("missing TLS identity; a node that accepts connections needs a certificate and a key")]
     NoIdentity,
+    /// This crate was built with `tls-no-provider`, and no rustls crypto provider is installed.
+    #[error(
+        "no rustls crypto provider is installed; call CryptoProvider::install_default before the \
+         node starts, or enable the `tls` feature of tiebeam_node"
+    )]
+    NoProvider,
 }
 
 /// A TLS error on a connection to a peer.

@@ -1,15 +1,15 @@
 //! Reads text files, stripping any byte-order mark.
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use std::fs;
 use std::io;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use std::path::Path;
 
 /// The byte-order mark that some editors prepend to UTF-8 files.
 pub(crate) const MARK: char = '\u{feff}';
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 /// Reads a text file without its byte-order mark. Blocks the thread, so use it only for small
 /// files.
 pub(crate) fn read(path: &Path) -> io::Result<String> {

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::certificates::Authority;
@@ -12,10 +13,11 @@ use tiebeam_node::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
+use tokio_rustls::rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::version::TLS12;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -99,6 +101,33 @@ async fn messages_of_all_sizes_round_trip() {
     assert!(b.ping("a@127.0.0.1", TIMEOUT).await.is_ok());
     b.stop().await;
     a.stop().await;
+}
+
+/// The provider stays installed for the other tests, to which it behaves like ring.
+#[tokio::test]
+async fn installed_provider_is_used_and_none_is_installed() {
+    #[derive(Debug)]
+    struct Counted(AtomicUsize);
+
+    impl SecureRandom for Counted {
+        fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            ring::default_provider().secure_random.fill(bytes)
+        }
+    }
+
+    static RANDOM: Counted = Counted(AtomicUsize::new(0));
+    let authority = Authority::new();
+    let tls = authority.member(&["127.0.0.1"]);
+    let connect = || dialled(secured("a", tls.clone()), secured("b", tls.clone()));
+    connect().await.unwrap();
+    let provider = CryptoProvider {
+        secure_random: &RANDOM,
+        ..ring::default_provider()
+    };
+    assert!(provider.install_default().is_ok());
+    connect().await.unwrap();
+    assert!(RANDOM.0.load(Ordering::Relaxed) > 0);
 }
 
 #[tokio::test]
@@ -248,7 +277,7 @@ async fn tls12_cipher_has_no_record_limit() {
     let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
     let key = PrivateKeyDer::from_pem_file(key).unwrap();
     // These peers prefer cipher suites that have such a limit.
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(ring::default_provider());
     let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS12])
         .unwrap()

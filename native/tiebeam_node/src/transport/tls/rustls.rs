@@ -1,4 +1,4 @@
-//! TLS using rustls with the ring provider.
+//! TLS using rustls.
 
 use std::fmt;
 use std::io;
@@ -11,7 +11,7 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::{
@@ -33,9 +33,7 @@ pub(crate) struct Tls {
 impl Tls {
     /// Reads the files.
     pub(crate) fn load(config: &TlsConfig) -> Result<Self, TlsError> {
-        // Do not install a process-wide default: the application may use rustls with another
-        // provider.
-        let mut provider = ring::default_provider();
+        let mut provider = crypto_provider()?;
         provider
             .cipher_suites
             .sort_by_key(has_confidentiality_limit);
@@ -131,6 +129,18 @@ impl Tls {
             Some(acceptor) => Ok(acceptor.accept(stream).await.map_err(map_closed)?.into()),
             None => Err(io::ErrorKind::ConnectionRefused.into()),
         }
+    }
+}
+
+/// Returns the provider that the application has installed, or else ring. Never installs one: the
+/// application may still want to, and only the first installation succeeds.
+fn crypto_provider() -> Result<CryptoProvider, TlsError> {
+    match CryptoProvider::get_default() {
+        Some(installed) => Ok(CryptoProvider::clone(installed)),
+        #[cfg(feature = "tls")]
+        None => Ok(rustls::crypto::ring::default_provider()),
+        #[cfg(not(feature = "tls"))]
+        None => Err(TlsError::NoProvider),
     }
 }
 
