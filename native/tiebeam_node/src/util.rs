@@ -1,5 +1,6 @@
 //! Utilities with no dependency on the node.
 
+pub(crate) mod causes;
 pub(crate) mod deferred_log;
 pub(crate) mod excerpt;
 pub(crate) mod host;
@@ -10,6 +11,7 @@ pub(crate) mod paused_clock;
 pub(crate) mod pending_sockets;
 pub(crate) mod publisher;
 pub(crate) mod resolver;
+pub(crate) mod stream;
 pub(crate) mod sync;
 pub(crate) mod text_file;
 pub(crate) mod time;

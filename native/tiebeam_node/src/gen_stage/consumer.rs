@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::vec;
 
+use futures_core::Stream;
 use tiebeam_wire::{Atom, Reference, Term};
 use tokio::time::sleep;
 
@@ -21,6 +22,7 @@ use crate::node::process::entry::OVERSIZED;
 use crate::node::process::{Destination, Process, Signal};
 use crate::otp::notsup;
 use crate::term::message::FromTerm;
+use crate::util::stream::{Source, SourceStream};
 
 /// Backoff before retrying a rejected request when the connection appears to have capacity.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
@@ -246,6 +248,29 @@ impl<T: FromTerm> Consumer<T> {
                 }
             }
         }
+    }
+}
+
+impl<T: FromTerm + Send + 'static> Consumer<T> {
+    /// Converts the consumer to a stream of the results of [`recv`](Self::recv). The stream ends
+    /// after any error but [`StageError::Misfit`].
+    pub fn into_stream(self) -> impl Stream<Item = Result<T, StageError>> + Send + Unpin {
+        SourceStream::from(UntilEnded(Some(self)))
+    }
+}
+
+/// Drops the consumer after a final error, which it would repeat forever.
+struct UntilEnded<T>(Option<Consumer<T>>);
+
+impl<T: FromTerm + Send + 'static> Source for UntilEnded<T> {
+    type Item = Result<T, StageError>;
+
+    async fn recv(&mut self) -> Option<Self::Item> {
+        let result = self.0.as_mut()?.recv().await;
+        if !matches!(result, Ok(_) | Err(StageError::Misfit { .. })) {
+            self.0 = None;
+        }
+        result.transpose()
     }
 }
 

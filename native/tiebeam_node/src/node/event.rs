@@ -3,6 +3,8 @@
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
 
+use crate::util::stream::impl_stream;
+
 /// A `nodeup` or `nodedown` event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NodeEvent {
@@ -40,3 +42,5 @@ impl NodeEvents {
         self.0.recv().await
     }
 }
+
+impl_stream!(NodeEvents.0 => NodeEvent);

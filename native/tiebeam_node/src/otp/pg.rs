@@ -26,6 +26,7 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::node::Node;
 use crate::node::error::SpawnError;
 use crate::otp::name_hint::warn_if_confused;
+use crate::util::stream::{Source, SourceStream, impl_stream};
 use crate::util::sync::Mutex;
 pub(super) use functions::export;
 use scope::Change;
@@ -77,11 +78,7 @@ pub enum PgEvent {
 
 /// A subscription from [`Pg::monitor`] or [`Pg::monitor_scope`]. Drop it to unsubscribe.
 #[derive(Debug)]
-pub struct PgEvents {
-    changes: broadcast::Receiver<Change>,
-    /// The group whose events are reported; `None` for all groups.
-    group: Option<Term>,
-}
+pub struct PgEvents(SourceStream<PgSource>);
 
 impl PgEvents {
     /// Returns the next event, or `None` when the node has stopped.
@@ -89,6 +86,22 @@ impl PgEvents {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<PgEvent> {
+        self.0.recv().await
+    }
+}
+
+impl_stream!(PgEvents.0 => PgEvent);
+
+struct PgSource {
+    changes: broadcast::Receiver<Change>,
+    /// The group whose events are reported; `None` for all groups.
+    group: Option<Term>,
+}
+
+impl Source for PgSource {
+    type Item = PgEvent;
+
+    async fn recv(&mut self) -> Option<PgEvent> {
         loop {
             let event = match self.changes.recv().await {
                 Ok(Change::Join { group, pids }) => PgEvent::Join { group, pids },
@@ -229,11 +242,11 @@ impl Pg {
         let table = self.0.table();
         let members = table.members(&group).cloned().collect();
         let changes = table.subscribe();
-        let events = PgEvents {
+        let source = PgSource {
             changes,
             group: Some(group),
         };
-        (members, events)
+        (members, PgEvents(source.into()))
     }
 
     /// Atomically returns all groups with their members and subscribes to all joins and leaves, so
@@ -247,10 +260,10 @@ impl Pg {
         let changes = table.subscribe();
         (
             groups,
-            PgEvents {
+            PgEvents(SourceStream::from(PgSource {
                 changes,
                 group: None,
-            },
+            })),
         )
     }
 }

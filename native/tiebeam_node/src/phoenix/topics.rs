@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 
+use crate::util::stream::impl_stream;
 use crate::util::sync::Mutex;
 
 /// Maximum number of queued messages per subscriber. Further messages are dropped; see
@@ -50,6 +51,8 @@ impl Subscription {
         self.missed.swap(0, Ordering::Relaxed)
     }
 }
+
+impl_stream!(Subscription.messages => Term);
 
 impl Drop for Subscription {
     fn drop(&mut self) {

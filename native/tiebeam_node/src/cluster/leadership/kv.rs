@@ -20,6 +20,7 @@ use crate::cluster::leadership::{LeadershipError, Shared, unexpected, watch_chan
 use crate::cluster::membership::handle::{self, Requester};
 use crate::term::name::term_of;
 use crate::term::typed;
+use crate::util::stream::impl_stream;
 use crate::util::time::core_duration;
 
 mod backup;
@@ -586,6 +587,8 @@ pub struct KvChanges {
     watch: WatchId,
     receiver: watch_channel::Receiver,
 }
+
+impl_stream!(KvChanges.receiver => KvChange);
 
 impl KvChanges {
     /// Receives the next change. Returns `None` once the node has left the cluster, its disk has

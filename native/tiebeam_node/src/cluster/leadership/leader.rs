@@ -10,6 +10,7 @@ use tokio::sync::broadcast;
 
 use crate::cluster::leadership::replica::{LeaderUpdate, Lease};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
+use crate::util::stream::{Source, SourceStream, impl_stream};
 
 /// A handle to the cluster's Raft leadership. Use it to find the leader (always a voter), run
 /// leader-only work and change the voters. Clones refer to the same Raft group.
@@ -95,11 +96,11 @@ impl Leader {
     pub fn watch(&self) -> LeaderChanges {
         // Subscribe before reading the table to avoid missing a change.
         let receiver = self.shared.leaders.subscribe();
-        LeaderChanges {
+        LeaderChanges(SourceStream::from(LeaderSource {
             shared: self.shared.clone(),
             receiver,
             last_delivered: None,
-        }
+        }))
     }
 
     /// Runs `work` while this node is the leader. If leadership is lost, `work` is cancelled at its
@@ -230,12 +231,8 @@ impl From<Led> for LeaderChange {
 }
 
 /// A subscription to leader changes, created by [`Leader::watch`].
-pub struct LeaderChanges {
-    shared: Shared,
-    receiver: broadcast::Receiver<LeaderUpdate>,
-    /// Sequence number of the last delivered change.
-    last_delivered: Option<u64>,
-}
+#[derive(Debug)]
+pub struct LeaderChanges(SourceStream<LeaderSource>);
 
 impl LeaderChanges {
     /// Returns the current leader on the first call, and then waits for each change. A subscriber
@@ -245,6 +242,23 @@ impl LeaderChanges {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<LeaderChange> {
+        self.0.recv().await
+    }
+}
+
+impl_stream!(LeaderChanges.0 => LeaderChange);
+
+struct LeaderSource {
+    shared: Shared,
+    receiver: broadcast::Receiver<LeaderUpdate>,
+    /// Sequence number of the last delivered change.
+    last_delivered: Option<u64>,
+}
+
+impl Source for LeaderSource {
+    type Item = LeaderChange;
+
+    async fn recv(&mut self) -> Option<LeaderChange> {
         loop {
             let present = || self.shared.replica.leader_updates.borrow().clone();
             let update = match self.last_delivered {
@@ -264,13 +278,5 @@ impl LeaderChanges {
                 return Some(update.leadership.into());
             }
         }
-    }
-}
-
-impl fmt::Debug for LeaderChanges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaderChanges")
-            .field("told", &self.last_delivered)
-            .finish_non_exhaustive()
     }
 }

@@ -23,6 +23,7 @@ use crate::node::Node;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::paused_clock::pace;
+use crate::util::stream::{Source, SourceStream, impl_stream};
 use crate::util::time::deadline_in;
 
 /// Delay between the attempts of a registration that waits for the boot.
@@ -319,10 +320,10 @@ impl StrongNames {
 
     /// Subscribes to registrations, metadata updates and removals of strong names, in commit order.
     pub fn subscribe(&self) -> StrongEvents {
-        StrongEvents {
+        StrongEvents(SourceStream::from(StrongSource {
             changes: Claims::new(self.shared.clone(), Kind::Name).changes(),
             stopped: self.shared.replica.stopped.subscribe(),
-        }
+        }))
     }
 
     /// Returns the last known holder of a name. Reads a local table without blocking.
@@ -409,11 +410,8 @@ pub enum StrongEvent {
 }
 
 /// A subscription to strong name changes, created by [`StrongNames::subscribe`].
-pub struct StrongEvents {
-    changes: ClaimChanges,
-    /// Why the local Raft replica stopped, if it has.
-    stopped: watch::Receiver<Option<Stopped>>,
-}
+#[derive(Debug)]
+pub struct StrongEvents(SourceStream<StrongSource>);
 
 impl StrongEvents {
     /// Receives the next event. Returns `None` once the node has left the cluster, its disk has
@@ -422,6 +420,22 @@ impl StrongEvents {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<StrongEvent> {
+        self.0.recv().await
+    }
+}
+
+impl_stream!(StrongEvents.0 => StrongEvent);
+
+struct StrongSource {
+    changes: ClaimChanges,
+    /// Why the local Raft replica stopped, if it has.
+    stopped: watch::Receiver<Option<Stopped>>,
+}
+
+impl Source for StrongSource {
+    type Item = StrongEvent;
+
+    async fn recv(&mut self) -> Option<StrongEvent> {
         loop {
             let change = tokio::select! {
                 biased;
@@ -444,12 +458,6 @@ impl StrongEvents {
                 Changed::Freed => StrongEvent::Unregistered { name, registration },
             });
         }
-    }
-}
-
-impl fmt::Debug for StrongEvents {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StrongEvents").finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,9 @@
 //! The channel that carries a watch's key changes from the driver to a handle.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -69,8 +71,12 @@ impl Receiver {
     /// # Cancel safety
     /// This method is cancel safe.
     pub(in crate::cluster) async fn recv(&mut self) -> Option<KvChange> {
-        let change = self.changes.recv().await?;
-        Some(self.counted(change))
+        poll_fn(|cx| self.poll_recv(cx)).await
+    }
+
+    pub(in crate::cluster) fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Option<KvChange>> {
+        let change = ready!(self.changes.poll_recv(cx));
+        Poll::Ready(change.map(|change| self.counted(change)))
     }
 
     /// Returns the next queued change without waiting.

@@ -1,8 +1,11 @@
 //! Cluster events.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use crate::util::stream::{SourceStream, impl_stream};
 use crate::util::time::std_duration;
 use tiebeam_core::leadership::group::Condition;
 use tiebeam_core::{Contest, Member, NodeName, Notice};
@@ -109,10 +112,9 @@ impl ClusterEvent {
 }
 
 /// A subscription to cluster events, created by
-/// [`ClusterHandle::subscribe`](crate::ClusterHandle::subscribe). For a `Stream`, wrap
-/// [`ClusterEvents::recv`] in `futures::stream::unfold`.
+/// [`ClusterHandle::subscribe`](crate::ClusterHandle::subscribe).
 #[derive(Debug)]
-pub struct ClusterEvents(pub(in crate::cluster) broadcast::Receiver<ClusterEvent>);
+pub struct ClusterEvents(pub(in crate::cluster) SourceStream<broadcast::Receiver<ClusterEvent>>);
 
 impl ClusterEvents {
     /// Receives the next event, or `None` once the local cluster server has exited.
@@ -120,10 +122,13 @@ impl ClusterEvents {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<ClusterEvent> {
-        match self.0.recv().await {
-            Ok(event) => Some(event),
-            Err(broadcast::error::RecvError::Lagged(count)) => Some(ClusterEvent::Missed(count)),
-            Err(broadcast::error::RecvError::Closed) => None,
-        }
+        poll_fn(|cx| self.poll_recv(cx)).await
+    }
+
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Option<ClusterEvent>> {
+        let event = ready!(self.0.poll_recv(cx));
+        Poll::Ready(event.map(|event| event.unwrap_or_else(ClusterEvent::Missed)))
     }
 }
+
+impl_stream!(ClusterEvents => ClusterEvent);

@@ -329,7 +329,7 @@ impl ClusterHandle {
     /// Subscribes to cluster events, such as membership changes. To avoid missing a change, call
     /// [`ClusterHandle::members`] after subscribing.
     pub fn subscribe(&self) -> ClusterEvents {
-        ClusterEvents(self.events.subscribe())
+        ClusterEvents(self.events.subscribe().into())
     }
 
     /// Replaces this node's metadata, up to [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES)

@@ -1,6 +1,8 @@
 //! Name and group events.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use tiebeam_core::NodeName;
 use tiebeam_core::registry::{Change, Departure, Entry, Gone as RemovalReason, Key, Loss, What};
@@ -9,6 +11,7 @@ use tokio::sync::broadcast;
 
 use crate::cluster::codec::{Atoms, pid_of};
 use crate::term::name::Name;
+use crate::util::stream::{SourceStream, impl_stream};
 
 /// Maximum number of events buffered for a slow subscriber: enough for several driver steps while a
 /// node with many names joins. Beyond that, it gets a count of missed events.
@@ -198,7 +201,7 @@ impl KeyedEvent {
 /// [`Groups::subscribe`](crate::Groups::subscribe).
 #[derive(Debug)]
 pub struct RegistryEvents {
-    receiver: broadcast::Receiver<KeyedEvent>,
+    receiver: SourceStream<broadcast::Receiver<KeyedEvent>>,
     scope: Arc<str>,
     kind: What,
     filter: Filter,
@@ -229,7 +232,7 @@ impl RegistryEvents {
         kind: What,
     ) -> Self {
         Self {
-            receiver,
+            receiver: receiver.into(),
             scope,
             kind,
             filter: Filter::All,
@@ -252,13 +255,14 @@ impl RegistryEvents {
         Self { filter, ..self }
     }
 
-    /// Discards the next queued event, from any scope. Returns whether there was one.
+    /// Discards the next queued event, from any scope. Returns whether it did.
     pub(in crate::cluster) fn skip(&mut self) -> bool {
         use broadcast::error::TryRecvError;
-        match self.receiver.try_recv() {
-            Ok(_) | Err(TryRecvError::Lagged(_)) => true,
-            Err(TryRecvError::Empty | TryRecvError::Closed) => false,
-        }
+        let event = self
+            .receiver
+            .idle_source()
+            .map(broadcast::Receiver::try_recv);
+        matches!(event, Some(Ok(_) | Err(TryRecvError::Lagged(_))))
     }
 
     /// Receives the next event, or `None` once the local cluster server has exited.
@@ -266,23 +270,24 @@ impl RegistryEvents {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<RegistryEvent> {
-        loop {
-            match self.receiver.recv().await {
-                Ok(KeyedEvent { key, event }) => {
-                    let is_relevant = key.is_none_or(|key| {
-                        key.what() == self.kind
-                            && key.scope() == &*self.scope
-                            && self.filter.accepts(&key)
-                    });
-                    if is_relevant {
-                        return Some(event);
-                    }
-                }
-                Err(broadcast::error::RecvError::Lagged(count)) => {
-                    return Some(RegistryEvent::Missed(count));
-                }
-                Err(broadcast::error::RecvError::Closed) => return None,
+        poll_fn(|cx| self.poll_recv(cx)).await
+    }
+
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Option<RegistryEvent>> {
+        while let Some(received) = ready!(self.receiver.poll_recv(cx)) {
+            let KeyedEvent { key, event } = match received {
+                Ok(event) => event,
+                Err(count) => return Poll::Ready(Some(RegistryEvent::Missed(count))),
+            };
+            let is_relevant = key.is_none_or(|key| {
+                key.what() == self.kind && key.scope() == &*self.scope && self.filter.accepts(&key)
+            });
+            if is_relevant {
+                return Poll::Ready(Some(event));
             }
         }
+        Poll::Ready(None)
     }
 }
+
+impl_stream!(RegistryEvents => RegistryEvent);

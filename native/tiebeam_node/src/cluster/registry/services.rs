@@ -14,6 +14,7 @@ use crate::cluster::registry::groups::Groups;
 use crate::cluster::registry::{Registration, RegistryError, Shared, status, tags};
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::stream::{Source, SourceStream, impl_stream};
 
 /// The default scope of services.
 const SERVICES_SCOPE: &str = "services";
@@ -131,7 +132,7 @@ impl Services {
     pub fn watch(&self, filter: ServiceFilter) -> ServiceChanges {
         let mut members = self.shared.members.clone();
         members.mark_changed();
-        ServiceChanges {
+        ServiceChanges(SourceStream::from(ServiceSource {
             // Subscribe before the first read to avoid missing a change.
             rows: self.groups().subscribe(),
             members,
@@ -140,7 +141,7 @@ impl Services {
             filter,
             known: HashMap::new(),
             changes: VecDeque::new(),
-        }
+        }))
     }
 }
 
@@ -343,7 +344,23 @@ pub enum ServiceChange {
 
 /// A subscription to service changes, created by [`Services::watch`].
 #[derive(Debug)]
-pub struct ServiceChanges {
+pub struct ServiceChanges(SourceStream<ServiceSource>);
+
+impl ServiceChanges {
+    /// Receives the next change, or `None` once the local cluster server has exited. A service that
+    /// appears and disappears between two table reads may not be reported. Applying all changes
+    /// yields the result of [`Services::list`] at the last read.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn recv(&mut self) -> Option<ServiceChange> {
+        self.0.recv().await
+    }
+}
+
+impl_stream!(ServiceChanges.0 => ServiceChange);
+
+struct ServiceSource {
     services: Services,
     filter: ServiceFilter,
     rows: RegistryEvents,
@@ -356,14 +373,10 @@ pub struct ServiceChanges {
     changes: VecDeque<ServiceChange>,
 }
 
-impl ServiceChanges {
-    /// Receives the next change, or `None` once the local cluster server has exited. A service that
-    /// appears and disappears between two table reads may not be reported. Applying all changes
-    /// yields the result of [`Services::list`] at the last read.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn recv(&mut self) -> Option<ServiceChange> {
+impl Source for ServiceSource {
+    type Item = ServiceChange;
+
+    async fn recv(&mut self) -> Option<ServiceChange> {
         loop {
             if let Some(change) = self.changes.pop_front() {
                 return Some(change);
@@ -384,7 +397,9 @@ impl ServiceChanges {
             self.refresh(row);
         }
     }
+}
 
+impl ServiceSource {
     /// Diffs the table against the services already reported.
     fn refresh(&mut self, row: bool) {
         let members = Arc::clone(&self.members.borrow_and_update());
