@@ -1,6 +1,16 @@
 //! Processes and servers, their messages, and the supervisors that restart them.
+//!
+//! Start with a [`GenServer`] under a [`Supervisor`]. The other types are for special cases:
+//!
+//! | type | use it for |
+//! |---|---|
+//! | [`ActorRef`] | a typed handle to a server, which finds it again by its name after a restart |
+//! | [`WorkerPool`] | several copies of a server on this node, to handle calls concurrently |
+//! | [`Process`] | your own receive loop, such as a `select!` over a mailbox and a socket |
+//! | [`ThreadProcess`] | a blocking receive loop on your own thread, for state that is not `Send` |
 
 pub(crate) mod actor_ref;
+mod result_ext;
 pub(crate) mod supervisor;
 mod worker_pool;
 
@@ -11,6 +21,7 @@ pub use crate::node::process::{
     TimedOut, Timer,
 };
 pub use actor_ref::{ActorRef, BatchReport};
+pub use result_ext::ResultExt;
 pub use supervisor::{
     ChildCounts, ChildError, ChildId, ChildInfo, ChildKind, ChildSpec, ChildStatus, Restart,
     Shutdown, Strategy, Supervisor, SupervisorRef,

@@ -21,6 +21,7 @@ use crate::node::process::{DEFAULT_CONCURRENCY, Process, ReplyTo, Signal, bad_re
 use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
 use crate::term::typed;
+use crate::util::causes::with_causes;
 use crate::util::panic::{caught, log_panic};
 pub(crate) use sys::{system, system_request};
 
@@ -185,15 +186,13 @@ pub trait GenServer: Send + 'static {
 
 /// Logs the error of a callback with its causes, and returns it as an exit reason.
 fn error_reason(error: CallbackError) -> Term {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |cause| Error::source(*cause)) {
-        let cause = cause.to_string();
-        // Many errors already display their cause.
-        if !text.ends_with(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
+    let text = with_causes(&*error);
     error!("a server failed: {text}");
+    exit_reason(text)
+}
+
+/// The exit reason of a process whose callback failed with this text.
+pub(crate) fn exit_reason(text: String) -> Term {
     Term::tuple([Term::atom("error"), Term::from(text)])
 }
 
