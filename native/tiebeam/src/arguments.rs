@@ -3,21 +3,20 @@
 #[cfg(feature = "networking")]
 mod discover;
 mod environment;
-mod list;
 mod network;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use tiebeam_node::{ClusterConfig, Cookie, EpmdMode};
+use tiebeam_node::Cookie;
 
 use crate::failure::Failure;
 use crate::log;
-pub(crate) use list::Names;
 pub(crate) use network::NetworkArguments;
 
 #[derive(Debug, Parser)]
@@ -132,90 +131,95 @@ pub(crate) struct NodeArguments {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) cookie: CookieArguments,
+    // Also collects the values of all options below, for `tiebeam_node` to interpret.
     #[command(flatten)]
     pub(crate) network: NetworkArguments,
     /// Port to listen on. Defaults to --common-port, or else a free port.
     #[arg(long)]
-    pub(crate) port: Option<u16>,
+    port: Option<u16>,
     /// Address to listen on; `::` means all IPv6 and IPv4 interfaces. The default depends on the
     /// host in --name: the host itself for a loopback address, `::` for an IPv6 address, and
     /// otherwise all IPv4 interfaces.
     #[arg(long, value_name = "IP")]
-    pub(crate) listen: Option<IpAddr>,
+    listen: Option<IpAddr>,
     /// Seed nodes to join the cluster through and stay connected to. The node's own name is
     /// skipped, so all hosts can share one list.
     #[arg(long, value_name = "NAME@HOST,...")]
-    pub(crate) join: Vec<Names>,
+    join: Vec<String>,
     #[cfg(feature = "networking")]
     #[arg(long, value_name = "SPEC,...", help = "Discover nodes and connect to them; see --help for the syntax", long_help = discover::HELP)]
     pub(crate) discover: Vec<discover::Specs>,
     /// Run as a hidden node: not listed in nodes(), and not part of the mesh.
     #[arg(long)]
-    pub(crate) hidden: bool,
+    hidden: bool,
     /// Cluster ID (default: default). Nodes with different IDs reject each other.
     #[arg(long, value_name = "ID")]
-    pub(crate) cluster_id: Option<String>,
+    cluster_id: Option<String>,
     /// An alias of --cluster-id.
     // An argument of its own, so that it keeps its variable.
     #[arg(long, value_name = "ID")]
-    pub(crate) cluster: Option<String>,
+    cluster: Option<String>,
     /// Voters of the Raft group, which provides the leader, keys, locks and strong names. Must be
     /// the same on all members, including learners. Without --voters or --expect, the node does not
     /// join the Raft group.
     #[arg(long, value_name = "NAME@HOST,...")]
-    pub(crate) voters: Vec<Names>,
+    voters: Vec<String>,
     /// Alternative to --voters: the first N nodes to connect become voters, and other nodes replace
     /// voters that leave or fail. With a range such as 1..3, the Raft group bootstraps at its lower
     /// end, and grows to its upper end as nodes join.
     #[arg(long, value_name = "N|MIN..MAX", conflicts_with = "voters")]
-    pub(crate) expect: Option<String>,
+    expect: Option<String>,
     /// With --expect: this node's failure domain. Voters are spread over the zones.
     #[arg(long, value_name = "NAME")]
-    pub(crate) zone: Option<String>,
+    zone: Option<String>,
     /// With --expect: never become a voter.
     #[arg(long, conflicts_with = "voters")]
-    pub(crate) no_vote: bool,
+    no_vote: bool,
     /// Maximum wait for discovery, discovered nodes and --join nodes before bootstrapping a Raft
     /// group. A limit risks a second group.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) bootstrap_timeout: Option<u32>,
+    bootstrap_timeout: Option<u32>,
     /// For a discovery that lists only ready nodes: report ready after finding no peer for 10
     /// seconds. An empty or stale listing can then cause a second Raft group.
     #[arg(long)]
-    pub(crate) ready_when_alone: bool,
+    ready_when_alone: bool,
     /// With --expect: how long a voter must be down before it is replaced (default: 60).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) replace_after: Option<u32>,
+    replace_after: Option<u32>,
+    /// How long this node's locks, singletons and strong names outlive its crash (default: 3, or 15
+    /// with --profile wan).
+    #[arg(long, value_name = "SECONDS")]
+    session_ttl: Option<String>,
     /// Directory for this node's Raft state; must not be shared. By default the state is kept in
     /// memory, and the node is a new Raft member after each restart.
     #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.
-    #[arg(long, conflicts_with_all = ["cluster_id", "cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "ready_when_alone", "replace_after", "data_dir"])]
-    pub(crate) no_cluster: bool,
+    #[arg(long, conflicts_with_all = ["cluster_id", "cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "ready_when_alone", "replace_after", "session_ttl", "data_dir"])]
+    no_cluster: bool,
     /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]
-    pub(crate) profile: Profile,
+    profile: Profile,
     /// Whether to declare a hung member dead and disconnect it immediately. If off, it stays
     /// suspect until the net tick timeout closes its connection. On by default with --profile fast.
     #[arg(long, value_enum)]
-    pub(crate) evict: Option<Switch>,
+    evict: Option<Switch>,
     /// Metadata to advertise to other members, up to 512 bytes.
     #[arg(long, value_name = "TEXT")]
-    pub(crate) metadata: Option<String>,
+    metadata: Option<String>,
     /// Capabilities to announce, as with `Tiebeam.Capabilities`.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
-    pub(crate) capability: Vec<String>,
+    capability: Vec<String>,
     /// Serve a status page, /status (JSON), /metrics (Prometheus) and the checks over HTTP,
     /// without authentication. Port 0 picks a free port.
     #[cfg(feature = "networking")]
     #[arg(long, value_name = "IP:PORT")]
-    pub(crate) http: Option<std::net::SocketAddr>,
+    http: Option<std::net::SocketAddr>,
     /// Additional host names allowed for the status page. IP addresses, unqualified names and the
     /// host in --name are always allowed.
     #[cfg(feature = "networking")]
     #[arg(long, value_name = "NAME,...")]
-    pub(crate) http_host: Vec<Names>,
+    http_host: Vec<String>,
     /// Print a JSON object instead of `ready ...`.
     #[arg(long)]
     pub(crate) json: bool,
@@ -224,22 +228,22 @@ pub(crate) struct NodeArguments {
     pub(crate) fixture: bool,
     /// Whether to form a full mesh and share global names, like OTP's connect_all.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
-    pub(crate) connect_all: bool,
+    connect_all: bool,
     /// Whether a node that some peers cannot reach is disconnected from all of them, like OTP's
     /// prevent_overlapping_partitions. Must be the same on all nodes.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
-    pub(crate) prevent_overlapping_partitions: bool,
+    prevent_overlapping_partitions: bool,
     /// After losing the cluster, try to reconnect to it, not only to the --join nodes.
     #[arg(long)]
-    pub(crate) rejoin: bool,
+    rejoin: bool,
     /// How to resolve node names (default: auto, or none with --common-port). ERL_EPMD_PORT sets
     /// the epmd port (default: 4369).
     #[arg(long, value_enum)]
-    pub(crate) epmd: Option<Epmd>,
+    epmd: Option<Epmd>,
     /// Require a client certificate on incoming connections, like OTP's {verify, verify_peer} and
     /// {fail_if_no_peer_cert, true}. By default, only the cookie authenticates them.
     #[arg(long, requires = "tls_cert")]
-    pub(crate) tls_require_client_cert: bool,
+    tls_require_client_cert: bool,
 }
 
 #[derive(Debug, Args)]
@@ -553,7 +557,7 @@ impl CookieArguments {
     }
 }
 
-/// See [`EpmdMode`].
+/// See [`tiebeam_node::EpmdMode`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Epmd {
     /// Use this host's epmd, or serve epmd if none is running.
@@ -566,18 +570,7 @@ pub(crate) enum Epmd {
     None,
 }
 
-impl From<Epmd> for EpmdMode {
-    fn from(epmd: Epmd) -> Self {
-        match epmd {
-            Epmd::Auto => Self::Auto,
-            Epmd::Client => Self::Client,
-            Epmd::Serve => Self::Serve,
-            Epmd::None => Self::None,
-        }
-    }
-}
-
-/// The timing profiles of [`ClusterConfig`].
+/// The timing profiles of [`tiebeam_node::ClusterConfig`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Profile {
     /// Local network: detects a hung node in about 10 seconds.
@@ -586,16 +579,6 @@ pub(crate) enum Profile {
     Fast,
     /// Wide-area network: detects a hung node in about a minute.
     Wan,
-}
-
-impl From<Profile> for ClusterConfig {
-    fn from(profile: Profile) -> Self {
-        match profile {
-            Profile::Lan => Self::lan(),
-            Profile::Fast => Self::fast(),
-            Profile::Wan => Self::wan(),
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

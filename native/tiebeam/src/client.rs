@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_node::wire::handshake::NodeName;
-use tiebeam_node::{
-    CallError, Config, ConnectError, Cookie, EpmdMode, HandshakeFailure, Node, StartError,
-};
+use tiebeam_node::{CallError, ConnectError, Cookie, EpmdMode, HandshakeFailure, Node, StartError};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -97,10 +95,11 @@ impl Client {
         // handshake under the same name concurrently, the node drops the first unless its own name
         // is greater. The leading hyphen sorts before almost any other character.
         let name = format!("-tiebeam-{number}@{}", host.host());
-        let config = Config::new(name, cookie.clone())
+        let config = network.values.settings(&name, cookie)?.node;
+        let mut config = config
             .hidden(true)
-            .listen(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let mut config = network.apply_to(config);
+            .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+            .port(0);
         config.epmd = EpmdMode::LookUpOnly;
         config.gives_way_at = Some(host.to_string());
         let node = Node::start(config).await.map_err(not_started)?;

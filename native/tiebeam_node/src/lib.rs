@@ -1,28 +1,45 @@
-//! Runs a Rust node in an Erlang cluster.
+//! Runs a Rust node in a cluster of Erlang and Elixir nodes.
+//!
+//! # Where to start
+//!
+//! | to | use | guide |
+//! |---|---|---|
+//! | call Rust from an Elixir application, which builds and supervises it | [`service`](mod@service) | [Rust services](guide::services) |
+//! | make your own Rust application a cluster member | [`Application`](application::Application) | [A Rust application](guide::rust_application) |
+//! | use names, locks, keys, singletons, pools and rings | [`ClusterHandle`] | [Concepts](guide::concepts) |
+//! | call Elixir, and serve its calls | [`Node`], [`GenServer`] | [Messages](guide::messages) |
+//!
+//! This program joins the cluster that its `TIEBEAM_*` variables describe, and serves calls until
+//! it is stopped:
 //!
 //! ```no_run
-//! # async fn start() -> Result<(), Box<dyn std::error::Error>> {
 //! use tiebeam_node::prelude::*;
 //!
-//! let node = Node::start(Config::new("rust@127.0.0.1", Cookie::from_home()?)).await?;
-//! node.connect("app@127.0.0.1").await?; // now in the peer's Node.list()
+//! struct Pricing;
 //!
-//! let mut pricing = node.spawn("pricing")?; // a process with a registered name
-//! while let Some(signal) = pricing.recv().await {
-//!     // {:ok, 60} = GenServer.call({:pricing, :"rust@127.0.0.1"}, 20)
-//!     if let Signal::Call(call) = signal {
-//!         let price = call.decode().map(|quantity: i64| quantity * 3);
-//!         // Replies {:error, text} if the request is not an integer.
-//!         call.reply(&price.map_err(|error| error.to_string()))?;
+//! impl GenServer for Pricing {
+//!     type Call = i64;
+//!     type Cast = ();
+//!     type Reply = i64;
+//!
+//!     // 60 = GenServer.call({:pricing, :"rust@127.0.0.1"}, 20)
+//!     async fn handle_call(&mut self, quantity: i64, _: &ReplyTo, _: &Process) -> Answer<i64> {
+//!         Answer::Reply(quantity * 3)
 //!     }
 //! }
-//! # Ok(())
-//! # }
+//!
+//! // TIEBEAM_NAME=rust@127.0.0.1 TIEBEAM_COOKIE=secret TIEBEAM_JOIN=app@127.0.0.1 cargo run
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let app = Application::from_env().await?;
+//!     app.node().start_server("pricing", Pricing).await?;
+//!     shutdown_signal()?.await;
+//!     app.shutdown().await;
+//!     Ok(())
+//! }
 //! ```
 //!
-//! Start with [`Node`]: every feature is available through its methods, or the handles that they
-//! return. The [`guide`] covers getting started, the guarantees of each call, and cluster
-//! operations.
+//! The [`guide`] is the whole manual, for both languages.
 //!
 //! Each topic has a module, such as [`actor`] or [`leadership`]. Their items are also re-exported
 //! at the crate root: `tiebeam_node::Supervisor`.
@@ -57,6 +74,7 @@
 #![deny(unsafe_code)]
 
 pub mod actor;
+pub mod application;
 mod cluster;
 pub mod discovery;
 pub mod epmd;
@@ -95,6 +113,8 @@ pub mod prelude {
         Config, Cookie, Flow, GenServer, Node, Pid, Process, ReplyTo, Signal, Supervisor, Term,
         from_term, to_term,
     };
+    #[doc(no_inline)]
+    pub use crate::{Application, ResultExt as _, shutdown_signal};
 }
 
 #[doc(hidden)]
@@ -115,10 +135,11 @@ pub use self::{
     actor::{
         ActorRef, Answer, Balance, BatchReport, Call, CallError, CallbackError, ChildCounts,
         ChildError, ChildId, ChildInfo, ChildKind, ChildSpec, ChildStatus, Destination, Flow,
-        GenServer, PoolError, PoolSettings, Process, ReceiveError, ReplyTo, Restart, SendError,
-        Sender, Shutdown, Signal, SpawnError, Strategy, Supervisor, SupervisorRef, Target,
-        ThreadProcess, TimedOut, Timer, WorkerPool,
+        GenServer, PoolError, PoolSettings, Process, ReceiveError, ReplyTo, Restart, ResultExt,
+        SendError, Sender, Shutdown, Signal, SpawnError, Strategy, Supervisor, SupervisorRef,
+        Target, ThreadProcess, TimedOut, Timer, WorkerPool,
     },
+    application::{Application, ApplicationError, ShutdownSignal, shutdown_signal},
     delivery::{Delivery, Handled, Inbox, Outbox, OutboxError, Receipt},
     leadership::{
         BackupError, Consistency, Expected, GroupCondition, ImportError, Kv, KvChange, KvChanges,

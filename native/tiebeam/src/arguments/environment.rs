@@ -83,7 +83,7 @@ fn from_variable(mut arg: Arg) -> Arg {
     arg.env(OsString::from(name)).hide_env_values(true)
 }
 
-fn variable(long: &str) -> String {
+pub(super) fn variable(long: &str) -> String {
     match long {
         // Kubernetes sets TIEBEAM_PORT to a URL if a service is named tiebeam.
         "port" => "TIEBEAM_LISTEN_PORT".to_owned(),

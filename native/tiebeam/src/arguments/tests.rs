@@ -186,10 +186,25 @@ fn list_options_accept_commas_and_whitespace() {
     let parse = |long: &str, value: &str| {
         let option = format!("--{long}={value}");
         let parsed = Arguments::try_parse_from(["tiebeam", "node", "--name=n@h", &option]);
-        format!("{:?}", parsed.unwrap())
+        let Command::Node(arguments) = parsed.unwrap().command else {
+            panic!("not the node command");
+        };
+        let values = arguments.network.values;
+        let settings = values.settings("n@h", &Cookie::new("secret")).unwrap();
+        let addresses = std::collections::BTreeMap::from_iter(settings.node.addresses);
+        let voters = settings.cluster.unwrap().voters;
+        let lists = (
+            settings.join,
+            voters,
+            addresses,
+            settings.http_hosts,
+            arguments.discover,
+        );
+        format!("{lists:?}")
     };
     for (long, items) in lists {
         let expected = parse(long, &items.join(","));
+        assert_ne!(expected, parse(long, items[0]));
         assert!(!expected.contains(&items.join(",")), "{expected}");
         for separator in [",", ", ", " ", "\n", ",\r\n\t"] {
             assert_eq!(parse(long, &(items.join(separator) + separator)), expected);

@@ -34,7 +34,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
-    let shutdown = super::node::shutdown_signal()?;
+    let shutdown = tiebeam_node::shutdown_signal()?;
     // The future owns the nodes, so dropping it always stops them.
     tokio::select! {
         result = timeout(DEADLINE, run_steps(arguments.package)) => match result {

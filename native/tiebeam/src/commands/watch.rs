@@ -14,7 +14,6 @@ use tokio::time::{Instant, interval};
 use crate::arguments::{MemberArguments, WatchArguments, seconds};
 use crate::client::{self, Client};
 use crate::commands::leader;
-use crate::commands::node::shutdown_signal;
 use crate::failure::Failure;
 use crate::member::{self, Member, PROCESS};
 
@@ -26,7 +25,7 @@ use page::Page;
 const REFRESH: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(arguments: WatchArguments) -> Result<(), Failure> {
-    let shutdown = shutdown_signal()?;
+    let shutdown = tiebeam_node::shutdown_signal()?;
     let MemberArguments {
         node,
         cookie,

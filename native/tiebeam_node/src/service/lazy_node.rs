@@ -7,10 +7,11 @@ use tokio::runtime::Handle;
 
 use super::channel::Channel;
 use super::environment::Settings;
-use super::lifecycle::{InitError, with_causes};
+use super::lifecycle::InitError;
 use crate::node::Node;
 use crate::setup::Config;
 use crate::term::Atom;
+use crate::util::causes::with_causes;
 use crate::util::sync::Mutex;
 
 type Hook = Box<dyn FnOnce(&Node) + Send>;
@@ -28,7 +29,7 @@ impl LazyNode {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
             parent: settings.parent.clone(),
-            config: settings.node.clone(),
+            config: settings.application.clone().map(|settings| settings.node),
             runtime: Handle::current(),
             node: OnceLock::new(),
             starting: Mutex::default(),

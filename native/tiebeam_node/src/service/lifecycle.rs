@@ -18,11 +18,14 @@ use super::invocation::{Failure, catch_panic};
 use super::lazy_node::LazyNode;
 use super::local::{self, Stop};
 use super::{Interface, log, parent, remote, rpc};
+use crate::application::shutdown::leave_and_stop;
+use crate::application::shutdown_signal;
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::membership::metrics::ServiceHandles;
 use crate::cluster::registry::ServiceOptions;
 use crate::node::Node;
 use crate::term::{Pid, Term};
+use crate::util::causes::with_causes;
 
 /// A service initialization error. `?` converts other errors into it.
 pub type InitError = Box<dyn Error + Send + Sync>;
@@ -89,11 +92,13 @@ async fn serve<S: Interface>(
     init: impl AsyncFnOnce(Context) -> Result<S, InitError>,
 ) -> Result<ExitCode, InitError> {
     let stop = watch::Sender::new(None);
-    // A supervised service catches SIGTERM and ignores it: systemd sends it to the whole unit,
-    // while the application still needs the service.
-    let signal = shutdown_signal(Channel::get().is_none())?;
-    if Channel::get().is_none() {
-        let stop = stop.clone();
+    if Channel::get().is_some() {
+        // A supervised service catches SIGTERM and ignores it: systemd sends it to the whole unit,
+        // while the application still needs the service. Ctrl-C is meant for the BEAM's shell.
+        #[cfg(unix)]
+        let _ = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    } else {
+        let (signal, stop) = (shutdown_signal()?, stop.clone());
         tokio::spawn(async move {
             signal.await;
             stop.send_replace(Some(Stop::Shutdown));
@@ -109,8 +114,6 @@ async fn serve<S: Interface>(
         cluster,
         init_arg: Arc::clone(&settings.init_arg),
     };
-    #[cfg(feature = "http")]
-    serve_http(&context, &settings).await?;
     let service = tokio::select! {
         service = catch_panic(async { Ok(init(context.clone()).await) }) => Some(service),
         _ = requested(&stop) => None,
@@ -125,49 +128,25 @@ async fn serve<S: Interface>(
     if let Some(channel) = Channel::get() {
         channel.flush();
     }
-    if let Some(cluster) = &context.cluster {
-        cluster.leave().await;
-    }
     if let Some(node) = context.node.get() {
-        node.stop().await;
+        leave_and_stop(node, context.cluster.as_ref()).await;
     }
     // The runtime would wait for blocking methods forever.
     Ok(code?.unwrap_or_else(|| std::process::exit(1)))
 }
 
-/// Serves the HTTP endpoints, if configured, until the process exits.
-#[cfg(feature = "http")]
-async fn serve_http(context: &Context, settings: &Settings) -> Result<(), InitError> {
-    use crate::http::{Endpoints, Server};
-
-    let Some(address) = settings.http else {
-        return Ok(());
-    };
-    let server = Server::bind(address)
-        .await?
-        .allow_hosts(&settings.http_hosts);
-    info!("serving http://{}/", server.address());
-    let endpoints = match &context.cluster {
-        Some(cluster) => Endpoints::new(cluster),
-        None => Endpoints::for_node(context.node.get_or_start()?),
-    };
-    context.node.get_or_start()?.set_starting(true);
-    tokio::spawn(server.serve(endpoints));
-    Ok(())
-}
-
-/// Connects the node to its peers, and joins the cluster.
+/// Joins the cluster, and serves the HTTP endpoints until the process exits.
 async fn join(node: &Node, settings: &Settings) -> Result<Option<ClusterHandle>, InitError> {
+    let application = settings.application.as_ref().map_err(String::as_str)?;
     node.set_starting(true);
-    // The cluster waits for running discovery before it bootstraps a Raft group.
-    #[cfg(feature = "discovery")]
-    for spec in &settings.discover {
-        spec.clone().start(node);
+    let cluster = application.connect(node).await?;
+    #[cfg(feature = "http")]
+    if let Some(server) = application.bind_http().await? {
+        use crate::http::Endpoints;
+
+        let endpoints = cluster.as_ref().map(Endpoints::new);
+        tokio::spawn(server.serve(endpoints.unwrap_or_else(|| Endpoints::for_node(node))));
     }
-    let cluster = match &settings.cluster {
-        Some(config) => Some(node.cluster(config.clone()).await?),
-        None => None,
-    };
     if let (Some(cluster), Some(parent)) = (&cluster, &settings.parent) {
         let joined = cluster.wait_for(|all| {
             all.iter()
@@ -176,7 +155,6 @@ async fn join(node: &Node, settings: &Settings) -> Result<Option<ClusterHandle>,
         let joined = timeout(JOIN_TIMEOUT, joined).await;
         joined.map_err(|_| format!("timed out joining the cluster of {parent}"))?;
     }
-    node.keep_connected(&settings.join);
     Ok(cluster)
 }
 
@@ -201,9 +179,8 @@ async fn accept_calls<S: Interface>(
         let options = options.tags(settings.tags.iter().map(String::as_str));
         cluster.services().register(name, &pid, options).await?;
         registered = Some(pid);
-        if !settings.capabilities.is_empty() {
-            let capabilities = settings.capabilities.clone();
-            announcement = Some(cluster.capabilities().announce(capabilities).await?);
+        if let Ok(application) = &settings.application {
+            announcement = application.announce(Some(cluster)).await?;
         }
     }
     if let Some(node) = context.node.get() {
@@ -331,42 +308,4 @@ async fn requested(stop: &watch::Sender<Option<Stop>>) -> Stop {
 
 fn report(channel: &Channel, tag: &'static str, value: Term) {
     channel.report(Kind::Control, &Term::tuple([Term::atom(tag), value]));
-}
-
-/// Catches SIGTERM from now on. SIGINT is left alone under a supervisor, where Ctrl-C is meant for
-/// the shell of the BEAM.
-#[cfg(unix)]
-fn shutdown_signal(on_interrupt: bool) -> std::io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(match on_interrupt {
-        true => SignalKind::interrupt(),
-        false => SignalKind::terminate(),
-    })?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
-}
-
-#[cfg(not(unix))]
-fn shutdown_signal(_: bool) -> std::io::Result<impl Future<Output = ()>> {
-    let mut interrupt = tokio::signal::windows::ctrl_c()?;
-    Ok(async move {
-        interrupt.recv().await;
-    })
-}
-
-pub(super) fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let mut message = error.to_string();
-    for cause in std::iter::successors(error.source(), |&error| error.source()) {
-        // Some errors repeat their cause in their own message.
-        let cause = cause.to_string();
-        if !message.contains(&cause) {
-            message = format!("{message}: {cause}");
-        }
-    }
-    message
 }

@@ -3,6 +3,7 @@
 
 mod actors;
 mod addressing;
+mod application;
 #[cfg(feature = "tls")]
 mod certificates;
 mod cluster;
@@ -29,6 +30,7 @@ mod ports;
 mod registry;
 #[path = "../skip/mod.rs"]
 mod skip;
+mod streams;
 mod testing;
 mod threads;
 #[cfg(feature = "tls")]

@@ -1,0 +1,94 @@
+//! Passes a command's options to `tiebeam_node` as variables, so that an option means the same as
+//! its variable does in an application or a service.
+
+use std::ffi::{OsStr, OsString};
+use std::fmt;
+
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use tiebeam_node::Cookie;
+use tiebeam_node::application::Settings;
+
+use super::environment::variable;
+use crate::failure::Failure;
+
+/// The unparsed values of the options that a command declares after this field. Each earlier field
+/// has taken its values out of the matches.
+pub(crate) struct Values(Vec<Value>);
+
+struct Value {
+    long: String,
+    text: OsString,
+    is_typed: bool,
+}
+
+impl Values {
+    /// Returns the settings of a node with this name and cookie, without its discovery.
+    pub(crate) fn settings(&self, name: &str, cookie: &Cookie) -> Result<Settings, Failure> {
+        // Parsing `--discover` again would read its secret file twice, which may be a pipe.
+        let values = self.0.iter().filter(|value| value.long != "discover");
+        let values = values.map(|value| (value.long.as_str(), value.text.as_os_str()));
+        let identity = [
+            ("name", OsStr::new(name)),
+            ("cookie", OsStr::new(cookie.as_str())),
+        ];
+        let variables = values
+            .chain(identity)
+            .map(|(long, text)| (variable(long), text));
+        Settings::from_variables(variables)
+            .map_err(|error| Failure::usage(self.with_option_names(&error.to_string())))
+    }
+
+    /// Replaces the variables in a message with the options that the user has typed instead.
+    fn with_option_names(&self, message: &str) -> String {
+        let rename = |word: &str| {
+            let name = word.trim_end_matches([':', ';', ',']);
+            match self
+                .0
+                .iter()
+                .find(|value| value.is_typed && variable(&value.long) == name)
+            {
+                Some(value) => word.replace(name, &format!("--{}", value.long)),
+                None => word.to_owned(),
+            }
+        };
+        message.split(' ').map(rename).collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl FromArgMatches for Values {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let value = |id: &clap::Id| {
+            let texts: Vec<_> = matches.get_raw(id.as_str())?.collect();
+            Some(Value {
+                long: id.as_str().replace('_', "-"),
+                text: texts.join(OsStr::new(",")),
+                is_typed: matches.value_source(id.as_str()) == Some(ValueSource::CommandLine),
+            })
+        };
+        Ok(Self(matches.ids().filter_map(value).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+/// Adds no option.
+impl Args for Values {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+/// Hides the values, which may include the cookie.
+impl fmt::Debug for Values {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Values(..)")
+    }
+}
