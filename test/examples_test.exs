@@ -154,7 +154,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
     @deadline 120_000
 
     @tag skip: name == "gossip" and Multicast.skip()
-    test "examples/#{name} matches its README", context do
+    test "examples/#{name} matches its README, and stops on SIGTERM", context do
       FailureLog.enter(context.module, context.test)
 
       # Examples share the node names in their READMEs, so each needs its own epmd.
@@ -166,6 +166,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
         "ERL_EPMD_PORT" => "#{port}",
         "LC_ALL" => "C.UTF-8",
         "MIX_ENV" => "test",
+        "PORT" => "#{Net.free_port()}",
         # The examples run concurrently and compile nothing. Mix would print its wait for the lock.
         "MIX_OS_CONCURRENCY_LOCK" => "0"
       }
@@ -173,12 +174,15 @@ for {name, text} <- ExamplesTest.Readme.all() do
       {shells, commands} = @text |> Readme.commands() |> Enum.split_with(&(hd(&1) == "iex"))
       {servers, [script]} = Enum.split(commands, -1)
 
-      for server <- servers do
-        process = start(server, env)
+      servers =
+        for server <- servers do
+          process = start(server, env)
 
-        assert {:ok, _} =
-                 OsProcess.await_line(process, ~r/ is up; press Ctrl-C to stop$/, @deadline)
-      end
+          assert {:ok, _} =
+                   OsProcess.await_line(process, ~r/ is up; press Ctrl-C to stop$/, @deadline)
+
+          {server, process}
+        end
 
       assert {0, printed} = script |> start(env) |> OsProcess.await_exit(@deadline)
       # Under load, `erl_child_setup` may print an error as the VM exits.
@@ -189,6 +193,13 @@ for {name, text} <- ExamplesTest.Readme.all() do
         transcript = @text |> Readme.block("iex") |> Readme.transcript()
         assert typed(shell, transcript, env) == Enum.map(transcript, &elem(&1, 1))
       end
+
+      # The scripts crash some of the nodes.
+      rust =
+        for {argv, process} <- servers, "cargo" in argv, OsProcess.alive?(process), do: process
+
+      Enum.each(rust, &OsProcess.signal(&1, :TERM))
+      for process <- rust, do: assert({0, _} = OsProcess.await_exit(process, @deadline))
     end
 
     # Whether anything is logged before the example exits depends on timing.

@@ -103,6 +103,8 @@ defmodule InstallationTest do
     assert {:ok, _} = OsProcess.await_line(program, ~r/^#{Regex.escape(first)}$/)
     assert run_application.() =~ Enum.map_join(transcript(), &(elem(&1, 1) <> "\n"))
     assert {:ok, _} = OsProcess.await_line(program, ~r/^#{Regex.escape(second)}$/)
+    OsProcess.signal(program, :TERM)
+    assert {0, _} = OsProcess.await_exit(program)
   end
 
   defp run(project, env) do
@@ -188,13 +190,14 @@ defmodule InstallationTest do
     for {"Cargo.toml", dependencies} <- files() do
       local = String.replace(dependencies, @checkout, File.cwd!())
       assert local != dependencies
-      # The other guides need the test kit, services, serde, anyhow and tracing.
-      features = ~s(features = ["service", "test-util"])
+      # The other guides need the test kit, services, serde, anyhow, tracing and erlang-term.
+      features = ~s(features = ["erlang-term", "service", "test-util"])
       local = String.replace(local, ~s(tiebeam_node" }), ~s(tiebeam_node", #{features} }))
 
       local =
         local <>
-          ~s(serde = { version = "1", features = ["derive"] }\nanyhow = "1"\ntracing = "0.1"\n)
+          ~s(serde = { version = "1", features = ["derive"] }\nanyhow = "1"\ntracing = "0.1"\n) <>
+          ~s(erlang-term = { version = "1", default-features = false }\n)
 
       # Match the workspace's profile to reuse its build artifacts.
       profile = """

@@ -4,15 +4,17 @@
 use std::net::Ipv4Addr;
 
 use tiebeam_node::Node;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::discovery::Gossip;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("gossip@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    let _cluster = node.cluster(ClusterConfig::lan()).await?;
+    let cluster = node.cluster(ClusterConfig::lan()).await?;
 
     // By default the OS picks the interface. Loopback keeps the example on this machine.
     let gossip = Gossip::new()
@@ -21,7 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     node.discover(gossip).detach();
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
-    node.stop().await;
+    stop.await;
+    cluster.shutdown().await;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tiebeam_node::Node;
 use tiebeam_node::actor::{Call, Process, Signal};
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::setup::{Config, Cookie};
 use tiebeam_node::term::Term;
 
@@ -12,6 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("hello@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
@@ -23,7 +25,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     node.run(node.spawn("echo")?, echo);
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
+    stop.await;
     node.stop().await;
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use tiebeam_node::Node;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::leadership::KvChange;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
@@ -14,6 +15,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let letter = std::env::args()
         .nth(1)
         .ok_or("missing argument: a, b or c")?;
+    let mut stop = shutdown_signal()?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
@@ -34,9 +36,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 None => break,
             },
             _ = crash.recv() => std::process::exit(1),
-            _ = tokio::signal::ctrl_c() => break,
+            _ = &mut stop => break,
         }
     }
-    node.stop().await;
+    cluster.shutdown().await;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use tiebeam_node::Node;
 use tiebeam_node::actor::Signal;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
 
@@ -13,10 +14,12 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
+    let mut stop = shutdown_signal()?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
-    let leader = node.cluster(settings).await?.leader();
+    let cluster = node.cluster(settings).await?;
+    let leader = cluster.leader();
 
     let mut importer = node.spawn("importer")?;
     println!("{} is up; press Ctrl-C to stop", node.name());
@@ -36,9 +39,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 Some(change) => println!("term {}: {:?}", change.term, change.leader),
                 None => break,
             },
-            _ = tokio::signal::ctrl_c() => break,
+            _ = &mut stop => break,
         }
     }
-    node.stop().await;
+    cluster.shutdown().await;
     Ok(())
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::Node;
-use tiebeam_node::actor::{Answer, GenServer, Process, ReplyTo};
+use tiebeam_node::actor::{Answer, GenServer, Process, ReplyTo, ResultExt};
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::leadership::LeadershipError;
 use tiebeam_node::membership::ClusterConfig;
-use tiebeam_node::otp::Exception;
 use tiebeam_node::setup::{Config, Cookie};
 use tiebeam_node::term::Term;
 
@@ -59,11 +59,13 @@ impl GenServer for Ledger {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("bank@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     // One voter is enough for an example. Three tolerate one failure, and five tolerate two.
     let settings = ClusterConfig::lan().voters(["bank@127.0.0.1"]);
-    let locks = node.cluster(settings).await?.locks();
+    let cluster = node.cluster(settings).await?;
+    let locks = cluster.locks();
     node.start_server("ledger", Ledger::default()).await?;
 
     // :rpc.call(:"bank@127.0.0.1", :till, :close, []) acquires the lock if it is free, writes, and
@@ -75,20 +77,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             let lock = match locks.try_acquire("till", None).await {
                 Ok(lock) => lock,
                 Err(LeadershipError::Held { .. }) => return Ok(Err(WriteError::Held)),
-                Err(error) => return Err(Exception::error(error.to_string())),
+                Err(error) => return Err(error).or_raise(),
             };
             let line = Request::Write(lock.token().0, "closed".to_owned());
-            let written = node.call("ledger", &line, TIMEOUT).await;
             let written: Result<usize, WriteError> =
-                written.map_err(|error| Exception::error(error.to_string()))?;
-            let released = lock.release().await;
-            released.map_err(|error| Exception::error(error.to_string()))?;
+                node.call("ledger", &line, TIMEOUT).await.or_raise()?;
+            lock.release().await.or_raise()?;
             Ok(written)
         }
     });
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
-    node.stop().await;
+    stop.await;
+    cluster.shutdown().await;
     Ok(())
 }

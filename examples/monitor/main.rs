@@ -4,18 +4,17 @@ use std::env;
 use std::net::Ipv4Addr;
 
 use tiebeam_node::Node;
+use tiebeam_node::actor::ResultExt;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::membership::{ClusterConfig, ClusterEvent};
-use tiebeam_node::otp::Exception;
 use tiebeam_node::setup::{Config, Cookie};
-use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let name = env::var("NODE_NAME").map_err(|_| "set NODE_NAME, such as a@127.0.0.1")?;
     let seeds = env::var("SEED_NODES").unwrap_or_default();
 
-    // Install the handler first, to catch a signal during startup.
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut stop = shutdown_signal()?;
     let config = Config::new(name, Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan().join([seeds])).await?;
@@ -27,8 +26,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let cluster = handle.clone();
         async move {
             let text: String = args.decode()?;
-            let result = cluster.set_metadata(text).await;
-            result.map_err(|error| Exception::error(error.to_string()))
+            cluster.set_metadata(text).await.or_raise()
         }
     });
 
@@ -41,11 +39,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 ClusterEvent::Down(member) => println!("down {}", member.node),
                 _ => {}
             },
-            _ = terminate.recv() => break,
-            _ = tokio::signal::ctrl_c() => break,
+            _ = &mut stop => break,
         }
     }
-    cluster.leave().await;
-    node.stop().await;
+    cluster.shutdown().await;
     Ok(())
 }

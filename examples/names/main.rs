@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tiebeam_node::Node;
 use tiebeam_node::actor::{ActorRef, Answer, GenServer, Process, ReplyTo};
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
 use tiebeam_node::term::Term;
@@ -51,6 +52,7 @@ impl GenServer for Pricing {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("names@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan()).await?;
@@ -61,7 +63,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .await?;
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
-    node.stop().await;
+    stop.await;
+    cluster.shutdown().await;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use tiebeam_node::Node;
 use tiebeam_node::actor::{Answer, GenServer, Process, ReplyTo};
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
 use tiebeam_node::term::Term;
@@ -48,14 +49,14 @@ impl GenServer for Resizer {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("b@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan()).await?;
-    let member = cluster.pool("resizers").start(|_token| Resizer)?;
+    let _member = cluster.pool("resizers").start(|_token| Resizer)?;
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
-    member.drain().await;
-    node.stop().await;
+    stop.await;
+    cluster.shutdown().await;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::Node;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::setup::{Config, Cookie};
 use tiebeam_node::term::{Term, from_term};
 
@@ -24,6 +25,7 @@ enum Order {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut stop = shutdown_signal()?;
     let config = Config::new("prices@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     node.keep_connected(["app@127.0.0.1"]);
@@ -43,7 +45,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let changed = tokio::select! {
             _ = ticks.tick() => indices.next().map(|index| &mut prices[index]),
             Some(order) = orders.recv() => sell(&mut prices, &order),
-            _ = tokio::signal::ctrl_c() => break,
+            _ = &mut stop => break,
         };
         if let Some(price) = changed {
             price.pence = (price.pence + rand::random_range(-4..=4)).max(100);

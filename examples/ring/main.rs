@@ -6,6 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use serde::Deserialize;
 use tiebeam_node::Node;
+use tiebeam_node::actor::ResultExt;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::leadership::{Kv, Token};
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::placement::{ReleaseReason, RingHandler};
@@ -48,8 +50,7 @@ impl RingHandler for Shop {
     type Reply = Vec<String>;
 
     async fn on_own(&self, partition: u32, _: Token) -> Result<(), Term> {
-        let stored = self.kv.get::<Carts>(key(partition)).await;
-        let stored = stored.map_err(|error| Term::from(error.to_string()))?;
+        let stored = self.kv.get::<Carts>(key(partition)).await.or_exit()?;
         let carts = stored.map(|stored| stored.value).unwrap_or_default();
         self.with(|partitions| partitions.insert(partition, carts));
         Ok(())
@@ -80,17 +81,17 @@ impl RingHandler for Shop {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("b@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
     let cluster = node.cluster(settings).await?;
     let partitions = Mutex::default();
     let kv = cluster.kv();
-    let member = cluster.ring("carts", 12).start(Shop { kv, partitions })?;
+    let _member = cluster.ring("carts", 12).start(Shop { kv, partitions })?;
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
-    member.drain().await;
-    node.stop().await;
+    stop.await;
+    cluster.shutdown().await;
     Ok(())
 }

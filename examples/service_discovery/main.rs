@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde::Deserialize;
 use tiebeam_node::Node;
 use tiebeam_node::actor::{Answer, ChildSpec, GenServer, Process, ReplyTo, Strategy, Supervisor};
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::registry::{ServiceFilter, ServiceOptions, Services};
 use tiebeam_node::setup::{Config, Cookie};
@@ -47,9 +48,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .ok_or("usage: service_discovery NAME [TAG...]")?;
     let tags = ServiceOptions::new().tags(arguments);
 
+    let stop = shutdown_signal()?;
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    let services = node.cluster(ClusterConfig::lan()).await?.services();
+    let cluster = node.cluster(ClusterConfig::lan()).await?;
+    let services = cluster.services();
 
     // The service is registered before the next child starts, and again after each restart.
     let directory = services.clone();
@@ -63,7 +66,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::select! {
         _ = crash.recv() => std::process::exit(1),
-        _ = tokio::signal::ctrl_c() => node.stop().await,
+        _ = stop => cluster.shutdown().await,
     }
     Ok(())
 }

@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tiebeam_node::Node;
-use tiebeam_node::actor::Signal;
+use tiebeam_node::actor::{ResultExt, Signal};
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::leadership::Token;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
@@ -15,6 +16,7 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
+    let stop = shutdown_signal()?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     // A failed node's claims expire after one second.
@@ -25,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let host = node.clone();
     let db = cluster.singleton("db").cooldown(Duration::from_secs(1));
-    let standby = db.start(
+    let _standby = db.start(
         move |token| serve(host.clone(), token),
         |reason| async move { println!("passive: {reason:?}") },
     )?;
@@ -35,9 +37,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::select! {
         _ = crash.recv() => std::process::exit(1),
-        _ = tokio::signal::ctrl_c() => standby.stop().await,
+        _ = stop => cluster.shutdown().await,
     }
-    node.stop().await;
     Ok(())
 }
 
@@ -45,14 +46,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// exits.
 async fn serve(node: Node, token: Token) -> Result<(), Term> {
     println!("active with token {token}");
-    let mut db = node
-        .spawn("db")
-        .map_err(|error| Term::from(error.to_string()))?;
+    let mut db = node.spawn("db").or_exit()?;
     while let Some(signal) = db.recv().await {
         // GenServer.call({:db, node}, :who)
         if let Signal::Call(call) = signal {
-            let sent = call.reply(&("Rust", token.0));
-            sent.map_err(|error| Term::from(error.to_string()))?;
+            call.reply(&("Rust", token.0)).or_exit()?;
         }
     }
     Ok(())

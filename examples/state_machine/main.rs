@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::Node;
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::placement::StateMachine;
 use tiebeam_node::setup::{Config, Cookie};
@@ -67,6 +68,7 @@ impl StateMachine for Bank {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("b@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
@@ -78,8 +80,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .start(Bank::default)?;
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
+    stop.await;
     bank.stop().await;
-    node.stop().await;
+    cluster.shutdown().await;
     Ok(())
 }

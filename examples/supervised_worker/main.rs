@@ -7,6 +7,7 @@ use tiebeam_node::Node;
 use tiebeam_node::actor::{
     Answer, ChildSpec, Flow, GenServer, Process, ReplyTo, Strategy, Supervisor,
 };
+use tiebeam_node::application::shutdown_signal;
 use tiebeam_node::setup::{Config, Cookie};
 
 /// Keeps a running sum, with a deliberate bug: it panics above 100.
@@ -38,6 +39,7 @@ impl Adder {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let stop = shutdown_signal()?;
     let config = Config::new("worker@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
@@ -51,7 +53,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .await?;
 
     println!("{} is up; press Ctrl-C to stop", node.name());
-    tokio::signal::ctrl_c().await?;
+    stop.await;
     node.stop().await;
     Ok(())
 }
