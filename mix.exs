@@ -82,7 +82,8 @@ defmodule Tiebeam.MixProject do
       Features: pages(~w(services registry raft distributing_work discovery)),
       Guides:
         pages(
-          ~w(messages testing existing_cluster phoenix phoenix_pubsub gen_stage recipes migrating)
+          ~w(rust_application messages testing existing_cluster phoenix phoenix_pubsub) ++
+            ~w(gen_stage recipes migrating)
         ),
       Production:
         pages(

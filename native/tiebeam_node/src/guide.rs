@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`discovery`] |
-//! | Guides | [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
+//! | Guides | [`rust_application`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
 //! | Production | [`deploying`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
 //! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
@@ -21,6 +21,7 @@ macro_rules! guide {
         #[doc = "[raft]: crate::guide::raft"]
         #[doc = "[distributing_work]: crate::guide::distributing_work"]
         #[doc = "[discovery]: crate::guide::discovery"]
+        #[doc = "[rust_application]: crate::guide::rust_application"]
         #[doc = "[messages]: crate::guide::messages"]
         #[doc = "[testing]: crate::guide::testing"]
         #[doc = "[existing_cluster]: crate::guide::existing_cluster"]
@@ -49,6 +50,7 @@ macro_rules! guide {
         #[doc = "[bootstrap]: crate::guide::operations#bootstrap"]
         #[doc = "[changing_settings]: crate::guide::deploying#changing-settings"]
         #[doc = "[claims]: crate::guide::concepts#claims-sessions-and-leases"]
+        #[doc = "[crypto_providers]: crate::guide::networking#crypto-providers"]
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
         #[doc = "[failover]: crate::guide::operations#failover-times"]
@@ -91,6 +93,7 @@ guide!(registry, "guide/registry.md");
 guide!(raft, "guide/raft.md");
 guide!(distributing_work, "guide/distributing_work.md");
 guide!(discovery, "guide/discovery.md");
+guide!(rust_application, "guide/rust_application.md");
 guide!(messages, "guide/messages.md");
 guide!(testing, "guide/testing.md");
 guide!(existing_cluster, "guide/existing_cluster.md");
