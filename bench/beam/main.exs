@@ -42,6 +42,8 @@ defmodule Bench.Beam do
         evict: false,
         entries_per_scope: 1024,
         timing: Native.timing(:lan),
+        bootstrap_timeout: nil,
+        ready_when_alone: false,
         leadership: nil
       })
 

@@ -21,6 +21,8 @@ defmodule Tiebeam.Native do
           evict: boolean,
           entries_per_scope: pos_integer,
           timing: timing,
+          bootstrap_timeout: pos_integer | nil,
+          ready_when_alone: boolean,
           leadership: raft_settings | nil
         }
 
@@ -30,8 +32,6 @@ defmodule Tiebeam.Native do
           max_voters: pos_integer | nil,
           zone: String.t() | nil,
           voter: boolean,
-          bootstrap_timeout: pos_integer | nil,
-          ready_when_alone: boolean,
           witness_timeout: pos_integer | nil,
           profile: :lan | :fast | :wan,
           session_ttl: pos_integer | nil,
@@ -385,7 +385,7 @@ defmodule Tiebeam.Native do
   @type contact ::
           {:searching, boolean}
           | {:listed, [String.t()]}
-          | {:found | :not_running | :without_tiebeam, node :: String.t()}
+          | {:found | :not_running | :unreachable | :without_tiebeam, node :: String.t()}
 
   @doc """
   Reports contacts, which the next step evaluates. The first call must precede the first step.

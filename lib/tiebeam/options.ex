@@ -123,13 +123,14 @@ defmodule Tiebeam.Options do
       {:milliseconds,
        {:profile, "none with a range or for a discovered node, and otherwise 30000"},
        "The maximum wait for discovery, a discovered node or a `:join` node before this node " <>
-         "bootstraps a Raft group. A limit risks a second group, so set it only for " <>
-         "[the first deploy](deploying.md#the-first-deploy)."},
+         "bootstraps a Raft group, or without voters accepts traffic. A limit risks a second " <>
+         "group, so set it only for [the first deploy](deploying.md#the-first-deploy)."},
     ready_when_alone:
       {:boolean, false,
        "For a discovery that lists only ready nodes: a node that finds no peer for 10 seconds " <>
          "reports that it is ready, so that it gets listed. An empty or stale listing can then " <>
-         "cause a second Raft group, or let a rollout stop the last node of the first."},
+         "cause a second Raft group, or let a rollout stop the last node of the first. " <>
+         "Without voters, the node does not wait for its peers at all."},
     replace_after:
       {:milliseconds, 60_000,
        "With `:expect`, how long a voter must be down before another node replaces it. Must " <>
@@ -247,6 +248,8 @@ defmodule Tiebeam.Options do
       evict: options.evict,
       entries_per_scope: options.entries_per_scope,
       timing: rename_keys(options.timing, for({old, new} <- @renamed_timing, do: {new, old})),
+      bootstrap_timeout: options.bootstrap_timeout,
+      ready_when_alone: options.ready_when_alone,
       leadership: leadership(options)
     }
   end
@@ -274,8 +277,6 @@ defmodule Tiebeam.Options do
         max_voters: options[:max_voters],
         zone: options.zone,
         voter: options.voter,
-        bootstrap_timeout: options.bootstrap_timeout,
-        ready_when_alone: options.ready_when_alone,
         witness_timeout: options.witness && options.witness_timeout,
         profile: options.profile,
         session_ttl: options.session_ttl,

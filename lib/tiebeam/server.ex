@@ -220,7 +220,7 @@ defmodule Tiebeam.Server do
 
   def handle_info({:tiebeam_contacts, contacts}, state) do
     if current?(state.core), do: Contacts.report(state.core, state.options, contacts)
-    {:noreply, step(state, [])}
+    {:noreply, refresh(step(state, []))}
   end
 
   def handle_info({:tiebeam_phase, phase}, %{core: core} = state) do

@@ -22,6 +22,8 @@ defmodule Support.SimulatedCore do
       evict: false,
       entries_per_scope: 1024,
       timing: Native.timing(:lan),
+      bootstrap_timeout: nil,
+      ready_when_alone: false,
       leadership: nil
     }
   end

@@ -5,8 +5,10 @@ mod activity_log;
 mod bootstrap;
 mod broken_link;
 mod checks;
+mod joining;
 mod latency;
 mod listing;
+mod rollout;
 #[cfg(test)]
 mod tests;
 mod unresponsive;
@@ -34,6 +36,7 @@ use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
 use broken_link::BrokenLink;
 use checks::Checks;
+use joining::{JOIN_PROBE, Joining};
 use latency::Latency;
 use listing::Listing;
 use unresponsive::Unresponsive;
@@ -63,6 +66,8 @@ pub struct Cluster {
     /// This node's role in the Raft group.
     group: Option<Group>,
     bootstrap: Option<Bootstrap>,
+    /// Set on a node without voters until it has joined.
+    joining: Option<Joining>,
     /// Whether the driver reports contacts.
     has_contacts: bool,
     /// The start of the last wait for a Raft group that was logged as stalled.
@@ -100,6 +105,7 @@ impl Cluster {
                 .map(|group| group.with_upkeep(config.upkeep))
         });
         Ok(Self {
+            joining: group.is_none().then(Joining::default),
             group: group.transpose().map_err(ConfigError::Leadership)?,
             phase: Phase::New,
             now: Instant::ZERO,
@@ -125,12 +131,15 @@ impl Cluster {
         })
     }
 
-    /// Applies [`Group::with_policy`]. Has no effect if this node does not run Raft.
+    /// Applies [`Group::with_policy`]. A node that does not run Raft uses only `bootstrap_timeout`
+    /// and `ready_when_alone`.
     ///
     /// # Errors
     ///
     /// See [`group::PolicyError`].
     pub fn with_policy(mut self, policy: group::Policy) -> Result<Self, group::PolicyError> {
+        self.checks.bootstrap_timeout = policy.bootstrap_timeout;
+        self.joining.take_if(|_| policy.ready_when_alone);
         self.group = self
             .group
             .map(|group| group.with_policy(policy))
@@ -280,6 +289,7 @@ impl Cluster {
             ) => {}
             (_, Event::Connected { to, visible }) => {
                 self.listing.exited.remove(&to);
+                self.checks.not_running.remove(&to);
                 // The hello must precede the registry's messages.
                 self.membership
                     .connected(now, to.clone(), visible, &mut self.ready);
@@ -539,6 +549,13 @@ impl Cluster {
                     .received_late(&from, &message, &mut self.ready)
             }
             (Ok(message), _) => {
+                match message.body {
+                    Body::Ping { number: JOIN_PROBE } if !self.view().accepts_traffic() => return,
+                    Body::Ack {
+                        number: JOIN_PROBE, ..
+                    } => self.on_peer_joined(),
+                    _ => {}
+                }
                 let hello = matches!(message.body, Body::Hello(_) | Body::Welcome(_));
                 let node = from.clone();
                 let sender = activity_log::Instance {
@@ -643,6 +660,7 @@ impl Cluster {
             registry: &self.registry,
             group: self.group.as_ref(),
             bootstrap: self.bootstrap.as_ref(),
+            joining: self.joining.as_ref().filter(|_| self.has_contacts),
             latency: &self.latency,
             checks: &self.checks,
         }
@@ -657,6 +675,7 @@ pub struct View<'a> {
     registry: &'a Registry,
     group: Option<&'a Group>,
     bootstrap: Option<&'a Bootstrap>,
+    joining: Option<&'a Joining>,
     latency: &'a Latency,
     checks: &'a Checks,
 }
@@ -689,9 +708,10 @@ impl<'a> View<'a> {
     }
 
     /// Whether this node has been ready, or cannot get ready and would protect no serving peer by
-    /// waiting. It never becomes false again.
+    /// waiting. Without voters, whether it has joined its peers or has none. It never becomes false
+    /// again.
     pub fn accepts_traffic(&self) -> bool {
-        self.group.is_none_or(Group::accepts_traffic)
+        self.joining.is_none() && self.group.is_none_or(Group::accepts_traffic)
     }
 
     /// The size of the local replica's keys and values, which counts against

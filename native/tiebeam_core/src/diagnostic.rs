@@ -59,6 +59,24 @@ pub enum Diagnostic {
     BootstrapUnlisted,
     /// This node has not joined a working Raft group within a minute, for this reason.
     BootstrapStalled(String),
+    /// This node has no voters, and accepts no traffic before it has joined its cluster.
+    #[non_exhaustive]
+    JoinDelayed {
+        /// The nodes that have not replied.
+        nodes: Vec<NodeName>,
+        /// Whether discovery has listed neither this node nor a connected one.
+        discovery: bool,
+    },
+    /// It has been waiting for a minute, for this reason.
+    JoinStalled(String),
+    /// It has stopped waiting.
+    #[non_exhaustive]
+    JoinTimedOut {
+        /// The nodes that never replied.
+        nodes: Vec<NodeName>,
+        /// Whether a discovery never returned a usable result.
+        discovery: bool,
+    },
     /// No node with the log of this node's Raft group is connected, so it starts over.
     GroupEnded,
     /// This node's Raft group has met another, and has stopped its work.
@@ -115,6 +133,7 @@ impl Diagnostic {
                     | Self::DiskRecovered
                     | Self::BootstrapDelayed { .. }
                     | Self::BootstrapUnlisted
+                    | Self::JoinDelayed { .. }
                     | Self::WitnessRecovered
             ),
         }
@@ -134,6 +153,9 @@ impl Diagnostic {
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
             Self::BootstrapUnlisted => "bootstrap_unlisted",
             Self::BootstrapStalled(_) => "bootstrap_stalled",
+            Self::JoinDelayed { .. } => "join_delayed",
+            Self::JoinStalled(_) => "join_stalled",
+            Self::JoinTimedOut { .. } => "join_timed_out",
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
             Self::HighLatency { .. } => "high_latency",
@@ -243,6 +265,24 @@ impl fmt::Display for Diagnostic {
             Self::BootstrapStalled(reason) => write!(
                 f,
                 "keys, locks and singletons are still unavailable: {reason}"
+            ),
+            Self::JoinDelayed { nodes, discovery } => {
+                let awaited = Awaited(nodes, *discovery);
+                write!(f, "not joined to the cluster yet: waiting for {awaited}")?;
+                advise(
+                    f,
+                    "check the cookie, the cluster ID and the network, and that discovery lists \
+                     nodes before they are ready. If the others run a release without Tiebeam, \
+                     follow \"The first deploy\" in the Deploying guide. To serve without joining, \
+                     set ready_when_alone",
+                )
+            }
+            Self::JoinStalled(reason) => write!(f, "this node still accepts no traffic: {reason}"),
+            Self::JoinTimedOut { nodes, discovery } => write!(
+                f,
+                "timed out waiting for {}; this node may now accept traffic without their names \
+                 and children",
+                Awaited(nodes, *discovery)
             ),
             Self::StoreNearlyFull { bytes, limit } => write!(
                 f,

@@ -10,6 +10,7 @@
 mod backoff;
 mod basename;
 mod candidates;
+mod family;
 mod lookup;
 mod outage;
 mod pods;
@@ -18,6 +19,7 @@ mod search_list;
 pub use backoff::pause;
 pub use basename::{Basename, Identified};
 pub use candidates::{Candidates, MAX_CANDIDATES, MISSED_ANSWERS};
+pub use family::is_other_family;
 pub use lookup::Lookup;
 pub(crate) use outage::STARTUP_GRACE;
 pub use outage::{DialFailure, Outage};

@@ -39,7 +39,7 @@ pub struct Observation {
     /// [`Quorum::alive`](crate::leadership::group::Quorum::alive).
     pub alive_voters: usize,
     /// Whether keys, locks and singletons have been unavailable for longer than an election takes,
-    /// or a bootstrap.
+    /// or a bootstrap. Without voters, whether this node has failed to join for that long.
     pub is_stalled: bool,
     /// [`View::accepts_traffic`](crate::View::accepts_traffic).
     pub accepts_traffic: bool,
@@ -86,7 +86,7 @@ pub enum HealthError {
     /// Two Raft groups have met, and this node's does not prevail.
     #[error("is connected to a node of a different Raft group; see its log")]
     ForeignGroup,
-    /// The node is waiting to bootstrap, and has no peer.
+    /// The node is waiting to bootstrap and has no peer, or has no voters and misses a peer.
     #[error("cannot find or reach another member; see its log")]
     NoPeers,
     /// The node has peers, but they have not bootstrapped a Raft group.
@@ -130,7 +130,8 @@ impl Observation {
             Some(Readiness::Founding) => Err(self.bootstrap_error()),
             Some(Readiness::Joining) if self.awaits_witness => Err(HealthError::WitnessUnavailable),
             Some(Readiness::Joining) => Err(self.join_error()),
-            Some(Readiness::Alone | Readiness::Ready) | None => Ok(()),
+            Some(Readiness::Alone | Readiness::Ready) => Ok(()),
+            None => Err(HealthError::NoPeers),
         }
     }
 
@@ -147,6 +148,7 @@ impl Observation {
             }
             _ if self.awaits_witness => Err(HealthError::WitnessUnavailable),
             _ if !self.is_stalled => Ok(()),
+            None => Err(HealthError::NoPeers),
             Some(Readiness::Founding | Readiness::Alone) => Err(self.bootstrap_error()),
             _ if self.is_witness_unavailable => Err(HealthError::WitnessUnavailable),
             _ if has_leader => Err(HealthError::Unavailable),
@@ -188,6 +190,7 @@ impl Observation {
             Some(Readiness::Founding) => Err(self.bootstrap_error()),
             _ if require_leader && !self.has_leader => Err(HealthError::NoLeader),
             Some(Readiness::Joining) => Err(self.join_error()),
+            None if !self.accepts_traffic => Err(HealthError::NoPeers),
             Some(Readiness::Ready) | None => Ok(()),
         }
     }

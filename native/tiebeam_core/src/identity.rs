@@ -52,6 +52,11 @@ impl NodeName {
     pub(crate) fn host(&self) -> &str {
         self.0.split_once('@').map_or("", |(_, host)| host)
     }
+
+    /// The part before the `@`.
+    pub(crate) fn alive(&self) -> &str {
+        self.as_str().split('@').next().unwrap_or_default()
+    }
 }
 
 /// At most 64 characters of `text`, for an error message.

@@ -12,6 +12,7 @@ enum ContactTerm {
     Found(String),
     Listed(Vec<String>),
     NotRunning(String),
+    Unreachable(String),
     WithoutTiebeam(String),
 }
 
@@ -29,6 +30,7 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
             Some(Contact::Listed(valid.collect()))
         }
         ContactTerm::NotRunning(node) => NodeName::parse(&node).ok().map(Contact::NotRunning),
+        ContactTerm::Unreachable(node) => NodeName::parse(&node).ok().map(Contact::Unreachable),
         ContactTerm::WithoutTiebeam(node) => {
             NodeName::parse(&node).ok().map(Contact::WithoutTiebeam)
         }

@@ -46,9 +46,6 @@ pub(crate) struct RaftSettings<'a> {
     max_voters: Option<usize>,
     zone: Option<String>,
     voter: bool,
-    /// Milliseconds; `nil` means no limit.
-    bootstrap_timeout: Option<u64>,
-    ready_when_alone: bool,
     /// Milliseconds; `nil` without a witness.
     witness_timeout: Option<u64>,
     profile: Atom,
@@ -75,8 +72,6 @@ impl RaftSettings<'_> {
         policy.max_voters = self.max_voters;
         policy.zone.clone_from(&self.zone);
         policy.declines_vote = !self.voter;
-        policy.bootstrap_timeout = self.bootstrap_timeout.map(Duration::from_millis);
-        policy.ready_when_alone = self.ready_when_alone;
         policy.witness_timeout = self.witness_timeout.map(Duration::from_millis);
         policy
     }

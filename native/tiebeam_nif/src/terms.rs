@@ -43,6 +43,9 @@ pub(crate) struct Settings<'a> {
     evict: bool,
     entries_per_scope: usize,
     timing: Times,
+    /// Milliseconds; `nil` means no limit.
+    bootstrap_timeout: Option<u64>,
+    ready_when_alone: bool,
     leadership: Option<leadership::RaftSettings<'a>>,
 }
 
@@ -113,9 +116,11 @@ impl From<Times> for Timing {
 
 impl Settings<'_> {
     pub(crate) fn policy(&self) -> Policy {
-        self.leadership
-            .as_ref()
-            .map_or_else(Policy::default, leadership::RaftSettings::policy)
+        let raft = self.leadership.as_ref();
+        let mut policy = raft.map_or_else(Policy::default, leadership::RaftSettings::policy);
+        policy.bootstrap_timeout = self.bootstrap_timeout.map(Duration::from_millis);
+        policy.ready_when_alone = self.ready_when_alone;
+        policy
     }
 
     pub(crate) fn into_config(self, env: Env<'_>) -> Result<Config, String> {

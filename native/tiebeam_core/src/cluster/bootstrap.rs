@@ -20,14 +20,17 @@
 //!
 //! While a node waits for a seed or a discovered node, it says so in its announcements and its
 //! peers wait too. It is therefore enough that one of the new nodes knows the running cluster.
+//!
+//! The same wait keeps traffic from a node without voters: see [`joining`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use super::joining::{self, Joining};
 use super::listing::{Contact, Listing};
 use super::{Cluster, Phase};
 use crate::diagnostic::Diagnostic;
-use crate::discovery::STARTUP_GRACE;
+use crate::discovery::{STARTUP_GRACE, is_other_family};
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{Announced, Evidence, Group, Hold};
@@ -65,7 +68,7 @@ const MAX_DEFERRAL: Duration = Duration::from_millis(100);
 /// connecting to the others, and probes would add to their load.
 const PROBE_DELAY: Duration = Duration::from_millis(400);
 
-/// The state of the wait. It exists until this node is in a Raft group.
+/// The state of the wait. It exists until this node is in a Raft group, or has joined without one.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
     /// Whether the first [`Event::Woke`] has arrived. Existing connections are reported before it.
@@ -162,7 +165,12 @@ impl Bootstrap {
     }
 
     /// Whether `node` is a seed or was discovered.
-    fn is_configured(&self, node: &NodeName, listing: &Listing, membership: &Membership) -> bool {
+    pub(super) fn is_configured(
+        &self,
+        node: &NodeName,
+        listing: &Listing,
+        membership: &Membership,
+    ) -> bool {
         self.discovered.contains(node) || listing.contains(node) || membership.is_seed(node)
     }
 
@@ -191,7 +199,7 @@ impl Bootstrap {
     }
 
     /// Schedules a check at `at`, unless one is due sooner.
-    fn check_by(&mut self, at: Instant) {
+    pub(super) fn check_by(&mut self, at: Instant) {
         self.deadline = Some(self.deadline.map_or(at, |due| due.min(at)));
     }
 
@@ -225,7 +233,8 @@ impl Bootstrap {
     }
 }
 
-fn insert(nodes: &mut BTreeSet<NodeName>, node: NodeName) {
+/// Inserts a node, unless the set has [`MAX_PEERS`].
+pub(super) fn insert(nodes: &mut BTreeSet<NodeName>, node: NodeName) {
     if nodes.len() < MAX_PEERS {
         nodes.insert(node);
     }
@@ -234,7 +243,7 @@ fn insert(nodes: &mut BTreeSet<NodeName>, node: NodeName) {
 impl Cluster {
     /// Enables the hold, if no event has been handled yet.
     pub(super) fn enable_bootstrap_hold(&mut self) {
-        if self.phase == Phase::New && self.group.is_some() {
+        if self.phase == Phase::New && (self.group.is_some() || self.joining.is_some()) {
             self.has_contacts = true;
             self.bootstrap.get_or_insert_default();
         }
@@ -247,14 +256,15 @@ impl Cluster {
         };
         let search = bootstrap.search.unwrap_or(Wait::new(now));
         bootstrap.search = self.listing.is_searching.then_some(search);
+        let me = &self.membership.me().node;
         match contact {
-            Some(Contact::Found(node)) if node != self.membership.me().node => {
+            Some(Contact::Found(node))
+                if node != *me && !is_other_family(me.host(), node.host()) =>
+            {
                 insert(&mut bootstrap.discovered, node);
             }
-            // The failed attempt may be older than a connection.
-            Some(Contact::NotRunning(node)) if !self.membership.is_connected(&node) => {
-                insert(&mut bootstrap.not_running, node);
-            }
+            Some(Contact::NotRunning(node)) => insert(&mut bootstrap.not_running, node),
+            Some(Contact::Unreachable(node)) => drop(bootstrap.not_running.remove(&node)),
             Some(Contact::WithoutTiebeam(node)) => insert(&mut bootstrap.without_tiebeam, node),
             _ => {}
         }
@@ -265,8 +275,8 @@ impl Cluster {
         });
     }
 
-    /// Whether [`Contact::Found`] and [`Contact::NotRunning`] have an effect: this node runs Raft,
-    /// and is in no group. When that becomes true again, the driver must repeat those reports.
+    /// Whether this node is looking for its Raft group, or without voters for its cluster. When
+    /// that becomes true again, the driver must repeat its reports about single nodes.
     pub const fn wants_contacts(&self) -> bool {
         self.bootstrap.is_some()
     }
@@ -289,12 +299,14 @@ impl Cluster {
     /// Defers the check that follows `event`, or returns `false` if it must run now. Lifting a hold
     /// late is safe, but peers must learn of a new wait for a configured node immediately.
     pub(super) fn defer_bootstrap_check(&mut self, event: &Event) -> bool {
-        let (Some(bootstrap), Some(group)) = (&mut self.bootstrap, &self.group) else {
+        let Some(bootstrap) = &mut self.bootstrap else {
             return false;
         };
+        let group = self.group.as_ref();
+        let is_known = |node| group.is_none_or(|group| group.announced(node) != Announced::No);
         let defers = bootstrap.deferring.is_some_and(|hold| match event {
             Event::Woke | Event::Observed { .. } => true,
-            Event::Received { from, .. } if group.announced(from) != Announced::No => true,
+            Event::Received { from, .. } if is_known(from) => true,
             Event::Received { from: node, .. } | Event::Connected { to: node, .. } => {
                 hold == Hold::All || !bootstrap.is_configured(node, &self.listing, &self.membership)
             }
@@ -318,17 +330,19 @@ impl Cluster {
         }
     }
 
-    /// Updates the Raft group's bootstrap hold.
+    /// Updates the Raft group's bootstrap hold, or ends the wait of a node without voters.
     pub(super) fn check_bootstrap(&mut self, now: Instant) {
-        let (Some(bootstrap), Some(group)) = (&mut self.bootstrap, &mut self.group) else {
+        let Some(bootstrap) = &mut self.bootstrap else {
             return;
         };
-        if !group.may_bootstrap() {
+        if let Some(group) = self.group.as_mut().filter(|group| !group.may_bootstrap()) {
             // The hold applies if this node ever starts over.
             group.hold_bootstrap(now, Hold::All);
             self.bootstrap = None;
             return;
         }
+        let (group, joining) = (self.group.as_ref(), self.joining.as_ref());
+        let me = &self.membership.me().node;
         let mut nodes: BTreeMap<&NodeName, Reach> = self.membership.reach().collect();
         for node in &bootstrap.discovered {
             nodes.entry(node).or_insert(Reach::Unconnected);
@@ -338,26 +352,35 @@ impl Cluster {
             self.listing.exited.contains(node)
                 || member.is_some_and(|member| member.status == Status::Left)
         };
-        let log_holders: BTreeSet<NodeName> = (group.lost_log_holders())
+        let log_holders: BTreeSet<NodeName> = (group.into_iter().flat_map(Group::lost_log_holders))
             .filter(|node| self.membership.is_seed(node) || !self.listing.has_dropped(node))
             .cloned()
             .collect();
         let cut_off =
             (self.membership.seeds().chain(&log_holders)).filter(|node| !has_exited(node));
         // A listed node may have restarted since it left or exited.
-        for node in self.listing.latest.iter().flatten().chain(cut_off) {
-            if *node != self.membership.me().node && !self.membership.is_connected(node) {
+        for node in self.listing.awaited(me).chain(cut_off) {
+            if node != me && !self.membership.is_connected(node) {
                 nodes.insert(node, Reach::Unconnected);
             }
         }
         let many = nodes.len() > FEW_PEERS;
-        let patience = group.patience();
-        let is_current =
-            |node: &NodeName| *node == self.membership.me().node || group.is_outside(node);
+        let patience = match joining {
+            Some(joining) => joining.patience(self.checks.bootstrap_timeout),
+            None => group.map(Group::patience).unwrap_or_default(),
+        };
+        let is_current = |node: &NodeName| match group {
+            _ if node == me => true,
+            Some(group) => group.is_outside(node),
+            None => self.membership.is_connected(node),
+        };
+        if joining.is_some_and(Joining::has_found_cluster) {
+            bootstrap.search = None;
+        }
         let is_unlisted =
             (self.listing.latest.as_ref()).is_some_and(|nodes| match patience.evidence {
                 Evidence::None => false,
-                Evidence::AnyNode => nodes.is_empty(),
+                Evidence::AnyNode => self.listing.awaited(me).next().is_none(),
                 Evidence::CurrentNode => !nodes.iter().any(is_current),
             });
         bootstrap.unlisted = is_unlisted.then(|| bootstrap.unlisted.unwrap_or(Wait::new(now)));
@@ -384,11 +407,17 @@ impl Cluster {
             let may_be_booting = patience.boot.is_some()
                 && (is_listed || is_seed && reach == Reach::Silent)
                 && !bootstrap.without_tiebeam.contains(node);
-            let missing = missing(group, node, reach, configured, not_running)
-                .filter(|&missing| missing != Missing::Boot || may_be_booting);
+            let missing = match group {
+                Some(group) => missing(group, node, reach, configured, not_running)
+                    .filter(|&missing| missing != Missing::Boot || may_be_booting),
+                None if not_running && matches!(reach, Reach::Unconnected | Reach::Silent) => None,
+                None => {
+                    joining.and_then(|it| it.missing(&self.membership, &self.registry, node, reach))
+                }
+            };
             let may_name_others = patience.needs_no_consent
                 && !matches!(reach, Reach::Absent | Reach::Left)
-                && group.announced(node) == Announced::Yes;
+                && group.is_some_and(|group| group.announced(node) == Announced::Yes);
             let Some(missing) = missing.or(may_name_others.then_some(Missing::Members)) else {
                 continue;
             };
@@ -423,7 +452,7 @@ impl Cluster {
             }
             waits.insert(node.clone(), wait);
         }
-        let passive = hold != Hold::None || !group.may_be_initial_voter();
+        let passive = hold != Hold::None || !group.is_some_and(Group::may_be_initial_voter);
         bootstrap.deferring = (bootstrap.started && many && passive).then_some(hold);
         bootstrap.waits = waits;
 
@@ -452,16 +481,22 @@ impl Cluster {
         for node in &unacked {
             self.membership.ping(now, node, &mut self.ready);
         }
-        group.hold_bootstrap(now, hold);
-        for diagnostic in bootstrap.poll_progress(now) {
-            self.log(diagnostic);
+        let progress = bootstrap.poll_progress(now);
+        if let Some(group) = &mut self.group {
+            group.hold_bootstrap(now, hold);
+            return progress.for_each(|diagnostic| self.log(diagnostic));
+        }
+        progress.for_each(|diagnostic| self.log(joining::reword(diagnostic)));
+        match hold {
+            Hold::None => self.accept_traffic(),
+            _ => self.continue_joining(now),
         }
     }
 }
 
 /// The outstanding response from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Missing {
+pub(super) enum Missing {
     /// Any reply.
     Reply,
     /// The start of Tiebeam, which does not run there now.

@@ -2,6 +2,8 @@
 //!
 //! No timer is set: a node without a working Raft group wakes often enough to announce itself.
 
+use alloc::collections::BTreeSet;
+
 use super::{Cluster, View};
 use crate::discovery::STARTUP_GRACE;
 use crate::health::Observation;
@@ -23,6 +25,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     pub(super) phase: Phase,
+    /// See [`Policy::bootstrap_timeout`](crate::leadership::group::Policy::bootstrap_timeout).
+    pub(super) bootstrap_timeout: Option<Duration>,
+    /// The unconnected nodes that were last reported not to run, before this one accepted traffic.
+    pub(super) not_running: BTreeSet<NodeName>,
     next_review: Instant,
     /// Since when keys, locks and singletons have been unavailable.
     unavailable_since: Option<Instant>,
@@ -39,6 +45,9 @@ impl Cluster {
     /// already did.
     pub fn accept_traffic(&mut self) {
         self.group.iter_mut().for_each(Group::accept_traffic);
+        if self.joining.take().is_some() {
+            self.bootstrap = None;
+        }
     }
 
     pub(super) fn review_availability(&mut self, now: Instant) {
@@ -65,30 +74,15 @@ impl Cluster {
         let outage_since = checks.unavailable_since.max(joining_since);
         checks.is_stalled = is_unavailable && has_lasted(outage_since, timeout);
 
-        if has_lasted(checks.waiting_since, JOIN_TIMEOUT)
+        // The peers may have been rolled back to a release without Tiebeam, and its cookie.
+        let timeout = checks.bootstrap_timeout.filter(|_| group.has_resumed());
+        let has_timed_out = timeout.is_some_and(|span| has_lasted(checks.unavailable_since, span));
+        if (has_lasted(checks.waiting_since, JOIN_TIMEOUT) || has_timed_out)
             && has_lasted(checks.unavailable_since, OUTAGE_TIMEOUT)
-            && group.waits_in_vain(self.listed_peers(group))
+            && group.waits_in_vain(self.listed_peers(group), |node| self.shares_rollout(node))
         {
             self.accept_traffic();
         }
-    }
-
-    /// The other nodes that discovery or the settings name.
-    fn listed_peers<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a NodeName> {
-        let discovered = self.listing.latest.iter().flatten();
-        let all = (discovered.chain(self.membership.seeds())).chain(group.named_voters());
-        all.filter(|node| **node != self.membership.me().node)
-    }
-
-    /// Whether this node knows who its peers are, and is connected to all of them.
-    fn has_reached_all(&self, group: &Group) -> bool {
-        let knows_peers = match &self.listing.latest {
-            _ if self.listing.is_searching => false,
-            Some(listed) => !listed.is_empty(),
-            // Another library may be failing to connect the nodes.
-            None => !group.is_isolated(),
-        };
-        knows_peers && (self.listed_peers(group)).all(|node| self.membership.is_connected(node))
     }
 }
 
@@ -116,7 +110,7 @@ impl View<'_> {
                 .is_some_and(|status| status.lease == Some(Duration::ZERO)),
             voters: quorum.as_ref().map_or(0, |quorum| quorum.voters.len()),
             alive_voters: quorum.map_or(0, |quorum| quorum.alive),
-            is_stalled: self.checks.is_stalled,
+            is_stalled: self.checks.is_stalled || self.joining.is_some_and(|it| it.is_stalled),
             accepts_traffic: self.accepts_traffic(),
             phase: match self.has_left {
                 true => Phase::Stopping,

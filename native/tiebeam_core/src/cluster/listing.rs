@@ -8,6 +8,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::Cluster;
+use super::bootstrap::insert;
+use crate::discovery::is_other_family;
 use crate::identity::NodeName;
 use crate::membership::MAX_PEERS;
 use crate::time::Instant;
@@ -30,6 +32,8 @@ pub enum Contact {
     NotRunning(NodeName),
     /// The connected node is a VM without Tiebeam's code, so it is not about to start Tiebeam.
     WithoutTiebeam(NodeName),
+    /// A dial failed, although the node may be running. Withdraws [`Contact::NotRunning`].
+    Unreachable(NodeName),
 }
 
 /// The state of the polled discoveries.
@@ -53,6 +57,12 @@ impl Listing {
             .is_some_and(|nodes| nodes.contains(node))
     }
 
+    /// The listed nodes that `me` may wait for, including itself.
+    pub(super) fn awaited<'a>(&'a self, me: &'a NodeName) -> impl Iterator<Item = &'a NodeName> {
+        let listed = self.latest.iter().flatten();
+        listed.filter(|node| !is_other_family(me.host(), node.host()))
+    }
+
     /// Whether discovery shows that `node` is no longer part of the cluster.
     pub(super) fn has_dropped(&self, node: &NodeName) -> bool {
         (self.trusted.as_ref()).is_some_and(|nodes| !nodes.contains(node))
@@ -74,9 +84,9 @@ impl Cluster {
     /// The first call enables the former protection and must precede the first event: pass
     /// [`Contact::Searching`], and report existing connections before the first
     /// [`Event::Woke`](crate::Event::Woke). From then on the driver must report each change of the
-    /// search and of the list. While the cluster [wants contacts](Cluster::wants_contacts), it must
-    /// also report [`Contact::NotRunning`] for seeds and discovered nodes, or an absent one delays
-    /// the bootstrap.
+    /// search and of the list. While the cluster [wants contacts](Cluster::wants_contacts) or
+    /// [accepts no traffic](crate::View::accepts_traffic), it must also report each failed dial of
+    /// a seed or a discovered node, or an absent one prolongs the wait.
     pub fn contact(&mut self, now: Instant, contact: Contact) {
         self.enable_bootstrap_hold();
         match contact {
@@ -86,7 +96,21 @@ impl Cluster {
                     .replace(Some(nodes.into_iter().take(MAX_PEERS).collect()));
             }
             Contact::Unlisted => self.listing.replace(None),
-            Contact::Found(_) | Contact::NotRunning(_) | Contact::WithoutTiebeam(_) => {
+            // The failed attempt may be older than a connection.
+            Contact::NotRunning(node) | Contact::Unreachable(node)
+                if self.membership.is_connected(&node) =>
+            {
+                return self.review_contacts(now, None);
+            }
+            Contact::NotRunning(ref node) => {
+                insert(&mut self.checks.not_running, node.clone());
+                return self.review_contacts(now, Some(contact));
+            }
+            Contact::Unreachable(ref node) => {
+                self.checks.not_running.remove(node);
+                return self.review_contacts(now, Some(contact));
+            }
+            Contact::Found(_) | Contact::WithoutTiebeam(_) => {
                 return self.review_contacts(now, Some(contact));
             }
         }

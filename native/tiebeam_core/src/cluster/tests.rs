@@ -4,6 +4,7 @@
 mod activity;
 mod bootstrap;
 mod capacity;
+mod joining;
 mod serving;
 mod unresponsive;
 mod world;

@@ -1,6 +1,7 @@
 //! Queries about single peers, for the rules that combine membership with the registry and Raft.
 
 use super::member::{Kind, Member, Status};
+use super::message::Body;
 use super::{Membership, Peer};
 use crate::identity::NodeName;
 use crate::ready::Ready;
@@ -87,6 +88,17 @@ impl Membership {
     pub(crate) fn peer_member(&self, node: &NodeName) -> Option<&Member> {
         let member = self.peers.member(node);
         member.filter(|member| member.kind != Kind::Plain)
+    }
+
+    /// Another member, with or without Tiebeam.
+    pub(crate) fn any_member(&self, node: &NodeName) -> Option<&Member> {
+        self.peers.member(node)
+    }
+
+    /// Sends a ping that carries no updates, and whose loss causes no suspicion.
+    pub(crate) fn send_ping(&mut self, node: &NodeName, number: u64, ready: &mut Ready) {
+        let ping = self.me.message(Body::Ping { number });
+        self.transmit(node, &ping, ready);
     }
 
     /// Probes a member out of turn.

@@ -216,6 +216,12 @@ impl Registry {
         }
     }
 
+    /// Whether this node has all entries that a peer has announced.
+    pub(crate) fn has_synced_with(&self, node: &NodeName) -> bool {
+        let slot = self.peers.get(node).and_then(|peer| peer.slot);
+        (slot.and_then(|slot| self.replicas.get(&slot))).is_some_and(|replica| replica.caught_up())
+    }
+
     pub(crate) fn instance_of(&self, node: &NodeName) -> Option<InstanceId> {
         let slot = self.peers.get(node).filter(|peer| peer.up)?.slot?;
         Some(self.replicas.get(&slot)?.instance_id)

@@ -1,9 +1,10 @@
 //! When a node accepts traffic, and what its checks say meanwhile.
 
+use super::name;
 use super::world::World;
 use crate::health::HealthError;
 use crate::leadership::group::{DEFAULT_WITNESS_TIMEOUT, WitnessReply};
-use crate::{Duration, Instant};
+use crate::{Contact, Duration, Instant};
 
 const RECORD: &str = "tiebeam/1 group=7 epoch=3 taker= voters=11,12 stopped= ttl=108000000 \
                       tokens=9 nonce=5 node=old@h";
@@ -115,6 +116,49 @@ fn new_nodes_wait_beside_one_that_serves() {
     assert!(!accepts_traffic(&mut world, "d@h"));
     let observation = world.cluster("d@h").view().observation();
     assert_eq!(observation.check_health(), Err(HealthError::NoQuorum));
+}
+
+#[test]
+fn new_nodes_wait_only_for_their_own_kind() {
+    let mut world = without_quorum();
+    world.is_beam = true;
+    // Another Rust node cannot be reached, and discovery has guessed a name on the host `h`.
+    world.add("a@silent", None);
+    world.isolate("a@silent");
+    let listed = ["web@1", "web@2", "web@h", "a@h", "a@silent"];
+    start_pods(&mut world, &listed[..2], &listed);
+    world.run_until(12_000, |world| {
+        world.serves("web@1") && world.serves("web@2")
+    });
+
+    world.other_cookie.insert(name("web@4"));
+    start_pods(&mut world, &["web@3"], &["web@1", "web@2", "web@3", "a@h"]);
+    start_pods(&mut world, &["web@4"], &["web@4", "a@h"]);
+    world.run(90_000);
+    assert!(!world.serves("web@3") && !world.serves("web@4"));
+}
+
+#[test]
+fn peer_that_is_down_delays_a_new_node_but_not_a_restarted_one() {
+    let mut world = without_quorum();
+    start_pods(&mut world, &["b@h"], &PODS);
+    world.is_beam = true;
+    start_pods(&mut world, &["web@1"], &["a@h", "web@1", "web@crashed"]);
+    world.run(30_000);
+    assert!(world.serves("b@h") && !world.serves("web@1"));
+}
+
+#[test]
+fn node_does_not_wait_for_the_other_address_family() {
+    for (own, other) in [("a@10.0.0.1", "a@fd00::1"), ("a@fd00::1", "a@10.0.0.1")] {
+        for expect in [0, 1] {
+            let mut world = World::with_range();
+            world.start(own, expect, &[]);
+            world.contact(own, Contact::Listed([own, other].map(name).into()));
+            world.contact(own, Contact::Found(name(other)));
+            world.run_until(1_000, |world| world.serves(own));
+        }
+    }
 }
 
 #[test]

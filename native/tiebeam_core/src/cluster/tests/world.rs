@@ -20,6 +20,10 @@ pub(super) struct World {
     pub(super) disk_latency: u64,
     /// The policy of the nodes that start from now on.
     pub(super) policy: group::Policy,
+    /// Whether they are BEAM nodes.
+    pub(super) is_beam: bool,
+    /// The nodes with a second cookie, which connect only to each other.
+    pub(super) other_cookie: BTreeSet<NodeName>,
     nodes: BTreeMap<NodeName, Node>,
     links: BTreeSet<(NodeName, NodeName)>,
     /// The nodes that can make no connections.
@@ -52,6 +56,7 @@ impl World {
         self.started.push(name(node));
         let seed = self.started.len() as u64;
         let creation = (self.started.iter()).filter(|other| other.as_str() == node);
+        let kind = if self.is_beam { Kind::Beam } else { Kind::Rust };
         let config = Config {
             join: join.iter().copied().map(name).collect(),
             seed,
@@ -61,7 +66,7 @@ impl World {
                 timing: group::Timing::LAN,
                 stored: group::Stored::default(),
             }),
-            ..Config::new(name(node), creation.count() as u32, Kind::Rust)
+            ..Config::new(name(node), creation.count() as u32, kind)
         };
         let cluster = Cluster::new(config).unwrap();
         self.add(
@@ -107,9 +112,13 @@ impl World {
 
     /// Connects two nodes, unless `to` is frozen or does not run.
     pub(super) fn dial(&mut self, from: &str, to: &str) {
+        let cookies = [from, to].map(|node| self.other_cookie.contains(&name(node)));
         match self.nodes.get(&name(to)) {
             None => self.contact(from, Contact::NotRunning(name(to))),
             Some(node) if node.frozen => {}
+            Some(_) if cookies[0] != cookies[1] => {
+                self.contact(from, Contact::Unreachable(name(to)))
+            }
             Some(_)
                 if [from, to]
                     .iter()
@@ -243,6 +252,11 @@ impl World {
                 task => self.node(local).tasks.push(task),
             }
         }
+    }
+
+    pub(super) fn serves(&mut self, node: &str) -> bool {
+        let observation = self.cluster(node).view().observation();
+        observation.check_serving().is_ok()
     }
 
     pub(super) fn is_ready(&mut self, node: &str) -> bool {

@@ -29,12 +29,13 @@ pub struct Policy {
     pub declines_vote: bool,
     /// Maximum wait for discovery, a discovered node or a seed node before this one bootstraps.
     /// By default there is none with a range; otherwise only discovered nodes are awaited for more
-    /// than 30 seconds.
+    /// than 30 seconds. Without voters, it limits the wait before this node accepts traffic.
     pub bootstrap_timeout: Option<Duration>,
     /// For a discovery that lists only ready nodes. A node that finds no peer then reports
     /// [`Readiness::Alone`](super::Readiness::Alone), and with a range it bootstraps as soon as
     /// discovery lists anyone and no listed node runs. An empty or stale listing can then cause a
-    /// second Raft group, or let a rollout stop the last node of the first.
+    /// second Raft group, or let a rollout stop the last node of the first. Without voters, the
+    /// node accepts traffic immediately.
     pub ready_when_alone: bool,
     /// Enables the witness, whose [calls](crate::Cluster::witness_call) the driver must perform.
     /// The Raft group serves for this long without it, or for a sixth of that with one member. See

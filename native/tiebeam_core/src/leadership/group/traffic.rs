@@ -4,8 +4,8 @@
 //! is ready. That protects the old nodes and their data from a release that cannot join them.
 //!
 //! Without a quorum or the witness no node becomes ready, however sound its release. A node that
-//! has reached all its peers then waits only if it is new, and one of them serves. In any other
-//! case, the wait would only keep it from the requests that need no cluster.
+//! has reached its peers then waits only if it is new, and its rollout could stop one that serves.
+//! In any other case, the wait would only keep it from the requests that need no cluster.
 
 use super::member::Member;
 use super::message::Activity;
@@ -43,26 +43,36 @@ impl Group {
         peers.any(|peer| leads(peer) && peer.group() == self.state.group())
     }
 
+    /// Whether this node has a log from its own disk, and has not caught up since. It may have been
+    /// removed from the Raft group before it stopped.
+    pub(crate) fn has_resumed(&self) -> bool {
+        (self.state.member()).is_some_and(|me| !me.is_log_current && me.holds_log(&self.cx))
+    }
+
     /// Whether a node that cannot get ready protects nobody by waiting. It must have reached the
-    /// `listed` nodes.
-    pub(crate) fn waits_in_vain<'a>(&self, mut listed: impl Iterator<Item = &'a NodeName>) -> bool {
+    /// `listed` nodes that run.
+    pub(crate) fn waits_in_vain<'a>(
+        &'a self,
+        listed: impl Iterator<Item = &'a NodeName>,
+        shares_rollout: impl Fn(&NodeName) -> bool,
+    ) -> bool {
         let cx = &self.cx;
-        let peers = || cx.peers.announcements().map(|(_, peer)| peer);
-        let has_resumed = match &self.state {
-            State::Outside(outside) if outside.stage.hold(cx) == Hold::None => false,
-            State::Member(me) => !me.is_log_current && me.configuration().contains(cx.member),
+        match &self.state {
+            State::Outside(outside) if outside.stage.hold(cx) == Hold::None => {}
+            State::Member(_) => {}
             _ => return false,
-        };
+        }
         let lacks_witness = (self.witness_status()).is_some_and(|status| status.error.is_some());
         if self.awaits_running_group() || self.is_led_elsewhere() && !lacks_witness {
             return false;
         }
         // Nodes that wait together do not count as serving for one another, or the first to accept
         // traffic would hold up the rest. A node that announces nothing may well serve.
-        let awaited_traffic = |peer: &Peer| peer.awaited_traffic;
-        let none_serves = peers().all(awaited_traffic)
-            && listed.all(|node| cx.peers.get(node).is_some_and(awaited_traffic));
-        none_serves || has_resumed || peers().any(|peer| peer.knew_name)
+        let may_serve = |node| !cx.peers.get(node).is_some_and(|peer| peer.awaited_traffic);
+        let mut peers = cx.peers.announcements().map(|(node, _)| node).chain(listed);
+        self.has_resumed()
+            || cx.peers.announcements().any(|(_, peer)| peer.knew_name)
+            || !peers.any(|node| may_serve(node) && shares_rollout(node))
     }
 }
 

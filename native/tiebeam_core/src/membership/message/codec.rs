@@ -8,6 +8,7 @@
 //!           tag 3  Refused   text (cluster)
 //!           tag 4  Leave
 //!           tag 5  Ping      number:64
+//!                            only a node that accepts traffic acknowledges the number 2^64 - 2
 //!           tag 6  Ack       number:64  creation:32  incarnation:64
 //!           tag 7  PingReq   number:64  text (node name)
 //!           tag 8  Nack      number:64
