@@ -14,7 +14,7 @@ defmodule Tiebeam.Table do
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
-  # | | `:readiness`, `:missed` | `Table.Readiness` |
+  # | | `:readiness` | `Table.Readiness` |
   # | | `:observed` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
@@ -27,7 +27,7 @@ defmodule Tiebeam.Table do
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
   # | | `{:manager, _, _}`, `{:manager, :peer_check}` | `Table.Managers` |
-  # | | `{:blind, _}` | `Table.Readiness` |
+  # | | `{:blind, _}`, `{:missed, _}`, `{:syncing, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
   # | | `{:scope, _}` | `Registry.AmbiguousVia` |

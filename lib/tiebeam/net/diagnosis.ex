@@ -44,9 +44,7 @@ defmodule Tiebeam.Net.Diagnosis do
            do: probe(host, node),
            else: (hint -> {true, {:rejected, hint}})
 
-    if running?,
-      do: Table.Readiness.put_dial_failure(cluster),
-      else: Contacts.not_running(cluster, node)
+    Contacts.dial_failed(cluster, node, if(running?, do: :unreachable, else: :not_running))
 
     member? = Table.if_running(nil, fn -> Table.Members.get(cluster, node) end) != nil
     if member?, do: for_member(diagnosis, running?), else: diagnosis

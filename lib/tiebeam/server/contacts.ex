@@ -31,10 +31,14 @@ defmodule Tiebeam.Server.Contacts do
     end)
   end
 
-  @doc "Reports that a node is known not to be running."
-  @spec not_running(Tiebeam.name(), node) :: :ok
-  def not_running(cluster, node),
-    do: if_running(:ok, fn -> notify(cluster, false, not_running: Atom.to_string(node)) end)
+  @doc "Reports a failed dial: the node is known not to be running, or may be running."
+  @spec dial_failed(Tiebeam.name(), node, :not_running | :unreachable) :: :ok
+  def dial_failed(cluster, node, outcome) do
+    if_running(:ok, fn ->
+      Table.Readiness.put_dial_failure(cluster, node, outcome)
+      notify(cluster, false, [{outcome, Atom.to_string(node)}])
+    end)
+  end
 
   @doc """
   Asks a connected node without a cluster server whether it has the code to start one, and reports
@@ -58,8 +62,8 @@ defmodule Tiebeam.Server.Contacts do
   defp notify(cluster, changed?, contacts) do
     server = Process.whereis(Table.process(cluster))
 
-    if server && (changed? or bootstrapping?(cluster)),
-      do: send(server, {:tiebeam_contacts, contacts})
+    waiting? = bootstrapping?(cluster) or not Table.Status.accepts_traffic?(cluster)
+    if server && (changed? or waiting?), do: send(server, {:tiebeam_contacts, contacts})
 
     :ok
   end

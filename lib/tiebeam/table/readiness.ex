@@ -19,7 +19,7 @@ defmodule Tiebeam.Table.Readiness do
       # cookie, certificate or network may be misconfigured. A non-distributed node cannot be
       # discovered.
       [{:readiness, :alone}] ->
-        if recent_dial_failure?(cluster) or discovery_pending?(cluster) or not Node.alive?(),
+        if recent_dial_failure?(cluster) or any_alive?(cluster, :blind) or not Node.alive?(),
           do: :founding,
           else: :alone
 
@@ -31,10 +31,23 @@ defmodule Tiebeam.Table.Readiness do
     end
   end
 
-  @doc "Records that this node failed to reach a node that appears to be running."
-  @spec put_dial_failure(Tiebeam.name()) :: boolean
-  def put_dial_failure(cluster),
-    do: if_running(false, fn -> :ets.insert(cluster, {:missed, Native.now()}) end)
+  @doc "Records how the latest dial of a node has failed."
+  @spec put_dial_failure(Tiebeam.name(), node, :not_running | :unreachable) :: true
+  def put_dial_failure(cluster, node, :not_running),
+    do: :ets.delete(members_of(cluster), {:missed, node})
+
+  def put_dial_failure(cluster, node, :unreachable) do
+    :ets.select_delete(members_of(cluster), dial_failures(:"=<"))
+    :ets.insert(members_of(cluster), {{:missed, node}, Native.now() + @dial_failure_ttl})
+  end
+
+  @doc "Keeps this node from accepting traffic until `pid` has exited."
+  @spec put_syncing(Tiebeam.name(), pid) :: true
+  def put_syncing(cluster, pid), do: :ets.insert(members_of(cluster), {{:syncing, pid}})
+
+  @doc "Returns whether a supervisor has yet to receive its peers' children."
+  @spec syncing?(Tiebeam.name()) :: boolean
+  def syncing?(cluster), do: any_alive?(cluster, :syncing)
 
   @doc "Records whether the calling discovery has no result, so that unknown peers may exist."
   @spec put_discovery_pending(Tiebeam.name(), boolean) :: boolean
@@ -44,16 +57,16 @@ defmodule Tiebeam.Table.Readiness do
     if_running(false, fn -> change.(members_of(cluster)) end)
   end
 
-  defp recent_dial_failure?(cluster) do
-    case :ets.lookup(cluster, :missed) do
-      [{:missed, at}] -> Native.now() - at < @dial_failure_ttl
-      [] -> false
-    end
-  end
+  defp recent_dial_failure?(cluster),
+    do: :ets.select_count(members_of(cluster), dial_failures(:>)) > 0
 
-  # A discovery that crashed leaves its row behind.
-  defp discovery_pending?(cluster) do
-    pending = :ets.select(members_of(cluster), [{{{:blind, :"$1"}}, [], [:"$1"]}])
-    Enum.any?(pending, &Process.alive?/1)
+  # Matches the failures whose expiry compares like this with the current time.
+  defp dial_failures(operator),
+    do: [{{{:missed, :_}, :"$1"}, [{operator, :"$1", Native.now()}], [true]}]
+
+  # A process that exits leaves its row behind.
+  defp any_alive?(cluster, tag) do
+    pids = :ets.select(members_of(cluster), [{{{tag, :"$1"}}, [], [:"$1"]}])
+    Enum.any?(pids, &Process.alive?/1)
   end
 end

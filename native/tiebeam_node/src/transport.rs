@@ -73,10 +73,6 @@ pub(crate) const MAX_UNAUTHENTICATED: usize = 512;
 /// simultaneously, but one host cannot exhaust the total.
 pub(crate) const MAX_UNAUTHENTICATED_PER_ADDRESS: usize = 256;
 
-/// How long a failed dial counts as evidence of unreached peers. Exceeds the redial backoff, which
-/// reaches one minute.
-const MISSING: Duration = Duration::from_secs(120);
-
 /// Time allowed for epmd to notice that a node has exited. The BEAM side uses the same value.
 const EPMD_RELEASE_DELAY: Duration = Duration::from_millis(500);
 
@@ -200,8 +196,6 @@ struct Inner {
     epmds: Directory,
     /// Refusals already logged as warnings. Repeats are logged at debug level.
     refusals: Mutex<LogThrottle>,
-    /// When a reconnect last failed to reach a peer that appears to be running.
-    missed: Mutex<Option<Instant>>,
     contacts: watch::Sender<Contacts>,
     /// Becomes `true` when the node stops.
     stop: watch::Sender<bool>,
@@ -260,12 +254,12 @@ impl Transport {
 
     /// Whether there may be running nodes that this node cannot reach or discover.
     pub(crate) fn may_miss_nodes(&self) -> bool {
-        self.inner.contacts.borrow().is_searching()
-            || self
-                .inner
-                .missed
-                .lock()
-                .is_some_and(|missed| missed.elapsed() < MISSING)
+        self.inner.contacts.borrow().may_miss_nodes()
+    }
+
+    /// Returns the address on which this node listens, which may be unspecified.
+    pub(crate) fn listen_address(&self) -> IpAddr {
+        self.inner.config.listen
     }
 
     /// Marks discovery as incomplete until the returned guard is dropped.
@@ -308,10 +302,7 @@ impl Transport {
         let outcome = match &connected {
             Ok(_) => Outcome::Connected,
             Err(error) if self.is_absence(error).await => Outcome::NotRunning,
-            Err(_) => {
-                *self.inner.missed.lock() = Some(Instant::now());
-                Outcome::Unknown
-            }
+            Err(_) => Outcome::Unreachable(Instant::now()),
         };
         contacts.send_modify(|contacts| contacts.record(peer, outcome));
         connected
@@ -436,7 +427,6 @@ impl Listening {
             registration: Mutex::new(self.registration),
             epmds: Directory::default(),
             refusals: Mutex::default(),
-            missed: Mutex::default(),
             contacts: watch::Sender::default(),
             stop: watch::Sender::new(false),
             tasks: Mutex::default(),

@@ -127,25 +127,31 @@ defmodule Tiebeam.Plug.HealthTest do
     end
   end
 
-  test "a lone node is ready unless a dial fails" do
-    outsider = Beam.start_peer(Net.name("stranger"), cookie: "another").node
+  # Waits until the core has found no peer for ten seconds. The host may still overrule it.
+  defp await_alone(cluster, on \\ &apply/3),
+    do: eventually(fn -> on.(Table.Status, :get, [cluster]).observation.readiness == :alone end)
 
-    for {name, other, status} <- [{First, Net.name("nobody"), 200}, {Lost, outsider, 503}] do
-      process = Module.concat(name, Process)
+  defp start_alone(name, options) do
+    common = [name: name, process: Module.concat(name, Process), ready_when_alone: true]
+    start_supervised!({Tiebeam, common ++ options})
+  end
 
-      start_supervised!(
-        {Tiebeam, name: name, process: process, join: [other], voters: [node(), other]}
-      )
+  @tag :full
+  test "a lone node is ready once the peer that it failed to reach is known to be down" do
+    stranger = Beam.start_peer(Net.name("stranger"), cookie: "another")
+
+    for {name, other} <- [{First, Net.name("nobody")}, {Lost, stranger.node}] do
+      start_alone(name, join: [other], voters: [node(), other], bootstrap_timeout: 1)
 
       assert %{status: 503, resp_body: "this node cannot find or reach another member" <> _} =
                get("/ready", cluster: name)
-
-      # The connection failure is diagnosed after five seconds.
-      if status == 503, do: eventually(fn -> :ets.member(name, :missed) end)
-      # The server would set this after ten seconds.
-      :ets.insert(name, {:readiness, :alone})
-      assert get("/ready", cluster: name).status == status
     end
+
+    healthy("/ready", cluster: First)
+    await_alone(Lost)
+    assert get("/ready", cluster: Lost).status == 503
+    BeamMember.kill(stranger)
+    healthy("/ready", cluster: Lost)
   end
 
   defmodule Waiting do
@@ -179,19 +185,13 @@ defmodule Tiebeam.Plug.HealthTest do
       {Recovered, scripted.([{:error, :not_yet}, {:ok, []}]), 200}
     ]
 
-    for {name, discovery, status} <- searches do
-      process = Module.concat(name, Process)
+    for {name, discovery, _status} <- searches do
       voters = [node(), Net.name("other")]
+      start_alone(name, discovery: [discovery], voters: voters, bootstrap_timeout: 1)
+    end
 
-      start_supervised!(
-        {Tiebeam, name: name, process: process, discovery: [discovery], voters: voters}
-      )
-
-      with {ScriptedDiscovery, options} <- discovery,
-           do: eventually(fn -> ScriptedDiscovery.lookup_count(options[:script]) > 2 end)
-
-      # The server would set this after ten seconds.
-      :ets.insert(name, {:readiness, :alone})
+    for {name, _discovery, status} <- searches do
+      await_alone(name)
       eventually(fn -> get("/ready", cluster: name).status == status end)
     end
   end
@@ -220,16 +220,17 @@ defmodule Tiebeam.Plug.HealthTest do
       options = [
         name: cluster,
         process: Module.concat(cluster, Process),
-        voters: [name, Net.name("other")]
+        voters: [name, Net.name("other")],
+        ready_when_alone: true,
+        bootstrap_timeout: 1
       ]
 
       {:ok, _pid} = Beam.start_child(node, {Tiebeam, [discovery: discovery] ++ options})
       eventually(fn -> state.(cluster).status != :pending end)
     end
 
-    # The server would set this after ten seconds.
     ready? = fn cluster ->
-      on.(:ets, :insert, [cluster, {:readiness, :alone}])
+      await_alone(cluster, on)
 
       match?(
         {200, _type, _text},
@@ -253,13 +254,14 @@ defmodule Tiebeam.Plug.HealthTest do
     eventually(fn -> ready?.(LateDialling) end)
   end
 
+  @tag :full
   @tag skip: Net.skip_without_loopback_range()
   test "the first node is ready without its peers' epmd" do
     first = Tiebeam.Test.start_node()
     # The test kit's epmd listens on only one address.
     discovery = [{Epmd, hosts: ["127.0.0.9"]}]
     cluster = [name: ByEpmd, discovery: discovery, voters: [first.node, :"other@127.0.0.9"]]
-    Tiebeam.Test.start_child(first, {Tiebeam, cluster})
+    Tiebeam.Test.start_child(first, {Tiebeam, [ready_when_alone: true] ++ cluster})
     on = &Tiebeam.Test.call(first, &1, &2, &3)
 
     [connector] =
@@ -269,12 +271,13 @@ defmodule Tiebeam.Plug.HealthTest do
       match?({:no_epmd, [{"127.0.0.9", _}]}, on.(:sys, :get_state, [connector]).last_error)
     end)
 
-    on.(:ets, :insert, [ByEpmd, {:readiness, :alone}])
+    await_alone(ByEpmd, on)
 
     assert {200, _type, "ok\nsingletons cannot run: " <> _reason} =
              on.(Health, :answer, [Health.init(cluster: ByEpmd), ["ready"]])
   end
 
+  @tag :full
   @tag skip: Net.skip_without_loopback_range()
   test "the first node is ready when epmd is disabled" do
     second = Net.name("second", "127.0.0.3")
@@ -283,13 +286,16 @@ defmodule Tiebeam.Plug.HealthTest do
     args = ["-start_epmd", "false", "-erl_epmd_port", "#{Net.free_port()}"]
     args = args ++ ["-kernel", "inet_dist_use_interface", "{127,0,0,2}"]
     first = BeamMember.start_node(Net.name("first", "127.0.0.2"), args: args)
-    {:ok, _} = BeamMember.start_tiebeam(first, voters: [first.node, second])
+
+    {:ok, _} =
+      BeamMember.start_tiebeam(first, voters: [first.node, second], ready_when_alone: true)
+
     cluster = Test.Cluster
 
     assert {:unreachable, "no node is listening at 127.0.0.3, port" <> _} =
              Beam.on(first, Diagnosis, :diagnose, [cluster, second])
 
-    Beam.on(first, :ets, :insert, [cluster, {:readiness, :alone}])
+    await_alone(cluster, &Beam.on(first, &1, &2, &3))
     ready = [Health.init(cluster: cluster), ["ready"]]
 
     assert {200, _type, "ok\nsingletons cannot run: " <> _reason} =

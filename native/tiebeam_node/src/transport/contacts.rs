@@ -1,11 +1,16 @@
 //! Tracks the peers that this node keeps connected, and whether discovery is incomplete.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 /// Maximum number of peers that are tracked, as in the membership table.
 const MAX_PEERS: usize = 4096;
+
+/// How long a failed dial counts as evidence of an unreached peer. Exceeds the redial backoff,
+/// which reaches one minute.
+const DIAL_FAILURE_TTL: Duration = Duration::from_secs(120);
 
 /// The reachability of other nodes that may be running.
 #[derive(Debug, Clone, Default)]
@@ -20,8 +25,9 @@ pub(crate) struct Contacts {
 /// The result of the latest attempt to reach a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The attempt is in progress, or its failure does not show whether the peer is running.
-    Unknown,
+    Dialling,
+    /// The attempt failed at this time, although the peer may be running.
+    Unreachable(Instant),
     NotRunning,
     Connected,
 }
@@ -29,6 +35,12 @@ pub(crate) enum Outcome {
 impl Contacts {
     pub(crate) fn is_searching(&self) -> bool {
         self.searches > 0
+    }
+
+    /// Whether there may be running nodes that this node cannot reach or discover.
+    pub(super) fn may_miss_nodes(&self) -> bool {
+        let is_missed = |last: &Outcome| matches!(last, Outcome::Unreachable(at) if at.elapsed() < DIAL_FAILURE_TTL);
+        self.is_searching() || self.peers.values().any(is_missed)
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = (&str, Outcome)> {
@@ -41,9 +53,10 @@ impl Contacts {
         (!self.listings.is_empty()).then(|| names.collect())
     }
 
+    /// A failure counts until the next attempt has ended.
     pub(super) fn dialling(&mut self, peer: &str) {
-        if self.peers.get(peer) != Some(&Outcome::NotRunning) {
-            self.record(peer, Outcome::Unknown);
+        if matches!(self.peers.get(peer), None | Some(Outcome::Connected)) {
+            self.record(peer, Outcome::Dialling);
         }
     }
 
@@ -99,5 +112,21 @@ impl Drop for Listing {
     fn drop(&mut self) {
         self.contacts
             .send_modify(|contacts| drop(contacts.listings.remove(&self.key)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_dial_counts_until_that_peer_is_known_not_to_run() {
+        let mut contacts = Contacts::default();
+        contacts.record("a@h", Outcome::Unreachable(Instant::now()));
+        contacts.record("b@h", Outcome::NotRunning);
+        contacts.dialling("a@h");
+        assert!(contacts.may_miss_nodes());
+        contacts.record("a@h", Outcome::NotRunning);
+        assert!(!contacts.may_miss_nodes());
     }
 }

@@ -467,7 +467,7 @@ async fn connect_failures_report_reason() {
         ("b@127.0.0.1", true),
         ("b@h", true),
     ] {
-        *a.inner.missed.lock() = None;
+        a.inner.contacts.send_replace(Contacts::default());
         a.connect(peer, DialReason::Reconnect).await.unwrap_err();
         assert_eq!(a.may_miss_nodes(), runs, "{peer}");
     }

@@ -101,7 +101,7 @@ impl ContactFeed {
             core.contact(now, Contact::WithoutTiebeam(peer));
         }
         self.was_wanted = core.wants_contacts();
-        if !self.was_wanted {
+        if !self.was_wanted && core.view().accepts_traffic() {
             return;
         }
         let connected = node.nodes();
@@ -113,7 +113,8 @@ impl ContactFeed {
                 // The connection may have closed long before this cluster started.
                 Outcome::Connected if !connected.iter().any(|node| node == name) => continue,
                 Outcome::NotRunning => core.contact(now, Contact::NotRunning(peer.clone())),
-                Outcome::Connected | Outcome::Unknown => {}
+                Outcome::Unreachable(_) => core.contact(now, Contact::Unreachable(peer.clone())),
+                Outcome::Connected | Outcome::Dialling => {}
             }
             core.contact(now, Contact::Found(peer));
         }

@@ -218,7 +218,7 @@ impl ClusterConfig {
     }
 
     /// Limits the wait for discovery, discovered nodes and seed nodes before this node bootstraps a
-    /// Raft group. A limit risks a second group.
+    /// Raft group, or without voters accepts traffic. A limit risks a second group.
     pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
         self.policy.bootstrap_timeout = Some(core_duration(timeout));
         self
@@ -226,7 +226,8 @@ impl ClusterConfig {
 
     /// For a discovery that lists only ready nodes: a node that finds no peer reports that it is
     /// ready, so that it gets listed. An empty or stale listing can then cause a second Raft group,
-    /// or let a rollout stop the last node of the first. Defaults to `false`.
+    /// or let a rollout stop the last node of the first. Without voters, the node accepts traffic
+    /// immediately. Defaults to `false`.
     pub fn ready_when_alone(mut self, is_ready: bool) -> Self {
         self.policy.ready_when_alone = is_ready;
         self
