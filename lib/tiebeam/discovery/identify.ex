@@ -3,7 +3,7 @@ defmodule Tiebeam.Discovery.Identify do
   # Completes the names in a discovery result whose part before the `@` is not known exactly, by
   # asking epmd on their hosts. The rule is in `native/tiebeam_core/src/discovery/basename.rs`.
 
-  alias Tiebeam.Discovery.{Epmd, Name}
+  alias Tiebeam.Discovery.{Addresses, Epmd, Name}
   alias Tiebeam.Native
 
   # Timeout for one epmd, in milliseconds. Stale addresses do not respond, and delay the dials to
@@ -22,6 +22,7 @@ defmodule Tiebeam.Discovery.Identify do
   @spec identify([term], guesses? :: boolean) :: {[term], unknown :: [String.t()]}
   def identify(names, guesses?) do
     own = if guesses?, do: Name.local_basename()
+    names = Addresses.reject_other_family(names)
     {inexact, exact} = Enum.split_with(names, &inexact?(&1, own))
     inexact = Enum.map(inexact, &split/1)
 
@@ -46,7 +47,7 @@ defmodule Tiebeam.Discovery.Identify do
       end)
       |> Enum.unzip()
 
-    {exact ++ Enum.concat(found), Enum.concat(unknown)}
+    {Addresses.resolve_aliases(exact ++ Enum.concat(found)), Enum.concat(unknown)}
   end
 
   @doc "Returns whether an unknown node stands for an unresponsive host."

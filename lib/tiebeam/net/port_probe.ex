@@ -217,7 +217,9 @@ defmodule Tiebeam.Net.PortProbe do
     with {:ok, ip, port} <- locate(node), do: {ip, port}, else: (_unknown -> nil)
   end
 
-  defp family do
+  @doc "Returns the address family of the distribution, or `nil` if it does not use TCP."
+  @spec family() :: {:ok, :inet | :inet6} | nil
+  def family do
     case :init.get_argument(:proto_dist) do
       :error -> {:ok, :inet}
       {:ok, [[protocol] | _]} when protocol in [~c"inet_tcp", ~c"inet_tls"] -> {:ok, :inet}

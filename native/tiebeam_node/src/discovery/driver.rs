@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use tiebeam_core::discovery::{Candidates, DialFailure, Lookup, pause};
+use tiebeam_core::discovery::{Candidates, DialFailure, Lookup, is_other_family, pause};
 use tiebeam_wire::handshake::NodeName;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -147,13 +147,17 @@ async fn connect(
     // Whether an invalid name was logged. Every result repeats them, so one warning is enough.
     let mut refused = false;
     let mut has_result = false;
+    let own_host = node.name().as_str().split('@').nth(1).unwrap_or_default();
+    // An address of the other family is most likely the second one of a dual-stack host.
+    let is_expected = |name: &NodeName| !is_other_family(own_host, name.host());
+    let mut expected_dials = 0_usize;
     let mut last = BTreeSet::new();
     let mut redial = tokio::time::interval(REDIAL);
     redial.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         // A newly listed node may be unresponsive, which takes seconds to detect. Until then, this
         // node cannot assume that it is the first.
-        if has_result && dials.is_empty() {
+        if has_result && expected_dials == 0 {
             pending = None;
         }
         tokio::select! {
@@ -183,6 +187,7 @@ async fn connect(
             },
             _ = redial.tick() => {}
             Some(Ok((name, reached))) = dials.join_next() => {
+                expected_dials -= usize::from(is_expected(&name));
                 match reached {
                     Ok(()) => {
                         info!(discovery = label, node = %name, "connected");
@@ -190,7 +195,8 @@ async fn connect(
                     }
                     Err((failure, reason)) => {
                         let failures = candidates.failed(&name, now(), rand::random());
-                        if candidates.has_lasted(&name, failure, now())
+                        if is_expected(&name)
+                            && candidates.has_lasted(&name, failure, now())
                             && candidates.is_news(&name, &reason)
                         {
                             warn!(discovery = label, "failed to connect, retrying: {reason}");
@@ -208,6 +214,7 @@ async fn connect(
         let capacity = MAX_DIALS.saturating_sub(dials.len());
         for name in candidates.next_dials(now(), capacity, |name| connected.contains(name.as_str()))
         {
+            expected_dials += usize::from(is_expected(&name));
             dials.spawn(dial(node.clone(), name));
         }
     }

@@ -2,6 +2,7 @@
 //! asking epmd on their hosts. The rule is [`Basename`].
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use tiebeam_core::discovery::Basename;
@@ -73,7 +74,28 @@ pub(super) async fn identify(node: &Node, guesses: bool, nodes: &mut Vec<String>
             unknown.extend(identified.unknown.iter().map(|alive| at_host(alive, host)));
         }
     }
+    for name in nodes.iter_mut().filter(|name| is_alias(node, name)) {
+        node.name().as_str().clone_into(name);
+    }
     unknown.into_iter().collect()
+}
+
+/// Whether a name has this node's basename, at an address on which it listens.
+fn is_alias(node: &Node, name: &str) -> bool {
+    let host = name
+        .split_once('@')
+        .filter(|(alive, _)| *alive == node.alive());
+    let Some(Ok(address)) = host.map(|(_, host)| host.parse::<IpAddr>()) else {
+        return false;
+    };
+    let listen = node.transport().listen_address();
+    // Only a local address is routed from itself. Connecting a UDP socket sends nothing.
+    let source = || {
+        let socket = UdpSocket::bind((listen, 0))?;
+        socket.connect((address, node.port()))?;
+        socket.local_addr()
+    };
+    address == listen || listen.is_unspecified() && source().is_ok_and(|it| it.ip() == address)
 }
 
 /// The basenames that a host's epmd lists.

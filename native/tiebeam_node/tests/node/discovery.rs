@@ -136,6 +136,40 @@ async fn dns_addresses_become_node_names() {
 }
 
 #[tokio::test]
+async fn node_waits_neither_for_its_own_address_nor_for_the_other_family() {
+    let dns = DnsServer::start().await;
+    for (name, listed) in [
+        ("app@127.0.0.1", &["127.0.0.1", "::1"][..]),
+        ("app@localhost", &["127.0.0.1"]),
+    ] {
+        dns.set_addresses("app.internal", listed);
+        let node = start(name, &[]).await;
+        let search = Dns::new("app.internal").resolver(Resolver::name_servers([dns.address()]));
+        let _discovering = node.discover(fast_search(search));
+        let config = ClusterConfig::lan().expect_range(1..=3);
+        let cluster = node.cluster(config).await.unwrap();
+        until("it serves", || cluster.check_serving().is_ok()).await;
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn node_without_voters_serves_once_its_unreachable_seed_is_gone() {
+    let seed = TcpListener::bind((HOST, 0)).await.unwrap();
+    let own = config("a@127.0.0.1").address("seed@127.0.0.1", seed.local_addr().unwrap());
+    let node = Node::start(own).await.unwrap();
+    let config = ClusterConfig::fast().join(["seed@127.0.0.1"]);
+    let cluster = node.cluster(config).await.unwrap();
+    for _failed_handshake in 0..2 {
+        drop(seed.accept().await.unwrap());
+    }
+    assert!(cluster.check_serving().is_err());
+    drop(seed);
+    until("it serves", || cluster.check_serving().is_ok()).await;
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn dns_finds_other_releases_and_no_other_application() {
     let (dns, port) = (DnsServer::start().await, free_port());
     dns.set_addresses("app.internal", &["127.0.0.1"]);
