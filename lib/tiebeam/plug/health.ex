@@ -196,7 +196,14 @@ defmodule Tiebeam.Plug.Health do
   # The core's observation, with what only this host knows, or knows sooner.
   defp observation(cluster) do
     observation = Table.Status.get(cluster).observation
-    phase = if stopping?(cluster), do: :stopping, else: observation.phase
+
+    phase =
+      cond do
+        stopping?(cluster) -> :stopping
+        observation.accepts_traffic and Table.Readiness.syncing?(cluster) -> :starting
+        true -> observation.phase
+      end
+
     %{observation | phase: phase, readiness: Table.Readiness.get(cluster)}
   end
 

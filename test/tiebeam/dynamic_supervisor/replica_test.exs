@@ -29,6 +29,12 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
     assert_receive {^tag, :merged}
   end
 
+  test "the last replica warns that its children are lost" do
+    for id <- 1..3, do: {:ok, _pid} = start(id)
+    log = ExUnit.CaptureLog.capture_log(fn -> stop_supervised!(:application) end)
+    assert log =~ "the last known replica is stopping, so its children are lost (3)"
+  end
+
   test "a killed replica keeps its children and its subscribers" do
     {:ok, pid} = start(1)
     Process.exit(process(:replica), :kill)

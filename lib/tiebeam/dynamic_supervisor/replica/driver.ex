@@ -183,6 +183,17 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
           "failed to sync with #{inspect(nodes)} before stopping; changes that no other node has are lost"
         )
 
+    {children, _supervisors} = Mirror.count(driver.mirror)
+
+    # A node without a name, as in tests, never had a peer.
+    if driver.peers == %{} and children > 0 and Node.alive?() do
+      warn(
+        driver,
+        "the last known replica is stopping, so its children are lost (#{children}); to keep " <>
+          "them in a deploy, stop a node only after its successor passes /serving"
+      )
+    end
+
     %{driver | stopped?: true}
   end
 

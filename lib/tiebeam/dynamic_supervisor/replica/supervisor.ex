@@ -31,6 +31,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Supervisor do
   end
 
   @impl true
-  def init({config, ring}),
-    do: Supervisor.init([{Replica, {config, Replica.Mirror.new()}}, ring], strategy: :one_for_one)
+  def init({config, ring}) do
+    children = [{Replica, {config, Replica.Mirror.new()}}, ring, {Replica.FirstSync, config}]
+    Supervisor.init(children, strategy: :one_for_one)
+  end
 end
