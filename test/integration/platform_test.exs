@@ -60,7 +60,7 @@ defmodule Integration.PlatformTest do
   end
 
   test "a StatefulSet returns from a crash of all pods at each other's addresses" do
-    platform = Platform.start("Kubernetes StatefulSet")
+    platform = Platform.start("Kubernetes Deployment")
 
     deploy(platform, [1, 2, 3], fn machines, release ->
       Platform.stop(platform, machines, :KILL)
@@ -122,7 +122,7 @@ defmodule Integration.PlatformTest do
   end
 
   test "any two pods of a StatefulSet return from a graceful stop of all" do
-    platform = Platform.start("Kubernetes StatefulSet")
+    platform = Platform.start("Kubernetes Deployment")
 
     deploy(platform, [1, 2, 3], fn machines, release ->
       Platform.stop(platform, machines, :TERM)

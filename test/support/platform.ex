@@ -9,18 +9,23 @@ defmodule Support.Platform do
   import ExUnit.Callbacks
   import Support.Eventually
 
-  alias Support.{Beam, DeployedApplication, DnsServer, HostEpmd, Net, Scratch}
+  alias Support.{Beam, DeployedApplication, DnsServer, HostEpmd, Net, OsProcess, Scratch}
 
   @enforce_keys [:files, :dns, :epmd_port, :dir, :probe, :addresses]
   defstruct @enforce_keys
 
-  @doc "Starts a platform without machines for the recipe under this heading."
-  def start(heading) do
+  @doc """
+  Starts a platform without machines for the recipe under this heading. The files in the text
+  `changes` replace those of the recipe.
+  """
+  def start(heading, changes \\ "") do
     [tree | recipes] = "docs/deploying.md" |> File.read!() |> String.split("\n### ")
     recipe = Enum.find(recipes, &String.starts_with?(&1, heading <> "\n"))
 
     blocks =
-      Regex.scan(~r/^```\w+\n# (\S+)\n(.*?)^```/ms, tree <> recipe, capture: :all_but_first)
+      Regex.scan(~r/^```\w+\n# (\S+)\n(.*?)^```/ms, tree <> recipe <> changes,
+        capture: :all_but_first
+      )
 
     platform = %__MODULE__{
       files: Map.new(blocks, &List.to_tuple/1),
@@ -41,8 +46,9 @@ defmodule Support.Platform do
   @doc """
   Starts machine `n`.
 
-  Options: `:release` (a number), `:volume` (default: `n`), `:listed` (the machines that DNS lists
-  instead of the running ones), and `:boots?` (if `false`, the application's start never returns).
+  Options: `:release` (a number), `:volume` (default: `n`), `:cookie`, `:listed` (the machines
+  that DNS lists instead of the running ones), and `:boots?` (if `false`, the application's start
+  never returns).
   """
   def boot(platform, n, opts) do
     ip = {127, 0, 9, n}
@@ -53,13 +59,18 @@ defmodule Support.Platform do
     kernel = [inet_dist_use_interface: ip, inet_dist_listen_min: port, inet_dist_listen_max: port]
     args = for {key, value} <- kernel, arg <- ["-kernel", "#{key}", inspect(value)], do: arg
     args = ["-start_epmd", "false", "-pa", Application.app_dir(:logger, "ebin") | args]
-    peer = Beam.start_peer(String.to_atom(node), env: env, args: args)
+
+    peer =
+      Beam.start_peer(
+        String.to_atom(node),
+        [env: env, args: args] ++ Keyword.take(opts, [:cookie])
+      )
 
     epmd = {HostEpmd, {ip, platform.epmd_port, %{Net.alive(peer.node) => port}}}
     start_supervised!(epmd, id: ip)
     machine = Map.merge(peer, %{n: n, ip: ip, os_pid: Beam.os_pid(peer)})
     machine = Map.put(machine, :query, env["DNS_CLUSTER_QUERY"])
-    publish(platform, machine, &[ip | &1])
+    publish(platform, machine, &[{machine.query, ip} | &1])
     if listed = opts[:listed], do: answer(platform, machine, listed)
 
     :ok =
@@ -68,6 +79,60 @@ defmodule Support.Platform do
         else: call(machine, :start_and_hang, [platform.files])
 
     machine
+  end
+
+  @doc "Starts `examples/checkout` on machine `n`, with the variables of `checkout.yaml`."
+  def boot_rust(platform, n, opts) do
+    {ip, host, port, http} = {{127, 0, 9, n}, "127.0.9.#{n}", Net.free_port(), Net.free_port()}
+    manifest = platform.files["checkout.yaml"]
+
+    env =
+      for [_, name, value] <- Regex.scan(~r/name: (\w+),?\s+value: "(.*)"/, manifest),
+          reduce: %{"POD_IP" => host, "POD_NAMESPACE" => "prod"} do
+        env ->
+          Map.put(env, name, Regex.replace(~r/\$\((\w+)\)/, value, fn _, key -> env[key] end))
+      end
+
+    {dns_ip, dns_port} = DnsServer.address(platform.dns)
+    server = "nameserver=#{:inet.ntoa(dns_ip)}:#{dns_port}"
+    specs = String.split(env["TIEBEAM_DISCOVER"], ",")
+
+    loopback = %{
+      "BIND" => host,
+      "PORT" => "#{http}",
+      "ERL_EPMD_PORT" => "#{platform.epmd_port}",
+      "TIEBEAM_COOKIE" => opts[:cookie] || Net.cookie(),
+      "TIEBEAM_DISCOVER" =>
+        Enum.map_join(specs, ",", &(&1 <> if(&1 =~ "?", do: "&", else: "?") <> server)),
+      "TIEBEAM_EPMD" => "client",
+      "TIEBEAM_HTTP" => "#{host}:0",
+      "TIEBEAM_LISTEN" => host,
+      "TIEBEAM_LISTEN_PORT" => "#{port}"
+    }
+
+    program = Path.expand("debug/examples/checkout", System.get_env("CARGO_TARGET_DIR", "target"))
+    node = String.to_atom(env["TIEBEAM_NAME"])
+    start_supervised!({HostEpmd, {ip, platform.epmd_port, %{Net.alive(node) => port}}}, id: ip)
+    [_, service] = Regex.run(~r/name: (\S+)}\nspec:\n  clusterIP: None/, manifest)
+    machine = %{n: n, ip: ip, node: node, http: http, query: "#{service}.prod.svc.cluster.local."}
+    publish(platform, machine, &[{machine.query, ip} | &1])
+
+    process =
+      start_supervised!(
+        {OsProcess, {program, [], label: "#{node}", env: Map.merge(env, loopback)}}
+      )
+
+    Map.merge(machine, %{process: process, os_pid: "#{OsProcess.os_pid(process)}"})
+  end
+
+  @doc "Returns the status of an HTTP request to a Rust machine, or an error."
+  def get(machine, path) do
+    with {:ok, socket} <- :gen_tcp.connect(machine.ip, machine.http, active: false, packet: :http) do
+      :gen_tcp.send(socket, "GET #{path} HTTP/1.0\r\n\r\n")
+      response = :gen_tcp.recv(socket, 0, 30_000)
+      :gen_tcp.close(socket)
+      with {:ok, {:http_response, _version, status, _text}} <- response, do: status
+    end
   end
 
   # Loopback has only one IPv6 address, so `ERL_AFLAGS` is left out.
@@ -88,6 +153,7 @@ defmodule Support.Platform do
     for [name] <- Regex.scan(~r/^export (\w+)/m, script, capture: :all_but_first),
         name != "ERL_AFLAGS",
         into: %{
+          "POD_NAMESPACE" => "prod",
           "ERL_EPMD_PORT" => "#{platform.epmd_port}",
           "ERL_INETRC" => Path.join(platform.dir, "inetrc")
         } do
@@ -99,15 +165,21 @@ defmodule Support.Platform do
 
   @doc "Sends the signal to all these machines, and waits until they have exited."
   def stop(platform, machines, signal) do
-    monitors = for machine <- machines, do: Process.monitor(machine.peer)
     for machine <- machines, do: Beam.signal(machine.os_pid, signal)
 
-    for {machine, monitor} <- Enum.zip(machines, monitors) do
-      receive do: ({:DOWN, ^monitor, :process, _peer, _reason} -> :ok)
+    for machine <- machines do
+      await_exit(machine)
       stop_supervised!(machine.ip)
-      publish(platform, machine, &List.delete(&1, machine.ip))
+      publish(platform, machine, &List.keydelete(&1, machine.ip, 1))
     end
   end
+
+  defp await_exit(%{peer: peer}) do
+    monitor = Process.monitor(peer)
+    receive do: ({:DOWN, ^monitor, :process, _peer, _reason} -> :ok)
+  end
+
+  defp await_exit(%{process: process}), do: OsProcess.await_exit(process)
 
   @doc "Makes DNS answer with these machines from now on, until the next start or stop."
   def answer(platform, %{query: query}, machines) do
@@ -119,15 +191,18 @@ defmodule Support.Platform do
 
   defp publish(platform, machine, change) do
     addresses = Agent.get_and_update(platform.addresses, &{change.(&1), change.(&1)})
-    records = for address <- addresses, do: {:a, address}
+    records = for {query, address} <- addresses, query == machine.query, do: {:a, address}
     DnsServer.set(platform.dns, String.trim_trailing(machine.query, "."), records)
   end
 
   @doc "Waits until the recipes' check passes on these machines, and returns them."
   def await_ready(machines) do
-    for machine <- machines, do: eventually(fn -> call(machine, :ready?, []) end)
+    for machine <- machines, do: eventually(fn -> ready?(machine) end)
     machines
   end
+
+  def ready?(%{http: _port} = machine), do: get(machine, "/serving") == 200
+  def ready?(machine), do: call(machine, :ready?, [])
 
   @doc "Calls a function of `Support.DeployedApplication`."
   def call(machine, function, args), do: Beam.on(machine, DeployedApplication, function, args)
