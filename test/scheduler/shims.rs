@@ -41,6 +41,10 @@ pub mod task {
 }
 
 pub mod util {
+    pub mod deferred_log {
+        pub fn install() {}
+    }
+
     pub mod panic {
         pub fn log_panic(_: &dyn std::any::Any) {}
     }

@@ -20,6 +20,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -27,6 +28,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 pub(crate) use jobs::Jobs;
 pub(crate) use run_queue::Lane;
 
+use crate::util::deferred_log;
 use crate::util::paused_clock::{Pace, is_paused, pace};
 use crate::util::sync::Mutex;
 pub(crate) use scheduler::{Poller, Schedulers, Work, may_block, tasks_woken};
@@ -34,6 +36,9 @@ pub(crate) use scheduler::{Poller, Schedulers, Work, may_block, tasks_woken};
 /// Maximum number of service threads. Each decodes about a million small messages per second, and
 /// uses memory even when idle.
 const MAX_SERVICE_THREADS: usize = 8;
+
+/// How long an idle thread stays in the blocking pool of the service runtime.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(60);
 
 /// The node's threads. Dropping this shuts them down without waiting.
 pub(crate) struct Runtime {
@@ -69,8 +74,12 @@ impl Runtime {
         let services = Builder::new_multi_thread()
             .worker_threads(processors.min(MAX_SERVICE_THREADS))
             .thread_name("tiebeam-service")
+            .thread_keep_alive(BLOCKING_KEEP_ALIVE)
+            .on_thread_start(deferred_log::install)
+            .on_thread_unpark(deferred_log::install)
             .enable_all()
             .build()?;
+        services.spawn(reserve_blocking_thread());
         Ok(Self {
             handle: services.handle().clone(),
             services: Mutex::new(Some(services)),
@@ -161,6 +170,14 @@ impl Runtime {
         if let Some(services) = services {
             services.shutdown_background();
         }
+    }
+}
+
+/// Keeps a thread in the blocking pool, which resolves host names and reads certificates. If the OS
+/// refuses a new thread, Tokio queues such work behind an existing one, but panics without any.
+async fn reserve_blocking_thread() {
+    while tokio::task::spawn_blocking(|| ()).await.is_ok() {
+        tokio::time::sleep(BLOCKING_KEEP_ALIVE / 2).await;
     }
 }
 

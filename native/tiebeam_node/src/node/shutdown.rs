@@ -7,6 +7,7 @@ use tracing::info;
 
 use crate::node::connection::Reason;
 use crate::node::{Node, WeakNode};
+use crate::util::deferred_log;
 
 /// Maximum time for peers to read queued data at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,6 +37,7 @@ impl Node {
             let _ = timeout_at(deadline, connection.closed_by_peer()).await;
         }
         info!(node = %self.name(), "the node has stopped");
+        deferred_log::flush().await;
     }
 
     /// Stops the node when the runtime that started it shuts down, unless it has already stopped.

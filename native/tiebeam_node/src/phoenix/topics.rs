@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 
+use crate::util::deferred_log;
 use crate::util::stream::impl_stream;
 use crate::util::sync::Mutex;
 
@@ -102,7 +103,10 @@ impl Topics {
                 && subscriber.missed.fetch_add(1, Ordering::Relaxed) == 0
             {
                 let topic = String::from_utf8_lossy(topic);
-                warn!(%topic, "subscriber queue full ({MAX_WAITING}), dropping messages");
+                // The server needs the lock that is held here.
+                deferred_log::sync_scope(|| {
+                    warn!(%topic, "subscriber queue full ({MAX_WAITING}), dropping messages");
+                });
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use std::sync::{Mutex, Once};
 
+use tiebeam_node::testing::{TestCluster, eventually};
+use tiebeam_node::{Cookie, Node};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
@@ -32,7 +34,8 @@ impl Subscriber for Capture {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let captured = (*event.metadata().level(), format!("{event:?}"));
+        let text = format!("{event:?} on {:?}", std::thread::current().name());
+        let captured = (*event.metadata().level(), text);
         EVENTS.lock().unwrap().push(captured);
     }
 
@@ -44,4 +47,18 @@ impl Subscriber for Capture {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
     fn enter(&self, _: &Id) {}
     fn exit(&self, _: &Id) {}
+}
+
+#[tokio::test]
+async fn system_threads_leave_the_subscriber_to_the_logging_thread() {
+    capture();
+    let nodes = TestCluster::start(1).await;
+    let mut config = nodes.config("outdated_tool@127.0.0.1");
+    config.cookie = Cookie::new("old");
+    let tool = Node::start(config).await.unwrap();
+    tool.connect("a@127.0.0.1").await.unwrap_err();
+    let logged = async || containing(Level::WARN, "outdated_tool").pop();
+    let refusal = eventually("the refusal", logged).await;
+    assert!(refusal.ends_with(r#"on Some("tiebeam-log")"#), "{refusal}");
+    tool.stop().await;
 }

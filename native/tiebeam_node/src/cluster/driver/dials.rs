@@ -11,7 +11,6 @@ use tracing::{debug, info, warn};
 
 use crate::node::Node;
 use crate::transport::{ConnectError, DialReason};
-use crate::util::deferred_log::defer;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::time::core_instant;
 
@@ -90,18 +89,12 @@ impl Dials {
             (Some(outage), None) => *outage = Outage::default(),
             (Some(outage), Some(error)) => {
                 if !outage.has_begun() {
-                    let peer = peer.clone();
-                    defer(move || {
-                        info!("failed to connect to {peer} (listed in `join`), retrying")
-                    });
+                    info!("failed to connect to {peer} (listed in `join`), retrying");
                 }
                 if outage.record(error.failure(), core_instant(self.started_at.elapsed()))
                     && self.throttle.is_due(&error.to_string())
                 {
-                    let peer = peer.clone();
-                    defer(move || {
-                        warn!("failed to connect to {peer} (listed in `join`), retrying: {error}");
-                    });
+                    warn!("failed to connect to {peer} (listed in `join`), retrying: {error}");
                 }
             }
         }

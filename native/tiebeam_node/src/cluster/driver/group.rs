@@ -12,7 +12,6 @@ use crate::cluster::leadership::kv::KvChange;
 use crate::cluster::leadership::replica::{Composition, LeaderUpdate, Lease};
 use crate::cluster::membership::event::ClusterEvent;
 use crate::node::process::Process;
-use crate::util::deferred_log::defer;
 
 impl Driver {
     /// Propagates a Raft report to handles, processes and the log. Returns the resulting event, if
@@ -47,20 +46,20 @@ impl Driver {
                     .composition
                     .send_replace(Composition { voters, learners });
             }
-            Report::Foreign { node } => defer(move || {
+            Report::Foreign { node } => {
                 error!(
                     "{node} is in a separately bootstrapped Raft group; one of the two groups \
                      yields once both have a leader"
                 );
-            }),
-            Report::OldCopy { node, missing } => defer(move || {
+            }
+            Report::OldCopy { node, missing } => {
                 warn!(
                     %node, missing,
                     "{node} has a stale data directory, missing {missing} entries that it had \
                      acknowledged. It will catch up, but committed data may have been lost; never \
                      restore a voter's directory from an old copy"
                 );
-            }),
+            }
             Report::Stopped(reason) => {
                 match &reason {
                     group::Stopped::Left => info!("{reason}"),
@@ -100,7 +99,7 @@ impl Driver {
     }
 
     /// Builds an internal command whose reply is discarded.
-    fn without_reply(&mut self, command: group::Command) -> Event {
+    pub(super) fn without_reply(&mut self, command: group::Command) -> Event {
         Event::Asked {
             call: self.calls.without_reply(),
             command: Command::Leadership(group::Request {
@@ -112,15 +111,14 @@ impl Driver {
 
     /// Logs and publishes a change in the local Raft condition: a problem or a recovery.
     fn condition(&mut self, condition: group::Condition, process: &Process) {
-        let logged = condition.clone();
-        defer(move || match logged {
+        match &condition {
             // These two were logged already, in more detail.
             group::Condition::Foreign(_) | group::Condition::Stopped(_) => {}
             // The core warns if it lasts.
-            group::Condition::Unfounded(_) => info!("{logged}"),
+            group::Condition::Unfounded(_) => info!("{condition}"),
             problem if problem.is_trouble() => warn!("{problem}"),
             healthy => info!("{healthy}"),
-        });
+        }
         let event = ClusterEvent::Group(condition);
         let cluster = self.core.view().cluster();
         self.event_subscribers.publish(event, cluster, process);

@@ -11,7 +11,6 @@ use crate::cluster::membership::event::ClusterEvent;
 use crate::cluster::registry::resolvers::Conflict;
 use crate::node::process::Process;
 use crate::node::router::NotSent;
-use crate::util::deferred_log::defer;
 use crate::util::time::std_duration;
 
 impl Driver {
@@ -32,8 +31,7 @@ impl Driver {
                 linger,
             } => self.hosts.probe(node, creation, std_duration(linger)),
             Task::Evict { node } => {
-                let logged = node.clone();
-                defer(move || info!(node = %logged, "disconnecting dead member"));
+                info!(%node, "disconnecting dead member");
                 self.node.disconnect(node.as_str());
             }
             Task::EvictAt { at, node } => self.evict_at(at, node, process),
@@ -50,16 +48,7 @@ impl Driver {
     }
 
     pub(super) fn notify(&mut self, notice: Notice, process: &Process) {
-        if matches!(
-            notice,
-            Notice::Refused { .. }
-                | Notice::Ignored { .. }
-                | Notice::Contested { .. }
-                | Notice::Stalled { .. }
-        ) {
-            let notice = notice.clone();
-            defer(move || log(&notice));
-        }
+        log(&notice);
         let Some(event) = ClusterEvent::from_notice(notice) else {
             return;
         };
@@ -109,12 +98,12 @@ impl Driver {
         };
         let args = Term::list([Term::from(dead)]);
         let sent = router.send_if_connected(process.entry(), &peer, control, Some(args));
-        defer(move || match sent {
+        match sent {
             Ok(()) => info!(%node, %at, "asked peer to disconnect dead member"),
             Err(error) => {
                 warn!(%node, %at, ?error, "failed to ask peer to disconnect dead member")
             }
-        });
+        }
     }
 
     /// Sends `{tiebeam, Cluster, Event}` to a process that is registered here.

@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::node::process::ProcessLease;
 use crate::node::process::entry::Entry;
 use crate::term::name::term_of;
-use crate::util::deferred_log::defer;
+use crate::util::deferred_log;
 use crate::util::sync::Mutex;
 
 /// The first and the latest token of each name, or `None` until it is granted.
@@ -75,9 +75,8 @@ impl NameLease {
     fn stop(&self, node: &Node, name: &[u8]) {
         if let Some(entry) = node.router().process(&self.pid) {
             let name = term_of(name);
-            let (pid, logged) = (self.pid.clone(), name.clone());
-            defer(move || {
-                let name = logged;
+            let pid = &self.pid;
+            deferred_log::sync_scope(|| {
                 warn!(process = ?pid, %name, "process lost its strong name, and is being stopped");
             });
             // Supervisors do not count this exit reason toward their restart intensity.

@@ -25,6 +25,7 @@ use super::exchanges::Exchanges;
 use super::socket::ReadHalf;
 use crate::node::router::Router;
 use crate::node::runtime::{Poller, Schedulers};
+use crate::util::deferred_log;
 use crate::util::sync::Mutex;
 
 /// Interval of the reader task's checks: Tokio's timer resolution, so 1 to 2 ms in practice.
@@ -202,7 +203,7 @@ impl Reader {
         self.decoder.buffer().extend_from_slice(&buffer[..length]);
         let exchanges = Some(&mut self.exchanges);
         let deliver = || connection.deliver(&mut self.decoder, &self.router, exchanges);
-        self.result = catch_unwind(AssertUnwindSafe(deliver))
+        self.result = deferred_log::sync_scope(|| catch_unwind(AssertUnwindSafe(deliver)))
             .unwrap_or_else(|_| Err("the reader panicked".to_owned()));
         self.result.is_ok() && length < buffer.len()
     }

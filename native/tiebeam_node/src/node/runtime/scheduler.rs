@@ -27,6 +27,7 @@ use tokio::task::block_in_place;
 use tracing::{error, warn};
 
 use super::run_queue::{Lane, RunQueue};
+use crate::util::deferred_log;
 use crate::util::panic::log_panic;
 use crate::util::paused_clock::Pacer;
 use crate::util::sync::{Condvar, Mutex, MutexGuard, ThreadBuilder};
@@ -409,6 +410,7 @@ impl Shared {
             let (refused, full) = (queue.refused.take(), queue.blocked == MAX_BLOCKED);
             if (refused.is_some() || full) && !std::mem::replace(&mut warned, true) {
                 drop(queue);
+                deferred_log::install();
                 match refused {
                     Some(error) => error!(
                         "failed to spawn a scheduler thread, processes may be delayed: {error}"
