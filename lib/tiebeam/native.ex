@@ -464,7 +464,7 @@ defmodule Tiebeam.Native do
 
   @doc "Persists writes atomically and in order. Runs on a dirty scheduler."
   @spec store_write(store, [pending]) ::
-          {:ok, count :: non_neg_integer} | {:error, reason :: String.t()}
+          {:ok | :retry, warnings :: [String.t()]} | {:error, reason :: String.t()}
   def store_write(_store, _pending), do: :erlang.nif_error(missing())
 
   @doc "Returns the partition of a key."

@@ -125,8 +125,8 @@ defmodule Tiebeam.Leadership.Store do
       ) do
     {token, pending} = collect_batch(instance_id, token, [pending], @max_batch - 1)
 
-    case use_store(state.store, &Native.store_write(&1, Enum.reverse(pending))) do
-      {:ok, _count} ->
+    case use_store(state.store, &persist(&1, Enum.reverse(pending))) do
+      :ok ->
         send(server, {:tiebeam_store, instance_id, {:persisted, token}})
         {:noreply, state}
 
@@ -145,6 +145,19 @@ defmodule Tiebeam.Leadership.Store do
 
   # Writes of an earlier core, or after a failure.
   def handle_info(_message, state), do: {:noreply, state}
+
+  # A write that lacks a file descriptor is retried. The core meanwhile sees a slow disk.
+  defp persist(store, pending) do
+    with {result, warnings} when result != :error <- Native.store_write(store, pending) do
+      # Keepalives wait for this process, so it must not wait for a log handler.
+      for warning <- warnings, do: spawn(fn -> Logger.warning(warning) end)
+
+      with :retry <- result do
+        Process.sleep(@retry_delay)
+        persist(store, pending)
+      end
+    end
+  end
 
   # The NIF rejects a store that an older build opened. Crashing would keep that store locked,
   # because the exit reason references it from the heaps of the supervisor and the logger.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use rustler::{Atom, ResourceArc};
+use rustler::{Atom, Encoder, Env, ResourceArc, Term};
 use tiebeam_core::NodeName;
 use tiebeam_core::leadership::MemberId;
 use tiebeam_store::{Opened, Store, StoreError};
@@ -11,7 +11,7 @@ use tiebeam_store::{Opened, Store, StoreError};
 use crate::leadership::{Loaded, Pending};
 
 mod atoms {
-    rustler::atoms! { ok, in_use, foreign, failed }
+    rustler::atoms! { ok, retry, error, in_use, foreign, failed }
 }
 
 /// An open store, or `None` once closed.
@@ -51,24 +51,28 @@ fn store_open(
 /// `store_warnings(store) :: [String.t()]`
 #[rustler::nif(schedule = "DirtyIo")]
 fn store_warnings(store: ResourceArc<Disk>) -> Vec<String> {
-    let store = store.0.lock().unwrap_or_else(PoisonError::into_inner);
-    store.iter().flat_map(Store::warnings).cloned().collect()
+    let mut store = store.0.lock().unwrap_or_else(PoisonError::into_inner);
+    store.iter_mut().flat_map(Store::take_warnings).collect()
 }
 
-/// `store_write(store, pending) :: {:ok, count} | {:error, why}`
+/// `store_write(store, pending) :: {:ok | :retry, warnings} | {:error, why}`
 ///
 /// The write is atomic.
 #[rustler::nif(schedule = "DirtyIo")]
 fn store_write(
+    env: Env<'_>,
     store: ResourceArc<Disk>,
     pending: Vec<ResourceArc<Pending>>,
-) -> Result<usize, String> {
+) -> Term<'_> {
     let mut store = store.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let store = store.as_mut().ok_or("the store is closed")?;
-    store
-        .write_all(pending.iter().map(|pending| &pending.0))
-        .map_err(|error| error.to_string())?;
-    Ok(pending.len())
+    let Some(store) = store.as_mut() else {
+        return (atoms::error(), "the store is closed").encode(env);
+    };
+    match store.write_all(pending.iter().map(|pending| &pending.0)) {
+        Ok(()) => (atoms::ok(), store.take_warnings()).encode(env),
+        Err(StoreError::Shortage) => (atoms::retry(), store.take_warnings()).encode(env),
+        Err(error) => (atoms::error(), error.to_string()).encode(env),
+    }
 }
 
 /// `store_close(store) :: :ok`

@@ -12,6 +12,7 @@
 //! | the process or machine crashes during a write | the write is persisted entirely or not at all; the core was not notified either way |
 //! | it crashes during log compaction | either the old or the new log remains |
 //! | the disk is full, or a sync fails | [`StoreError::Write`], then [`StoreError::Failed`] for all later writes: the disk's state is unknown after a failed sync, so the member must stop |
+//! | file descriptors run out | compaction is postponed, with a [warning](Store::take_warnings); a write that needs a new file fails with [`StoreError::Shortage`], and can be repeated |
 //! | the first start is interrupted, or finds the disk full | the next start completes it |
 //! | the log is truncated, or has a flipped bit | [`StoreError::Damaged`] on the next start; a member never runs on partial state |
 //! | after a power failure, the last record is truncated or has a zeroed sector | indistinguishable from a torn write, so it is dropped with a [warning](Store::warnings) |

@@ -39,9 +39,9 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// The locked legacy file. Older releases lock it too.
     legacy: File,
-    /// A lock on the directory itself, which still excludes other processes if that file is
-    /// removed.
-    lock: Option<File>,
+    /// The directory itself, on Unix. It stays open, so that a sync needs no new descriptor. Its
+    /// lock still excludes other processes if that file is removed.
+    handle: Option<File>,
 }
 
 impl Directory {
@@ -62,7 +62,7 @@ impl Directory {
         let directory = Self {
             path: path.to_owned(),
             legacy: lock(&files[0])?,
-            lock: lock_directory(path)?,
+            handle: lock_directory(path)?,
         };
         for name in [NEXT_NAME, LEGACY_NEXT_NAME] {
             let _none = std::fs::remove_file(path.join(name));
@@ -84,15 +84,8 @@ impl Directory {
     }
 
     /// Syncs the directory, so that created, renamed and removed names are durable.
-    #[cfg(unix)]
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
-    }
-
-    /// Other platforms cannot open a directory as a file.
-    #[cfg(not(unix))]
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
+        self.handle.as_ref().map_or(Ok(()), File::sync_all)
     }
 }
 
@@ -100,7 +93,7 @@ impl Drop for Directory {
     fn drop(&mut self) {
         // Closing the file is not enough: a child forked by another thread shares the lock until it
         // calls `exec`.
-        for file in self.lock.iter().chain([&self.legacy]) {
+        for file in self.handle.iter().chain([&self.legacy]) {
             let _closed_anyway = file.unlock();
         }
     }
@@ -130,6 +123,16 @@ impl LogStorage for Directory {
     }
 }
 
+/// Whether a file could not be opened for lack of descriptors or kernel memory, which says nothing
+/// about the disk.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    // The numbers are the same on every Unix.
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
+    error.kind() == io::ErrorKind::OutOfMemory
+        || (cfg!(unix) && matches!(error.raw_os_error(), Some(ENFILE | EMFILE)))
+}
+
 /// Opens and locks a file, creating it if needed.
 fn lock(path: &Path) -> Result<File, StoreError> {
     loop {
@@ -147,14 +150,15 @@ fn lock(path: &Path) -> Result<File, StoreError> {
     }
 }
 
-/// Locks a directory. Returns `None` if the file system cannot do that.
+/// Opens a directory, and locks it if the file system can do that.
 fn lock_directory(path: &Path) -> Result<Option<File>, StoreError> {
-    let Ok(directory) = File::open(path) else {
+    // Other platforms cannot open a directory as a file.
+    if cfg!(not(unix)) {
         return Ok(None);
-    };
+    }
+    let directory = File::open(path).map_err(StoreError::io_at(path))?;
     match directory.try_lock() {
-        Ok(()) => Ok(Some(directory)),
-        Err(TryLockError::Error(_)) => Ok(None),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(directory)),
         Err(TryLockError::WouldBlock) => Err(StoreError::InUse {
             path: path.to_owned(),
         }),

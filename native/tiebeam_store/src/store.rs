@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 
 use redb::StorageBackend;
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::MemberId;
 use tiebeam_core::leadership::group::{Disk, Stored};
+use tiebeam_core::leadership::{Index, MemberId, Snapshot};
 
 use crate::compaction::{Compaction, PART_BYTES};
 use crate::error::StoreError;
 use crate::fields::{MemberState, RecordFields};
 use crate::legacy::{Contents, FORMAT, LegacyFile};
 use crate::log::Log;
-use crate::storage::{Directory, LogStorage};
+use crate::storage::{Directory, LogStorage, is_shortage};
 
 /// The name of the log in the data directory.
 pub const FILE_NAME: &str = "leadership.log";
@@ -44,6 +44,10 @@ pub struct Store {
     storage: Box<dyn LogStorage>,
     /// The next log, while it is being written.
     compaction: Option<Compaction>,
+    /// A local snapshot whose compaction has yet to begin, and the last log index to discard.
+    due: Option<(Snapshot, Index)>,
+    /// Whether the last attempt to create a file met a shortage, which is reported only once.
+    has_shortage: bool,
     path: PathBuf,
     /// The error that disabled further writes.
     failed: Option<String>,
@@ -60,8 +64,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Any [`StoreError`] except [`StoreError::Failed`]. The node must then not join its Raft
-    /// group.
+    /// Any [`StoreError`] except [`StoreError::Failed`] and [`StoreError::Shortage`]. The node must
+    /// then not join its Raft group.
     pub fn open(
         directory: &Path,
         node: &NodeName,
@@ -145,6 +149,8 @@ impl Store {
             member_state,
             storage,
             compaction: None,
+            due: None,
+            has_shortage: false,
             path,
             failed: None,
             warnings,
@@ -161,11 +167,18 @@ impl Store {
         &self.warnings
     }
 
+    /// Removes and returns the [warnings](Self::warnings). A write adds one when file descriptors
+    /// run out.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
     /// Persists a write. Blocks until it and all earlier writes are durable.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Write`], and [`StoreError::Failed`] from then on. The member must stop.
+    /// [`StoreError::Write`], and [`StoreError::Failed`] from then on. The member must stop. After
+    /// [`StoreError::Shortage`], it repeats the write instead.
     pub fn write(&mut self, disk: &Disk) -> Result<(), StoreError> {
         self.write_all([disk])
     }
@@ -185,13 +198,15 @@ impl Store {
             });
         }
         let disks: Vec<&Disk> = disks.into_iter().collect();
-        self.try_write(&disks).map_err(|error| {
+        let is_written = self.try_write(&disks).map_err(|error| {
             self.failed = Some(error.to_string());
             StoreError::unwritten(&self.path)(error)
-        })
+        })?;
+        is_written.then_some(()).ok_or(StoreError::Shortage)
     }
 
-    fn try_write(&mut self, disks: &[&Disk]) -> io::Result<()> {
+    /// Returns false if a shortage prevents the write.
+    fn try_write(&mut self, disks: &[&Disk]) -> io::Result<bool> {
         for disk in disks {
             self.member_state.replace(disk);
         }
@@ -207,15 +222,20 @@ impl Store {
         // The local log does not cover a snapshot from another member, so it must be written
         // immediately.
         let foreign = disks.iter().any(|disk| disk.write.truncate.is_some());
-        let immediate = snapshot.is_some_and(|new| foreign || new.state.len() <= PART_BYTES);
-        if cleared.is_some() || immediate {
-            self.compaction = None;
-            let mut compaction = Compaction::begin(&*self.storage, snapshot.cloned(), purge)?;
-            compaction.write_snapshot()?;
-            if cleared.is_none() {
-                compaction.copy_tail(&mut self.log)?;
+        let needs_file = cleared.is_some() || (snapshot.is_some() && foreign);
+        if needs_file || snapshot.is_some_and(|new| new.state.len() <= PART_BYTES) {
+            (self.compaction, self.due) = (None, None);
+            if let Some(mut compaction) = self.begin_compaction(snapshot.cloned(), purge)? {
+                compaction.write_snapshot()?;
+                if cleared.is_none() {
+                    compaction.copy_tail(&mut self.log)?;
+                }
+                self.replace(compaction, fields)?;
+                return Ok(true);
             }
-            return self.replace(compaction, fields);
+            if needs_file {
+                return Ok(false);
+            }
         }
         self.log.append(&fields)?;
         self.log.sync()?;
@@ -224,10 +244,38 @@ impl Store {
             while self.compaction.is_some() {
                 self.advance_compaction()?;
             }
-            let compaction = Compaction::begin(&*self.storage, Some(snapshot.clone()), purge)?;
-            self.compaction = Some(compaction);
+            self.due = Some((snapshot.clone(), purge));
         }
-        self.advance_compaction()
+        if let Some((snapshot, purge)) = self.due.clone()
+            && let Some(compaction) = self.begin_compaction(Some(snapshot), purge)?
+        {
+            (self.compaction, self.due) = (Some(compaction), None);
+        }
+        self.advance_compaction()?;
+        Ok(true)
+    }
+
+    /// Creates the next log. Returns `None` during a shortage.
+    fn begin_compaction(
+        &mut self,
+        snapshot: Option<Snapshot>,
+        purge: Index,
+    ) -> io::Result<Option<Compaction>> {
+        let begun = Compaction::begin(&*self.storage, snapshot, purge);
+        let is_reported = std::mem::replace(&mut self.has_shortage, begun.is_err());
+        match begun {
+            Err(error) if is_shortage(&error) => {
+                if !is_reported {
+                    self.warnings.push(format!(
+                        "postponed writing a snapshot to {}: {error}; if this recurs, raise the \
+                         limit on open files (`ulimit -n`)",
+                        self.path.display()
+                    ));
+                }
+                Ok(None)
+            }
+            begun => begun.map(Some),
+        }
     }
 
     /// Writes one chunk of a pending compaction, and switches to the new log after the last one.

@@ -9,7 +9,9 @@ use std::io;
 pub(crate) fn is_unknown_host(error: &io::Error) -> bool {
     let text = error.to_string().to_lowercase();
     let is_outage = ["temporary", "try again", "non-recoverable"].map(|words| text.contains(words));
-    error.kind() != io::ErrorKind::TimedOut && !is_outage.contains(&true)
+    // An error of the OS, such as a shortage of file descriptors, is no reply.
+    let is_reply = error.raw_os_error().is_none() && error.kind() != io::ErrorKind::TimedOut;
+    is_reply && !is_outage.contains(&true)
 }
 
 #[cfg(test)]
@@ -22,6 +24,7 @@ mod tests {
         assert!(is_unknown("Name or service not known"));
         assert!(!is_unknown("Temporary failure in name resolution"));
         assert!(!is_unknown("Try again"));
+        assert!(!is_unknown_host(&io::Error::from_raw_os_error(24)));
         assert!(!is_unknown_host(&io::ErrorKind::TimedOut.into()));
     }
 }

@@ -2,6 +2,8 @@
 
 mod fake_disk;
 mod recovery;
+#[cfg(unix)]
+mod shortage;
 
 use std::fs::File;
 use std::io::Read;

@@ -1,8 +1,10 @@
 //! Persists the Raft log on a thread that owns the store. A no-op on in-memory nodes.
 
+use std::sync::mpsc::RecvTimeoutError;
 use std::thread::JoinHandle;
+use std::time::Duration;
 #[cfg(feature = "store")]
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tiebeam_core::Event;
 #[cfg(feature = "store")]
@@ -16,12 +18,16 @@ use tracing::error;
 
 #[cfg(feature = "store")]
 use crate::cluster::membership::config::ClusterError;
+use crate::util::deferred_log;
 
 /// How long startup waits for another OS process to close the store, as it may be about to exit.
 #[cfg(feature = "store")]
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 #[cfg(feature = "store")]
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Retry delay for a write that lacks a file descriptor.
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Executes the core's disk writes in order.
 ///
@@ -39,7 +45,7 @@ pub(in crate::cluster) enum Writer {
 
 #[derive(Debug)]
 pub(in crate::cluster) struct Thread {
-    /// Batches for the thread. One can be queued while another is being written.
+    /// Batches for the thread, one at a time.
     batches: Option<std::sync::mpsc::SyncSender<Vec<Disk>>>,
     /// One result per batch.
     results: mpsc::UnboundedReceiver<Result<PersistToken, String>>,
@@ -91,10 +97,15 @@ impl Writer {
             Err(_) => return Err(ClusterError::Stopped),
         };
         let mut store = opened.store;
-        for warning in store.warnings() {
-            tracing::warn!("{warning}");
-        }
-        let write = move |batch: &[Disk]| store.write_all(batch).map_err(|error| error.to_string());
+        log_warnings(&mut store);
+        let write = move |batch: &[Disk]| {
+            let written = store.write_all(batch);
+            log_warnings(&mut store);
+            match written {
+                Err(StoreError::Shortage) => None,
+                written => Some(written.map_err(|error| error.to_string())),
+            }
+        };
         Ok(Opened {
             writer: Self::Thread(Thread::start(write).map_err(ClusterError::thread)?),
             member: opened.member,
@@ -148,17 +159,35 @@ impl Writer {
     }
 }
 
+#[cfg(feature = "store")]
+fn log_warnings(store: &mut Store) {
+    for warning in store.take_warnings() {
+        tracing::warn!("{warning}");
+    }
+}
+
 impl Thread {
+    /// Starts the thread. `write` returns `None` to be retried.
     fn start(
-        mut write: impl FnMut(&[Disk]) -> Result<(), String> + Send + 'static,
+        mut write: impl FnMut(&[Disk]) -> Option<Result<(), String>> + Send + 'static,
     ) -> std::io::Result<Self> {
         let (batches, to_write) = std::sync::mpsc::sync_channel::<Vec<Disk>>(1);
         let (done, results) = mpsc::unbounded_channel();
         let work = move || {
-            for batch in to_write {
+            for batch in &to_write {
+                deferred_log::install();
                 // Tokens increase, so the last one acknowledges the whole batch.
                 let last = batch.last().map(|disk| disk.write.token);
-                let result = write(&batch).map(|()| last.unwrap_or_default());
+                let result = loop {
+                    if let Some(result) = write(&batch) {
+                        break result.map(|()| last.unwrap_or_default());
+                    }
+                    // No batch follows before this one's result, so only a stop ends the delay.
+                    let delay = to_write.recv_timeout(WRITE_RETRY_DELAY);
+                    if !matches!(delay, Err(RecvTimeoutError::Timeout)) {
+                        return;
+                    }
+                };
                 let failed = result.is_err();
                 if done.send(result).is_err() || failed {
                     return;
@@ -247,7 +276,7 @@ mod tests {
         let thread = Thread::start(move |batch| {
             let tokens: Vec<u64> = batch.iter().map(|disk| disk.write.token.0).collect();
             seen.lock().unwrap().push(tokens);
-            held.recv().map_err(|error| error.to_string())
+            Some(held.recv().map_err(|error| error.to_string()))
         });
         let mut writer = Writer::Thread(thread.unwrap());
         for number in 1..=5 {
@@ -275,8 +304,8 @@ mod tests {
         let thread = Thread::start(move |_| {
             count += 1;
             match count {
-                1 => Ok(()),
-                2 => Err("the disk is full".to_owned()),
+                1 => Some(Ok(())),
+                2 => Some(Err("the disk is full".to_owned())),
                 _ => panic!("written after a failure"),
             }
         });
@@ -290,6 +319,20 @@ mod tests {
         writer.write(disk(4));
         let nothing = tokio::time::timeout(Duration::from_millis(10), writer.written());
         assert!(nothing.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn write_is_retried_until_it_succeeds_or_the_writer_stops() {
+        let mut attempts = 0;
+        let thread = Thread::start(move |_| {
+            attempts += 1;
+            (attempts == 3).then_some(Ok(()))
+        });
+        let mut writer = Writer::Thread(thread.unwrap());
+        writer.write(disk(1));
+        writer.write(disk(2));
+        assert_eq!(token(writer.written().await), 1);
+        drop(writer);
     }
 
     #[tokio::test]

@@ -27,6 +27,8 @@ pub(super) struct DiskState {
     pub(super) full_at: Option<u64>,
     /// The number of syncs that succeed before one fails.
     pub(super) syncs_left: Option<usize>,
+    /// The OS error with which creating a file fails.
+    pub(super) open_error: Option<i32>,
 }
 
 /// A file.
@@ -165,6 +167,9 @@ impl LogStorage for FakeDisk {
     fn begin(&self) -> io::Result<Box<dyn Medium>> {
         let number = {
             let state = &mut *self.state();
+            if let Some(code) = state.open_error {
+                return Err(io::Error::from_raw_os_error(code));
+            }
             state.files.push(Contents::default());
             state.files.len() - 1
         };
