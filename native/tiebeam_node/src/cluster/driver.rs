@@ -47,7 +47,6 @@ use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Verdicts;
 use crate::node::process::{Process, Signal};
 use crate::node::{Node, NodeEvent};
-use crate::util::deferred_log::defer;
 use crate::util::publisher::Publisher;
 
 pub(super) use calls::Calls;
@@ -121,6 +120,10 @@ impl Driver {
                     None => return,
                 },
                 Some(request) = requests.recv() => self.requests(request, &mut requests, &process),
+                () = self.leadership.replica.watch_dropped.notified() => {
+                    let events = self.cancel_dropped_watches();
+                    self.step(events, &process);
+                }
                 () = self.dials.join_next() => {}
                 () = self.contacts.changed(clock, self.core.wants_contacts()) => {
                     // The core must see new connections before it acts on the contacts.
@@ -233,7 +236,7 @@ impl Driver {
                 self.core.handle(now, Event::Woke);
             }
             for diagnostic in self.core.diagnostics() {
-                defer(move || diagnostics::log(&diagnostic));
+                diagnostics::log(&diagnostic);
             }
             let ready = self.core.ready();
             // Update the health first, so that it is current when subscribers get an event.

@@ -67,6 +67,5 @@ pub(super) fn reply(requester: Requester, reply: Answer) {
                 debug!("failed to send reply: {error}");
             }
         }
-        Requester::Discard => {}
     }
 }

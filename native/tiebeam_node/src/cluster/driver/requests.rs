@@ -1,5 +1,6 @@
 //! Passes requests from handles and processes to the core.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use tiebeam_core::leadership::group;
@@ -26,6 +27,12 @@ impl Driver {
         let mut next = Some(first);
         let mut count = 0;
         while let Some(request) = next {
+            // Dropped watches must not count toward the limit for this one.
+            if matches!(request.requester, Requester::Watch(..))
+                && pin!(self.leadership.replica.watch_dropped.notified()).enable()
+            {
+                events.extend(self.cancel_dropped_watches());
+            }
             events.extend(self.request_event(request, process));
             count += 1;
             next = (count < MAX_REQUESTS)
@@ -35,13 +42,20 @@ impl Driver {
         self.step(events, process);
     }
 
-    /// Converts a request to a core event. Returns `None` if it has already been replied to.
+    pub(super) fn cancel_dropped_watches(&mut self) -> Vec<Event> {
+        let dropped = self.watches.remove_dropped().into_iter();
+        let cancel = |watch| self.without_reply(group::Command::Unwatch { watch });
+        dropped.map(cancel).collect()
+    }
+
+    /// Converts a request to a core event. Returns `None` if it needs no further reply.
     pub(super) fn request_event(
         &mut self,
         DriverRequest { command, requester }: DriverRequest,
         process: &Process,
     ) -> Option<Event> {
         let requester = match (requester, &command) {
+            (Requester::Watch(_, changes), _) if changes.is_closed() => return None,
             (Requester::Watch(reply, changes), Command::Leadership(request)) => {
                 if let group::Command::Watch { watch, .. } = request.command {
                     self.watches.add(watch, changes);
@@ -50,11 +64,6 @@ impl Driver {
             }
             (requester, _) => requester,
         };
-        if let Command::Leadership(request) = &command
-            && let group::Command::Unwatch { watch } = request.command
-        {
-            self.watches.remove(watch);
-        }
         if let Some(pid) = process_of(&command) {
             let Some(pid) = pid_of(pid, &mut self.atoms) else {
                 reply(requester, Answer::Registry(registry::Answer::Exited));

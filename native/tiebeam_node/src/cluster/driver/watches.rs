@@ -16,8 +16,10 @@ impl Watches {
         self.0.insert(watch, changes);
     }
 
-    pub(super) fn remove(&mut self, watch: WatchId) {
-        self.0.remove(&watch);
+    /// Removes and returns the watches whose handles were dropped.
+    pub(super) fn remove_dropped(&mut self) -> Vec<WatchId> {
+        let dropped = self.0.extract_if(|_, changes| changes.is_closed());
+        dropped.map(|(watch, _)| watch).collect()
     }
 
     /// Sends a change to the watcher, if any. Returns false if this closed the watch.

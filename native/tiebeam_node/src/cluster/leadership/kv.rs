@@ -469,7 +469,6 @@ impl Kv {
         // Create the guard first, so that dropping this future cancels the watch.
         let changes = KvChanges {
             shared: self.shared.clone(),
-            watch,
             receiver,
         };
         self.shared
@@ -584,7 +583,6 @@ impl KvChange {
 #[must_use = "dropping a watch cancels it"]
 pub struct KvChanges {
     shared: Shared,
-    watch: WatchId,
     receiver: watch_channel::Receiver,
 }
 
@@ -609,15 +607,8 @@ impl KvChanges {
 
 impl Drop for KvChanges {
     fn drop(&mut self) {
-        let command = Command::Unwatch { watch: self.watch };
-        // If the request queue is full, the driver notices the closed channel on the next change.
-        let _ = self.shared.requests.try_send(handle::DriverRequest {
-            command: tiebeam_core::Command::Leadership(Request {
-                command,
-                timeout: tiebeam_core::Duration::ZERO,
-            }),
-            requester: Requester::Discard,
-        });
+        self.receiver.close();
+        self.shared.replica.watch_dropped.notify_one();
     }
 }
 

@@ -6,11 +6,12 @@ use std::ops::Bound;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use dashmap::DashMap;
 use tiebeam_core::leadership::group::{Led, Row, SessionLease, Stopped};
 use tiebeam_core::leadership::machine::{Claim, Kind, Stored};
 use tiebeam_core::{Cluster, Instant, NodeName};
 use tiebeam_wire::{Pid, Term, decode};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::cluster::leadership::name_guards::NameGuards;
 use crate::util::publisher::Publisher;
@@ -78,6 +79,10 @@ pub(in crate::cluster) struct Replica {
     /// Whether this node has been a ready member of the Raft group, which ends its boot.
     pub(in crate::cluster) has_booted: AtomicBool,
     pub(in crate::cluster) name_guards: NameGuards,
+    /// The tokens of the locks that this node holds, each with the end of its TTL.
+    pub(in crate::cluster) held_locks: DashMap<u64, Option<Instant>>,
+    /// Notifies the driver that a key watch was dropped. Unlike a request, this cannot fail.
+    pub(in crate::cluster) watch_dropped: Notify,
 }
 
 impl Default for Replica {
@@ -107,6 +112,8 @@ impl Default for Replica {
             stopped: watch::Sender::new(None),
             has_booted: AtomicBool::new(false),
             name_guards: NameGuards::default(),
+            held_locks: DashMap::new(),
+            watch_dropped: Notify::new(),
         }
     }
 }

@@ -60,6 +60,10 @@ impl Sender {
         marked || self.changes.try_send(KvChange::Missed(0)).is_ok()
     }
 
+    pub(in crate::cluster) fn is_closed(&self) -> bool {
+        self.changes.is_closed()
+    }
+
     pub(in crate::cluster) fn is_strict(&self) -> bool {
         self.strict
     }
@@ -83,6 +87,10 @@ impl Receiver {
     pub(in crate::cluster) fn try_recv(&mut self) -> Result<KvChange, TryRecvError> {
         let change = self.changes.try_recv()?;
         Ok(self.counted(change))
+    }
+
+    pub(in crate::cluster) fn close(&mut self) {
+        self.changes.close();
     }
 
     /// Fills in a marker's count of dropped changes.

@@ -105,7 +105,6 @@ pub(in crate::cluster) enum Requester {
     Export(oneshot::Sender<(Answer, Option<Vec<u8>>)>),
     /// A process on any node.
     Process(ReplyTo),
-    Discard,
 }
 
 /// A snapshot of the core's status after its last step.

@@ -164,6 +164,7 @@ impl Router {
     /// connection.
     pub(crate) fn monitor_nodes(&self, entry: &Arc<Entry>) {
         let mut monitors = self.node_monitors.lock();
+        monitors.retain(|entry| entry.is_alive());
         if !monitors.iter().any(|other| Arc::ptr_eq(other, entry)) {
             monitors.push(Arc::clone(entry));
         }
