@@ -36,7 +36,7 @@ pub use call::{Call, ReplyTo};
 pub(crate) use call::{alias_of, bad_reply, is_no_reply, reply_destination, reply_to_of};
 use concurrent_calls::ConcurrentCalls;
 pub(crate) use concurrent_calls::{DEFAULT_CONCURRENCY, Permits};
-pub(crate) use lease::{Leases, ProcessLease};
+pub(crate) use lease::{Leases, ProcessLease, while_valid};
 pub use sender::Sender;
 pub(crate) use sender::encoded;
 pub use thread::{ThreadProcess, TimedOut};

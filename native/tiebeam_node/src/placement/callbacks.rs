@@ -1,6 +1,7 @@
 //! The runner of a ring, pool or singleton: acquire, serve requests, release.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +101,7 @@ async fn run_slot<W: Callbacks>(
         owned = caught(work.on_acquire(slot, lease)) => owned.flatten()?,
     }
     let failed = {
-        let mut held = std::pin::pin!(caught(work.hold(slot, lease)));
+        let mut held = pin!(caught(work.hold(slot, lease)));
         loop {
             tokio::select! {
                 biased;
@@ -109,8 +110,8 @@ async fn run_slot<W: Callbacks>(
                 Some(request) = requests.recv(), if calls.len() < MAX_CALLS => {
                     let (work, lease) = (Arc::clone(work), Arc::clone(lease));
                     calls.spawn(async move {
-                        lease.valid().await;
-                        if let Err(reason) = caught(work.request(slot, &lease, request)).await {
+                        let call = pin!(caught(work.request(slot, &lease, request)));
+                        if let Err(reason) = lease.run(call).await {
                             warn!(slot, "a call failed: {reason}");
                         }
                     });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::cluster::leadership::{LeaseReader, Token};
-use crate::node::process::ProcessLease;
+use crate::node::process::{ProcessLease, while_valid};
 
 /// Validity is read from the clock, so it is correct immediately after a pause of the node, before
 /// any notification has arrived.
@@ -60,6 +60,16 @@ impl Lease {
     pub(super) async fn valid(&self) {
         if !self.confirm().await {
             pending().await
+        }
+    }
+
+    /// Runs a future, which is not polled while the lease is invalid.
+    pub(super) async fn run<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
+        loop {
+            if let Some(output) = while_valid(|| self.is_valid(), work.as_mut()).await {
+                return output;
+            }
+            self.valid().await;
         }
     }
 

@@ -707,7 +707,7 @@ async fn lock_is_exclusive_and_released_on_exit() {
     // The waiter acquires the lock as soon as the guard is dropped.
     let waiting = tokio::spawn(async move { b.acquire("billing", None).await });
     drop(lock);
-    let mut lock = with_deadline("the lock", waiting).await.unwrap().unwrap();
+    let lock = with_deadline("the lock", waiting).await.unwrap().unwrap();
     assert!(lock.token() > first && lock.is_held());
     let second = lock.token();
     lock.release().await.unwrap();

@@ -2,7 +2,7 @@
 //!
 //! The watchdog has a thread of its own, because a driver that blocks its thread can also hold up
 //! the timers of its runtime. All notifications are sent under one lock, and so stay in order.
-//! Nothing blocks or logs under that lock.
+//! Nothing blocks under that lock.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use crate::cluster::driver::remote::leadership_codec::kind_term;
 use crate::cluster::leadership::replica::Replica;
 use crate::node::Node;
 use crate::term::name::term_of;
-use crate::util::deferred_log::defer;
+use crate::util::deferred_log;
 use crate::util::sync::Mutex;
 use crate::util::time::std_duration;
 
@@ -72,6 +72,12 @@ struct State {
 }
 
 impl State {
+    /// The token and the TTL of a lock that is not lost.
+    fn held_lock(&self, key: &Key) -> Option<(u64, Option<Instant>)> {
+        let (lease, told) = self.claims.get(key)?;
+        (key.0 == Kind::Lock && *told != Some(Status::Lost)).then_some((lease.token, lease.until))
+    }
+
     fn update(&mut self, key: Key, lease: Option<ClaimLease>) {
         let told = self.remove(&key, lease.as_ref().map(|lease| lease.token));
         if let Some(lease) = lease {
@@ -127,7 +133,19 @@ impl Watchdog {
         }
         let mut state = self.shared.state.lock();
         for update in updates {
-            state.update((update.kind, update.name), update.lease);
+            let key = (update.kind, update.name);
+            let before = state.held_lock(&key);
+            state.update(key.clone(), update.lease);
+            let (locks, after) = (&self.shared.replica.held_locks, state.held_lock(&key));
+            if let Some((token, until)) = after {
+                locks.insert(token, until);
+            }
+            // A renewed lock stays listed throughout.
+            if let Some((old, _)) = before
+                && after.is_none_or(|(token, _)| token != old)
+            {
+                locks.remove(&old);
+            }
         }
         drop(state);
         self.wake_if_due();
@@ -186,6 +204,7 @@ impl Drop for Watchdog {
 impl Shared {
     fn run(&self) {
         loop {
+            deferred_log::install();
             let mut state = self.state.lock();
             if state.is_closed {
                 return;
@@ -241,6 +260,7 @@ impl Shared {
 
     fn notify(&self, state: &mut State, key: Key, pid: &[u8], token: u64, status: Status) {
         if status == Status::Lost {
+            self.replica.held_locks.remove(&token);
             self.replica.forget_claim(key.0, &key.1, token);
         }
         let known = state.claims.get(&key);
@@ -267,9 +287,7 @@ impl Shared {
             let event = Term::tuple([status, kind_term(kind), term_of(&name), Term::from(token)]);
             let message = Term::tuple([Term::atom("tiebeam"), self.cluster.clone(), event]);
             if let Err(error) = self.node.send(&pid, message) {
-                defer(move || {
-                    warn!(process = ?pid, "failed to notify process of an ownership change: {error}");
-                });
+                warn!(process = ?pid, "failed to notify process of an ownership change: {error}");
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Claims: exclusive ownership granted by the Raft group. Locks, strong names, singletons, rings
 //! and pools build on them.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tiebeam_core::leadership::group::{ClaimStatus, Command, RequestOptions};
@@ -8,13 +9,14 @@ use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership::kv::encoded;
 use crate::cluster::leadership::replica::{self, ClaimChange};
 use crate::cluster::leadership::{LeadershipError, LeaseReader, Shared, Token};
-use crate::node::process::{Process, Signal};
+use crate::node::process::{Process, Signal, while_valid};
 use crate::term::name::Name;
 use crate::util::time::{core_duration, deadline_in};
 
@@ -129,6 +131,17 @@ impl Claims {
 
     pub(crate) fn lease(&self) -> LeaseReader {
         LeaseReader::new(&self.shared)
+    }
+
+    /// Whether the local holder of the lock with this token may act now.
+    fn holds_lock(&self, token: Token) -> bool {
+        let replica = &self.shared.replica;
+        let Some(until) = replica.held_locks.get(&token.0).map(|until| *until) else {
+            return false;
+        };
+        // Read the leases before the clock, so that the comparison never uses a stale time.
+        let (session, now) = (replica.session_lease(), self.shared.clock.now());
+        session.covers(token.0, now) && until.is_none_or(|until| now < until)
     }
 
     /// Whether this node should leave its work to others, because its log is behind.
@@ -374,7 +387,7 @@ fn claim_message<'a>(signal: &'a Signal, expected: &str) -> Option<(&'a Term, To
     }
 }
 
-/// A claim with a dedicated claimant process. Released on drop.
+/// A lock's claim, with a dedicated claimant process. Released on drop.
 pub(crate) struct ClaimGuard {
     claims: Claims,
     claimant: Process,
@@ -424,37 +437,31 @@ impl ClaimGuard {
         &self.name
     }
 
-    /// Waits until the claim is lost.
+    /// Waits until the claim is lost. Each poll checks the lease.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub(crate) async fn lost(&mut self) {
-        while self.held {
+        let (claims, claimant, token) = (&self.claims, &mut self.claimant, self.token);
+        let notified = async {
+            while let Some(signal) = claimant.recv().await
+                && lost_claim(&signal).is_none_or(|(_, lost)| lost != token)
+            {}
+        };
+        // Busy work in the same task may have spent its cooperative budget.
+        let ended = pin!(unconstrained(async {
             tokio::select! {
-                biased;
-                signal = self.claimant.recv() => match signal {
-                    Some(signal) => self.held = !self.is_loss(&signal),
-                    None => self.held = false,
-                },
-                () = self.claims.closed() => self.held = false,
+                () = notified => {}
+                () = claims.closed() => {}
             }
-        }
+        }));
+        while_valid(|| self.held && claims.holds_lock(token), ended).await;
+        self.held = false;
     }
 
-    fn is_loss(&self, signal: &Signal) -> bool {
-        lost_claim(signal).is_some_and(|(_, token)| token == self.token)
-    }
-
-    /// Returns true unless the claimant has been notified of a loss. Does not block.
-    pub(crate) fn is_held(&mut self) -> bool {
-        while self.held
-            && let Some(signal) = self.claimant.try_recv()
-        {
-            self.held = !self.is_loss(&signal);
-        }
-        self.held &= self.claimant.exit_reason().is_none();
-        self.held &= !self.claims.shared.requests.is_closed();
-        self.held
+    /// Whether the holder may act now. Does not block.
+    pub(crate) fn is_held(&self) -> bool {
+        self.held && self.claimant.exit_reason().is_none() && self.claims.holds_lock(self.token)
     }
 
     pub(crate) async fn renew(&self, ttl: Duration) -> Result<(), LeadershipError> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::pin::pin;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
@@ -10,6 +11,7 @@ use tokio::sync::broadcast;
 
 use crate::cluster::leadership::replica::{LeaderUpdate, Lease};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
+use crate::node::process::while_valid;
 use crate::util::stream::{Source, SourceStream, impl_stream};
 
 /// A handle to the cluster's Raft leadership. Use it to find the leader (always a voter), run
@@ -103,8 +105,8 @@ impl Leader {
         }))
     }
 
-    /// Runs `work` while this node is the leader. If leadership is lost, `work` is cancelled at its
-    /// next `await`. Its side effects should carry the fencing token.
+    /// Runs `work` while this node is the leader. The lease is checked before each poll, as in
+    /// [`Locks::with`](crate::Locks::with). Side effects should carry the fencing token.
     ///
     /// # Errors
     /// - [`LeadershipError::NotLeader`]: the work was not started.
@@ -135,11 +137,12 @@ impl Leader {
                 }
             }
         };
+        let work = pin!(work(token));
+        let work = while_valid(|| self.is_leader() == Some(token), work);
         tokio::select! {
-            // Prefer a completed result if leadership is lost at the same time.
             biased;
-            done = work(token) => Ok(done),
             () = lost => Err(LeadershipError::Lost),
+            done = work => done.ok_or(LeadershipError::Lost),
         }
     }
 

@@ -48,3 +48,74 @@ impl LeaseReader {
         decided.await.is_ok_and(|lease| lease.is_some())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+    use tokio::task::yield_now;
+
+    use super::*;
+    use crate::cluster::driver::tests::start;
+    use crate::{ClusterConfig, ClusterHandle, LeadershipError, ReleaseReason, RingHandler, Term};
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    const SESSION: Duration = Duration::from_secs(120);
+
+    async fn leader() -> ClusterHandle {
+        let config = ClusterConfig::fast().expect(1).session(SESSION);
+        let cluster = start("a", None).await.cluster(config).await.unwrap();
+        cluster.kv().timeout(TIMEOUT).put("key", "").await.unwrap();
+        cluster
+    }
+
+    /// Work during which the node pauses, and which then wakes before any timer.
+    async fn paused(clock: Clock, pause: Duration) {
+        clock.suspend(pause);
+        yield_now().await;
+    }
+
+    #[tokio::test]
+    async fn locked_work_is_not_polled_after_a_pause() {
+        for (ttl, pause) in [(None, SESSION), (Some(TIMEOUT), TIMEOUT)] {
+            let cluster = leader().await;
+            let work = |_| paused(cluster.leadership.clock, pause);
+            let result = cluster.locks().with("lock", ttl, work).await;
+            assert!(matches!(result, Err(LeadershipError::Lost)), "{result:?}");
+        }
+    }
+
+    /// Reports whether a cast went on after a pause, or its partition was released first.
+    struct Pausing(Clock, mpsc::UnboundedSender<&'static str>);
+
+    impl RingHandler for Pausing {
+        type Call = ();
+        type Reply = ();
+
+        async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+            Ok(())
+        }
+
+        async fn on_release(&self, _: u32, _: ReleaseReason) {
+            let _ = self.1.send("released");
+        }
+
+        async fn handle_call(&self, _: u32, _: Term, (): ()) {}
+
+        async fn handle_cast(&self, _: u32, _: Term, (): ()) {
+            paused(self.0, SESSION).await;
+            let _ = self.1.send("polled");
+        }
+    }
+
+    #[tokio::test]
+    async fn ring_handler_is_not_polled_after_a_pause() {
+        let cluster = leader().await;
+        let (ring, (sender, mut events)) = (cluster.ring("ring", 1), mpsc::unbounded_channel());
+        ring.start(Pausing(cluster.leadership.clock, sender))
+            .unwrap();
+        ring.call::<_, ()>("key", &(), TIMEOUT).await.unwrap();
+        assert!(ring.cast("key", &()).unwrap());
+        let first = tokio::time::timeout(TIMEOUT, events.recv()).await;
+        assert_eq!(first, Ok(Some("released")));
+    }
+}

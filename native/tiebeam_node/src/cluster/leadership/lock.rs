@@ -25,8 +25,9 @@ use crate::util::paused_clock::pace;
 /// let mut lock = locks.acquire("billing", Some(Duration::from_secs(10))).await?;
 /// let token = lock.token(); // attach to every side effect; later holders get a higher token
 /// tokio::select! {
-///     () = async { /* the work */ } => lock.release().await?,
+///     biased; // check the lock before each poll of the work
 ///     () = lock.lost() => println!("lock lost, work cancelled"),
+///     () = async { /* the work */ } => lock.release().await?,
 /// }
 /// # Ok(())
 /// # }
@@ -57,9 +58,13 @@ impl Locks {
         handle
     }
 
-    /// Acquires a lock, waiting until it is free. The lock is held until the guard is dropped, or
-    /// until `ttl` (500 ms to 18 hours) expires without renewal. Waiters are not guaranteed FIFO
-    /// order.
+    /// Acquires a lock, waiting up to the handle's [`timeout`](Self::timeout) until it is free: five
+    /// seconds by default. The lock is held until the guard is dropped, or until `ttl` (500 ms to
+    /// 18 hours) expires without renewal. Waiters are not guaranteed FIFO order.
+    ///
+    /// # Errors
+    /// [`LeadershipError::Held`] if the lock is still held after the timeout. To wait longer, use
+    /// `locks.timeout(limit).acquire(..)`.
     ///
     /// # Cancel safety
     /// Dropping the future releases the lock if it was granted meanwhile.
@@ -98,8 +103,11 @@ impl Locks {
         Ok(LockGuard { claim, timeout })
     }
 
-    /// Runs `work` under a lock, then releases it. If the lock is lost, `work` is cancelled at its
-    /// next `await`.
+    /// [Acquires](Self::acquire) a lock, runs `work`, and releases the lock.
+    ///
+    /// The lock is checked before each poll of `work`, which is dropped if it was lost. Work must
+    /// yield for that. A Tokio channel or socket that is always ready yields only every 128
+    /// operations, so call [`tokio::task::yield_now`] between slow items.
     ///
     /// # Errors
     /// [`LeadershipError::Lost`] means that the work was cancelled. After any other error, it was
@@ -114,11 +122,11 @@ impl Locks {
         work: impl FnOnce(Token) -> F,
     ) -> Result<T, LeadershipError> {
         let mut lock = self.acquire(name, ttl).await?;
+        let token = lock.token();
         let done = tokio::select! {
-            // Prefer a completed result if the lock is lost at the same time.
             biased;
-            done = work(lock.token()) => done,
             () = lock.lost() => return Err(LeadershipError::Lost),
+            done = async { work(token).await } => done,
         };
         // Await the release so that the next holder is not delayed. A failure does not affect the
         // result.
@@ -208,8 +216,8 @@ impl LockGuard {
         self.claim.lost().await;
     }
 
-    /// Returns true unless this guard has been notified of a loss. Does not block.
-    pub fn is_held(&mut self) -> bool {
+    /// Returns whether the lock is still held. Reads a local table and the clock without blocking.
+    pub fn is_held(&self) -> bool {
         self.claim.is_held()
     }
 

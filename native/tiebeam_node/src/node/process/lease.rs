@@ -5,7 +5,21 @@ use std::fmt::Debug;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::ready;
+use std::task::Poll;
+
+/// Runs exclusive work, and checks its lease before each poll. Returns `None` as soon as the check
+/// fails; the caller then drops the work, or resumes it later.
+///
+/// A notification cannot replace this check: after a pause of the node, the work may wake first.
+pub(crate) fn while_valid<F: Future>(
+    is_valid: impl Fn() -> bool,
+    mut work: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(move |context| match is_valid() {
+        true => work.as_mut().poll(context).map(Some),
+        false => Poll::Ready(None),
+    })
+}
 
 /// A lease that a process needs to run and to reply.
 pub(crate) trait ProcessLease: Any + Debug + Send + Sync {
@@ -71,19 +85,14 @@ impl Leases {
     }
 
     /// Runs a future, which is not polled while a lease is invalid.
-    pub(crate) fn run<'a, F: Future>(
-        &'a self,
-        mut future: Pin<&'a mut F>,
-    ) -> impl Future<Output = F::Output> {
-        let mut suspended = None;
-        poll_fn(move |context| {
-            if !self.are_valid() {
-                let valid = suspended.get_or_insert_with(|| Box::pin(self.valid()));
-                ready!(valid.as_mut().poll(context));
+    pub(crate) async fn run<F: Future>(&self, mut future: Pin<&mut F>) -> F::Output {
+        loop {
+            if let Some(output) = while_valid(|| self.are_valid(), future.as_mut()).await {
+                return output;
             }
-            suspended = None;
-            future.as_mut().poll(context)
-        })
+            // Boxing keeps the task of a process small.
+            Box::pin(self.valid()).await;
+        }
     }
 }
 
