@@ -102,7 +102,7 @@ if :rust in Support.Target.kinds() do
       Beam.stop_child(beam, {Pool, BeamMember.cluster(), "p"})
       eventually(fn -> Enum.map(on.(:workers, []), &node/1) == [rust.node] end)
       assert on.(:call, [:left, [timeout: 30_000]]) == {:ok, {rust.node, :left}}
-      true = Process.exit(manager, :kill)
+      true = Process.exit(manager, :shutdown)
       eventually(fn -> on.(:workers, []) == [] end)
       assert on.(:call, [:nobody, [timeout: 100]]) == {:error, :no_worker}
     end

@@ -1,5 +1,9 @@
 //! The checks that every host serves at `/serving`, `/health` and `/ready`.
 
+mod work_names;
+
+pub use work_names::WorkNames;
+
 use crate::leadership::group::{Phase, Readiness};
 
 /// Local health multiplier at which a node is unhealthy: it is missing messages or stalling.
@@ -66,6 +70,9 @@ pub enum HealthError {
     /// The local Raft replica has stopped.
     #[error("has stopped participating in its Raft group; see its log")]
     RaftStopped,
+    /// A pool, ring, singleton, supervisor or state machine has failed, and waits for its restart.
+    #[error("is waiting to restart its failed {0}; see its log")]
+    WorkDown(WorkNames),
     /// The node's application or service is initializing.
     #[error("is starting")]
     Starting,

@@ -15,6 +15,7 @@ mod machine;
 mod member;
 mod pool;
 mod request;
+mod restart;
 mod ring;
 mod runner;
 mod settings;

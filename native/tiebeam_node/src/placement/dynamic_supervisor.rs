@@ -351,11 +351,11 @@ impl DynamicSupervisor {
         self.settings.check().map_err(LeadershipError::Value)?;
         links::export(self.settings.node());
         let me = NodeName::parse(self.settings.node().name().as_str());
-        let work = Partitions::new(self.settings.clone(), me.map_err(LeadershipError::Node)?);
+        let (settings, me) = (self.settings.clone(), me.map_err(LeadershipError::Node)?);
         let mut task = self.ring.task.clone();
         task.retains_claims = true;
         task.meta.push((RESERVATIONS, Term::atom("true")));
-        task.start(work)
+        task.start(move |_| Partitions::new(settings.clone(), me.clone()))
     }
 
     /// Starts a child on the node that owns its id, and returns its pid once

@@ -17,13 +17,16 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 
+use super::restart::{Child, Supervised};
 use crate::cluster::leadership::{Consistency, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
+use crate::node::process::Process;
 use crate::term::typed;
 use crate::util::paused_clock::pace;
+use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 use batches::MAX_WAITING;
-use replica::Replica;
+use replica::{Init, Replica};
 use request::{Caller, ReplicaRequest};
 
 /// Maximum size of a command in the external term format, in bytes. A batch with one such command
@@ -32,6 +35,9 @@ pub const MAX_MACHINE_COMMAND_BYTES: usize = 110 * 1024;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_SNAPSHOT_EVERY: u64 = 1000;
+
+const BAD_PROCESS_NAME: LeadershipError =
+    LeadershipError::Refused("the state machine's process name is taken or invalid");
 
 /// Extra wait beyond a call's timeout. A command alone in its batch fails right at the timeout,
 /// with a more specific error.
@@ -94,6 +100,9 @@ const MARGIN: Duration = Duration::from_millis(100);
 /// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
 /// on all nodes. Its revision is logged. Return errors as replies instead.
 ///
+/// A replica that fails or diverges [restarts](crate::TaskMember#recovery) from the latest
+/// snapshot. Until then, its calls fail with [`LeadershipError::Ended`].
+///
 /// A state above 8 MiB gets no snapshot. After 16 MiB of commands without one, each command is
 /// tried on a copy, and fails with [`LeadershipError::Busy`] unless it shrinks the state.
 /// The machine recovers as soon as the state fits.
@@ -122,6 +131,7 @@ pub struct Machine<M> {
     name: String,
     snapshot_interval: u64,
     process: Option<String>,
+    rejoins: bool,
     marker: std::marker::PhantomData<fn() -> M>,
 }
 
@@ -134,6 +144,7 @@ impl ClusterHandle {
             name: name.into(),
             snapshot_interval: DEFAULT_SNAPSHOT_EVERY,
             process: None,
+            rejoins: true,
             marker: std::marker::PhantomData,
         }
     }
@@ -155,6 +166,14 @@ impl<M: StateMachine> Machine<M> {
         self
     }
 
+    /// Sets whether a failed replica [restarts](crate::TaskMember#recovery). Defaults to
+    /// true. Otherwise it stays down, and the health check ignores it.
+    #[must_use]
+    pub fn rejoin(mut self, rejoin: bool) -> Self {
+        self.rejoins = rejoin;
+        self
+    }
+
     /// Starts this node's replica. `init` returns the initial state, which must be the same on all
     /// nodes.
     ///
@@ -173,28 +192,61 @@ impl<M: StateMachine> Machine<M> {
         if !self.cluster.claims().is_participant() {
             return Err(LeadershipError::NoGroup);
         }
-        let node = self.cluster.node();
-        let process = match &self.process {
-            Some(name) => node.spawn(name).map_err(|_| {
-                LeadershipError::Refused("the state machine's process name is taken or invalid")
-            })?,
-            None => node.spawn_anonymous()?,
+        let spec = Spec {
+            cluster: self.cluster.clone(),
+            name: self.name.clone(),
+            snapshot_interval: self.snapshot_interval,
+            process: self.process.clone(),
+            init: Arc::new(Mutex::new(Box::new(init))),
         };
+        let label = format!("state machine {:?}", self.name);
+        let replica = Supervised::start(&self.cluster, label, self.rejoins, spec);
+        Ok(MachineHandle {
+            replica: replica.map_err(|error| match error {
+                LeadershipError::AlreadyStarted { .. } => BAD_PROCESS_NAME,
+                error => error,
+            })?,
+            cluster: self.cluster.clone(),
+            timeout: DEFAULT_TIMEOUT,
+        })
+    }
+}
+
+/// What each start of a replica needs.
+struct Spec<M> {
+    cluster: ClusterHandle,
+    name: String,
+    snapshot_interval: u64,
+    process: Option<String>,
+    init: Init<M>,
+}
+
+impl<M: StateMachine> Child for Spec<M> {
+    type Channel = mpsc::Sender<ReplicaRequest<M>>;
+
+    fn spawn(&self) -> Result<Process, LeadershipError> {
+        let node = self.cluster.node();
+        let Some(name) = &self.process else {
+            return Ok(node.spawn_anonymous()?);
+        };
+        node.spawn(name).map_err(|_| match node.whereis(name) {
+            Some(pid) => LeadershipError::AlreadyStarted { pid },
+            None => BAD_PROCESS_NAME,
+        })
+    }
+
+    fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError> {
+        let node = self.cluster.node();
         let (requests, request_rx) = mpsc::channel(MAX_WAITING);
         let replica = Replica::new(
             self.cluster.kv(),
             self.name.clone(),
             self.snapshot_interval,
-            Box::new(init),
+            Arc::clone(&self.init),
             node.runtime(),
         );
-        let pid = node.run(process, |process| replica.run(process, request_rx));
-        Ok(MachineHandle {
-            pid,
-            cluster: self.cluster.clone(),
-            requests,
-            timeout: DEFAULT_TIMEOUT,
-        })
+        node.run(process, |process| replica.run(process, request_rx));
+        Ok(requests)
     }
 }
 
@@ -210,18 +262,16 @@ impl<M> fmt::Debug for Machine<M> {
 /// A cloneable handle to this node's state machine replica. The replica keeps running when all
 /// handles are dropped.
 pub struct MachineHandle<M: StateMachine> {
-    pid: Pid,
+    replica: Arc<Supervised<mpsc::Sender<ReplicaRequest<M>>>>,
     cluster: ClusterHandle,
-    requests: mpsc::Sender<ReplicaRequest<M>>,
     timeout: Duration,
 }
 
 impl<M: StateMachine> Clone for MachineHandle<M> {
     fn clone(&self) -> Self {
         Self {
-            pid: self.pid.clone(),
+            replica: Arc::clone(&self.replica),
             cluster: self.cluster.clone(),
-            requests: self.requests.clone(),
             timeout: self.timeout,
         }
     }
@@ -239,9 +289,9 @@ impl<M: StateMachine> MachineHandle<M> {
     }
 
     /// Returns the replica's pid. The process exits if a command fails or its state diverges from
-    /// the other nodes.
+    /// the other nodes, and restarts with a new pid.
     pub fn pid(&self) -> &Pid {
-        &self.pid
+        self.replica.pid()
     }
 
     /// Applies a command on all nodes. Returns the reply when this node has applied it.
@@ -310,10 +360,11 @@ impl<M: StateMachine> MachineHandle<M> {
     /// Once polled, the replica stops even if the future is dropped.
     pub async fn stop(&self) {
         let node = self.cluster.node();
-        node.send_exit(&self.pid, Term::atom("shutdown"));
-        node.wait_for_exit(&self.pid).await;
+        self.replica.stop_restarting();
+        node.send_exit(self.pid(), Term::atom("shutdown"));
+        self.replica.exited().await;
         // The replica's task may briefly outlive its process.
-        self.requests.closed().await;
+        self.replica.channel().closed().await;
     }
 
     async fn request<T>(
@@ -323,7 +374,7 @@ impl<M: StateMachine> MachineHandle<M> {
     ) -> Result<T, LeadershipError> {
         let _pace = pace();
         let reply = async {
-            let sent = self.requests.send(request).await;
+            let sent = self.replica.channel().send(request).await;
             sent.map_err(|_| LeadershipError::Ended)?;
             reply_rx.await.map_err(|_| LeadershipError::Ended)?
         };
@@ -337,7 +388,7 @@ impl<M: StateMachine> MachineHandle<M> {
 impl<M: StateMachine> fmt::Debug for MachineHandle<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MachineHandle")
-            .field("pid", &self.pid)
+            .field("pid", self.pid())
             .finish_non_exhaustive()
     }
 }

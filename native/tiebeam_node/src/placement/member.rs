@@ -1,11 +1,11 @@
 //! The per-node process of a ring, pool or singleton. It executes the actions of the slot
 //! reconciler ([`Keeper`]) and forwards requests to the slots.
 
+mod handle;
 mod linger;
 mod runners;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,135 +20,24 @@ use tracing::{debug, warn};
 use super::eventual::{self, NO_TOKEN};
 use super::lease::Lease;
 use super::request::{self, SlotRequest, not_owner, tagged_error};
+use super::restart::is_orderly;
 use super::runner::{self, ReleaseReason, Report, RunnerId, Work};
 use super::task::Task;
 use crate::cluster::leadership::{ClaimRequest, LeadershipError, Token, claim_status, lost_claim};
-use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
 use crate::node::runtime::Jobs;
-use crate::util::deferred_log::defer;
+use crate::util::deferred_log;
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use linger::linger;
 use runners::Runners;
 
+pub use handle::TaskMember;
+
 /// How long a participant whose lease has ended waits for the cluster server: a small part of the
 /// time that it has to stop its work.
 const MIN_PUBLISH_TIMEOUT: Duration = Duration::from_millis(25);
-
-impl Task {
-    /// Starts this node's participant process.
-    pub(super) fn start<W: Work>(self, work: W) -> Result<TaskMember, LeadershipError> {
-        self.slot(self.slots)
-            .check()
-            .map_err(LeadershipError::Name)?;
-        if self.needs_claims() && !self.claims.is_participant() {
-            return Err(LeadershipError::NoGroup);
-        }
-        let node = self.node().clone();
-        if !self.is_singleton() || self.is_eventual() {
-            self.group().check().map_err(LeadershipError::Name)?;
-            let local = self.cluster.groups().local_members(self.group());
-            if let Some(other) = local.into_iter().next() {
-                return Err(LeadershipError::AlreadyStarted { pid: other.pid });
-            }
-        }
-        let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
-        let leaving = self.cluster.leaving()?;
-        let (process, claimant) = (node.spawn_anonymous()?, node.spawn_anonymous()?);
-        let (commands, command_rx) = mpsc::unbounded_channel();
-        let (moving, is_moving) = watch::channel(true);
-        let cluster = self.cluster.clone();
-        let mut reconciler = Keeper::new(self.reconciler_settings(own));
-        if self.retains_claims && !self.is_singleton() {
-            reconciler = reconciler.supervising();
-        }
-        let driver = Driver {
-            // Callers wait while a partition has no owner.
-            reconciler: if self.kind == "ring" {
-                reconciler.eager()
-            } else {
-                reconciler
-            },
-            origin: Instant::now(),
-            work: Arc::new(work),
-            jobs: node.runtime().jobs(),
-            claimant,
-            runners: Runners::new(self.slots),
-            final_actions: Vec::new(),
-            callers: BTreeMap::new(),
-            calls: 0,
-            registered: 0,
-            followed: None,
-            failure: Term::atom("normal"),
-            failed: None,
-            stopped: false,
-            leaving,
-            moving,
-            task: Arc::new(self),
-        };
-        let pid = node.run(process, |process| driver.run(process, command_rx));
-        Ok(TaskMember {
-            pid,
-            cluster,
-            commands,
-            moving: is_moving,
-        })
-    }
-}
-
-/// A cloneable handle to the local participant in a ring or pool. When all handles are dropped, it
-/// keeps running until the node leaves the cluster.
-#[derive(Clone)]
-pub struct TaskMember {
-    pid: Pid,
-    cluster: ClusterHandle,
-    commands: mpsc::UnboundedSender<Command>,
-    moving: watch::Receiver<bool>,
-}
-
-impl TaskMember {
-    /// Returns the participant's pid, to which other nodes send requests. The process exits if a
-    /// handler or worker fails too often, or when the node leaves the cluster. All its work stops
-    /// with it.
-    pub fn pid(&self) -> &Pid {
-        &self.pid
-    }
-
-    /// Triggers a rebalance of this node's partitions or workers, without waiting for membership to
-    /// settle.
-    pub fn rebalance(&self) {
-        // A send error means that the participant has exited.
-        let _ = self.commands.send((Order::Rebalance, None));
-    }
-
-    /// Returns whether this node's partitions or workers are moving or may need to. Does not block.
-    pub fn is_rebalancing(&self) -> bool {
-        *self.moving.borrow()
-    }
-
-    /// Stops the participant gracefully and waits for it to exit. Its partitions are released to
-    /// other nodes, and its workers stop after handling their queued messages.
-    ///
-    /// # Cancel safety
-    /// Once polled, the drain proceeds even if the future is dropped.
-    pub async fn drain(&self) {
-        let (drained, is_drained) = oneshot::channel();
-        if self.commands.send((Order::Drain, Some(drained))).is_ok() {
-            let _ = is_drained.await;
-        }
-        self.cluster.node().wait_for_exit(&self.pid).await;
-    }
-}
-
-impl fmt::Debug for TaskMember {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TaskMember")
-            .field("pid", self.pid())
-            .finish_non_exhaustive()
-    }
-}
 
 /// An admin request from a local handle, with an optional completion channel.
 type Command = (Order, Option<oneshot::Sender<()>>);
@@ -169,7 +58,7 @@ enum JobResult {
     Unfollowed,
 }
 
-struct Driver<W> {
+struct Driver<W: Work> {
     task: Arc<Task>,
     reconciler: Keeper,
     /// Time origin of the slot reconciler.
@@ -194,13 +83,57 @@ struct Driver<W> {
     failure: Term,
     /// This process's exit reason.
     failed: Option<Term>,
+    /// Whether a drain was requested, after which the participant must not rejoin.
+    is_drained: bool,
     stopped: bool,
     /// The node leaves the cluster only after this is dropped.
     leaving: watch::Receiver<bool>,
     moving: watch::Sender<bool>,
 }
 
+impl<W: Work> Drop for Driver<W> {
+    /// A participant that is killed still has slots.
+    fn drop(&mut self) {
+        for slot in self.runners.clear() {
+            self.work.closed(slot as u32);
+        }
+    }
+}
+
 impl<W: Work> Driver<W> {
+    fn new(task: Arc<Task>, work: W) -> Result<Self, LeadershipError> {
+        let node = task.node();
+        let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
+        let mut reconciler = Keeper::new(task.reconciler_settings(own));
+        if task.is_supervisor() {
+            reconciler = reconciler.supervising();
+        }
+        // Callers wait while a partition has no owner.
+        if task.kind == "ring" {
+            reconciler = reconciler.eager();
+        }
+        Ok(Self {
+            reconciler,
+            leaving: task.cluster.leaving()?,
+            origin: Instant::now(),
+            work: Arc::new(work),
+            jobs: node.runtime().jobs(),
+            claimant: node.spawn_anonymous()?,
+            runners: Runners::new(task.slots),
+            final_actions: Vec::new(),
+            callers: BTreeMap::new(),
+            calls: 0,
+            registered: 0,
+            followed: None,
+            failure: Term::atom("normal"),
+            failed: None,
+            is_drained: false,
+            stopped: false,
+            moving: watch::Sender::new(true),
+            task,
+        })
+    }
+
     async fn run(
         mut self,
         mut process: Process,
@@ -284,7 +217,9 @@ impl<W: Work> Driver<W> {
         let (node, is_ring) = (self.task.node().clone(), self.task.kind == "ring");
         let has_peers = || !node.router().connections().is_empty();
         linger(&mut process, is_ring, has_peers, |it| _ = self.receive(it)).await;
-        self.failed.map_or(Ok(()), Err)
+        deferred_log::flush().await;
+        let failed = self.failed.take().filter(|_| !self.is_drained);
+        failed.map_or(Ok(()), Err)
     }
 
     /// Feeds an event to the slot reconciler and executes its actions.
@@ -381,7 +316,7 @@ impl<W: Work> Driver<W> {
             }
             Action::Kill { slot, .. } => {
                 let task = self.task.group();
-                defer(move || warn!(%task, slot, "slot did not stop in time, killing it"));
+                warn!(%task, slot, "slot did not stop in time, killing it");
                 if let Some(runner) = self.runners.get(slot) {
                     runner.kill();
                 }
@@ -417,7 +352,12 @@ impl<W: Work> Driver<W> {
                     "restart limit exceeded, this node stops participating: {}",
                     self.failure
                 );
-                self.failed = Some(self.failure.clone());
+                let reason = self.failure.clone();
+                // Workers may also exit too often without an error.
+                self.failed = Some(match is_orderly(&reason) {
+                    true => Term::tuple([Term::atom("max_restarts"), reason]),
+                    false => reason,
+                });
             }
             Action::Withdraw => self.withdraw(own).await,
             Action::End => self.stopped = true,
@@ -582,6 +522,7 @@ impl<W: Work> Driver<W> {
     // ---- requests
 
     fn submit_admin_request(&mut self, request: Order, caller: Option<Caller>) -> Event {
+        self.is_drained |= request == Order::Drain;
         self.calls += 1;
         let call = self.calls;
         let order = match request {

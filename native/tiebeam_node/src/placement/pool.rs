@@ -69,7 +69,7 @@ use crate::util::time::{core_duration, std_duration};
 /// ```
 ///
 /// A BEAM node that runs a `Tiebeam.Pool` with the same name participates like a Rust node. A
-/// worker that exits is restarted.
+/// worker that exits is restarted, [with backoff](TaskMember#recovery) if that happens often.
 ///
 /// # Guarantees
 ///
@@ -166,8 +166,9 @@ impl ClusterPool {
         S: GenServer,
         F: Fn(Option<Token>) -> S + Send + Sync + 'static,
     {
-        let work = Workers::new(&self.task, Task::workers(&self.task.name), worker);
-        self.task.clone().start(work)
+        let (group, worker) = (Task::workers(&self.task.name), Arc::new(worker));
+        self.task
+            .start(move |task| Workers::new(task, group.clone(), Arc::clone(&worker)))
     }
 
     /// Returns the known workers on all nodes. Reads a local table without blocking.
@@ -371,7 +372,7 @@ pub(super) struct Workers<F> {
     task: Task,
     /// The process group in which callers find the workers.
     group: Name,
-    worker: F,
+    worker: Arc<F>,
     running: Mutex<HashMap<u32, Worker>>,
 }
 
@@ -383,7 +384,7 @@ struct Worker {
 }
 
 impl<F> Workers<F> {
-    pub(super) fn new(task: &Task, group: Name, worker: F) -> Self {
+    pub(super) fn new(task: &Task, group: Name, worker: Arc<F>) -> Self {
         Self {
             task: task.clone(),
             group,

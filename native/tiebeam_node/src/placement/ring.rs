@@ -4,6 +4,7 @@ mod attempts;
 
 use std::fmt;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,7 +144,8 @@ pub trait RingHandler: Send + Sync + 'static {
 /// can acquire it. Ownership changes require a quorum. All nodes must use the same partition count;
 /// nothing moves while they differ.
 ///
-/// A call is handled, and its reply sent, only while the owner's lease is valid.
+/// `on_own`, calls and casts are polled, and replies are sent, only while the owner's lease is
+/// valid.
 #[derive(Clone)]
 pub struct Ring {
     pub(super) task: Task,
@@ -205,11 +207,11 @@ impl Ring {
     /// [`LeadershipError::AlreadyStarted`], [`LeadershipError::Left`] if the node is leaving or has
     /// left, or [`LeadershipError::Ended`] if it has stopped.
     pub fn start<H: RingHandler>(&self, handler: H) -> Result<RingMember, LeadershipError> {
-        let work = Partitions {
-            handler,
-            partitions: self.task.slots,
-        };
-        self.task.clone().start(work)
+        let handler = Arc::new(handler);
+        self.task.start(move |task| Partitions {
+            handler: Arc::clone(&handler),
+            partitions: task.slots,
+        })
     }
 
     /// Returns a partition's known followers, in order of succession. Reads local tables without
@@ -384,7 +386,7 @@ impl From<CallError> for RingError {
 
 /// The `Work` implementation for rings, which calls the handler for each partition.
 struct Partitions<H> {
-    handler: H,
+    handler: Arc<H>,
     partitions: u32,
 }
 
@@ -402,12 +404,9 @@ impl<H: RingHandler> Work for Partitions<H> {
 }
 
 impl<H: RingHandler> Callbacks for Partitions<H> {
-    fn on_acquire(
-        &self,
-        slot: u32,
-        lease: &Arc<Lease>,
-    ) -> impl Future<Output = Result<(), Term>> + Send {
-        self.handler.on_own(slot, lease.token())
+    async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+        let on_own = pin!(async { self.handler.on_own(slot, lease.token()).await });
+        lease.run(on_own).await
     }
 
     async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {

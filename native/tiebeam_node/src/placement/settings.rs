@@ -317,10 +317,18 @@ macro_rules! task_settings {
         }
 
         /// Sets the maximum number of restarts on this node within `period`. Beyond that, the node
-        /// releases all slots and stops participating. Defaults to 3 in 5 seconds.
+        /// releases all slots and [rejoins](Self::rejoin) later. Defaults to 3 in 5 seconds.
         #[must_use]
         pub fn restarts(mut self, restarts: u32, period: Duration) -> Self {
             self.task.restarts = (restarts, period);
+            self
+        }
+
+        /// Sets whether a failed participant [rejoins](crate::TaskMember#recovery). Defaults to
+        /// true. Otherwise it stays down, and the health check ignores it.
+        #[must_use]
+        pub fn rejoin(mut self, rejoin: bool) -> Self {
+            self.task.rejoins = rejoin;
             self
         }
 

@@ -24,7 +24,6 @@ use super::task::Task;
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::error::CallError;
-use crate::node::process::Leases;
 use crate::term::name::Name;
 use crate::util::time::core_duration;
 
@@ -155,6 +154,14 @@ impl Singleton {
         self
     }
 
+    /// Sets whether a failed participant [rejoins](crate::TaskMember#recovery). Defaults to
+    /// true. Otherwise it stays down, and the health check ignores it.
+    #[must_use]
+    pub fn rejoin(mut self, rejoin: bool) -> Self {
+        self.task.rejoins = rejoin;
+        self
+    }
+
     /// Sets the metadata that other nodes see while this node is active.
     ///
     /// # Errors
@@ -191,15 +198,16 @@ impl Singleton {
         PF: Future<Output = ()> + Send + 'static,
     {
         let (active, is_active) = watch::channel(None);
-        let work = SingletonWork {
-            name: self.task.name.clone(),
-            on_active,
-            on_passive,
-            active,
+        let (on_active, on_passive) = (Arc::new(on_active), Arc::new(on_passive));
+        let work = move |task: &Task| SingletonWork {
+            name: task.name.clone(),
+            on_active: Arc::clone(&on_active),
+            on_passive: Arc::clone(&on_passive),
+            active: active.clone(),
             is_active: AtomicBool::new(false),
         };
         Ok(Standby {
-            member: self.task.clone().start(work)?,
+            member: self.task.start(work)?,
             active: is_active,
         })
     }
@@ -283,7 +291,8 @@ pub struct Standby {
 
 impl Standby {
     /// Returns the participant's pid. The process exits when it is stopped, the node leaves the
-    /// cluster, or the local cluster server exits.
+    /// cluster, or the local cluster server exits. If it is killed, it
+    /// [rejoins](crate::TaskMember#recovery) with a new pid.
     pub fn pid(&self) -> &Pid {
         self.member.pid()
     }
@@ -328,8 +337,8 @@ impl fmt::Debug for Standby {
 /// The `Work` implementation for singletons.
 struct SingletonWork<A, P> {
     name: Name,
-    on_active: A,
-    on_passive: P,
+    on_active: Arc<A>,
+    on_passive: Arc<P>,
     active: watch::Sender<Option<Token>>,
     /// Whether `on_active` was called without a matching `on_passive` yet.
     is_active: AtomicBool,
@@ -388,8 +397,6 @@ where
         if self.active.borrow().is_none() {
             return std::future::pending().await;
         }
-        let leases = Leases::default();
-        leases.slot.get_or_init(|| lease.clone());
         let work = pin!(async {
             self.is_active.store(true, Ordering::Relaxed);
             (self.on_active)(lease.token()).await
@@ -397,7 +404,7 @@ where
         tokio::select! {
             biased;
             never = publish_status(lease, &self.active) => match never {},
-            Err(reason) = leases.run(work) => reason,
+            Err(reason) = lease.run(work) => reason,
         }
     }
 

@@ -57,6 +57,8 @@ pub(super) struct Task {
     pub(super) followers: usize,
     /// Maximum number of slot restarts, and their period.
     pub(super) restarts: (u32, Duration),
+    /// Whether a participant that has failed is restarted.
+    pub(super) rejoins: bool,
     /// The settings that must be the same on all nodes, as metadata.
     pub(super) meta: Vec<(&'static str, Term)>,
     /// The metadata of this node's claims.
@@ -92,6 +94,7 @@ impl Task {
             participant: Participant::default(),
             followers: 0,
             restarts: DEFAULT_RESTARTS,
+            rejoins: true,
             meta: Vec::new(),
             claim: Term::from(Map::new()),
             retains_claims: false,
@@ -100,6 +103,11 @@ impl Task {
 
     pub(super) fn is_singleton(&self) -> bool {
         matches!(self.sharing, Sharing::Standby { .. }) || self.is_eventual()
+    }
+
+    /// Whether the slots are the partitions of a dynamic supervisor.
+    pub(super) fn is_supervisor(&self) -> bool {
+        self.retains_claims && !self.is_singleton()
     }
 
     pub(super) fn group(&self) -> Name {
@@ -275,7 +283,7 @@ impl Task {
                 },
             },
             restarts: (failures, core_duration(period)),
-            // No supervisor would restart the participant.
+            // A participant that exits normally is not restarted.
             ends_drained: true,
             ..Settings::new(me, name, self.slots as usize)
         }

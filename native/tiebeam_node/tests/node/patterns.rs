@@ -1,5 +1,7 @@
 //! Placement patterns on real Rust nodes, with static addresses instead of epmd.
 
+mod busy_work;
+mod dropped_handles;
 mod failures;
 mod frozen;
 mod leases;
@@ -8,6 +10,7 @@ mod moves;
 mod operators;
 mod pools;
 mod probe;
+mod recovery;
 mod releases;
 mod rings;
 mod singleton_servers;

@@ -1,13 +1,20 @@
 //! Runs the core's health and readiness checks on this node.
 
-use tiebeam_core::health::{HealthError, Observation};
+use std::sync::{Arc, Weak};
+
+use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::leadership::group::{Condition, Phase, Stopped};
 
 use super::ClusterHandle;
 use crate::node::Node;
+use crate::util::sync::Mutex;
 
 /// Kernel processes that serve requests from peers.
 const KERNEL: [&str; 2] = ["net_kernel", "rex"];
+
+/// The names of the work that waits for its restart.
+#[derive(Default)]
+struct Outages(Mutex<Vec<Weak<str>>>);
 
 impl Node {
     pub(crate) fn check_health(&self) -> Result<(), HealthError> {
@@ -33,7 +40,23 @@ impl ClusterHandle {
     /// block.
     pub fn check_health(&self) -> Result<(), HealthError> {
         self.observe_running()?.check_health()?;
-        self.node().check_health()
+        self.node().check_health()?;
+        let outages = self.node().extension::<Outages>();
+        let names: Vec<_> = outages.0.lock().iter().filter_map(Weak::upgrade).collect();
+        match names.is_empty() {
+            true => Ok(()),
+            false => Err(HealthError::WorkDown(WorkNames::new(&names.join(", ")))),
+        }
+    }
+
+    /// Fails the health check for this work, until the result is dropped.
+    #[must_use]
+    pub(crate) fn report_outage(&self, work: &str) -> Arc<str> {
+        let (outages, work) = (self.node().extension::<Outages>(), Arc::from(work));
+        let mut outages = outages.0.lock();
+        outages.retain(|work| work.strong_count() > 0);
+        outages.push(Arc::downgrade(&work));
+        work
     }
 
     /// Runs the check behind [`/ready`](crate::guide::monitoring#checks): this node

@@ -25,10 +25,14 @@ use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
 use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::{Jobs, Runtime};
+use crate::util::sync::Mutex;
 
 /// How long other nodes wait before writing a missing snapshot, plus jitter of up to the same
 /// amount. Normally the node that sent the last command before the checkpoint writes it.
 const SNAPSHOT_TAKEOVER_DELAY: Duration = Duration::from_secs(5);
+
+/// Returns the initial state. Successive replicas share it, although it need not be `Sync`.
+pub(super) type Init<M> = Arc<Mutex<Box<dyn Fn() -> M + Send>>>;
 
 /// The result of a request to the cluster.
 enum JobResult {
@@ -47,7 +51,7 @@ pub(super) struct Replica<M: StateMachine> {
     name: String,
     prefix: String,
     snapshot_interval: u64,
-    init: Box<dyn Fn() -> M + Send>,
+    init: Init<M>,
     /// The state, or `None` before initialization.
     state: Option<M>,
     log: Log,
@@ -71,7 +75,7 @@ impl<M: StateMachine> Replica<M> {
         kv: Kv,
         name: String,
         snapshot_interval: u64,
-        init: Box<dyn Fn() -> M + Send>,
+        init: Init<M>,
         runtime: &Runtime,
     ) -> Self {
         let (prefix, _) = prefixes(&name);
@@ -191,7 +195,7 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
             self.state = Some(match (&latest, state) {
-                (None, _) => (self.init)(),
+                (None, _) => (self.init.lock())(),
                 (Some(_), Some(bytes)) => {
                     tiebeam_wire::value::from_bytes(&bytes).map_err(|error| {
                         error!(machine = %self.name, "failed to decode the snapshot: {error}");

@@ -122,7 +122,8 @@ impl Runners {
         }
     }
 
-    pub(super) fn clear(&mut self) {
-        self.attached.clear();
+    /// Drops the attached runners, and returns their slots.
+    pub(super) fn clear(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.attached).into_keys().collect()
     }
 }

@@ -44,12 +44,13 @@ impl Singleton {
         S: GenServer,
         F: Fn(Token) -> S + Send + Sync + 'static,
     {
-        let server = move |token: Option<Token>| server(token.unwrap_or(NO_TOKEN));
+        let server = Arc::new(move |token: Option<Token>| server(token.unwrap_or(NO_TOKEN)));
         let (status, active) = watch::channel(None);
-        let member = self.task.clone().start(ServerWork {
-            workers: Workers::new(&self.task, self.server_group(), server),
-            status,
-            is_eventual: self.task.is_eventual(),
+        let group = self.server_group();
+        let member = self.task.start(move |task| ServerWork {
+            workers: Workers::new(task, group.clone(), Arc::clone(&server)),
+            status: status.clone(),
+            is_eventual: task.is_eventual(),
         })?;
         Ok(Standby { member, active })
     }

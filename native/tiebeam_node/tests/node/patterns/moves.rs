@@ -168,7 +168,7 @@ async fn state_survives_failed_starts_and_receiver_loss() {
     assert_eq!(call(&counters, 1, "up").await, 1);
     member.drain().await;
     host.is_faulty.store(true, SeqCst);
-    let member = counters.start().unwrap();
+    let member = counters.ring(|ring| ring.rejoin(false)).start().unwrap();
     await_starts(&host, 3).await;
     node.send_exit(member.pid(), Term::atom("kill"));
     node.wait_for_exit(member.pid()).await;

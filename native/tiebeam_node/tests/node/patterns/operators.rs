@@ -172,7 +172,7 @@ async fn repeatedly_failing_node_withdraws() {
     let fixture = Fixture::start().await;
     let start = |at: usize, fails: bool| {
         let followed = Arc::default();
-        let ring = ring(&fixture, at).restarts(0, DEADLINE);
+        let ring = ring(&fixture, at).restarts(0, DEADLINE).rejoin(false);
         ring.start(Follower {
             fails,
             at,

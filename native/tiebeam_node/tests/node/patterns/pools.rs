@@ -165,8 +165,8 @@ async fn pool_runs_one_worker_per_node() {
     with_deadline("the end", drained).await.unwrap();
     assert!(!fixture.nodes[2].is_process_alive(&worker));
 
-    // Killing the pool member also kills its worker.
-    fixture.nodes[1].send_exit(members[1].pid(), Term::atom("kill"));
+    // An exit signal to the pool member also kills its worker.
+    fixture.nodes[1].send_exit(members[1].pid(), Term::atom("shutdown"));
     assert_eq!(workers(&fixture, &[0, 1, 2], 1).await, [0]);
     fixture.stop().await;
 }

@@ -1,0 +1,135 @@
+//! Starts a participant, and gives the application a handle to it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tiebeam_core::placement::keeper::Order;
+use tiebeam_wire::Pid;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::{Command, Driver};
+use crate::cluster::leadership::LeadershipError;
+use crate::node::process::Process;
+use crate::placement::restart::{Child, Supervised};
+use crate::placement::runner::Work;
+use crate::placement::task::Task;
+use crate::util::deferred_log;
+
+impl Task {
+    /// Starts this node's participant. `work` is called again for each restart.
+    pub(in crate::placement) fn start<W: Work>(
+        &self,
+        work: impl Fn(&Self) -> W + Send + 'static,
+    ) -> Result<TaskMember, LeadershipError> {
+        self.slot(self.slots)
+            .check()
+            .map_err(LeadershipError::Name)?;
+        if self.needs_claims() && !self.claims.is_participant() {
+            return Err(LeadershipError::NoGroup);
+        }
+        let label = match self.is_supervisor() {
+            true => format!("supervisor {}", self.name),
+            false => format!("{} {}", self.kind, self.name),
+        };
+        let task = Arc::new(self.clone());
+        Supervised::start(&self.cluster, label, self.rejoins, Spec { task, work }).map(TaskMember)
+    }
+}
+
+struct Spec<F> {
+    task: Arc<Task>,
+    work: F,
+}
+
+#[derive(Clone)]
+struct Channel {
+    commands: mpsc::UnboundedSender<Command>,
+    is_moving: watch::Receiver<bool>,
+}
+
+impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
+    type Channel = Channel;
+
+    fn spawn(&self) -> Result<Process, LeadershipError> {
+        let (task, node) = (&self.task, self.task.node());
+        if !task.is_singleton() || task.is_eventual() {
+            task.group().check().map_err(LeadershipError::Name)?;
+            let mut local = task
+                .cluster
+                .groups()
+                .local_members(task.group())
+                .into_iter();
+            if let Some(other) = local.find(|other| node.is_process_alive(&other.pid)) {
+                return Err(LeadershipError::AlreadyStarted { pid: other.pid });
+            }
+        }
+        Ok(node.spawn_anonymous()?)
+    }
+
+    fn run(&self, process: Process) -> Result<Channel, LeadershipError> {
+        let driver = Driver::new(Arc::clone(&self.task), (self.work)(&self.task))?;
+        let is_moving = driver.moving.subscribe();
+        let (commands, receiver) = mpsc::unbounded_channel();
+        // A stalled log must not keep the participant from stopping its work.
+        let run = |process| deferred_log::scope(Box::pin(driver.run(process, receiver)));
+        self.task.node().run(process, run);
+        Ok(Channel {
+            commands,
+            is_moving,
+        })
+    }
+}
+
+/// A cloneable handle to the local participant in a ring or pool. When all handles are dropped, it
+/// keeps running until the node leaves the cluster.
+///
+/// # Recovery
+///
+/// A participant exits if its handlers or workers fail too often, or if it is killed, and all its
+/// work stops with it. It then rejoins as a new process, with the settings that it was started
+/// with. The delay is up to one second at first, and doubles up to 30 seconds while the failures
+/// continue. Meanwhile, [`check_health`](crate::ClusterHandle::check_health) fails and names it.
+#[derive(Clone)]
+pub struct TaskMember(Arc<Supervised<Channel>>);
+
+impl TaskMember {
+    /// Returns the participant's pid, to which other nodes send requests. It changes when the
+    /// participant [rejoins](Self#recovery).
+    pub fn pid(&self) -> &Pid {
+        self.0.pid()
+    }
+
+    /// Triggers a rebalance of this node's partitions or workers, without waiting for membership to
+    /// settle.
+    pub fn rebalance(&self) {
+        // A send error means that the participant has exited.
+        let _ = self.0.channel().commands.send((Order::Rebalance, None));
+    }
+
+    /// Returns whether this node's partitions or workers are moving or may need to. Does not block.
+    pub fn is_rebalancing(&self) -> bool {
+        *self.0.channel().is_moving.borrow()
+    }
+
+    /// Stops the participant gracefully and waits for it to exit. Its partitions are released to
+    /// other nodes, and its workers stop after handling their queued messages.
+    ///
+    /// # Cancel safety
+    /// Once polled, the drain proceeds even if the future is dropped.
+    pub async fn drain(&self) {
+        self.0.stop_restarting();
+        let (commands, (drained, is_drained)) = (self.0.channel().commands, oneshot::channel());
+        if commands.send((Order::Drain, Some(drained))).is_ok() {
+            let _ = is_drained.await;
+        }
+        self.0.exited().await;
+    }
+}
+
+impl fmt::Debug for TaskMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskMember")
+            .field("pid", self.pid())
+            .finish_non_exhaustive()
+    }
+}

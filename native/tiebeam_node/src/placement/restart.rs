@@ -1,0 +1,206 @@
+//! Restarts a failed participant or state machine replica, as its supervisor does on the BEAM.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tiebeam_wire::{Pid, Term};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use crate::cluster::leadership::LeadershipError;
+use crate::cluster::membership::ClusterHandle;
+use crate::node::process::{Process, Signal, Target};
+use crate::resilience::{Backoff, Jitter};
+use crate::util::deferred_log;
+use crate::util::sync::Mutex;
+
+/// Delays between restarts. Each may move work from healthy nodes to one that still fails.
+const BACKOFF: Backoff =
+    Backoff::exponential(Duration::from_secs(1), Duration::from_secs(30)).jitter(Jitter::Equal);
+
+/// A process that has run for this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// Whether a process with this exit reason was stopped on purpose.
+pub(super) fn is_orderly(reason: &Term) -> bool {
+    reason.is_atom("normal") || reason.is_atom("shutdown")
+}
+
+/// Starts the instances of a supervised process.
+pub(super) trait Child: Send + 'static {
+    /// What handles use to reach an instance.
+    type Channel: Clone + Send;
+
+    /// Creates the process of the next instance.
+    fn spawn(&self) -> Result<Process, LeadershipError>;
+
+    fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError>;
+}
+
+/// A handle to a process that is restarted when it fails, also after all handles are dropped.
+pub(super) struct Supervised<C> {
+    cluster: ClusterHandle,
+    supervisor: Pid,
+    pids: Pids,
+    state: Mutex<State<C>>,
+    stop: Notify,
+}
+
+struct State<C> {
+    channel: C,
+    is_stopped: bool,
+}
+
+impl<C: Clone + Send + 'static> Supervised<C> {
+    /// Starts the first instance, which without `restarts` is the only one. `label` names the work
+    /// in the log and the health check.
+    pub(super) fn start(
+        cluster: &ClusterHandle,
+        label: String,
+        restarts: bool,
+        child: impl Child<Channel = C>,
+    ) -> Result<Arc<Self>, LeadershipError> {
+        let supervisor = cluster.node().spawn_anonymous()?;
+        let (pid, channel) = start_instance(&child, &supervisor)?;
+        let handle = Arc::new(Self {
+            cluster: cluster.clone(),
+            supervisor: supervisor.pid().clone(),
+            pids: Pids::new(pid),
+            state: Mutex::new(State {
+                channel,
+                is_stopped: false,
+            }),
+            stop: Notify::new(),
+        });
+        if restarts {
+            let (handle, claims) = (Arc::clone(&handle), cluster.claims());
+            cluster.node().run(supervisor, |process| async move {
+                tokio::select! {
+                    () = handle.stop.notified() => {}
+                    () = claims.closed() => {}
+                    () = deferred_log::scope(handle.supervise(process, &label, child)) => {}
+                }
+                Ok(())
+            });
+        }
+        Ok(handle)
+    }
+
+    /// The pid of the latest instance.
+    pub(super) fn pid(&self) -> &Pid {
+        &self.pids.last().pid
+    }
+
+    pub(super) fn channel(&self) -> C {
+        self.state.lock().channel.clone()
+    }
+
+    /// Makes the latest instance the last one.
+    pub(super) fn stop_restarting(&self) {
+        self.state.lock().is_stopped = true;
+        self.stop.notify_one();
+    }
+
+    /// Waits until the last instance has exited.
+    pub(super) async fn exited(&self) {
+        self.cluster.node().wait_for_exit(&self.supervisor).await;
+        self.cluster.node().wait_for_exit(self.pid()).await;
+    }
+
+    async fn supervise(&self, mut process: Process, label: &str, child: impl Child<Channel = C>) {
+        let (mut delays, mut started) = (BACKOFF.start(), Instant::now());
+        while let Some(signal) = process.recv().await {
+            let mut reason = match signal {
+                // The process of a failed start.
+                Signal::Down { target, .. } if target != Target::Pid(self.pid().clone()) => {
+                    continue;
+                }
+                Signal::Down { reason, .. } if is_orderly(&reason) => return,
+                Signal::Down { reason, .. } => reason,
+                _ => continue,
+            };
+            if started.elapsed() >= STABLE_AFTER {
+                delays = BACKOFF.start();
+            }
+            let _outage = self.cluster.report_outage(label);
+            loop {
+                if self.is_leaving() {
+                    return;
+                }
+                let delay = delays.next_delay();
+                warn!("{label} failed on this node, restarting it in {delay:.1?}: {reason}");
+                sleep(delay).await;
+                // Under the lock, so that a stop cannot miss the new instance.
+                let mut state = self.state.lock();
+                if state.is_stopped || self.is_leaving() {
+                    return;
+                }
+                match start_instance(&child, &process) {
+                    Ok((pid, channel)) => {
+                        self.pids.push(pid);
+                        state.channel = channel;
+                        break;
+                    }
+                    Err(LeadershipError::AlreadyStarted { .. }) => {
+                        return info!("not restarting {label}: the application has started it");
+                    }
+                    Err(error) => reason = error.reason(),
+                }
+            }
+            info!("restarted {label}");
+            started = Instant::now();
+        }
+    }
+
+    fn is_leaving(&self) -> bool {
+        let cluster = &self.cluster;
+        cluster.leaving().is_err() || cluster.is_stopped() || cluster.node().router().is_stopping()
+    }
+}
+
+/// Monitors the instance before it runs, so that its exit reason is known.
+fn start_instance<T: Child>(
+    child: &T,
+    supervisor: &Process,
+) -> Result<(Pid, T::Channel), LeadershipError> {
+    let process = child.spawn()?;
+    let pid = process.pid().clone();
+    supervisor.monitor(&pid);
+    Ok((pid, child.run(process)?))
+}
+
+/// The pids of all instances, as an append-only list: handles lend them out by reference. The
+/// backoff limits its growth to a few entries a minute.
+struct Pids {
+    pid: Pid,
+    next: OnceLock<Box<Self>>,
+}
+
+impl Pids {
+    fn new(pid: Pid) -> Self {
+        let next = OnceLock::new();
+        Self { pid, next }
+    }
+
+    fn last(&self) -> &Self {
+        let mut last = self;
+        while let Some(next) = last.next.get() {
+            last = next;
+        }
+        last
+    }
+
+    fn push(&self, pid: Pid) {
+        self.last().next.get_or_init(|| Box::new(Self::new(pid)));
+    }
+}
+
+impl Drop for Pids {
+    /// Avoids recursion.
+    fn drop(&mut self) {
+        while let Some(mut next) = self.next.take() {
+            self.next = std::mem::take(&mut next.next);
+        }
+    }
+}
