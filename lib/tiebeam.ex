@@ -2,6 +2,23 @@ defmodule Tiebeam do
   @moduledoc """
   Joins BEAM nodes and Rust nodes into one cluster.
 
+  | to | use |
+  |---|---|
+  | call Rust functions | `Tiebeam.RustService` |
+  | name a process, or find it on any node | `Tiebeam.Registry` |
+  | send to many processes | `Tiebeam.Group` |
+  | run one process in the whole cluster | `Tiebeam.Singleton` |
+  | run a process per entity, and keep its state in a deploy | `Tiebeam.DynamicSupervisor` |
+  | balance or shard work | `Tiebeam.Pool`, `Tiebeam.Ring` |
+  | lock, or share a little state | `Tiebeam.Lock`, `Tiebeam.KV`, `Tiebeam.StateMachine` |
+  | find nodes | `Tiebeam.Discovery` |
+  | serve probes and metrics | `Tiebeam.Plug.Health` |
+  | test on several nodes | `Tiebeam.Test` |
+
+  [Getting started](getting_started.md) walks through a first project.
+
+  ## Starting a cluster
+
   Add it to a supervision tree:
 
       children = [
@@ -330,6 +347,34 @@ defmodule Tiebeam do
   """
   @spec unsubscribe(name) :: :ok
   def unsubscribe(name), do: GenServer.call(Table.process(name), {:unsubscribe, self()})
+
+  @doc """
+  Connects to nodes at run time, and returns how many it reached within `timeout`, not counting
+  this node. Those with the same cluster ID then become members. `nodes` is a list or a string, as
+  for the option `:join`.
+
+  Each node is tried once. Bootstrap waits only for the nodes of `:join` and `:discovery`, so list
+  voters there.
+
+      iex> Tiebeam.join(MyApp.Cluster, [node()])
+      0
+  """
+  @spec join(name, [node | String.t()] | String.t(), timeout) :: non_neg_integer
+  def join(name, nodes, timeout \\ 5_000) do
+    %{timeout: timeout} = Arguments.call_options!(timeout)
+    # Raises unless the cluster runs.
+    Table.process(name)
+
+    case Arguments.nodes(nodes) do
+      {:ok, nodes} ->
+        (Enum.uniq(nodes) -- [node()])
+        |> Enum.map(&Task.async(Tiebeam.Net.Forwarder, :connect, [&1, timeout]))
+        |> Enum.count(&Task.await(&1, :infinity))
+
+      :error ->
+        raise ArgumentError, "expected a list of node names, got: #{inspect(nodes)}"
+    end
+  end
 
   @doc """
   Leaves the cluster gracefully, notifying all members.

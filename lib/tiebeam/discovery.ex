@@ -27,7 +27,7 @@ defmodule Tiebeam.Discovery do
 
   - `:interval` (milliseconds) - The polling interval, with up to 25% jitter so that nodes do not
     poll in lockstep. Default: 5000. Omit it for `Tiebeam.Discovery.Gossip`, which has its own
-    timing.
+    timing. The built-in strategies also accept libcluster's name, `:polling_interval`.
   - `:connect` (an MFA tuple) - The connect function. It is called with the node appended to the
     arguments, and returns `true` on success. Default: `{:net_kernel, :connect_node, []}`.
   - `:disconnect_vanished` (a boolean) - Whether to disconnect a discovered node once it is
@@ -184,6 +184,12 @@ defmodule Tiebeam.Discovery do
             "invalid discovery strategy #{inspect(module)}: find/1 is not defined; see " <>
               "Tiebeam.Discovery"
     end
+
+    # A custom strategy may have an option of that name.
+    options =
+      if String.starts_with?(inspect(module), "Tiebeam.Discovery."),
+        do: Arguments.resolve_alias!(options, :polling_interval, :interval),
+        else: options
 
     {common, options} = Keyword.split(options, [:interval, :connect, :disconnect_vanished])
 

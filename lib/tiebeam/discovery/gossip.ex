@@ -26,6 +26,8 @@ defmodule Tiebeam.Discovery.Gossip do
   - `:multicast_if` (an address) - The multicast interface. Default: `:if_addr`, or chosen by the
     OS.
   - `:multicast_ttl` (an integer) - The packet TTL, in hops. Default: 1, the local network.
+  - `:multicast_loop` (a boolean) - Whether other nodes on this host receive this node's packets.
+    Default: `true`.
   - `:broadcast_only` (a boolean) - Whether to use broadcast instead of multicast. Also set
     `multicast_addr: {255, 255, 255, 255}`. Default: `false`.
   - `:if_addr` (an address) - The interface for multicast and broadcast. Default: chosen by the
@@ -59,6 +61,7 @@ defmodule Tiebeam.Discovery.Gossip do
         {:multicast_addr, {233, 252, 1, 32}, &address?/1, "an IPv4 address"},
         {:multicast_if, nil, &(&1 == nil or address?(&1)), "an IPv4 address"},
         {:multicast_ttl, 1, &(&1 in 0..255), "a number up to 255"},
+        {:multicast_loop, true, &is_boolean/1, "true or false"},
         {:broadcast_only, false, &is_boolean/1, "true or false"},
         {:if_addr, @any_address, &address?/1, "an IPv4 address"}
       ])
@@ -169,7 +172,7 @@ defmodule Tiebeam.Discovery.Gossip do
     interface_options ++
       [
         multicast_ttl: options.multicast_ttl,
-        multicast_loop: true,
+        multicast_loop: options.multicast_loop,
         add_membership: {address(options.multicast_addr), interface || @any_address}
       ]
   end

@@ -5,6 +5,7 @@ pub(super) mod config;
 pub(super) mod event;
 pub(super) mod handle;
 mod health;
+mod join;
 pub(crate) mod metrics;
 mod settings;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tiebeam_node::testing::{TestCluster, eventually};
-use tiebeam_node::{HealthError, Status};
+use tiebeam_node::{ClusterConfig, HealthError, Node, Status};
 
 #[tokio::test]
 async fn partition_isolates_a_node_until_healed() {
@@ -64,4 +64,18 @@ async fn restarted_node_rejoins() {
         cluster.handle(1).kv().put("key", &2).await
     })
     .await;
+}
+
+#[tokio::test]
+async fn further_node_joins_at_run_time() {
+    let cluster = TestCluster::start(1).await;
+    let node = Node::start(cluster.config("late@127.0.0.1")).await.unwrap();
+    let late = node.cluster(ClusterConfig::fast()).await.unwrap();
+    let seeds = [
+        "a@127.0.0.1, late@127.0.0.1",
+        "a@127.0.0.1",
+        "gone@127.0.0.1",
+    ];
+    assert_eq!(late.join(seeds).await, 1);
+    eventually("a is a member", async || late.member("a@127.0.0.1")).await;
 }
