@@ -335,8 +335,7 @@ fn replay(config: &ProptestConfig) -> String {
 }
 
 proptest! {
-    // Pinned in all tiers. Other seeds find maps with a binary that is not UTF-8. They are not
-    // JSON data, and yet are read as an empty `Profile` behind an attribute.
+    // Pinned in all tiers. Other seeds meet `map_with_raw_bytes_can_become_an_empty_struct`.
     #![proptest_config(config_with_seed(1))]
 
     #[test]

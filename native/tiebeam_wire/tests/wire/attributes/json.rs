@@ -260,8 +260,28 @@ fn random_documents_are_read_as_by_serde_json() {
     }
 }
 
-/// The seed is pinned in all tiers, because about one document in 2,000 is misread as a [`Loose`].
-/// For example, `[[null, null]]` becomes a list with a `User` whose name is `"nil"`.
+/// A known misreading, which the Messages guide states.
+#[test]
+fn nested_nil_can_become_text_among_overlapping_variants() {
+    let (name, email) = ("nil".into(), "nil".into());
+    let misread = Loose::Many(vec![Loose::User(User { name, email })]);
+    assert_eq!(read(&term("[[nil, nil]]")), Ok(misread));
+}
+
+/// A known misreading, which the Messages guide states.
+#[test]
+fn map_with_raw_bytes_can_become_an_empty_struct() {
+    let map = term("#{name => <<255>>}");
+    read::<Profile>(&map).unwrap_err();
+    let (bio, age) = (None, None);
+    assert_eq!(
+        read::<Either<Profile, u8>>(&map),
+        Ok(Either::Left(Profile { bio, age }))
+    );
+}
+
+/// The seed is pinned in all tiers, because about one document in 2,000 meets
+/// [`nested_nil_can_become_text_among_overlapping_variants`].
 #[test]
 fn random_documents_select_among_overlapping_variants() {
     let config = config_with_seed(1);
