@@ -98,7 +98,8 @@ defmodule Tiebeam.MixProject do
       main: "Tiebeam",
       source_ref: "v" <> @version,
       extras: ["README.md", "CHANGELOG.md", "LICENSE" | Enum.concat(Keyword.values(groups))],
-      assets: %{"docs/pictures" => "docs/pictures"},
+      # The README and the guides refer to them from different directories.
+      assets: %{"docs/pictures" => "docs/pictures", "./docs/pictures" => "pictures"},
       groups_for_extras: groups,
       groups_for_modules: [
         Essentials: [
