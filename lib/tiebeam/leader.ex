@@ -79,7 +79,7 @@ defmodule Tiebeam.Leader do
   | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, from the called node's replica |
   | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
   | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
-  | `:locks` | a list of `{name, token, pid, metadata}` |
+  | `:locks`, `:singletons` | a list of `{name, token, pid, metadata}` |
   """
 
   alias Tiebeam.{Arguments, Leadership, Native, Standalone, Table}

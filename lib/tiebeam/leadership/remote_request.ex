@@ -3,7 +3,8 @@ defmodule Tiebeam.Leadership.RemoteRequest do
   # Serves remote requests about the leader, keys and locks, as a Rust node does. Requests that
   # wait on Raft run in separate processes.
 
-  alias Tiebeam.{KV, Leader, Leadership, Lock}
+  alias Tiebeam.{KV, Leader, Leadership, Lock, Table}
+  alias Tiebeam.Registry.Key
 
   # Maximum number of concurrent remote requests, each holding at most one value. Further callers
   # get `:busy`.
@@ -33,6 +34,14 @@ defmodule Tiebeam.Leadership.RemoteRequest do
     fn ->
       for %{name: name, token: token, pid: pid, metadata: meta} <- Lock.list(cluster),
           do: {name, token, pid, meta}
+    end
+  end
+
+  defp handler(:singletons, cluster) do
+    fn ->
+      for [key, token, pid, meta] <-
+            :ets.match(Table.raft_of(cluster), {{:singleton, :"$1"}, :"$2", :"$3", :"$4"}),
+          do: {Key.to_name(key), token, pid, meta}
     end
   end
 

@@ -80,9 +80,9 @@ pub(crate) enum Command {
     Kv(KvArguments),
     /// List the held locks and their holders, as seen by one member.
     Locks(MembersArguments),
-    /// Transfer leadership to another voter, through any member.
+    /// Transfer leadership to another voter, or a singleton to a standby, through any member.
     ///
-    /// Exits with 0 once another node is the leader.
+    /// Exits with 0 once another node is the leader, or the singleton has stopped on its node.
     Stepdown(StepDownArguments),
     /// List or change the voters and learners, through any member.
     ///
@@ -102,7 +102,8 @@ pub(crate) enum Command {
     Uncordon(NodeOrderArguments),
     /// Gracefully move all partitions and workers off a node, and assign it no more.
     ///
-    /// Waits for the drain to complete, so set a long enough --timeout.
+    /// Waits for the drain to complete, so set a long enough --timeout. Singletons stay, and are
+    /// listed.
     Drain(NodeOrderArguments),
     /// Set a node's relative weight in rings and pools.
     Weight(WeightArguments),
@@ -331,6 +332,9 @@ pub(crate) struct StepDownArguments {
     /// Voter to transfer leadership to. Defaults to the one that can take over soonest.
     #[arg(long, value_name = "NAME@HOST")]
     pub(crate) to: Option<String>,
+    /// Make this singleton's active node step down, instead of the leader.
+    #[arg(long, value_name = "NAME", conflicts_with = "to")]
+    pub(crate) singleton: Option<String>,
     /// Print a JSON object.
     #[arg(long)]
     pub(crate) json: bool,

@@ -13,6 +13,7 @@ pub(crate) mod node;
 pub(crate) mod ping;
 pub(crate) mod placement;
 pub(crate) mod rpc;
+mod singletons;
 pub(crate) mod stepdown;
 pub(crate) mod voters;
 pub(crate) mod watch;

@@ -72,14 +72,12 @@ fn run(command: Command) -> Result<(), Failure> {
             Command::Move(arguments) => commands::placement::relocate(arguments).await,
             Command::Rebalance(arguments) => commands::placement::rebalance(arguments).await,
             Command::Cordon(arguments) => {
-                commands::placement::request_on_node("cordon", arguments).await
+                commands::placement::request_on_node("cordon", &arguments).await
             }
             Command::Uncordon(arguments) => {
-                commands::placement::request_on_node("uncordon", arguments).await
+                commands::placement::request_on_node("uncordon", &arguments).await
             }
-            Command::Drain(arguments) => {
-                commands::placement::request_on_node("drain", arguments).await
-            }
+            Command::Drain(arguments) => commands::placement::drain(arguments).await,
             Command::Weight(arguments) => commands::placement::set_weight(arguments).await,
             Command::Label(arguments) => commands::placement::label(arguments).await,
             Command::Stepdown(arguments) => commands::stepdown::run(arguments).await,

@@ -47,7 +47,7 @@
 //! | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
 //! | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
 //! | `{:kv, :restore, backup}` | `{:ok, %{written: count, replaced: [key]}}`, `{:error, reason}` |
-//! | `:locks` | `[{name, token, pid, metadata}]` |
+//! | `:locks`, `:singletons` | `[{name, token, pid, metadata}]` |
 //!
 //! A reason is `{:not_founded, missing}` (Raft bootstrap is waiting for these nodes, or this many),
 //! `{:no_replica, limit}` (the Raft group is full and this node is not in it), `:no_group` (no

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::Serialize;
 use tiebeam_node::{Map, Node, OperatorError, Pid, Term};
 
+use super::singletons;
 use crate::arguments::{
     LabelArguments, MemberArguments, MembersArguments, MoveArguments, NodeOrderArguments,
     RebalanceArguments, TargetArguments, TaskKind, WeightArguments, seconds,
@@ -52,15 +53,8 @@ impl Participant {
             .collect()
     }
 
-    /// Whether `name` refers to this ring or pool, either as the text of an atom or binary, or as a
-    /// term in Erlang syntax.
     fn is_called(&self, name: &str) -> bool {
-        let text = match &self.name {
-            Term::Atom(text) => text.as_str() == name,
-            Term::Binary(text) => text.as_slice() == name.as_bytes(),
-            _ => false,
-        };
-        text || self.name.to_string() == name
+        is_called(&self.name, name)
     }
 
     fn node(&self) -> &str {
@@ -68,13 +62,29 @@ impl Participant {
     }
 }
 
+/// Whether `text` refers to a name, either as the text of an atom or binary, or as a term in Erlang
+/// syntax.
+pub(super) fn is_called(name: &Term, text: &str) -> bool {
+    let has_text = match name {
+        Term::Atom(name) => name.as_str() == text,
+        Term::Binary(name) => name.as_slice() == text.as_bytes(),
+        _ => false,
+    };
+    has_text || name.to_string() == text
+}
+
+/// Fetches the process groups of the default scope from a member.
+pub(super) async fn groups(member: &MemberArguments) -> Result<Vec<Term>, Failure> {
+    let request = Term::tuple([Term::atom("groups"), Term::atom("default")]);
+    match member::call(member, request).await? {
+        Term::List(groups) => Ok(groups),
+        reply => Err(registry::unexpected(&member.node, &reply)),
+    }
+}
+
 /// Fetches the participants of all rings and pools from a member.
 async fn participants(member: &MemberArguments) -> Result<Vec<Participant>, Failure> {
-    let request = Term::tuple([Term::atom("groups"), Term::atom("default")]);
-    let reply = member::call(member, request).await?;
-    let Term::List(groups) = &reply else {
-        return Err(registry::unexpected(&member.node, &reply));
-    };
+    let groups = groups(member).await?;
     let mut participants: Vec<Participant> = groups.iter().flat_map(parts_of).collect();
     participants.sort_by_key(|participant| {
         (
@@ -86,18 +96,25 @@ async fn participants(member: &MemberArguments) -> Result<Vec<Participant>, Fail
     Ok(participants)
 }
 
-/// Parses `{{tiebeam, Kind, Name}, [{Pid, Meta}]}`. Returns no participants for other groups.
+/// Parses `{{tiebeam, Kind, Name}, [{Pid, Meta}]}`.
+pub(super) fn parse_group(group: &Term) -> Option<(&str, &Term, &[Term])> {
+    let [group, Term::List(members)] = group.as_tuple()? else {
+        return None;
+    };
+    let [tiebeam, kind, name] = group.as_tuple()? else {
+        return None;
+    };
+    let kind = kind.as_atom()?.as_str();
+    tiebeam.is_atom("tiebeam").then_some((kind, name, members))
+}
+
+/// Returns no participants unless the group is that of a ring or a pool.
 fn parts_of(group: &Term) -> Vec<Participant> {
     let read = || {
-        let [group, Term::List(members)] = group.as_tuple()? else {
-            return None;
-        };
-        let [tiebeam, kind, name] = group.as_tuple()? else {
-            return None;
-        };
-        let kind = match kind.as_atom()?.as_str() {
-            "ring" if tiebeam.is_atom("tiebeam") => TaskKind::Ring,
-            "pool" if tiebeam.is_atom("tiebeam") => TaskKind::Pool,
+        let (kind, name, members) = parse_group(group)?;
+        let kind = match kind {
+            "ring" => TaskKind::Ring,
+            "pool" => TaskKind::Pool,
             _ => return None,
         };
         let participant = |member: &Term| match member.as_tuple()? {
@@ -252,7 +269,7 @@ async fn send_requests(
     }
 }
 
-async fn call(node: Node, pid: Pid, request: Term, timeout: u32) -> Result<(), String> {
+pub(super) async fn call(node: Node, pid: Pid, request: Term, timeout: u32) -> Result<(), String> {
     match node.call_term(&pid, request, seconds(timeout)).await {
         Ok(reply) if reply.is_atom("ok") => Ok(()),
         Ok(reply) => Err(match reply.as_tuple() {
@@ -267,6 +284,7 @@ fn refusal(reason: &Term) -> String {
     match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_such_slot") => "no such partition or replica".to_owned(),
         Some("cordoned") => "the node is cordoned; uncordon it first".to_owned(),
+        Some("passive") => "the node is no longer active".to_owned(),
         Some("draining") => "the node is draining".to_owned(),
         Some("not_eligible") => "the placement policy excludes that node".to_owned(),
         Some("too_many_pins") => {
@@ -312,13 +330,32 @@ async fn node_participants(arguments: &NodeOrderArguments) -> Result<Vec<Partici
 /// Sends a node the same admin request in each selected ring and pool.
 pub(crate) async fn request_on_node(
     request: &'static str,
-    arguments: NodeOrderArguments,
+    arguments: &NodeOrderArguments,
 ) -> Result<(), Failure> {
-    let participants = node_participants(&arguments).await?;
+    let participants = node_participants(arguments).await?;
     let requests = participants
         .into_iter()
         .map(|participant| (participant, Term::atom(request)));
     send_requests(&arguments.member, [requests.collect()], arguments.json).await
+}
+
+/// Drains a node, and names the singletons that stay on it, even if it has no other work.
+pub(crate) async fn drain(arguments: NodeOrderArguments) -> Result<(), Failure> {
+    let drained = request_on_node("drain", &arguments).await;
+    if arguments.ring.is_some() || arguments.pool.is_some() {
+        return drained;
+    }
+    match singletons::describe_remaining(&arguments.member).await {
+        Ok(lines) if lines.is_empty() => {}
+        Ok(lines) if arguments.json => eprintln!("{}", lines.join("\n")),
+        Ok(lines) => client::print(format_args!("{}", lines.join("\n")))?,
+        Err(failure) if drained.is_ok() => {
+            eprintln!("tiebeam: {}", failure.line().unwrap_or_default())
+        }
+        // The drain's own error explains it.
+        Err(_) => {}
+    }
+    drained
 }
 
 pub(crate) async fn set_weight(arguments: WeightArguments) -> Result<(), Failure> {

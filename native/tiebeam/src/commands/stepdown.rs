@@ -5,7 +5,7 @@ use tiebeam_node::wire::handshake::NodeName;
 use tiebeam_node::{Atom, Term};
 
 use crate::arguments::StepDownArguments;
-use crate::commands::leader;
+use crate::commands::{leader, singletons};
 use crate::failure::Failure;
 use crate::{client, member, registry};
 
@@ -16,7 +16,15 @@ struct Done {
 }
 
 pub(crate) async fn run(arguments: StepDownArguments) -> Result<(), Failure> {
-    let StepDownArguments { member, to, json } = arguments;
+    let StepDownArguments {
+        member,
+        to,
+        singleton,
+        json,
+    } = arguments;
+    if let Some(name) = singleton {
+        return singletons::step_down(&member, &name, json).await;
+    }
     let request = match &to {
         None => Term::atom("step_down"),
         Some(to) => {

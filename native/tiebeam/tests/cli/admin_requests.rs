@@ -1,6 +1,8 @@
 //! Admin requests to a node's rings and pools.
 
-use super::{Host, call, stdout, succeeds};
+use std::time::Instant;
+
+use super::{Host, TIMEOUT, call, stdout, succeeds};
 
 /// A node that is shutting down has no time to drain its rings sequentially.
 #[test]
@@ -30,6 +32,27 @@ fn stuck_ring_does_not_block_drain() {
         assert!(
             stderr.contains(&format!("ring {ring} on {a}: ")),
             "{stderr}"
+        );
+    }
+}
+
+#[test]
+fn drain_lists_singletons_and_stepdown_stops_them() {
+    let host = Host::new();
+    let a = "a@127.0.0.1";
+    let _a = host.node(a, &["--fixture", "--voters", a]);
+    let sink = succeeds(&host, &["rpc", a, "erlang", "whereis", "[sink]"]);
+    for name in ["stand_by", "stand_by_eventually"] {
+        let arguments = format!("[{name}, {}]", stdout(&sink).trim());
+        succeeds(&host, &["rpc", a, "fixture", name, &arguments]);
+        let (start, line) = (Instant::now(), format!("singleton {name} on {a}: stays"));
+        while !stdout(&host.tiebeam(&["drain", a, "--cookie", "secret"])).contains(&line) {
+            assert!(start.elapsed() < 3 * TIMEOUT, "{name} is not listed");
+        }
+        let output = succeeds(&host, &["stepdown", a, "--singleton", name]);
+        assert_eq!(
+            stdout(&output),
+            format!("singleton {name} on {a}: stepped down\n")
         );
     }
 }

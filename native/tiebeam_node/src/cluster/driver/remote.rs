@@ -74,8 +74,8 @@ impl Driver {
                     Some(Ok(LeadershipRequest::Leader)) => {
                         leadership_codec::leader(&self.leadership.replica.leadership())
                     }
-                    Some(Ok(LeadershipRequest::Locks)) => {
-                        leadership_codec::locks(&self.leadership.replica)
+                    Some(Ok(LeadershipRequest::Claims(kind))) => {
+                        leadership_codec::claims(&self.leadership.replica, kind)
                     }
                     Some(Ok(LeadershipRequest::List(prefix, read))) => {
                         let kv = Kv::new(self.leadership.clone()).consistency(read);

@@ -23,8 +23,8 @@ pub(in crate::cluster::driver) const TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) enum LeadershipRequest {
     /// Returns the leader.
     Leader,
-    /// Lists the held locks.
-    Locks,
+    /// Lists the held locks, or the active singletons.
+    Claims(Kind),
     /// Lists the keys with this prefix.
     List(Vec<u8>, Consistency),
     /// Exports a backup of all keys.
@@ -45,7 +45,8 @@ impl LeadershipRequest {
             return match request.as_atom()?.as_str() {
                 "leader" => Some(Ok(Self::Leader)),
                 "step_down" => Some(Ok(Self::command(Command::StepDown { to: None }))),
-                "locks" => Some(Ok(Self::Locks)),
+                "locks" => Some(Ok(Self::Claims(Kind::Lock))),
+                "singletons" => Some(Ok(Self::Claims(Kind::Singleton))),
                 "voters" => Some(Ok(Self::command(Command::Members))),
                 "force_new_cluster" => Some(Ok(Self::command(Command::ForceNewGroup))),
                 _ => None,
@@ -129,13 +130,13 @@ pub(in crate::cluster::driver) fn leader(leadership: &Led) -> Term {
 }
 
 /// Returns `[{Name, Token, Pid, Meta}]`.
-pub(in crate::cluster::driver) fn locks(replica: &Replica) -> Term {
-    let locks = replica.claims().into_iter();
-    let rows = locks.filter_map(|((kind, name), claim)| {
+pub(in crate::cluster::driver) fn claims(replica: &Replica, wanted: Kind) -> Term {
+    let claims = replica.claims().into_iter();
+    let rows = claims.filter_map(|((kind, name), claim)| {
         let (pid, meta) = holder(&claim.value)?;
         let (name, token) = (term_of(&name), Term::from(claim.token));
         let row = Term::tuple([name, token, Term::from(pid), meta]);
-        (kind == Kind::Lock).then_some(row)
+        (kind == wanted).then_some(row)
     });
     Term::list(rows.collect::<Vec<_>>())
 }
