@@ -29,8 +29,8 @@ defmodule Tiebeam.Placement do
       an extra partition. A preference alone moves no slot until `rebalance/1` is called.
     - `away_from: "db"` - anti-affinity: excludes nodes that run a worker of the pool, or the
       active singleton, with that name.
-  - `:rebalance` - a keyword list that limits rebalancing. It never delays the claiming of an
-    unassigned slot.
+  - `:rebalance` - `false` to move no slot for balance until `rebalance/1` is called, or a keyword
+    list that limits rebalancing. Neither delays the claiming of an unassigned slot.
     - `threshold: slots` - no rebalancing while the largest and smallest shares differ by at most
       this number. Default: 1, for even shares.
     - `max_concurrent: slots` - the maximum number of slots that move off a node concurrently.

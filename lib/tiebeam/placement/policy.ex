@@ -36,6 +36,11 @@ defmodule Tiebeam.Placement.Policy do
   Builds a policy from the `:placement` and `:rebalance` options. Raises if they are invalid.
   """
   @spec new!(placement :: term, rebalance :: term) :: t
+  def new!(placement, true), do: new!(placement, [])
+
+  # One node's surplus and another's deficit can each approach the number of slots.
+  def new!(placement, false), do: %{new!(placement, []) | threshold: 2 * @max_slots}
+
   def new!(placement, rebalance) do
     policy = Enum.reduce(keyword!(placement, :placement), %__MODULE__{}, &placement!/2)
     Enum.reduce(keyword!(rebalance, :rebalance), policy, &rebalance!/2)

@@ -116,6 +116,13 @@ impl Rebalance {
         Self::default()
     }
 
+    /// Creates a policy that moves no slot for balance until [`Operator::rebalance`] is called.
+    #[doc(alias = "off")]
+    pub fn manual() -> Self {
+        // One node's surplus and another's deficit can each approach the number of slots.
+        Self::new().threshold(2 * MAX_SLOTS)
+    }
+
     /// Sets the maximum tolerated difference between the largest and smallest share, in slots.
     /// Defaults to 1.
     #[must_use]
