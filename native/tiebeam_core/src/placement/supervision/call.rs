@@ -7,7 +7,13 @@
 use crate::time::Duration;
 
 const FIRST_DELAY: Duration = Duration::from_millis(2);
-const MAX_DELAY: Duration = Duration::from_millis(25);
+
+/// The delay doubles up to this, which covers an ordinary move.
+const MOVE_DELAY: Duration = Duration::from_millis(25);
+
+/// In a longer wait it grows by a millisecond per attempt, up to this. Callers pile up meanwhile,
+/// and their attempts would take the CPU time that the move needs.
+const MAX_DELAY: Duration = Duration::from_millis(100);
 
 /// Why a call got no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,5 +40,6 @@ impl CallFailure {
 
 /// Returns the backoff before a caller looks for the process again. `attempt` counts from 0.
 pub fn retry_delay(attempt: u32) -> Duration {
-    FIRST_DELAY.doubled(attempt, MAX_DELAY)
+    let limit = Duration::from_millis(attempt.into()).clamp(MOVE_DELAY, MAX_DELAY);
+    FIRST_DELAY.doubled(attempt, limit)
 }

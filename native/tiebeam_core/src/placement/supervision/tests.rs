@@ -203,5 +203,6 @@ fn only_unhandled_calls_are_retried() {
     let failures = [NotDelivered, NoReceipt, Exited, Killed, Disconnected];
     let expected = [true, true, false, false, false];
     assert_eq!(failures.map(CallFailure::is_retryable), expected);
-    assert_eq!(retry_delay(u32::MAX), Duration::from_millis(25));
+    assert_eq!(retry_delay(20), Duration::from_millis(25));
+    assert_eq!(retry_delay(u32::MAX), Duration::from_millis(100));
 }

@@ -236,7 +236,7 @@ impl Caller {
 
     /// After the first attempts, the backoff is longer than a real caller's, to save CPU time.
     fn retry(&mut self, world: &mut World) -> Flow {
-        let delay = retry_delay(self.attempt).times(u64::from(1 + self.attempt / 8));
+        let delay = retry_delay(self.attempt.min(8)).times(u64::from(1 + self.attempt / 8));
         world.send_after(delay, self.pid, Message::Timer);
         self.attempt += 1;
         (self.target, self.is_locating) = (None, false);
