@@ -26,6 +26,7 @@ defmodule Tiebeam.DynamicSupervisor do
   A child specification outlives the release that created it, so its arguments should be plain
   data or `&Module.function/arity`. An anonymous function stops working when its module changes.
   `start_child/3` logs a warning, and such a child is kept but waits for a node that has its code.
+  See [Changing children between releases](changing_children.md).
 
   On a single-node cluster:
 
@@ -80,9 +81,9 @@ defmodule Tiebeam.DynamicSupervisor do
 
   ## State
 
-  By default, a child starts with the arguments in its specification on every node. To hand off
-  its state when it moves, for example during a deploy, declare this behaviour and return the
-  arguments for the next start from `c:handoff/1`:
+  By default, a child starts with the arguments in its specification on every node, and a warning
+  counts those that move. To hand off its state, for example during a deploy, declare this
+  behaviour and return the arguments for the next start from `c:handoff/1`:
 
       defmodule MyApp.Game do
         use GenServer
@@ -121,7 +122,7 @@ defmodule Tiebeam.DynamicSupervisor do
   After more than `:max_restarts` restarts in `:max_seconds` seconds, or that many consecutive
   failed starts, it is *failing*. It is then retried with a jittered backoff of up to 15 seconds,
   so it returns by itself after an outage. Until it has run for `:max_seconds`, it is listed by
-  `failing_children/1`, the metrics and the status page.
+  `failing_children/1`, the metrics and the status. If its code is missing, `/health` fails too.
 
   - Its partition moves to a node that has not tried it if the child has just arrived and cannot
     start, if its code is missing, or if the partition has no healthy child. The failing node
@@ -173,12 +174,12 @@ defmodule Tiebeam.DynamicSupervisor do
   remains. The API is the same. In exchange, a child may run twice:
 
   - on each side of a netsplit, or of a link that stays broken;
-  - briefly, when a node resumes after a pause in which it was declared dead;
+  - when a node pauses for longer than `:unresponsive_timeout`;
   - briefly, when a node takes longer than `:settle` to discover the others.
 
   Once the nodes see each other, one process per child remains, on the node that has owned the
   partition for longer. A child that implements `c:handoff/1` continues there with the state of
-  the longer-running copy. The other state is dropped.
+  the longer-running copy. The other state is dropped. Copies that start or stop are logged.
 
   A node that is cut off still starts and terminates children. It passes these changes on when it
   reconnects. They are lost only if it crashes or stops before it has reached another node.
@@ -206,8 +207,9 @@ defmodule Tiebeam.DynamicSupervisor do
   before `start_child/3` returns. As a result:
 
   - A child survives the loss of any node, but not of all nodes.
-  - A child that terminates on one side of a netsplit is also terminated on the other. Nodes keep
-    the last 100,000 tombstones, so this holds unless more children terminate during the split.
+  - `terminate_child/3` ends the copies on both sides of a netsplit. A copy that exits by itself
+    ends only those that started after it, by the nodes' wall clocks. Nodes keep the last 100,000
+    tombstones, so this holds unless more children end during the split.
   - If both sides start a child with the same id, these are two copies of one child. Later
     restarts use the specification of the later start, by the nodes' wall clocks.
   - The limits are one million children and 120 KiB per specification.
@@ -225,6 +227,11 @@ defmodule Tiebeam.DynamicSupervisor do
     [state](#module-state) and exit, in milliseconds. After that it is killed with a warning,
     whatever its `:shutdown`. By default it has 10,000 for the calls and the state, and then its
     whole `:shutdown`.
+  - `:unresponsive_timeout` - with `consistency: :eventual`, how long children wait for a node that
+    is connected but silent, in milliseconds from when it becomes a suspect. Then other nodes
+    start copies. Meanwhile `call/4` waits, and other children that move without a state wait too.
+    A node that disconnects, or is evicted with the cluster's `:evict`, is not awaited.
+    Default: 15,000.
   - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.
     Default: 3 in 5.
   - `:max_children` - the maximum number of children in the whole cluster, including restarting
@@ -329,6 +336,7 @@ defmodule Tiebeam.DynamicSupervisor do
     rebalance: [],
     settle: 500,
     release_timeout: 10_000,
+    unresponsive_timeout: 15_000,
     max_restarts: 3,
     max_seconds: 5,
     max_children: :infinity,
@@ -353,7 +361,7 @@ defmodule Tiebeam.DynamicSupervisor do
   def start_link(options) do
     given = options
     options = Arguments.work_options!(given, @defaults)
-    Placement.check!(options, [:settle, :release_timeout], [])
+    Placement.check!(options, [:settle, :release_timeout, :unresponsive_timeout], [])
     Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
     Arguments.check!(options, :extra_arguments, "a list", &is_list/1)
 

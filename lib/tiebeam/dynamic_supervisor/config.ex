@@ -5,7 +5,8 @@ defmodule Tiebeam.DynamicSupervisor.Config do
   @enforce_keys [:cluster, :name, :consistency, :on_give_up] ++
                   [:max_restarts, :max_seconds, :release_timeout]
   defstruct @enforce_keys ++
-              [max_children: :infinity, extra_arguments: [], honour_shutdown?: true]
+              [max_children: :infinity, extra_arguments: [], honour_shutdown?: true] ++
+              [unresponsive_timeout: 0]
 
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -17,6 +18,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
           extra_arguments: [term],
           max_seconds: pos_integer,
           release_timeout: non_neg_integer,
+          unresponsive_timeout: non_neg_integer,
           honour_shutdown?: boolean
         }
 end

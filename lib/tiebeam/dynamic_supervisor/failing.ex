@@ -1,12 +1,12 @@
 defmodule Tiebeam.DynamicSupervisor.Failing do
   @moduledoc false
   # Publishes failing children as names of their partition's process: `{supervisor name, id}` with
-  # the metadata `%{reason: text, since: unix_milliseconds, failures: count}`. Every node can read
-  # them, even without a quorum.
+  # the metadata `%{reason: text, since: unix_milliseconds, failures: count, missing_code: boolean}`.
+  # Every node can read them, even without a quorum.
   #
   # A partition must not block, so changes are asynchronous. It ignores their replies.
 
-  alias Tiebeam.DynamicSupervisor.Config
+  alias Tiebeam.DynamicSupervisor.{Child, Config}
   alias Tiebeam.{Registry, Table}
 
   @scope :tiebeam_failing
@@ -15,8 +15,8 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
   @max_reason 500
 
   @doc "Lists a child as failing."
-  @spec put(Config.t(), Registry.name(), reason :: term) :: term
-  def put(%{cluster: cluster, name: name}, id, reason) do
+  @spec put(Config.t(), Registry.name(), {Child.exit(), reason :: term}) :: term
+  def put(%{cluster: cluster, name: name}, id, {exit, reason}) do
     text = reason |> Exception.format_exit() |> truncate()
     options = [scope: @scope, on_conflict: :notify, resolve: nil]
 
@@ -27,6 +27,7 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
           _first -> %{reason: text, since: System.os_time(:millisecond), failures: 1}
         end
 
+      metadata = Map.put(metadata, :missing_code, exit == :missing_code)
       Registry.register_async(cluster, {name, id}, self(), metadata, options)
     end)
   end
@@ -52,6 +53,11 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
         do: Registry.Backpressure.call(cluster, :settle)
     end)
   end
+
+  @doc "Returns whether a child of any supervisor fails because its node lacks its code."
+  @spec missing_code?(Tiebeam.name()) :: boolean
+  def missing_code?(cluster),
+    do: Enum.any?(Registry.Scan.failing(cluster), &match?({_, _, _, %{missing_code: true}}, &1))
 
   @spec list(Tiebeam.DynamicSupervisor.t()) :: [Tiebeam.DynamicSupervisor.failing_child()]
   def list({cluster, name}) do

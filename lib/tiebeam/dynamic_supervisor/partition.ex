@@ -56,7 +56,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   defp continue(%{exited?: true} = state), do: {:stop, :shutdown, state}
   defp continue(state), do: {:noreply, state}
 
-  defp handle(:timer, state), do: step(state, :timer)
+  defp handle(event, state) when event in [:timer, :turn], do: step(state, event)
 
   # ---- runners
 

@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   alias Tiebeam.{Group, Registry, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
-  alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Wire}
+  alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Pacer, Wire}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.Policy
 
@@ -58,6 +58,24 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def subscribe({cluster, name, partition}) do
     cluster |> Mirror.fetch!(name) |> Mirror.subscribe(partition)
     :ok
+  end
+
+  @doc "Requests or ends the turn of a partition that leaves this node. Does not block."
+  @spec pace(Config.t(), Pacer.message()) :: term
+  def pace(%{cluster: cluster, name: name}, message) do
+    Table.if_running(nil, fn ->
+      cluster |> Mirror.fetch!(name) |> Mirror.replica() |> send({:pacer, message})
+    end)
+  end
+
+  @doc "Returns the nodes that have just crashed or become unreachable. Does not block."
+  @spec lost_peers(Config.t()) :: [node]
+  def lost_peers(%{cluster: cluster, name: name}) do
+    Table.if_running([], fn ->
+      for node <- cluster |> Mirror.fetch!(name) |> Mirror.lost_peers(),
+          not match?(%{status: :left}, Table.Members.get(cluster, node)),
+          do: node
+    end)
   end
 
   @doc """
@@ -127,6 +145,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
       Table.if_running(nil, fn ->
         :ok = register(driver.config)
         server = Table.process(cluster)
+        Tiebeam.subscribe(cluster)
         # A node that has left has no peers until its server restarts.
         if Group.join(cluster, group(name), self()) in [:ok, {:error, :left}], do: server
       end)

@@ -7,10 +7,12 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   alias Tiebeam.DynamicSupervisor.Partition.Core
   alias Tiebeam.Server.Reporter
 
-  @typedoc "The details of the event behind a notice: an exit, or why a handoff failed."
-  @type cause :: {Child.exit(), reason :: term} | String.t() | nil
+  @typedoc "The details of the event behind a notice: an exit, why a handoff failed, or the lost nodes."
+  @type cause :: {Child.exit(), reason :: term} | String.t() | [node] | nil
 
   @type notice :: Core.notice() | :slow_stop | :reset
+
+  @pause_remedy "to outlast longer pauses without voters, raise :unresponsive_timeout"
 
   @doc """
   Emits a notice's telemetry event, and passes it to the manager, which calls `log/4` once for all
@@ -113,6 +115,22 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       "with its state, and retrying until there is room"
   end
 
+  defp text(:moved_without_state, children, _cause) do
+    "moved #{children} without the state: each restarts from its specification; implement " <>
+      "handoff/1, or set rebalance: false so that children move only when their node stops"
+  end
+
+  defp text(:started_without_state, children, nodes) do
+    "started #{children} without the state, because this node lost #{Enum.join(nodes, ", ")}; " <>
+      "after a pause or a netsplit these are copies, whose changes will be dropped; " <>
+      @pause_remedy
+  end
+
+  defp text(:copy_stopped, children, _cause) do
+    "stopped a copy of #{children} and dropped its state: another node has run the same child " <>
+      "or partition; " <> @pause_remedy
+  end
+
   defp text(:not_deleted, children, _cause),
     do: "failed to delete #{children} in time; finished work may start again"
 
@@ -127,7 +145,8 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp drop_reason(:start_failed, cause),
     do: "no node can start the child with it#{details(cause)}"
 
-  defp drop_reason(:conflict, _cause), do: "another copy of the child has run longer"
+  defp drop_reason(:conflict, _cause),
+    do: "another copy of the child has run longer; " <> @pause_remedy
 
   defp drop_reason(:interrupted, {_exit, :lease_expired}),
     do: "the child was still busy after this node's lease had run out"

@@ -47,6 +47,8 @@ defmodule Tiebeam.DynamicSupervisor.Store do
           | {:read_reservation | :reserve, [id]}
           | {:create | :update | :restore, id, spec}
           | {:delete | :abandon, id}
+          | {:finish, id, age :: non_neg_integer}
+          | {:restore_copy, id, spec, age :: non_neg_integer}
           | {:save, batch}
           | {:prune, [batch]}
 

@@ -41,6 +41,7 @@ fn partition_new(term: SettingsTerm<'_>) -> NifResult<ResourceArc<PartitionResou
     let timeout = Duration::from_millis(term.release_timeout);
     let mut settings = Settings::new(node_name(term.node)?, limits, timeout, term.seed);
     (settings.eventual, settings.delete_failing) = (term.eventual, term.delete_failing);
+    settings.takes_turns = term.eventual;
     let partition = Mutex::new(Partition::new(settings));
     Ok(ResourceArc::new(PartitionResource(partition)))
 }

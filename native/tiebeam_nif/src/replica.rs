@@ -23,11 +23,11 @@ pub(crate) struct ReplicaResource(Mutex<Replica>);
 
 impl rustler::Resource for ReplicaResource {}
 
-/// `{id, {generation, counter, node}, {supersedes, max_age}, spec | nil, {state, age} | nil}`
+/// `{id, {generation, counter, node}, {supersedes, max_age, origin}, spec, {state, age}}`
 type EntryTerm<'a> = (
     Binary<'a>,
     (u64, u64, Term<'a>),
-    (u64, u64),
+    (u64, u64, Option<u64>),
     Option<SpecTerm<'a>>,
     Option<(Binary<'a>, Option<u64>)>,
 );
@@ -50,6 +50,7 @@ enum EventTerm<'a> {
     Request(u64, u32, RequestTerm<'a>, u64),
     Members(Vec<(Term<'a>, bool)>),
     PeerUp(Term<'a>),
+    PeerSilent(Term<'a>, u64),
     PeerDown(Term<'a>),
     Message(Term<'a>, MessageTerm<'a>),
     Differs(Term<'a>, Vec<u32>),
@@ -129,6 +130,9 @@ fn decode_event(event: EventTerm<'_>) -> NifResult<Event> {
             Event::Members(members.into_iter().filter_map(decode).collect())
         }
         EventTerm::PeerUp(node) => Event::PeerUp(node_name(node)?),
+        EventTerm::PeerSilent(node, timeout) => {
+            Event::PeerSilent(node_name(node)?, Duration::from_millis(timeout))
+        }
         EventTerm::PeerDown(node) => Event::PeerDown(node_name(node)?),
         EventTerm::Message(node, term) => Event::Message(node_name(node)?, decode_message(term)?),
         EventTerm::Differs(node, partitions) => Event::Differs(node_name(node)?, partitions),
@@ -163,6 +167,12 @@ fn decode_request(request: RequestTerm<'_>) -> StoreRequest {
         RequestTerm::Delete(id) => StoreRequest::Delete(decode_id(id)),
         RequestTerm::Abandon(id) => StoreRequest::Abandon(decode_id(id)),
         RequestTerm::Restore(id, spec) => StoreRequest::Restore(decode_id(id), decode_spec(spec)),
+        RequestTerm::Finish(id, age) => {
+            StoreRequest::Finish(decode_id(id), Duration::from_millis(age))
+        }
+        RequestTerm::RestoreCopy(id, spec, age) => {
+            StoreRequest::RestoreCopy(decode_id(id), decode_spec(spec), Duration::from_millis(age))
+        }
         RequestTerm::Save(batch) => StoreRequest::Save(decode_batch(batch)),
         RequestTerm::Prune(all) => StoreRequest::Prune(all.into_iter().map(decode_batch).collect()),
         RequestTerm::Reserve(ids) => StoreRequest::Reserve(decode_ids(ids)),
@@ -228,10 +238,11 @@ fn decode_entries(terms: Vec<EntryTerm<'_>>) -> NifResult<Vec<Entry>> {
 }
 
 fn decode_entry(term: EntryTerm<'_>) -> NifResult<Entry> {
-    let (id, (generation, counter, node), (supersedes, max_age), spec, state) = term;
+    let (id, (generation, counter, node), (supersedes, max_age, origin), spec, state) = term;
     let version = Version::new(generation, counter, node_name(node)?);
     let mut entry = Entry::new(decode_id(id), version, spec.map(decode_spec));
     (entry.supersedes, entry.max_age) = (supersedes, Duration::from_millis(max_age));
+    entry.origin = origin;
     entry.state = state
         .map(|(bytes, age)| State::new(bytes.as_slice().into(), age.map(Duration::from_millis)));
     Ok(entry)
@@ -243,7 +254,7 @@ fn encode_entry(env: Env<'_>, entry: Entry) -> NifResult<EntryTerm<'_>> {
     Ok((
         binary(env, &entry.id),
         (entry.version.generation, entry.version.counter, node),
-        (entry.supersedes, millis(entry.max_age)),
+        (entry.supersedes, millis(entry.max_age), entry.origin),
         entry.spec.map(|spec| encode_spec(env, &spec)).transpose()?,
         entry.state.map(encode_state),
     ))

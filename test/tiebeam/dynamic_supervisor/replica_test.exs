@@ -80,6 +80,9 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
 
     entries = [
       {1, {9, 61, :a@host}, {description, [:state]}},
+      {:origin, 8},
+      {:history, {4, 0}},
+      {4, {9, 1, :a@host}, nil},
       {:history, {4, 0}},
       {2, {9, 1, :a@host}, nil},
       {3, {9, :ended, :a@host}, nil}

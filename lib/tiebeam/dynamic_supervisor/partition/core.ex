@@ -29,7 +29,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:expiring, ticket :: binary, validity :: non_neg_integer, request}
 
   @type event ::
-          (:timer | :suspend | :resume | :lost)
+          (:timer | :suspend | :resume | :lost | :turn)
           | {:request, non_neg_integer, id, request}
           | {:store, Store.reply() | :rejected}
           | {:changed, [id] | nil}
@@ -42,7 +42,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:release, :balance | :move | :shutdown}
 
   @type effect ::
-          (:suspend | :resume | :hand_on | :decline | :movable | :detach | :exit)
+          (:suspend | :resume | :hand_on | :decline | :movable | :detach | :end_turn | :exit)
+          | {:request_turn, children :: pos_integer}
           | {:store, Store.request()}
           | {:start, id, spec :: binary, state :: binary | nil, await_ready? :: boolean}
           | {:register | :warn_links | :stop | :kill, id}
@@ -60,7 +61,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   @type notice ::
           (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
           | :shutdown_cut_short
-          | :move_postponed
+          | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)
           | {:state_dropped, cause :: atom}
 
   @spec new(Config.t()) :: t

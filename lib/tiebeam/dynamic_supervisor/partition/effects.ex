@@ -37,8 +37,25 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   def perform(state, {:reply, number, id, reply}, cause),
     do: Requests.reply(state, id, number, reply, cause)
 
-  def perform(state, {:notify, id, :failing}, {_exit, reason} = cause) do
-    Failing.put(state.config, Child.decode_id(id), reason)
+  def perform(state, {:request_turn, children}, _cause) do
+    {_cluster, _name, partition} = state.store.partition_id
+    Replica.pace(state.config, {:request, self(), partition, children})
+    state
+  end
+
+  def perform(state, :end_turn, _cause) do
+    Replica.pace(state.config, {:end, self()})
+    state
+  end
+
+  # A node that has stopped the child gracefully has reported the loss itself.
+  def perform(state, {:notify, id, :started_without_state = notice}, _cause) do
+    with [_ | _] = nodes <- Replica.lost_peers(state.config), do: report(state, id, notice, nodes)
+    state
+  end
+
+  def perform(state, {:notify, id, :failing}, cause) do
+    Failing.put(state.config, Child.decode_id(id), cause)
     if not is_map_key(state.failing, id), do: report(state, id, :failing, cause)
     put_in(state.failing[id], true)
   end

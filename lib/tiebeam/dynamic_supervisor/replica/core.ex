@@ -6,6 +6,13 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   alias Tiebeam.DynamicSupervisor.Store
   alias Tiebeam.{Native, Ring}
 
+  # Maximum number of entries that a step may process on a normal scheduler. On a busy machine,
+  # the switch to a dirty one and back takes milliseconds, during which all partitions wait.
+  @max_entries 200
+
+  # Maximum number of children with which that holds for a whole partition, one of 256.
+  @max_children 256 * @max_entries
+
   @enforce_keys [:resource, :node]
   defstruct @enforce_keys ++ [timer: nil, backlog?: false]
 
@@ -18,7 +25,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
 
   @type entry ::
           {Store.id(), {generation :: non_neg_integer, counter :: non_neg_integer, node},
-           {supersedes :: non_neg_integer, max_age :: non_neg_integer}, Store.spec() | nil,
+           {supersedes :: non_neg_integer, max_age :: non_neg_integer,
+            origin :: non_neg_integer | nil}, Store.spec() | nil,
            {state :: binary, age :: non_neg_integer | nil} | nil}
 
   @type message ::
@@ -32,6 +40,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
           | {:request, pos_integer, Ring.partition(), Store.request(), wall_clock :: integer}
           | {:members, [{node, connected? :: boolean}]}
           | {:peer_up | :peer_down, node}
+          | {:peer_silent, node, timeout :: non_neg_integer}
           | {:message, node, message}
           | {:differs, node, [Ring.partition()]}
           | {:recover, Ring.partition(), [entry]}
@@ -55,13 +64,13 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   @spec current?(t) :: boolean
   def current?(core), do: core.node == node() and Native.current?(core.resource)
 
-  @doc "Handles an event. Returns `nil` if it is malformed."
-  @spec step(t, event) :: {[effect], t} | nil
-  def step(core, event) do
+  @doc "Handles an event, given the number of stored children. Returns `nil` if it is malformed."
+  @spec step(t, event, children :: non_neg_integer) :: {[effect], t} | nil
+  def step(core, event, children) do
     now = Native.now()
 
     stepped =
-      if short?(event, core) or not Native.Dirty.available?(),
+      if short?(event, core, children) or not Native.Dirty.available?(),
         do: Native.replica_step(core.resource, now, event),
         else: Native.replica_step_long(core.resource, now, event)
 
@@ -69,15 +78,27 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
          do: {effects, %{core | backlog?: backlog?, timer: arm(core.timer, event, deadline, now)}}
   end
 
-  defp short?({:request, _id, _partition, request, _wall_clock}, _core),
-    do: elem(request, 0) not in [:load, :save, :prune]
+  defp short?(event, core, children) do
+    case event do
+      {:message, _node, {:merge, _sequence, _partition, entries}} ->
+        length(entries) <= @max_entries
 
-  defp short?({:message, _node, {:merge, _sequence, _partition, entries}}, _core),
-    do: length(entries) <= 16
+      _any when children <= @max_children ->
+        true
 
-  defp short?({:message, _node, {:ack, _sequence}}, core), do: not core.backlog?
-  defp short?({:members, _members}, _core), do: true
-  defp short?(_event, _core), do: false
+      {:request, _id, _partition, request, _time} ->
+        elem(request, 0) not in [:load, :save, :prune]
+
+      {:message, _node, {:ack, _sequence}} ->
+        not core.backlog?
+
+      {:members, _members} ->
+        true
+
+      _other ->
+        false
+    end
+  end
 
   defp arm({_reference, at} = timer, event, deadline, _now)
        when event != :timer and at <= deadline, do: timer

@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   require Logger
 
   alias Tiebeam.DynamicSupervisor.{Child, Config, Report, Store}
-  alias Tiebeam.DynamicSupervisor.Replica.{Core, Mirror, Wire}
+  alias Tiebeam.DynamicSupervisor.Replica.{Core, Mirror, Pacer, Wire}
   alias Tiebeam.Net.Relay
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Table
@@ -21,17 +21,26 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   # Minimum interval between warnings about dropped messages, in seconds.
   @warning_interval 10
 
+  # How long after the wait for a lost peer a start without a state is attributed to it, in
+  # milliseconds.
+  @failover_period 30_000
+
   # `former` lists the replicas that left the group without exiting, and `legacy` those of version
-  # 0.1, latest first.
+  # 0.1, latest first. `silent` has the former peers that are still connected, and `suspects` the
+  # time at which each current suspicion began.
   @enforce_keys [:config, :mirror]
   defstruct @enforce_keys ++
-              [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false]
+              [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false] ++
+              [silent: %{}, suspects: %{}, pacer: %Pacer{}]
 
   @type t :: %__MODULE__{
           config: Config.t(),
           mirror: Mirror.t(),
           core: Core.t() | nil,
           peers: %{node => {replica :: pid, forwarder :: pid}},
+          silent: %{node => {replica :: pid, forwarder :: pid}},
+          suspects: %{node => integer},
+          pacer: Pacer.t(),
           former: [pid],
           legacy: [pid],
           callers: %{pos_integer => GenServer.from()},
@@ -88,22 +97,39 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     driver = Enum.reduce(replicas -- current, driver, &add_peer(&2, &1))
 
     for {node, {replica, _forwarder}} <- driver.peers, replica not in replicas, reduce: driver do
-      driver -> remove_peer(%{driver | former: remember(driver.former, replica)}, node)
+      driver -> lose_peer(%{driver | former: remember(driver.former, replica)}, node)
     end
   end
 
   defp add_peer(driver, replica) do
-    with {_replica, forwarder} <- driver.peers[node(replica)], do: Process.exit(forwarder, :kill)
+    driver = stop_forwarder(driver, node(replica))
+    Mirror.delete_lost(driver.mirror, node(replica))
     forwarder = Relay.start(replica, self(), replica)
     Process.link(forwarder)
     step(put_in(driver.peers[node(replica)], {replica, forwarder}), {:peer_up, node(replica)})
   end
 
-  defp remove_peer(driver, node) do
-    {{_replica, forwarder}, driver} = pop_in(driver.peers[node])
-    Process.exit(forwarder, :kill)
-    step(driver, {:peer_down, node})
+  # The forwarder of a silent peer stays, because it reports the replica's exit.
+  defp lose_peer(%{config: %{unresponsive_timeout: timeout}} = driver, node) do
+    Mirror.put_lost(driver.mirror, node, timeout + @failover_period)
+
+    if node in Node.list(:connected) do
+      {peer, driver} = pop_in(driver.peers[node])
+      remaining = max(Map.get(driver.suspects, node, now()) + timeout - now(), 0)
+      step(put_in(driver.silent[node], peer), {:peer_silent, node, remaining})
+    else
+      remove_peer(driver, node)
+    end
   end
+
+  defp remove_peer(driver, node), do: driver |> stop_forwarder(node) |> step({:peer_down, node})
+
+  defp stop_forwarder(%{peers: peers, silent: silent} = driver, node) do
+    with {_replica, forwarder} <- peers[node] || silent[node], do: Process.exit(forwarder, :kill)
+    %{driver | peers: Map.delete(peers, node), silent: Map.delete(silent, node)}
+  end
+
+  defp now, do: System.monotonic_time(:millisecond)
 
   defp remember(replicas, replica),
     do: [replica | replicas] |> Enum.uniq_by(&node/1) |> Enum.take(@max_remembered)
@@ -122,9 +148,25 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
         do: (driver -> add_peer(driver, replica))
   end
 
-  def handle_info(%{peers: peers} = driver, {replica, :failed, {:down, reason}})
-      when elem(:erlang.map_get(node(replica), peers), 0) == replica and reason != :noconnection,
-      do: remove_peer(driver, node(replica))
+  def handle_info(driver, {replica, :failed, {:down, reason}}) when is_pid(replica) do
+    {node, exited?} = {node(replica), reason != :noconnection}
+    if exited?, do: Mirror.delete_lost(driver.mirror, node)
+
+    case driver do
+      %{peers: %{^node => {^replica, _forwarder}}} when exited? -> remove_peer(driver, node)
+      %{silent: %{^node => {^replica, _forwarder}}} -> remove_peer(driver, node)
+      _reconnecting_or_replaced -> driver
+    end
+  end
+
+  def handle_info(driver, {:tiebeam, _cluster, {:member, _change, %{node: node} = member}}) do
+    if member.status == :suspect,
+      do: %{driver | suspects: Map.put_new(driver.suspects, node, now())},
+      else: %{driver | suspects: Map.delete(driver.suspects, node)}
+  end
+
+  def handle_info(driver, {:pacer, message}),
+    do: %{driver | pacer: Pacer.handle(driver.pacer, driver.config, message)}
 
   # The sender's tag is opaque, so the core gets a placeholder for it.
   def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF,
@@ -158,8 +200,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   defp step(driver, event, sender \\ nil) do
     driver = ensure_current(driver)
+    {children, _supervisors} = Mirror.count(driver.mirror)
 
-    case Core.step(driver.core, event) do
+    case Core.step(driver.core, event, children) do
       {effects, core} ->
         Enum.reduce(effects, %{driver | core: core}, &perform(&2, &1, sender))
 

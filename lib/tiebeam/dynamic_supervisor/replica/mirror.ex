@@ -42,6 +42,23 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
     :ok
   end
 
+  @doc "Lists a node among `lost_peers/1` for this many milliseconds."
+  @spec put_lost(t, node, non_neg_integer) :: true
+  def put_lost(mirror, node, duration) do
+    :ets.select_delete(mirror, [{{{:lost, :_}, :"$1"}, [{:"=<", :"$1", now()}], [true]}])
+    :ets.insert(mirror, {{:lost, node}, now() + duration})
+  end
+
+  @spec delete_lost(t, node) :: true
+  def delete_lost(mirror, node), do: :ets.delete(mirror, {:lost, node})
+
+  @doc "Returns the nodes whose replicas have recently disappeared without stopping."
+  @spec lost_peers(t) :: [node]
+  def lost_peers(mirror),
+    do: :ets.select(mirror, [{{{:lost, :"$1"}, :"$2"}, [{:>, :"$2", now()}], [:"$1"]}])
+
+  defp now, do: System.monotonic_time(:millisecond)
+
   @spec put(t, Ring.partition(), Core.entry()) :: true
   def put(mirror, partition, entry) do
     id = elem(entry, 0)

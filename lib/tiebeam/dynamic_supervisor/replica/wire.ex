@@ -11,7 +11,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   # An entry is `{id, {generation, counter or :ended, node}, {description, arguments or nil}}`,
   # with `nil` as the value of a tombstone. The description also carries the state's `:age`, and
   # `history: {supersedes, max_age}`, which version 0.1 preserves. A tombstone's history precedes
-  # it as `{:history, history}`, which version 0.1 skips.
+  # it as `{:history, history}`, which version 0.1 skips. An entry's origin precedes both as
+  # `{:origin, milliseconds}`, which the releases that do not know it skip.
 
   require Logger
 
@@ -29,16 +30,23 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   @doc "Encodes a message from the replica `from` to the one on `node`."
   @spec encode(Core.message(), from :: pid, node) :: tuple
   def encode({:merge, sequence, partition, entries}, from, node),
-    do: {:merge, partition, Enum.flat_map(entries, &encode_entry/1), {from, {node, sequence}}}
+    do:
+      {:merge, partition, Enum.flat_map(entries, &encode_with_origin/1), {from, {node, sequence}}}
 
   def encode(digests, from, _node), do: {:digests, 2, from, digests}
 
   @doc "Returns the entries of all children, without their states."
   @spec children(Mirror.t()) :: [tuple]
   def children(mirror) do
-    for {id, version, history, spec, _state} when spec != nil <- Mirror.entries(mirror, :_),
-        entry <- encode_entry({id, version, history, spec, nil}),
+    for {id, version, {supersedes, age, _origin}, spec, _state} <- Mirror.entries(mirror, :_),
+        spec != nil,
+        entry <- encode_entry({id, version, {supersedes, age}, spec, nil}),
         do: entry
+  end
+
+  defp encode_with_origin({id, version, {supersedes, age, origin}, spec, state}) do
+    encoded = encode_entry({id, version, {supersedes, age}, spec, state})
+    if origin, do: [{:origin, origin} | encoded], else: encoded
   end
 
   defp encode_entry({id, {generation, @deleted, node}, _history, _spec, _state}),
@@ -61,19 +69,25 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
 
   @doc "Decodes a peer's entries. Skips those in an unknown format, as of a later release."
   @spec decode_entries(term) :: [Core.entry()]
-  def decode_entries([{:history, history}, entry | rest]),
-    do: decode_entry(entry, history) ++ decode_entries(rest)
+  def decode_entries(entries), do: decode_entries(entries, %{})
 
-  def decode_entries([entry | rest]), do: decode_entry(entry, nil) ++ decode_entries(rest)
-  def decode_entries(_end), do: []
+  defp decode_entries([{key, value} | rest], prefix)
+       when key == :history or (key == :origin and is_u64(value)),
+       do: decode_entries(rest, Map.put(prefix, key, value))
 
-  defp decode_entry(entry, history) do
+  defp decode_entries([entry | rest], prefix),
+    do: decode_entry(entry, prefix) ++ decode_entries(rest)
+
+  defp decode_entries(_end, _prefix), do: []
+
+  defp decode_entry(entry, prefix) do
     with {id, {generation, counter, node}, value} when is_u64(generation) and is_atom(node) <-
            entry,
          counter when is_u64(counter) <- if(counter == :ended, do: @deleted, else: counter),
          {:ok, id} <- Name.encode(id),
-         {:ok, history, spec, state} <- decode_value(value, history) do
-      [{id, {generation, counter, node}, decode_history(history, generation), spec, state}]
+         {:ok, history, spec, state} <- decode_value(value, prefix[:history]) do
+      {supersedes, age} = decode_history(history, generation)
+      [{id, {generation, counter, node}, {supersedes, age, prefix[:origin]}, spec, state}]
     else
       _unknown ->
         Logger.debug("skipped a replicated child in an unknown format")

@@ -2,28 +2,45 @@ defmodule Tiebeam.Placement.Manager.Notices do
   @moduledoc false
   # Batches the runners' notices by key, so that one cause produces one log line.
 
-  # How long notices are collected, in milliseconds.
-  @window 1_000
+  # Notices are collected until none has arrived for `@quiet_period`, but at most for `@max_delay`.
+  # Both in milliseconds.
+  @quiet_period 1_000
+  @max_delay 10_000
 
   # Maximum number of items kept per key. The others are only counted.
   @max_items 5
 
-  @type t :: %{(key :: term) => {count :: pos_integer, items :: [term]}}
+  @typedoc "Empty between batches."
+  @type t :: %{
+          optional(:keys) => %{term => {count :: pos_integer, items :: [term]}},
+          optional(:timer) => reference,
+          optional(:deadline) => integer
+        }
+
   @type report :: (key :: term, count :: pos_integer, items :: [term] -> term)
 
   @doc "Adds a notice. The caller receives `:flush_notices` when the batch is due."
   @spec add(t, key :: term, item :: term) :: t
   def add(notices, key, item) do
-    if notices == %{}, do: Process.send_after(self(), :flush_notices, @window)
+    if timer = notices[:timer], do: Process.cancel_timer(timer, async: true, info: false)
+    now = System.monotonic_time(:millisecond)
+    deadline = Map.get(notices, :deadline, now + @max_delay)
+    due = min(now + @quiet_period, deadline)
 
-    Map.update(notices, key, {1, [item]}, fn {count, items} ->
-      {count + 1, if(count < @max_items, do: [item | items], else: items)}
-    end)
+    keys =
+      Map.update(Map.get(notices, :keys, %{}), key, {1, [item]}, fn {count, items} ->
+        {count + 1, if(count < @max_items, do: [item | items], else: items)}
+      end)
+
+    timer = Process.send_after(self(), :flush_notices, due, abs: true)
+    %{keys: keys, deadline: deadline, timer: timer}
   end
 
   @spec flush(t, report | nil) :: t
   def flush(notices, report) do
-    for {key, {count, items}} <- notices, do: report.(key, count, Enum.reverse(items))
+    for {key, {count, items}} <- Map.get(notices, :keys, %{}),
+        do: report.(key, count, Enum.reverse(items))
+
     %{}
   end
 end

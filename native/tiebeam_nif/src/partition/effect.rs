@@ -28,6 +28,8 @@ pub(super) enum EffectTerm<'a> {
     Movable,
     Detach,
     Exit,
+    RequestTurn(usize),
+    EndTurn,
 }
 
 #[derive(NifTaggedEnum)]
@@ -57,6 +59,9 @@ pub(super) enum NoticeTerm {
     NotDeleted,
     ShutdownCutShort,
     MovePostponed,
+    MovedWithoutState,
+    StartedWithoutState,
+    CopyStopped,
     StateDropped(CauseTerm),
 }
 
@@ -100,6 +105,8 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
         Effect::Movable => EffectTerm::Movable,
         Effect::Detach => EffectTerm::Detach,
         Effect::Exit => EffectTerm::Exit,
+        Effect::RequestTurn(children) => EffectTerm::RequestTurn(children),
+        Effect::EndTurn => EffectTerm::EndTurn,
         _ => return unsupported(),
     })
 }
@@ -133,6 +140,9 @@ fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
         Notice::NotDeleted => NoticeTerm::NotDeleted,
         Notice::ShutdownCutShort => NoticeTerm::ShutdownCutShort,
         Notice::MovePostponed => NoticeTerm::MovePostponed,
+        Notice::MovedWithoutState => NoticeTerm::MovedWithoutState,
+        Notice::StartedWithoutState => NoticeTerm::StartedWithoutState,
+        Notice::CopyStopped => NoticeTerm::CopyStopped,
         Notice::StateDropped(cause) => NoticeTerm::StateDropped(match cause {
             DropCause::HandoffFailed => CauseTerm::HandoffFailed,
             DropCause::Busy => CauseTerm::Busy,

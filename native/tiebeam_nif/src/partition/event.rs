@@ -26,6 +26,7 @@ pub(super) enum EventTerm<'a> {
     Suspend,
     Resume,
     Lost,
+    Turn,
     Release(ReleaseTerm),
 }
 
@@ -73,6 +74,7 @@ impl From<EventTerm<'_>> for Event {
             EventTerm::Suspend => Self::Suspend,
             EventTerm::Resume => Self::Resume,
             EventTerm::Lost => Self::Lost,
+            EventTerm::Turn => Self::Turn,
             EventTerm::Release(reason) => Self::Release(reason.into()),
         }
     }

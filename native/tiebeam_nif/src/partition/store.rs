@@ -34,6 +34,8 @@ pub(crate) enum RequestTerm<'a> {
     Delete(Binary<'a>),
     Abandon(Binary<'a>),
     Restore(Binary<'a>, SpecTerm<'a>),
+    Finish(Binary<'a>, u64),
+    RestoreCopy(Binary<'a>, SpecTerm<'a>, u64),
     Save(BatchTerm<'a>),
     Prune(Vec<BatchTerm<'a>>),
     Reserve(Vec<Binary<'a>>),
@@ -123,6 +125,10 @@ pub(super) fn encode_request(env: Env<'_>, request: StoreRequest) -> NifResult<R
         StoreRequest::Delete(id) => RequestTerm::Delete(id_term(id)),
         StoreRequest::Abandon(id) => RequestTerm::Abandon(id_term(id)),
         StoreRequest::Restore(id, spec) => RequestTerm::Restore(id_term(id), spec_term(spec)?),
+        StoreRequest::Finish(id, age) => RequestTerm::Finish(id_term(id), millis(age)),
+        StoreRequest::RestoreCopy(id, spec, age) => {
+            RequestTerm::RestoreCopy(id_term(id), spec_term(spec)?, millis(age))
+        }
         StoreRequest::Save(batch) => RequestTerm::Save(encode_batch(env, &batch)),
         StoreRequest::Prune(all) => {
             RequestTerm::Prune(all.iter().map(|batch| encode_batch(env, batch)).collect())

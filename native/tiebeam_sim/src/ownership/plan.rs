@@ -18,6 +18,9 @@ pub(super) const MAX_HOSTS: usize = 10;
 
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long children without voters wait for a silent node, once its names are hidden.
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Capacity of the Raft store, in bytes. Small, so that it is cheap to fill.
 pub(super) const STORE_BYTES: usize = 64 * 1024;
 
@@ -73,7 +76,7 @@ pub(super) enum Role {
     Session,
     /// A transient child that finishes after a call, and is started repeatedly.
     Job,
-    /// A transient child that never finishes.
+    /// A transient child that finishes only in a scenario about its copies.
     Transient,
     /// A transient child that never finishes, and is linked to a `Server` or to another like it.
     Linked,

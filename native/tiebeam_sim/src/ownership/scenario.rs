@@ -1,11 +1,13 @@
 //! The course of a run. Most scenarios have one kind of fault, so that its cost can be bounded.
 
+mod copies;
+
 use tiebeam_core::Duration;
 use tiebeam_core::placement::supervision::Restart;
 
 use super::check::Tolerance;
 use super::host::{Caller, Operation, Status};
-use super::plan::{NODES, Pattern, Promise, Role, SPARE_NODE, pick};
+use super::plan::{NODES, Pattern, Promise, Role, SILENCE_TIMEOUT, SPARE_NODE, pick};
 use super::platform::PlatformScenario;
 use super::{Rule, Violation, World};
 use crate::Fault;
@@ -102,8 +104,12 @@ impl World {
         }
         self.workload.is_running = true;
         self.wait(0, 1_500)?;
-        match self.plan.scenario {
+        let scenario = self.plan.scenario;
+        match scenario {
             Scenario::Deploy => self.run_deploy(),
+            Scenario::Pause if is_supervisor && !self.plan.is_strong() && self.one_in(3) => {
+                self.run_short_silence()
+            }
             Scenario::Pause => self.run_pause(),
             Scenario::BrokenLink => self.run_broken_link(),
             Scenario::Failover if is_supervisor && self.random.below(3) == 0 => {
@@ -119,6 +125,7 @@ impl World {
                 self.run_writer_crash()
             }
             Scenario::ProcessCrash => self.run_process_crash(),
+            Scenario::Netsplit if is_supervisor && self.one_in(2) => self.run_copy_exit(),
             Scenario::Netsplit => self.run_netsplit(),
             Scenario::LateJoin => self.run_late_join(),
             Scenario::Chaos => self.run_chaos(),
@@ -191,8 +198,10 @@ impl World {
         self.churn_sessions(node);
         self.churn_sessions((node + 1) % SPARE_NODE);
         self.run_to_random_step()?;
+        let mut limit = self.max_silent_failover();
         match self.random.below(3) {
             0 => {
+                limit = MAX_FAILOVER;
                 // Its last messages may never leave the machine.
                 if self.one_in(2) {
                     self.isolate(node);
@@ -201,16 +210,22 @@ impl World {
                 }
                 self.crash(node);
             }
-            1 => self.pause(node, MAX_FAILOVER),
+            1 => self.pause(node, limit),
             _ => self.isolate(node),
         }
-        self.expect_within(MAX_FAILOVER, Rule::Suspension, |world| {
-            world.failed_over(node)
-        })?;
+        self.expect_within(limit, Rule::Suspension, |world| world.failed_over(node))?;
         self.churn_sessions((node + 1) % SPARE_NODE);
         self.wait(0, 1_000)?;
         self.boot(node);
         Ok(())
+    }
+
+    /// Maximum time until the work of a node that is silent, but still connected, runs elsewhere.
+    fn max_silent_failover(&self) -> Duration {
+        match self.plan.is_supervisor() && !self.plan.is_strong() {
+            true => MAX_FAILOVER.plus(SILENCE_TIMEOUT),
+            false => MAX_FAILOVER,
+        }
     }
 
     /// An owner hangs before it has read a request to start a child, or during that start. The
@@ -339,15 +354,7 @@ impl World {
         self.wait(500, max)?;
         self.heal();
         if self.one_in(2) {
-            self.eventually(|world| {
-                let is_linked = |peer| {
-                    world.cluster.is_linked(node, peer) && world.cluster.is_linked(peer, node)
-                };
-                match (0..SPARE_NODE).all(is_linked) {
-                    true => world.ready(node),
-                    false => Err(format!("n{node} does not reconnect")),
-                }
-            })?;
+            self.await_reconnection(node)?;
             self.stop_node(node)?;
         }
         Ok(())
@@ -394,6 +401,17 @@ impl World {
     pub(super) fn random_node(&mut self) -> usize {
         let nodes = self.running_nodes();
         pick(&mut self.random, &nodes)
+    }
+
+    fn await_reconnection(&mut self, node: usize) -> Result<(), Violation> {
+        self.eventually(|world| {
+            let is_linked =
+                |peer| world.cluster.is_linked(node, peer) && world.cluster.is_linked(peer, node);
+            match (0..SPARE_NODE).all(is_linked) {
+                true => world.ready(node),
+                false => Err(format!("n{node} does not reconnect")),
+            }
+        })
     }
 
     fn join_node(&mut self, node: usize) -> Result<(), Violation> {

@@ -74,7 +74,12 @@ impl World {
     fn with_scenario(pattern: Pattern, scenario: Scenario, promise: Promise, seed: u64) -> Self {
         let mut random = Random::from_seed(seed);
         let plan = Plan::new(pattern, scenario, promise, &mut random);
+        // Children without voters wait for a silent node only while it stays connected.
+        let keeps_connections = plan.is_supervisor()
+            && !plan.is_strong()
+            && (scenario == Scenario::Pause || random.below(2) == 0);
         let mut network = crate::Plan {
+            evict: !keeps_connections,
             conditions: Conditions {
                 jitter: Duration::from_micros(random.below(3_000)),
                 ..Conditions::lan()

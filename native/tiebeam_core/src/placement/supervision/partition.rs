@@ -79,6 +79,9 @@ pub struct Settings {
     pub eventual: bool,
     /// Whether a child that has failed on every node is deleted. Default: `false`.
     pub delete_failing: bool,
+    /// Whether a release [waits for its turn](Effect::RequestTurn) among the node's partitions.
+    /// Default: `false`.
+    pub takes_turns: bool,
     /// The rule disabled by a mutation test.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
@@ -95,6 +98,7 @@ impl Settings {
             seed,
             eventual: false,
             delete_failing: false,
+            takes_turns: false,
             #[cfg(feature = "mutants")]
             mutation: None,
         }
@@ -229,6 +233,7 @@ impl Partition {
             Event::Resume => self.resume(),
             Event::Lost => self.on_lost(),
             Event::Release(reason) => self.on_release(reason),
+            Event::Turn => self.on_turn(),
         }
     }
 

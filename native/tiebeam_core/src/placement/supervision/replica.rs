@@ -9,7 +9,9 @@
 //!   stopped responding.
 //! - Replicas compare digests when they connect, periodically, and before a graceful stop, and send
 //!   each other the partitions that differ.
-//! - A load reserves the children that may be running on a member that is not a peer yet.
+//! - A load reserves the children that may be running on a member that is not a peer yet, or has
+//!   gone silent.
+//! - A termination ends all copies of a child. A copy's own exit ends only the younger ones.
 
 mod entry;
 mod interface;
@@ -114,9 +116,13 @@ impl Replica {
                 self.late_peers.on_peer_up(now, &node);
                 self.reset_peer(node);
             }
+            Event::PeerSilent(node, timeout) => {
+                self.late_peers.on_peer_silent(now, &node, timeout);
+                self.remove_peer(&node, effects);
+            }
             Event::PeerDown(node) => {
-                self.peers.remove(&node);
-                self.complete_all_writes(effects);
+                self.late_peers.on_peer_down(&node);
+                self.remove_peer(&node, effects);
             }
             Event::Message(from, message) => self.on_message(now, from, message, effects),
             Event::Differs(node, partitions) => {
@@ -171,6 +177,11 @@ impl Replica {
         for node in overflowed.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
             self.reset_peer(node);
         }
+        self.complete_all_writes(effects);
+    }
+
+    fn remove_peer(&mut self, node: &NodeName, effects: &mut Vec<Effect>) {
+        self.peers.remove(node);
         self.complete_all_writes(effects);
     }
 
@@ -260,7 +271,7 @@ impl Replica {
                     self.late_peers.on_child(now, writer);
                 }
                 changed.push(theirs.id.clone());
-                self.table.put(partition, theirs, effects);
+                self.table.put_remote(partition, theirs, effects);
             }
         }
         for id in &changed {

@@ -29,6 +29,9 @@ struct Metadata {
     /// How often it has failed since then.
     #[serde(default)]
     failures: u64,
+    /// Whether its node lacks the factory, or cannot decode the stored argument.
+    #[serde(default)]
+    missing_code: bool,
 }
 
 /// A child that keeps failing and is retried with backoff; see
@@ -102,10 +105,11 @@ impl FailingEntry {
         }
     }
 
-    pub(super) fn record(&self, reason: &Term) {
+    pub(super) fn record(&self, reason: &Term, missing_code: bool) {
         self.metadata.send_modify(|metadata| {
             metadata.reason = reason_text(reason);
             metadata.failures += 1;
+            metadata.missing_code = missing_code;
         });
     }
 }

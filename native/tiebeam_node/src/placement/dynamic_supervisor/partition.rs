@@ -181,13 +181,14 @@ impl Driver {
     fn step(&mut self, event: Event, reason: Option<&Term>) {
         let now = tiebeam_core::Instant::from_micros(self.origin.elapsed().as_micros() as u64);
         let mut effects = Vec::new();
+        let missing_code = matches!(event, Event::Exited(_, Exit::MissingCode));
         self.machine.handle(now, event, &mut effects);
         for effect in effects {
-            self.execute(effect, reason);
+            self.execute(effect, reason, missing_code);
         }
     }
 
-    fn execute(&mut self, effect: Effect, reason: Option<&Term>) {
+    fn execute(&mut self, effect: Effect, reason: Option<&Term>, missing_code: bool) {
         match effect {
             Effect::Store(request) => self.call_store(request),
             Effect::Start {
@@ -232,7 +233,7 @@ impl Driver {
                 };
                 self.requests.reply(request, &id, &reply, pid, reason);
             }
-            Effect::Notify(id, notice) => self.notify(&id, notice, reason),
+            Effect::Notify(id, notice) => self.notify(&id, notice, reason, missing_code),
             Effect::HandOn => self.reports.push_back(Report::Relocate),
             Effect::Decline => self.reports.push_back(Report::Decline),
             Effect::Movable => self.reports.push_back(Report::Movable),
@@ -299,7 +300,7 @@ impl Driver {
         }));
     }
 
-    fn notify(&mut self, id: &ChildId, notice: Notice, reason: Option<&Term>) {
+    fn notify(&mut self, id: &ChildId, notice: Notice, reason: Option<&Term>, missing_code: bool) {
         let Partitions {
             settings, warnings, ..
         } = &*self.context.partitions;
@@ -309,7 +310,7 @@ impl Driver {
                     warnings.add(Cause::Failing, id, reason);
                     FailingEntry::new(settings, id)
                 });
-                return entry.record(reason.unwrap_or(&Term::atom("unknown")));
+                return entry.record(reason.unwrap_or(&Term::atom("unknown")), missing_code);
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
             Notice::HandingOn => Cause::Relocating,
@@ -320,6 +321,8 @@ impl Driver {
             Notice::NotDeleted => Cause::NotDeleted,
             Notice::ShutdownCutShort => Cause::ShutdownCutShort,
             Notice::MovePostponed => Cause::MovePostponed,
+            Notice::MovedWithoutState => return warnings.add(Cause::MovedWithoutState, id, None),
+            Notice::CopyStopped => Cause::CopyStopped,
             Notice::StateDropped(cause) => Cause::StateDropped(cause),
             other => return debug_assert!(false, "unhandled notice: {other:?}"),
         };

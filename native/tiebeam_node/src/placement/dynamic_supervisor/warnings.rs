@@ -13,8 +13,9 @@ use crate::node::Node;
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
 
-/// How long warnings are collected before they are logged.
-const BATCH_DELAY: Duration = Duration::from_secs(1);
+/// Warnings are collected until one such period passes without any, or for [`MAX_PERIODS`].
+const BATCH_PERIOD: Duration = Duration::from_secs(1);
+const MAX_PERIODS: usize = 10;
 
 /// Maximum number of children that one warning names. All are counted.
 const MAX_EXAMPLES: usize = 5;
@@ -35,6 +36,8 @@ pub(super) enum Cause {
     Unanswered,
     ShutdownCutShort,
     MovePostponed,
+    MovedWithoutState,
+    CopyStopped,
     StateDropped(DropCause),
 }
 
@@ -67,6 +70,11 @@ impl Cause {
                 "failed to move children because the store is full; restarting them on this node \
                  with their states, and retrying until there is room"
             }
+            Self::MovedWithoutState => {
+                "moved children without their states; enable `DynamicSupervisor::handoff`, or set \
+                 `Rebalance::manual` so that children move only when their node stops"
+            }
+            Self::CopyStopped => "stopped children that lost a name conflict, with their states",
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",
                 DropCause::Busy => {
@@ -106,7 +114,13 @@ impl Warnings {
         if pending.is_empty() {
             let warnings = Arc::clone(self);
             self.services.spawn(async move {
-                tokio::time::sleep(BATCH_DELAY).await;
+                for _ in 0..MAX_PERIODS {
+                    let count = warnings.count();
+                    tokio::time::sleep(BATCH_PERIOD).await;
+                    if warnings.count() <= count {
+                        break;
+                    }
+                }
                 warnings.flush();
             });
         }
@@ -122,6 +136,10 @@ impl Warnings {
                 None => Name::from_bytes_unchecked(id).to_string(),
             });
         }
+    }
+
+    fn count(&self) -> usize {
+        self.pending.lock().values().map(|(count, _)| count).sum()
     }
 
     pub(super) fn flush(&self) {

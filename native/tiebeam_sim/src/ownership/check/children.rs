@@ -103,7 +103,9 @@ impl World {
                         .insert(start, false);
                 }
             }
-            Effect::Store(StoreRequest::Delete(id) | StoreRequest::Abandon(id)) => {
+            Effect::Store(
+                StoreRequest::Delete(id) | StoreRequest::Finish(id, _) | StoreRequest::Abandon(id),
+            ) => {
                 children.starts.remove(&id[0]);
                 for ((other, child), view) in &mut children.views {
                     if *child == id[0] && *other != runner {

@@ -100,7 +100,9 @@ impl States {
                     .map(|(_, state)| Pid::decode(&state.bytes));
                 self.saving.insert(runner, pids.collect());
             }
-            Effect::Store(StoreRequest::Delete(id) | StoreRequest::Abandon(id)) => {
+            Effect::Store(
+                StoreRequest::Delete(id) | StoreRequest::Finish(id, _) | StoreRequest::Abandon(id),
+            ) => {
                 self.deleted.insert(id[0]);
                 self.forget(id[0]);
             }
@@ -133,8 +135,14 @@ impl States {
         self.account_for(|record| record.id == id);
     }
 
+    /// The process that started from the specification, and whose state this one has.
+    pub(crate) fn first_process(&self, pid: Pid) -> Pid {
+        let predecessor = self.records[&pid].predecessor;
+        predecessor.map_or(pid, |pid| self.first_process(pid))
+    }
+
     /// The last process of a child.
-    pub(super) fn last_process(&self, id: Id) -> Option<Pid> {
+    pub(crate) fn last_process(&self, id: Id) -> Option<Pid> {
         let last = self.records.iter().rfind(|(_, record)| record.id == id);
         last.map(|(pid, _)| *pid)
     }

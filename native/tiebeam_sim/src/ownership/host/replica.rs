@@ -12,7 +12,7 @@ use super::codec::node_index;
 use super::server::REPLICAS;
 use super::{Flow, Message, Pid, Process, Timer};
 use crate::ownership::World;
-use crate::ownership::plan::Mutant;
+use crate::ownership::plan::{Mutant, SILENCE_TIMEOUT};
 
 pub(crate) struct ReplicaProcess {
     pid: Pid,
@@ -130,13 +130,21 @@ impl ReplicaProcess {
                 self.step(world, Event::PeerUp(node));
             }
         }
-        for node in previous.into_keys() {
-            self.step(world, Event::PeerDown(node));
+        for (node, pid) in previous {
+            // Stands for the host's monitor on the replica.
+            let event = match world.processes.contains_key(&pid) {
+                true => Event::PeerSilent(node, SILENCE_TIMEOUT),
+                false => Event::PeerDown(node),
+            };
+            self.step(world, event);
         }
     }
 
     fn step(&mut self, world: &mut World, event: Event) {
-        if matches!(event, Event::PeerUp(_) | Event::PeerDown(_) | Event::Stop) {
+        if matches!(
+            event,
+            Event::PeerUp(_) | Event::PeerSilent(..) | Event::PeerDown(_) | Event::Stop
+        ) {
             world.trace(format_args!("{:?} replica < {event:?}", self.pid));
         }
         let mut effects = Vec::new();

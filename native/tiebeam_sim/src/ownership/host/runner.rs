@@ -39,6 +39,7 @@ impl Runner {
         );
         let mut settings = Settings::new(me, limits, RELEASE_TIMEOUT, world.random.bits());
         settings.eventual = token.is_none();
+        settings.takes_turns = settings.eventual;
         if let Some(Mutant::Partition(mutate)) = world.plan.mutant {
             mutate(&mut settings);
         }
@@ -240,7 +241,12 @@ impl Runner {
                 };
                 world.reply(self.pid, from, outcome);
             }
-            Effect::Notify(..) => {}
+            // The few partitions here stand for hundreds, which would queue.
+            Effect::RequestTurn(_) => {
+                let delay = world.up_to(world.plan.child_delay.times(4));
+                world.send_after(delay, self.pid, Message::Partition(Event::Turn));
+            }
+            Effect::Notify(..) | Effect::EndTurn => {}
             Effect::HandOn | Effect::Decline | Effect::Movable | Effect::Detach => {
                 world.send(self.manager, Message::Slot(self.pid, effect));
             }

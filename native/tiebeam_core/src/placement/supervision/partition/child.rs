@@ -19,6 +19,10 @@ pub(super) struct Child {
     pub(super) inherited_age: Duration,
     /// Whether the current process has a state to hand off.
     pub(super) has_handoff: bool,
+    /// Whether the current process cannot hand off a state. Stays set while it stops.
+    pub(super) is_stateless: bool,
+    /// Whether the child comes from the store, and has not started here yet.
+    pub(super) is_adopted: bool,
     /// The state for the next start.
     pub(super) state: Option<State>,
     /// Whether `state` is only in memory.
@@ -89,6 +93,8 @@ impl Child {
             started_at: None,
             inherited_age: Duration::ZERO,
             has_handoff: false,
+            is_stateless: false,
+            is_adopted: record == Record::Stored,
             state: None,
             is_unsaved: false,
             needs_update: false,

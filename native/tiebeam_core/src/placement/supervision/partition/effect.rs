@@ -46,7 +46,10 @@ pub enum Effect {
     Reply(RequestId, ChildId, Reply),
     /// Report something about a child to the user.
     Notify(ChildId, Notice),
-    /// Call [`Keeper::hand_on`](crate::placement::keeper::Keeper::hand_on).
+    /// Relocate the partition: a child keeps failing on this node, and may run on another. The host
+    /// calls [`Keeper::hand_on`](crate::placement::keeper::Keeper::hand_on), which releases the
+    /// partition. Unrelated to a [`Handoff`](super::Handoff), which carries one child's state.
+    #[doc(alias = "Relocate")]
     HandOn,
     /// Tell the slot reconciler that the partition stays, because a move would end a child or drop
     /// a state.
@@ -58,6 +61,12 @@ pub enum Effect {
     Detach,
     /// Kill any remaining children, then release the reservation and exit. Always the last effect.
     Exit,
+    /// Send [`Event::Turn`](super::Event::Turn) once the node has room to move this many children.
+    /// Only with [`Settings::takes_turns`](super::Settings::takes_turns).
+    RequestTurn(usize),
+    /// The children have left, except for slow ones, so another partition may have its turn. The
+    /// partition's exit implies this.
+    EndTurn,
 }
 
 /// The reply to a [`Request`](super::Request).
@@ -116,6 +125,13 @@ pub enum Notice {
     ShutdownCutShort,
     /// The store had no room for its state, so it restarts here with that, and moves later.
     MovePostponed,
+    /// It was stopped for a move, and cannot hand off its state.
+    MovedWithoutState,
+    /// Without voters, it was taken over and started from its specification. If its previous node
+    /// is only unreachable, this is a second copy.
+    StartedWithoutState,
+    /// It was stopped without a handoff, because another copy prevails or has ended.
+    CopyStopped,
 }
 
 /// Why a child's state was dropped.

@@ -58,6 +58,8 @@ pub enum Event {
     Lost,
     /// Hand off the children and exit. May be repeated with [`Release::Shutdown`].
     Release(Release),
+    /// The reply to [`Effect::RequestTurn`](super::Effect::RequestTurn).
+    Turn,
 }
 
 /// A request for one child.

@@ -21,6 +21,7 @@ impl Partition {
         let was_stopped = matches!(child.process, Process::Stopping(_) | Process::Killed);
         let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
         (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
+        let was_stateless = core::mem::take(&mut child.is_stateless);
         match child.record {
             Record::New => {
                 child.revert_start();
@@ -44,11 +45,26 @@ impl Partition {
                     true => Exit::Interrupted,
                     false => exit,
                 };
+                if was_stateless {
+                    self.report_reset(id, exit);
+                }
                 self.decide(id, exit, uptime);
             }
             Record::Deleting | Record::Deleted => {}
         }
         self.advance(id);
+    }
+
+    /// Reports that a move or a conflict has stopped a child that cannot hand off its state.
+    fn report_reset(&mut self, id: &ChildId, exit: Exit) {
+        let moves =
+            self.release.is_some() && !self.peers.is_empty() && !self.children[id].is_single_use();
+        match exit {
+            Exit::Displaced => self.notify(id, Notice::CopyStopped),
+            Exit::Interrupted if self.has_lost() => self.notify(id, Notice::CopyStopped),
+            Exit::Interrupted if moves => self.notify(id, Notice::MovedWithoutState),
+            _ => {}
+        }
     }
 
     fn decide(&mut self, id: &ChildId, exit: Exit, uptime: Duration) {
@@ -80,8 +96,9 @@ impl Partition {
             child.spec.failed_on.clone_from(&child.history.failed_on);
             child.needs_update = true;
         }
+        let age = child.inherited_age.plus(uptime);
         self.children.insert(id.clone(), child);
-        self.apply(id, exit, verdict);
+        self.apply(id, exit, age, verdict);
     }
 
     /// The circumstances of an exit. `child` must not be among `self.children`.
@@ -109,9 +126,13 @@ impl Partition {
         !self.settings.delete_failing && !self.has_mutation(Mutation::DeletesFailing)
     }
 
-    fn apply(&mut self, id: &ChildId, exit: Exit, verdict: Verdict) {
+    fn apply(&mut self, id: &ChildId, exit: Exit, age: Duration, verdict: Verdict) {
         let has_failed = matches!(exit, Exit::Crashed | Exit::StartFailed);
         match verdict {
+            Verdict::Delete if self.settings.eventual => {
+                let now = self.now;
+                self.delete(id, |id| Job::Finish(id, age, now));
+            }
             Verdict::Delete => self.delete(id, Job::Delete),
             Verdict::Abandon => {
                 if self.children[id].is_single_use() {

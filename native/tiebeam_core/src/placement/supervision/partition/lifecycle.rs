@@ -122,7 +122,8 @@ impl Partition {
         (child.process, child.started_at) = (Process::Running, Some(self.now));
         (child.has_handoff, child.probe) = (has_handoff, Probe::Off);
         let had_state = child.state.take().is_some();
-        child.is_unsaved = false;
+        (child.is_unsaved, child.is_stateless) = (false, !has_handoff);
+        let is_adopted = core::mem::take(&mut child.is_adopted) && !is_new;
         let has_failed = child.health != Health::Healthy || !child.spec.failed_on.is_empty();
         // The name replicates while the child is being stored.
         self.effects.push(Effect::Register(id.clone()));
@@ -138,6 +139,8 @@ impl Partition {
             self.notify(id, Notice::StateDropped(DropCause::StartFailed));
         } else if had_state {
             self.states.discard(id);
+        } else if is_adopted && self.settings.eventual {
+            self.notify(id, Notice::StartedWithoutState);
         }
         self.advance(id);
     }

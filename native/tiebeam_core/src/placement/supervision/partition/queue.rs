@@ -5,8 +5,8 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::child::{Process, Record};
-use super::{ChildId, Effect, Partition, Reply, StoreReply, StoreRequest, Timer};
-use crate::time::Duration;
+use super::{ChildId, Effect, Notice, Partition, Reply, StoreReply, StoreRequest, Timer};
+use crate::time::{Duration, Instant};
 
 /// Backoff after a failed request.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -24,6 +24,8 @@ pub(super) enum Job {
     Create(ChildId),
     Update(ChildId),
     Delete(ChildId),
+    /// With the child's age at the time of its exit.
+    Finish(ChildId, Duration, Instant),
     Abandon(ChildId),
     Restore(ChildId),
     Save,
@@ -111,7 +113,13 @@ impl Partition {
                 StoreRequest::Create(id.clone(), self.children.get(id)?.spec.clone())
             }
             Job::Update(id) => StoreRequest::Update(id.clone(), stored_spec(id)?),
-            Job::Restore(id) => StoreRequest::Restore(id.clone(), stored_spec(id)?),
+            Job::Restore(id) => match self.children.get(id)?.age(self.now) {
+                None | Some(Duration::ZERO) => StoreRequest::Restore(id.clone(), stored_spec(id)?),
+                Some(age) => StoreRequest::RestoreCopy(id.clone(), stored_spec(id)?, age),
+            },
+            Job::Finish(id, age, exited) => {
+                StoreRequest::Finish(id.clone(), age.plus(self.now.since(*exited)))
+            }
             Job::Delete(id) => StoreRequest::Delete(id.clone()),
             Job::Abandon(id) => StoreRequest::Abandon(id.clone()),
             Job::Save => StoreRequest::Save(self.next_batch()?),
@@ -145,11 +153,21 @@ impl Partition {
                 }
                 self.advance(&id);
             }
-            (StoreRequest::Delete(id) | StoreRequest::Abandon(id), Done) => {
+            (
+                StoreRequest::Delete(id) | StoreRequest::Finish(id, _) | StoreRequest::Abandon(id),
+                Done,
+            ) => {
                 self.mark_deleted(&id, Record::Deleting);
             }
             (StoreRequest::Restore(id, _), Rejected) => self.mark_deleted(&id, Record::Stored),
-            (StoreRequest::Restore(..) | StoreRequest::Prune(_), Done) => {}
+            (StoreRequest::RestoreCopy(id, ..), Rejected) => {
+                self.notify(&id, Notice::CopyStopped);
+                self.mark_deleted(&id, Record::Stored);
+            }
+            (
+                StoreRequest::Restore(..) | StoreRequest::RestoreCopy(..) | StoreRequest::Prune(_),
+                Done,
+            ) => {}
             (StoreRequest::Save(batch), Done) => self.on_saved(&batch),
             (StoreRequest::Save(batch), Rejected) => self.on_save_rejected(&batch),
             (StoreRequest::Reserve(ids), Done) => self.on_reserved(ids.len()),
@@ -209,8 +227,8 @@ impl Partition {
         }
     }
 
-    /// Deletes a child with `Job::Delete` or `Job::Abandon`. Its process is stopped afterwards.
-    pub(super) fn delete(&mut self, id: &ChildId, job: fn(ChildId) -> Job) {
+    /// Deletes a child with the given job. Its process is stopped afterwards.
+    pub(super) fn delete(&mut self, id: &ChildId, job: impl FnOnce(ChildId) -> Job) {
         if let Some(child) = self.children.get_mut(id) {
             child.record = Record::Deleting;
             // A later child with this id must not find a state of this one.

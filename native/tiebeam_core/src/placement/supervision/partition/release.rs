@@ -10,6 +10,7 @@
 //! owner's deletion of the states.
 
 mod full_store;
+mod turn;
 mod window;
 
 use alloc::format;
@@ -21,6 +22,7 @@ use super::queue::{Job, RETRY_DELAY};
 use super::{Batch, ChildId, DropCause, Effect, Notice, Partition, Release, Reply, Timer};
 use crate::placement::supervision::ReleasePlan;
 use crate::time::Duration;
+use turn::Turn;
 use window::Window;
 
 /// How long a release may take before it uses a reservation, which costs additional writes.
@@ -36,6 +38,7 @@ const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Releasing {
     reason: Release,
     window: Window,
+    turn: Turn,
     /// Whether to reserve the remaining children, which all participants must respect.
     may_detach: bool,
     is_paced: bool,
@@ -54,6 +57,8 @@ pub(super) struct Releasing {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReleaseTimer {
     AbortStarts,
+    /// The partition has waited long enough for its turn.
+    Turn,
     /// While set, delays the reservation.
     Reserve,
     /// While set, delays the next batch.
@@ -90,6 +95,7 @@ impl Partition {
         self.release = Some(Releasing {
             reason,
             window: Window::default(),
+            turn: Turn::None,
             may_detach,
             is_paced: may_detach,
             reservation: None,
@@ -102,6 +108,7 @@ impl Partition {
         self.timers.cancel(&Timer::Movable);
         self.set_release_timer(ReleaseTimer::Reserve, DETACH_DELAY);
         self.restart_release_timers();
+        self.request_turn();
         self.refuse_waiting();
         self.advance_all();
     }
@@ -116,6 +123,8 @@ impl Partition {
         if let Some(release) = &mut self.release {
             release.is_lost = true;
         }
+        // Whatever a duplicate does meanwhile would be lost.
+        self.on_turn();
     }
 
     pub(super) fn has_lost(&self) -> bool {
@@ -184,6 +193,7 @@ impl Partition {
             return;
         }
         while self.may_drain()
+            && !self.awaits_turn()
             && let Some(release) = &mut self.release
             && let Some(id) = release.window.admit(release.is_paced)
         {
@@ -196,6 +206,7 @@ impl Partition {
                 _ => release.window.finish_drain(&id),
             }
         }
+        self.end_turn_if_done();
         // A write in flight may already cover the changes.
         if !self.store.is_handing_off() {
             self.queue_release_writes();
@@ -357,6 +368,8 @@ impl Partition {
             return;
         };
         match timer {
+            ReleaseTimer::Turn => self.on_turn(),
+            ReleaseTimer::Unpace | ReleaseTimer::Exit if release.turn == Turn::Awaited => {}
             ReleaseTimer::Skip(id) => release.window.skip(&id),
             ReleaseTimer::Exit if !self.is_suspended || release.reason == Release::Shutdown => {
                 match release.is_store_full {

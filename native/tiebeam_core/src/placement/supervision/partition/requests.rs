@@ -39,7 +39,9 @@ impl Partition {
             (Request::TerminateProcess, Some(child)) if child.started_at.is_none() => {
                 Reply::NotFound
             }
-            // The deletion would follow the load, and hit a successor that the load finds.
+            // Another node may have replaced the child, say cart 7, with a new cart 7. The pending
+            // load would find the new cart, and a deletion queued behind it would remove that one
+            // while this node stops the old process. So the caller retries after the load.
             (_, Some(_)) if self.is_stale(id) => Reply::NotOwner,
             (_, Some(_)) => return self.terminate(request, id),
         };

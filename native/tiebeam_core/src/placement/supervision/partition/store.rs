@@ -112,6 +112,11 @@ pub enum StoreRequest {
     /// Acquire or update the reservation, so that it lists exactly these children. Without voters
     /// there is nothing to do, because a child's registered name reserves it.
     Reserve(Vec<ChildId>),
+    /// Without voters, delete a child whose copy of this [age](State::age) has exited by itself.
+    /// An older copy may restore it.
+    Finish(ChildId, Duration),
+    /// Like `Restore`, for a copy of this age. Also undoes the `Finish` of a younger one.
+    RestoreCopy(ChildId, Spec, Duration),
 }
 
 /// The reply to a [`StoreRequest`].

@@ -352,3 +352,50 @@ fn last_node_detaches_for_a_slow_shutdown() {
     while store_request(&host.wake()).is_none() {}
     assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
 }
+
+#[test]
+fn release_detaches_before_its_turn_and_drains_after() {
+    let is_drain = |effect: &Effect| matches!(effect, Effect::Drain(..));
+    for is_granted in [true, false] {
+        let mut host = Host::running(1, Restart::Permanent);
+        host.partition.settings.takes_turns = true;
+        let effects = host.send(Event::Release(Release::Shutdown));
+        assert_eq!(effects, [Effect::RequestTurn(1)]);
+        host.wake();
+        assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
+        if is_granted {
+            assert!(host.send(Event::Turn).iter().any(is_drain));
+        } else {
+            while !host.wake().iter().any(is_drain) {}
+            assert!((5..=10).contains(&(host.now.as_micros() / 1_000_000)));
+        }
+        // A busy child does not hold up the other partitions.
+        assert_eq!(host.wake(), [Effect::EndTurn]);
+    }
+}
+
+#[test]
+fn stop_without_handoff_is_reported_unless_node_is_last() {
+    let stop = Event::Release(Release::Shutdown);
+    for (event, peers, expected) in [
+        (stop.clone(), 1, Some(Notice::MovedWithoutState)),
+        (stop, 0, None),
+        (Event::Lost, 1, Some(Notice::CopyStopped)),
+    ] {
+        let mut host = Host::load(1, Restart::Permanent, Vec::new());
+        host.partition.settings.eventual = true;
+        let effects = host.send(Event::Started {
+            id: id(0),
+            hands_off: false,
+        });
+        assert!(effects.contains(&Effect::Notify(id(0), Notice::StartedWithoutState)));
+        host.send(Event::Peers {
+            nodes: vec![NodeName::parse("b@host").unwrap(); peers],
+            reservations: true,
+        });
+        host.send(event);
+        host.send(Event::Drained(id(0), Handoff::Stateless));
+        let expected = Vec::from_iter(expected.map(|notice| Effect::Notify(id(0), notice)));
+        assert_eq!(host.send(Event::Exited(id(0), Exit::Shutdown)), expected);
+    }
+}

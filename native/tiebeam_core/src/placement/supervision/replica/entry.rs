@@ -6,6 +6,10 @@ use crate::placement::supervision::partition::{ChildId, Spec, State};
 use crate::placement::supervision::replaces;
 use crate::time::Duration;
 
+/// What a child's own exit adds to its counter. More than any age in milliseconds, so that the
+/// tombstone outranks the concurrent handoffs of other copies, and [`Entry::origin`] decides.
+const FINISH_STEP: u64 = 1 << 40;
+
 /// Orders the entries of one child. The highest wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -19,7 +23,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// The counter of a final tombstone. Any other yields to a node that still runs the child.
+    /// The counter of a final tombstone. Any other may yield to a node that still runs the child.
     pub const DELETED: u64 = u64::MAX;
 
     /// Creates a version.
@@ -49,6 +53,9 @@ pub struct Entry {
     /// The highest age of any state that this entry has held. Keeps a merge from bringing back a
     /// state that has been used.
     pub max_age: Duration,
+    /// When the copy that left this entry's state, or whose exit left this tombstone, started from
+    /// its specification: the wall clock in milliseconds. Earlier releases drop it.
+    pub origin: Option<u64>,
 }
 
 impl Entry {
@@ -61,7 +68,27 @@ impl Entry {
             spec,
             state: None,
             max_age: Duration::ZERO,
+            origin: None,
         }
+    }
+
+    /// Whether this is the tombstone of a copy that has exited by itself.
+    pub(super) fn is_finished(&self) -> bool {
+        self.spec.is_none() && self.origin.is_some()
+    }
+
+    /// Whether that copy was younger than the one with this origin.
+    pub(super) fn yields_to(&self, origin: Option<u64>) -> bool {
+        self.is_finished() && origin.is_some() && origin < self.origin
+    }
+
+    /// Returns the tombstone for the exit of the copy with this origin.
+    pub(super) fn finish(&self, origin: u64, me: &NodeName) -> Self {
+        let mut entry = self.next(None, me);
+        let counter = entry.version.counter.saturating_add(FINISH_STEP);
+        entry.version.counter = counter.min(Version::DELETED - 1);
+        (entry.spec, entry.origin) = (None, Some(origin));
+        entry
     }
 
     /// Whether the child of this generation had been deleted or replaced before this one started.
@@ -82,6 +109,7 @@ impl Entry {
         let counter = counter.min(Version::DELETED - 1);
         Self {
             version: Version::new(self.version.generation, counter, me.clone()),
+            origin: self.origin.filter(|_| state.is_some()),
             state,
             max_age: self.highest_age().max(age),
             ..self.clone()
@@ -96,9 +124,14 @@ impl Entry {
         // Version 0.1 does not raise `max_age`, so this entry may be what removed its state.
         let may_be_used =
             generation == self.version.generation && replaces(state.age, loser.max_age);
-        let is_copy = self.spec.is_some() && !self.is_successor_of(generation);
-        (is_copy && !may_be_used && replaces(state.age, self.highest_age()))
-            .then(|| self.next(Some(state.clone()), me))
+        let revived = loser.spec.as_ref().filter(|_| self.yields_to(loser.origin));
+        let spec = self.spec.as_ref().or(revived)?;
+        let is_copy = !self.is_successor_of(generation);
+        (is_copy && !may_be_used && replaces(state.age, self.highest_age())).then(|| Self {
+            spec: Some(spec.clone()),
+            origin: loser.origin,
+            ..self.next(Some(state.clone()), me)
+        })
     }
 
     /// Whether a merge with `theirs` drops this entry's state in favour of another copy's. A

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::Entry;
 use crate::identity::NodeName;
 use crate::placement::supervision::partition::{ChildId, RequestId, StoreReply, StoreRequest};
+use crate::time::Duration;
 
 /// An event for a [`Replica`](super::Replica).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +41,9 @@ pub enum Event {
     /// The cluster's alive and suspect members, and whether each is connected. Must precede each
     /// [`StoreRequest::Load`].
     Members(Vec<(NodeName, bool)>),
+    /// A peer is no longer listed, although its replica is not known to have exited. While its
+    /// node stays a connected member, its children are reserved for at most this long.
+    PeerSilent(NodeName, Duration),
 }
 
 /// An effect that the host of a [`Replica`](super::Replica) performs, without blocking.

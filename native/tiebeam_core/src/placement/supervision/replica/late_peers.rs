@@ -1,4 +1,5 @@
-//! Tracks the members that have run children, but that this replica has not discovered yet.
+//! Tracks the members that may run children, but are not among this replica's peers: it has not
+//! discovered them yet, or they have gone silent, and the registry hides their names.
 //!
 //! Any peer passes on a child's entry, but only the child's node sends its name and its partition's
 //! claim. Until those arrive, a child that runs there looks like one that needs a restart. It may
@@ -26,6 +27,8 @@ enum Phase {
     Absent,
     Disconnected,
     Connected,
+    /// A former peer that is still connected, and may only be paused.
+    Silent,
     Grace,
 }
 
@@ -66,7 +69,8 @@ impl LatePeers {
         let mut needs_sync = false;
         for (node, wait) in &mut self.waits {
             match (wait.phase, is_connected.get(node)) {
-                (Phase::Grace, _) => {}
+                (Phase::Grace, _) | (Phase::Silent, Some(true)) => {}
+                (Phase::Silent, _) => wait.until = wait.until.min(now),
                 (_, Some(true)) => wait.phase = Phase::Connected,
                 (_, Some(false)) => {
                     wait.phase = Phase::Disconnected;
@@ -89,10 +93,30 @@ impl LatePeers {
         }
     }
 
+    pub(super) fn on_peer_silent(&mut self, now: Instant, node: &NodeName, timeout: Duration) {
+        let wait = Wait {
+            phase: Phase::Silent,
+            since: now,
+            until: now + timeout,
+        };
+        self.waits.insert(node.clone(), wait);
+    }
+
+    pub(super) fn on_peer_down(&mut self, node: &NodeName) {
+        if self
+            .waits
+            .get(node)
+            .is_some_and(|wait| wait.phase == Phase::Silent)
+        {
+            self.waits.remove(node);
+        }
+    }
+
     /// Keeps the wait for a disconnected member, so that its further writes do not renew it.
     pub(super) fn prune(&mut self, now: Instant) {
-        self.waits
-            .retain(|_, wait| now < wait.since + MAX_WAIT || wait.phase == Phase::Disconnected);
+        self.waits.retain(|_, wait| {
+            now < wait.until.max(wait.since + MAX_WAIT) || wait.phase == Phase::Disconnected
+        });
     }
 
     pub(super) fn is_waiting(&self, now: Instant) -> bool {

@@ -21,6 +21,8 @@ pub enum Mutation {
     LaterStartWins,
     /// A child dates from the end of its start, not from its request.
     DatesStartsLate,
+    /// A copy that exits by itself deletes all others.
+    ExitEndsOlderCopy,
 }
 
 impl Replica {

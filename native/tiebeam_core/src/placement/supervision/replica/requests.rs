@@ -89,22 +89,34 @@ impl Replica {
             StoreRequest::Update(id, spec) => done(self.update(partition, id, spec)),
             StoreRequest::Delete(id) => done(self.delete(partition, id, wall_clock)),
             StoreRequest::Abandon(id) => done(self.abandon(partition, id)),
-            StoreRequest::Restore(id, spec) => self.restore(partition, id, spec),
+            StoreRequest::Finish(id, age) => done(self.finish(partition, id, *age, wall_clock)),
+            StoreRequest::Restore(id, spec) => self.restore(partition, id, spec, None),
+            StoreRequest::RestoreCopy(id, spec, age) => {
+                self.restore(partition, id, spec, Some(origin(wall_clock, *age)))
+            }
             StoreRequest::Save(batch) => {
                 for peer in self.peers.values_mut() {
                     peer.expedite_repair(partition, &self.table);
                 }
-                self.save(now, partition, batch, effects)
+                self.save(now, partition, batch, wall_clock, effects)
             }
             StoreRequest::Prune(batches) => (StoreReply::Done, self.prune(partition, batches)),
         };
         let write = |entry| self.write(partition, entry, effects);
         let ids: Vec<_> = entries.into_iter().map(write).collect();
-        if let (StoreRequest::Create(..) | StoreRequest::Restore(..), [id]) = (request, &*ids) {
+        if let StoreRequest::Create(..) | StoreRequest::Restore(..) | StoreRequest::RestoreCopy(..) =
+            request
+            && let [id] = &*ids
+        {
             self.table.mark_known(partition, id);
         }
-        // The writer may have detached, and its successor may run on this node.
-        if matches!(request, StoreRequest::Save(_)) && !ids.is_empty() {
+        let needs_load = match request {
+            // The writer may have detached, and its successor may run on this node.
+            StoreRequest::Save(_) => true,
+            StoreRequest::Finish(id, _) => self.table.known_child(partition, id).is_some(),
+            _ => false,
+        };
+        if needs_load && !ids.is_empty() {
             effects.push(Effect::Changed(partition, ids.clone()));
         }
         (reply, ids)
@@ -167,8 +179,8 @@ impl Replica {
     ) -> bool {
         let merged = self.table.merged(partition, id);
         merged.is_some_and(|(entry, arrived)| {
-            let is_deleted =
-                entry.version.counter == Version::DELETED && entry.version.generation >= requested;
+            let has_ended = entry.version.counter == Version::DELETED || entry.is_finished();
+            let is_deleted = has_ended && entry.version.generation >= requested;
             now.since(arrived) <= age && (is_deleted || entry.is_successor_of(requested))
         })
     }
@@ -182,20 +194,22 @@ impl Replica {
         requested: u64,
     ) -> (StoreReply, Vec<Entry>) {
         let stored = self.table.get(partition, id);
-        let running = stored.filter(|entry| entry.spec.is_some());
-        if running.is_none() && self.table.child_count() >= MAX_CHILDREN {
+        let is_new = stored.is_none_or(|entry| entry.spec.is_none());
+        if is_new && self.table.child_count() >= MAX_CHILDREN {
             return (StoreReply::Rejected, Vec::new());
         }
         let previous = stored.map_or(0, |entry| entry.version.generation);
         let generation = requested.max(previous.saturating_add(1));
         let version = Version::new(generation, 0, self.me.clone());
         let mut entry = Entry::new(id.clone(), version, Some(spec.clone()));
-        match running {
+        match stored.filter(|entry| entry.version.counter != Version::DELETED) {
             _ if self.has_mutation(Mutation::LaterStartWins) => {}
-            // It arrived while the partition started its own copy, so this is no replacement.
+            // This is no replacement: the entry arrived while the partition started its own copy,
+            // or is a tombstone that an older copy may have outlived.
             Some(copy) if spec.supersedes < previous => {
                 (entry.supersedes, entry.max_age) = (copy.supersedes, copy.max_age);
                 entry.state.clone_from(&copy.state);
+                entry.origin = copy.origin.filter(|_| copy.state.is_some());
             }
             _ => entry.supersedes = previous,
         }
@@ -222,6 +236,31 @@ impl Replica {
         tombstone.or_else(|| Some(Entry::new(id.clone(), version, None)))
     }
 
+    fn finish(
+        &self,
+        partition: u32,
+        id: &ChildId,
+        age: Duration,
+        wall_clock: u64,
+    ) -> Option<Entry> {
+        let origin = origin(wall_clock, age);
+        let stored = self.table.known(partition, id).filter(|entry| {
+            entry.version.counter != Version::DELETED
+                && !self.has_mutation(Mutation::ExitEndsOlderCopy)
+        });
+        match stored {
+            Some(entry) if entry.is_finished() && !entry.yields_to(Some(origin)) => {
+                Some(entry.clone())
+            }
+            // An older copy has handed off its state, and the child continues with that.
+            Some(entry) if replaces(entry.state.as_ref().and_then(|state| state.age), age) => {
+                Some(entry.clone())
+            }
+            Some(entry) => Some(entry.finish(origin, &self.me)),
+            None => self.delete(partition, id, wall_clock),
+        }
+    }
+
     fn abandon(&self, partition: u32, id: &ChildId) -> Option<Entry> {
         let entry = self.table.known_child(partition, id)?.next(None, &self.me);
         Some(Entry {
@@ -230,12 +269,19 @@ impl Replica {
         })
     }
 
-    fn restore(&self, partition: u32, id: &ChildId, spec: &Spec) -> (StoreReply, Vec<Entry>) {
+    fn restore(
+        &self,
+        partition: u32,
+        id: &ChildId,
+        spec: &Spec,
+        origin: Option<u64>,
+    ) -> (StoreReply, Vec<Entry>) {
         let stored = self.table.get(partition, id);
         let mut entry = match stored.filter(|entry| entry.version.generation >= spec.generation) {
             Some(entry)
                 if entry.version.counter == Version::DELETED
-                    || entry.is_successor_of(spec.generation) =>
+                    || entry.is_successor_of(spec.generation)
+                    || (entry.is_finished() && !entry.yields_to(origin)) =>
             {
                 return (StoreReply::Rejected, Vec::new());
             }
@@ -258,6 +304,7 @@ impl Replica {
         now: Instant,
         partition: u32,
         batch: &Batch,
+        wall_clock: u64,
         effects: &mut Vec<Effect>,
     ) -> (StoreReply, Vec<Entry>) {
         let mut ids = batch.states.iter().map(|(id, _)| id);
@@ -266,7 +313,15 @@ impl Replica {
         }
         let mut entries = Vec::new();
         for (id, state) in &batch.states {
-            let Some(stored) = self.table.known_child(partition, id) else {
+            let Some(stored) = self.table.known(partition, id) else {
+                continue;
+            };
+            let origin = state.age.map(|age| origin(wall_clock, age));
+            let is_live = stored.spec.is_some() || stored.yields_to(origin);
+            let Some(spec) = self.table.spec(partition, id).filter(|_| is_live) else {
+                if stored.is_finished() {
+                    effects.push(Effect::Conflict(partition, id.clone()));
+                }
                 continue;
             };
             let competitor = stored.state.as_ref().and_then(|state| state.age);
@@ -278,7 +333,11 @@ impl Replica {
                 effects.push(Effect::Conflict(partition, id.clone()));
             }
             if !replaces(competitor, state.age.unwrap_or(Duration::ZERO)) {
-                entries.push(stored.next(Some(state.clone()), &self.me));
+                entries.push(Entry {
+                    spec: Some(spec.clone()),
+                    origin,
+                    ..stored.next(Some(state.clone()), &self.me)
+                });
             }
         }
         (StoreReply::Done, entries)
@@ -289,4 +348,9 @@ impl Replica {
         let stored = emptied.filter_map(|batch| self.table.by_batch_key(partition, &batch.key));
         stored.map(|entry| entry.next(None, &self.me)).collect()
     }
+}
+
+/// The [`Entry::origin`] of a copy of this age.
+fn origin(wall_clock: u64, age: Duration) -> u64 {
+    wall_clock.saturating_sub(age.as_micros() / 1000)
 }

@@ -1,12 +1,13 @@
 //! The entries of a replica, with their digests and the eviction of tombstones.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{Digests, Effect, Entry};
 use crate::hash::siphash;
-use crate::placement::supervision::partition::{Batch, ChildId};
+use crate::placement::supervision::partition::{Batch, ChildId, Spec};
 use crate::time::{Duration, Instant};
 
 /// Maximum number of tombstones. Bounds how many deletions during a netsplit reach the other side.
@@ -21,6 +22,8 @@ struct Row {
     known_generation: Option<u64>,
     /// When the entry arrived, unless the local owner wrote it.
     merged: Option<Instant>,
+    /// The specification of a child that has finished elsewhere, while a copy may run here.
+    last_spec: Option<Box<Spec>>,
 }
 
 #[derive(Debug, Default)]
@@ -56,8 +59,16 @@ impl Table {
         self.children
     }
 
+    fn row(&self, partition: u32, id: &[u8]) -> Option<&Row> {
+        self.shards.get(&partition)?.rows.get(id)
+    }
+
+    fn row_mut(&mut self, partition: u32, id: &[u8]) -> Option<&mut Row> {
+        self.shards.get_mut(&partition)?.rows.get_mut(id)
+    }
+
     pub(super) fn get(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
-        Some(&self.shards.get(&partition)?.rows.get(id)?.entry)
+        Some(&self.row(partition, id)?.entry)
     }
 
     pub(super) fn entries(&self, partition: u32) -> impl Iterator<Item = &Entry> {
@@ -67,22 +78,41 @@ impl Table {
 
     /// Records that the local owner knows a child's current generation.
     pub(super) fn mark_known(&mut self, partition: u32, id: &[u8]) {
-        let shard = self.shards.get_mut(&partition);
-        if let Some(row) = shard.and_then(|shard| shard.rows.get_mut(id)) {
+        if let Some(row) = self.row_mut(partition, id) {
             row.known_generation = Some(row.entry.version.generation);
         }
     }
 
+    /// Stores a peer's entry.
+    pub(super) fn put_remote(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) {
+        let id = entry.id.clone();
+        let row = self.row(partition, &id);
+        let may_run_here = row.is_some_and(|row| row.known_generation.is_some());
+        let spec = self.spec(partition, &id);
+        let spec = spec
+            .filter(|_| may_run_here && entry.is_finished())
+            .cloned();
+        self.put(partition, entry, effects);
+        if let Some(row) = self.row_mut(partition, &id) {
+            row.last_spec = spec.map(Box::new);
+        }
+    }
+
+    /// Returns a child's specification, even if a copy on another node has finished.
+    pub(super) fn spec(&self, partition: u32, id: &[u8]) -> Option<&Spec> {
+        let row = self.row(partition, id)?;
+        row.entry.spec.as_ref().or(row.last_spec.as_deref())
+    }
+
     pub(super) fn mark_merged(&mut self, partition: u32, id: &[u8], now: Instant) {
-        let shard = self.shards.get_mut(&partition);
-        if let Some(row) = shard.and_then(|shard| shard.rows.get_mut(id)) {
+        if let Some(row) = self.row_mut(partition, id) {
             row.merged = Some(now);
         }
     }
 
     /// Returns a child's entry and the time of its arrival, unless the local owner wrote it.
     pub(super) fn merged(&self, partition: u32, id: &[u8]) -> Option<(&Entry, Instant)> {
-        let row = self.shards.get(&partition)?.rows.get(id)?;
+        let row = self.row(partition, id)?;
         Some((&row.entry, row.merged?))
     }
 
@@ -94,7 +124,7 @@ impl Table {
 
     /// Like `known_child`, but includes tombstones.
     pub(super) fn known(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
-        let row = self.shards.get(&partition)?.rows.get(id)?;
+        let row = self.row(partition, id)?;
         let is_replaced = |generation| row.entry.is_successor_of(generation);
         (!row.known_generation.is_some_and(is_replaced)).then_some(&row.entry)
     }
@@ -125,6 +155,7 @@ impl Table {
                 change: self.changes,
                 known_generation,
                 merged: None,
+                last_spec: None,
             },
         );
         if self.tombstones.len() > MAX_TOMBSTONES

@@ -1,5 +1,7 @@
 //! Replicas on a network that the test controls.
 
+mod copies;
+
 use alloc::collections::VecDeque;
 use alloc::{format, vec};
 
@@ -344,11 +346,12 @@ fn replicas_converge_over_unreliable_network() {
         let mut deleted = Vec::new();
         for _ in 0..40 {
             let (at, child) = (below(3), below(3));
-            let request = match below(6) {
+            let request = match below(7) {
                 0 => Delete(id(child)),
                 1 => Abandon(id(child)),
                 2 => net.prune_request(at),
                 3 => create(child),
+                4 => Finish(id(child), Duration::from_millis(below(100) as u64)),
                 _ => save(child, below(100) as u64),
             };
             net.request(at, request);
