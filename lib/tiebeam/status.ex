@@ -12,7 +12,8 @@ defmodule Tiebeam.Status do
                deaths evictions contested)a
 
   @doc """
-  Prints the checks, the Raft group, the members and the singletons. In a release:
+  Prints the checks, the Raft group, the members, the singletons and the failing children. In a
+  release:
 
       bin/my_app rpc 'Tiebeam.Status.print(MyApp.Cluster)'
 

@@ -15,7 +15,7 @@ defmodule Tiebeam.Plug.Health do
   | path | response | for |
   |---|---|---|
   | `/serving` | 200 from when this node has joined its cluster until it shuts down | load balancers and readiness probes |
-  | `/health` | 200 unless this node is overloaded, or cannot use its Raft group | alerts |
+  | `/health` | 200 unless this node is overloaded, cannot use its Raft group, or sees children whose code is missing | alerts |
   | `/ready` | 200 if this node can take work, and the next node may restart | restart scripts |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` | Prometheus |
 
@@ -42,6 +42,7 @@ defmodule Tiebeam.Plug.Health do
   @compile {:no_warn_undefined, Plug.Conn}
 
   alias Tiebeam.{Arguments, Metrics, Native, Table}
+  alias Tiebeam.DynamicSupervisor.Failing
 
   @paths [:serving, :health, :ready, :metrics]
 
@@ -163,7 +164,7 @@ defmodule Tiebeam.Plug.Health do
   defp run_check(%{cluster: cluster} = options, check) do
     if_running(options, fn ->
       health = Tiebeam.health(cluster)
-      outcome = Native.health_check(observation(cluster), check)
+      outcome = outcome(cluster, observation(cluster), check)
       status = if outcome == :ok, do: 200, else: 503
       {status, @text, subject(outcome) <> describe(outcome, check, health) <> "\n"}
     end)
@@ -177,9 +178,14 @@ defmodule Tiebeam.Plug.Health do
     observation = observation(cluster)
 
     for check <- [:health, ready(options)] do
-      outcome = Native.health_check(observation, check)
+      outcome = outcome(cluster, observation, check)
       if outcome != :ok, do: describe(outcome, check, health)
     end
+  end
+
+  defp outcome(cluster, observation, check) do
+    missing_code? = check == :health and Failing.missing_code?(cluster)
+    Native.health_check(%{observation | has_missing_code: missing_code?}, check)
   end
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a

@@ -4,6 +4,9 @@ defmodule Tiebeam.Status.Text do
 
   @mebibyte 1024 * 1024
 
+  # Maximum number of failing children that are listed. All are counted.
+  @max_failing 10
+
   @doc "`reason` is why singletons cannot run, and `log` has the log indexes that are known."
   @spec format(map, reason :: String.t() | nil, log :: %{node => integer | nil}) :: iodata
   def format(%{cluster: cluster} = status, reason, log) do
@@ -12,6 +15,7 @@ defmodule Tiebeam.Status.Text do
       ["health", first_line(cluster.health.trouble) || "ok"],
       ["ready", first_line(status.waits) || "ok"],
       ["singletons", reason && "cannot run: #{reason}"],
+      ["children", if(cluster.failing.count > 0, do: "#{cluster.failing.count} failing")],
       ["leader", cluster.store && (cluster.leader || "none")],
       ["voters", cluster.store && quorum(cluster.quorum)],
       ["witness", witness(cluster[:witness])],
@@ -28,15 +32,24 @@ defmodule Tiebeam.Status.Text do
 
     singletons = Enum.map(cluster.singletons.list, &[&1.name, &1.state, &1.node, &1.token])
 
+    failing =
+      for child <- Enum.take(cluster.failing.list, @max_failing),
+          do: [child.id, child.supervisor, child.node, child.failures, headline(child.reason)]
+
     [
       table(Enum.reject(summary, &(nil in &1))),
-      ["\n", table([~w(NODE STATUS ROLE ZONE LOG) | members])],
-      if(singletons == [],
-        do: [],
-        else: ["\n", table([~w(SINGLETON STATE NODE TOKEN) | singletons])]
-      )
+      section(~w(NODE STATUS ROLE ZONE LOG), members),
+      section(~w(SINGLETON STATE NODE TOKEN), singletons),
+      section(["FAILING CHILD" | ~w(SUPERVISOR NODE FAILURES REASON)], failing)
     ]
   end
+
+  defp section(_heads, []), do: []
+  defp section(heads, rows), do: ["\n", table([heads | rows])]
+
+  # The first sentence. An exception's banner follows a line such as "an exception was raised:".
+  defp headline(reason),
+    do: reason |> String.split("** ") |> List.last() |> String.split(["\n", ". "]) |> hd()
 
   defp first_line(text), do: text && hd(String.split(text, "\n"))
 

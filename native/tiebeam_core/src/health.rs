@@ -49,6 +49,8 @@ pub struct Observation {
     pub accepts_traffic: bool,
     /// The phase of the application. A node that has left the cluster counts as stopping.
     pub phase: Phase,
+    /// Whether a stored child fails, on any node, because its code is missing. Set by the host.
+    pub has_missing_code: bool,
 }
 
 /// Why a node is unhealthy or not ready. Displays as a phrase that follows the node's name.
@@ -114,6 +116,9 @@ pub enum HealthError {
     /// Keys, locks and singletons are unavailable for another reason, which the status gives.
     #[error("cannot use its Raft group; see its status")]
     Unavailable,
+    /// A supervised child is stored with a module, function or factory that its node lacks.
+    #[error("sees stored children whose code is missing; see its status, and roll back")]
+    MissingCode,
 }
 
 impl Phase {
@@ -154,6 +159,7 @@ impl Observation {
                 Err(HealthError::NoQuorum)
             }
             _ if self.awaits_witness => Err(HealthError::WitnessUnavailable),
+            _ if !self.is_stalled && self.has_missing_code => Err(HealthError::MissingCode),
             _ if !self.is_stalled => Ok(()),
             None => Err(HealthError::NoPeers),
             Some(Readiness::Founding | Readiness::Alone) => Err(self.bootstrap_error()),

@@ -30,6 +30,7 @@ pub(crate) struct ObservationTerm {
     alive_voters: usize,
     is_stalled: bool,
     accepts_traffic: bool,
+    has_missing_code: bool,
 }
 
 /// Converts in both directions. The listed fields are copied.
@@ -68,7 +69,7 @@ macro_rules! conversions {
 conversions! {
     multiplier, minority, is_member, alive, has_leader, is_leader_alive, is_led_elsewhere,
     is_raft_stopped, sees_foreign_group, is_witness_unavailable, awaits_witness, voters,
-    alive_voters, is_stalled, accepts_traffic
+    alive_voters, is_stalled, accepts_traffic, has_missing_code
 }
 
 #[derive(NifTaggedEnum)]

@@ -11,6 +11,7 @@ use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
 
 pub use inventory::Inventory;
+pub(super) use inventory::has_missing_code;
 pub use names::NamePage;
 pub(super) use names::count as count_names;
 
@@ -31,7 +32,7 @@ const MAX_TEXT: usize = 256;
 const CHILDREN_SCOPE: &str = "tiebeam_children";
 
 /// Scope of failing children, which have the same names, and the metadata
-/// `#{reason => Text, since => UnixMilliseconds, failures => Count}`.
+/// `#{reason => Text, since => UnixMilliseconds, failures => Count, missing_code => Boolean}`.
 pub(crate) const FAILING_SCOPE: &str = "tiebeam_failing";
 
 /// Scopes used internally by Tiebeam.

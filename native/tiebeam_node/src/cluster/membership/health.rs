@@ -6,6 +6,7 @@ use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::leadership::group::{Condition, Phase, Stopped};
 
 use super::ClusterHandle;
+use crate::cluster::status::has_missing_code;
 use crate::node::Node;
 use crate::util::sync::Mutex;
 
@@ -89,7 +90,9 @@ impl ClusterHandle {
         if self.is_stopped() {
             return Err(HealthError::ClusterStopped);
         }
-        Ok(self.observe())
+        let mut observation = self.observe();
+        observation.has_missing_code = has_missing_code(self);
+        Ok(observation)
     }
 
     /// The core's observation, with what only this host knows, or knows sooner.

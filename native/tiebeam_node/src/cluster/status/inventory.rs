@@ -238,6 +238,19 @@ fn singleton_rows(cluster: &ClusterHandle, holders: Vec<Holder>) -> Rows<Singlet
     holders.into_iter().map(row).collect()
 }
 
+/// Whether a child of any supervisor fails because its node lacks its code.
+pub(in crate::cluster) fn has_missing_code(cluster: &ClusterHandle) -> bool {
+    let is_flagged = |meta: Term| Some(meta.as_map()?.get_atom("missing_code")?.is_atom("true"));
+    let mut is_missing = false;
+    // The scan visits the names of all scopes.
+    if cluster.registry().scope(FAILING_SCOPE).count() > 0 {
+        cluster.registry.table.each_name(FAILING_SCOPE, |_, row| {
+            is_missing = is_missing || is_flagged(term_of(&row.meta)) == Some(true);
+        });
+    }
+    is_missing
+}
+
 fn failing(cluster: &ClusterHandle) -> Rows<Failing> {
     let (table, mut rows) = (&cluster.registry.table, Vec::new());
     table.each_name(FAILING_SCOPE, |name, row| {

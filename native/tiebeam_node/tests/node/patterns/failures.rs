@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use tiebeam_core::health::HealthError;
 use tiebeam_node::{ClusterChild, Restart};
 
 use super::probe::*;
@@ -57,6 +58,8 @@ async fn abandoned_child_can_be_replaced() {
     supervisor.start().unwrap();
     let listed = eventually("the failure", || supervisor.failing_children().pop()).await;
     assert!(listed.reason.contains("no_factory"), "{listed:?}");
+    assert_eq!(cluster.check_health(), Err(HealthError::MissingCode));
+    assert_eq!(cluster.check_serving(), Ok(()));
 
     with_deadline("the replacement", async {
         while supervisor
@@ -70,6 +73,7 @@ async fn abandoned_child_can_be_replaced() {
     .await;
     assert_eq!(increment(&supervisor, 0).await, 8);
     until("the recovery", || supervisor.failing_children().is_empty()).await;
+    until("a passing check", || cluster.check_health().is_ok()).await;
     node.stop().await;
 }
 
