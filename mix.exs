@@ -79,7 +79,7 @@ defmodule Tiebeam.MixProject do
   defp docs do
     groups = [
       Introduction: pages(~w(why getting_started concepts)),
-      Features: pages(~w(services registry raft distributing_work discovery)),
+      Features: pages(~w(services registry raft distributing_work changing_children discovery)),
       Guides:
         pages(
           ~w(rust_application messages testing existing_cluster phoenix phoenix_pubsub) ++

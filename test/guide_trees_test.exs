@@ -13,6 +13,7 @@ defmodule GuideTreesTest do
     registry: ~w(Registry Group Services Outbox Inbox),
     raft: ~w(KV.put KV.watch Lock Leader StateMachine),
     distributing_work: ~w(DynamicSupervisor Singleton Pool Ring),
+    changing_children: ~w(DynamicSupervisor Singleton StateMachine),
     migrating: ~w(DynamicSupervisor)
   ]
 

@@ -3,7 +3,7 @@
 //! | group | pages |
 //! |---|---|
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
-//! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`discovery`] |
+//! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
 //! | Guides | [`rust_application`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
 //! | Production | [`deploying`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
 //! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
@@ -20,6 +20,7 @@ macro_rules! guide {
         #[doc = "[registry]: crate::guide::registry"]
         #[doc = "[raft]: crate::guide::raft"]
         #[doc = "[distributing_work]: crate::guide::distributing_work"]
+        #[doc = "[changing_children]: crate::guide::changing_children"]
         #[doc = "[discovery]: crate::guide::discovery"]
         #[doc = "[rust_application]: crate::guide::rust_application"]
         #[doc = "[messages]: crate::guide::messages"]
@@ -92,6 +93,7 @@ guide!(services, "guide/services.md");
 guide!(registry, "guide/registry.md");
 guide!(raft, "guide/raft.md");
 guide!(distributing_work, "guide/distributing_work.md");
+guide!(changing_children, "guide/changing_children.md");
 guide!(discovery, "guide/discovery.md");
 guide!(rust_application, "guide/rust_application.md");
 guide!(messages, "guide/messages.md");
