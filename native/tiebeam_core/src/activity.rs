@@ -5,6 +5,12 @@ use core::fmt;
 
 use crate::identity::NodeName;
 
+/// Follows each message about a lost quorum.
+pub(crate) const FORCE_ADVICE: &str = "If the voters are lost for good, run \
+    `Tiebeam.Leader.force_new_cluster(cluster, i_know: true)` or \
+    `tiebeam voters NODE --force-new-cluster` on one survivor: see \"Lost quorum\" in the \
+    Operations guide";
+
 /// A change in the cluster, for the log. See [`Diagnostic::Activity`](crate::Diagnostic::Activity).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -121,7 +127,8 @@ impl fmt::Display for Activity {
             Self::QuorumLost { alive, voters } => write!(
                 f,
                 "quorum lost: no leader with a majority, {alive} of {voters} voters are alive; \
-                 keys, locks and singletons are unavailable until a majority is connected"
+                 keys, locks and singletons are unavailable until a majority is connected. \
+                 {FORCE_ADVICE}"
             ),
             Self::VotersMissing(nodes) => {
                 let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();

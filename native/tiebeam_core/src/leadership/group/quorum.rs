@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use super::member::Member;
 use super::report::{Condition, list};
 use super::{Context, Group};
+use crate::activity::FORCE_ADVICE;
 use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
 
@@ -34,8 +35,10 @@ impl Group {
     /// may have only its beginning, and so does not know the current voters.
     pub(crate) fn quorum(&self, is_alive: impl Fn(&NodeName) -> bool) -> Option<Quorum> {
         let (cx, me) = (&self.cx, self.state.member()?);
-        let is_known =
-            self.knows_voters() || !me.is_log_current || me.reachable_leader(cx).is_some();
+        let is_known = self.knows_voters()
+            || me.had_leader && !me.is_catching_up
+            || !me.is_log_current
+            || me.reachable_leader(cx).is_some();
         if !is_known || !me.holds_log(cx) {
             return None;
         }
@@ -94,7 +97,7 @@ impl Member {
         }
         let (absent, lost) = (self.absent_voters(cx), self.lost_voters(cx));
         let remedy = match lost.len() {
-            0 => "restart them, or force a new group if they are lost".into(),
+            0 => "restart them, or force a new group".into(),
             count if count == absent.len() => {
                 "they have restarted without their data, so force a new group".into()
             }
@@ -104,7 +107,7 @@ impl Member {
             ),
         };
         format!(
-            "the Raft group has no quorum without these voters: {}; {remedy}",
+            "the Raft group has no quorum without these voters: {}; {remedy}. {FORCE_ADVICE}",
             list(&absent)
         )
     }
