@@ -4,6 +4,7 @@ mod bootstrap;
 mod chaos;
 mod claims;
 mod deploys;
+mod disks;
 mod inheritance;
 mod leader;
 mod members;

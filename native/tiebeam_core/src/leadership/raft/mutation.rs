@@ -130,6 +130,8 @@ pub enum Mutation {
     ReadyWithoutGroup,
     /// A node gets a vote on which the quorum depends, before it has proven itself.
     NoProbation,
+    /// Voters are selected without regard to their disks.
+    DisksIgnored,
     /// Spreading the voters over the zones replaces a living voter before a dead one.
     ZonesBeforeLiveness,
     /// The Raft group shrinks as soon as a voter with a disk stops.

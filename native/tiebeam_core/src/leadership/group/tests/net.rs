@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::super::{
-    Answer, ClaimEvent, Command, Config, Disk, Group, LeaseUpdate, Lost, Read, Readiness, Report,
-    Request, RequestOptions, Stored, Timing, Upkeep, Voters,
+    Answer, ClaimEvent, Command, Config, Disk, Group, Hold, LeaseUpdate, Lost, Policy, Read,
+    Readiness, Report, Request, RequestOptions, Stored, Timing, Upkeep, Voters,
 };
 use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
@@ -96,6 +96,8 @@ pub(super) struct Net {
     pub(super) slow: BTreeMap<char, Duration>,
     /// Nodes without a disk.
     pub(super) diskless: BTreeSet<char>,
+    /// The upper end of the voter range.
+    pub(super) max_voters: Option<usize>,
     /// The outputs of all nodes, except for messages and writes, with their times.
     pub(super) seen: Vec<(Instant, char, Recorded)>,
     pub(super) timing: Timing,
@@ -130,6 +132,7 @@ impl Net {
             delay: Duration::from_millis(1),
             slow: BTreeMap::new(),
             diskless: BTreeSet::new(),
+            max_voters: None,
             seen: Vec::new(),
             timing: Timing::LAN,
             crashes: Vec::new(),
@@ -179,6 +182,13 @@ impl Net {
         self.start_with(name, voters, |_| {});
     }
 
+    /// Starts a node that could bootstrap alone, but waits for a group that discovery has found.
+    pub(super) fn start_beside_group(&mut self, name: char) {
+        self.start_with(name, Voters::Expect(1), |group| {
+            group.hold_bootstrap(Instant::ZERO, Hold::Local);
+        });
+    }
+
     /// Replaces a node's core with one that inherits its session. Returns the forfeited claims.
     pub(super) fn restart_driver(&mut self, name: char) -> Vec<Lost> {
         let mut previous = self.members.remove(&name).unwrap().group;
@@ -210,6 +220,11 @@ impl Net {
         };
         let seed = self.random.bits();
         let mut group = Group::new(node(name), "test", seed, config)
+            .unwrap()
+            .with_policy(Policy {
+                max_voters: self.max_voters,
+                ..Policy::default()
+            })
             .unwrap()
             .with_upkeep(Upkeep {
                 durable: !self.diskless.contains(&name),

@@ -2,8 +2,9 @@
 //!
 //! A bad release dies during its boot or soon after. If it is one of two voters by then, it takes
 //! the quorum with it, and the old node can never remove it. So a node counts towards the quorum
-//! only once its application has started. As the second of two voters it must also have stayed up
-//! for a while, unless it takes the vote from a voter that stops.
+//! only once its application has started. As the only voter or the second of two, it must also
+//! have stayed up for a while, unless it takes the vote from a voter that stops, or from its own
+//! predecessor: until it has that vote, the group would not survive a restart of the other node.
 
 use alloc::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
-/// How long a node must have been up to become the second of two voters. Equals Consul's server
+/// How long a node must have been up to become one of at most two voters. Equals Consul's server
 /// stabilization time.
 const STABILIZATION_TIME: Duration = Duration::from_secs(10);
 
@@ -42,10 +43,12 @@ pub(super) fn weakest(
     current: &BTreeSet<MemberId>,
     has_outgoing: bool,
 ) -> Option<MemberId> {
+    let has_successor = (me.configuration().voters())
+        .filter_map(|voter| me.displaced_by(cx, voter))
+        .any(|successor| voters.contains(&successor));
     let required = match voters.len() {
         _ if cx.mutations.contains(Mutation::NoProbation) => return None,
-        0 | 1 => return None,
-        2 if !has_outgoing => Maturity::Stable,
+        1 | 2 if !has_outgoing && !has_successor => Maturity::Stable,
         _ => Maturity::Started,
     };
     let connected = (voters.iter()).filter_map(|&voter| Some((maturity(cx, me, voter)?, voter)));

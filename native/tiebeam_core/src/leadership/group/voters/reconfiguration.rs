@@ -37,6 +37,9 @@ pub(super) enum Requester {
 pub(super) struct Reconfiguration {
     /// Members demoted by an admin request. The leader never promotes them automatically.
     pub(super) demoted: BTreeSet<MemberId>,
+    /// Members that this node has promoted on request. They keep their votes without a disk: an
+    /// operator wants that, or they run an older version, which is not ready without its vote.
+    pub(super) promoted: BTreeSet<MemberId>,
     pub(super) last_voters: BTreeSet<MemberId>,
     /// The change in progress.
     change: Option<RequestId>,
@@ -53,6 +56,17 @@ struct PendingChange {
     is_resignation: bool,
     /// When it was last received. Requesters retry for as long as they are interested.
     at: Instant,
+}
+
+impl Reconfiguration {
+    fn record_promotions(&mut self, current: &Configuration, present: &Present) {
+        self.promoted.retain(|&member| current.votes(member));
+        for pending in &self.admin_requests {
+            if let AdminRequest::AddVoter(node) = &pending.request {
+                self.promoted.extend(present.get(node));
+            }
+        }
+    }
 }
 
 impl VoterManager {
@@ -121,6 +135,7 @@ impl VoterManager {
         }
         let present = me.present(cx);
         self.complete_changes(cx, me, &present);
+        self.changes.record_promotions(me.configuration(), &present);
         // A change that currently lacks a quorum is rejected. It does not block the others, and is
         // retried on the next tick.
         for plan in [
@@ -276,7 +291,7 @@ impl VoterManager {
                     Some(member)
                         if current.votes(member)
                             && self.eligible_learners(cx, me, present).is_empty()
-                            && full_stop::may_leave_with_vote(cx, me, node) =>
+                            && full_stop::may_leave_with_vote(cx, me, member) =>
                     {
                         Some(done)
                     }

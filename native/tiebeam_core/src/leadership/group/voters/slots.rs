@@ -3,8 +3,8 @@
 //! With [`Voters::Expect`], the Raft group maintains its voter count automatically, because each
 //! deploy brings new node names and no list identifies the voters. In a single change, the leader
 //! replaces all voters that are leaving or have been down for [`Upkeep::replace_after`] with
-//! caught-up replicas, fills vacant slots, and spreads the voters over the zones. The change needs
-//! a quorum, so a leader on the minority side of a netsplit replaces no voter.
+//! caught-up replicas, fills vacant slots, and moves votes to the nodes that `selection` prefers.
+//! The change needs a quorum, so a leader on the minority side of a netsplit replaces no voter.
 //!
 //! No change may make the group easier to break: a dead voter is replaced before a living one, and
 //! `probation` and `full_stop` hold other changes back.
@@ -22,7 +22,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use super::selection::{Candidate, Seniority, select};
+use super::selection::{Candidate, Seniority, Storage, select};
 use super::{VoterManager, full_stop, probation};
 use crate::identity::NodeName;
 use crate::leadership::group::config::{Stored, Voters};
@@ -80,14 +80,131 @@ impl VoterManager {
         learners.retain(|&learner| me.engine.has_log(learner));
         let voters = match cx.voters {
             Voters::Named(_) => next_named(cx, me, staying, learners, outgoing.len()),
-            Voters::Expect(_) => next_expected(cx, me, staying, learners, !outgoing.is_empty()),
+            Voters::Expect(_) => {
+                self.next_expected(cx, me, staying, learners, !outgoing.is_empty())
+            }
         };
-        if voters.len() < current.voters().count() && full_stop::defers_removal(cx, me, &outgoing) {
+        if full_stop::defers_removal(cx, me, &outgoing, &voters) {
             return None;
         }
         // If all nodes stop, each keeps its vote for when they return.
         let has_stayer = present.values().any(|member| voters.contains(member));
         (has_stayer && !current.voters().eq(voters.iter().copied())).then_some(voters)
+    }
+
+    /// Selects the voters among those that stay and the caught-up learners.
+    fn next_expected(
+        &self,
+        cx: &Context,
+        me: &Member,
+        staying: BTreeSet<MemberId>,
+        learners: BTreeSet<MemberId>,
+        has_outgoing: bool,
+    ) -> BTreeSet<MemberId> {
+        let timeout = match cx.mutations.contains(Mutation::GoneAtOnce) {
+            true => Duration::from_secs(1),
+            false => cx.maintenance.replace_after,
+        };
+        let is_lost = |&voter: &MemberId| {
+            let timeout = match is_diskless(cx, voter) && cx.range_start().is_some() {
+                true => timeout.min(DISKLESS_TIMEOUT),
+                false => timeout,
+            };
+            silence(cx, me, voter) >= timeout || me.displaced_by(cx, voter).is_some()
+        };
+        let (mut lost, kept): (BTreeSet<_>, _) = staying.iter().copied().partition(is_lost);
+        let (min, max) = cx.voter_range().into_inner();
+        // An operator may have added voters beyond the maximum.
+        let count = min..=max.max(staying.len());
+        let select =
+            |kept| self.select_proven(cx, me, kept, &learners, count.clone(), has_outgoing);
+        let mut voters = select(&kept);
+        let (living, dead): (BTreeSet<_>, _) =
+            kept.iter().partition(|&&voter| is_up(cx, me, voter));
+        if !living.is_subset(&voters)
+            && !dead.is_disjoint(&voters)
+            && !cx.mutations.contains(Mutation::ZonesBeforeLiveness)
+        {
+            voters = select(&living);
+            lost.extend(dead);
+        }
+        // A lost voter must not hold a slot that a living node was denied for want of a disk.
+        let is_denied = |member: &MemberId| is_diskless(cx, *member) && !voters.contains(member);
+        let is_limited_by_disks = voters.iter().any(|&voter| is_durable(cx, voter))
+            && living.iter().chain(&learners).any(is_denied);
+        let floor = match is_limited_by_disks {
+            true => min,
+            false => min_voters(cx, me).clamp(min, max),
+        };
+        let floor = floor.min(staying.len());
+        voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
+
+        // Voters that are down must not outnumber the rest once the outgoing ones have gone.
+        let is_up = |voter: &MemberId| is_up(cx, me, *voter);
+        if has_outgoing && 2 * voters.iter().copied().filter(is_up).count() <= voters.len() {
+            voters.retain(is_up);
+        }
+        voters
+    }
+
+    /// Selects the voters, without the candidates whose probation would put the quorum at risk.
+    fn select_proven(
+        &self,
+        cx: &Context,
+        me: &Member,
+        voters: &BTreeSet<MemberId>,
+        learners: &BTreeSet<MemberId>,
+        count: RangeInclusive<usize>,
+        has_outgoing: bool,
+    ) -> BTreeSet<MemberId> {
+        let (mut voters, mut learners) = (voters.clone(), learners.clone());
+        loop {
+            let candidates = self.candidates(cx, me, &voters, &learners);
+            let has_choice = candidates.len() > 1;
+            let selected = select(candidates, count.clone(), me.allows_takeover(cx));
+            let weakest = probation::weakest(cx, me, &selected, &voters, has_outgoing);
+            let Some(weakest) = weakest.filter(|_| has_choice) else {
+                return selected;
+            };
+            voters.remove(&weakest);
+            learners.remove(&weakest);
+        }
+    }
+
+    fn candidates<'a>(
+        &self,
+        cx: &'a Context,
+        me: &Member,
+        voters: &BTreeSet<MemberId>,
+        learners: &BTreeSet<MemberId>,
+    ) -> Vec<Candidate<'a>> {
+        let candidate = |&member: &MemberId| {
+            let node = me.node_of(cx, member)?;
+            Some(Candidate {
+                member,
+                zone: cx
+                    .zone_of(&node)
+                    .filter(|_| !cx.mutations.contains(Mutation::ZonesIgnored)),
+                node,
+                storage: match storage(cx, member) {
+                    _ if cx.mutations.contains(Mutation::DisksIgnored) => Storage::Unknown,
+                    Storage::Diskless if self.changes.promoted.contains(&member) => {
+                        Storage::Unknown
+                    }
+                    storage => storage,
+                },
+                seniority: match voters.contains(&member) {
+                    true if member == cx.member => Seniority::Leader,
+                    true => Seniority::Voter,
+                    false => Seniority::Learner,
+                },
+            })
+        };
+        voters
+            .iter()
+            .chain(learners)
+            .filter_map(candidate)
+            .collect()
     }
 
     pub(super) fn eligible_learners(
@@ -123,16 +240,20 @@ impl VoterManager {
             return false;
         }
         let learners = self.eligible_learners(cx, me, &me.present(cx));
-        select_proven(cx, me, &voters, &learners, cx.voter_range(), false).len() > voters.len()
+        let selected = self.select_proven(cx, me, &voters, &learners, cx.voter_range(), false);
+        selected.len() > voters.len()
     }
 
     /// Requests this node's promotion, if it wants a vote and a voter slot is vacant.
     pub(crate) fn request_promotion(&mut self, cx: &mut Context, me: &mut Member) {
         let configuration = me.configuration();
         let voters = configuration.voters().count();
+        // A request overrides the leader's preference for disks, and only older leaders need one.
+        let may_request =
+            cx.maintenance.durable || cx.peers.present().any(|(_, peer)| peer.is_old());
         let free = match &cx.voters {
             Voters::Named(names) => voters < names.len(),
-            Voters::Expect(_) if self.wants_vote && self.has_vacancy(cx, me) => {
+            Voters::Expect(_) if self.wants_vote && may_request && self.has_vacancy(cx, me) => {
                 let vacant = *self.vacant.get_or_insert(cx.now);
                 // Stagger the learners' requests, so that one vacant slot gets one voter.
                 let before = configuration.learners().filter(|learner| {
@@ -233,78 +354,29 @@ fn next_named(
     voters
 }
 
-/// Selects the voters among those that stay and the caught-up learners.
-fn next_expected(
-    cx: &Context,
-    me: &Member,
-    staying: BTreeSet<MemberId>,
-    learners: BTreeSet<MemberId>,
-    has_outgoing: bool,
-) -> BTreeSet<MemberId> {
-    let timeout = match cx.mutations.contains(Mutation::GoneAtOnce) {
-        true => Duration::from_secs(1),
-        false => cx.maintenance.replace_after,
-    };
-    let is_lost = |&voter: &MemberId| {
-        let details = me
-            .node_of(cx, voter)
-            .and_then(|node| cx.peers.details(&node));
-        let is_diskless = details.is_some_and(|details| !details.durable);
-        let timeout = match is_diskless && cx.range_start().is_some() {
-            true => timeout.min(DISKLESS_TIMEOUT),
-            false => timeout,
-        };
-        silence(cx, me, voter) >= timeout || me.displaced_by(cx, voter).is_some()
-    };
-    let (mut lost, kept): (BTreeSet<_>, _) = staying.iter().copied().partition(is_lost);
-    let (min, max) = cx.voter_range().into_inner();
-    // An operator may have added voters beyond the maximum.
-    let count = min..=max.max(staying.len());
-    let select = |kept| select_proven(cx, me, kept, &learners, count.clone(), has_outgoing);
-    let mut voters = select(&kept);
-    let (living, dead): (BTreeSet<_>, _) = kept.iter().partition(|&&voter| is_up(cx, me, voter));
-    if !living.is_subset(&voters)
-        && !dead.is_disjoint(&voters)
-        && !cx.mutations.contains(Mutation::ZonesBeforeLiveness)
-    {
-        voters = select(&living);
-        lost.extend(dead);
-    }
-    let floor = min_voters(cx, me).clamp(min, max).min(staying.len());
-    voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
-
-    // Voters that are down must not outnumber the rest once the outgoing ones have gone.
-    let is_up = |voter: &MemberId| is_up(cx, me, *voter);
-    if has_outgoing && 2 * voters.iter().copied().filter(is_up).count() <= voters.len() {
-        voters.retain(is_up);
-    }
-    voters
-}
-
-/// Selects the voters, without the candidates whose probation would put the quorum at risk.
-fn select_proven(
-    cx: &Context,
-    me: &Member,
-    voters: &BTreeSet<MemberId>,
-    learners: &BTreeSet<MemberId>,
-    count: RangeInclusive<usize>,
-    has_outgoing: bool,
-) -> BTreeSet<MemberId> {
-    let (mut voters, mut learners) = (voters.clone(), learners.clone());
-    loop {
-        let selected = select(candidates(cx, me, &voters, &learners), count.clone());
-        let Some(weakest) = probation::weakest(cx, me, &selected, &voters, has_outgoing) else {
-            return selected;
-        };
-        voters.remove(&weakest);
-        learners.remove(&weakest);
-    }
-}
-
 /// The fewest voters that survive the loss of one.
 pub(super) fn min_voters(cx: &Context, me: &Member) -> usize {
     // One of a pair can take over from the other.
     MIN_SHRUNK_VOTERS - usize::from(me.allows_takeover(cx))
+}
+
+/// What a member last announced about its disk.
+fn storage(cx: &Context, member: MemberId) -> Storage {
+    let announced = || Some(cx.peers.details(cx.peers.node_of(member)?)?.durable);
+    let own = (member == cx.member).then_some(cx.maintenance.durable);
+    match own.or_else(announced) {
+        Some(true) => Storage::Durable,
+        Some(false) => Storage::Diskless,
+        None => Storage::Unknown,
+    }
+}
+
+pub(super) fn is_durable(cx: &Context, member: MemberId) -> bool {
+    storage(cx, member) == Storage::Durable
+}
+
+pub(super) fn is_diskless(cx: &Context, member: MemberId) -> bool {
+    storage(cx, member) == Storage::Diskless
 }
 
 /// Whether a member is connected, and replies to this leader.
@@ -319,34 +391,6 @@ pub(super) fn is_replying(cx: &Context, me: &Member, member: MemberId) -> bool {
 /// Whether a member has replied to this leader. A new one has no evidence about any member.
 pub(super) fn has_replied(cx: &Context, me: &Member, member: MemberId) -> bool {
     member == cx.member || last_reply(me, member).is_some()
-}
-
-fn candidates<'a>(
-    cx: &'a Context,
-    me: &Member,
-    voters: &BTreeSet<MemberId>,
-    learners: &BTreeSet<MemberId>,
-) -> Vec<Candidate<'a>> {
-    let candidate = |&member: &MemberId| {
-        let node = me.node_of(cx, member)?;
-        Some(Candidate {
-            member,
-            zone: cx
-                .zone_of(&node)
-                .filter(|_| !cx.mutations.contains(Mutation::ZonesIgnored)),
-            node,
-            seniority: match voters.contains(&member) {
-                true if member == cx.member => Seniority::Leader,
-                true => Seniority::Voter,
-                false => Seniority::Learner,
-            },
-        })
-    };
-    voters
-        .iter()
-        .chain(learners)
-        .filter_map(candidate)
-        .collect()
 }
 
 /// How long this leader has had no reply from a member. Its node may be connected all the same, if
