@@ -87,6 +87,8 @@ pub enum Diagnostic {
         /// Whether this node holds keys of the application, and therefore does not join them.
         has_keys: bool,
     },
+    /// These nodes are in another Raft group, and neither that nor this node's has yielded.
+    GroupsSplit(Vec<NodeName>),
     /// The voters are too far apart for a leader to keep its lease.
     #[non_exhaustive]
     HighLatency {
@@ -158,6 +160,7 @@ impl Diagnostic {
             Self::JoinTimedOut { .. } => "join_timed_out",
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
+            Self::GroupsSplit(_) => "groups_split",
             Self::HighLatency { .. } => "high_latency",
             Self::WitnessUnavailable { .. } => "witness_unavailable",
             Self::WitnessRecovered => "witness_recovered",
@@ -318,6 +321,13 @@ impl fmt::Display for Diagnostic {
                     }
                 })
             }
+            Self::GroupsSplit(nodes) => write!(
+                f,
+                "two Raft groups are working, each with its own keys, locks and singletons: this \
+                 node's, and that of {}. They merge only if the discovery of each lists the other; \
+                 follow \"Two groups\" in the Operations guide",
+                Awaited(nodes, false)
+            ),
             Self::HighLatency { round_trip, limit } => write!(
                 f,
                 "no leader can keep its lease: the round trip to a quorum is {} ms, and the \

@@ -34,6 +34,8 @@ pub struct Observation {
     pub is_raft_stopped: bool,
     /// Whether a connected node belongs to a different Raft group.
     pub sees_foreign_group: bool,
+    /// Whether that group has been working beside this node's for longer than a merge takes.
+    pub is_split: bool,
     /// Whether calls to the witness fail.
     pub is_witness_unavailable: bool,
     /// Whether those calls have failed for so long that the work is suspended.
@@ -119,6 +121,9 @@ pub enum HealthError {
     /// A supervised child is stored with a module, function or factory that its node lacks.
     #[error("sees stored children whose code is missing; see its status, and roll back")]
     MissingCode,
+    /// Two Raft groups are connected, and neither has yielded.
+    #[error("sees two Raft groups working; follow \"Two groups\" in the Operations guide")]
+    TwoGroups,
 }
 
 impl Phase {
@@ -158,6 +163,7 @@ impl Observation {
             Some(Readiness::Joining) if !has_quorum && self.is_stalled => {
                 Err(HealthError::NoQuorum)
             }
+            _ if self.is_split => Err(HealthError::TwoGroups),
             _ if self.awaits_witness => Err(HealthError::WitnessUnavailable),
             _ if !self.is_stalled && self.has_missing_code => Err(HealthError::MissingCode),
             _ if !self.is_stalled => Ok(()),

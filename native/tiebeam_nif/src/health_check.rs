@@ -24,6 +24,7 @@ pub(crate) struct ObservationTerm {
     is_led_elsewhere: bool,
     is_raft_stopped: bool,
     sees_foreign_group: bool,
+    is_split: bool,
     is_witness_unavailable: bool,
     awaits_witness: bool,
     voters: usize,
@@ -68,7 +69,7 @@ macro_rules! conversions {
 
 conversions! {
     multiplier, minority, is_member, alive, has_leader, is_leader_alive, is_led_elsewhere,
-    is_raft_stopped, sees_foreign_group, is_witness_unavailable, awaits_witness, voters,
+    is_raft_stopped, sees_foreign_group, is_split, is_witness_unavailable, awaits_witness, voters,
     alive_voters, is_stalled, accepts_traffic, has_missing_code
 }
 

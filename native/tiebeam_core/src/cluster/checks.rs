@@ -105,6 +105,7 @@ impl View<'_> {
             is_led_elsewhere: self.checks.is_led_elsewhere,
             is_raft_stopped: matches!(condition, Some(Condition::Stopped(_))),
             sees_foreign_group: matches!(condition, Some(Condition::Foreign(_))),
+            is_split: self.group.is_some_and(Group::is_split),
             is_witness_unavailable: failing_witness.is_some(),
             awaits_witness: failing_witness
                 .is_some_and(|status| status.lease == Some(Duration::ZERO)),
@@ -116,6 +117,7 @@ impl View<'_> {
                 true => Phase::Stopping,
                 false => self.checks.phase,
             },
+            has_missing_code: false,
         }
     }
 

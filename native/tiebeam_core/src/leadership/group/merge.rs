@@ -7,6 +7,7 @@
 //!
 //! A group yields only to one that belongs to the same deployment: the discoveries of both sides
 //! must list each other. One listing is not enough, because it may still hold a reused address.
+//! Groups that both keep working need an operator, so their nodes report themselves unhealthy.
 //!
 //! A node whose group has yielded joins the other, unless it holds keys of the application. It then
 //! keeps them until it is restarted, and does nothing else. External resources may have seen the
@@ -35,6 +36,10 @@ use crate::time::{Duration, Instant};
 /// Covers an election after a restart of all its voters.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long another Raft group may work beside this one before that is reported. Covers a few
+/// polls of discovery, and the merge that follows.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// A member's part in a meeting with other Raft groups.
 #[derive(Debug, Default)]
 pub(super) struct Conflict {
@@ -46,6 +51,10 @@ pub(super) struct Conflict {
     pub(super) is_outranked: bool,
     /// Since when this node has had no leader while another group has one.
     leaderless_since: Option<Instant>,
+    /// Since when a working node of another group has been connected.
+    met_at: Option<Instant>,
+    /// Whether that has lasted for [`MERGE_TIMEOUT`].
+    is_split: bool,
     /// The term in which this leader last advanced the revisions, and to what.
     pub(super) advanced: (RaftTerm, Index),
 }
@@ -64,6 +73,18 @@ pub(super) struct Yielded {
 }
 
 impl Conflict {
+    /// Warns once if another group keeps working beside this one.
+    fn check_split(&mut self, cx: &mut Context) {
+        let working = || foreign_peers(cx).filter(|(_, peer)| peer.is_old() || is_working(peer));
+        let has_met = cx.peers.any_foreign() && working().next().is_some();
+        self.met_at = has_met.then(|| self.met_at.unwrap_or(cx.now));
+        let is_split = (self.met_at).is_some_and(|at| cx.now.since(at) >= MERGE_TIMEOUT);
+        if !core::mem::replace(&mut self.is_split, is_split) && is_split {
+            let nodes = working().map(|(node, _)| node.clone()).collect();
+            cx.log(Diagnostic::GroupsSplit(nodes));
+        }
+    }
+
     pub(super) fn has_defeated(&self, group: Option<u64>) -> bool {
         group.is_some_and(|group| self.defeated.contains(&group))
     }
@@ -79,6 +100,11 @@ impl Yielded {
 }
 
 impl Group {
+    /// See [`Observation::is_split`](crate::health::Observation::is_split).
+    pub(crate) fn is_split(&self) -> bool {
+        self.cx.peers.any_foreign() && self.state.member().is_some_and(|me| me.conflict.is_split)
+    }
+
     pub(super) fn join_prevailing_group(&mut self) {
         let cx = &self.cx;
         let State::Yielded(yielded) = &self.state else {
@@ -108,6 +134,7 @@ impl Group {
 impl Member {
     /// Acts on the announcements of the nodes that are in other Raft groups.
     pub(super) fn resolve_conflict(&mut self, cx: &mut Context) -> Flow {
+        self.conflict.check_split(cx);
         if !cx.peers.any_foreign() || cx.mutations.contains(Mutation::NeverYields) {
             (self.conflict.is_outranked, self.conflict.leaderless_since) = (false, None);
             return Flow::Continue(());
