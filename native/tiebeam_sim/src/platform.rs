@@ -19,9 +19,11 @@
 //! | `node` | the driver of a core, and the application |
 //! | `operations`, `scenario` | what the platform does, and in which order |
 //! | `transitions` | the scenarios in which the voters change under faults |
+//! | `applications` | the scenario of [`World::mixed`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
 
+mod applications;
 mod check;
 mod network;
 mod node;
@@ -50,6 +52,11 @@ pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
 /// Like [`run_seeds`], with a witness.
 pub fn run_witnessed_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
     run_worlds(World::witnessed, " --witness", first, count)
+}
+
+/// Like [`run_seeds`], with two applications.
+pub fn run_mixed_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::mixed, " --mixed", first, count)
 }
 
 fn run_worlds(

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_sim::platform::{World, run_seeds, run_witnessed_seeds};
+use tiebeam_sim::platform::{World, run_mixed_seeds, run_seeds, run_witnessed_seeds};
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
 #[derive(Parser)]
@@ -18,6 +18,9 @@ struct Arguments {
     /// Give the nodes a witness.
     #[arg(long)]
     witness: bool,
+    /// Add a second application, with its own rollouts and without disks.
+    #[arg(long, conflicts_with = "witness")]
+    mixed: bool,
 }
 
 fn main() -> ExitCode {
@@ -26,6 +29,8 @@ fn main() -> ExitCode {
         Some(count) => {
             let run = if arguments.witness {
                 run_witnessed_seeds
+            } else if arguments.mixed {
+                run_mixed_seeds
             } else {
                 run_seeds
             };
@@ -36,6 +41,8 @@ fn main() -> ExitCode {
         None => {
             let world = if arguments.witness {
                 World::witnessed
+            } else if arguments.mixed {
+                World::mixed
             } else {
                 World::new
             };

@@ -25,13 +25,15 @@ pub enum Rule {
     Fencing,
     /// A copy of a running member is refused.
     Identity,
-    /// Only the nodes that may vote do, and a dead voter is replaced before a living one.
+    /// Only the nodes that may vote do, a dead voter is replaced before a living one, and the votes
+    /// follow the disks.
     Voters,
     /// Two clusters do not connect once their DNS is current, and neither yields to the other.
     Isolation,
     /// A leader keeps its lease, and is replaced in time.
     Leadership,
-    /// Without a quorum every node is unhealthy, and only new nodes are kept from traffic.
+    /// Without a quorum every node is unhealthy, and only new nodes are kept from traffic. Two
+    /// connected Raft groups are unhealthy too.
     Checks,
 }
 

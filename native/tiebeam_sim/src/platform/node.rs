@@ -29,6 +29,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How a node is started.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Machine {
+    /// Which application it runs.
+    pub(super) kind: tiebeam_core::Kind,
     pub(super) address: usize,
     pub(super) volume: Option<usize>,
     pub(super) zone: Option<usize>,
@@ -114,8 +116,12 @@ impl World {
     pub(super) fn start_slowly(&mut self, machine: Machine, [boot, start]: [Duration; 2]) -> Id {
         let id = self.nodes.len();
         let release = if self.plan.renames { id } else { 0 };
-        let name = NodeName::parse(&format!("app-{release}@10.0.0.{}", machine.address))
-            .expect("the name is valid");
+        let application = match machine.kind {
+            tiebeam_core::Kind::Rust => "api",
+            _ => "app",
+        };
+        let name = format!("{application}-{release}@10.0.0.{}", machine.address);
+        let name = NodeName::parse(&name).expect("the name is valid");
         let volume = machine.volume.map(|volume| &self.volumes[volume]);
         let stored = volume.map_or_else(Stored::default, |volume| volume.stored.clone());
         let group = stored
@@ -135,7 +141,7 @@ impl World {
                 durable: volume.is_some(),
                 ..Upkeep::default()
             },
-            ..Config::new(name.clone(), id as u32, tiebeam_core::Kind::Beam)
+            ..Config::new(name.clone(), id as u32, machine.kind)
         };
         let mut policy = Policy::default();
         policy.max_voters = self.plan.is_range.then_some(*self.plan.voters.end());

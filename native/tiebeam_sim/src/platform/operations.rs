@@ -2,7 +2,7 @@
 
 use tiebeam_core::leadership::MemberId;
 use tiebeam_core::leadership::group::{Condition, Stopped, Stored, Timing};
-use tiebeam_core::{Duration, NodeName};
+use tiebeam_core::{Duration, Kind, NodeName};
 
 use super::check::Rule;
 use super::node::Machine;
@@ -26,6 +26,7 @@ impl World {
             self.volumes.len() - 1
         });
         Machine {
+            kind: Kind::Beam,
             address: self.free_address(),
             volume,
             zone: None,

@@ -44,6 +44,7 @@ pub(super) enum Scenario {
     FullStop,
     DeadVoter,
     Pods,
+    TwoApplications,
     Witness(WitnessScenario),
 }
 
@@ -109,6 +110,16 @@ impl Plan {
             has_witness: false,
             witness_timeout: DEFAULT_WITNESS_TIMEOUT,
             has_fast_database: false,
+        }
+    }
+
+    pub(super) fn mixed(_seed: u64, random: &mut Random) -> Self {
+        Self {
+            scenario: Scenario::TwoApplications,
+            voters: if random.below(6) == 0 { 1..=5 } else { 1..=3 },
+            is_range: true,
+            has_volumes: true,
+            ..Self::new(0, random)
         }
     }
 

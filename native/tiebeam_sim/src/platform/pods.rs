@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Kills these containers together, and starts them again in their pods.
-    fn restart_containers(&mut self, ids: &[Id]) -> Outcome {
+    pub(super) fn restart_containers(&mut self, ids: &[Id]) -> Outcome {
         self.counters.count("container restarts");
         ids.iter().for_each(|&id| self.kill(id));
         for &id in ids {

@@ -34,6 +34,7 @@ impl World {
             Scenario::DeadVoter => self.dead_voter(),
             Scenario::Pods if self.plan.has_volumes => self.pods(),
             Scenario::Pods => self.pods_without_volumes(),
+            Scenario::TwoApplications => self.two_applications(),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()

@@ -1,6 +1,7 @@
 //! The scenarios in which a Raft group forms or changes its voters while something else fails.
 
 use tiebeam_core::Duration;
+use tiebeam_core::health::HealthError;
 use tiebeam_core::leadership::group::Phase;
 
 use super::check::Rule;
@@ -87,7 +88,22 @@ impl World {
             !is_listed && !world.nodes[neighbour].links.is_empty()
         })?;
         self.require(Rule::Isolation, !has_met, "an unlisted address was dialled")?;
-        self.await_both()
+        self.await_both()?;
+        self.expect(
+            Rule::Checks,
+            30,
+            "exactly the nodes that see two groups alert",
+            |world| {
+                world.running().into_iter().all(|id| {
+                    let node = &world.nodes[id];
+                    let mut peers = node.links.values().map(|link| &world.nodes[link.to]);
+                    let sees_two = peers.any(|peer| peer.group != node.group);
+                    let health =
+                        (node.core.as_ref()).map(|core| core.view().observation().check_health());
+                    sees_two == (health == Some(Err(HealthError::TwoGroups)))
+                })
+            },
+        )
     }
 
     fn await_both(&mut self) -> Outcome {

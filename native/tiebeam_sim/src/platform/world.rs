@@ -81,6 +81,11 @@ impl World {
         Self::with_plan(seed, Plan::witnessed)
     }
 
+    /// Creates the world with two applications that a seed selects.
+    pub fn mixed(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::mixed)
+    }
+
     fn with_plan(seed: u64, plan: fn(u64, &mut Random) -> Plan) -> Self {
         let mut random = Random::from_seed(seed);
         Self {

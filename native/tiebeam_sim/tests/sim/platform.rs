@@ -3,7 +3,7 @@
 
 use tiebeam_core::Cluster;
 use tiebeam_core::leadership::Mutation;
-use tiebeam_sim::platform::{CYCLE, Rule, World, run_seeds};
+use tiebeam_sim::platform::{CYCLE, Rule, World, run_mixed_seeds, run_seeds};
 
 /// A mutant's name and effect, and the rule that it violates on a pinned seed.
 type Mutant = (&'static str, fn(&mut Cluster), Rule, u64);
@@ -58,6 +58,7 @@ const EVENTS: &[&str] = &[
     "full stops",
     "group_ended",
     "group_yielded",
+    "groups_split",
     "late volumes",
     "lost pods",
     "overlapping deploys",
@@ -83,6 +84,40 @@ fn rules_hold_for_few_seeds() {
 #[ignore = "full tier"]
 fn rules_hold_for_many_seeds() {
     check_seeds(2_000);
+}
+
+fn check_mixed_seeds(count: u64) {
+    let (violations, counters) = run_mixed_seeds(0, count);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+    for event in [
+        "crashed applications",
+        "rollbacks",
+        "rollouts",
+        "scales to zero",
+    ] {
+        assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
+    }
+}
+
+#[test]
+fn two_applications_are_independent_for_few_seeds() {
+    check_mixed_seeds(16);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn two_applications_are_independent_for_many_seeds() {
+    check_mixed_seeds(500);
+}
+
+#[test]
+fn ignored_disks_are_caught() {
+    assert!((0..16).any(|seed| {
+        let mut world = World::mixed(seed).mutated(|core| core.switch_off(Mutation::DisksIgnored));
+        world
+            .run()
+            .is_err_and(|violation| violation.rule == Rule::Voters)
+    }));
 }
 
 /// Three starting nodes beside two voters, and a new node that joins a neighbour's Raft group.
