@@ -7,8 +7,6 @@ defmodule Tiebeam.RustService.LogPacer do
   # entries divide it evenly, so that a busy service does not starve the others. The class
   # `:final` is reserved for services that are stopping, which cannot wait for a running one.
 
-  require Logger
-
   # Percentages of the log handlers' burst limit. The rest is left to the application.
   @shares [errors: 20, others: 42, drops: 3, final: 10]
 
