@@ -22,10 +22,12 @@ defmodule Tiebeam.Command do
     the program receives KILL immediately. `:stop` runs, but nothing waits for it. A wrapper shell
     does this when its standard input closes.
 
-  With `setsid` (Linux), signals go to the program's whole process group, and processes left in
-  the group are killed when the program exits. None of this happens if the wrapper shell itself is
-  killed. The shell ignores TERM, and so does `:stop`, so that it is not interrupted when systemd
-  stops a unit. Requires `/bin/sh`.
+  Signals go to the program's whole process group, and processes left in the group are killed when
+  the program exits. None of this happens if the wrapper shell itself is killed. The shell ignores
+  TERM, and so does `:stop`, so that it is not interrupted when systemd stops a unit.
+
+  Requires `/bin/sh`. The process group needs `setsid` (Linux), `bash` (macOS) or a `/bin/sh` that
+  has job control without a terminal. Otherwise a warning says that only the program is signalled.
 
   ## Options
 
@@ -122,44 +124,6 @@ defmodule Tiebeam.Command do
 
   # Extra time for the program's exit message to arrive, in milliseconds.
   @exit_margin 1_000
-
-  # Descriptor 3 is the shell's stdin, read only by a program's watcher. The shell writes status
-  # lines to descriptor 4. Programs inherit neither. The output of `:stop` is drained, so that
-  # `:stop` does not fail on a closed pipe when the VM is gone. `signal_child` falls back to the
-  # single process, because there is no process group without `setsid`. Its `kill` omits `--`,
-  # which busybox treats as a nonexistent process, failing after it has sent the signal.
-  #
-  # Variables have a prefix, because an assignment would change a variable of the program.
-  #
-  # Some shells close descriptors above 2 on exec unless the same command redirects them, hence
-  # `4>&4`.
-  #
-  # The shell ignores TERM and HUP, because systemd sends them to all processes of a unit, and the
-  # shell must still run `:stop`. The program also ignores them until shortly after the fork. The
-  # forked process therefore reports its own start, using the marker in the first argument of
-  # `guarded`. `start_link/1` waits for that report, so no signal is sent while it would be
-  # ignored.
-  @shell_functions """
-  trap '' HUP TERM
-  exec 3<&0 4>&1 </dev/null
-  quiet() { "$@" 2>/dev/null; }
-  drain() { quiet "$tb_cat"; "$tb_cat" >/dev/null; }
-  signal_child() { quiet kill "-$1" "-$tb_child" || quiet kill "-$1" "$tb_child"; }
-  guarded() {
-    set -- /bin/sh -c '[ -z "$1" ] || printf "\\n%s%s\\n" "$1" "$$" >&4; shift; exec "$@" 4>&-' sh "$@"
-    if command -v "$tb_setsid" >/dev/null 2>&1; then set -- "$tb_setsid" "$@"; fi
-    { trap - HUP TERM; exec "$@" 3<&- 4>&4; } &
-    tb_child=$!
-    { while read -r tb_signal <&3; do signal_child "$tb_signal"; done; signal_child KILL; } >/dev/null 2>&1 4>&- &
-    tb_watcher=$!
-    quiet wait "$tb_child"
-    tb_status=$?
-    quiet kill -s KILL "$tb_watcher"
-    quiet wait "$tb_watcher"
-    quiet kill -KILL "-$tb_child"
-    return "$tb_status"
-  }
-  """
 
   @doc """
   Starts the program, linked to the caller, and waits for `:start` and `:ready`. The options are
@@ -300,6 +264,13 @@ defmodule Tiebeam.Command do
 
     env = environment(options)
     warn_of_dropped_names(state, env)
+
+    unless Shell.process_groups?() do
+      Logger.warning(
+        "#{state.label}: failed to create a process group, so the program's subprocesses may " <>
+          "outlive it; install setsid or bash"
+      )
+    end
 
     case open(script(options, marker, env), options, env) do
       {:ok, port} -> await_start(%{state | port: port}, now() + options.start_timeout)
@@ -492,9 +463,8 @@ defmodule Tiebeam.Command do
     env = environment(options)
 
     script = [
-      @shell_functions,
       "exec >/dev/null 2>&1\nguarded '' ",
-      quoted(Shell.argv(options.check, env)),
+      Shell.quoted(Shell.argv(options.check, env)),
       "\n"
     ]
 
@@ -583,41 +553,43 @@ defmodule Tiebeam.Command do
 
   defp open(script, options, env) do
     env = Shell.variables(env)
-    tools = for name <- ~w(cat setsid), do: ["tb_", name, "=", quoted([Shell.tool(name)]), "\n"]
+    {shell, prelude} = Shell.wrapper()
     exports = for name <- Env.empty(env), do: ["export ", name, "=\n"]
 
     spawn_shell(
+      shell,
       [
         :binary,
         :exit_status,
         :stderr_to_stdout,
         line: options.max_line,
-        args: ["-c", IO.iodata_to_binary([exports, tools, script])],
+        # Under this name, bash follows POSIX and reads no startup file.
+        arg0: "/bin/sh",
+        args: ["-c", IO.iodata_to_binary([exports, prelude, script])],
         env: Env.encode(env)
       ] ++ if(options.cd, do: [cd: options.cd], else: [])
     )
   end
 
   # The stack trace is dropped, because it holds the environment.
-  defp spawn_shell(settings) do
-    {:ok, Port.open({:spawn_executable, "/bin/sh"}, settings)}
+  defp spawn_shell(shell, settings) do
+    {:ok, Port.open({:spawn_executable, shell}, settings)}
   catch
     :error, reason -> {:error, {:spawn_failed, reason}}
   end
 
   defp script(options, marker, env) do
     [
-      @shell_functions,
       "tb_mark='#{marker}'\nreport_status() { printf '\\n%s%s\\n' \"$tb_mark\" \"$1\" >&4; }\n",
       if(options.log || options.ready, do: "", else: "exec >/dev/null 2>&1\n"),
       "tb_status=0\n",
       if(options.start,
-        do: ["guarded '' ", quoted(Shell.argv(options.start, env)), "\n"],
+        do: ["guarded '' ", Shell.quoted(Shell.argv(options.start, env)), "\n"],
         else: ""
       ),
       "if [ $tb_status = 0 ]; then\n",
       if(options.run,
-        do: ["guarded \"$tb_mark\" ", quoted(Shell.argv(options.run, env)), "\n"],
+        do: ["guarded \"$tb_mark\" ", Shell.quoted(Shell.argv(options.run, env)), "\n"],
         else:
           "report_status 0\nwhile read -r tb_signal <&3; do if [ \"$tb_signal\" = TERM ]; then break; fi; done\n"
       ),
@@ -638,15 +610,11 @@ defmodule Tiebeam.Command do
 
     [
       "{ ",
-      quoted(Shell.argv(stop, env)),
+      Shell.quoted(Shell.argv(stop, env)),
       " 3<&- 4>&- ",
       output,
       "; report_status \"ended $tb_ended\" 4>&1; } | drain >&4\n"
     ]
-  end
-
-  defp quoted(argv) do
-    Enum.map_intersperse(argv, " ", fn word -> ["'", String.replace(word, "'", "'\\''"), "'"] end)
   end
 
   defp label([program | _arguments]), do: Path.basename(program)

@@ -67,7 +67,22 @@ defmodule Tiebeam.CommandTest do
     child = written(context, "child")
     GenServer.stop(command)
     refute running?(os_pid)
-    if System.find_executable("setsid"), do: await_exit(child), else: System.cmd("kill", [child])
+    await_exit(child)
+  end
+
+  @tag skip: !System.find_executable("bash") && "needs bash"
+  test "subprocesses end with their program without setsid" do
+    {shell, prelude} = Command.Shell.wrapper(&if(&1 != "setsid", do: System.find_executable(&1)))
+    script = "#{prelude}guarded '' sh -c 'sleep 1000 & echo $!; wait'"
+    options = [:binary, :stderr_to_stdout, line: 80, arg0: "/bin/sh", args: ["-c", script]]
+
+    for stop <- [&Port.command(&1, "TERM\n"), &Port.close/1] do
+      port = Port.open({:spawn_executable, shell}, options)
+      assert_receive {^port, {:data, {:eol, child}}}
+      assert running?(child)
+      stop.(port)
+      await_exit(child)
+    end
   end
 
   test "a killed command kills its program and runs :stop", context do

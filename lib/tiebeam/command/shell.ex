@@ -1,6 +1,6 @@
 defmodule Tiebeam.Command.Shell do
   @moduledoc false
-  # Keeps the wrapper shell and the program's environment from affecting each other.
+  # The wrapper shell of a command. It and the program's environment must not affect each other.
   #
   # A shell resets its own variables, and may drop names that are not identifiers. Each of these
   # is also passed as `name=value` in a carrier variable. `env -S` expands the carriers itself, so
@@ -14,11 +14,79 @@ defmodule Tiebeam.Command.Shell do
   # `:stop` may be one of these, which need not exist as executables.
   @builtins ~w(. : cd command eval exec exit kill)
 
+  # Descriptor 3 is the shell's stdin, read only by a program's watcher. The shell writes status
+  # lines to descriptor 4. Programs inherit neither. The output of `:stop` is drained, so that
+  # `:stop` does not fail on a closed pipe when the VM is gone. `signal_child` falls back to the
+  # single process, because a system may offer no process group. Its `kill` omits `--`,
+  # which busybox treats as a nonexistent process, failing after it has sent the signal.
+  #
+  # Without `setsid`, job control creates the process group. It is on only for the fork, because
+  # `wait` would otherwise return for a stopped program. dash and busybox need a terminal for it.
+  #
+  # Variables have a prefix, because an assignment would change a variable of the program.
+  #
+  # Some shells close descriptors above 2 on exec unless the same command redirects them, hence
+  # `4>&4`.
+  #
+  # The shell ignores TERM and HUP, because systemd sends them to all processes of a unit, and the
+  # shell must still run `:stop`. The program also ignores them until shortly after the fork. The
+  # forked process therefore reports its own start, using the marker in the first argument of
+  # `guarded`. `start_link/1` waits for that report, so no signal is sent while it would be
+  # ignored.
+  @functions """
+  trap '' HUP TERM
+  exec 3<&0 4>&1 </dev/null
+  quiet() { "$@" 2>/dev/null; }
+  drain() { quiet "$tb_cat"; "$tb_cat" >/dev/null; }
+  signal_child() { quiet kill "-$1" "-$tb_child" || quiet kill "-$1" "$tb_child"; }
+  guarded() {
+    set -- /bin/sh -c '[ -z "$1" ] || printf "\\n%s%s\\n" "$1" "$$" >&4; shift; exec "$@" 4>&-' sh "$@"
+    if [ -n "$tb_setsid" ]; then set -- "$tb_setsid" "$@"; else quiet set -m; fi
+    { trap - HUP TERM; exec "$@" 3<&- 4>&4; } &
+    tb_child=$!
+    set +m
+    { while read -r tb_signal <&3; do signal_child "$tb_signal"; done; signal_child KILL; } >/dev/null 2>&1 4>&- &
+    tb_watcher=$!
+    quiet wait "$tb_child"
+    tb_status=$?
+    quiet kill -s KILL "$tb_watcher"
+    quiet wait "$tb_watcher"
+    quiet kill -KILL "-$tb_child"
+    return "$tb_status"
+  }
+  """
+
+  @typedoc "Returns the path of a tool, if it is installed."
+  @type finder :: (String.t() -> String.t() | nil)
+
+  @doc "Returns the shell, and the start of its script."
+  @spec wrapper(finder) :: {String.t(), iodata}
+  def wrapper(find \\ &find/1) do
+    setsid = find.("setsid")
+    shell = if setsid, do: "/bin/sh", else: find.("bash") || "/bin/sh"
+    tools = ["tb_cat=", quoted([tool("cat")]), "\ntb_setsid=", quoted([setsid || ""]), "\n"]
+    {shell, [tools, @functions]}
+  end
+
+  @doc "Returns whether the wrapper can give a program its own process group."
+  @spec process_groups?() :: boolean
+  def process_groups? do
+    Enum.any?(~w(setsid bash), &find/1) or
+      succeeds?("/bin/sh", ["-c", "set -m; case $- in *m*) ;; *) exit 1; esac"])
+  end
+
+  @doc "Quotes words for a script."
+  @spec quoted([String.t()]) :: iodata
+  def quoted(words),
+    do: Enum.map_intersperse(words, " ", &["'", String.replace(&1, "'", "'\\''"), "'"])
+
   @doc "Returns the path of a standard tool, regardless of the program's `PATH`."
   @spec tool(String.t()) :: String.t()
-  def tool(name) do
+  def tool(name), do: find(name) || name
+
+  defp find(name) do
     standard = :os.find_executable(to_charlist(name), ~c"/usr/bin:/bin")
-    to_string(standard || System.find_executable(name) || name)
+    if standard, do: to_string(standard), else: System.find_executable(name)
   end
 
   @doc "Returns the variables of the wrapper shell."
@@ -65,11 +133,10 @@ defmodule Tiebeam.Command.Shell do
 
   defp restores?(_line), do: false
 
-  defp env_splits? do
-    match?(
-      {_output, 0},
-      System.cmd(tool("env"), ["-S", "-- /bin/sh -c :"], stderr_to_stdout: true)
-    )
+  defp env_splits?, do: succeeds?(tool("env"), ["-S", "-- /bin/sh -c :"])
+
+  defp succeeds?(program, arguments) do
+    match?({_output, 0}, System.cmd(program, arguments, stderr_to_stdout: true))
   rescue
     _spawn_error -> false
   end

@@ -55,7 +55,6 @@ defmodule Tiebeam.Command.EnvTest do
     assert_receive "child " <> child
     GenServer.stop(command)
     assert_received "/none"
-    unless System.find_executable("setsid"), do: System.cmd("kill", [child])
     Support.Eventually.eventually(fn -> not Support.RustService.running?(child) end)
   end
 
