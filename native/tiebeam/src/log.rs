@@ -27,7 +27,7 @@ pub(crate) enum Format {
 /// Initializes logging. `RUST_LOG` sets the filter, as a level or `target=level,...`. If it is
 /// unset, `default` applies.
 pub(crate) fn start(format: Format, default: LevelFilter) {
-    let directives = std::env::var("RUST_LOG").unwrap_or_default();
+    let directives = tiebeam_node::log_filter().unwrap_or_default();
     let (targets, error) = match directives.parse::<Targets>() {
         Ok(targets) if !directives.is_empty() => (targets, None),
         Ok(_) => (Targets::new().with_default(default), None),

@@ -5,7 +5,7 @@
 //! | to | use | guide |
 //! |---|---|---|
 //! | call Rust from an Elixir application, which builds and supervises it | [`service`](mod@service) | [Rust services](guide::services) |
-//! | make your own Rust application a cluster member | [`Application`](application::Application) | [A Rust application](guide::rust_application) |
+//! | make your own Rust application a cluster member | [`Application`] | [A Rust application](guide::rust_application) |
 //! | use names, locks, keys, singletons, pools and rings | [`ClusterHandle`] | [Concepts](guide::concepts) |
 //! | call Elixir, and serve its calls | [`Node`], [`GenServer`] | [Messages](guide::messages) |
 //!
@@ -62,6 +62,7 @@
 //! - Exported functions are scheduled round-robin, so a flood of calls to one does not delay the
 //!   others. Once 448 threads are busy, each function may use only four. Its further calls are
 //!   queued, up to [`Limits::queued_calls`].
+//! - Each thread has 8 MiB of stack, like a main thread. `RUST_MIN_STACK` raises that, in bytes.
 //! - A blocked process cannot be interrupted. If it is killed, its links and monitors fire
 //!   immediately, but its code runs until the next `await`.
 //! - A synchronous driver may start its own Tokio runtime, as the `postgres` crate does. Tokio then
@@ -127,7 +128,7 @@ pub use node::{Node, NodeEvent, NodeEvents, WeakNode};
 pub use tiebeam_macros::service;
 pub use tiebeam_wire as wire;
 #[doc(hidden)]
-pub use util::list::split_list;
+pub use util::{list::split_list, log_filter::log_filter};
 
 // Hidden, so that each item is documented only in its module.
 #[doc(hidden, no_inline)]

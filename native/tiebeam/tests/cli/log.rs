@@ -66,6 +66,21 @@ fn restart_hello_logs_no_warning() {
     assert!(line.contains(" DEBUG "), "{line}");
 }
 
+#[test]
+fn untidy_env_file_gets_cookie_warning() {
+    let host = Host::new();
+    for filter in ["warning", "\"warn\"", "warn\r", "wran"] {
+        let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
+        command
+            .args(["ping", "a@127.0.0.1"])
+            .env("TIEBEAM_COOKIE", "marked\n")
+            .env("RUST_LOG", filter);
+        let log = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(log.contains(r"cookie ends with whitespace ('\n')"), "{log}");
+        assert!(!log.contains("marked"), "{log}");
+    }
+}
+
 /// Checks the trace log while secrets are used and rejected.
 #[test]
 fn log_omits_secrets() {

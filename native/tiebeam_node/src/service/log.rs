@@ -18,6 +18,7 @@ use super::frame::Kind;
 use super::parent;
 use super::request::Request;
 use crate::term::{Map, Term};
+use crate::util::log_filter::log_filter;
 
 /// The filter used when `RUST_LOG` is unset.
 const DEFAULT_FILTER: &str = "info,tiebeam=warn";
@@ -51,10 +52,7 @@ where
 
 /// Installs the default subscriber, unless there is one, and logs panics through it.
 pub(super) fn start(variables: &Variables) {
-    let filter = std::env::var("RUST_LOG")
-        .ok()
-        .filter(|value| !value.is_empty());
-    let filter = filter
+    let filter = log_filter()
         .as_deref()
         .unwrap_or(DEFAULT_FILTER)
         .parse::<Targets>();

@@ -73,14 +73,21 @@ impl Cookie {
                 path: path.to_owned(),
             });
         }
-        if text.ends_with(' ') {
-            let path = path.display();
-            warn!(
-                "the cookie in {path} ends with a space, which is significant, as in OTP; remove \
-                 it unless the other nodes have it too"
-            );
-        }
         Ok(Self(text))
+    }
+
+    /// Warns of a common cause of a cookie mismatch, such as the newline of a Kubernetes secret.
+    pub(crate) fn warn_of_whitespace(&self) {
+        let (first, last) = (self.0.chars().next(), self.0.chars().next_back());
+        for (position, character) in [("begins", first), ("ends", last)] {
+            if let Some(character) = character.filter(|it| it.is_whitespace()) {
+                warn!(
+                    "the cookie {position} with whitespace ({character:?}), which is significant, \
+                     as in OTP; remove it from TIEBEAM_COOKIE or the cookie file, unless the \
+                     other nodes have it too"
+                );
+            }
+        }
     }
 
     /// The text of the cookie.
