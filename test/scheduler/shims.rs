@@ -67,6 +67,10 @@ pub mod util {
         use shuttle::sync;
         pub use shuttle::thread::Builder as ThreadBuilder;
 
+        pub fn user_stack_size() -> usize {
+            256 << 10
+        }
+
         #[derive(Default)]
         pub struct Mutex<T>(sync::Mutex<T>);
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use crate::util::sync::{Condvar, Mutex, ThreadBuilder};
+use crate::util::sync::{Condvar, Mutex, ThreadBuilder, user_stack_size};
 
 /// Time between two checks of the watchdog. Each costs about as much CPU time as ten calls.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -108,7 +108,10 @@ impl Readers {
             return Ok(());
         }
         let thread = ThreadBuilder::new().name("tiebeam-reader".to_owned());
-        thread.spawn(|| self.follow()).map(drop)
+        thread
+            .stack_size(user_stack_size())
+            .spawn(|| self.follow())
+            .map(drop)
     }
 
     fn follow(&'static self) {

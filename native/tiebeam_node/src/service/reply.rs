@@ -10,7 +10,7 @@ use super::frame::{Kind, Packet};
 use super::invocation::Failure;
 use crate::term::{Atom, Term};
 
-/// Maximum nesting depth of a reply. Serializing recurses, and a thread's stack is 2 MiB.
+/// Maximum nesting depth of a reply, because serializing recurses.
 const MAX_DEPTH: usize = 1024;
 
 /// The first byte of an encoded term.

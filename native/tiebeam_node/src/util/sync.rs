@@ -1,4 +1,4 @@
-//! The standard library's locks, without poisoning.
+//! The standard library's threads, and its locks without poisoning.
 //!
 //! A panic ends one process or one connection, and the node keeps running, so a lock that was held
 //! at the time must stay usable. Keep the guarded state consistent wherever code can panic.
@@ -12,6 +12,16 @@ use std::time::Duration;
 pub(crate) use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 // The scheduler's model test replaces this module.
 pub(crate) use std::thread::Builder as ThreadBuilder;
+
+/// The stack size of a main thread on Linux and macOS, where user code is usually tried first.
+const USER_STACK_SIZE: usize = 8 << 20;
+
+/// The stack size of a thread that runs user code, which `RUST_MIN_STACK` can raise. Only the used
+/// part takes memory.
+pub(crate) fn user_stack_size() -> usize {
+    let requested = std::env::var("RUST_MIN_STACK").unwrap_or_default();
+    USER_STACK_SIZE.max(requested.parse().unwrap_or(0))
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(sync::Mutex<T>);

@@ -30,7 +30,7 @@ use super::run_queue::{Lane, RunQueue};
 use crate::util::deferred_log;
 use crate::util::panic::log_panic;
 use crate::util::paused_clock::Pacer;
-use crate::util::sync::{Condvar, Mutex, MutexGuard, ThreadBuilder};
+use crate::util::sync::{Condvar, Mutex, MutexGuard, ThreadBuilder, user_stack_size};
 
 /// A task that runs user code. Dropping it cancels the task, at its next `await` if it is running.
 pub(crate) type Work<T> = async_task::Task<T>;
@@ -309,7 +309,9 @@ impl Shared {
         queue.started += 1;
         let (id, shared) = (queue.started, Arc::clone(self));
         let thread = ThreadBuilder::new().name(format!("tiebeam-{id}"));
-        thread.spawn(move || shared.run(id))?;
+        thread
+            .stack_size(user_stack_size())
+            .spawn(move || shared.run(id))?;
         queue.schedulers.insert(id, None);
         Ok(())
     }
