@@ -66,6 +66,7 @@ fn method(method: &Method) -> TokenStream {
     let iterator_item = types::iterator_item(value);
     let item = iterator_item.or_else(|| types::stream_item(value));
     let is_stream = item.is_some();
+    let is_blocking = !is_stream && !method.is_async;
     let reply = match item {
         Some(item) => describe_reply(item),
         None if types::is_unit(&method.output) => quote!(__tiebeam::Type::literal("ok")),
@@ -80,6 +81,7 @@ fn method(method: &Method) -> TokenStream {
             arguments: ::std::vec![#(#arguments),*],
             reply: #reply,
             is_stream: #is_stream,
+            is_blocking: #is_blocking,
             handler: #handler,
         }
     }
@@ -156,7 +158,9 @@ fn handler(method: &Method, is_stream: bool, is_iterator: bool) -> TokenStream {
         (false, true) => reply,
         (false, false) => quote!(__call.blocking(move || #reply).await),
     };
-    let start = (is_stream || method.is_async).then(|| quote!(__call.report_start();));
+    // A method that waits for a thread reports its start when it has one.
+    let start =
+        (method.is_async || (is_stream && !is_iterator)).then(|| quote!(__call.report_start();));
     quote_spanned! {ident.span()=>
         |__service: ::std::sync::Arc<Self>, mut __call: __tiebeam::Invocation| {
             ::std::boxed::Box::pin(async move {

@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -113,10 +114,22 @@ fn await_file(file: &Path) {
     }
 }
 
+/// Uses this many bytes of stack, when it is dropped.
+struct Deep(usize);
+
+impl Drop for Deep {
+    fn drop(&mut self) {
+        let frame = [0_u8; 64 << 10];
+        drop(self.0.checked_sub(frame.len()).map(Self));
+        std::hint::black_box(&frame);
+    }
+}
+
 struct TestService {
     settings: Settings,
     shared: Counter,
     total: Mutex<u8>,
+    sequence: AtomicU32,
     context: Context,
 }
 
@@ -127,6 +140,7 @@ impl TestService {
             settings: context.init_arg()?,
             shared: Handle::new(Mutex::new(0)),
             total: Mutex::new(0),
+            sequence: AtomicU32::new(0),
             context,
         })
     }
@@ -451,6 +465,28 @@ impl TestService {
             panic!("in a callback");
         }
         callback();
+    }
+
+    /// Returns the number of earlier calls.
+    fn sequence(&self, _payload: Term) -> u32 {
+        self.sequence.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Uses this many bytes of stack, and returns a value whose `Drop` does too.
+    fn recurse(&self, bytes: usize) -> Handle<Deep> {
+        drop(Deep(bytes));
+        Handle::new(Deep(bytes))
+    }
+
+    async fn recurse_async(&self, bytes: usize) {
+        tokio::task::yield_now().await;
+        drop(Deep(bytes));
+    }
+
+    /// Returns the exit code of a shell command, or `None` if a signal has killed it.
+    fn shell(&self, line: &str) -> std::io::Result<Option<i32>> {
+        let status = std::process::Command::new("sh").args(["-c", line]).status();
+        Ok(status?.code())
     }
 
     fn environment(&self) -> BTreeMap<String, String> {

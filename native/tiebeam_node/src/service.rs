@@ -55,9 +55,12 @@ mod reply;
 mod request;
 mod responder;
 mod rpc;
+#[cfg(unix)]
+mod signals;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod specialization;
 mod streaming;
+mod timing;
 
 pub use context::{Context, NoCluster, NoNode};
 #[doc(no_inline)]

@@ -1,34 +1,68 @@
 //! Runs the calls of a method that is not `async`.
 
 use std::panic::resume_unwind;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, Waker};
 
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::block_in_place;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::task::coop::unconstrained;
+use tokio::task::{JoinHandle, block_in_place};
 
 use super::readers;
-
-/// Maximum typical duration of a method that runs on the scheduler: about what the two wakeups for
-/// a thread of the blocking pool cost.
-const MAX_INLINE_DURATION: Duration = Duration::from_micros(50);
-
-/// Maximum duration that one call adds to the average, so that a method returns to the scheduler
-/// about twenty calls after an outlier.
-const OUTLIER: Duration = Duration::from_millis(5);
+use super::timing::Timing;
+use crate::util::sync::user_stack_size;
 
 /// Number of iterators of one method that may block at a time, unless it has more threads. Each
 /// holds a scheduler's thread, and those are limited.
 const BLOCKED_ITERATORS: usize = 64;
 
+/// A runtime of which only the blocking pool is used. The application's has smaller stacks.
+static POOL: LazyLock<Runtime> = LazyLock::new(|| {
+    Builder::new_current_thread()
+        .thread_name("tiebeam-pool")
+        .thread_stack_size(user_stack_size())
+        .build()
+        .expect("a runtime without drivers or workers needs no OS resource")
+});
+
+/// Runs user code on a thread of the pool, in the context of the application's runtime.
+pub(super) fn spawn<T: Send + 'static>(
+    runtime: Handle,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    POOL.spawn_blocking(move || {
+        let _context = runtime.enter();
+        work()
+    })
+}
+
+type Acquired = Result<OwnedSemaphorePermit, AcquireError>;
+
+/// A call's position in the queue for its method's threads. Dropping it leaves the queue.
+pub(super) enum Ticket {
+    Ready(Acquired),
+    Queued(Pin<Box<dyn Future<Output = Acquired> + Send + Sync>>),
+}
+
+impl Ticket {
+    /// Waits for a free thread. Fails if the method refuses calls.
+    pub(super) async fn acquire(self) -> Acquired {
+        match self {
+            Self::Ready(thread) => thread,
+            Self::Queued(thread) => thread.await,
+        }
+    }
+}
+
 /// The threads of one method. A call runs on the thread that has read it, if it can start at once.
-/// Calls on a scheduler go to Tokio's blocking pool, unless the recent ones were quick. If such a
-/// call blocks after all, its scheduler is replaced as for any process.
+/// Calls on a scheduler go to the pool, unless the recent ones were quick. If such a call blocks
+/// after all, its scheduler is replaced as for any process.
 pub(super) struct Threads {
     free: Arc<Semaphore>,
     pub(super) iterators: Arc<Semaphore>,
-    average: Average,
+    timing: Timing,
 }
 
 impl Threads {
@@ -36,35 +70,41 @@ impl Threads {
         Arc::new(Self {
             free: Arc::new(Semaphore::new(count)),
             iterators: Arc::new(Semaphore::new(count.max(BLOCKED_ITERATORS))),
-            average: Average::default(),
+            timing: Timing::default(),
         })
     }
 
-    /// Returns a permit to run a call on this thread at once, if that is allowed.
-    pub(super) fn try_inline(&self) -> Option<SemaphorePermit<'_>> {
-        let thread = self.free.try_acquire().ok()?;
-        (self.average.is_quick() || readers::step_down()).then_some(thread)
+    /// Queues a call on arrival, so that neither its decoding nor its task can change the order.
+    pub(super) fn enqueue(&self) -> Ticket {
+        if let Ok(thread) = Arc::clone(&self.free).try_acquire_owned() {
+            return Ticket::Ready(Ok(thread));
+        }
+        // The semaphore is fair from the first poll on, which the cooperative budget could skip.
+        let mut thread = Box::pin(unconstrained(Arc::clone(&self.free).acquire_owned()));
+        match thread
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
+            Poll::Ready(thread) => Ticket::Ready(thread),
+            Poll::Pending => Ticket::Queued(thread),
+        }
     }
 
-    /// Runs a call for which [`Threads::try_inline`] has returned a permit.
+    /// Prepares this thread for [`Threads::run_inline`]. Returns `false` if other calls need it.
+    pub(super) fn prepare_inline(&self) -> bool {
+        self.timing.is_quick() || readers::step_down()
+    }
+
     pub(super) fn run_inline<T>(&self, call: impl FnOnce() -> T) -> T {
-        block_in_place(|| self.average.time(call))
+        block_in_place(|| self.timing.time(call))
     }
 
-    /// Runs a call once a thread is free. Returns `None` if the call was not started.
+    /// Runs a call in the pool. Returns `None` if it was not started.
     pub(super) async fn run<T: Send + 'static>(
         self: Arc<Self>,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let thread = Arc::clone(&self.free).acquire_owned().await.ok()?;
-        if self.average.is_quick() {
-            return Some(self.run_inline(call));
-        }
-        let timed = move || {
-            let _thread = thread;
-            self.average.time(call)
-        };
-        match tokio::task::spawn_blocking(timed).await {
+        match spawn(Handle::current(), move || self.timing.time(call)).await {
             Ok(result) => Some(result),
             Err(error) => resume_unwind(error.try_into_panic().ok()?),
         }
@@ -76,59 +116,28 @@ impl Threads {
     }
 }
 
-/// Exponential moving average of durations, in nanoseconds.
-pub(super) struct Average(AtomicU32);
-
-impl Default for Average {
-    fn default() -> Self {
-        Self(AtomicU32::new(2 * MAX_INLINE_DURATION.as_nanos() as u32))
-    }
-}
-
-impl Average {
-    pub(super) fn is_quick(&self) -> bool {
-        Duration::from_nanos(self.0.load(Ordering::Relaxed).into()) <= MAX_INLINE_DURATION
-    }
-
-    pub(super) fn time<T>(&self, work: impl FnOnce() -> T) -> T {
-        let start = Instant::now();
-        let result = work();
-        self.record(start.elapsed());
-        result
-    }
-
-    /// Concurrent calls may lose an update, which only delays the switch.
-    fn record(&self, duration: Duration) {
-        let sample = duration.min(OUTLIER).as_nanos() as u32;
-        let average = (7 * self.0.load(Ordering::Relaxed) + sample) / 8;
-        self.0.store(average, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::thread;
+    use std::time::Duration;
 
-    use tokio::runtime::Handle;
+    use futures_util::FutureExt;
 
     use super::*;
-    use crate::node::runtime::Runtime;
 
-    /// Runs a call that blocks on a future. Returns whether it stayed on its scheduler.
-    async fn runs_inline(runtime: &Runtime, threads: &Arc<Threads>) -> bool {
-        let call =
-            || Handle::current().block_on(async { thread::current().name().map(String::from) });
-        let name = runtime.work(Arc::clone(threads).run(call)).await;
-        name.flatten().unwrap().starts_with("tiebeam-")
+    #[test]
+    fn tickets_are_served_in_order_of_arrival() {
+        let threads = Threads::new(1);
+        let [first, cancelled, second, third] = std::array::from_fn(|_| threads.enqueue());
+        let mut third = Box::pin(third.acquire());
+        drop((cancelled, first));
+        assert!(third.as_mut().now_or_never().is_none());
+        assert!(second.acquire().now_or_never().unwrap().is_ok());
+        assert!(third.now_or_never().unwrap().is_ok());
     }
 
     #[tokio::test]
-    async fn only_fast_methods_run_on_scheduler() {
-        let (runtime, threads) = (Runtime::start().unwrap(), Threads::new(1));
-        assert!(!runs_inline(&runtime, &threads).await);
-        (0..30).for_each(|_| threads.average.record(Duration::ZERO));
-        assert!(runs_inline(&runtime, &threads).await);
-        threads.average.record(Duration::from_secs(3600));
-        assert!(!runs_inline(&runtime, &threads).await);
+    async fn pool_uses_timers_of_application() {
+        let sleep = || Handle::current().block_on(tokio::time::sleep(Duration::from_millis(1)));
+        assert_eq!(Threads::new(1).run(sleep).await, Some(()));
     }
 }

@@ -4,10 +4,10 @@
 //! | from the VM | from the service | |
 //! |---|---|---|
 //! | the init argument | | comes first, if `TIEBEAM_INIT_ARG_FOLLOWS` is set |
-//! | | `{:version, 5, cpus}` | precedes `:ready`, unless the service is of version 2 |
-//! | `{:version, 5, max_memory \| nil}` | | the answer to version 4 or later, unless the VM is older |
+//! | | `{:version, 6, cpus}` | precedes `:ready`, unless the service is of version 2 |
+//! | `{:version, 6, max_memory \| nil}` | | the answer to version 4 or later, unless the VM is older |
 //! | `:busy_poll` | | lets the service poll for [input](super::input) (since version 5) |
-//! | | `{:started, id}` | the method of a large request runs (since version 5); see [`parts`](super::parts) |
+//! | | `{:started, id}` | the method of a large or marked request runs (since version 5); see `Tiebeam.RustService.Admission` |
 //! | | `:watching_memory`, `:memory_exceeded` | see [`memory`](super::memory) |
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |

@@ -28,6 +28,8 @@ pub struct Method<S> {
     /// The type of the reply, or of the items of a stream.
     pub reply: Type,
     pub is_stream: bool,
+    /// Whether its handler calls `Invocation::blocking`.
+    pub is_blocking: bool,
     pub handler: Handler<S>,
 }
 

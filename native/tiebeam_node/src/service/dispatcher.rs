@@ -22,8 +22,8 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -39,7 +39,7 @@ use tracing::{Instrument, warn};
 
 use super::Interface;
 use super::arguments::Arguments;
-use super::blocking::{Average, Threads};
+use super::blocking::Threads;
 use super::contract::{Definition, Method};
 use super::frame::{Frame, Kind};
 use super::handle::methods;
@@ -52,6 +52,7 @@ use super::reply::Format;
 use super::request::{CURRENT, Request};
 use super::responder::{CallId, Responder};
 use super::streaming::Sender;
+use super::timing::Timing;
 use crate::node::runtime::{Schedulers, Work};
 use crate::term::{Atom, Map, Pid, Term};
 use crate::util::sync::Mutex;
@@ -82,10 +83,9 @@ pub(super) struct Capacity {
     slots: Arc<Semaphore>,
     threads: Arc<Threads>,
     /// How long a call runs before it first waits.
-    first_poll: Average,
-    /// Whether a call runs on a reader's thread. Further ones become tasks meanwhile, which bounds
-    /// the number of those threads.
-    is_inline: AtomicBool,
+    first_poll: Timing,
+    /// The number of [`Starting`] calls.
+    starting: AtomicUsize,
 }
 
 impl Capacity {
@@ -114,18 +114,36 @@ struct Call {
 pub(super) struct Admitted {
     id: CallId,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Where to record the next poll. `None` after the first one, and for a stream, neither of
-    /// which runs on a reader's thread.
-    timed: Option<Arc<Capacity>>,
+    /// `None` after the first poll, and for a stream, neither of which runs on a reader's thread.
+    starting: Option<Starting>,
 }
 
 impl Admitted {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut poll = || self.future.as_mut().poll(context);
-        match self.timed.take() {
-            Some(capacity) => capacity.first_poll.time(poll),
-            None => poll(),
+        let _starting = self.starting.take();
+        self.future.as_mut().poll(context)
+    }
+}
+
+/// Counts a call until its first poll returns. Later calls of its method become tasks meanwhile,
+/// which keeps them behind it and bounds the number of reader threads.
+struct Starting {
+    method: Arc<Capacity>,
+    is_first: bool,
+}
+
+impl Starting {
+    fn new(method: &Arc<Capacity>) -> Self {
+        Self {
+            method: Arc::clone(method),
+            is_first: method.starting.fetch_add(1, Ordering::Relaxed) == 0,
         }
+    }
+}
+
+impl Drop for Starting {
+    fn drop(&mut self) {
+        self.method.starting.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -158,8 +176,8 @@ impl<S: Interface> Dispatcher<S> {
                 name: method.name,
                 slots: Arc::new(Semaphore::new(calls)),
                 threads: Threads::new(limits.threads),
-                first_poll: Average::default(),
-                is_inline: AtomicBool::new(false),
+                first_poll: Timing::default(),
+                starting: AtomicUsize::new(0),
             });
             (method.name, Route { method, capacity })
         };
@@ -275,15 +293,13 @@ impl<S: Interface> Dispatcher<S> {
 
     /// Starts a call on the thread that has read it. It becomes a task only if it has to wait.
     pub(super) fn run(&self, mut call: Admitted) {
-        if let Some(method) = call.timed.clone()
-            && !method.is_inline.swap(true, Ordering::Relaxed)
+        if let Some(starting) = &call.starting
+            && starting.is_first
         {
-            if !method.first_poll.is_quick() {
+            if !starting.method.first_poll.is_quick() {
                 readers::step_down();
             }
-            let poll = self.poll_here(&mut call);
-            method.is_inline.store(false, Ordering::Relaxed);
-            if poll.is_ready() {
+            if self.poll_here(&mut call).is_ready() {
                 return;
             }
         }
@@ -400,10 +416,8 @@ impl<S: Interface> Dispatcher<S> {
             Err(TryAcquireError::NoPermits) => return Err(Failure::Overloaded),
             Err(TryAcquireError::Closed) => return Err(Failure::Draining),
         };
-        let (id, timed) = (
-            responder.id(),
-            stream.is_none().then(|| Arc::clone(capacity)),
-        );
+        let id = responder.id();
+        let starting = stream.is_none().then(|| Starting::new(capacity));
         let call = Call {
             task: None,
             request: request.clone(),
@@ -418,6 +432,7 @@ impl<S: Interface> Dispatcher<S> {
             request: request.clone(),
             local: responder.local(),
             threads: Arc::clone(&capacity.threads),
+            ticket: method.is_blocking.then(|| capacity.threads.enqueue()),
             stream,
             slot: Arc::clone(&slot),
             running: running.clone(),
@@ -425,7 +440,8 @@ impl<S: Interface> Dispatcher<S> {
         let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
             let span = invocation.request.span();
-            let mut outcome = catch_panic(handler(service, invocation).instrument(span)).await;
+            let call = catch_panic(handler(service, invocation).instrument(span));
+            let mut outcome = time_first_poll(&capacity.first_poll, pin!(call)).await;
             if let Err(Failure::Panic(message)) = &mut outcome {
                 Box::pin(this.health.panicked(&capacity, &CURRENT.get(), message)).await;
             }
@@ -441,8 +457,23 @@ impl<S: Interface> Dispatcher<S> {
             drop(running);
         };
         let future = Box::pin(CURRENT.scope(request, task));
-        Ok(Admitted { id, future, timed })
+        Ok(Admitted {
+            id,
+            future,
+            starting,
+        })
     }
+}
+
+fn time_first_poll<F: Future>(
+    timing: &Timing,
+    mut future: Pin<&mut F>,
+) -> impl Future<Output = F::Output> {
+    let mut timing = Some(timing);
+    poll_fn(move |context| match timing.take() {
+        Some(timing) => timing.time(|| future.as_mut().poll(context)),
+        None => future.as_mut().poll(context),
+    })
 }
 
 /// Reads a request up to its arguments.

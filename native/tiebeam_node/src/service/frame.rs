@@ -1,8 +1,8 @@
 //! The framing of the channel. `Tiebeam.RustService.Frame` is the other side.
 //!
 //! A packet is `<<size::32, frames::binary>>`, and a frame is
-//! `<<kind::8, call::64, size::32, term::binary>>`. The header lets the VM route a frame without
-//! decoding its term.
+//! `<<reports_start::1, kind::7, call::64, size::32, term::binary>>`. The header lets the VM route
+//! a frame without decoding its term.
 
 use std::io::{self, Read};
 
@@ -14,6 +14,9 @@ use crate::term::Term;
 
 /// Size of a frame without its term.
 pub(super) const HEADER: usize = 13;
+
+/// Asks for `{:started, id}`, which a large request always gets (since version 6).
+const REPORTS_START: u8 = 0x80;
 
 /// Maximum size of an outgoing term. The VM cannot read a packet of twice that size.
 const MAX_TERM: usize = 1 << 30;
@@ -39,6 +42,7 @@ pub(super) struct Frame {
     /// One of the kinds that the VM sends: any but `Items` and the logs.
     pub(super) kind: Kind,
     pub(super) call: i64,
+    pub(super) reports_start: bool,
     pub(super) term: Bytes,
 }
 
@@ -139,6 +143,7 @@ pub(super) fn part_header(call: i64, size: usize) -> [u8; 4 + HEADER] {
 pub(super) struct Header {
     pub(super) kind: Kind,
     pub(super) call: i64,
+    pub(super) reports_start: bool,
     /// The size of the term.
     pub(super) size: usize,
 }
@@ -148,7 +153,8 @@ impl Header {
         let mut header = [0; HEADER];
         input.read_exact(&mut header)?;
         let mut header = &header[..];
-        let kind = match header.get_u8() {
+        let first = header.get_u8();
+        let kind = match first & !REPORTS_START {
             kind if kind == Kind::Request as u8 => Kind::Request,
             kind if kind == Kind::Part as u8 => Kind::Part,
             kind if kind == Kind::Stream as u8 => Kind::Stream,
@@ -156,7 +162,12 @@ impl Header {
             _ => Kind::Call,
         };
         let (call, size) = (header.get_i64(), header.get_u32() as usize);
-        Ok(Self { kind, call, size })
+        Ok(Self {
+            kind,
+            call,
+            reports_start: first & REPORTS_START != 0,
+            size,
+        })
     }
 }
 

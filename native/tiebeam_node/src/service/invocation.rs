@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tracing::Span;
 
 use super::arguments::Arguments;
-use super::blocking::Threads;
+use super::blocking::{Threads, Ticket};
 use super::reply::Reply;
 use super::request::{CURRENT, Request};
 use super::responder::Local;
@@ -113,6 +113,8 @@ pub struct Invocation {
     pub(super) request: Request,
     pub(super) local: Option<Local>,
     pub(super) threads: Arc<Threads>,
+    /// `None` unless the method is blocking.
+    pub(super) ticket: Option<Ticket>,
     pub(super) stream: Option<Arc<Sender>>,
     /// Counts the call towards its method's limit.
     pub(super) slot: Arc<OwnedSemaphorePermit>,
@@ -141,6 +143,8 @@ impl Invocation {
 
     /// Runs a blocking method once one of its threads is free.
     pub async fn blocking(self, method: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
+        let ticket = self.ticket.ok_or(Failure::UndefinedFunction)?;
+        let thread = ticket.acquire().await.map_err(|_| Failure::Draining)?;
         let local = self.local;
         // The caller of a cancelled call may have made a later one, which must not be overtaken.
         let unless_cancelled = move |request: &Request| match request.is_cancelled() {
@@ -150,12 +154,12 @@ impl Invocation {
                 method()
             }
         };
-        if let Some(_thread) = self.threads.try_inline() {
+        if self.threads.prepare_inline() {
             return self.threads.run_inline(|| unless_cancelled(&self.request));
         }
         let (request, span) = (self.request, Span::current());
         // A cancelled call holds these until its method returns.
-        let held = (self.slot, self.running);
+        let held = (thread, self.slot, self.running);
         let outcome = Box::pin(self.threads.run(move || {
             let _held = held;
             CURRENT.sync_scope(request.clone(), || {
@@ -165,12 +169,11 @@ impl Invocation {
         outcome.await.unwrap_or(Err(Failure::Draining))
     }
 
-    /// Waits until another iterator of the method may block.
+    /// Waits until another iterator of the method may block, which starts the call.
     pub async fn reserve_iterator(&mut self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.threads.iterators)
-            .acquire_owned()
-            .await
-            .ok()
+        let permit = Arc::clone(&self.threads.iterators).acquire_owned().await;
+        self.report_start();
+        permit.ok()
     }
 
     /// Sends the items of an iterator, which may block.

@@ -67,6 +67,8 @@ pub async fn run<S: Interface>(
         parent::report("contract", &S::definition().to_term());
         return ExitCode::SUCCESS;
     }
+    #[cfg(unix)]
+    super::signals::reset_for_subprocesses();
     let variables = Variables::from_process();
     if let Some(Err(error)) = variables.text("CHANNEL").map(Channel::open) {
         eprintln!("error: failed to connect to the supervisor: {error}");

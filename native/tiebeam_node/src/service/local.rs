@@ -21,7 +21,7 @@ use crate::term::Term;
 use crate::util::sync::Mutex;
 
 /// Version of the call protocol on the channel.
-const VERSION: i64 = 5;
+const VERSION: i64 = 6;
 
 /// Minimum time between two reports of the number of handles.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
@@ -139,7 +139,7 @@ impl<S: Interface> Reader<S> {
         let responder = Responder::Local(Local {
             channel: self.channel,
             call: frame.call,
-            is_large,
+            reports_start: is_large || frame.reports_start,
         });
         if let Kind::Request | Kind::Stream = frame.kind {
             return self.dispatcher.request(frame, responder);

@@ -4,8 +4,7 @@
 //! The parts of a call concatenate to one whole frame, whose header is in the first. Any other
 //! frame of that call, such as a cancellation, discards an incomplete one.
 //!
-//! The VM sends one large request at a time, and holds back further ones for a method until the
-//! service reports that the earlier ones have started. A VM of version 4 interleaves them.
+//! The VM sends one large request at a time. A VM of version 4 interleaves them.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -67,8 +66,12 @@ impl Frames {
             self.incomplete.insert(outer.call, (header, term));
             return Ok(None);
         }
-        let (kind, call, term) = (header.kind, header.call, term.into());
-        Ok(Some(Frame { kind, call, term }))
+        Ok(Some(Frame {
+            kind: header.kind,
+            call: header.call,
+            reports_start: header.reports_start,
+            term: term.into(),
+        }))
     }
 }
 

@@ -25,14 +25,14 @@ pub(super) enum CallId {
 pub(super) struct Local {
     pub(super) channel: &'static Channel,
     pub(super) call: i64,
-    /// Whether its request has arrived in [parts](super::parts).
-    pub(super) is_large: bool,
+    /// Whether the VM waits for [`Local::report_start`].
+    pub(super) reports_start: bool,
 }
 
 impl Local {
-    /// Lets the VM send the method's next large request.
+    /// Lets the VM send the method's next requests.
     pub(super) fn report_start(self) {
-        if self.is_large {
+        if self.reports_start {
             let message = Term::tuple([Term::atom("started"), self.call.into()]);
             self.channel.report(Kind::Control, &message);
         }

@@ -10,6 +10,7 @@ use foldhash::HashMap;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 
+use crate::service::blocking;
 use crate::util::sync::Mutex;
 
 /// Maximum number of concurrent drops per queue.
@@ -104,8 +105,8 @@ impl Dropper {
         *self.pending.borrow()
     }
 
-    /// Waits for the pending drops. Later values are dropped in place, because a runtime that
-    /// shuts down starts no more threads.
+    /// Waits for the pending drops. Later values are dropped in place, because the process
+    /// exits without waiting for the pool.
     pub(super) async fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
         self.idle().await;
@@ -127,7 +128,7 @@ impl Dropper {
         if queue.threads < MAX_THREADS {
             queue.threads += 1;
             let this = Arc::clone(&self);
-            self.runtime.spawn_blocking(move || {
+            blocking::spawn(self.runtime.clone(), move || {
                 while let Some(job) = this.next(id) {
                     drop_contained(job);
                     this.pending.send_modify(|count| *count -= 1);
