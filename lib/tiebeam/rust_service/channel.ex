@@ -3,13 +3,15 @@ defmodule Tiebeam.RustService.Channel do
   # The socket of a local instance, and the calls on it. Requests that arrive together are written
   # as one packet. Callers encode and decode their own terms, so the owner only routes bytes.
 
-  alias Tiebeam.RustService.{Frame, Uploads}
+  alias Tiebeam.RustService.{Admission, Frame, Uploads}
 
   require Uploads
 
   # `calls` maps an id to `{alias, caller, function}`, and `monitors` to the monitor of its caller.
   # For a caller on another node, both the alias and the caller are its `Proxy`. `parts` maps an id
   # to its incomplete reply, as `{kind, parts, missing size}`.
+  #
+  # A request passes `admission`, and then enters `uploads` if it is large, or else `queue`.
   #
   # `queue` holds the unwritten frames as `{id, :request | :signal, frame, size}`. The socket takes
   # at least `room` more bytes. `version` is that of the service's protocol, and `node` the name of
@@ -26,6 +28,7 @@ defmodule Tiebeam.RustService.Channel do
             queue: :queue.new(),
             bytes: 0,
             room: 0,
+            admission: %Admission{},
             uploads: %Uploads{}
 
   @type t :: %__MODULE__{}
@@ -46,6 +49,9 @@ defmodule Tiebeam.RustService.Channel do
 
   # Callers are monitored after at most this many milliseconds, so short calls need no monitor.
   @sweep_delay 100
+
+  # These methods close handles, which `:max_calls` must not prevent. They skip the admission.
+  @builtins [:"$close", :"$give_away", :"$count"]
 
   @spec attach(t, port) :: t
   def attach(channel, socket) do
@@ -94,26 +100,77 @@ defmodule Tiebeam.RustService.Channel do
   def request(%{sweep?: false} = channel, id, call, frame),
     do: request(schedule_sweep(channel), id, call, frame)
 
-  def request(channel, _id, call, {_frame, size})
-      when channel.bytes + channel.uploads.bytes + size > @max_queued,
-      do: refuse(channel, call, :overloaded)
+  def request(channel, id, {_alias, _caller, function} = call, {_binaries, size} = frame) do
+    {verdict, admission} =
+      cond do
+        unwritten(channel) + size > @max_queued -> {:overloaded, channel.admission}
+        function in @builtins -> {:exempt, channel.admission}
+        true -> Admission.put(channel.admission, id, function, frame, channel.max_calls)
+      end
 
-  def request(channel, id, {_alias, _caller, function} = call, {_frame, size} = frame)
-      when Uploads.is_large(size) and channel.version >= 4 do
-    # The service cannot count the calls that wait here.
-    if channel.max_calls && count_calls(channel, function) >= channel.max_calls do
-      refuse(channel, call, :overloaded)
-    else
-      uploads = Uploads.put(channel.uploads, id, function, frame)
-      %{channel | calls: Map.put(channel.calls, id, call), uploads: uploads}
+    accepted = %{channel | calls: Map.put(channel.calls, id, call), admission: admission}
+
+    case verdict do
+      :overloaded -> refuse(channel, call, :overloaded)
+      :exempt -> enqueue(accepted, id, :request, frame)
+      :held -> accepted
+      admitted -> transmit(accepted, function, admitted)
     end
   end
 
-  def request(channel, id, call, frame),
-    do: enqueue(%{channel | calls: Map.put(channel.calls, id, call)}, id, :request, frame)
+  @doc "Returns the size of the frames that wait in the VM."
+  @spec unwritten(t) :: non_neg_integer
+  def unwritten(channel), do: channel.admission.bytes + channel.uploads.bytes + channel.bytes
 
-  defp count_calls(channel, function),
-    do: Enum.count(channel.calls, &match?({_id, {_alias, _caller, ^function}}, &1))
+  @doc "Records that the service has started a call, which may admit further ones."
+  @spec started(t, id) :: t
+  def started(channel, id) when is_map_key(channel.admission.unstarted, id) do
+    {_alias, _caller, function} = channel.calls[id]
+    admit(channel, function, Admission.started(channel.admission, id, function))
+  end
+
+  def started(channel, _cancelled), do: channel
+
+  defp uploaded(channel, id) do
+    {_alias, _caller, function} = channel.calls[id]
+    channel = admit(channel, function, Admission.uploaded(channel.admission, function))
+    # An older service does not report the start.
+    if channel.version < 5, do: started(channel, id), else: channel
+  end
+
+  # Stores a changed admission, and transmits the method's requests that it now admits.
+  defp admit(channel, function, admission) do
+    case Admission.take(admission, function) do
+      nil ->
+        %{channel | admission: admission}
+
+      {admitted, admission} ->
+        channel = transmit(%{channel | admission: admission}, function, admitted)
+        admit(channel, function, channel.admission)
+    end
+  end
+
+  defp transmit(channel, function, {id, {_binaries, size} = frame, signals, report?}) do
+    channel =
+      cond do
+        not report? ->
+          enqueue(channel, id, :request, frame)
+
+        Uploads.is_large(size) and channel.version >= 4 ->
+          %{channel | uploads: Uploads.put(channel.uploads, id, frame)}
+
+        channel.version >= 6 ->
+          enqueue(channel, id, :request, Frame.report_start(frame))
+
+        # An older service does not report the start of a request that arrives whole.
+        true ->
+          admission = Admission.uploaded(channel.admission, function)
+          admission = Admission.started(admission, id, function)
+          enqueue(%{channel | admission: admission}, id, :request, frame)
+      end
+
+    enqueue_signals(channel, id, signals)
+  end
 
   @doc "Queues demand or a cancellation. Cancelling a finished call closes its reply's handles."
   @spec signal(t, tuple) :: t
@@ -123,19 +180,26 @@ defmodule Tiebeam.RustService.Channel do
     id = elem(message, 1)
     frame = Frame.encode(:call, id, message)
 
-    cond do
-      elem(message, 0) == :cancel ->
-        channel |> enqueue(id, :signal, frame) |> forget(id) |> schedule_sweep()
-
-      is_map_key(channel.uploads.unsent, id) ->
-        update_in(channel.uploads, &Uploads.put_signal(&1, id, frame))
-
-      true ->
-        enqueue(channel, id, :signal, frame)
-    end
+    if elem(message, 0) == :cancel,
+      do: channel |> enqueue(id, :signal, frame) |> forget(id) |> schedule_sweep(),
+      else: enqueue_signals(channel, id, [frame])
   end
 
   def signal(channel, _message), do: channel
+
+  # A signal follows its request, wherever that waits.
+  defp enqueue_signals(channel, id, frames) do
+    for frame <- frames, reduce: channel do
+      channel when is_map_key(channel.admission.held, id) ->
+        update_in(channel.admission, &Admission.put_signal(&1, id, frame))
+
+      channel when is_map_key(channel.uploads.unsent, id) ->
+        update_in(channel.uploads, &Uploads.put_signal(&1, id, frame))
+
+      channel ->
+        enqueue(channel, id, :signal, frame)
+    end
+  end
 
   @doc "Passes a reply to its caller, unless that has cancelled. Returns `nil` for other frames."
   @spec deliver(t, Frame.t()) :: t | nil
@@ -180,9 +244,8 @@ defmodule Tiebeam.RustService.Channel do
   defp flush(%{bytes: 0} = channel, status) do
     with {packet, id, uploads} <- Uploads.take(channel.uploads),
          :ok <- :gen_tcp.send(channel.socket, packet) do
-      # An older service does not report the start.
-      uploads = if id && channel.version < 5, do: Uploads.drop(uploads, id), else: uploads
-      flush(%{channel | uploads: uploads}, status)
+      channel = %{channel | uploads: uploads}
+      flush(if(id, do: uploaded(channel, id), else: channel), status)
     else
       nil -> {status, channel}
       {:error, _reason} -> {:closed, channel}
@@ -231,7 +294,8 @@ defmodule Tiebeam.RustService.Channel do
   def refuse_queued(channel) do
     whole = for {id, :request, _frame, _size} <- :queue.to_list(channel.queue), do: id
 
-    for id <- whole ++ Map.keys(channel.uploads.unsent),
+    # The held ones come first, because forgetting the others would admit them.
+    for id <- Map.keys(channel.admission.held) ++ whole ++ Map.keys(channel.uploads.unsent),
         call = channel.calls[id],
         reduce: drop_requests(%{channel | uploads: %Uploads{}}, fn _id -> true end) do
       channel -> channel |> refuse(call, :not_sent) |> forget(id)
@@ -294,17 +358,21 @@ defmodule Tiebeam.RustService.Channel do
     %{channel | queue: :queue.from_list(kept), bytes: Enum.reduce(kept, 0, &(elem(&1, 3) + &2))}
   end
 
-  defp forget(channel, id) do
-    {call, calls} = Map.pop(channel.calls, id)
+  defp forget(channel, id) when is_map_key(channel.calls, id) do
+    {{_alias, _caller, function} = call, calls} = Map.pop!(channel.calls, id)
     with {proxy, proxy, _function} <- call, do: send(proxy, :done)
     with %{^id => monitor} <- channel.monitors, do: Process.demonitor(monitor)
 
-    %{
+    channel = %{
       channel
       | calls: calls,
         monitors: Map.delete(channel.monitors, id),
         parts: Map.delete(channel.parts, id),
         uploads: Uploads.drop(channel.uploads, id)
     }
+
+    admit(channel, function, Admission.drop(channel.admission, id, function))
   end
+
+  defp forget(channel, _finished), do: channel
 end

@@ -25,6 +25,11 @@ defmodule Tiebeam.RustService.Frame do
   defp code(:part), do: 6
   defp code(:stream), do: 7
 
+  @doc "Marks a request, so that the service reports its start."
+  @spec report_start(encoded) :: encoded
+  def report_start({[<<0::1, header::bits>> | term], size}),
+    do: {[<<1::1, header::bits>> | term], size}
+
   @doc "Returns the frame that carries a part of another."
   @spec part(pos_integer, iodata) :: iodata
   def part(id, bytes), do: [<<code(:part), id::64, :erlang.iolist_size(bytes)::32>> | bytes]

@@ -17,7 +17,7 @@ defmodule Tiebeam.RustService.Instance do
   @compile {:no_warn_undefined, :telemetry}
 
   # The version of the protocol on the channel.
-  @version 5
+  @version 6
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
   @exit_timeout 5_000
@@ -25,7 +25,7 @@ defmodule Tiebeam.RustService.Instance do
   # Maximum time between the close of the channel and the exit of the process, in milliseconds.
   @close_timeout 1_000
 
-  # How often a stop checks whether the large requests are written, in milliseconds.
+  # How often a stop checks whether the waiting requests are written, in milliseconds.
   @upload_interval 10
 
   # Number of pings per `:stuck_timeout`. Counting them tolerates a pause of the VM itself.
@@ -247,7 +247,7 @@ defmodule Tiebeam.RustService.Instance do
     do: %{update_in(state.channel.uploads, &Uploads.acknowledge/1) | pings: 0}
 
   defp handle_control({:started, id}, state),
-    do: update_in(state.channel.uploads, &Uploads.drop(&1, id))
+    do: %{state | channel: Channel.started(state.channel, id)}
 
   defp handle_control({:monitor, changes}, state),
     do: %{state | owners: List.foldl(changes, state.owners, &Owners.change/2)}
@@ -303,11 +303,11 @@ defmodule Tiebeam.RustService.Instance do
   defp drain(%{phase: :starting} = state, _reason), do: kill(state, :shutdown)
   defp drain(state, _reason), do: state
 
-  # After a restart, the next instance takes the large requests that wait. After a stop, none would.
+  # After a restart, the next instance takes the requests that wait. After a stop, none would.
   defp request_stop(state, reason, deadline) do
     {_status, channel} = Channel.flush(state.channel)
 
-    if reason == :stop and channel.uploads.bytes > 0 and Router.remaining(deadline) > 0 do
+    if reason == :stop and Channel.unwritten(channel) > 0 and Router.remaining(deadline) > 0 do
       Process.send_after(self(), {:request_stop, deadline}, @upload_interval)
       %{state | channel: channel}
     else

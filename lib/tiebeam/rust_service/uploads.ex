@@ -2,23 +2,13 @@ defmodule Tiebeam.RustService.Uploads do
   @moduledoc false
   # The large requests of a channel. They cross it one after another, in parts, so that other
   # frames can pass between them. `tiebeam_node/src/service/parts.rs` is the other side.
-  #
-  # A request is held while earlier ones for its method have yet to start. A burst thus waits here,
-  # where it shares its callers' binaries, and delays no other method.
 
   alias Tiebeam.RustService.Frame
 
-  # A request moves from its method's queue in `held` to `ready`, and is then in `unstarted` as
-  # `{function, size}`. Until its last part is written, it is also in `unsent`, as
-  # `%{function, size, binaries, signals}`, and counts towards `bytes`. `partial` is the one whose
-  # first part is written.
-  defstruct held: %{},
-            ready: :queue.new(),
-            unstarted: %{},
-            unsent: %{},
-            bytes: 0,
-            partial: nil,
-            unacknowledged: 0
+  # Until its last part is written, a request is in `unsent`, as `%{size, binaries, signals}`, and
+  # counts towards `bytes`. `partial` is the one whose first part is written, and `ready` queues
+  # the others.
+  defstruct ready: :queue.new(), unsent: %{}, bytes: 0, partial: nil, unacknowledged: 0
 
   @type t :: %__MODULE__{}
   @type id :: pos_integer
@@ -29,25 +19,17 @@ defmodule Tiebeam.RustService.Uploads do
   # Maximum number of parts that the service has not read, which a small call has to follow.
   @window 8
 
-  # A method gets no further request while this many bytes of them have not started. It has the
-  # next one ready when a thread becomes free.
-  @max_unstarted 2 * 1_048_576
-
   @doc "Whether a term of this size is sent in parts."
   defguard is_large(size) when size > @max_part
 
-  @spec put(t, id, atom, Frame.encoded()) :: t
-  def put(uploads, id, function, {binaries, size}) do
-    request = %{function: function, size: size, binaries: binaries, signals: []}
-    held = :queue.in(id, Map.get(uploads.held, function, :queue.new()))
-
-    uploads = %{
+  @spec put(t, id, Frame.encoded()) :: t
+  def put(uploads, id, {binaries, size}) do
+    %{
       uploads
-      | unsent: Map.put(uploads.unsent, id, request),
+      | ready: :queue.in(id, uploads.ready),
+        unsent: Map.put(uploads.unsent, id, %{size: size, binaries: binaries, signals: []}),
         bytes: uploads.bytes + size
     }
-
-    release(put_in(uploads.held[function], held), function)
   end
 
   @doc "Queues a signal behind the last part of its request."
@@ -77,7 +59,7 @@ defmodule Tiebeam.RustService.Uploads do
     uploads = %{uploads | unacknowledged: uploads.unacknowledged + 1}
 
     if rest == [],
-      do: {[packet, signals], id, remove(uploads, id)},
+      do: {[packet, signals], id, drop(uploads, id)},
       else: {packet, nil, put_in(uploads.unsent[id].binaries, rest)}
   end
 
@@ -85,40 +67,16 @@ defmodule Tiebeam.RustService.Uploads do
   @spec acknowledge(t) :: t
   def acknowledge(uploads), do: %{uploads | unacknowledged: max(uploads.unacknowledged - 1, 0)}
 
-  @doc "Forgets a request that has started, finished or been cancelled."
+  @doc "Forgets a request."
   @spec drop(t, id | nil) :: t
-  def drop(uploads, id) when is_map_key(uploads.unstarted, id) do
-    {{function, _size}, unstarted} = Map.pop!(uploads.unstarted, id)
-    uploads = %{uploads | unstarted: unstarted, ready: :queue.delete(id, uploads.ready)}
-    uploads |> remove(id) |> release(function)
-  end
-
   def drop(uploads, id) when is_map_key(uploads.unsent, id) do
-    function = uploads.unsent[id].function
-    remove(update_in(uploads.held[function], &:queue.delete(id, &1)), id)
+    {%{size: size}, unsent} = Map.pop!(uploads.unsent, id)
+    partial = if uploads.partial != id, do: uploads.partial
+    ready = :queue.delete(id, uploads.ready)
+    %{uploads | ready: ready, unsent: unsent, bytes: uploads.bytes - size, partial: partial}
   end
 
   def drop(uploads, _id), do: uploads
-
-  defp release(uploads, function) do
-    sizes = for {_id, {^function, size}} <- uploads.unstarted, do: size
-
-    case Enum.sum(sizes) < @max_unstarted and :queue.out(uploads.held[function]) do
-      {{:value, id}, held} ->
-        uploads = put_in(uploads.unstarted[id], {function, uploads.unsent[id].size})
-        uploads = %{uploads | ready: :queue.in(id, uploads.ready)}
-        release(put_in(uploads.held[function], held), function)
-
-      _full_or_empty ->
-        uploads
-    end
-  end
-
-  defp remove(uploads, id) do
-    {%{size: size}, unsent} = Map.pop(uploads.unsent, id, %{size: 0})
-    partial = if uploads.partial != id, do: uploads.partial
-    %{uploads | unsent: unsent, bytes: uploads.bytes - size, partial: partial}
-  end
 
   defp split([binary | rest], room, part) when byte_size(binary) <= room,
     do: split(rest, room - byte_size(binary), [part, binary])

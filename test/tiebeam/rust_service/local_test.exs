@@ -18,6 +18,7 @@ defmodule Tiebeam.RustService.LocalTest do
 
   defp instance, do: Server.instance(Service).channel
   defp uploads, do: :sys.get_state(instance()).channel.uploads
+  defp held, do: map_size(:sys.get_state(instance()).channel.admission.held)
   defp await_file(file), do: eventually(fn -> File.exists?(file) end)
 
   defp outcome(call) do
@@ -149,6 +150,68 @@ defmodule Tiebeam.RustService.LocalTest do
     assert RustService.os_pid(Service) == os_pid
   end
 
+  @tag options: [threads: 1]
+  test "a method's calls start in order of arrival, whatever their size" do
+    # The lists take long to decode.
+    lists = for length <- [5_000, 60_000], do: Enum.to_list(1..length)
+    binaries = for size <- [200_000, 3_000_000], do: :binary.copy("x", size)
+    payloads = lists ++ binaries ++ List.duplicate(nil, 40)
+    :erlang.trace(instance(), true, [:receive])
+
+    calls =
+      for _ <- 1..300, payload <- [Enum.random(payloads)], into: %{} do
+        task = Task.async(fn -> Service.sequence(payload) end)
+        {task.pid, task}
+      end
+
+    for position <- 0..299 do
+      assert_receive {:trace, _, :receive, {:request, _id, {_alias, caller, :sequence}, _frame}}
+      assert Task.await(calls[caller], 30_000) == position
+    end
+  end
+
+  @tag options: [threads: 1, max_memory: 64_000_000]
+  test "a burst of medium requests waits in the VM", context do
+    {data, started, gate} = {:binary.copy("x", 250_000), Scratch.path(), Scratch.path()}
+    calls = for _ <- 1..400, do: async(fn -> Service.upload(data, started, gate) end)
+    eventually(fn -> held() == 391 end)
+    assert Service.echo(data) == data
+    File.touch!(gate)
+    assert Enum.uniq(Task.await_many(calls, 30_000)) == [ok: 250_000]
+    assert RustService.os_pid(Service) == context.os_pid
+  end
+
+  test "running calls do not use up the budget of their method" do
+    text = "tea\n" <> :binary.copy("x", 250_000)
+
+    for {method, item} <- [repeat: text, words: %{text: "tea"}] do
+      streams = for _ <- 1..20, do: apply(Service, method, [text, [max_demand: 1]])
+      assert Enum.take(Stream.zip(streams), 1) == [Tuple.duplicate(item, 20)]
+    end
+  end
+
+  for {bytes, env} <- [{7_000_000, %{}}, {14_000_000, %{"RUST_MIN_STACK" => "16000000"}}] do
+    @tag options: [threads: 1, env: env], bytes: bytes
+    test "user code can use #{bytes} bytes of stack on every thread", %{bytes: bytes} = context do
+      # The first call runs on the thread that has read it, and the queued ones in the pool.
+      OsProcess.send_signal(context.os_pid, :STOP)
+      calls = for _ <- 1..4, do: async(fn -> RustService.Handle.close(Service.recurse(bytes)) end)
+      eventually(fn -> map_size(:sys.get_state(instance()).channel.calls) == 4 end)
+      OsProcess.send_signal(context.os_pid, :CONT)
+      assert Enum.uniq(Task.await_many(calls, 30_000)) == [ok: :ok]
+      assert Service.recurse_async(bytes) == :ok
+      assert RustService.os_pid(Service) == context.os_pid
+    end
+  end
+
+  test "a subprocess starts with default signal handling" do
+    for signal <- ~w(HUP INT QUIT FPE PIPE TERM),
+        do:
+          assert(
+            {signal, Service.shell("ulimit -c 0; kill -#{signal} $$")} == {signal, {:ok, nil}}
+          )
+  end
+
   describe "large requests" do
     setup do
       %{started: Scratch.path(), gate: Scratch.path(), data: :binary.copy("x", 5_000_000)}
@@ -159,10 +222,7 @@ defmodule Tiebeam.RustService.LocalTest do
       calls = for _ <- 1..count, do: async(fn -> Service.upload(data, started, gate) end)
       await_file(started)
 
-      eventually(fn ->
-        match?(%{partial: nil, unsent: unsent} when map_size(unsent) == count - 2, uploads())
-      end)
-
+      eventually(fn -> held() == count - 2 and uploads().bytes == 0 end)
       calls
     end
 
@@ -170,7 +230,7 @@ defmodule Tiebeam.RustService.LocalTest do
     test "wait in the VM, and delay no other method", context do
       calls = burst(context, 40)
       assert Service.echo(context.data) == context.data
-      assert map_size(uploads().unsent) == 38
+      assert held() == 38
       File.touch!(context.gate)
       assert Enum.uniq(Task.await_many(calls, 30_000)) == [ok: 5_000_000]
       assert RustService.os_pid(Service) == context.os_pid
