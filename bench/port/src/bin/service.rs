@@ -1,4 +1,7 @@
-//! A service with echo methods and a stream, whose node also runs an echo `GenServer`.
+//! The service. Its node also runs an echo `GenServer`.
+
+#[path = "../work.rs"]
+mod work;
 
 use std::process::ExitCode;
 
@@ -27,12 +30,31 @@ struct Item {
     tags: Vec<Tag>,
 }
 
+#[derive(Deserialize, Serialize)]
+#[serde(rename = "Elixir.Bench.Product")]
+struct Product {
+    id: u32,
+    name: String,
+    cents: u32,
+}
+
 struct Service {
     server: Pid,
 }
 
 #[tiebeam_node::service]
 impl Service {
+    fn discount(&self, mut products: Vec<Product>) -> Vec<Product> {
+        for product in &mut products {
+            product.cents = work::discounted(product.cents);
+        }
+        products
+    }
+
+    fn to_html(&self, markdown: &str) -> String {
+        work::to_html(markdown)
+    }
+
     fn echo(&self, term: Term) -> Term {
         term
     }
