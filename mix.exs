@@ -87,7 +87,8 @@ defmodule Tiebeam.MixProject do
         ),
       Production:
         pages(
-          ~w(deploying witness operations networking storage monitoring troubleshooting upgrading)
+          ~w(deploying mixed_cluster witness operations networking storage monitoring) ++
+            ~w(troubleshooting upgrading)
         ),
       Reference: pages(~w(configuration command_line limits benchmarks)),
       Internals: pages(~w(architecture design protocol)),
