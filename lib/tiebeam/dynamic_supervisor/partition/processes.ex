@@ -70,7 +70,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   @spec suspend(State.t()) :: State.t()
   def suspend(state) do
     deadline = Table.Raft.suspension_deadline(state.config.cluster)
-    for {runner, _id} <- state.runners, do: send(runner, {:suspend, deadline})
+    notify_runners(state, {:suspend, deadline})
     Process.send_after(self(), {:abort_starts, deadline}, deadline, abs: true)
     %{state | suspended: deadline}
   end
@@ -84,8 +84,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
 
   @spec resume(State.t()) :: State.t()
   def resume(state) do
-    for {runner, _id} <- state.runners, do: send(runner, {:resume, nil})
+    notify_runners(state, {:resume, nil})
     %{state | suspended: nil}
+  end
+
+  # Each gets a turn before the next wakes, or else all their heaps would grow together.
+  defp notify_runners(state, message) do
+    for {runner, _id} <- state.runners do
+      send(runner, message)
+      :erlang.yield()
+    end
   end
 
   @doc "Kills a child. Its runner survives if it can, to tell callers which calls to retry."
