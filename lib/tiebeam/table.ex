@@ -15,7 +15,7 @@ defmodule Tiebeam.Table do
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `:readiness` | `Table.Readiness` |
-  # | | `:observed` | `Table.Status` |
+  # | | `:observed`, `:name_mismatch` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |

@@ -13,7 +13,7 @@ defmodule Tiebeam.Discovery.Connector do
 
   alias Tiebeam.{Discovery, Native, Table}
   alias Tiebeam.Discovery.{Epmd, Identify, Name}
-  alias Tiebeam.Net.Diagnosis
+  alias Tiebeam.Net.{Diagnosis, Naming}
   alias Tiebeam.Server.Contacts
 
   # `:telemetry` is not a dependency. Events are emitted if it is installed.
@@ -277,8 +277,8 @@ defmodule Tiebeam.Discovery.Connector do
       state ->
         case to_atom(state, name) do
           {:ok, node, state} ->
-            {module, function, arguments} = state.discovery.connect
-            start_task(state, {:dial, name, node}, {module, function, arguments ++ [node]})
+            connect = {Naming, :connect, [state.discovery.connect, node]}
+            start_task(state, {:dial, name, node}, connect)
 
           :error ->
             record_failure(state, name)
@@ -358,7 +358,10 @@ defmodule Tiebeam.Discovery.Connector do
   defp handle_result(state, :explain, name, node, _duration, {failure, reason})
        when failure in [:unreachable, :rejected] do
     lasted? = fn -> Native.discovery_has_lasted(state.discovered, name, failure, Native.now()) end
-    if if_loaded(false, lasted?), do: warn_failure(state, name, node, reason), else: state
+
+    if if_loaded(false, lasted?) and not Diagnosis.repeated?(state.cluster, node, reason),
+      do: warn_failure(state, name, node, reason),
+      else: state
   end
 
   defp handle_result(state, :explain, name, node, _duration, crash),

@@ -40,7 +40,7 @@ defmodule Tiebeam.Net.Diagnosis do
     [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
 
     {running?, diagnosis} =
-      with :compatible <- check_name_type(host),
+      with nil <- name_problem(cluster, node),
            do: probe(host, node),
            else: (hint -> {true, {:rejected, hint}})
 
@@ -114,27 +114,21 @@ defmodule Tiebeam.Net.Diagnosis do
     Epmd.in_use?(name, host)
   end
 
-  defp check_name_type(_host) when node() == :nonode@nohost,
+  defp name_problem(_cluster, _node) when node() == :nonode@nohost,
     do: "this node is not distributed; #{Naming.advice()}"
 
-  # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
-  defp check_name_type(host) do
-    long? = String.contains?(host, [".", ":"])
-
-    case :net_kernel.longnames() do
-      true when not long? ->
-        "short and long node names cannot connect: #{host} is a short host name, " <>
-          "but #{node()} uses long names. " <>
-          Naming.mismatch_advice()
-
-      false when long? ->
-        "short and long node names cannot connect: #{host} is a long host name, " <>
-          "but #{node()} uses short names. " <>
-          Naming.mismatch_advice()
-
-      _compatible ->
-        :compatible
+  defp name_problem(cluster, node) do
+    with problem when problem != nil <- Naming.mismatch(node) do
+      Table.if_running(true, fn -> Table.Status.put_name_mismatch(cluster, node, problem) end)
+      problem
     end
+  end
+
+  @doc "Returns whether this mix of short and long names is already logged for another node."
+  @spec repeated?(Tiebeam.name(), node, reason :: String.t()) :: boolean
+  def repeated?(cluster, node, reason) do
+    first = Table.if_running(nil, fn -> Table.Status.name_mismatch(cluster) end)
+    Naming.mismatch?(reason) and match?({other, _problem} when other != node, first)
   end
 
   defp describe(host, {:error, {:host, reason}}),

@@ -3,6 +3,8 @@ defmodule Tiebeam.Net.Naming do
   # Advice on naming a node, for error messages. A release takes its name from environment
   # variables, and has no command line for `--name`.
 
+  @mismatch "short and long node names cannot connect"
+
   @doc "Returns how to give a name to this node, or to a peer that is started like it."
   @spec advice() :: String.t()
   def advice do
@@ -11,9 +13,42 @@ defmodule Tiebeam.Net.Naming do
       else: "start it with --name or --sname"
   end
 
-  @doc "Returns how to give two nodes the same kind of name."
-  @spec mismatch_advice() :: String.t()
-  def mismatch_advice do
+  @doc """
+  Explains that one of this node and `node` has a short name and the other a long one, or returns
+  `nil`. As in `inet_tcp_dist`, an IP address counts as a long name.
+  """
+  @spec mismatch(node) :: String.t() | nil
+  def mismatch(node) do
+    host = node |> Atom.to_string() |> String.split("@") |> List.last()
+
+    case {String.contains?(host, [".", ":"]), :net_kernel.longnames()} do
+      {false, true} -> mismatch(host, "short", "long")
+      {true, false} -> mismatch(host, "long", "short")
+      _compatible -> nil
+    end
+  end
+
+  @doc "Returns whether a text is from `mismatch/1`."
+  @spec mismatch?(String.t()) :: boolean
+  def mismatch?(text), do: String.starts_with?(text, @mismatch)
+
+  @doc """
+  Calls a connect function with the node as its last argument. Skips OTP's own for a name of the
+  other kind, because each attempt would log an error.
+  """
+  @spec connect({module, atom, [term]}, node) :: term
+  def connect({module, function, arguments}, node) do
+    if module in [Node, :net_kernel] and mismatch(node) != nil,
+      do: false,
+      else: apply(module, function, arguments ++ [node])
+  end
+
+  defp mismatch(host, its, own) do
+    "#{@mismatch}: #{host} is a #{its} host name, " <>
+      "but #{node()} uses #{own} names. #{mismatch_advice()}"
+  end
+
+  defp mismatch_advice do
     if release?(),
       do:
         "Set RELEASE_DISTRIBUTION to name on both nodes, or to sname on both, " <>

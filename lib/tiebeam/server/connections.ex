@@ -4,7 +4,7 @@ defmodule Tiebeam.Server.Connections do
   # tasks.
 
   alias Tiebeam.{Native, Options}
-  alias Tiebeam.Net.{Connection, Diagnosis}
+  alias Tiebeam.Net.{Connection, Diagnosis, Naming}
   alias Tiebeam.Server.Reporter
 
   # Maximum number of concurrent dials. Dialling an unresponsive host occupies a process for
@@ -35,7 +35,7 @@ defmodule Tiebeam.Server.Connections do
     cond do
       not Node.alive?() -> dial_failed(connections, node)
       length(dials) >= @max_dials or node in dials -> connections
-      true -> start(connections, {:dial, node}, {Node, :connect, [node]})
+      true -> start(connections, {:dial, node}, {Naming, :connect, [{Node, :connect, []}, node]})
     end
   end
 
@@ -100,6 +100,9 @@ defmodule Tiebeam.Server.Connections do
     cond do
       node in Node.list(:connected) ->
         dial_succeeded(connections, node)
+
+      Diagnosis.repeated?(connections.reporter.cluster, node, reason) ->
+        connections
 
       lasted? and (reason != logged_reason or now - logged_at >= @log_interval) ->
         Reporter.publish(connections.reporter, {:unreached, node, reason})

@@ -25,7 +25,16 @@ defmodule Tiebeam.Table.Members do
   def suspect?(cluster, node), do: match?(%Member{status: :suspect}, get(cluster, node))
 
   @spec health(atom) :: Tiebeam.health()
-  def health(cluster), do: status(cluster, :health)
+  def health(cluster) do
+    health = status(cluster, :health)
+
+    # The core only knows that nobody replies, and would suspect the cookie.
+    with %{reason: _reason} <- health,
+         {_node, problem} <- Tiebeam.Table.Status.name_mismatch(cluster),
+         :founding <- Tiebeam.Table.Readiness.get(cluster),
+         do: %{health | reason: problem},
+         else: (_other -> health)
+  end
 
   @spec metrics(atom) :: Tiebeam.metrics()
   def metrics(cluster), do: status(cluster, :metrics)

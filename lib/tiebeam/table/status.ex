@@ -1,7 +1,7 @@
 defmodule Tiebeam.Table.Status do
   @moduledoc false
-  # What the checks, the metrics and the status page read beside the health. Only the server
-  # writes it, and it outlasts a restart of the server.
+  # What the checks, the metrics and the status page read beside the health. It outlasts
+  # a restart of the server.
 
   import Tiebeam.Table, only: [read: 2]
 
@@ -27,6 +27,14 @@ defmodule Tiebeam.Table.Status do
 
   @spec put(Tiebeam.name(), t) :: true
   def put(cluster, status), do: :ets.insert(cluster, {:observed, status})
+
+  @doc "Records a listed node whose name is of the other kind, short or long, if it is the first."
+  @spec put_name_mismatch(Tiebeam.name(), node, problem :: String.t()) :: boolean
+  def put_name_mismatch(cluster, node, problem),
+    do: :ets.insert_new(cluster, {:name_mismatch, {node, problem}})
+
+  @spec name_mismatch(Tiebeam.name()) :: {node, problem :: String.t()} | nil
+  def name_mismatch(cluster), do: :ets.lookup(cluster, :name_mismatch)[:name_mismatch]
 
   @doc "Returns whether the latest core accepted traffic."
   @spec accepts_traffic?(Tiebeam.name()) :: boolean

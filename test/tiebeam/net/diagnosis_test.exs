@@ -29,6 +29,23 @@ defmodule Tiebeam.Net.DiagnosisTest do
       assert reason =~ "short is a short host name"
     end
 
+    @tag :full
+    test "mixed names are logged once, and are the reason in the status" do
+      options = [name: Mixed, process: :mixed, expect: 1..3, join: [:a@short, :b@short, :c@other]]
+
+      log =
+        capture_log(fn ->
+          start_supervised!({Tiebeam, options})
+          eventually(fn -> (Tiebeam.health(Mixed)[:reason] || "") =~ "short and long" end)
+          outages = fn -> :sys.get_state(:mixed).membership.connections.unreachable end
+          eventually(fn -> Enum.any?(outages.(), fn {_node, {_, logged, _}} -> logged end) end)
+          stop_supervised!(Tiebeam.child_spec(options).id)
+        end)
+
+      assert [_once] = Regex.scan(~r/short and long/, log)
+      refute log =~ "is illegal"
+    end
+
     test "a release is told about its variables, and other nodes about flags" do
       peer = Beam.start_peer(Net.name("advised"))
       diagnose = &elem(Beam.on(peer, Diagnosis, :diagnose, [NoCluster, &1]), 1)
@@ -69,7 +86,8 @@ defmodule Tiebeam.Net.DiagnosisTest do
       assert unreachable(Shut, firewalled) =~
                ~r/connection refused at 127\.0\.0\.1, port \d+, although epmd lists the node/
 
-      assert :ets.take(Shut, :missed) != []
+      missed? = fn -> :ets.member(Tiebeam.Table.members_of(Shut), {:missed, firewalled}) end
+      assert missed?.()
 
       :gen_tcp.close(registration)
       eventually(fn -> Net.epmd_lookup(firewalled) == :unknown end)
@@ -77,7 +95,7 @@ defmodule Tiebeam.Net.DiagnosisTest do
       assert unreachable(Shut, firewalled) =~
                "the node is not registered with epmd on 127.0.0.1"
 
-      refute :ets.member(Shut, :missed)
+      refute missed?.()
     end
 
     # A socket with a full backlog drops new connections, like a firewall or a host that is down.
