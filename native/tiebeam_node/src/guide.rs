@@ -5,7 +5,7 @@
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
 //! | Guides | [`rust_application`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
-//! | Production | [`deploying`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
+//! | Production | [`deploying`], [`mixed_cluster`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
 //! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
 
@@ -32,6 +32,7 @@ macro_rules! guide {
         #[doc = "[recipes]: crate::guide::recipes"]
         #[doc = "[migrating]: crate::guide::migrating"]
         #[doc = "[deploying]: crate::guide::deploying"]
+        #[doc = "[mixed_cluster]: crate::guide::mixed_cluster"]
         #[doc = "[witness]: crate::guide::witness"]
         #[doc = "[operations]: crate::guide::operations"]
         #[doc = "[networking]: crate::guide::networking"]
@@ -52,10 +53,12 @@ macro_rules! guide {
         #[doc = "[changing_settings]: crate::guide::deploying#changing-settings"]
         #[doc = "[claims]: crate::guide::concepts#claims-sessions-and-leases"]
         #[doc = "[crypto_providers]: crate::guide::networking#crypto-providers"]
+        #[doc = "[deployment]: crate::guide::deploying#kubernetes-deployment"]
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
         #[doc = "[failover]: crate::guide::operations#failover-times"]
         #[doc = "[first_deploy]: crate::guide::deploying#the-first-deploy"]
+        #[doc = "[fly]: crate::guide::deploying#recipes"]
         #[doc = "[forks]: crate::guide::witness#failover-of-the-database"]
         #[doc = "[groups]: crate::guide::operations#two-groups"]
         #[doc = "[http_hosts]: crate::guide::networking#a-client-without-the-cookie"]
@@ -105,6 +108,7 @@ guide!(gen_stage, "guide/gen_stage.md");
 guide!(recipes, "guide/recipes.md");
 guide!(migrating, "guide/migrating.md");
 guide!(deploying, "guide/deploying.md");
+guide!(mixed_cluster, "guide/mixed_cluster.md");
 guide!(witness, "guide/witness.md");
 guide!(operations, "guide/operations.md");
 guide!(networking, "guide/networking.md");
