@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{EpmdError, LOOPBACK, REPLY_TIMEOUT, Settings, addresses, wait_closed};
 use crate::transport::socket;
+use crate::util::log_throttle::LogThrottle;
 use crate::util::pending_sockets::PendingSockets;
 use crate::util::sync::{Mutex, MutexGuard};
 
@@ -105,6 +106,7 @@ fn first_creation() -> u32 {
 
 async fn serve(listener: TcpListener, shared: Arc<Shared>) {
     let mut sockets = JoinSet::new();
+    let mut throttle = LogThrottle::default();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -113,7 +115,9 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
                     sockets.spawn(serve_client(stream, peer, Instant::now(), Arc::clone(&shared)));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the embedded epmd failed to accept a connection");
+                    if throttle.is_due(&error.to_string()) {
+                        tracing::warn!(%error, "the embedded epmd failed to accept a connection");
+                    }
                     sleep(socket::ACCEPT_BACKOFF).await;
                 }
             },

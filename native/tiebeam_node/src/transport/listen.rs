@@ -18,6 +18,7 @@ use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
 use super::{HandshakeFailure, Inner, StartError, Stream, socket, total_setup_time};
 use crate::transport::tls::TlsFailure;
+use crate::util::log_throttle::LogThrottle;
 use crate::util::pending_sockets::Permit;
 
 /// Maximum time to wait for a peer's previous connection to close. C nodes such as `erl_call` reuse
@@ -48,6 +49,7 @@ pub(super) fn bind(ip: IpAddr, ports: RangeInclusive<u16>) -> Result<TcpListener
 pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
     let stopped = inner.stopped();
     tokio::pin!(stopped);
+    let mut throttle = LogThrottle::default();
     loop {
         let accepted = tokio::select! {
             () = &mut stopped => return,
@@ -61,7 +63,9 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
                 Instant::now(),
             )),
             Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
+                if throttle.is_due(&error.to_string()) {
+                    tracing::warn!(%error, "failed to accept a connection");
+                }
                 sleep(socket::ACCEPT_BACKOFF).await;
             }
         }
