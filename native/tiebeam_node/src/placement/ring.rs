@@ -14,7 +14,7 @@ use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
@@ -31,6 +31,7 @@ use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::deferred_log;
 use crate::util::panic::caught;
 use crate::util::paused_clock::pace;
 pub(super) use attempts::Attempts;
@@ -210,6 +211,7 @@ impl Ring {
         let handler = Arc::new(handler);
         self.task.start(move |task| Partitions {
             handler: Arc::clone(&handler),
+            name: task.name.clone(),
             partitions: task.slots,
         })
     }
@@ -387,7 +389,20 @@ impl From<CallError> for RingError {
 /// The `Work` implementation for rings, which calls the handler for each partition.
 struct Partitions<H> {
     handler: Arc<H>,
+    name: Name,
     partitions: u32,
+}
+
+impl<H> Partitions<H> {
+    /// Logs where a handler panicked, and returns the reply for its caller.
+    fn panicked(&self, partition: u32, reason: &Term) -> Term {
+        let text = match reason.as_tuple() {
+            Some([_, Term::Binary(text)]) => String::from_utf8_lossy(text.as_slice()).into_owned(),
+            _ => reason.to_string(),
+        };
+        deferred_log::sync_scope(|| warn!(ring = %self.name, partition, "handler failed: {text}"));
+        failed(format!("panicked: {text}"))
+    }
 }
 
 impl<H: RingHandler> Work for Partitions<H> {
@@ -435,9 +450,12 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
                 Ok(reply) => {
                     typed::to_term(&reply).unwrap_or_else(|error| failed(error.to_string()))
                 }
-                Err(reason) => failed(reason.to_string()),
+                Err(reason) => self.panicked(slot, &reason),
             },
-            (Ok(cast), None) => return self.handler.handle_cast(slot, key, cast).await,
+            (Ok(cast), None) => match caught(self.handler.handle_cast(slot, key, cast)).await {
+                Ok(()) => return,
+                Err(reason) => self.panicked(slot, &reason),
+            },
             (Err(reason), Some(_)) => reason,
             (Err(reason), None) => return debug!("ignored an invalid cast: {reason}"),
         };

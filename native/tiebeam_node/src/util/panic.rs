@@ -9,6 +9,8 @@ use std::task::Poll;
 use tiebeam_wire::Term;
 use tracing::error;
 
+use super::deferred_log;
+
 /// Runs a future to completion, converting a panic to the exit reason `{panic, Text}`.
 pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term> {
     let mut future = pin!(future);
@@ -30,6 +32,7 @@ pub(crate) fn log_panic(panic: &(dyn Any + Send)) -> Term {
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("no message");
-    error!("a process panicked: {text}");
+    // A stalled log must not delay the exit.
+    deferred_log::sync_scope(|| error!("a process panicked: {text}"));
     Term::tuple([Term::atom("panic"), Term::from(text)])
 }
