@@ -604,6 +604,9 @@ impl Cluster {
                 self.phase = Phase::Left;
                 self.departed.clear();
                 self.bootstrap = None;
+                if self.group.as_ref().is_some_and(Group::has_keys_at_risk) {
+                    self.log(Diagnostic::KeysAtRisk);
+                }
                 if let Some(group) = &mut self.group {
                     group.leave(now);
                 }

@@ -77,6 +77,8 @@ pub enum Diagnostic {
         /// Whether a discovery never returned a usable result.
         discovery: bool,
     },
+    /// This node leaves without a quorum, and neither it nor a connected node has the keys on disk.
+    KeysAtRisk,
     /// No node with the log of this node's Raft group is connected, so it starts over.
     GroupEnded,
     /// This node's Raft group has met another, and has stopped its work.
@@ -158,6 +160,7 @@ impl Diagnostic {
             Self::JoinDelayed { .. } => "join_delayed",
             Self::JoinStalled(_) => "join_stalled",
             Self::JoinTimedOut { .. } => "join_timed_out",
+            Self::KeysAtRisk => "keys_at_risk",
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
             Self::GroupsSplit(_) => "groups_split",
@@ -295,6 +298,11 @@ impl fmt::Display for Diagnostic {
                 bytes / (limit / 100).max(1),
                 bytes >> 20,
                 limit >> 20
+            ),
+            Self::KeysAtRisk => f.write_str(
+                "stopping with what may be the last copy of the keys: no connected node has them \
+                 on disk, and without a quorum new nodes get none. Before you stop another node, \
+                 follow \"Lost quorum\" in the Operations guide",
             ),
             Self::GroupEnded => f.write_str(
                 "no node with the Raft group's log is connected, and this node has no copy. If \

@@ -3,8 +3,9 @@
 use super::name;
 use super::world::World;
 use crate::health::HealthError;
-use crate::leadership::group::{DEFAULT_WITNESS_TIMEOUT, WitnessReply};
-use crate::{Contact, Duration, Instant};
+use crate::leadership::group::{self, DEFAULT_WITNESS_TIMEOUT, Request, WitnessReply};
+use crate::leadership::machine::Expect;
+use crate::{CallId, Command, Contact, Diagnostic, Duration, Event, Instant};
 
 const RECORD: &str = "tiebeam/1 group=7 epoch=3 taker= voters=11,12 stopped= ttl=108000000 \
                       tokens=9 nonce=5 node=old@h";
@@ -222,4 +223,30 @@ fn learner_notices_that_its_leader_has_lost_the_quorum() {
     world.run(10_000);
     let observation = world.cluster("e@h").view().observation();
     assert_eq!(observation.check_health(), Err(HealthError::NoQuorum));
+}
+
+#[test]
+fn node_that_leaves_with_keys_warns_only_without_a_quorum() {
+    let submit = |world: &mut World, command| {
+        let call = CallId(world.now);
+        world.send("a@h", Event::Asked { call, command });
+        world.run(1_000);
+    };
+    for (killed, warns) in [(&PODS[2..], false), (&PODS[1..], true)] {
+        let mut world = World::default();
+        PODS.iter().for_each(|node| world.start(node, 3, &PODS));
+        world.await_ready(&PODS);
+        let command = group::Command::Put {
+            key: b"key".to_vec(),
+            value: b"value".to_vec().into(),
+            expect: Expect::Anything,
+        };
+        let timeout = Duration::from_secs(1);
+        let put = Command::Leadership(Request { command, timeout });
+        submit(&mut world, put);
+        killed.iter().for_each(|node| world.kill(node));
+        submit(&mut world, Command::Leave);
+        let logged = &world.node("a@h").diagnostics;
+        assert_eq!(logged.contains(&Diagnostic::KeysAtRisk), warns);
+    }
 }

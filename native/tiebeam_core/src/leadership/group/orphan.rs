@@ -5,9 +5,9 @@
 //! starts over. A broken link looks the same, so it bootstraps no other group until those members
 //! are known to be gone: see `cluster::bootstrap`.
 
-use super::Context;
 use super::life_cycle::{Departure, Flow};
 use super::member::Member;
+use super::{Context, Group};
 use crate::diagnostic::Diagnostic;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -22,6 +22,19 @@ pub(super) struct LogSources {
     is_durable: bool,
     /// When the last one was found to be gone.
     gone_since: Option<Instant>,
+}
+
+impl Group {
+    /// Whether this node has keys that no leader can pass on, and that it knows on no disk.
+    pub(crate) fn has_keys_at_risk(&self) -> bool {
+        let cx = &self.cx;
+        let is_on_disk = cx.maintenance.durable
+            || cx.peers.announcements().any(|(_, peer)| {
+                peer.carries(self.state.group()) && peer.details().is_some_and(|it| it.durable)
+            });
+        let is_stranded = |me: &Member| !me.sees_quorum(cx) && me.holds_application_keys(cx);
+        !is_on_disk && self.state.member().is_some_and(is_stranded)
+    }
 }
 
 impl Member {
