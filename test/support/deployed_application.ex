@@ -12,6 +12,7 @@ defmodule Support.DeployedApplication do
   """
   def start(files, {port, file} = _probe) do
     load(files, &{&1, []})
+    for id <- :logger.get_handler_ids(), do: :logger.set_handler_config(id, :level, :none)
     :ok = :logger.add_handler(:warnings, __MODULE__, %{config: warnings(file)})
     Logger.configure(level: :warning)
     {:ok, _started} = Application.ensure_all_started(:my_app)
