@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tracing::info;
 
-use crate::node::connection::Reason;
+use crate::node::connection::Connection;
 use crate::node::{Node, WeakNode};
 use crate::util::deferred_log;
 
@@ -22,11 +22,7 @@ impl Node {
         for connection in &connections {
             let _ = timeout_at(deadline, connection.flushed()).await;
         }
-        // Close all connections together. Peers would mistake losing them one by one for a
-        // netsplit.
-        for connection in &connections {
-            connection.close(Reason::Disconnect);
-        }
+        Connection::close_together(&connections);
         for connection in &connections {
             connection.terminated().await;
         }

@@ -1,5 +1,7 @@
 //! Connection teardown: the close reason, the final flush, and waiting for completion.
 
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use tiebeam_wire::Term;
@@ -66,6 +68,26 @@ impl Connection {
         });
         self.wake.notify_one();
         self.drained.notify_waiters();
+    }
+
+    /// Closes these connections at as nearly the same moment as possible. A peer's `global` warns
+    /// of a netsplit if another peer reports the loss first. So the streams that have nothing left
+    /// to write are shut down here, and not whenever their writer tasks happen to run.
+    pub(crate) fn close_together(connections: &[Arc<Self>]) {
+        let mut idle = Vec::new();
+        for connection in connections {
+            let stream = connection.outbox().close_if_idle();
+            idle.extend(stream.map(|stream| (connection, stream)));
+            connection.close(Reason::Disconnect);
+        }
+        for (_, stream) in &mut idle {
+            // The writer repeats this, in case it fails or must wait.
+            let _ = stream.poll_shutdown(&mut Context::from_waker(Waker::noop()));
+        }
+        for (connection, stream) in idle {
+            connection.return_stream(stream);
+            connection.wake.notify_one();
+        }
     }
 
     /// Whether the connection is closing or closed, and therefore rejects messages.

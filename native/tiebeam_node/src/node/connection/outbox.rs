@@ -114,6 +114,15 @@ impl Outbox {
         Some(stream)
     }
 
+    /// Takes the stream and rejects further messages, unless there is something to write.
+    pub(super) fn close_if_idle(&mut self) -> Option<WriteStream> {
+        if self.queued() > 0 {
+            return None;
+        }
+        self.closed = true;
+        self.stream.take()
+    }
+
     /// Releases the stream after a write. Returns the chunk size if it was fully written,
     /// otherwise 0.
     pub(super) fn return_stream(&mut self, stream: WriteStream) -> usize {

@@ -209,7 +209,9 @@ impl Machine {
             };
             self.send_connected(&removed, message);
         }
-        warn!(
+        // This also happens when a node stops, and another peer notices first. If the node is
+        // still running, it warns when it gets the request.
+        info!(
             "'global' at node {} requested disconnect from node {removed} in order to prevent \
              overlapping partitions",
             self.config.node

@@ -2,7 +2,7 @@
 
 use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, sleep};
@@ -41,6 +41,22 @@ async fn half_closed_connection_times_out() {
     fixture.connection.closed_by_peer().await;
     assert_eq!(start.elapsed(), LAST_READ);
     assert!(fixture.stream.write_all(&TICK).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_connections_close_before_any_task_runs() {
+    let mut fixtures = [Fixture::new(), Fixture::new()];
+    sleep(LAST_READ).await;
+    let connections = fixtures.each_ref().map(|it| Arc::clone(&it.connection));
+    Connection::close_together(&connections);
+    for fixture in &mut fixtures {
+        let mut rest = Vec::new();
+        let eof = std::pin::pin!(fixture.stream.read_to_end(&mut rest));
+        assert!(eof.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+    }
+    for fixture in fixtures {
+        assert_eq!(fixture.running.await.unwrap(), Reason::Disconnect);
+    }
 }
 
 /// The write half of a socket whose peer has closed.
