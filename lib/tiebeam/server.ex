@@ -287,8 +287,9 @@ defmodule Tiebeam.Server do
           step(%{state | core: Core.clear_timer(state.core)}, [])
 
         message ->
-          {events, state} = events([message], state, [])
-          step(state, events)
+          # With a turn for each message, a busy leader would fall behind and be deposed.
+          {:noreply, state} = batch(state, [message], Mailbox.short?())
+          state
       after
         remaining -> state
       end

@@ -91,6 +91,8 @@ pub enum Diagnostic {
     },
     /// These nodes are in another Raft group, and neither that nor this node's has yielded.
     GroupsSplit(Vec<NodeName>),
+    /// This node exits as a voter, although the remaining nodes have no quorum without it.
+    HandoverFailed,
     /// The voters are too far apart for a leader to keep its lease.
     #[non_exhaustive]
     HighLatency {
@@ -164,6 +166,7 @@ impl Diagnostic {
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
             Self::GroupsSplit(_) => "groups_split",
+            Self::HandoverFailed => "handover_failed",
             Self::HighLatency { .. } => "high_latency",
             Self::WitnessUnavailable { .. } => "witness_unavailable",
             Self::WitnessRecovered => "witness_recovered",
@@ -335,6 +338,11 @@ impl fmt::Display for Diagnostic {
                  node's, and that of {}. They merge only if the discovery of each lists the other; \
                  follow \"Two groups\" in the Operations guide",
                 Awaited(nodes, false)
+            ),
+            Self::HandoverFailed => f.write_str(
+                "timed out handing over this node's vote, so the remaining nodes have no quorum; \
+                 restart it with its data directory, or follow \"Lost quorum\" in the Operations \
+                 guide",
             ),
             Self::HighLatency { round_trip, limit } => write!(
                 f,

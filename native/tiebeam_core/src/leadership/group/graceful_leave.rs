@@ -23,6 +23,7 @@ use super::peers::Peer;
 use super::report::Stopped;
 use super::state::State;
 use super::{Context, Group, Timer};
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::{Consensus, Refusal, Role};
@@ -194,6 +195,7 @@ impl MemberStep<'_> {
         let is_resigning = !is_removed
             && (matches!(leave.resignation, Resignation::DueBy(_))
                 || self.voters.is_changing_own_vote(cx));
+        let is_overdue = cx.now >= leave.quorum_until;
         let mut has_successor = leave.transfer == Some(true);
         if !is_resigning && leave.transfer.is_none() && me.engine.status().role == Role::Leader {
             // A leader that gave up its vote transfers leadership automatically.
@@ -203,7 +205,7 @@ impl MemberStep<'_> {
             self.drive()?;
         }
 
-        let is_needed = is_resigning && self.is_vote_needed(&initial);
+        let is_needed = self.is_vote_needed(&initial);
         let Self { cx, me, client, .. } = self;
         // An election is worth waiting for only if enough voters are connected.
         let timeout = match me.sees_quorum(cx) {
@@ -213,7 +215,10 @@ impl MemberStep<'_> {
         let timed_out = !reachable && silence >= timeout || cx.now >= until;
         let must_close_session = client.has_session() && reachable && !(is_removed && has_released);
         let is_done = !(is_resigning || has_successor && me.is_leader() || must_close_session);
-        if is_done || timed_out && !is_needed {
+        if is_done || timed_out && !(is_resigning && is_needed) {
+            if is_needed && is_overdue {
+                cx.log(Diagnostic::HandoverFailed);
+            }
             let left = Departure::Stopped(Stopped::Left);
             return Flow::Break(me.start_sign_off(cx).map_or(left, Departure::SigningOff));
         }

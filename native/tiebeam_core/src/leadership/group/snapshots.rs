@@ -69,7 +69,7 @@ fn entry_bytes(entry: &Entry) -> usize {
 
 impl Group {
     /// Whether the next step may be slow, because it encodes or rebuilds the state machine, or
-    /// applies, sends or drops much of the log. A leaving node drops the whole log.
+    /// applies, sends or drops much of the log. A leaving node may free many claims.
     pub fn is_long(&self) -> bool {
         if self.fresh {
             let Some(Stage::Resuming { stored, .. }) = self.state.stage() else {
@@ -84,7 +84,12 @@ impl Group {
                 || engine.unapplied() > max_entries_per_step(keys)
                 || self.may_snapshot(engine) && large()
         };
-        self.state.member().is_some_and(|me| long(&me.engine)) || self.state.is_leaving()
+        // The rest of a leave is brief, and must be: a leader that changes threads for each message
+        // falls behind on a busy host, and is deposed before it has handed over.
+        let frees_many_claims = self.state.is_leaving()
+            && self.client.has_session()
+            && self.cx.copy.machine.claims().count() > SMALL;
+        self.state.member().is_some_and(|me| long(&me.engine)) || frees_many_claims
     }
 
     /// Whether the next step may apply enough entries to trigger a snapshot.

@@ -3,7 +3,8 @@
 use alloc::string::String;
 
 use super::members::{members, until_members};
-use super::net::{Net, done, get, node, put, text};
+use super::net::{Net, Recorded, done, get, node, put, text};
+use crate::diagnostic::Diagnostic;
 use crate::leadership::group::{Command, Phase, Read, Voters};
 
 /// Starts nodes in turn, each once the previous one is ready.
@@ -72,6 +73,27 @@ fn last_durable_voter_keeps_its_vote_in_a_full_stop() {
     net.stop('a');
     net.restart('a');
     assert_works(&mut net, 'a');
+}
+
+#[test]
+fn handover_takes_no_long_steps() {
+    let mut net = cluster('a', "x");
+    net.with_group('a', |group, now| group.leave(now));
+    net.pass(1_000);
+    assert!(!net.group('a').is_stopped() && !net.group('a').is_long());
+}
+
+#[test]
+fn only_a_failed_handover_is_logged() {
+    for fails in [false, true] {
+        let mut net = cluster('a', "x");
+        if fails {
+            net.pause('x');
+        }
+        net.stop('a');
+        let warning = Recorded::Log(Diagnostic::HandoverFailed);
+        assert_eq!(net.outputs('a').any(|output| *output == warning), fails);
+    }
 }
 
 #[test]
