@@ -210,8 +210,11 @@ impl ActivityLog {
             return;
         }
         let since = *quorum.degraded.get_or_insert(now);
+        // A voter that stops leaves the membership first, and votes until it is replaced.
+        let peers = (quorum.voters.iter()).filter_map(|node| members.peer_member(node));
+        let leaving = peers.filter(|peer| peer.status == Status::Left).count();
         // A node that starts from its disk has neither, until it has connected.
-        let confirmed = quorum.had_leader && !quorum.has_leader && !has_majority;
+        let confirmed = quorum.had_leader && !quorum.has_leader && alive + leaving <= voters / 2;
         if !quorum.lost && (confirmed || now.since(since) >= QUORUM_DELAY) {
             quorum.lost = true;
             let lost = Activity::QuorumLost { alive, voters };

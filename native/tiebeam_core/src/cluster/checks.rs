@@ -93,6 +93,11 @@ impl View<'_> {
         let leader = self.group.and_then(Group::leader);
         let failing_witness = self.witness().filter(|status| status.error.is_some());
         let is_member = self.me().status == Status::Alive;
+        // A leader that stops leaves the membership first, and leads until it has a successor.
+        let has_left = |node| {
+            let member = self.membership.peer_member(node);
+            member.is_some_and(|member| member.status == Status::Left)
+        };
         Observation {
             multiplier: health.multiplier,
             minority: health.minority,
@@ -100,7 +105,7 @@ impl View<'_> {
             alive: self.membership.alive_peers() + usize::from(is_member),
             readiness: self.readiness(),
             has_leader: leader.is_some(),
-            is_leader_alive: leader.is_some_and(|leader| self.is_alive(leader))
+            is_leader_alive: leader.is_some_and(|leader| self.is_alive(leader) || has_left(leader))
                 && self.group.is_some_and(Group::hears_leader),
             is_led_elsewhere: self.checks.is_led_elsewhere,
             is_raft_stopped: matches!(condition, Some(Condition::Stopped(_))),

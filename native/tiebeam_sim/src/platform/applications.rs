@@ -110,9 +110,12 @@ impl World {
         self.counters.count("scales to zero");
         let pods = self.pods_of(kind);
         let batch = if self.chance() { 1 } else { pods.len() };
+        let warnings = self.counters.get("quorum_lost");
         for pods in pods.chunks(batch) {
             self.stop(pods)?;
         }
+        let is_quiet = self.counters.get("quorum_lost") == warnings;
+        self.require(Rule::Checks, is_quiet, "a lost quorum was logged")?;
         self.await_singleton(15)?;
         let downtime = self.up_to(Duration::from_secs(30));
         self.pass(downtime)?;
