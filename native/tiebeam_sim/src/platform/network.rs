@@ -181,6 +181,9 @@ impl World {
         // The epmd lookup and the handshake.
         let at = self.now + self.latency().times(8);
         match self.nodes[other].is_running() && self.nodes[other].name == *name {
+            true if self.is_cut(id, other) => {
+                self.schedule(at, id, Due::Contact(Contact::Unreachable(name.clone())));
+            }
             true => self.schedule(at, id, Due::Connect(other)),
             false => self.schedule(at, id, Due::Contact(Contact::NotRunning(name.clone()))),
         }

@@ -108,6 +108,13 @@ impl World {
             let age = Duration::from_secs(3).plus(self.up_to(Duration::from_secs(5)));
             self.pass(age)?;
         }
+        if self.chance() {
+            // They connect before DNS lists both, and so cannot merge yet.
+            let name = self.nodes[0].name.clone();
+            self.dial(self.nodes.len() - 1, &name);
+            self.pass(Duration::from_secs(5))?;
+            self.expect_split_alerts()?;
+        }
         self.network.is_split = false;
         self.pass(Duration::from_secs(25))?;
         let leaders = self
@@ -130,7 +137,8 @@ impl World {
             "the other group had higher tokens",
         )?;
         if with_keys < 2 {
-            return self.await_ready();
+            self.await_ready()?;
+            return self.expect_split_alerts();
         }
         let is_ready = self
             .nodes

@@ -89,6 +89,10 @@ impl World {
         })?;
         self.require(Rule::Isolation, !has_met, "an unlisted address was dialled")?;
         self.await_both()?;
+        self.expect_split_alerts()
+    }
+
+    pub(super) fn expect_split_alerts(&mut self) -> Outcome {
         self.expect(
             Rule::Checks,
             30,

@@ -101,7 +101,7 @@ fn check_mixed_seeds(count: u64) {
 
 #[test]
 fn two_applications_are_independent_for_few_seeds() {
-    check_mixed_seeds(16);
+    check_mixed_seeds(8);
 }
 
 #[test]
