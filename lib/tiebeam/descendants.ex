@@ -7,22 +7,35 @@ defmodule Tiebeam.Descendants do
   alias Tiebeam.Descendants.Scanner
   alias Tiebeam.OTP
 
+  # Maximum number of processes that are inspected one after another, and at the same time.
+  @max_serial 8
+  @max_concurrent 512
+
   @doc """
   Kills a process and its linked descendants, even if they trap exits. Other linked processes
   receive the usual exit signal.
   """
   @spec kill(pid) :: :ok
-  def kill(pid), do: kill_together(with_linked([pid]))
+  def kill(pid) do
+    kill_linked([pid], :kill)
+    :ok
+  end
 
   @doc """
   Like `kill/1`, but then kills all other descendants too, in the background. `reason` is as in
   `kill_together/2`.
   """
   @spec kill_all([pid], reason :: term) :: :ok
-  def kill_all(pids, reason \\ :kill) do
-    pids = with_linked(pids)
-    kill_together(pids, reason)
-    Scanner.kill_descendants(pids)
+  def kill_all(pids, reason \\ :kill), do: Scanner.kill_descendants(kill_linked(pids, reason))
+
+  defp kill_linked(roots, reason) do
+    with_priority(fn ->
+      {pids, ports} = walk(Enum.uniq(roots))
+      kill_together(pids, reason)
+      # A killed process closes its ports only after a turn in the run queue.
+      Enum.each(ports, &:erlang.exit(&1, :killed))
+      pids
+    end)
   end
 
   @doc """
@@ -35,22 +48,27 @@ defmodule Tiebeam.Descendants do
 
   def kill_together([first | rest] = pids, reason) do
     with_priority(fn ->
-      ports = Enum.flat_map(pids, &ports/1)
       # No order of signals suffices, because each exit spreads over links in both directions.
       for pid <- rest, traps_exits?(pid) and OTP.suspendable?(pid), do: OTP.block(pid)
       if reason != :kill and not traps_exits?(first), do: Process.exit(first, reason)
       Enum.each(pids, &Process.exit(&1, :kill))
-      # A killed process closes its ports only after a turn in the run queue.
-      Enum.each(ports, &:erlang.exit(&1, :killed))
     end)
   end
 
   defp traps_exits?(pid),
     do: node(pid) == node() and Process.info(pid, :trap_exit) == {:trap_exit, true}
 
-  # Parents come first, because a process that is no server could restart its children.
-  defp with_linked(pids),
-    do: with_priority(fn -> pids |> Enum.flat_map(&[&1 | linked(&1)]) |> Enum.uniq() end)
+  # Returns the processes with their linked descendants, and the ports of all. Parents come first,
+  # because a process that is no server could restart its children.
+  defp walk(pids, seen \\ %{})
+  defp walk([], _seen), do: {[], []}
+
+  defp walk(pids, seen) do
+    seen = Map.merge(seen, Map.from_keys(pids, true))
+    {ports, children} = pids |> inspect_each(&owned_links/1) |> Enum.split_with(&is_port/1)
+    {descendants, more_ports} = walk(Enum.reject(children, &is_map_key(seen, &1)), seen)
+    {pids ++ descendants, ports ++ more_ports}
+  end
 
   @doc "Like `kill/1`, but waits for the exit. Ignores `nil` and remote processes."
   @spec kill_and_wait(pid | nil) :: :ok
@@ -64,24 +82,65 @@ defmodule Tiebeam.Descendants do
 
   @doc "Returns the processes that a process spawned and is still linked to, recursively."
   @spec linked(pid) :: [pid]
-  def linked(pid), do: Enum.flat_map(linked_children(pid), &[&1 | linked(&1)])
+  def linked(pid) do
+    {[^pid | descendants], _ports} = walk([pid])
+    descendants
+  end
 
-  @doc "Returns the processes that a process spawned and is still linked to."
-  @spec linked_children(pid) :: [pid]
-  def linked_children(pid) do
+  @doc """
+  Returns the linked processes that a process has spawned, and the linked ports that it owns, which
+  include most sockets.
+  """
+  @spec owned_links(pid) :: [pid | port]
+  def owned_links(pid) do
     for {:links, links} <- [node(pid) == node() and Process.info(pid, :links)],
-        link when is_pid(link) and node(link) == node() <- links,
-        Process.info(link, :parent) == {:parent, pid},
+        link when node(link) == node() <- links,
+        owns?(pid, link),
         do: link
   end
 
-  @doc "Returns the ports that a process owns and is linked to, which includes most sockets."
-  @spec ports(pid) :: [port]
-  def ports(pid) do
-    for {:links, links} <- [node(pid) == node() and Process.info(pid, :links)],
-        link when is_port(link) <- links,
-        Port.info(link, :connected) == {:connected, pid},
-        do: link
+  defp owns?(pid, port) when is_port(port), do: Port.info(port, :connected) == {:connected, pid}
+  defp owns?(pid, child), do: Process.info(child, :parent) == {:parent, pid}
+
+  @doc """
+  Like `Enum.flat_map/2` in any order, for a function that inspects another process. Many are
+  inspected concurrently: on a busy node, each wait for a reply costs a time slice.
+  """
+  @spec inspect_each([item], (item -> [result])) :: [result] when item: term, result: term
+  def inspect_each(items, fun) when length(items) <= @max_serial, do: Enum.flat_map(items, fun)
+
+  def inspect_each(items, fun) do
+    for batch <- Enum.chunk_every(items, @max_concurrent),
+        result <- inspect_concurrently(batch, fun),
+        do: result
+  end
+
+  @dialyzer {:no_return, inspect_concurrently: 2}
+  defp inspect_concurrently(items, fun) do
+    tag = make_ref()
+
+    for item <- items do
+      inspect = fn ->
+        Scanner.exempt()
+        exit({:inspected, fun.(item)})
+      end
+
+      :erlang.spawn_opt(inspect, priority: :high, monitor: [tag: tag])
+    end
+
+    collect(tag, length(items), [])
+  end
+
+  defp collect(_tag, 0, results), do: results
+
+  defp collect(tag, count, results) do
+    receive do
+      {^tag, _monitor, :process, _pid, {:inspected, new}} ->
+        collect(tag, count - 1, new ++ results)
+
+      {^tag, _monitor, :process, _pid, reason} ->
+        exit(reason)
+    end
   end
 
   @doc "Returns the tasks that a process may await, under any supervisor."

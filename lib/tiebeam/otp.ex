@@ -164,9 +164,14 @@ defmodule Tiebeam.OTP do
   def suspendable?(pid) when node(pid) != node(), do: false
 
   def suspendable?(pid) do
-    {module, _function, _arity} = initial_call(pid)
-    special? = module not in @behaviours and function_exported?(module, :system_continue, 3)
-    special? or server?(pid)
+    # Unlike the other checks, this one does not wait for the process.
+    with {:initial_call, {:proc_lib, _function, _arity}} <- Process.info(pid, :initial_call) do
+      {module, _function, _arity} = initial_call(pid)
+      special? = module not in @behaviours and function_exported?(module, :system_continue, 3)
+      special? or server?(pid)
+    else
+      _plain -> false
+    end
   end
 
   @doc """

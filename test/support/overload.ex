@@ -33,6 +33,13 @@ defmodule Support.Overload do
       {:ok, note(:port)}
     end
 
+    # Each helper notes the time continuously, from when the lease is no longer renewed.
+    def init(:helpers) do
+      compute = fn -> receive do: (:go -> Stream.run(Stream.iterate(:helpers, &note/1))) end
+      :persistent_term.put({__MODULE__, :helpers}, for(_ <- 1..300, do: spawn_link(compute)))
+      {:ok, note(:helpers)}
+    end
+
     def init(name), do: {:ok, tick(name)}
 
     @impl true
@@ -69,6 +76,7 @@ defmodule Support.Overload do
     Crowd.start([:run_queue])
 
     :sys.suspend(:tiebeam, :infinity)
+    for helper <- :persistent_term.get({Worker, :helpers}), do: send(helper, :go)
     expiry = Table.Raft.covered_until(cluster, token) + Table.Config.session_ttl(cluster) * 250
     Process.sleep(max(div(expiry - Tiebeam.Native.now(), 1000), 0))
     open = if Port.info(:persistent_term.get(Worker)), do: [:program], else: []
@@ -84,7 +92,7 @@ defmodule Support.Overload do
     tree = &%{id: 1, start: {Supervisor, :start_link, [[&1], [strategy: :one_for_one]]}}
 
     singletons = [
-      tree.(tree.({Worker, :tree})) | Enum.map([:one, :port, :timeout], &{Worker, &1})
+      tree.(tree.({Worker, :tree})) | Enum.map([:one, :port, :timeout, :helpers], &{Worker, &1})
     ]
 
     children =
@@ -110,7 +118,7 @@ defmodule Support.Overload do
     for {name, pid} <- [{"name", named}, {"idle", idle}],
         do: :ok = Registry.register(cluster, name, pid, nil, scope: :strong, on_conflict: :exit)
 
-    Support.Eventually.eventually(fn -> :ets.info(__MODULE__, :size) == 11 end)
+    Support.Eventually.eventually(fn -> :ets.info(__MODULE__, :size) == 12 end)
     idle
   end
 end

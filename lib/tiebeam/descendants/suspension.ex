@@ -91,8 +91,8 @@ defmodule Tiebeam.Descendants.Suspension do
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, :check}),
     do: {:ok, check(suspension)}
 
-  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:overdue, monitors}}) do
-    if suspension.owns_port? or Enum.any?(monitors, &is_map_key(suspension.pending, &1)),
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:overdue, monitor}}) do
+    if suspension.owns_port? or is_map_key(suspension.pending, monitor),
       do: {:busy, suspension},
       else: {:ok, check(suspension)}
   end
@@ -216,19 +216,13 @@ defmodule Tiebeam.Descendants.Suspension do
 
   # No known process will run user code again.
   defp advance(%{processes: processes} = suspension) do
-    known = pids(suspension)
-    roots = [self() | known]
-    linked = Enum.flat_map(roots, &Descendants.linked_children/1)
+    related = &(Descendants.owned_links(&1) ++ Descendants.awaited_tasks(&1))
+    all = Descendants.owned_links(self()) ++ Descendants.inspect_each(pids(suspension), related)
+    {ports, pids} = Enum.split_with(all, &is_port/1)
 
-    found =
-      for pid <- linked ++ Enum.flat_map(known, &Descendants.awaited_tasks/1),
-          not is_map_key(processes, pid) and not Scanner.exempt?(pid),
-          into: %{},
-          do: {pid, []}
-
-    case next_generation(found) do
+    case next_generation(for pid <- pids, not is_map_key(processes, pid), do: {pid, []}) do
       next when next != %{} -> hold(suspension, next)
-      _none -> suspension |> scan() |> put_port(Enum.any?(roots, &(Descendants.ports(&1) != [])))
+      _none -> suspension |> scan() |> put_port(ports != [])
     end
   end
 
@@ -245,37 +239,66 @@ defmodule Tiebeam.Descendants.Suspension do
     do: check_at(%{suspension | owns_port?: true}, suspension.deadline)
 
   defp next_generation(found) do
-    found = Map.reject(found, fn {pid, _origins} -> OTP.file?(pid) end)
-    oldest = for {pid, origins} <- found, not Enum.any?(origins, &is_map_key(found, &1)), do: pid
+    classify = fn {pid, origins} ->
+      if Scanner.exempt?(pid) or OTP.file?(pid),
+        do: [],
+        else: [{pid, {origins, OTP.suspendable?(pid)}}]
+    end
 
-    case Enum.split_with(oldest, &OTP.suspendable?/1) do
-      {servers, []} -> Map.from_keys(servers, true)
-      {_servers, tasks} -> Map.from_keys(tasks, false)
+    found = found |> Enum.to_list() |> Descendants.inspect_each(classify) |> Map.new()
+
+    oldest =
+      for {pid, {origins, server?}} <- found,
+          not Enum.any?(origins, &is_map_key(found, &1)),
+          do: {pid, server?}
+
+    case Enum.split_with(oldest, fn {_pid, server?} -> server? end) do
+      {servers, []} -> Map.new(servers)
+      {_servers, tasks} -> Map.new(tasks)
     end
   end
 
-  defp check(%{deadline: deadline} = suspension) do
-    now = now()
+  defp check(suspension),
+    do: if(now() < suspension.settle_until, do: assist(suspension), else: judge(suspension))
 
+  # Lets callers finish, for as long as their callees may run again.
+  defp assist(suspension) do
     settled =
-      for {monitor, process} <- suspension.pending, fenced?(process, deadline), do: monitor
+      for {monitor, {pid, _kind} = process} <- suspension.pending,
+          now() < suspension.settle_until,
+          reduce: [] do
+        settled ->
+          if fenced?(process, suspension.deadline) do
+            [monitor | settled]
+          else
+            serve_callees(pid, @max_depth)
+            settled
+          end
+      end
 
-    unsettled = Map.drop(suspension.pending, settled)
+    settle(suspension, settled)
+  end
 
-    if now < suspension.settle_until do
-      for {_monitor, {pid, _kind}} <- unsettled, do: serve_callees(pid, @max_depth)
-      settle(suspension, settled)
-    else
-      running = for {monitor, process} <- unsettled, not suspends_next?(process), do: monitor
+  # The first process that may still act decides, so the others are not inspected.
+  defp judge(%{deadline: deadline} = suspension) do
+    {settled, running} =
+      Enum.reduce_while(suspension.pending, {[], nil}, fn {monitor, process}, {settled, nil} ->
+        cond do
+          fenced?(process, deadline) -> {:cont, {[monitor | settled], nil}}
+          suspends_next?(process) -> {:cont, {settled, nil}}
+          true -> {:halt, {settled, monitor}}
+        end
+      end)
 
-      # A server may reply during this check, so the verdict waits behind what has arrived.
-      if now >= deadline and (running != [] or suspension.owns_port?),
-        do: send(self(), {:suspension, deadline, {:overdue, running}})
+    due? = now() >= deadline
 
-      suspension = if now < deadline, do: check_at(suspension, deadline), else: suspension
-      suspension = settle(suspension, settled)
-      if running == [] and unsettled != %{}, do: advance(suspension), else: suspension
-    end
+    # A server may reply during this check, so the verdict waits behind what has arrived.
+    if due? and (running != nil or suspension.owns_port?),
+      do: send(self(), {:suspension, deadline, {:overdue, running}})
+
+    only_idle? = running == nil and length(settled) < map_size(suspension.pending)
+    suspension = settle(if(due?, do: suspension, else: check_at(suspension, deadline)), settled)
+    if only_idle?, do: advance(suspension), else: suspension
   end
 
   defp fenced?({pid, kind}, deadline) do

@@ -14,7 +14,7 @@ defmodule Tiebeam.Placement.Links do
   @spec outside(pid) :: [pid]
   def outside(child) do
     family = [child | Descendants.linked(child)]
-    Enum.uniq(Enum.flat_map(family, &links/1)) -- [self() | family]
+    Enum.uniq(Descendants.inspect_each(family, &links/1)) -- [self() | family]
   end
 
   @doc "Warns the children on all nodes to which an exit of `pids` would spread."

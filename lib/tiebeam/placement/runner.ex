@@ -300,6 +300,8 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp settle({verdict, suspension}, runner) do
+    # They are killed with the child, even if they lose their links to it.
+    suspension = Suspension.add(suspension, Descendants.linked(self()))
     runner = %{runner | suspension: suspension}
     remaining = suspension.deadline + @interrupt_timeout - now()
 
@@ -340,11 +342,8 @@ defmodule Tiebeam.Placement.Runner do
         Process.info(pid, :message_queue_len)
       )
 
-  defp interrupt(runner, phase, timeout) do
-    # They are killed with the child, even if they lose their links to it.
-    suspension = Suspension.add(runner.suspension, Descendants.linked(self()))
-    drain(enter(%{runner | cause: :lease_expired, suspension: suspension}, phase, timeout), 0)
-  end
+  defp interrupt(runner, phase, timeout),
+    do: drain(enter(%{runner | cause: :lease_expired}, phase, timeout), 0)
 
   defp resume(runner) when runner.phase in @resumable do
     Suspension.resume(runner.suspension)

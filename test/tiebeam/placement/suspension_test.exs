@@ -67,7 +67,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     runners = for slot <- 1..2_000, do: Worker.start_link(worker, slot, nil)
     for runner <- runners, do: assert_receive({:worker, ^runner, _child, _metadata})
     :code.ensure_modules_loaded([:sys, Scanner, Suspender, Suspension, FencedCall])
-    children = Enum.flat_map(runners, &Tiebeam.Descendants.linked_children/1)
+    children = Enum.flat_map(runners, &Tiebeam.Descendants.owned_links/1)
     words = fn -> Enum.sum(for pid <- runners, do: elem(Process.info(pid, :heap_size), 1)) end
 
     # Each measurement runs ahead of the runners that wait for a scheduler.
