@@ -164,15 +164,18 @@ defmodule Tiebeam.OTP do
   def suspendable?(pid) when node(pid) != node(), do: false
 
   def suspendable?(pid) do
-    # Unlike the other checks, this one does not wait for the process.
-    with {:initial_call, {:proc_lib, _function, _arity}} <- Process.info(pid, :initial_call) do
+    if proc_lib?(pid) do
       {module, _function, _arity} = initial_call(pid)
       special? = module not in @behaviours and function_exported?(module, :system_continue, 3)
       special? or server?(pid)
     else
-      _plain -> false
+      false
     end
   end
+
+  @doc "Returns whether `:proc_lib` started a local process, like any server. Does not wait for it."
+  @spec proc_lib?(pid) :: boolean
+  def proc_lib?(pid), do: match?({_key, {:proc_lib, _, _}}, Process.info(pid, :initial_call))
 
   @doc """
   Returns whether a server that was asked to suspend only waits for a scheduler: it is outside its

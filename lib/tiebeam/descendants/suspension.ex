@@ -28,6 +28,10 @@ defmodule Tiebeam.Descendants.Suspension do
   # server.
   @max_depth 2
 
+  # Inspecting a process that computes costs one of its time slices. Beyond this many descendants,
+  # only the steps that exclusion needs are taken.
+  @few 50
+
   @enforce_keys [:settle_until, :deadline, :monitor]
   defstruct @enforce_keys ++
               [:timer, phase: :suspended, processes: %{}, pending: %{}, owns_port?: false]
@@ -124,6 +128,20 @@ defmodule Tiebeam.Descendants.Suspension do
     do: {:expired, suspension}
 
   def handle(suspension, _message), do: {:ok, suspension}
+
+  @doc """
+  Returns when the verdict is due. That precedes the deadline by a millisecond for each descendant,
+  within the last quarter of the margin, because killing them takes time on a busy node.
+  """
+  @spec due(t) :: integer
+  def due(suspension) do
+    descendants = max(map_size(suspension.processes) - 1, 0)
+    max(suspension.deadline - descendants, suspension.settle_until)
+  end
+
+  @doc "Returns whether there are too many processes for a graceful stop within the margin."
+  @spec large?(t) :: boolean
+  def large?(suspension), do: map_size(suspension.processes) > @few
 
   @doc "Returns whether none of the processes found so far can act."
   @spec settled?(t) :: boolean
@@ -236,7 +254,7 @@ defmodule Tiebeam.Descendants.Suspension do
   defp put_port(suspension, false), do: %{suspension | owns_port?: false}
 
   defp put_port(suspension, true),
-    do: check_at(%{suspension | owns_port?: true}, suspension.deadline)
+    do: check_at(%{suspension | owns_port?: true}, due(suspension))
 
   defp next_generation(found) do
     classify = fn {pid, origins} ->
@@ -245,7 +263,10 @@ defmodule Tiebeam.Descendants.Suspension do
         else: [{pid, {origins, OTP.suspendable?(pid)}}]
     end
 
-    found = found |> Enum.to_list() |> Descendants.inspect_each(classify) |> Map.new()
+    many? = Enum.count(found) > @few
+    {busy, others} = Enum.split_with(found, fn {pid, _origins} -> many? and computing?(pid) end)
+    busy = for {pid, origins} <- busy, do: {pid, {origins, false}}
+    found = Map.new(busy ++ Descendants.inspect_each(others, classify))
 
     oldest =
       for {pid, {origins, server?}} <- found,
@@ -257,6 +278,9 @@ defmodule Tiebeam.Descendants.Suspension do
       {_servers, tasks} -> Map.new(tasks)
     end
   end
+
+  defp computing?(pid),
+    do: not OTP.proc_lib?(pid) and Process.info(pid, :status) == {:status, :runnable}
 
   defp check(suspension),
     do: if(now() < suspension.settle_until, do: assist(suspension), else: judge(suspension))
@@ -290,14 +314,15 @@ defmodule Tiebeam.Descendants.Suspension do
         end
       end)
 
-    due? = now() >= deadline
+    due? = now() >= due(suspension)
 
     # A server may reply during this check, so the verdict waits behind what has arrived.
     if due? and (running != nil or suspension.owns_port?),
       do: send(self(), {:suspension, deadline, {:overdue, running}})
 
     only_idle? = running == nil and length(settled) < map_size(suspension.pending)
-    suspension = settle(if(due?, do: suspension, else: check_at(suspension, deadline)), settled)
+    suspension = if due?, do: suspension, else: check_at(suspension, due(suspension))
+    suspension = settle(suspension, settled)
     if only_idle?, do: advance(suspension), else: suspension
   end
 

@@ -300,14 +300,14 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp settle({verdict, suspension}, runner) do
-    # They are killed with the child, even if they lose their links to it.
-    suspension = Suspension.add(suspension, Descendants.linked(self()))
     runner = %{runner | suspension: suspension}
-    remaining = suspension.deadline + @interrupt_timeout - now()
+    kill_at = Suspension.due(suspension) + @interrupt_timeout
 
     cond do
-      verdict == :busy and remaining > 0 ->
-        interrupt(runner, :interrupted, remaining)
+      verdict == :busy and now() < kill_at and not Suspension.large?(suspension) ->
+        # They are killed with the child, even if they lose their links to it.
+        runner = %{runner | suspension: Suspension.add(suspension, Descendants.linked(self()))}
+        interrupt(runner, :interrupted, max(kill_at - now(), 0))
 
       Suspension.settled?(suspension, runner.pid) ->
         interrupt(runner, :given_up, @interrupt_timeout)
