@@ -29,7 +29,8 @@ defmodule ConstantsTest do
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
     {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "EPMD_RELEASE_DELAY"},
     {"server/contacts.ex", :code_check_delay, "node/src/cluster/driver", "CODE_CHECK_DELAY"},
-    {"table/readiness.ex", :dial_failure_ttl, "node/src/transport", {:microseconds, "MISSING"}}
+    {"table/readiness.ex", :dial_failure_ttl, "node/src/transport",
+     {:microseconds, "DIAL_FAILURE_TTL"}}
   ]
 
   test "Elixir constants match their Rust definitions" do

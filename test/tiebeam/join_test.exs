@@ -21,6 +21,7 @@ defmodule Tiebeam.JoinTest do
 
   test "libcluster's names for options are accepted" do
     assert Discovery.new!({Discovery.Epmd, hosts: ["h"], polling_interval: 7}).interval == 7
-    assert inspect(Discovery.new!({Discovery.Gossip, multicast_loop: false})) =~ "loop: false"
+    gossip = Discovery.new!({Discovery.Gossip, multicast_loop: false})
+    assert {:multicast_loop, false} in gossip.state.options
   end
 end
