@@ -24,8 +24,6 @@ defmodule Tiebeam.Leadership.Watchdog do
     Descendants.Suspension,
     Tiebeam.Net.Forwarder,
     Tiebeam.OTP,
-    Tiebeam.Placement.Links,
-    Tiebeam.Placement.Manager.Workers,
     Tiebeam.Registry.Guard,
     Tiebeam.Registry.Key,
     Tiebeam.Registry.SupervisedChild

@@ -21,6 +21,8 @@ defmodule Tiebeam.Placement.Manager.Server do
     # observe its runners' exits.
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
+    # Outside a release, the end of a lease would otherwise wait for the code server.
+    :code.ensure_modules_loaded([Tiebeam.Placement.Links, Workers])
 
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
