@@ -68,8 +68,8 @@ impl Partition {
     }
 
     fn decide(&mut self, id: &ChildId, exit: Exit, uptime: Duration) {
-        // The copy on the node that kept the partition decides.
-        if self.has_lost() {
+        // The node that kept the partition decides, but must not run finished work again.
+        if self.has_lost() && exit != Exit::Normal {
             return;
         }
         let Some(mut child) = self.children.remove(id) else {

@@ -399,3 +399,13 @@ fn stop_without_handoff_is_reported_unless_node_is_last() {
         assert_eq!(host.send(Event::Exited(id(0), Exit::Shutdown)), expected);
     }
 }
+
+#[test]
+fn child_that_finishes_in_a_lost_partition_is_deleted() {
+    let mut host = Host::running(1, Restart::Transient);
+    host.partition.settings.eventual = true;
+    host.send(Event::Lost);
+    let effects = host.send(Event::Exited(id(0), Exit::Normal));
+    let finish = StoreRequest::Finish(id(0), Duration::ZERO);
+    assert_eq!(store_request(&effects), Some(&finish));
+}
