@@ -333,6 +333,10 @@ pub(crate) async fn request_on_node(
     arguments: &NodeOrderArguments,
 ) -> Result<(), Failure> {
     let participants = node_participants(arguments).await?;
+    if request == "uncordon" && participants.iter().any(|it| it.is("draining")) {
+        let node = &arguments.member.node;
+        eprintln!("tiebeam: uncordon does not undo a drain; restart {node} to give it work again");
+    }
     let requests = participants
         .into_iter()
         .map(|participant| (participant, Term::atom(request)));
