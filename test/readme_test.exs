@@ -6,21 +6,19 @@ defmodule ReadmeTest do
   @names "registrations per second"
   @start "start 10,000 children"
   @recovery "SIGKILL, until that node's children run again"
+  @tiny "one struct, 4 callers"
+  @structs "1,000 structs, 4 callers"
 
-  # The README's rows, each with the row and column of its two figures.
+  # The README's rows, each with the row and column of its figures.
   @figures [
     {"durable writes, 64 clients, three Rust nodes", {"Rust nodes", @writes}, {"ra", @writes}},
     {"durable writes, 64 clients, three BEAM nodes", {"BEAM nodes", @writes}, {"ra", @writes}},
     {"name registrations, 16 callers", {@names, "Tiebeam"}, {@names, "syn"}},
     {"starting 10,000 children", {@start, "Tiebeam"}, {@start, "Horde"}},
     {"recovering a killed node's children", {@recovery, "Tiebeam"}, {@recovery, "Horde"}},
-    {"small service calls, one caller, polling", {"one caller", "service"},
-     {"one caller", "port"}},
-    {"small service calls, one caller, no polling", {"one caller", "with `busy_poll: false`"},
-     {"one caller", "port"}},
-    {"small service calls, 4 callers, polling", {"4 callers", "service"}, {"4 callers", "port"}},
-    {"small service calls, 64 callers, polling", {"64 callers", "service"},
-     {"64 callers", "port"}}
+    {"service calls with #{@tiny}", {@tiny, "service"}, [{@tiny, "port"}, {@tiny, "dirty NIF"}]},
+    {"service calls with #{@structs}", {@structs, "service"},
+     [{@structs, "port"}, {@structs, "dirty NIF"}]}
   ]
 
   test "the README's figures match the benchmarks" do
@@ -32,13 +30,13 @@ defmodule ReadmeTest do
           do: {{without_version(row), without_version(column)}, number(value)}
 
     expected =
-      for {row, own, other} <- @figures,
-          do: {row, Map.fetch!(cells, own), Map.fetch!(cells, other)}
+      for {row, own, others} <- @figures,
+          do: {row, Map.fetch!(cells, own), Enum.map(List.wrap(others), &Map.fetch!(cells, &1))}
 
     shown =
       for [["workload" | _] | rows] <- tables("README.md"),
-          [row, own, other] <- rows,
-          do: {row, number(own), number(other)}
+          [row, own, others] <- rows,
+          do: {row, number(own), Enum.map(String.split(others, ", "), &number/1)}
 
     assert shown == expected
   end
