@@ -226,14 +226,19 @@ fn learner_notices_that_its_leader_has_lost_the_quorum() {
 }
 
 #[test]
-fn node_that_leaves_with_keys_warns_only_without_a_quorum() {
+fn node_that_leaves_with_keys_warns_only_without_a_quorum_or_disk() {
     let submit = |world: &mut World, command| {
         let call = CallId(world.now);
         world.send("a@h", Event::Asked { call, command });
         world.run(1_000);
     };
-    for (killed, warns) in [(&PODS[2..], false), (&PODS[1..], true)] {
+    for (killed, is_diskless, warns) in [
+        (&PODS[2..], true, false),
+        (&PODS[1..], false, false),
+        (&PODS[1..], true, true),
+    ] {
         let mut world = World::default();
+        world.is_diskless = is_diskless;
         PODS.iter().for_each(|node| world.start(node, 3, &PODS));
         world.await_ready(&PODS);
         let command = group::Command::Put {

@@ -22,6 +22,8 @@ pub(super) struct World {
     pub(super) policy: group::Policy,
     /// Whether they are BEAM nodes.
     pub(super) is_beam: bool,
+    /// Whether the nodes that start next have no data directory.
+    pub(super) is_diskless: bool,
     /// The nodes with a second cookie, which connect only to each other.
     pub(super) other_cookie: BTreeSet<NodeName>,
     nodes: BTreeMap<NodeName, Node>,
@@ -57,7 +59,7 @@ impl World {
         let seed = self.started.len() as u64;
         let creation = (self.started.iter()).filter(|other| other.as_str() == node);
         let kind = if self.is_beam { Kind::Beam } else { Kind::Rust };
-        let config = Config {
+        let mut config = Config {
             join: join.iter().copied().map(name).collect(),
             seed,
             leadership: voters.map(|voters| group::Config {
@@ -68,6 +70,7 @@ impl World {
             }),
             ..Config::new(name(node), creation.count() as u32, kind)
         };
+        config.upkeep.durable = !self.is_diskless;
         let cluster = Cluster::new(config).unwrap();
         self.add(
             node,

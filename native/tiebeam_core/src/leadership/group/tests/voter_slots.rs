@@ -67,8 +67,7 @@ fn group_survives_rolling_replacement() {
 #[test]
 fn leaving_voter_promotes_learner_immediately() {
     let mut net = expecting("abc");
-    net.start('d', Voters::Expect(3));
-    until_ready(&mut net, "d");
+    start_diskless(&mut net, "d", &Voters::Expect(3));
     assert_eq!(
         members(&net, 'd').1,
         ['d'],
@@ -133,8 +132,7 @@ fn voter_with_failed_disk_is_replaced() {
 #[test]
 fn minority_replaces_no_voters() {
     let mut net = expecting("abc");
-    net.start('d', Voters::Expect(3));
-    until_ready(&mut net, "d");
+    start_diskless(&mut net, "d", &Voters::Expect(3));
     for (minority, majority) in [('a', 'b'), ('a', 'c'), ('d', 'b'), ('d', 'c')] {
         net.partition(minority, majority);
     }
@@ -280,8 +278,7 @@ fn removed_leader_stays_learner() {
 #[test]
 fn impossible_admin_request_blocks_nothing() {
     let mut net = expecting("abc");
-    net.start('d', Voters::Expect(3));
-    until_ready(&mut net, "d");
+    start_diskless(&mut net, "d", &Voters::Expect(3));
     let leader = net.leader().unwrap();
     let [dead, out] = followers(leader);
     net.crash(dead);
