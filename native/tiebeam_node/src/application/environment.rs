@@ -169,10 +169,12 @@ fn node_name(text: &str) -> Result<String, String> {
 }
 
 fn address(text: &str) -> Result<(String, SocketAddr), String> {
-    let expected =
-        "expected NAME@HOST=IP:PORT, such as app@host=10.0.0.5:9100 or app@host=[::1]:9100";
-    let (name, address) = text.rsplit_once('=').ok_or(expected)?;
-    Ok((node_name(name)?, address.parse().map_err(|_| expected)?))
+    let (name, address) = text
+        .rsplit_once('=')
+        .ok_or("expected NAME@HOST=IP:PORT, such as name@host=127.0.0.1:9100")?;
+    let expected = "expected IP:PORT, such as 127.0.0.1:9100 or [::1]:9100";
+    let invalid = |_| format!("invalid address '{address}'; {expected}");
+    Ok((node_name(name)?, address.parse().map_err(invalid)?))
 }
 
 fn epmd(text: &str) -> Result<EpmdMode, &'static str> {
