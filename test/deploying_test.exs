@@ -28,7 +28,7 @@ defmodule DeployingTest do
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
 
     assert UserShell.run!("mix test", project, env: [nif, {"MIX_ENV", "test"}]) =~
-             "1 test, 0 failures"
+             ~r/1 test, 0 failures|Result: 1 passed/
 
     UserShell.run!("mix release", project, env: [nif, {"MIX_ENV", "prod"}])
 

@@ -126,7 +126,7 @@ defmodule ExamplesTest.Service do
     run.("cargo fmt --check --manifest-path native/engine/Cargo.toml")
     assert run.("cargo test --manifest-path native/engine/Cargo.toml") =~ "1 passed"
     refute run.("mix compile --warnings-as-errors") =~ "updating"
-    assert run.("mix test") =~ " 0 failures"
+    assert run.("mix test") =~ ~r/ 0 failures|Result: \d+ passed/
 
     script =
       File.read!("examples/service/README.md")

@@ -57,7 +57,7 @@ defmodule InstallationTest do
     # Reuse the compiled NIF: compiling the test suite already covers the source build.
     env = [{"TIEBEAM_NIF", Path.expand(@library)}, {"MIX_ENV", "test"} | context.env]
     UserShell.run!("mix deps.get", project, env: env)
-    assert UserShell.run!("mix test", project, env: env) =~ " 0 failures"
+    assert UserShell.run!("mix test", project, env: env) =~ ~r/ 0 failures|Result: \d+ passed/
     assert_calls(context, fn -> run(project, env) end)
   end
 

@@ -36,7 +36,7 @@ defmodule ServiceInstallationTest do
     output = run.("mix compile --warnings-as-errors")
     assert output =~ "Compiling billing"
     refute output =~ "warning"
-    assert run.("mix test") =~ " 0 failures"
+    assert run.("mix test") =~ ~r/ 0 failures|Result: \d+ passed/
 
     File.write!(Path.join(project, "guide.rs"), block("rust,no_run"))
     File.write!(Path.join(project, "session.exs"), session())

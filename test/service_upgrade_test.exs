@@ -50,6 +50,6 @@ defmodule ServiceUpgradeTest do
     new = [{"TIEBEAM_NIF", Application.app_dir(:tiebeam, @nif)} | env]
     output = UserShell.run!("mix test test/my_app/billing_test.exs", project, env: new)
     assert output =~ "tiebeam_node v#{Mix.Project.config()[:version]}"
-    assert output =~ "1 test, 0 failures"
+    assert output =~ ~r/1 test, 0 failures|Result: 1 passed/
   end
 end

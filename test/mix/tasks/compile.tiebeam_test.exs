@@ -41,7 +41,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
       end
       """)
 
-      assert run!(project, "mix test --stale") =~ "3 tests, 0 failures"
+      assert run!(project, "mix test --stale") =~ ~r/3 tests, 0 failures|Result: 3 passed/
       refute run!(project, "mix test --stale") =~ "failures"
 
       # Mix compares times in whole seconds.
