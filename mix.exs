@@ -101,6 +101,8 @@ defmodule Tiebeam.MixProject do
       extras: ["README.md", "CHANGELOG.md", "LICENSE" | Enum.concat(Keyword.values(groups))],
       # The README and the guides refer to them from different directories.
       assets: %{"docs/pictures" => "docs/pictures", "./docs/pictures" => "pictures"},
+      # In the guides, these are Rust types.
+      skip_code_autolink_to: ~w(Atom Duration Node Stream String),
       groups_for_extras: groups,
       groups_for_modules: [
         Essentials: [
