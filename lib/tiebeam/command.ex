@@ -23,8 +23,9 @@ defmodule Tiebeam.Command do
     does this when its standard input closes.
 
   Signals go to the program's whole process group, and processes left in the group are killed when
-  the program exits. None of this happens if the wrapper shell itself is killed. The shell ignores
-  TERM, and so does `:stop`, so that it is not interrupted when systemd stops a unit.
+  the program exits. If the TERM of a graceful shutdown kills the program, as it does a shell, they
+  get the rest of `:grace` first. None of this happens if the wrapper shell itself is killed. That
+  shell ignores TERM, and so does `:stop`, so that it is not interrupted when systemd stops a unit.
 
   Requires `/bin/sh`. The process group needs `setsid` (Linux), `bash` (macOS) or a `/bin/sh` that
   has job control without a terminal. Otherwise a warning says that only the program is signalled.
@@ -284,6 +285,7 @@ defmodule Tiebeam.Command do
         case parse_status(data, marker) do
           {:started, os_pid} -> started(%{state | os_pid: os_pid}, deadline)
           {:ended, status} -> {:stop, {:start_failed, status}}
+          :orphans -> state |> kill_orphans() |> await_start(deadline)
           nil -> startup_output(state, data, deadline)
         end
 
@@ -349,6 +351,7 @@ defmodule Tiebeam.Command do
   def handle_info({port, {:data, data}}, %{port: port} = state) do
     case parse_status(data, state.marker) do
       {:ended, status} -> handle_info({port, {:exit_status, status}}, state)
+      :orphans -> {:noreply, kill_orphans(state)}
       _output -> {:noreply, output(state, data)}
     end
   end
@@ -404,6 +407,7 @@ defmodule Tiebeam.Command do
       {^port, {:data, data}} ->
         case parse_status(data, state.marker) do
           {:ended, _status} -> :ended
+          :orphans -> await_exit_until(state, deadline)
           _output -> state |> output(data) |> await_exit_until(deadline)
         end
 
@@ -420,10 +424,17 @@ defmodule Tiebeam.Command do
   defp parse_status({_line_end, text}, marker) do
     case String.split(text, marker) do
       ["", "ended " <> status] -> {:ended, String.to_integer(status)}
+      ["", "orphans"] -> :orphans
       ["", "0"] -> {:started, nil}
       ["", os_pid] -> {:started, String.to_integer(os_pid)}
       _output -> nil
     end
+  end
+
+  # Outside a graceful shutdown, they would only delay the restart.
+  defp kill_orphans(state) do
+    send_signal(state.port, :kill)
+    state
   end
 
   defp send_signal(port, signal) do

@@ -70,6 +70,37 @@ defmodule Tiebeam.CommandTest do
     await_exit(child)
   end
 
+  test "the programs of a shell line or script get the grace period", context do
+    File.write!(Path.join(context.folder, "db"), """
+    exec 2>/dev/null
+    trap 'sleep 0.1; echo >"clean$1"; exit 0' TERM
+    echo >"up$1"
+    while :; do sleep 0.05; done
+    """)
+
+    runs = ["sh db 0", "sh db 1 | cat", "sh db 2 & wait", ["sh", "-c", "sh db 3; true"]]
+
+    for {run, index} <- Enum.with_index(runs) do
+      command = start([run: run, grace: 86_400_000], context)
+      written(context, "up#{index}")
+      GenServer.stop(command)
+      assert read(context, "clean#{index}"), inspect(run)
+    end
+  end
+
+  @tag :capture_log
+  test "subprocesses that outlive a terminated shell are killed", context do
+    for {grace, stop} <- [{100, &GenServer.stop/1}, {86_400_000, &Command.signal(&1, :term)}] do
+      command = start([run: "(#{@ignores_term}); echo #{grace}", grace: grace], context)
+      monitor = Process.monitor(command)
+      child = written(context, "child")
+      stop.(command)
+      assert_receive {:DOWN, ^monitor, :process, _command, _reason}
+      await_exit(child)
+      File.rm!(Path.join(context.folder, "child"))
+    end
+  end
+
   @tag skip: !System.find_executable("bash") && "needs bash"
   test "subprocesses end with their program without setsid" do
     {shell, prelude} = Command.Shell.wrapper(&if(&1 != "setsid", do: System.find_executable(&1)))

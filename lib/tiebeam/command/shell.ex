@@ -23,6 +23,10 @@ defmodule Tiebeam.Command.Shell do
   # Without `setsid`, job control creates the process group. It is on only for the fork, because
   # `wait` would otherwise return for a stopped program. dash and busybox need a terminal for it.
   #
+  # A shell line or script dies from TERM (status 143) while its subprocesses are still shutting
+  # down. `await_group` reports them, and waits until they are gone or the watcher has sent KILL.
+  # Zombies do not count, because a container's init may never reap them.
+  #
   # Variables have a prefix, because an assignment would change a variable of the program.
   #
   # Some shells close descriptors above 2 on exec unless the same command redirects them, hence
@@ -39,16 +43,27 @@ defmodule Tiebeam.Command.Shell do
   quiet() { "$@" 2>/dev/null; }
   drain() { quiet "$tb_cat"; "$tb_cat" >/dev/null; }
   signal_child() { quiet kill "-$1" "-$tb_child" || quiet kill "-$1" "$tb_child"; }
+  group_runs() {
+    quiet kill -0 "-$tb_child" || return
+    [ ! -e /proc/self/stat ] || quiet "$tb_grep" -q ") [^Z] [0-9]* $tb_child " /proc/[0-9]*/stat
+  }
+  await_group() {
+    group_runs || return
+    report_status orphans
+    while group_runs && quiet kill -0 "$tb_watcher"; do quiet "$tb_sleep" 0.05 || "$tb_sleep" 1; done
+  }
   guarded() {
+    tb_reports=$1
     set -- /bin/sh -c '[ -z "$1" ] || printf "\\n%s%s\\n" "$1" "$$" >&4; shift; exec "$@" 4>&-' sh "$@"
     if [ -n "$tb_setsid" ]; then set -- "$tb_setsid" "$@"; else quiet set -m; fi
     { trap - HUP TERM; exec "$@" 3<&- 4>&4; } &
     tb_child=$!
     set +m
-    { while read -r tb_signal <&3; do signal_child "$tb_signal"; done; signal_child KILL; } >/dev/null 2>&1 4>&- &
+    { while read -r tb_signal <&3 && [ "$tb_signal" != KILL ]; do signal_child "$tb_signal"; done; signal_child KILL; } >/dev/null 2>&1 4>&- &
     tb_watcher=$!
     quiet wait "$tb_child"
     tb_status=$?
+    if [ -n "$tb_reports" ] && [ "$tb_status" = 143 ]; then await_group; fi
     quiet kill -s KILL "$tb_watcher"
     quiet wait "$tb_watcher"
     quiet kill -KILL "-$tb_child"
@@ -64,8 +79,8 @@ defmodule Tiebeam.Command.Shell do
   def wrapper(find \\ &find/1) do
     setsid = find.("setsid")
     shell = if setsid, do: "/bin/sh", else: find.("bash") || "/bin/sh"
-    tools = ["tb_cat=", quoted([tool("cat")]), "\ntb_setsid=", quoted([setsid || ""]), "\n"]
-    {shell, [tools, @functions]}
+    tools = [cat: tool("cat"), grep: tool("grep"), sleep: tool("sleep"), setsid: setsid || ""]
+    {shell, [for({name, path} <- tools, do: ["tb_#{name}=", quoted([path]), "\n"]), @functions]}
   end
 
   @doc "Returns whether the wrapper can give a program its own process group."
