@@ -353,8 +353,8 @@ defmodule Tiebeam do
   this node. Those with the same cluster ID then become members. `nodes` is a list or a string, as
   for the option `:join`.
 
-  Each node is tried once. Bootstrap waits only for the nodes of `:join` and `:discovery`, so list
-  voters there.
+  Each node is tried once, and a failure is logged. Bootstrap waits only for the nodes of `:join`
+  and `:discovery`, so list voters there.
 
       iex> Tiebeam.join(MyApp.Cluster, [node()])
       0
@@ -366,13 +366,8 @@ defmodule Tiebeam do
     Table.process(name)
 
     case Arguments.nodes(nodes) do
-      {:ok, nodes} ->
-        (Enum.uniq(nodes) -- [node()])
-        |> Enum.map(&Task.async(Tiebeam.Net.Forwarder, :connect, [&1, timeout]))
-        |> Enum.count(&Task.await(&1, :infinity))
-
-      :error ->
-        raise ArgumentError, "expected a list of node names, got: #{inspect(nodes)}"
+      {:ok, nodes} -> Discovery.Join.connect(name, nodes, timeout)
+      :error -> raise ArgumentError, "expected a list of node names, got: #{inspect(nodes)}"
     end
   end
 

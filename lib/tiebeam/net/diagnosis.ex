@@ -50,6 +50,21 @@ defmodule Tiebeam.Net.Diagnosis do
     if member?, do: for_member(diagnosis, running?), else: diagnosis
   end
 
+  @doc "Like `diagnose/2`, for any atom. Reports nothing to a cluster."
+  @spec explain(atom) :: String.t()
+  def explain(_node) when node() == :nonode@nohost, do: not_distributed()
+
+  def explain(node) do
+    with [name, host] when name != "" and host != "" <- String.split(to_string(node), "@"),
+         nil <- Naming.mismatch(node) do
+      {_running?, {_failure, reason}} = probe(host, node)
+      reason
+    else
+      mismatch when is_binary(mismatch) -> mismatch
+      _parts -> "invalid node name; write it as name@host"
+    end
+  end
+
   # A member's name, ports and cookie have worked before.
   defp for_member(_diagnosis, false = _running?),
     do: {:unreachable, "the node has exited; restart it, or stop listing it"}
@@ -114,8 +129,9 @@ defmodule Tiebeam.Net.Diagnosis do
     Epmd.in_use?(name, host)
   end
 
-  defp name_problem(_cluster, _node) when node() == :nonode@nohost,
-    do: "this node is not distributed; #{Naming.advice()}"
+  defp not_distributed, do: "this node is not distributed; #{Naming.advice()}"
+
+  defp name_problem(_cluster, _node) when node() == :nonode@nohost, do: not_distributed()
 
   defp name_problem(cluster, node) do
     with problem when problem != nil <- Naming.mismatch(node) do
@@ -172,7 +188,7 @@ defmodule Tiebeam.Net.Diagnosis do
             "Tiebeam.Discovery.SRV. Otherwise check the cookie, TLS and the firewall",
         else:
           "check for a cookie mismatch (the most common cause), a node with another host " <>
-            "name, such as a short one, TLS on one side only, or a firewall"
+            "name, a mix of short and long names, TLS on one side only, or a firewall"
 
     "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; #{advice}"
   end

@@ -29,6 +29,26 @@ defmodule Tiebeam.Net.DiagnosisTest do
       assert reason =~ "short is a short host name"
     end
 
+    test "a failure to join at run time is explained" do
+      peer = Support.BeamMember.start(Net.name("joiner"))
+      file = Support.Scratch.file("")
+      handler = %{config: %{file: to_charlist(file), filesync_repeat_interval: 10}}
+
+      for console <- Beam.on(peer, :logger, :get_handler_ids, []),
+          do: :ok = Beam.on(peer, :logger, :remove_handler, [console])
+
+      :ok = Beam.on(peer, :logger, :add_handler, [:file, :logger_std_h, handler])
+      :ok = Beam.on(peer, :logger, :set_primary_config, [:level, :info])
+      nodes = [Net.name("absent"), :a@short, :"no.host", :a@]
+      assert Beam.on(peer, Tiebeam, :join, [Support.BeamMember.cluster(), nodes]) == 0
+      reasons = ["the node is not registered", "short and long", "invalid", "invalid"]
+
+      for {node, reason} <- Enum.zip(nodes, reasons),
+          do: eventually(fn -> File.read!(file) =~ "join #{inspect(node)}: #{reason}" end)
+
+      refute File.read!(file) =~ "illegal"
+    end
+
     @tag :full
     test "mixed names are logged once, and are the reason in the status" do
       options = [name: Mixed, process: :mixed, expect: 1..3, join: [:a@short, :b@short, :c@other]]
