@@ -32,15 +32,18 @@ defmodule Tiebeam.Arguments do
     options =
       if is_integer(options) or options == :infinity, do: [timeout: options], else: options
 
+    defaults = Keyword.put_new(defaults, :timeout, @call_timeout)
+
     with %{timeout: :infinity} = options <-
-           options!(options, [timeout: @call_timeout] ++ defaults, types ++ [timeout: :timeout]),
+           options!(options, defaults, types ++ [timeout: :timeout]),
          do: %{options | timeout: @forever}
   end
 
   @doc "Like `call_options!/3`, for a Raft request. Its options are always a keyword list."
   @spec request_options!(keyword, keyword, keyword(OptionType.t())) :: map
   def request_options!(options, defaults \\ [], types \\ []),
-    do: call_options!(keyword!(options), defaults, [timeout: :request_timeout] ++ types)
+    do:
+      call_options!(keyword!(options, [:timeout]), defaults, [timeout: :request_timeout] ++ types)
 
   @doc "Like `options!/2`, for a singleton or a supervisor."
   @spec work_options!(keyword, keyword) :: map
@@ -61,7 +64,7 @@ defmodule Tiebeam.Arguments do
   @doc "Returns the options if all of them are known and valid."
   @spec check_known!(keyword, [atom], (atom, term -> boolean), (atom -> String.t())) :: keyword
   def check_known!(options, known, valid?, hint \\ fn _key -> "" end) do
-    for {key, value} <- keyword!(options) do
+    for {key, value} <- keyword!(options, known) do
       cond do
         key not in known ->
           known = Enum.map_join(known, ", ", &inspect/1)
@@ -85,18 +88,18 @@ defmodule Tiebeam.Arguments do
 
   @doc """
   Checks that the options are a keyword list. Callers often pass a bare timeout, so the error
-  shows the correct form.
+  shows the correct form if `:timeout` is among the `known` options.
   """
-  @spec keyword!(term) :: keyword
-  def keyword!(options) do
-    if Keyword.keyword?(options),
-      do: options,
-      else:
-        raise(
-          ArgumentError,
-          "expected options to be a keyword list, such as [timeout: 5_000], " <>
-            "got: #{describe(options)}"
-        )
+  @spec keyword!(term, known :: [atom]) :: keyword
+  def keyword!(options, known \\ []) do
+    if not Keyword.keyword?(options) do
+      example = if :timeout in known, do: ", such as [timeout: 5_000]"
+
+      raise ArgumentError,
+            "expected options to be a keyword list#{example}, got: #{describe(options)}"
+    end
+
+    options
   end
 
   @doc """

@@ -400,13 +400,15 @@ defmodule Tiebeam.Test do
 
   @doc """
   Calls a function on a BEAM node, even if it is partitioned. Remote exceptions are re-raised in
-  the caller. Exits after `timeout` milliseconds.
+  the caller. Exits after `timeout`, which may also be given as the option `:timeout`.
   """
-  @spec call(Node.t(), module, atom, [term], timeout) :: term
+  @spec call(Node.t(), module, atom, [term], timeout | keyword) :: term
   def call(node, module, function, args, timeout \\ @call_timeout)
 
-  def call(%Node{kind: :beam, process: peer}, module, function, args, timeout),
-    do: :peer.call(peer, module, function, args, timeout)
+  def call(%Node{kind: :beam, process: peer}, module, function, args, timeout) do
+    %{timeout: timeout} = Arguments.call_options!(timeout, timeout: @call_timeout)
+    :peer.call(peer, module, function, args, timeout)
+  end
 
   def call(%Node{kind: :rust, node: node}, _module, _function, _args, _timeout),
     do:

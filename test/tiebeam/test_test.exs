@@ -31,6 +31,8 @@ defmodule Tiebeam.TestTest do
     assert assert_leader(Kit, seen([b, c])) in [b.node, c.node]
     # The node is cut off, but the test can still call it.
     assert call(a, :erlang, :nodes, []) == []
+    assert call(a, :erlang, :nodes, [], timeout: :infinity) == []
+    assert_raise ArgumentError, ~r/milliseconds/, fn -> call(a, :erlang, :nodes, [], -1) end
 
     heal(nodes)
     assert_members(Kit, nodes, seen(nodes))
