@@ -117,7 +117,8 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   defp text(:moved_without_state, children, _cause) do
     "moved #{children} without the state: each restarts from its specification; implement " <>
-      "handoff/1, or set rebalance: false so that children move only when their node stops"
+      "handoff/1 with @behaviour Tiebeam.DynamicSupervisor, or set rebalance: false so that " <>
+      "children move only when their node stops"
   end
 
   defp text(:started_without_state, children, nodes) do
