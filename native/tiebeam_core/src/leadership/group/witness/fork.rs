@@ -29,7 +29,7 @@ use crate::time::{Duration, Instant};
 /// How long after a contest the next one belongs to the same fork.
 const CONTEST_WINDOW: Duration = Duration::from_secs(30);
 
-/// A contest skips a random number of terms below this, so that two concurrent ones do not tie.
+/// A contest skips a random number of terms below this, so that two concurrent ones rarely tie.
 const TERM_SPREAD: u64 = 1 << 10;
 
 /// What a member knows of its own branch.
@@ -51,6 +51,24 @@ impl Branch {
     pub(crate) fn applied(&mut self, changes: &[Change]) {
         let is_write = |change: &Change| matches!(change, Change::Put { key, .. } | Change::Deleted { key, .. } if is_application_key(key));
         self.is_unchanged = self.is_unchanged && !changes.iter().any(is_write);
+    }
+
+    /// Counts a contest against a branch in the same or a higher term. Returns `false` if this
+    /// branch must yield instead.
+    fn try_contest(&mut self, own: RaftTerm, other: RaftTerm, now: Instant) -> bool {
+        // Neither branch may yield in a tie, so both start over. The one with writes would
+        // otherwise spend its extra contest on it.
+        let used = if own == other {
+            0
+        } else {
+            self.recent_contests(now)
+        };
+        let allowed = if self.is_unchanged { 1 } else { 2 };
+        if used >= allowed {
+            return false;
+        }
+        self.contests = Some((used + 1, now));
+        true
     }
 
     fn recent_contests(&self, now: Instant) -> u8 {
@@ -133,12 +151,9 @@ impl Member {
         let Some(own) = self.leased_term(cx).filter(|&own| own <= term) else {
             return Flow::Continue(());
         };
-        let contests = self.branch.recent_contests(cx.now);
-        let allowed = if self.branch.is_unchanged { 1 } else { 2 };
-        if own < term && contests >= allowed {
+        if !self.branch.try_contest(own, term, cx.now) {
             return self.lose_fork(cx, node, own);
         }
-        self.branch.contests = Some((contests.saturating_add(1), cx.now));
         let next = term.saturating_add(cx.random.below(TERM_SPREAD));
         self.engine.advance_term(next.min(MAX_TOKEN));
         Flow::Continue(())
@@ -153,5 +168,42 @@ impl Member {
         };
         cx.log(Diagnostic::GroupForked(node.clone()));
         self.yield_group(cx, vec![node.clone()], rank, Some(term))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the index of the branch that yields, where only branch 0 has writes. In each round,
+    /// both learn the other's term. Each bit of `skips` decides how far one contest goes.
+    fn loser(mut terms: [RaftTerm; 2], mut skips: u64) -> Option<usize> {
+        let mut branches = [Branch::default(), Branch::default()];
+        branches[1].took_over();
+        for _round in 0..8 {
+            let seen = terms;
+            for (index, branch) in branches.iter_mut().enumerate() {
+                let (own, other) = (seen[index], seen[1 - index]);
+                if own > other {
+                    continue;
+                }
+                if !branch.try_contest(own, other, Instant::from_millis(0)) {
+                    return Some(index);
+                }
+                terms[index] = other + 1 + (skips & 1);
+                skips >>= 1;
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn branch_with_writes_prevails_after_ties() {
+        for terms in [[1, 1], [1, 2], [2, 1]] {
+            // The highest bit ends the ties in the fifth round at the latest.
+            for skips in 1 << 8..1 << 9 {
+                assert_eq!(loser(terms, skips), Some(1), "{terms:?}, {skips:b}");
+            }
+        }
     }
 }
