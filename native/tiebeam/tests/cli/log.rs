@@ -34,10 +34,16 @@ impl Drop for TempDir {
 
 /// Waits for the first log line that contains `text`.
 fn await_line(log: &Path, text: &str) -> String {
+    await_line_after(log, "", text)
+}
+
+/// Waits for the first log line that contains `text`, after the first occurrence of `earlier`.
+fn await_line_after(log: &Path, earlier: &str, text: &str) -> String {
     let start = Instant::now();
     loop {
         let log = fs::read_to_string(log).unwrap();
-        if let Some(line) = log.lines().find(|line| line.contains(text)) {
+        let (_, rest) = log.split_once(earlier).unwrap_or_default();
+        if let Some(line) = rest.lines().find(|line| line.contains(text)) {
             return line.to_owned();
         }
         assert!(start.elapsed() < TIMEOUT, "{log}");
@@ -64,6 +70,26 @@ fn restart_hello_logs_no_warning() {
     let _second = host.node(b, &["--join", a]);
     let line = await_line(&log, "older than the sender's known state");
     assert!(line.contains(" DEBUG "), "{line}");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn mixed_short_and_long_names_log_one_warning() {
+    let (host, dir) = (Host::new(), TempDir::new("mixed"));
+    let log = dir.0.join("log");
+    let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
+    command
+        .args(["node", "--name", "a@127.0.0.1", "--cookie", "secret"])
+        .args(["--discover", "static:b@localhost,c@localhost?interval=1"])
+        .env("RUST_LOG", "tiebeam_node::discovery=debug")
+        .stderr(File::create(&log).unwrap());
+    let _a = Running::start(command);
+    for peer in ["b", "c"] {
+        let repeated = format!("failed to connect: node name mismatch: '{peer}@localhost'");
+        await_line_after(&log, " WARN ", &repeated);
+    }
+    let log = fs::read_to_string(log).unwrap();
+    assert_eq!(log.matches(" WARN ").count(), 1, "{log}");
 }
 
 #[test]

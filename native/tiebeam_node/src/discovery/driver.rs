@@ -146,6 +146,7 @@ async fn connect(
     let mut dials = JoinSet::<(NodeName, Dialled)>::new();
     // Whether an invalid name was logged. Every result repeats them, so one warning is enough.
     let mut refused = false;
+    let mut has_logged_name_form = false;
     let mut has_result = false;
     let own_host = node.name().as_str().split('@').nth(1).unwrap_or_default();
     // An address of the other family is most likely the second one of a dual-stack host.
@@ -193,12 +194,14 @@ async fn connect(
                         info!(discovery = label, node = %name, "connected");
                         candidates.reached(&name);
                     }
-                    Err((failure, reason)) => {
+                    Err(DialError { failure, reason, is_name_form }) => {
                         let failures = candidates.failed(&name, now(), rand::random());
                         if is_expected(&name)
                             && candidates.has_lasted(&name, failure, now())
                             && candidates.is_news(&name, &reason)
+                            && !(is_name_form && has_logged_name_form)
                         {
+                            has_logged_name_form |= is_name_form;
                             warn!(discovery = label, "failed to connect, retrying: {reason}");
                         } else if failures == 1 {
                             info!(discovery = label, node = %name, "failed to connect, retrying");
@@ -237,16 +240,27 @@ fn names(found: Vec<String>, label: &str, refused: &mut bool) -> Vec<NodeName> {
 }
 
 /// The result of a dial, with the kind and the text of its error.
-type Dialled = Result<(), (DialFailure, String)>;
+type Dialled = Result<(), DialError>;
+
+struct DialError {
+    failure: DialFailure,
+    reason: String,
+    is_name_form: bool,
+}
 
 /// Connects to a node. A panic becomes an error, so that the dial does not stay pending forever.
 async fn dial(node: Node, name: NodeName) -> (NodeName, Dialled) {
     let reached = match caught(node.connect_for(name.as_str(), DialReason::Reconnect)).await {
-        Ok(reached) => reached.map_err(|error| (error.failure(), error.to_string())),
-        Err(reason) => Err((
-            DialFailure::Rejected,
-            format!("the dial to '{name}' failed with {reason}"),
-        )),
+        Ok(reached) => reached.map_err(|error| DialError {
+            failure: error.failure(),
+            reason: error.to_string(),
+            is_name_form: error.is_name_form(),
+        }),
+        Err(reason) => Err(DialError {
+            failure: DialFailure::Rejected,
+            reason: format!("the dial to '{name}' failed with {reason}"),
+            is_name_form: false,
+        }),
     };
     (name, reached)
 }

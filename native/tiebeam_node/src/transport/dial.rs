@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_wire::handshake::{NodeName, Status, send_name};
+use tiebeam_wire::handshake::{HandshakeError, NodeName, Status, send_name};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -106,7 +106,7 @@ async fn dial_once(
     attempt: &Attempt,
     dial_reason: DialReason,
 ) -> Result<Option<Handshaken<Stream>>, ConnectError> {
-    let failed = |failure| ConnectError::handshake(peer.as_str(), failure);
+    let failed = |failure| handshake_error(&inner.local.name, peer, failure);
     let stream = reach(inner, peer).await?;
     socket::configure(&stream).map_err(|error| failed(error.into()))?;
     let Some(tls) = &inner.tls else {
@@ -128,6 +128,17 @@ async fn dial_once(
     let handshaken = handshake(inner, peer, attempt, dial_reason, stream).await;
     let handshaken = handshaken.map_err(failed)?;
     Ok(handshaken.map(|done| done.map(|stream| Stream::Tls(Box::new(stream)))))
+}
+
+/// Discovery guesses the host part of a name, so only the handshake may reveal a mix of short and
+/// long names.
+fn handshake_error(own: &NodeName, peer: &NodeName, failure: HandshakeFailure) -> ConnectError {
+    if let HandshakeFailure::Protocol(HandshakeError::OtherName { answered, .. }) = &failure
+        && let Err(error @ ConnectError::NameForm { .. }) = check_name(own, answered)
+    {
+        return error;
+    }
+    ConnectError::handshake(peer.as_str(), failure)
 }
 
 /// Performs the handshake as the initiator. On `nok`, closes the stream and returns `None`.

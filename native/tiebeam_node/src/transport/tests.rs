@@ -476,6 +476,26 @@ async fn connect_failures_report_reason() {
 }
 
 #[tokio::test]
+async fn handshake_reveals_mixed_short_and_long_names() {
+    for (own, guessed, actual) in [
+        ("a@localhost", "b@localhost", "b@127.0.0.1"),
+        ("a@127.0.0.1", "b@127.0.0.1", "b@localhost"),
+    ] {
+        let (mut own, mut other) = (config(own), config(actual));
+        other.ports = 0..=0;
+        let (b, _b_hub) = node(other).await;
+        let address = SocketAddr::new(HOST, b.port());
+        own.addresses.insert(guessed.into(), address);
+        let (a, _a_hub) = node(own).await;
+        let error = a.connect(guessed, DialReason::Requested).await.unwrap_err();
+        assert!(
+            matches!(&error, ConnectError::NameForm { peer, .. } if peer.as_str() == actual),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn epmd_and_name_failures_report_reason() {
     let mut own = config("a@127.0.0.1");
     own.epmd = EpmdMode::Auto;

@@ -91,8 +91,13 @@ impl Dials {
                 if !outage.has_begun() {
                     info!("failed to connect to {peer} (listed in `join`), retrying");
                 }
+                let cause = if error.is_name_form() {
+                    "short and long names"
+                } else {
+                    &error.to_string()
+                };
                 if outage.record(error.failure(), core_instant(self.started_at.elapsed()))
-                    && self.throttle.is_due(&error.to_string())
+                    && self.throttle.is_due(cause)
                 {
                     warn!("failed to connect to {peer} (listed in `join`), retrying: {error}");
                 }
