@@ -30,6 +30,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -196,6 +197,7 @@ struct Inner {
     epmds: Directory,
     /// Refusals already logged as warnings. Repeats are logged at debug level.
     refusals: Mutex<LogThrottle>,
+    has_warned_of_name_form: AtomicBool,
     contacts: watch::Sender<Contacts>,
     /// Becomes `true` when the node stops.
     stop: watch::Sender<bool>,
@@ -325,6 +327,13 @@ impl Transport {
         }
     }
 
+    /// Whether the caller may warn about a failed dial. A mix of short and long names affects many
+    /// peers, so only the first caller may report it.
+    pub(crate) fn admit_warning(&self, error: &ConnectError) -> bool {
+        let has_warned = &self.inner.has_warned_of_name_form;
+        !matches!(error, ConnectError::NameForm { .. }) || !has_warned.swap(true, Ordering::Relaxed)
+    }
+
     async fn connection(
         &self,
         peer: &str,
@@ -427,6 +436,7 @@ impl Listening {
             registration: Mutex::new(self.registration),
             epmds: Directory::default(),
             refusals: Mutex::default(),
+            has_warned_of_name_form: AtomicBool::new(false),
             contacts: watch::Sender::default(),
             stop: watch::Sender::new(false),
             tasks: Mutex::default(),

@@ -81,10 +81,11 @@ fn mixed_short_and_long_names_log_one_warning() {
     command
         .args(["node", "--name", "a@127.0.0.1", "--cookie", "secret"])
         .args(["--discover", "static:b@localhost,c@localhost?interval=1"])
+        .args(["--discover", "static:d@localhost?interval=1"])
         .env("RUST_LOG", "tiebeam_node::discovery=debug")
         .stderr(File::create(&log).unwrap());
     let _a = Running::start(command);
-    for peer in ["b", "c"] {
+    for peer in ["b", "c", "d"] {
         let repeated = format!("failed to connect: node name mismatch: '{peer}@localhost'");
         await_line_after(&log, " WARN ", &repeated);
     }

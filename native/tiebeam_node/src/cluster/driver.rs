@@ -124,7 +124,7 @@ impl Driver {
                     let events = self.cancel_dropped_watches();
                     self.step(events, &process);
                 }
-                () = self.dials.join_next() => {}
+                () = self.dials.join_next(&self.node) => {}
                 () = self.contacts.changed(clock, self.core.wants_contacts()) => {
                     // The core must see new connections before it acts on the contacts.
                     self.signals(None, &mut process);

@@ -15,7 +15,7 @@ use super::epmd_hosts::NoEpmd;
 use super::identify::{EPMD, identify};
 use super::{Discovery, Found, Search};
 use crate::node::Node;
-use crate::transport::{DialReason, DiscoveryPending};
+use crate::transport::{ConnectError, DialReason, DiscoveryPending};
 use crate::util::panic::caught;
 use crate::util::time::{core_duration, core_instant, std_duration};
 
@@ -146,7 +146,6 @@ async fn connect(
     let mut dials = JoinSet::<(NodeName, Dialled)>::new();
     // Whether an invalid name was logged. Every result repeats them, so one warning is enough.
     let mut refused = false;
-    let mut has_logged_name_form = false;
     let mut has_result = false;
     let own_host = node.name().as_str().split('@').nth(1).unwrap_or_default();
     // An address of the other family is most likely the second one of a dual-stack host.
@@ -194,14 +193,13 @@ async fn connect(
                         info!(discovery = label, node = %name, "connected");
                         candidates.reached(&name);
                     }
-                    Err(DialError { failure, reason, is_name_form }) => {
+                    Err(DialError { failure, reason, source }) => {
                         let failures = candidates.failed(&name, now(), rand::random());
                         if is_expected(&name)
                             && candidates.has_lasted(&name, failure, now())
                             && candidates.is_news(&name, &reason)
-                            && !(is_name_form && has_logged_name_form)
+                            && source.is_none_or(|error| node.transport().admit_warning(&error))
                         {
-                            has_logged_name_form |= is_name_form;
                             warn!(discovery = label, "failed to connect, retrying: {reason}");
                         } else if failures == 1 {
                             info!(discovery = label, node = %name, "failed to connect, retrying");
@@ -245,7 +243,8 @@ type Dialled = Result<(), DialError>;
 struct DialError {
     failure: DialFailure,
     reason: String,
-    is_name_form: bool,
+    /// `None` after a panic.
+    source: Option<ConnectError>,
 }
 
 /// Connects to a node. A panic becomes an error, so that the dial does not stay pending forever.
@@ -254,12 +253,12 @@ async fn dial(node: Node, name: NodeName) -> (NodeName, Dialled) {
         Ok(reached) => reached.map_err(|error| DialError {
             failure: error.failure(),
             reason: error.to_string(),
-            is_name_form: error.is_name_form(),
+            source: Some(error),
         }),
         Err(reason) => Err(DialError {
             failure: DialFailure::Rejected,
             reason: format!("the dial to '{name}' failed with {reason}"),
-            is_name_form: false,
+            source: None,
         }),
     };
     (name, reached)

@@ -217,11 +217,6 @@ impl ConnectError {
         }
     }
 
-    /// Whether short and long names are mixed. That affects many peers, but needs only one warning.
-    pub(crate) fn is_name_form(&self) -> bool {
-        matches!(self, ConnectError::NameForm { .. })
-    }
-
     /// Selects the most informative of the errors from a host's addresses, some of which may be
     /// unroutable from this node.
     pub(super) fn most_relevant(failures: Vec<ConnectError>) -> Option<ConnectError> {

@@ -62,7 +62,7 @@ impl Dials {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(in crate::cluster) async fn join_next(&mut self) {
+    pub(in crate::cluster) async fn join_next(&mut self, node: &Node) {
         let dialled: Result<_, JoinError> = match self.tasks.join_next().await {
             Some(dialled) => dialled,
             None => return pending().await,
@@ -70,7 +70,7 @@ impl Dials {
         match dialled {
             Ok((peer, failure)) => {
                 self.nodes.remove(&peer);
-                self.log_failure(&peer, failure);
+                self.log_failure(node, &peer, failure);
             }
             // The task panicked, so its node is unknown. Allow all nodes to be dialled again, at
             // the cost of a duplicate dial.
@@ -82,7 +82,7 @@ impl Dials {
     }
 
     /// Logs a failed dial. Only a lasting failure of a `join` node is a warning.
-    fn log_failure(&mut self, peer: &Atom, error: Option<ConnectError>) {
+    fn log_failure(&mut self, node: &Node, peer: &Atom, error: Option<ConnectError>) {
         match (self.join.get_mut(peer), error) {
             (None, None) => {}
             (None, Some(error)) => debug!(%peer, "failed to connect to member: {error}"),
@@ -91,13 +91,9 @@ impl Dials {
                 if !outage.has_begun() {
                     info!("failed to connect to {peer} (listed in `join`), retrying");
                 }
-                let cause = if error.is_name_form() {
-                    "short and long names"
-                } else {
-                    &error.to_string()
-                };
                 if outage.record(error.failure(), core_instant(self.started_at.elapsed()))
-                    && self.throttle.is_due(cause)
+                    && self.throttle.is_due(&error.to_string())
+                    && node.transport().admit_warning(&error)
                 {
                     warn!("failed to connect to {peer} (listed in `join`), retrying: {error}");
                 }

@@ -61,6 +61,7 @@ async fn keep_connected(node: Node, peer: String) {
                 let reason = error.to_string();
                 if outage.record(error.failure(), core_instant(started_at.elapsed()))
                     && last_logged.as_ref() != Some(&reason)
+                    && node.transport().admit_warning(&error)
                 {
                     warn!(peer, "failed to connect, retrying: {reason}");
                     last_logged = Some(reason);
