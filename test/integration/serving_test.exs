@@ -4,6 +4,7 @@ defmodule Integration.ServingTest do
   use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, DnsServer, Net, RustMember, Scratch}
+  alias Support.CounterChild, as: Counter
   alias Tiebeam.{Discovery, DynamicSupervisor, Leader, Table}
   alias Tiebeam.Plug.Health
 
@@ -54,6 +55,42 @@ defmodule Integration.ServingTest do
 
     {:ok, _pid} = Beam.start_child(new, supervisor.("late"))
     assert check(new) == "ok\n"
+  end
+
+  test "a new owner does not deny a child that it has yet to receive" do
+    supervisor = {@cluster, "s"}
+    options = [consistency: :eventual, settle: 0, release_timeout: 500]
+    spec = {DynamicSupervisor, [cluster: @cluster, name: "s"] ++ options}
+    old = BeamMember.start(Net.name("b"))
+    new = BeamMember.start(Net.name("b"), join: [old.node], cookie: "wrong")
+    call = &Beam.on(old, DynamicSupervisor, :call, [supervisor, &1, :get, &2])
+    owns_all? = &(length(Beam.on(&1, Tiebeam.Ring, :partitions, [supervisor, new.node])) == 256)
+
+    # The earlier claims win when the nodes meet.
+    {:ok, _pid} = Beam.start_child(new, spec)
+    eventually(fn -> owns_all?.(new) end)
+    {:ok, _pid} = Beam.start_child(old, spec)
+
+    for id <- 1..20 do
+      {:ok, _pid} = Beam.on(old, DynamicSupervisor, :start_child, [supervisor, Counter.spec(id)])
+    end
+
+    {replica, _policy} = Beam.on(old, Table.Managers, :get, [@cluster, :replica, "s"])
+    Beam.on(old, :sys, :suspend, [replica])
+    Beam.on(new, :erlang, :set_cookie, [:"#{Net.cookie()}"])
+
+    # The handoff times out, so callers have no name to go by, and ask the new owner.
+    whereis = &Beam.on(old, DynamicSupervisor, :whereis, [supervisor, &1])
+    eventually(fn -> Enum.all?(1..20, &(whereis.(&1) == nil)) end)
+
+    assert Enum.uniq(for id <- 1..20, do: call.(id, 100)) == [{:error, :unavailable}]
+
+    eventually(fn ->
+      call.(System.unique_integer([:positive]) + 20, 500) == {:error, :not_found}
+    end)
+
+    Beam.on(old, :sys, :resume, [replica])
+    for id <- 1..20, do: assert(call.(id, 30_000) == {:ok, 0})
   end
 
   test "a first node waits for none of its own addresses" do

@@ -103,6 +103,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
          do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
   end
 
+  @doc "Returns whether the local replica has a child. Other nodes call this too."
   @spec member?(Store.partition_id(), Store.id()) :: boolean
   def member?({cluster, name, partition}, id),
     do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil

@@ -12,11 +12,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
+  alias Tiebeam.DynamicSupervisor.Replica.FirstSync
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.Name
 
   # Makes the caller retry at the next owner.
   @not_owner {:error, {:not_owner, nil}}
+
+  @not_found {:answer, {:error, :not_found}}
 
   @doc "Returns the event for a request, or replies immediately."
   @spec accept(State.t(), name :: term, request :: term, GenServer.from()) ::
@@ -28,7 +31,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       state = %{state | requests: Map.put(state.requests, id, callers), next_request: number + 1}
       {{:request, number, id, kind}, state}
     else
-      :not_found -> GenServer.reply(from, {:answer, {:error, :not_found}})
+      :not_found -> GenServer.reply(from, @not_found)
       _invalid -> GenServer.reply(from, {:error, {:bad_request, request}})
     end
   end
@@ -74,6 +77,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
     case result(reply, state, id, child, cause) do
       :retry -> GenServer.reply(from, @not_owner)
+      :unknown_id -> reply_not_found(state, id, from)
       result -> GenServer.reply(from, {:answer, result})
     end
 
@@ -84,6 +88,17 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
           results: Map.delete(state.results, id)
       },
       else: put_in(state.requests[id], callers)
+  end
+
+  defp reply_not_found(%{config: config, store: %{partition_id: partition_id}}, id, from) do
+    if FirstSync.pending?(config) do
+      Task.start(fn ->
+        known? = FirstSync.known_to_peer?(partition_id, id)
+        GenServer.reply(from, if(known?, do: @not_owner, else: @not_found))
+      end)
+    else
+      GenServer.reply(from, @not_found)
+    end
   end
 
   defp result(reply, state, id, child, cause) do
@@ -100,6 +115,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       {{:ticket, _ticket}, _cause} -> reply
       {:rejected, _cause} -> {:error, state.rejection}
       {:not_owner, _cause} -> :retry
+      {:not_found, _cause} when process == nil -> :unknown_id
       {{:already_started, spec}, _cause} -> duplicate(spec, child) || already_started(process.pid)
       {{:already_present, spec}, _cause} -> duplicate(spec, child) || {:error, :already_present}
       {error, _cause} -> {:error, error}

@@ -3,18 +3,23 @@ defmodule Tiebeam.DynamicSupervisor.Replica.FirstSync do
   # Keeps traffic from a new node until its replica has as many children as any peer's. A rollout
   # could otherwise stop the last node that has them. It compares counts, because digests need
   # never match while children start and stop.
+  #
+  # The node may own partitions before that, and must not deny the children that it lacks.
 
   use Task
 
   require Logger
 
-  alias Tiebeam.DynamicSupervisor.Config
+  alias Tiebeam.DynamicSupervisor.{Config, Replica, Store}
   alias Tiebeam.DynamicSupervisor.Replica.Mirror
   alias Tiebeam.Table
 
   # In milliseconds.
   @poll_interval 50
   @call_timeout 2_000
+
+  # In milliseconds. Less than an attempt of `Tiebeam.DynamicSupervisor.Locator`.
+  @lookup_timeout 500
 
   # Maximum wait once the node has joined, in milliseconds, so that no rollout hangs forever.
   @timeout 60_000
@@ -39,6 +44,20 @@ defmodule Tiebeam.DynamicSupervisor.Replica.FirstSync do
   defp serving?(cluster) do
     match?(%{accepts_traffic: true, phase: :running}, Table.Status.get(cluster).observation) and
       not Table.Readiness.syncing?(cluster)
+  end
+
+  @doc "Returns whether this node may lack children that it has never been sent."
+  @spec pending?(Config.t()) :: boolean
+  def pending?(%{cluster: cluster, consistency: consistency}) do
+    consistency == :eventual and
+      Table.if_running(false, fn -> Table.Readiness.syncing?(cluster) end)
+  end
+
+  @doc "Returns whether a responsive peer has a child. Blocks."
+  @spec known_to_peer?(Store.partition_id(), Store.id()) :: boolean
+  def known_to_peer?({cluster, _name, _partition} = partition_id, id) do
+    peers = Table.if_running([], fn -> peers(cluster) end)
+    {:ok, true} in :erpc.multicall(peers, Replica, :member?, [partition_id, id], @lookup_timeout)
   end
 
   @doc false
@@ -81,15 +100,16 @@ defmodule Tiebeam.DynamicSupervisor.Replica.FirstSync do
   end
 
   # The replicas' process group may not have arrived yet, so all members are asked.
-  defp peer_counts(config) do
-    peers =
-      for %{kind: :beam, status: status, node: peer} <- Table.Members.list(config.cluster),
-          peer != node() and status in [:alive, :suspect],
-          do: peer
+  defp peers(cluster) do
+    for %{kind: :beam, status: status, node: peer} <- Table.Members.list(cluster),
+        peer != node() and status in [:alive, :suspect],
+        do: peer
+  end
 
+  defp peer_counts(config) do
     options = [timeout: @call_timeout, on_timeout: :kill_task, max_concurrency: @max_concurrency]
 
-    for reply <- Task.async_stream(peers, &count(&1, config), options),
+    for reply <- Task.async_stream(peers(config.cluster), &count(&1, config), options),
         do: with({:ok, count} <- reply, do: count, else: (_timeout -> :unknown))
   end
 
