@@ -22,10 +22,7 @@ defmodule Tiebeam.Discovery.Join do
   end
 
   # OTP would log an error of its own for any other name.
-  defp dialable?(node) do
-    node in Node.list(:connected) or
-      (Atom.to_string(node) =~ ~r/\A[^@]+@[^@]+\z/ and Naming.mismatch(node) == nil)
-  end
+  defp dialable?(node), do: node in Node.list(:connected) or Naming.problem(node) == nil
 
   defp log_failure(cluster, node) do
     Logger.info(

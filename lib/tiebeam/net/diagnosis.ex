@@ -55,13 +55,10 @@ defmodule Tiebeam.Net.Diagnosis do
   def explain(_node) when node() == :nonode@nohost, do: not_distributed()
 
   def explain(node) do
-    with [name, host] when name != "" and host != "" <- String.split(to_string(node), "@"),
-         nil <- Naming.mismatch(node) do
+    with nil <- Naming.problem(node) do
+      [_name, host] = node |> Atom.to_string() |> String.split("@")
       {_running?, {_failure, reason}} = probe(host, node)
       reason
-    else
-      mismatch when is_binary(mismatch) -> mismatch
-      _parts -> "invalid node name; write it as name@host"
     end
   end
 

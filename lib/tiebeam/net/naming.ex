@@ -28,6 +28,15 @@ defmodule Tiebeam.Net.Naming do
     end
   end
 
+  @doc "Like `mismatch/1`, but also explains that an atom is not a node name."
+  @spec problem(atom) :: String.t() | nil
+  def problem(node) do
+    case node |> Atom.to_string() |> String.split("@") do
+      [name, host] when name != "" and host != "" -> mismatch(node)
+      _parts -> "invalid node name; write it as name@host"
+    end
+  end
+
   @doc "Returns whether a text is from `mismatch/1`."
   @spec mismatch?(String.t()) :: boolean
   def mismatch?(text), do: String.starts_with?(text, @mismatch)
