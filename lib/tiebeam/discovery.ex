@@ -186,10 +186,11 @@ defmodule Tiebeam.Discovery do
     end
 
     # A custom strategy may have an option of that name.
-    options =
-      if String.starts_with?(inspect(module), "Tiebeam.Discovery."),
-        do: Arguments.resolve_alias!(options, :polling_interval, :interval),
-        else: options
+    {interval_key, options} =
+      if String.starts_with?(inspect(module), "Tiebeam.Discovery.") and
+           Keyword.has_key?(options, :polling_interval),
+         do: {:polling_interval, Arguments.resolve_alias!(options, :polling_interval, :interval)},
+         else: {:interval, options}
 
     {common, options} = Keyword.split(options, [:interval, :connect, :disconnect_vanished])
 
@@ -202,7 +203,7 @@ defmodule Tiebeam.Discovery do
       guesses_basename?: module in @by_address and options[:basename] == nil
     }
 
-    check!(discovery, :interval, &(is_integer(&1) and &1 >= 0), "a number of milliseconds")
+    check!(discovery, interval_key, &(is_integer(&1) and &1 >= 0), "a number of milliseconds")
     check!(discovery, :connect, &mfa?/1, "a tuple of module, function and arguments")
     check!(discovery, :disconnect_vanished, &is_boolean/1, "true or false")
     discovery
@@ -247,7 +248,7 @@ defmodule Tiebeam.Discovery do
   defp mfa?(_other), do: false
 
   defp check!(discovery, key, valid?, expected) do
-    value = Map.fetch!(discovery, key)
+    value = Map.fetch!(discovery, with(:polling_interval <- key, do: :interval))
 
     unless valid?.(value) do
       raise ArgumentError,

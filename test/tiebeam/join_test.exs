@@ -24,4 +24,12 @@ defmodule Tiebeam.JoinTest do
     gossip = Discovery.new!({Discovery.Gossip, multicast_loop: false})
     assert {:multicast_loop, false} in gossip.state.options
   end
+
+  test "an invalid interval is reported under the name that was given" do
+    for key <- [:interval, :polling_interval] do
+      assert_raise ArgumentError, ~r/^expected :#{key} of/, fn ->
+        Discovery.new!({Discovery.Epmd, [{key, "5s"}, hosts: ["h"]]})
+      end
+    end
+  end
 end
