@@ -80,7 +80,7 @@ defmodule ServiceGuideTest do
     node = Net.name("app")
     mix = ~w(--name #{node} --cookie #{Net.cookie()} -S mix run --no-halt)
     shell = ["-c", ~s(cd "$0" && exec elixir "$@"), context.project | mix]
-    boot(node, "sh", shell, [{"MIX_ENV", "dev"} | context.env])
+    boot(node, "sh", shell, UserShell.clean_env() ++ [{"MIX_ENV", "dev"} | context.env])
   end
 
   test "a release runs the services in eval, supervised and remotely", context do
