@@ -187,7 +187,12 @@ for kind <- Support.Target.kinds() do
 
           assert_receive :linked
           send(pid, {:stop, reason})
-          if expected == :alive, do: assert_down(pid) && send(linked, :stop)
+
+          if expected == :alive do
+            assert_down(pid)
+            send(linked, :stop)
+          end
+
           assert_receive {:DOWN, ^ref, :process, ^linked, ^expected}
         end
       end
@@ -230,7 +235,12 @@ for kind <- Support.Target.kinds() do
           # The process links first, so its reply proves that the link exists.
           round_trip(linked)
           send(pid, :stop)
-          if expected == :asked, do: round_trip(linked) && send(linked, {:stop, :asked})
+
+          if expected == :asked do
+            round_trip(linked)
+            send(linked, {:stop, :asked})
+          end
+
           assert_receive {:DOWN, ^ref, :process, ^linked, ^expected}
         end
       end

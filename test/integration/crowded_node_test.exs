@@ -38,7 +38,11 @@ defmodule Integration.CrowdedNodeTest do
       nodes = start([unquote(switch)])
       first = lease(nodes)
       # Until a lease is granted that begins after the first has ended.
-      eventually(fn -> write(nodes.other) && lease(nodes) > first + 2_250_000 end)
+      eventually(fn ->
+        write(nodes.other)
+        lease(nodes) > first + 2_250_000
+      end)
+
       assert Beam.on(nodes.crowded, Holder, :events, [nodes.holder]) == []
       assert up(nodes.other) == {:ok, 2}
     end

@@ -233,7 +233,7 @@ defmodule Tiebeam.DiscoveryTest do
         end
 
         for at <- 0..(byte_size(packet) - 1), bit <- [1, 16, 255] do
-          <<head::binary-size(at), byte, tail::binary>> = packet
+          {head, <<byte, tail::binary>>} = :erlang.split_binary(packet, at)
           Packet.read(<<head::binary, Bitwise.bxor(byte, bit), tail::binary>>, key)
         end
       end
@@ -250,12 +250,10 @@ defmodule Tiebeam.DiscoveryTest do
       if name in names, do: names, else: found(state, name, names)
     end
 
-    defp secret(nil), do: {nil, nil}
-    defp secret(secret), do: {secret, Packet.key(secret)}
-
     for secret <- [nil, "somepassword"] do
-      test "multicast heartbeats round-trip with secret #{inspect(secret)}" do
-        {secret, key} = secret(unquote(secret))
+      @tag secret: secret
+      test "multicast heartbeats round-trip with secret #{inspect(secret)}", %{secret: secret} do
+        key = secret && Packet.key(secret)
         {port, group} = {Multicast.port!(), {233, 252, 1, 32}}
         options = [port: port, if_addr: "127.0.0.1", secret: secret]
         socket = Multicast.open(port)

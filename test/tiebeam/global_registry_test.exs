@@ -143,7 +143,12 @@ defmodule Tiebeam.GlobalRegistryTest do
     test = self()
     assert GlobalRegistry.lock(Reg, 1, fn -> GlobalRegistry.lock(Reg, 1.0, &self/0) end) == test
     assert_raise RuntimeError, fn -> GlobalRegistry.lock(Reg, 1, fn -> raise "failed" end) end
-    hold = fn -> send(test, :held) && Process.sleep(:infinity) end
+
+    hold = fn ->
+      send(test, :held)
+      Process.sleep(:infinity)
+    end
+
     holder = spawn(fn -> GlobalRegistry.lock(Reg, 1, hold) end)
     assert_receive :held
     waiter = Task.async(fn -> GlobalRegistry.lock(Reg, 1, fn -> Process.alive?(holder) end) end)

@@ -282,7 +282,13 @@ defmodule Tiebeam.LeadershipTest do
 
       assert_receive :ready, 30_000
       assert {:ok, [_, _, _]} = KV.list(@cluster, "", timeout: 60_000)
-      [first, second, third] = for _ <- 1..3, do: assert_received({:left, left}) && left
+
+      [first, second, third] =
+        for _ <- 1..3 do
+          assert_received({:left, left})
+          left
+        end
+
       assert first >= second + 10 and second >= third + 10
     end
 
@@ -374,7 +380,8 @@ defmodule Tiebeam.LeadershipTest do
       caller =
         spawn(fn ->
           Lock.with(@cluster, "w", fn _ ->
-            send(parent, {:in, self()}) && Process.sleep(:infinity)
+            send(parent, {:in, self()})
+            Process.sleep(:infinity)
           end)
         end)
 
@@ -398,7 +405,8 @@ defmodule Tiebeam.LeadershipTest do
       running =
         Task.async(fn ->
           Leader.with_leadership(@cluster, fn _ ->
-            send(parent, {:in, self()}) && Process.sleep(:infinity)
+            send(parent, {:in, self()})
+            Process.sleep(:infinity)
           end)
         end)
 
@@ -763,7 +771,11 @@ defmodule Tiebeam.LeadershipTest do
       parent = self()
 
       child = fn _token ->
-        {Task, fn -> send(parent, {:child, self()}) && receive(do: (:end -> exit(:broken))) end}
+        {Task,
+         fn ->
+           send(parent, {:child, self()})
+           receive(do: (:end -> exit(:broken)))
+         end}
       end
 
       singleton(child: child)

@@ -39,9 +39,10 @@ defmodule Tiebeam.RingTest do
     start()
 
     tokens =
-      for partition <- 0..7,
-          into: %{},
-          do: assert_receive({:own, ^partition, token, nil}) && {partition, token}
+      for partition <- 0..7, into: %{} do
+        assert_receive {:own, ^partition, token, nil}
+        {partition, token}
+      end
 
     settled()
     refute_received {:own, _, _, _}

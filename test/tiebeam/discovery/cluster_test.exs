@@ -20,8 +20,8 @@ defmodule Tiebeam.Discovery.ClusterTest do
     @describetag skip: Multicast.skip()
 
     for secret <- [nil, "somepassword"] do
-      test "BEAM and Rust members connect with secret #{inspect(secret)}" do
-        secret = unquote(secret)
+      @tag secret: secret
+      test "BEAM and Rust members connect with secret #{inspect(secret)}", %{secret: secret} do
         port = Multicast.port!()
         gossip = [port: port, multicast_if: "127.0.0.1"]
         same = gossip ++ if(secret, do: [secret: secret], else: [])

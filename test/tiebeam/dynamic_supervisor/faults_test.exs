@@ -194,8 +194,12 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
 
       while_paused(three, fn ->
         tasks =
-          for(id <- ended, do: Task.async(fn -> start_child.(id) && terminate.(id) end)) ++
-            for(id <- replaced, do: Task.async(fn -> terminate.(id) && start_child.(id) end))
+          for {ids, steps} <- [
+                {ended, [start_child, terminate]},
+                {replaced, [terminate, start_child]}
+              ],
+              id <- ids,
+              do: Task.async(fn -> Enum.each(steps, & &1.(id)) end)
 
         Task.await_many(tasks, 60_000)
       end)

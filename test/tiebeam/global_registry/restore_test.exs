@@ -45,8 +45,12 @@ defmodule Tiebeam.GlobalRegistry.RestoreTest do
     start_supervised!({Tiebeam, name: @cluster})
 
     pause = fn
-      nil, {:in, :attach}, _name -> send(test, :paused) && receive(do: (:continue -> nil))
-      nil, _event, _name -> nil
+      nil, {:in, :attach}, _name ->
+        send(test, :paused)
+        receive(do: (:continue -> nil))
+
+      nil, _event, _name ->
+        nil
     end
 
     :sys.install(Names, {pause, nil})

@@ -46,8 +46,12 @@ defmodule Tiebeam.Leadership.WatchdogTest do
     pid
   end
 
-  defp forever(test),
-    do: fn _token -> send(test, {:running, self()}) && Process.sleep(:infinity) end
+  defp forever(test) do
+    fn _token ->
+      send(test, {:running, self()})
+      Process.sleep(:infinity)
+    end
+  end
 
   test "children, singletons and guarded names are suspended, and resume with their state" do
     start_supervised!({Singleton, cluster: @cluster, name: "n", child: {Counter, 1}, settle: 0})

@@ -81,7 +81,11 @@ defmodule Tiebeam.Placement.GateTest do
         test = self()
 
         for reason <- [:normal, :shutdown] do
-          stop = fn _from, state -> send(test, :handled) && {:stop, reason, state} end
+          stop = fn _from, state ->
+            send(test, :handled)
+            {:stop, reason, state}
+          end
+
           assert call(kind, {:run, stop}) == {:error, {:down, reason}}
           assert_received :handled
           refute_received :handled
@@ -91,7 +95,12 @@ defmodule Tiebeam.Placement.GateTest do
       test "turning debugging off changes no retry", %{kind: kind} do
         test = self()
         :sys.no_debug(server(kind))
-        crash = fn _from, _state -> send(test, :handled) && exit(:crash) end
+
+        crash = fn _from, _state ->
+          send(test, :handled)
+          exit(:crash)
+        end
+
         assert call(kind, {:run, crash}) == {:error, {:down, :crash}}
         assert_received :handled
         refute_received :handled

@@ -110,7 +110,12 @@ defmodule Tiebeam.Registry.GuardTest do
     test "busy holders do not exhaust a #{inspect(module)} that is busy too" do
       {supervisor, accounts} = start_accounts(unquote(module), 50)
       test = self()
-      block = fn -> send(test, :blocked) && receive(do: (:go -> :ignore)) end
+
+      block = fn ->
+        send(test, :blocked)
+        receive(do: (:go -> :ignore))
+      end
+
       slow = %{id: :slow, start: {:erlang, :apply, [block, []]}, restart: :temporary}
       start = Task.async(fn -> unquote(module).start_child(supervisor, slow) end)
       assert_receive :blocked

@@ -10,7 +10,13 @@ defmodule Tiebeam.Registry.StrongMetaTest do
     :ok = Registry.register(@cluster, "name", self(), [], scope: :strong)
     update = &Task.async(Registry, :update_meta, [@cluster, "name", &1, [scope: :strong]])
     test = self()
-    first = update.(fn list -> send(test, :locked) && receive(do: (:go -> list)) end)
+
+    first =
+      update.(fn list ->
+        send(test, :locked)
+        receive(do: (:go -> list))
+      end)
+
     assert_receive :locked
 
     waiting =

@@ -14,7 +14,8 @@ defmodule Tiebeam.RustService.StructsTest do
 
   test "complete?/1 skips the check only for complete structs without handles" do
     date = {Date, [:year, :month, :day, :calendar]}
-    assert Structs.complete?([]) and Structs.complete?([date, {Unknown, []}])
+    assert Structs.complete?([])
+    assert Structs.complete?([date, {Unknown, []}])
     handle = {Tiebeam.RustService.Handle, Map.keys(%Tiebeam.RustService.Handle{})}
 
     for layouts <- [nil, [date, {Date, [:year]}], [handle]],
