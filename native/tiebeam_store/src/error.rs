@@ -94,16 +94,16 @@ pub enum StoreError {
         /// The reason.
         why: String,
     },
-    /// The write needs a new file, but the process has run out of file descriptors. Nothing was
-    /// written, and the store stays usable: repeat the write before any later one.
-    #[error("failed to open a new log file for lack of file descriptors; retry the write")]
-    Shortage,
     /// An earlier write failed, so this one was not attempted.
     #[error("an earlier write failed: {why}")]
     Failed {
         /// Why the earlier write failed.
         why: String,
     },
+    /// The write needs a new file, but the process has run out of file descriptors. Nothing was
+    /// written, and the store stays usable: repeat the write before any later one.
+    #[error("failed to open a new log file for lack of file descriptors; retry the write")]
+    Shortage,
 }
 
 impl StoreError {
