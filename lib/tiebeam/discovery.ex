@@ -203,9 +203,10 @@ defmodule Tiebeam.Discovery do
       guesses_basename?: module in @by_address and options[:basename] == nil
     }
 
-    check!(discovery, interval_key, &(is_integer(&1) and &1 >= 0), "a number of milliseconds")
-    check!(discovery, :connect, &mfa?/1, "a tuple of module, function and arguments")
-    check!(discovery, :disconnect_vanished, &is_boolean/1, "true or false")
+    %{interval: interval, connect: connect, disconnect_vanished: disconnect?} = discovery
+    check!(module, interval_key, interval, &interval?/1, "a number of milliseconds")
+    check!(module, :connect, connect, &mfa?/1, "a tuple of module, function and arguments")
+    check!(module, :disconnect_vanished, disconnect?, &is_boolean/1, "true or false")
     discovery
   end
 
@@ -247,13 +248,14 @@ defmodule Tiebeam.Discovery do
 
   defp mfa?(_other), do: false
 
-  defp check!(discovery, key, valid?, expected) do
-    value = Map.fetch!(discovery, with(:polling_interval <- key, do: :interval))
+  defp interval?(value), do: is_integer(value) and value >= 0
 
+  defp check!(module, key, value, valid?, expected) do
     unless valid?.(value) do
+      got = if key == :secret, do: "", else: ", got: #{inspect(value)}"
+
       raise ArgumentError,
-            "expected #{inspect(key)} of #{inspect(discovery.module)} to be #{expected}, " <>
-              "got: #{inspect(value)}"
+            "expected #{inspect(key)} of #{inspect(module)} to be #{expected}#{got}"
     end
   end
 
@@ -275,14 +277,7 @@ defmodule Tiebeam.Discovery do
 
     Map.new(schema, fn {key, default, valid?, expected} ->
       value = with nil <- options[key], do: default
-
-      unless valid?.(value) do
-        got = if key == :secret, do: "", else: ", got: #{inspect(value)}"
-
-        raise ArgumentError,
-              "expected #{inspect(key)} of #{inspect(module)} to be #{expected}#{got}"
-      end
-
+      check!(module, key, value, valid?, expected)
       {key, value}
     end)
   end
