@@ -37,11 +37,9 @@ defmodule Tiebeam.Net.Diagnosis do
   """
   @spec diagnose(Tiebeam.name(), node) :: t
   def diagnose(cluster, node) do
-    [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
-
     {running?, diagnosis} =
       with nil <- name_problem(cluster, node),
-           do: probe(host, node),
+           do: probe(node),
            else: (hint -> {true, {:rejected, hint}})
 
     Contacts.dial_failed(cluster, node, if(running?, do: :unreachable, else: :not_running))
@@ -56,8 +54,7 @@ defmodule Tiebeam.Net.Diagnosis do
 
   def explain(node) do
     with nil <- Naming.problem(node) do
-      [_name, host] = node |> Atom.to_string() |> String.split("@")
-      {_running?, {_failure, reason}} = probe(host, node)
+      {_running?, {_failure, reason}} = probe(node)
       reason
     end
   end
@@ -74,7 +71,9 @@ defmodule Tiebeam.Net.Diagnosis do
 
   defp for_member(diagnosis, _running?), do: diagnosis
 
-  defp probe(host, node) do
+  defp probe(node) do
+    [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
+
     task =
       Task.async(fn ->
         found = locate(node)

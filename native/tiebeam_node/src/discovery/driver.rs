@@ -193,12 +193,13 @@ async fn connect(
                         info!(discovery = label, node = %name, "connected");
                         candidates.reached(&name);
                     }
-                    Err(DialError { failure, reason, source }) => {
+                    Err(error) => {
+                        let reason = error.to_string();
                         let failures = candidates.failed(&name, now(), rand::random());
                         if is_expected(&name)
-                            && candidates.has_lasted(&name, failure, now())
+                            && candidates.has_lasted(&name, error.failure(), now())
                             && candidates.is_news(&name, &reason)
-                            && source.is_none_or(|error| node.transport().admit_warning(&error))
+                            && error.admit_warning(node)
                         {
                             warn!(discovery = label, "failed to connect, retrying: {reason}");
                         } else if failures == 1 {
@@ -237,29 +238,37 @@ fn names(found: Vec<String>, label: &str, refused: &mut bool) -> Vec<NodeName> {
     names
 }
 
-/// The result of a dial, with the kind and the text of its error.
 type Dialled = Result<(), DialError>;
 
-struct DialError {
-    failure: DialFailure,
-    reason: String,
-    /// `None` after a panic.
-    source: Option<ConnectError>,
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error(transparent)]
+    Connect(ConnectError),
+    #[error("the dial to '{0}' failed with {1}")]
+    Panic(NodeName, String),
+}
+
+impl DialError {
+    fn failure(&self) -> DialFailure {
+        match self {
+            Self::Connect(error) => error.failure(),
+            Self::Panic(..) => DialFailure::Rejected,
+        }
+    }
+
+    fn admit_warning(&self, node: &Node) -> bool {
+        match self {
+            Self::Connect(error) => node.transport().admit_warning(error),
+            Self::Panic(..) => true,
+        }
+    }
 }
 
 /// Connects to a node. A panic becomes an error, so that the dial does not stay pending forever.
 async fn dial(node: Node, name: NodeName) -> (NodeName, Dialled) {
     let reached = match caught(node.connect_for(name.as_str(), DialReason::Reconnect)).await {
-        Ok(reached) => reached.map_err(|error| DialError {
-            failure: error.failure(),
-            reason: error.to_string(),
-            source: Some(error),
-        }),
-        Err(reason) => Err(DialError {
-            failure: DialFailure::Rejected,
-            reason: format!("the dial to '{name}' failed with {reason}"),
-            source: None,
-        }),
+        Ok(reached) => reached.map_err(DialError::Connect),
+        Err(reason) => Err(DialError::Panic(name.clone(), reason.to_string())),
     };
     (name, reached)
 }
