@@ -6,6 +6,8 @@ defmodule ChangingChildrenTest do
   alias Tiebeam.DynamicSupervisor
   alias Tiebeam.Plug.Health
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
 

@@ -5,6 +5,8 @@ defmodule GuideTreesTest do
 
   alias Support.{Beam, GuideApplication, GuideTrees, Scratch, UserShell}
 
+  @moduletag :extended
+
   @pages ["README.md" | Path.wildcard("docs/*.md")]
 
   # The pages whose examples all run, with the modules that each must show. An example checks its

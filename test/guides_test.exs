@@ -12,6 +12,8 @@
 defmodule GuidesTest do
   use ExUnit.Case, async: true
 
+  @moduletag :extended
+
   @root Path.expand("..", __DIR__)
   @guides Path.wildcard(Path.join(@root, "docs/*.md"))
   @pages Enum.flat_map(

@@ -1,6 +1,7 @@
 defmodule LayersTest do
   use ExUnit.Case, async: true
 
+  @moduletag :extended
   @moduletag :tmp_dir
   @check Path.expand("../bin/test.d/layers", __DIR__)
 

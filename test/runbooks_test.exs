@@ -8,6 +8,8 @@ defmodule RunbooksTest do
   alias Tiebeam.KV
   alias Tiebeam.Plug.Health
 
+  @moduletag :extended
+
   @cluster MyApp.Cluster
 
   @rpc """

@@ -2,6 +2,8 @@
 defmodule Conformance.ChecksTest do
   use ExUnit.Case, async: true
 
+  @moduletag :extended
+
   @directory "test/conformance"
   @last 77
 

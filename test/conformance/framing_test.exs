@@ -4,6 +4,8 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind
     import Bitwise
 
+    @moduletag :extended
+
     defp pattern(size, seed \\ 1) do
       block =
         for i <- 0..4095, into: "", do: <<(i * seed * 2_654_435_761) >>> 7 &&& 0xFFFFFFFF::32>>

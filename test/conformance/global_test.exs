@@ -143,6 +143,8 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "conflicts (#{kind})" do
+      @describetag :extended
+
       # Two partitions, {U, R} and {P, Q}, each register `:name`, and merge when U and P connect.
       defp conflict(prefix, on_u, on_p) do
         [p, q, r] = start_beams(["p", "q", "r"])
@@ -325,6 +327,8 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "locks (#{kind})" do
+      @describetag :extended
+
       test "check 60: a lock is exclusive until its owner exits" do
         %{u: u, p: p, q: q} = cluster()
         nodes = Enum.map([u, p, q], & &1.node)
@@ -418,6 +422,8 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "unresponsive nodes (#{kind})" do
+      @describetag :extended
+
       @tag :full
       test "check 62: registrations resume after a frozen U times out" do
         [p, q] = for prefix <- ["p", "q"], do: Beam.start_peer(Net.name(prefix), net_ticktime: 4)
@@ -466,6 +472,8 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "lost connections (#{kind})" do
+      @describetag :extended
+
       if @kind == :rust do
         @tag :full
         test "check 65: a removed U rejoins and the tables converge" do

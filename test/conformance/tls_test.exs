@@ -39,6 +39,7 @@ for kind <- Support.Target.kinds() do
       @version version
       @key key
 
+      @tag :extended
       test "check 18: P connects with mutual #{version} and #{key} certificates (#{kind})",
            context do
         identity = Certificates.certificate(context.trusted_ca, ["localhost"], @key)
@@ -49,6 +50,7 @@ for kind <- Support.Target.kinds() do
         assert echoes(p, u)
       end
 
+      @tag :extended
       test "check 18: U connects with mutual #{version} and #{key} certificates (#{kind})",
            context do
         identity = Certificates.certificate(context.trusted_ca, ["localhost"], @key)
@@ -74,6 +76,7 @@ for kind <- Support.Target.kinds() do
     for version <- [:"tlsv1.2", :"tlsv1.3"] do
       @version version
 
+      @tag :extended
       test "check 18: client certificates can be optional in #{version} (#{kind})", context do
         u =
           start_u(context.trusted_ca, identity: context.member, require_client_certificate: false)
@@ -86,6 +89,7 @@ for kind <- Support.Target.kinds() do
         assert u_calls(q, u, p) == p.node
       end
 
+      @tag :extended
       test "check 18: a missing client certificate is rejected in #{version} (#{kind})",
            context do
         u = start_u(context.trusted_ca, identity: context.member)
@@ -103,6 +107,7 @@ for kind <- Support.Target.kinds() do
         assert ping(q, u) == :pong
       end
 
+      @tag :extended
       test "check 18: an untrusted certificate of P is rejected in #{version} (#{kind})",
            context do
         u = start_u(context.trusted_ca, identity: context.member)
@@ -121,6 +126,7 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(q, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end
 
+      @tag :extended
       test "check 18: an untrusted certificate of U is rejected in #{version} (#{kind})",
            context do
         u = start_u(context.trusted_ca, identity: context.member)

@@ -20,6 +20,8 @@ defmodule Integration.ChaosTest do
   alias Support.Chaos
   alias Support.Chaos.Steps
 
+  @moduletag :extended
+
   @released "_build/upgrade/82f0277/_build/dev/lib/tiebeam/ebin"
   @seeds if seed = System.get_env("TIEBEAM_SEED"), do: [String.to_integer(seed)], else: 1..4
 

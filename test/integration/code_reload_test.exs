@@ -5,6 +5,8 @@ defmodule Integration.CodeReloadTest do
   alias Support.{Beam, BeamMember, Contenders, Net, Reloading}
   alias Tiebeam.{KV, Placement, Registry, Ring, Singleton}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   defp server(peer), do: Beam.on(peer, Process, :whereis, [:tiebeam])

@@ -6,6 +6,8 @@ defmodule Integration.CrowdedNodeTest do
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{KV, Lock, Singleton, Table}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   # Modules load on first use, which needs dirty schedulers.

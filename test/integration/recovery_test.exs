@@ -7,6 +7,8 @@ defmodule Integration.RecoveryTest do
   alias Support.{Beam, BeamMember, Net, RustPeer}
   alias Tiebeam.Plug.Health
 
+  @moduletag :extended
+
   @cluster Test.Cluster
 
   defp check(node, path),

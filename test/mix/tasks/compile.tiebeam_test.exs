@@ -5,6 +5,8 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
 
   alias Support.{Scratch, UserShell}
 
+  @moduletag :extended
+
   setup do
     dir = Scratch.dir()
     # The space must survive Cargo's list of sources.

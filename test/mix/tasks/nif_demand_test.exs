@@ -6,6 +6,8 @@ defmodule Mix.Tasks.NifDemandTest do
 
   alias Support.{RustService, Scratch, UserShell}
 
+  @moduletag :extended
+
   # The package has only the NIF's compiler and a generator that does nothing. Rust is too old, so
   # a build fails at once.
   setup do

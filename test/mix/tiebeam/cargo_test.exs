@@ -6,6 +6,8 @@ defmodule Mix.Tiebeam.CargoTest do
 
   alias Support.{Scratch, UserShell}
 
+  @moduletag :extended
+
   @builds [
     service: """
     service = %{name: :lab, path: ".", profile: "dev", cargo_args: []}

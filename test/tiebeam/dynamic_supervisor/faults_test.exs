@@ -6,6 +6,8 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, KV, Placement, Ring}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..40)

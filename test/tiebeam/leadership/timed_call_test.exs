@@ -8,6 +8,8 @@ defmodule Tiebeam.Leadership.TimedCallTest do
   alias Tiebeam.Leadership.TimedCall
   alias Tiebeam.Lock
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
 
   test "a request that times out during a long pause returns an error" do

@@ -10,6 +10,8 @@ defmodule Tiebeam.Leadership.WatchdogTest do
   alias Tiebeam.{DynamicSupervisor, Leader, Lock, Placement, Pool, Registry, Ring, Singleton}
   alias Tiebeam.Leadership.{Leases, Watchdog}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
 

@@ -11,6 +11,8 @@ defmodule Tiebeam.Net.BusyLinkTest do
   alias Tiebeam.Server.{KernelProbes, Reporter, SendQueue}
   alias Tiebeam.Test.Pause
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   # The OS buffers accept more data at first.

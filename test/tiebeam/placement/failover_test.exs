@@ -2,6 +2,8 @@
 defmodule Tiebeam.Placement.FailoverTest do
   use ExUnit.Case
 
+  @moduletag :extended
+
   import Tiebeam.Test,
     only: [start_cluster: 2, call: 4, start_child: 2, pause_node: 1, resume_node: 1]
 

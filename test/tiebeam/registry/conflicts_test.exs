@@ -7,6 +7,8 @@ defmodule Tiebeam.Registry.ConflictsTest do
   alias Support.{Beam, BeamMember, Contenders, Names, Net}
   alias Tiebeam.Registry
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   defp start(options \\ []) do

@@ -4,6 +4,8 @@ defmodule Tiebeam.Registry.LoadTest do
 
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @supervisor {@cluster, "s"}
 

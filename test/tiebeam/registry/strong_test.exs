@@ -7,6 +7,8 @@ defmodule Tiebeam.Registry.StrongTest do
   alias Support.{Account, Holder}
   alias Tiebeam.Registry
 
+  @moduletag :extended
+
   @cluster Test.Cluster
 
   defp eventually(fun), do: eventually(fun, within: 60_000)

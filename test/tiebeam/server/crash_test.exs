@@ -7,6 +7,8 @@ defmodule Tiebeam.Server.CrashTest do
   alias Tiebeam.Leadership.Watchdog
   alias Tiebeam.Server.{Publisher, Reporter}
 
+  @moduletag :extended
+
   @cluster Crash.Cluster
   @games {@cluster, "games"}
 

@@ -9,6 +9,8 @@ defmodule Tiebeam.Server.ScaleTest do
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Registry.Backpressure
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
   @crowd 4_000

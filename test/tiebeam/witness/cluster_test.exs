@@ -41,6 +41,7 @@ defmodule Tiebeam.Witness.ClusterTest do
     if killed == :rust, do: @tag(:full)
 
     @tag killed: killed
+    @tag :extended
     test "a BEAM node and a Rust node share a witness, and the #{killed} node is killed",
          context do
       beam = start(context.options)
@@ -65,6 +66,7 @@ defmodule Tiebeam.Witness.ClusterTest do
     end
   end
 
+  @tag :extended
   test "the only node is replaced gracefully without a wait for the record", context do
     options = [witness_timeout: 3_600_000] ++ context.options
     old = start(options)
@@ -73,6 +75,7 @@ defmodule Tiebeam.Witness.ClusterTest do
     assert await_owner(start(options)) > before
   end
 
+  @tag :extended
   test "a node that has not found the running one does not bootstrap", context do
     first = start(context.options)
     await_owner(first)

@@ -5,6 +5,8 @@ defmodule Tiebeam.Witness.UnnamedTest do
   alias Support.{Beam, BeamMember, Net, ProductionTree, Scratch, Witness}
   alias Tiebeam.{KV, Singleton}
 
+  @moduletag :extended
+
   setup do
     %{witness: Witness.start(), peer: BeamMember.start_node(nil)}
   end

@@ -11,7 +11,7 @@ use super::simulation::{Fault, World};
 /// Time for a cluster to settle, in milliseconds. Exceeds the maximum lock retry delay.
 const SETTLED: u64 = 120_000;
 
-/// Runs `body` for `count` seeds, or a tenth of them in the quick tier, and returns the number of
+/// Runs `body` for `count` seeds, or a tenth outside the full tier, and returns the number of
 /// runs. `TIEBEAM_SEED` selects one seed; `TIEBEAM_SEEDS` sets their number.
 fn seeds(count: u64, body: impl Fn(u64, &str)) -> u64 {
     let full = std::env::var_os("TIEBEAM_FULL").is_some();

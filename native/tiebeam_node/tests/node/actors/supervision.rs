@@ -621,7 +621,7 @@ async fn supervised_by_name(node: &Node) {
 
 /// Thousands of children under one supervisor exit simultaneously.
 #[tokio::test(flavor = "multi_thread")]
-async fn large_supervisor_restarts_all_children() {
+async fn extended_large_supervisor_restarts_all_children() {
     const CHILDREN: u32 = 5_000;
     let node = start_node("many", &[]).await;
     let supervisor = Supervisor::new(Strategy::OneForOne)

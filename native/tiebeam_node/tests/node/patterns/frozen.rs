@@ -68,7 +68,7 @@ fn assert_replaced(error: &CallError) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_follow_a_failover_and_calls_end() {
+async fn extended_requests_follow_a_failover_and_calls_end() {
     let (freeze, is_frozen) = watch::channel(false);
     let frozen = start(NAMES[1], &[]).await;
     let port = proxy(frozen.port(), is_frozen).await;
