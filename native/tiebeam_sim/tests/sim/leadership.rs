@@ -182,7 +182,6 @@ fn invariants_hold_with_five_members() {
 
 #[cfg(feature = "judge")]
 #[test]
-#[ignore = "full tier"]
 fn invariants_hold_for_reference_implementation() {
     for kind in [Plan::random, Plan::changing, Plan::targeted] {
         let (violation, counters) =

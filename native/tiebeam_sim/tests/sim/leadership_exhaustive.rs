@@ -451,19 +451,16 @@ fn changes(timeouts: u8, changes: u8) -> Group {
 }
 
 #[test]
-#[ignore = "full tier"]
 fn elections_are_safe() {
     explore("elections", elections(2, 0, false), 14);
 }
 
 #[test]
-#[ignore = "full tier"]
 fn logs_are_safe() {
     explore("logs", logs(2, 1, false), 12);
 }
 
 #[test]
-#[ignore = "full tier"]
 fn membership_changes_are_safe() {
     explore("members", changes(2, 1), 12);
 }

@@ -11,6 +11,7 @@ mod mutant_scenarios;
 mod mutants;
 mod ownership;
 mod platform;
+mod programs;
 mod scenarios;
 mod smoke;
 mod witness;
