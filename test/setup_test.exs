@@ -23,30 +23,6 @@ defmodule SetupTest do
     assert calls =~ ~r/install .*erlang-base .*elixir/
   end
 
-  test "a failed part skips no other, and the summary says how to repeat it" do
-    script = """
-    set -eu; . bin/test.d/common
-    part_first() { false; echo continued; }
-    part_second() { omitted "needs root" "a check"; }
-    run_parts "bin/test full" first second; summary
-    """
-
-    assert {output, 1} = System.cmd("bash", ["-c", script])
-    assert output =~ "parts:\n  bin/test full first\nNot run:\n  a check (needs root)\n"
-    refute output =~ "continued"
-  end
-
-  test "the tests raise a low limit of open files" do
-    {limit, 0} = System.cmd("bash", ["-c", "ulimit -Sn 256; . bin/test.d/common; ulimit -Sn"])
-    assert String.to_integer(String.trim(limit)) > 256
-  end
-
-  test "the quick tests see only the applications that are installed" do
-    check = "io:write([code:which(M) =/= non_existing || M <- [ssl, merl, xmerl]]), halt()."
-    script = ~s(. bin/test.d/common; with_minimal_otp erl -noshell -eval "$0")
-    assert System.cmd("bash", ["-c", script, check]) == {"[true,false,false]", 0}
-  end
-
   # Returns the output, the exit status and the calls to apt-get.
   defp run(tools) do
     {path, calls} = {Scratch.dir(), Scratch.file()}

@@ -42,11 +42,12 @@ if Version.match?(System.version(), ">= 1.15.0"),
   else: apply(Logger, :remove_backend, [:console])
 
 formatters =
-  Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++ [Support.FailureLog]
+  Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++
+    [Support.FailureLog, Support.Report]
 
-# The quick tier omits the tag `:full`, and the half of the conformance tests that runs OTP
+# Only the full tier runs the tag `:full`, and the half of the conformance tests that runs OTP
 # against OTP. The other tags need something that the `bin/test` command of the same name
-# provides.
+# provides. `bin/test` itself excludes `:extended`.
 slow = if System.get_env("TIEBEAM_FULL"), do: [], else: [:full, kind: :beam]
 
 # The timeouts allow for load. A passing test does not wait for them.

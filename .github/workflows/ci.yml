@@ -33,6 +33,7 @@ jobs:
           persist-credentials: false
       - run: bin/demo
       - run: bin/test
+      - run: bin/test extended
 
   test:
     name: ${{ matrix.runner }}, OTP ${{ matrix.otp }}, Elixir ${{ matrix.elixir }}
@@ -62,7 +63,11 @@ jobs:
           workspaces: |
             .
             native/tiebeam_nif
-      - run: bin/test ${{ matrix.part }}
+      - run: bin/test && bin/test extended
+        if: matrix.part == 'all'
+      # The ExUnit tests of both tiers.
+      - run: bin/test elixir test
+        if: matrix.part == 'elixir'
 
   lint:
     runs-on: ubuntu-24.04
