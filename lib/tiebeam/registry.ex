@@ -75,6 +75,11 @@ defmodule Tiebeam.Registry do
 
       name = {:via, Tiebeam.Registry, {MyApp.Cluster, :default, "db", nil, on_conflict: :standby}}
 
+  With `:standby`, `register/5` also returns `:ok` if another node holds the name already, and the
+  process receives `:lost` immediately. It fails if another local process holds the name or stands
+  by for it. OTP starts no process under a taken `:via` name, so a server that must
+  [start beside the holder](registry.md#replacing-the-holder) registers in its `init/1`.
+
   `:exit` stops any process, including supervisors and processes that trap exits:
 
   - A supervised child is stopped by its supervisor, as with `Supervisor.terminate_child/2`. This
@@ -309,10 +314,10 @@ defmodule Tiebeam.Registry do
   """
   @spec register(Tiebeam.name(), name, pid, metadata, keyword) :: :ok | {:error, error}
   def register(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid),
-    do: register(cluster, name, pid, metadata, options, @strong_timeout)
+    do: register(cluster, name, pid, metadata, options, @strong_timeout, &Eventual.register/5)
 
   # `release_timeout` applies only to strong names: see `Tiebeam.Registry.Strong`.
-  defp register(cluster, name, pid, metadata, options, release_timeout) do
+  defp register(cluster, name, pid, metadata, options, release_timeout, eventual) do
     options = options!(options, [:scope, :on_conflict, :resolve])
 
     with :ok <- Request.check_local(pid) do
@@ -322,7 +327,7 @@ defmodule Tiebeam.Registry do
         with :ok <- Request.check_alive(pid),
              do: Strong.register(cluster, name, pid, metadata, options)
       else
-        Eventual.register(cluster, name, pid, metadata, Options.conflict(cluster, options))
+        eventual.(cluster, name, pid, metadata, Options.conflict(cluster, options))
       end
     end
   end
@@ -354,7 +359,8 @@ defmodule Tiebeam.Registry do
 
   @doc """
   Like `register/5`, but retries while another process holds the name: periodically, and when the
-  holder exits. Returns the last result after `:timeout` milliseconds (default 5,000).
+  holder exits. Returns the last result after `:timeout` milliseconds (default 5,000). With
+  `on_conflict: :standby` too, it succeeds only once the process has the name.
 
   Instead of `:timeout`, pass a `Tiebeam.Retry` policy as `:retry` to set the backoff and the
   number of attempts.
@@ -374,15 +380,13 @@ defmodule Tiebeam.Registry do
     {policy, options} = Keyword.pop(options, :retry)
     {timeout, options} = Keyword.pop(options, :timeout)
 
-    if policy do
-      register = fn -> register(cluster, name, pid, metadata, options) end
-      Backoff.with_delays(register, Retry.delays(policy))
-    else
-      Backoff.with_timeout(
-        &register(cluster, name, pid, metadata, options, &1),
-        timeout || 5_000
-      )
+    attempt = fn release_timeout ->
+      register(cluster, name, pid, metadata, options, release_timeout, &Eventual.acquire/5)
     end
+
+    if policy,
+      do: Backoff.with_delays(fn -> attempt.(@strong_timeout) end, Retry.delays(policy)),
+      else: Backoff.with_timeout(attempt, timeout || 5_000)
   end
 
   @doc """

@@ -18,10 +18,22 @@ defmodule Tiebeam.Registry.Eventual do
          do: Request.call(cluster, name, request, options[:instance])
   end
 
+  @doc "Like `register/5`, but fails for a taken name with any conflict policy."
+  def acquire(cluster, name, pid, metadata, options) do
+    if options[:on_conflict] == :standby do
+      with :ask <- try_register(cluster, name, pid, metadata, options),
+           :ok <- register(cluster, name, pid, metadata, [on_conflict: :notify] ++ options),
+           do: register(cluster, name, pid, metadata, options)
+    else
+      register(cluster, name, pid, metadata, options)
+    end
+  end
+
   @doc "Registers a free name without blocking. Any other result than `:ok` needs `register/5`."
   def try_register(cluster, name, pid, metadata, options) do
-    with {:ok, request} <- Request.new(:register, options[:scope], name, pid, metadata, options),
-         do: Claim.try_register(cluster, request, nil)
+    with {:ok, request} <-
+           Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
+         do: Claim.try_register(cluster, request, options[:instance])
   end
 
   def register_async(process, name, pid, metadata, options) do

@@ -38,8 +38,12 @@ defmodule Tiebeam.Registry.Via do
   @spec register({Tiebeam.name(), atom, term}, pid, term, keyword) ::
           :ok | {:error, Registry.error()}
   def register({cluster, scope, name} = via, pid, metadata, options) do
-    module = if scope == :strong or node(pid) != node(), do: Registry, else: Eventual
-    attempt = fn -> module.register(cluster, name, pid, metadata, [{:scope, scope} | options]) end
+    register =
+      if scope == :strong or node(pid) != node(),
+        do: &Registry.register/5,
+        else: &Eventual.acquire/5
+
+    attempt = fn -> register.(cluster, name, pid, metadata, [{:scope, scope} | options]) end
 
     with {:error, _reason} = error <- await_group(attempt, via, nil),
          do: retry(error, attempt, via, now() + @release_timeout, 0)

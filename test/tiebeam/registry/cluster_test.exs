@@ -322,6 +322,30 @@ defmodule Tiebeam.Registry.ClusterTest do
     end)
   end
 
+  test "a process stands by for a name that another node holds" do
+    [a, b] = members = start(2)
+    standby = [on_conflict: :standby]
+    [{_, old, :ok}] = register(a, [:db])
+    eventually(fn -> view(b, [:db]) == [old] end)
+
+    # These callers need the name now.
+    other = Beam.on(b, :erlang, :whereis, [:init])
+    via = {@cluster, :default, :db, nil, standby}
+    assert Beam.on(b, Registry, :register_name, [via, other]) == :no
+
+    assert on(b, :register_with_retry, [:db, other, nil, [timeout: 0] ++ standby]) ==
+             {:error, {:taken, old}}
+
+    assert [{_, new, :ok}, {_, _second, {:error, {:taken, ^old}}}] =
+             register(b, [:db, :db], standby)
+
+    assert view(b, [:db]) == [old]
+    Beam.on(a, :erlang, :exit, [old, :kill])
+    for peer <- members, do: eventually(fn -> on(peer, :lookup, [:db]) == {new, b.node} end)
+    events = [{new, {:lost, :default, :db, old}}, {new, {:promoted, :default, :db}}]
+    eventually(fn -> Beam.on(b, Names, :events, []) == events end)
+  end
+
   test "a custom resolver picks the winner" do
     [a, b] = members = start(2)
     cut([a], [b])

@@ -15,7 +15,6 @@ use super::Registry;
 use super::change::{Change, Gone, Loss};
 use super::entry::{Claimant, Item, OnConflict};
 use super::key::Key;
-use super::local::index_key;
 use super::registrations::{ContestedName, Row};
 use super::replica::{LOCAL, Replica, Slot};
 use super::rivals::Rival;
@@ -385,9 +384,8 @@ impl Registry {
             return None;
         }
         if item.on_conflict == OnConflict::Standby && kept.is_some() {
-            self.processes.insert((index_key(&item.pid), key.clone()));
-            self.waiting.insert(
-                key.clone(),
+            self.start_waiting(
+                key,
                 Waiting {
                     pid: item.pid.clone(),
                     meta: item.meta,

@@ -24,7 +24,8 @@ pub enum OnConflict {
     /// The process is notified, and keeps running without the name.
     #[default]
     Notify,
-    /// The process is notified, and regains the name as soon as it is free.
+    /// The process is notified, and gets the name as soon as it is free. It also stands by if
+    /// another node holds the name at registration, unless another local process already does.
     Standby,
 }
 

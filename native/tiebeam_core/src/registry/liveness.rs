@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::change::Gone;
 use super::command::{Answer, MAX_QUESTIONS};
+use super::entry::OnConflict;
 use super::key::Key;
 use super::local::Registration;
 use super::message::{Message, encode};
@@ -32,6 +33,8 @@ pub(crate) enum CheckOrigin {
     Query(u64),
     /// A conflict whose resolver is about to run.
     Dispute(u64),
+    /// A registration that wants the place of this standby process.
+    Standby(Arc<[u8]>),
     /// A peer's query about this name.
     Peer {
         node: NodeName,
@@ -97,6 +100,18 @@ impl Registry {
             ready.messages.push((node.clone(), encode(&query)));
         }
         None
+    }
+
+    /// Checks the local standby that is in a registration's way. A supervisor may have restarted it
+    /// before its exit was reported.
+    pub(super) fn check_standby(&mut self, registration: &Registration, ready: &mut Ready) {
+        if registration.on_conflict == OnConflict::Standby
+            && let Some(pid) = self.standby_of(&registration.key).cloned()
+        {
+            let id = self.next_id();
+            self.checks.insert(id, CheckOrigin::Standby(pid.clone()));
+            ready.questions.push(Check { id, pid });
+        }
     }
 
     pub(super) fn query_timed_out(&mut self, id: u64, ready: &mut Ready) {
@@ -198,6 +213,11 @@ impl Registry {
                     self.purge_holder(&key, ready);
                 }
                 self.complete_query(query, ready);
+            }
+            Some(CheckOrigin::Standby(pid)) => {
+                if !alive {
+                    self.on_process_exit(&pid, ready);
+                }
             }
             Some(CheckOrigin::Dispute(dispute)) => self.start_resolver(dispute, alive, ready),
             Some(CheckOrigin::Peer {

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 
 use super::change::Gone;
-use super::command::{Answer, Command, MAX_SCOPES, Refusal};
+use super::command::{Answer, Command, MAX_QUESTIONS, MAX_SCOPES, Refusal};
 use super::entry::{Item, OnConflict, Verdict};
 use super::items::MAX_ENTRIES;
 use super::key::Key;
@@ -21,9 +21,9 @@ use crate::ready::Ready;
 pub(crate) struct Registration {
     pub(super) key: Key,
     pub(super) pid: Arc<[u8]>,
-    meta: Arc<[u8]>,
-    on_conflict: OnConflict,
-    resolve: bool,
+    pub(super) meta: Arc<[u8]>,
+    pub(super) on_conflict: OnConflict,
+    pub(super) resolve: bool,
     claimed: bool,
 }
 
@@ -159,8 +159,11 @@ impl Registry {
         if let Some((slot, pid)) = self.row(&key).filter(|_| !registration.claimed) {
             let replica = self.replicas.get(&slot)?;
             let (node, item) = (replica.node.clone(), replica.items.get(&key)?);
-            return if may_query {
+            return if may_query && self.waiting_commands < MAX_QUESTIONS {
+                self.check_standby(&registration, ready);
                 self.query_holder(call, registration, &node, item.stamp, pid, ready)
+            } else if self.may_stand_by(&registration, &pid) {
+                Some(self.stand_by(registration, pid, ready))
             } else {
                 Some(Answer::Taken { pid, node })
             };
@@ -207,7 +210,7 @@ impl Registry {
     }
 
     /// Checks that there is room for one more entry.
-    fn check_capacity(&self, key: &Key) -> Result<(), Refusal> {
+    pub(super) fn check_capacity(&self, key: &Key) -> Result<(), Refusal> {
         if self.items.len() >= MAX_ENTRIES {
             return Err(Refusal::Full { limit: MAX_ENTRIES });
         }
@@ -332,10 +335,7 @@ impl Registry {
         // Index keys can collide.
         let (_, key) = entries.find(|(_, key)| {
             self.items.get(key).is_some_and(|own| own.pid == *pid)
-                || self
-                    .waiting
-                    .get(key)
-                    .is_some_and(|waiting| waiting.pid == *pid)
+                || self.standby_of(key) == Some(pid)
         })?;
         Some(key.clone())
     }
@@ -377,7 +377,10 @@ impl Registry {
         let operation = Operation::Drop(key.clone(), reason);
         self.unflushed_bytes += log::size(&operation);
         self.log.push(operation);
-        self.processes.remove(&(index_key(&item.pid), key.clone()));
+        // The process of a tombstone may stand by for the same name.
+        if self.standby_of(key) != Some(&item.pid) {
+            self.processes.remove(&(index_key(&item.pid), key.clone()));
+        }
         self.forget_dispute(key);
         if let Some(count) = self.scopes.get_mut(key.scope_bytes()) {
             *count -= 1;

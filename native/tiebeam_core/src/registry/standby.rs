@@ -1,15 +1,18 @@
-//! Standby processes: local processes that lost a name and wait to regain it.
+//! Standby processes: local processes that wait for a name that another node holds. A node has at
+//! most one for each name.
 
 use alloc::sync::Arc;
 
+use super::change::Loss;
+use super::command::{Answer, Refusal};
 use super::entry::{Item, OnConflict};
 use super::key::Key;
-use super::local::index_key;
+use super::local::{Registration, index_key};
 use super::{MAX_BACKOFF, PROMOTE_AFTER, Registry, Timer};
 use crate::ready::{Ready, Task};
 use crate::time::Duration;
 
-/// A process that waits for a name that it lost.
+/// A process that waits for a name that it lost, or found taken.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) pid: Arc<[u8]>,
@@ -19,6 +22,65 @@ pub(crate) struct Waiting {
 }
 
 impl Registry {
+    pub(super) fn standby_of(&self, key: &Key) -> Option<&Arc<[u8]>> {
+        self.waiting.get(key).map(|waiting| &waiting.pid)
+    }
+
+    /// Whether a registration waits for a name that `holder` has on another node.
+    pub(super) fn may_stand_by(&self, registration: &Registration, holder: &Arc<[u8]>) -> bool {
+        let standby = self.standby_of(&registration.key);
+        registration.on_conflict == OnConflict::Standby
+            && registration.pid != *holder
+            && standby.is_none_or(|pid| *pid == registration.pid)
+    }
+
+    /// Accepts a registration as if it had lost a conflict to `holder`, so that the outcome does
+    /// not depend on whether this node already knew the holder.
+    pub(super) fn stand_by(
+        &mut self,
+        registration: Registration,
+        holder: Arc<[u8]>,
+        ready: &mut Ready,
+    ) -> Answer {
+        let Registration {
+            key,
+            pid,
+            meta,
+            resolve,
+            on_conflict,
+            ..
+        } = registration;
+        let limit = self.limits.entries_per_scope;
+        if let Err(refusal) = self.check_capacity(&key) {
+            return Answer::Refused(refusal);
+        }
+        if self.waiting.len() >= limit && !self.waiting.contains_key(&key) {
+            return Answer::Refused(Refusal::Full { limit });
+        }
+        self.start_waiting(
+            &key,
+            Waiting {
+                pid: pid.clone(),
+                meta,
+                resolve,
+                attempts: 0,
+            },
+        );
+        ready.tasks.push(Task::Lost(Loss {
+            key,
+            pid,
+            kept: Some(holder),
+            on_conflict,
+        }));
+        Answer::Done
+    }
+
+    pub(super) fn start_waiting(&mut self, key: &Key, waiting: Waiting) {
+        self.processes
+            .insert((index_key(&waiting.pid), key.clone()));
+        self.waiting.insert(key.clone(), waiting);
+    }
+
     /// Schedules promotion of the local standby for a name that may be free: at the end of this
     /// turn, or after a random backoff if it was promoted before. Standbys may exist on several
     /// nodes, and each node only learns of the others after it has yielded. Without the backoff,

@@ -281,15 +281,30 @@ impl Registry {
             name: name.bytes().clone(),
             pid: self.shared.encode_local_pid(pid)?,
             meta: options.meta,
-            on_conflict: options.on_conflict,
+            on_conflict: options.on_conflict.unwrap_or_default(),
             resolve: self.shared.resolvers.contains(&self.shared.scope),
             claimed: false,
         };
         self.shared.request(command).await
     }
 
+    /// Like [`Registry::register_with`], but fails for a taken name with any conflict policy.
+    async fn acquire(
+        &self,
+        name: &Name,
+        pid: &Pid,
+        options: RegisterOptions,
+    ) -> Result<(), RegistryError> {
+        if options.on_conflict == Some(OnConflict::Standby) {
+            let exclusive = options.clone().on_conflict(OnConflict::Notify);
+            self.register_with(name, pid, exclusive).await?;
+        }
+        self.register_with(name, pid, options).await
+    }
+
     /// Like [`Registry::register_with`], but retries for up to `timeout` while the name is taken.
-    /// Retries as soon as the holder may have changed, and returns the last result.
+    /// Retries as soon as the holder may have changed, and returns the last result. With
+    /// [`OnConflict::Standby`] too, it succeeds only once the process has the name.
     ///
     /// # Cancel safety
     /// See [`Registry::register`].
@@ -307,7 +322,7 @@ impl Registry {
         loop {
             // Watch before the attempt to avoid missing a change after its reply.
             let watch = self.shared.table.watch(&self.shared.scope, &name);
-            let refused = match self.register_with(&name, pid, options.clone()).await {
+            let refused = match self.acquire(&name, pid, options.clone()).await {
                 Err(RegistryError::Taken { pid, node }) => (pid, node),
                 reply => return reply,
             };

@@ -207,7 +207,7 @@ fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
             Err(error) => warn!(?server, "ignored a cast of an unexpected type: {error}"),
             Ok(_) => warn!(?server, "ignored a cast"),
         },
-        Signal::Message(_) => {
+        Signal::Message(message) if !is_name_notice(message) => {
             warn!(
                 ?server,
                 "ignored a message that is neither a call nor a cast"
@@ -215,6 +215,19 @@ fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
             debug!(?server, "ignored message: {signal:?}");
         }
         signal => debug!(?server, "ignored a signal: {signal:?}"),
+    }
+}
+
+/// Whether the registry reports a lost or regained name, which it has logged. The notice for a
+/// strong name ends in a token instead, and a server must not ignore that one.
+fn is_name_notice(message: &Term) -> bool {
+    match message.as_tuple() {
+        Some([tag, _cluster, event]) if tag.is_atom("tiebeam") => match event.as_tuple() {
+            Some([kind, _scope, _name]) => kind.is_atom("promoted"),
+            Some([kind, _scope, _name, Term::Pid(_)]) => kind.is_atom("lost"),
+            _ => false,
+        },
+        _ => false,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Names and groups on real Rust nodes, with static addresses instead of epmd.
 
+mod standby;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

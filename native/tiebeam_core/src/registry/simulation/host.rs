@@ -286,6 +286,22 @@ impl Host {
     pub(super) fn lost(&mut self, loss: Loss) {
         let row = self.table.get(&loss.key).map(|row| &row.pid);
         assert_ne!(row, Some(&loss.pid), "the table still shows what was lost");
+        let held = self
+            .promised
+            .get(&loss.key)
+            .is_some_and(|(pid, _)| *pid == loss.pid);
+        let request = self.calls.values_mut().find(|promise| {
+            matches!(promise, Promise::Name { key, pid, on_conflict: OnConflict::Standby, .. }
+                if *key == loss.key && *pid == loss.pid)
+        });
+        // A registration that stands by from the start promises no row.
+        if let (false, Some(request)) = (held, request) {
+            *request = Promise::Nothing;
+            if self.is_alive(&loss.pid) {
+                self.standby.insert(loss.key, loss.pid);
+            }
+            return;
+        }
         if !self.is_alive(&loss.pid) {
             return;
         }

@@ -131,3 +131,43 @@ fn confirmation_does_not_count_against_a_later_registration() {
     let out = b.confirm("a@h", first);
     assert_eq!((queries(&out), &out.tasks[..]), (2, &[][..]));
 }
+
+#[test]
+fn one_live_process_per_node_stands_by_for_a_taken_name() {
+    let stand_by = |node: &mut Node, pid, is_previous_alive| {
+        let mut command = registration("n0", pid);
+        if let Command::Register { on_conflict, .. } = &mut command {
+            *on_conflict = OnConflict::Standby;
+        }
+        let out = node.submit(command);
+        let out = node.check(out, is_previous_alive);
+        node.confirm("a@h", out)
+    };
+    let mut nodes = conflicting(1, OnConflict::Notify, false);
+    converge(&mut nodes, None);
+
+    let out = stand_by(&mut nodes[1], "first", true);
+    assert_eq!(replies(&out), [&Answer::Done]);
+    assert!(matches!(&out.tasks[..], [Task::Lost(loss)] if *loss.pid == *b"first"));
+    for node in &mut nodes {
+        let out = stand_by(node, "duplicate", true);
+        assert!(matches!(replies(&out)[..], [Answer::Taken { .. }]));
+    }
+    let out = stand_by(&mut nodes[1], "restarted", false);
+    assert_eq!(replies(&out), [&Answer::Done]);
+    assert_eq!(nodes[1].pid("n0"), Some("older".into()));
+
+    nodes[0].submit(Command::Unregister {
+        scope: "s".into(),
+        name: b"n0"[..].into(),
+        pid: None,
+    });
+    assert!(matches!(
+        converge(&mut nodes, None)[..],
+        [Task::Promoted { .. }]
+    ));
+    for node in &nodes {
+        assert_eq!(node.pid("n0"), Some("restarted".into()));
+        node.registry.check();
+    }
+}

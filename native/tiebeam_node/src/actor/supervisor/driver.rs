@@ -464,6 +464,7 @@ impl Driver {
                 end
             }
         });
+        child.spec.on_demand = false;
         child.pid = Some(pid.clone());
         child.dropped = Some(dropped);
         self.pids.insert(pid, key);

@@ -109,7 +109,8 @@ impl SupervisorRef {
     /// Once the request is enqueued, the child is started even if the future is dropped. The first
     /// poll enqueues it unless the command channel is full.
     pub async fn start_child(&self, spec: ChildSpec) -> Result<Pid, ChildError> {
-        let spec = Box::new(spec);
+        let mut spec = Box::new(spec);
+        spec.on_demand = true;
         self.started(|reply_tx| Command::Start(spec, reply_tx))
             .await
     }

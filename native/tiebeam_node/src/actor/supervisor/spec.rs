@@ -67,6 +67,9 @@ pub enum ChildKind {
 /// Creates the future that a child process runs. Called on every start.
 type Body = Arc<dyn Fn(Process, Startup) -> Running + Send + Sync>;
 
+/// Registers a child's process under its cluster-wide name, given [`ChildSpec::on_demand`].
+type Register = Arc<dyn Fn(Pid, bool) -> Running + Send + Sync>;
+
 /// A hook that runs in each child process before its body. An error fails the start.
 type StartHook = Arc<dyn Fn(Pid) -> Running + Send + Sync>;
 
@@ -82,7 +85,9 @@ pub struct ChildSpec {
     pub(super) kind: ChildKind,
     name: Option<Atom>,
     /// The child's cluster-wide name and the hook that registers it, which runs before `hooks`.
-    registered: Option<(Arc<dyn ClusterName>, StartHook)>,
+    registered: Option<(Arc<dyn ClusterName>, Register)>,
+    /// Whether the next start is that of `start_child`, whose caller gets the pid.
+    pub(super) on_demand: bool,
     hooks: Vec<StartHook>,
     body: Body,
 }
@@ -160,6 +165,7 @@ impl ChildSpec {
             kind: ChildKind::Worker,
             name: None,
             registered: None,
+            on_demand: false,
             hooks: Vec::new(),
             body: Arc::new(body),
         }
@@ -193,12 +199,13 @@ impl ChildSpec {
     pub(crate) fn with_cluster_name<F>(
         mut self,
         name: Arc<dyn ClusterName>,
-        register: impl Fn(Pid) -> F + Send + Sync + 'static,
+        register: impl Fn(Pid, bool) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<(), Term>> + Send + 'static,
     {
-        self.registered = Some((name, Arc::new(move |pid| Box::pin(register(pid)))));
+        let register: Register = Arc::new(move |pid, on_demand| Box::pin(register(pid, on_demand)));
+        self.registered = Some((name, register));
         self
     }
 
@@ -228,10 +235,13 @@ impl ChildSpec {
         process: Process,
         startup: Startup,
     ) -> impl Future<Output = Result<(), Term>> + Send + 'static {
-        let register = self.registered.iter().map(|(_, register)| register);
-        let hooks: Vec<StartHook> = register.chain(&self.hooks).cloned().collect();
+        let (registered, on_demand) = (self.registered.clone(), self.on_demand);
+        let hooks = self.hooks.clone();
         let body = Arc::clone(&self.body);
         async move {
+            if let Some((_, register)) = registered {
+                register(process.pid().clone(), on_demand).await?;
+            }
             for hook in hooks {
                 hook(process.pid().clone()).await?;
             }

@@ -1,14 +1,19 @@
 //! Applies registry changes to the table, and notifies processes that lose or gain a name.
 
 use tiebeam_core::registry::{Change, Key, Loss, OnConflict};
-use tiebeam_wire::Term;
+use tiebeam_wire::elixir::inspect;
+use tiebeam_wire::{Pid, Term};
+use tracing::{info, warn};
 
 use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::remote::registry_codec;
 use crate::cluster::registry::event::KeyedEvent;
+use crate::cluster::status::is_internal;
 use crate::node::process::Process;
 use crate::term::name::term_of;
+use crate::util::log_throttle::LogThrottle;
+use crate::util::sync::Mutex;
 
 impl Driver {
     pub(super) fn table(&mut self, change: &Change) {
@@ -28,6 +33,7 @@ impl Driver {
         };
         let winner = loss.kept.as_ref();
         let winner = winner.and_then(|winner| pid_of(winner, &mut self.atoms));
+        log_loss(loss, winner.as_ref(), process);
         let winner = winner.map_or_else(|| Term::atom("nil"), Term::from);
         let name = term_of(loss.key.name());
         match loss.on_conflict {
@@ -51,9 +57,43 @@ impl Driver {
             let scope = registry_codec::scope_term(key.scope());
             let event = [Term::atom("promoted"), scope, term_of(key.name())];
             self.send_event(&pid, event, process);
+            if let Some(name) = name_to_log("promoted", key, process) {
+                info!(scope = key.scope(), "a standby took over the name {name}");
+            }
         }
         if let Some(event) = KeyedEvent::promoted(key, pid, &mut self.atoms) {
             self.registry_events.publish(event);
         }
     }
+}
+
+fn log_loss(loss: &Loss, winner: Option<&Pid>, process: &Process) {
+    let Some(name) = name_to_log("lost", &loss.key, process) else {
+        return;
+    };
+    let (scope, node) = (loss.key.scope(), winner.map(|pid| pid.node.as_str()));
+    match (loss.on_conflict, node) {
+        (OnConflict::Standby, Some(_)) => {
+            info!(scope, node, "a process stands by for the name {name}")
+        }
+        (OnConflict::Exit, _) => info!(scope, node, "stopping a process that lost the name {name}"),
+        _ => warn!(
+            scope,
+            node, "a process lost the name {name}, and runs on without it"
+        ),
+    }
+}
+
+/// Formats one of the application's names, at a limited rate: a netsplit can affect them all.
+fn name_to_log(event: &str, key: &Key, process: &Process) -> Option<String> {
+    #[derive(Default)]
+    struct Logged(Mutex<LogThrottle>);
+
+    if is_internal(key.scope(), key.name()) {
+        return None;
+    }
+    let name = inspect(&term_of(key.name())).to_string();
+    let logged = process.node().extension::<Logged>();
+    let is_due = logged.0.lock().is_due(&format!("{event} {name}"));
+    is_due.then_some(name)
 }

@@ -9,7 +9,7 @@ use crate::actor::actor_ref::ClusterName;
 use crate::actor::{ActorRef, ChildSpec};
 use crate::cluster::leadership::{LeadershipError, StrongNames};
 use crate::cluster::registry::{
-    RegisterOptions, Registry, RegistryError, ServiceOptions, Services,
+    OnConflict, RegisterOptions, Registry, RegistryError, ServiceOptions, Services,
 };
 use crate::node::Node;
 use crate::node::error::SpawnError;
@@ -83,7 +83,7 @@ impl StrongNames {
 impl Node {
     /// Starts a server under a cluster-wide name and waits for its [`GenServer::init`]. The name is
     /// registered before the server receives any message. If it is taken, the server does not
-    /// start.
+    /// start. If the server loses the name later, it [stands by](OnConflict::Standby).
     ///
     /// # Errors
     /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
@@ -100,7 +100,8 @@ impl Node {
         let (registry, name) = (registry.clone(), name.into());
         let (startup, started) = Startup::new(None, None);
         let pid = self.run(process, |process| async move {
-            if let Err(error) = registry.register(name, process.pid()).await {
+            let options = RegisterOptions::new().on_conflict(OnConflict::Standby);
+            if let Err(error) = registry.acquire(&name, process.pid(), options).await {
                 let reason = not_registered(error);
                 startup.failed(reason.clone());
                 may_block(|| drop(server));
@@ -115,13 +116,20 @@ impl Node {
 impl ChildSpec {
     /// Registers each instance of the child under a cluster-wide name before it receives any
     /// message. The name is free on restart, because a process loses its names before its
-    /// supervisor sees the exit. If another process holds the name, the start fails with
-    /// `{already_started, Pid}`.
+    /// supervisor sees the exit.
+    ///
+    /// While another node holds the name, as in a rollout, the child runs as a
+    /// [standby](OnConflict::Standby), and takes the name over once it is free. The start fails with
+    /// `{already_started, Pid}` if another local process holds the name or stands by for it.
+    /// [`start_child`](crate::SupervisorRef::start_child) fails like this for any holder, so that
+    /// its caller can use that one instead.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }
 
-    /// Like [`ChildSpec::registered`], with metadata and a conflict policy.
+    /// Like [`ChildSpec::registered`], with metadata and a conflict policy. With an explicit
+    /// [`OnConflict::Standby`], `start_child` starts a standby too. With another policy, any start
+    /// fails if the name is taken.
     pub fn registered_with(
         self,
         registry: &Registry,
@@ -129,11 +137,17 @@ impl ChildSpec {
         options: RegisterOptions,
     ) -> Self {
         let name = RegisteredName::new(registry, name);
-        self.with_cluster_name(name.clone(), move |pid| {
+        let is_default = options.on_conflict.is_none();
+        let on_conflict = options.on_conflict.unwrap_or(OnConflict::Standby);
+        let options = options.on_conflict(on_conflict);
+        self.with_cluster_name(name.clone(), move |pid, on_demand| {
             let (registered, options) = (Arc::clone(&name), options.clone());
             async move {
                 let RegisteredName { registry, name } = &*registered;
-                let result = registry.register_with(name, &pid, options).await;
+                let result = match on_demand && is_default {
+                    true => registry.acquire(name, &pid, options).await,
+                    false => registry.register_with(name, &pid, options).await,
+                };
                 result.map_err(not_registered)
             }
         })
@@ -156,7 +170,7 @@ impl ChildSpec {
     /// ```
     pub fn registered_strong(self, names: &StrongNames, name: impl Into<Name>) -> Self {
         let name = StrongName::new(names, name);
-        self.with_cluster_name(name.clone(), move |pid| {
+        self.with_cluster_name(name.clone(), move |pid, _| {
             let strong = Arc::clone(&name);
             async move {
                 match strong.names.register(&strong.name, &pid).await {

@@ -14,20 +14,21 @@ use crate::cluster::registry::table::Row;
 use crate::term::name::Name;
 use crate::term::typed;
 
-/// Registration options. Defaults to no metadata and [`OnConflict::Notify`].
+/// Registration options. Defaults to no metadata and [`OnConflict::Notify`], or
+/// [`OnConflict::Standby`] for a [supervised child](crate::ChildSpec::registered).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RegisterOptions {
     pub(super) meta: Arc<[u8]>,
-    pub(super) on_conflict: OnConflict,
+    pub(super) on_conflict: Option<OnConflict>,
 }
 
 impl RegisterOptions {
-    /// Creates options with `nil` metadata and [`OnConflict::Notify`].
+    /// Creates options with `nil` metadata and the default conflict policy.
     pub fn new() -> Self {
         Self {
             meta: no_meta(),
-            on_conflict: OnConflict::default(),
+            on_conflict: None,
         }
     }
 
@@ -57,9 +58,11 @@ impl RegisterOptions {
     ///   supervisor's intensity.
     /// - `Notify`: it receives the message `{tiebeam, Cluster, {lost, Scope, Name, Kept}}`.
     /// - `Standby`: like `Notify`, but it regains the name once it is free, and then receives
-    ///   `{tiebeam, Cluster, {promoted, Scope, Name}}`.
+    ///   `{tiebeam, Cluster, {promoted, Scope, Name}}`. If another node holds the name already, the
+    ///   registration succeeds, and the process loses the name immediately. It fails if another
+    ///   local process holds the name or stands by for it.
     pub fn on_conflict(mut self, on_conflict: OnConflict) -> Self {
-        self.on_conflict = on_conflict;
+        self.on_conflict = Some(on_conflict);
         self
     }
 }
