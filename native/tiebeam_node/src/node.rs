@@ -14,6 +14,7 @@ pub(crate) mod gen_server;
 mod hub;
 mod pending;
 pub(crate) mod process;
+pub(crate) mod request;
 pub(crate) mod router;
 pub(crate) mod runtime;
 mod shutdown;

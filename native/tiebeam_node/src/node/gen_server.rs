@@ -18,6 +18,7 @@ use tracing::{debug, error, warn};
 use crate::node::Node;
 use crate::node::error::SpawnError;
 use crate::node::process::{DEFAULT_CONCURRENCY, Process, ReplyTo, Signal, bad_reply, reply_to_of};
+use crate::node::request;
 use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
 use crate::term::typed;
@@ -75,7 +76,8 @@ pub type CallbackError = Box<dyn Error + Send + Sync>;
 /// BEAM, which is slow.
 pub trait GenServer: Send + 'static {
     /// The `call` request type: any deserializable or [`Versioned`](crate::Versioned) type. A
-    /// request that fails to decode returns an error to the caller, without reaching the server.
+    /// request that fails to decode is logged and returns an error to the caller, without reaching
+    /// the server.
     type Call: FromTerm + Send;
     /// The `cast` message type.
     type Cast: FromTerm + Send;
@@ -203,10 +205,8 @@ fn flow_of(result: Result<Flow, CallbackError>) -> Flow {
 /// Logs a message or a cast that the server does not handle.
 fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
     match signal {
-        Signal::Cast(message) => match C::from_term(message) {
-            Err(error) => warn!(?server, "ignored a cast of an unexpected type: {error}"),
-            Ok(_) => warn!(?server, "ignored a cast"),
-        },
+        // A cast that fails to decode is already logged.
+        Signal::Cast(message) if C::from_term(message).is_ok() => warn!(?server, "ignored a cast"),
         Signal::Message(message) if !is_name_notice(message) => {
             warn!(
                 ?server,
@@ -569,7 +569,7 @@ async fn handle<S: GenServer>(
     match signal {
         Signal::Call(call) => {
             let (request, from) = call.into_parts();
-            let request = match S::Call::from_term(&request) {
+            let request = match request::read::<S, _>("call", &request) {
                 Ok(request) => request,
                 Err(error) => {
                     // Fail the call immediately instead of leaving the caller waiting.
@@ -592,7 +592,7 @@ async fn handle<S: GenServer>(
             }
             Flow::Continue
         }
-        Signal::Cast(message) => match S::Cast::from_term(&message) {
+        Signal::Cast(message) => match request::read::<S, _>("cast", &message) {
             Ok(message) => server.handle_cast(message, process).await,
             Err(_) => server.handle_info(Signal::Cast(message), process).await,
         },

@@ -1,9 +1,10 @@
 //! Captures log events. A process has one global subscriber, so all tests share this one.
 
 use std::sync::{Mutex, Once};
+use std::time::Duration;
 
 use tiebeam_node::testing::{TestCluster, eventually};
-use tiebeam_node::{Cookie, Node};
+use tiebeam_node::{CallError, Cookie, GenServer, Node};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
@@ -61,4 +62,35 @@ async fn system_threads_leave_the_subscriber_to_the_logging_thread() {
     let refusal = eventually("the refusal", logged).await;
     assert!(refusal.ends_with(r#"on Some("tiebeam-log")"#), "{refusal}");
     tool.stop().await;
+}
+
+#[tokio::test]
+async fn unreadable_requests_are_logged_once_per_kind() {
+    struct OnlyIntegers;
+
+    impl GenServer for OnlyIntegers {
+        type Call = i64;
+        type Cast = i64;
+        type Reply = ();
+    }
+
+    capture();
+    let nodes = TestCluster::start(1).await;
+    let node = nodes.node(0);
+    let server = node.start_anonymous_server(OnlyIntegers).await.unwrap();
+    for number in 0..100 {
+        let request = format!("text {number}");
+        node.cast(&server, &request).unwrap();
+        let reply: Result<i64, _> = node.call(&server, &request, Duration::from_secs(60)).await;
+        assert!(
+            matches!(reply, Err(CallError::BadRequest { .. })),
+            "{reply:?}"
+        );
+    }
+    let lines = containing(Level::WARN, "OnlyIntegers");
+    assert_eq!(lines.len(), 2, "{lines:?}");
+    assert!(
+        lines[0].contains("failed to decode a cast")
+            && lines[1].contains("failed to decode a call")
+    );
 }
