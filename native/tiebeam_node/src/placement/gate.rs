@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::node::Node;
 use crate::node::gen_server::{Answer, Flow, GenServer};
 use crate::node::process::{Process, ReplyTo, Signal, reply_to_of};
-use crate::term::message::FromTerm;
+use crate::node::request;
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 use caller::Envelope;
@@ -200,7 +200,7 @@ impl<S: GenServer> Gated<S> {
         from: &ReplyTo,
         process: &Process,
     ) -> Answer<Reply<S::Reply>> {
-        let request = match S::Call::from_term(request) {
+        let request = match request::read::<S, _>("call", request) {
             Ok(request) => request,
             Err(error) => return Answer::Reply(Reply::Gate(error.to_reply())),
         };
@@ -215,7 +215,7 @@ impl<S: GenServer> Gated<S> {
     }
 
     async fn cast(&mut self, request: &Term, process: &Process) -> Flow {
-        match S::Cast::from_term(request) {
+        match request::read::<S, _>("cast", request) {
             Ok(request) => self.server.handle_cast(request, process).await,
             Err(_) => {
                 self.server

@@ -436,7 +436,8 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
         let expected = Name::try_from(key.clone());
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {
-            H::Call::from_term(&request).map_err(|error| error.to_reply())
+            let kind = if from.is_some() { "call" } else { "cast" };
+            crate::node::request::read::<H, _>(kind, &request).map_err(|error| error.to_reply())
         } else {
             let reason = format!(
                 "key {key} does not belong to partition {slot} of {}",
