@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::ops::Deref;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use arcstr::ArcStr;
@@ -168,6 +169,15 @@ fn intern_in_table(text: &str) -> Option<Atom> {
     ArcStr::leak(&text);
     table.insert(ByText(Atom(text.clone())));
     Some(Atom(text))
+}
+
+/// An `&Atom`, such as a node name, can be passed wherever a `&str` is expected.
+impl Deref for Atom {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        self.as_str()
+    }
 }
 
 impl PartialEq for Atom {

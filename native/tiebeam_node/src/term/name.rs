@@ -234,6 +234,16 @@ impl From<u32> for Name {
         Self::from(i64::from(integer))
     }
 }
+impl From<u64> for Name {
+    fn from(integer: u64) -> Self {
+        Self::write(|bytes| write_canonical(&integer.into(), 0, bytes))
+    }
+}
+impl From<usize> for Name {
+    fn from(integer: usize) -> Self {
+        Self::from(integer as u64)
+    }
+}
 impl From<&[u8]> for Name {
     /// Converts bytes, such as a raw UUID, to a binary.
     fn from(binary: &[u8]) -> Self {

@@ -1236,3 +1236,25 @@ async fn capabilities_propagate_to_all_nodes() {
     drop((second, extra));
     stop([a, b]).await;
 }
+
+#[tokio::test]
+async fn ids_values_and_node_names_need_no_conversion() {
+    assert_eq!(
+        [Name::from(7_u64), Name::from(7_usize)],
+        [7.into(), 7.into()]
+    );
+    assert_eq!(Name::from(u64::MAX).to_term(), Term::from(u64::MAX));
+
+    let ([a, b], [cluster, _]) = pair().await;
+    let (groups, room) = (cluster.groups(), ("room", u64::MAX));
+    let mut member = a.spawn_anonymous().unwrap();
+    groups.join(room, member.pid()).await.unwrap();
+    assert_eq!(groups.publish_value(room, &(1, [true])).unwrap(), 1);
+    assert_eq!(message(&mut member).await.to_string(), "{1,[true]}");
+
+    for node in [&a, &b] {
+        let name = b.apply::<Atom>(node.name(), "erlang", "node", (), DEADLINE);
+        assert_eq!(name.await.unwrap(), *node.name());
+    }
+    stop([a, b]).await;
+}

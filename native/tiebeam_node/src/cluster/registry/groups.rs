@@ -14,9 +14,9 @@ use crate::cluster::registry::event::RegistryEvents;
 use crate::cluster::registry::{Registration, RegistryError, Shared, meta_bytes, no_meta};
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
+use crate::node::process::encoded;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
-use crate::term::typed;
 use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 
@@ -190,7 +190,7 @@ impl Groups {
 
     /// Sends a message to each known member of a group, and returns the number sent. Does not
     /// block: members behind a full connection are skipped and not counted. Delivery is not
-    /// acknowledged; use [`Groups::call`] for that.
+    /// acknowledged; use [`Groups::call`] for that. [`Groups::publish_value`] takes a serde value.
     pub fn publish(&self, group: impl Into<Name>, message: impl Into<Term>) -> usize {
         let message = message.into();
         let mut sent = 0;
@@ -203,6 +203,18 @@ impl Groups {
             }
         }
         sent
+    }
+
+    /// Like [`Groups::publish`], for any serializable value, encoded as in [`Node::call`].
+    ///
+    /// # Errors
+    /// The message cannot be encoded as a term. Nothing was sent.
+    pub fn publish_value<T: Serialize + ?Sized>(
+        &self,
+        group: impl Into<Name>,
+        message: &T,
+    ) -> Result<usize, SendError> {
+        Ok(self.publish(group, encoded(message)?))
     }
 
     /// Calls each known member of a group, like `GenServer.call`, and returns each reply or error.
@@ -228,8 +240,7 @@ impl Groups {
     {
         let _pace = pace();
         let deadline = deadline_in(timeout);
-        let request =
-            typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
+        let request = encoded(request)?;
         let members = self.members(group);
         let mut replies = Vec::with_capacity(members.len());
         let mut calls = JoinSet::new();
