@@ -82,6 +82,9 @@ defmodule Tiebeam.Test do
   # Number of output lines kept from a Rust node, to show why it failed to start.
   @max_output_lines 100
 
+  # How long a program whose node is running may take to report readiness, in milliseconds.
+  @ready_grace 2_000
+
   @node_options [
     name: nil,
     prefix: "beam",
@@ -212,15 +215,19 @@ defmodule Tiebeam.Test do
   @doc """
   Starts a Rust node, and waits until it is ready.
 
+  The program gets its settings both as the flags of `tiebeam node` and as `TIEBEAM_*` variables,
+  so one that uses `Application::from_env` needs no further options.
+
   Accepts `:name`, `:cookie` and `:env` as in `start_node/1`, and:
 
   - `:program` - the path to the `tiebeam` CLI or to your own executable. Required.
-  - `:args` - additional arguments. For your own executable, a function that takes
+  - `:args` - additional arguments. For an executable with its own flags, a function that takes
     `%{node: node, cookie: cookie, join: nodes}` and returns all arguments. Like any node, it
     finds epmd through `ERL_EPMD_PORT`.
   - `:join` - the nodes to join, or their names.
   - `:ready` - a regular expression for the output line that signals readiness. The default
-    matches `tiebeam node`.
+    is a line whose first word is `ready`. A program that relies on the kit's variables need not
+    print one: it also counts as ready two seconds after its node has started.
   """
   @spec start_rust_node(keyword) :: Node.t()
   def start_rust_node(options) do
@@ -235,8 +242,14 @@ defmodule Tiebeam.Test do
 
     name = options.name || unique_name(options.prefix)
     cookie = options.cookie || cookie()
-    env = Map.merge(%{"TIEBEAM_COOKIE" => "#{cookie}"}, Env.read!(Env.seal!(options.env)))
-    env = Map.put(env, "ERL_EPMD_PORT", "#{Epmd.port()}")
+    args = rust_args(options, name, cookie)
+    own_env = Env.read!(Env.seal!(options.env))
+
+    env =
+      variables(name: name, cookie: cookie, join: Enum.join(names(options.join), ","))
+      |> Map.merge(own_env)
+      |> Map.put("ERL_EPMD_PORT", "#{Epmd.port()}")
+
     # Whether the node has reported readiness, and its latest lines, which may no longer show
     # that.
     output = %{id: make_ref(), start: {Agent, :start_link, [fn -> {false, []} end]}}
@@ -244,7 +257,7 @@ defmodule Tiebeam.Test do
 
     record_line = fn line ->
       Agent.update(output, fn {ready?, lines} ->
-        {ready? or line =~ (options.ready || ~r/^ready /),
+        {ready? or line =~ (options.ready || ~r/^ready( |$)/),
          Enum.take([line | lines], @max_output_lines)}
       end)
     end
@@ -253,7 +266,7 @@ defmodule Tiebeam.Test do
       ExUnit.Callbacks.start_supervised!(
         %{
           Command.child_spec(
-            run: [options.program | rust_args(options, name, cookie)],
+            run: [options.program | args],
             env: env,
             grace: 5_000,
             log: record_line
@@ -263,9 +276,15 @@ defmodule Tiebeam.Test do
         |> Map.put(:restart, :temporary)
       )
 
-    eventually(fn -> not Process.alive?(command) or Agent.get(output, &elem(&1, 0)) end,
-      within: @start_timeout
-    )
+    done? = fn -> not Process.alive?(command) or Agent.get(output, &elem(&1, 0)) end
+
+    if reports_ready?(options, args, own_env) do
+      eventually(done?, within: @start_timeout)
+    else
+      eventually(fn -> done?.() or Epmd.registered?(name) end, within: @start_timeout)
+      deadline = now() + @ready_grace
+      eventually(fn -> done?.() or now() >= deadline end, within: @start_timeout)
+    end
 
     unless Process.alive?(command) do
       lines = output |> Agent.get(&elem(&1, 1)) |> Enum.reverse() |> Enum.join("\n")
@@ -279,6 +298,19 @@ defmodule Tiebeam.Test do
       process: command,
       os_pid: Command.os_pid(command)
     }
+  end
+
+  # The CLI prints a line, and so must a program that the test configures itself.
+  defp reports_ready?(options, args, env) do
+    options.ready != nil or Path.basename(options.program) == "tiebeam" or
+      (is_function(options.args) and args != []) or is_map_key(env, "TIEBEAM_NAME")
+  end
+
+  defp variables(settings) do
+    for {key, value} <- settings,
+        value != "",
+        into: %{},
+        do: {String.upcase("tiebeam_#{key}"), "#{value}"}
   end
 
   defp rust_args(%{args: args} = options, name, cookie) when is_function(args, 1),
@@ -319,7 +351,7 @@ defmodule Tiebeam.Test do
     nodes voters. The default profile is `:fast`.
   - `:children` - child specifications, started on each BEAM node after the cluster.
   - `:program` - the executable for Rust nodes. Required if there are any.
-  - `:rust_args` - additional arguments for Rust nodes.
+  - `:rust_args`, `:rust_env`, `:ready` - the `:args`, `:env` and `:ready` of `start_rust_node/1`.
   - `:cookie`, `:applications`, `:config`, `:env`, `:args`, `:logger_level` - as for
     `start_node/1`. All except `:cookie` apply only to BEAM nodes.
   """
@@ -328,7 +360,7 @@ defmodule Tiebeam.Test do
     kinds = if is_integer(kinds), do: List.duplicate(:beam, kinds), else: kinds
 
     {cluster, node_options} =
-      Keyword.split(options, [:name, :options, :children, :program, :rust_args])
+      Keyword.split(options, [:name, :options, :children, :program, :rust_args, :rust_env, :ready])
 
     name = cluster[:name] || raise ArgumentError, "the option :name is required: the cluster name"
 
@@ -346,14 +378,18 @@ defmodule Tiebeam.Test do
             start_node([name: node, children: children] ++ node_options)
 
           :rust ->
-            args = rust_cluster_args(settings) ++ (cluster[:rust_args] || [])
+            shared = rust_settings(settings)
+            flags = Enum.flat_map(shared, fn {key, value} -> ["--#{key}", "#{value}"] end)
+            args = cluster[:rust_args] || []
 
             start_rust_node(
               name: node,
               program: cluster[:program],
               join: settings[:join] -- [node],
               cookie: node_options[:cookie],
-              args: args
+              args: if(is_function(args), do: args, else: flags ++ args),
+              env: Enum.into(cluster[:rust_env] || [], variables(shared)),
+              ready: cluster[:ready]
             )
         end
       end
@@ -371,14 +407,15 @@ defmodule Tiebeam.Test do
     |> Keyword.replace_lazy(:voters, &if(&1 == :all, do: names, else: names(&1)))
   end
 
-  defp rust_cluster_args(settings) do
-    voters = Enum.map_join(settings[:voters] || [], ",", &to_string/1)
-
-    # Every version of the CLI accepts the flag's former name.
-    ["--profile", "#{settings[:profile]}"] ++
-      if(settings[:cluster_id], do: ["--cluster", settings[:cluster_id]], else: []) ++
-      if(settings[:expect], do: ["--expect", inspect(settings[:expect])], else: []) ++
-      if(voters == "", do: [], else: ["--voters", voters])
+  # Every version of the CLI accepts `cluster`, the former name of `cluster_id`.
+  defp rust_settings(settings) do
+    [
+      profile: settings[:profile],
+      cluster: settings[:cluster_id],
+      expect: settings[:expect] && inspect(settings[:expect]),
+      voters: Enum.join(settings[:voters] || [], ",")
+    ]
+    |> Enum.reject(fn {_key, value} -> value in [nil, ""] end)
   end
 
   @doc "Starts a child on a BEAM node, after its other children, and returns the pid."

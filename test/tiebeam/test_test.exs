@@ -89,6 +89,24 @@ defmodule Tiebeam.TestTest do
     assert %Node{kind: :rust} = start_rust_node(program: program)
   end
 
+  @tag :extended
+  test "a program that reads only variables and prints nothing joins the cluster" do
+    program = Path.join(Support.Scratch.dir(), "application")
+    File.write!(program, ~s(#!/bin/sh\nexec "$CLI" node >/dev/null\n))
+    File.chmod!(program, 0o755)
+
+    [a, _rust] =
+      start_cluster([:beam, :rust],
+        name: Kit,
+        options: [voters: :all, cluster_id: "shop"],
+        program: program,
+        rust_env: %{"CLI" => RustPeer.program()}
+      )
+
+    # The quorum needs both nodes.
+    eventually(fn -> match?({:ok, _}, call(a, Tiebeam.KV, :put, [Kit, "key", 1])) end, @timeout)
+  end
+
   test "Rust nodes can join and be partitioned" do
     [a, rust] = nodes = start_cluster([:beam, :rust], name: Kit, program: RustPeer.program())
     assert %Node{kind: :rust} = rust

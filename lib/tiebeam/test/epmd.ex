@@ -23,6 +23,18 @@ defmodule Tiebeam.Test.Epmd do
     end
   end
 
+  @doc "Returns whether a node has registered with this epmd."
+  @spec registered?(node) :: boolean
+  def registered?(node) do
+    [alive, _host] = node |> Atom.to_string() |> String.split("@")
+    {:ok, socket} = :gen_tcp.connect({127, 0, 0, 1}, port(), [:binary, active: false], @timeout)
+    # PORT_PLEASE2_REQ, and the start of a successful PORT2_RESP.
+    :ok = :gen_tcp.send(socket, <<byte_size(alive) + 1::16, 122, alive::binary>>)
+    reply = :gen_tcp.recv(socket, 2, @timeout)
+    :gen_tcp.close(socket)
+    reply == {:ok, <<119, 0>>}
+  end
+
   @impl true
   def init([]), do: {:ok, nil, {:continue, :start}}
 
