@@ -72,7 +72,8 @@ defmodule Tiebeam.StateMachine do
 
   Every `:snapshot_every` commands, the replicas compare state digests. A replica whose state
   differs from the snapshot logs an error, exits with `{:diverged, commands}`, and restarts from
-  the snapshot.
+  the snapshot. A replica that drops or changes part of the stored state logs that, and
+  [leaves the snapshots to others](raft.md#state-machines).
 
   ## How commands are stored
 

@@ -213,6 +213,15 @@ defmodule Tiebeam.StateMachine.Log do
     end
   end
 
+  @doc "Returns whether this replica had the state of a snapshot that it has not recorded yet."
+  @spec matches?(t, snapshot) :: boolean
+  def matches?(log, %{count: count, digest: digest}),
+    do: Enum.any?(log.checkpoints, &match?({^count, _revision, ^digest, _bytes}, &1))
+
+  @doc "Returns whether a snapshot is needed soon, or else commands will be rejected."
+  @spec half_full?(t) :: boolean
+  def half_full?(log), do: uncovered(log) >= div(@max_bytes, 2)
+
   @doc """
   Returns the limit on bytes not covered by a snapshot if it has been reached, so that commands
   must be rejected. Otherwise returns `nil`.

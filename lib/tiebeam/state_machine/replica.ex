@@ -9,7 +9,7 @@ defmodule Tiebeam.StateMachine.Replica do
   require Logger
 
   alias Tiebeam.{KV, Leader, Leadership, Standalone, Table}
-  alias Tiebeam.StateMachine.{Encoding, Log, Size, Snapshot}
+  alias Tiebeam.StateMachine.{Encoding, Log, Size, Snapshot, Writer}
 
   # Maximum number of in-flight batches from this node. Commands that arrive in the meantime form
   # the next batch.
@@ -30,7 +30,8 @@ defmodule Tiebeam.StateMachine.Replica do
   @max_trials 16
 
   # The node that sent the last command before a checkpoint writes the snapshot. If none appears
-  # within this many milliseconds, plus up to 100% jitter, any other node writes it.
+  # within this many milliseconds, plus up to 100% jitter, any other node writes it. A replica whose
+  # turn is not the first waits three times as long.
   @takeover_delay 5_000
 
   # Timeout of requests that do not depend on other nodes, in milliseconds.
@@ -51,12 +52,14 @@ defmodule Tiebeam.StateMachine.Replica do
   # - `catching_up?`: the server has just started, so it may lack commands already acknowledged
   #   here.
   # - `initial`: the result of `init/1`.
+  # - `turn`: see `Tiebeam.StateMachine.Writer`.
   # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
   #   log has room again.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :checkpoint, :writer, :timer, takeover: @takeover_delay] ++
               [
+                turn: :first,
                 changes: [],
                 pending: %{},
                 batches: %{},
@@ -151,7 +154,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
         replica =
           if snapshot,
-            do: %{replica | state: replica.module.restore(state)},
+            do: restore_state(replica, snapshot, state),
             else: reset_state(replica)
 
         log = Log.new(replica.every, snapshot)
@@ -166,6 +169,12 @@ defmodule Tiebeam.StateMachine.Replica do
         |> check_size(false)
         |> drop_covered_checkpoint()
     end
+  end
+
+  defp restore_state(%{module: module} = replica, snapshot, stored) do
+    state = module.restore(stored)
+    reproduced? = Writer.preserves?(stored, module.snapshot(state))
+    set_turn(%{replica | state: state}, Writer.after_snapshot(snapshot, reproduced?))
   end
 
   defp await_server(replica) do
@@ -509,7 +518,8 @@ defmodule Tiebeam.StateMachine.Replica do
     number =
       replica.next |> Integer.to_string(16) |> String.downcase() |> String.pad_leading(16, "0")
 
-    key = "#{replica.prefix}c/#{replica.client}/#{number}"
+    label = if replica.log.count == 0, do: Writer.batch_label(replica.module, replica.state)
+    key = "#{replica.prefix}c/#{replica.client}/#{number}#{label}"
     max_deadline = batch |> Enum.map(&elem(&1, 2)) |> Enum.max()
     callers = for {from, _bytes, _deadline} <- batch, do: from
     value = Leadership.encode(batch(for {_from, bytes, _deadline} <- batch, do: bytes))
@@ -554,8 +564,16 @@ defmodule Tiebeam.StateMachine.Replica do
       replica = Enum.reduce(batches, %{replica | changes: []}, &apply_batch/2)
 
       case Log.snapshot(replica.log, snapshot) do
-        {:ok, log} -> %{replica | log: log} |> check_size(local?) |> drop_covered_checkpoint()
-        :diverged -> diverged(replica, snapshot)
+        {:ok, log} ->
+          replica = renew_turn(replica, snapshot)
+          %{replica | log: log} |> check_size(local?) |> drop_covered_checkpoint()
+
+        # This is expected while the previous release writes the snapshots.
+        :diverged when replica.turn == :last ->
+          replica |> load() |> fail_compacted()
+
+        :diverged ->
+          diverged(replica, snapshot)
       end
     else
       _ -> %{replica | changes: []} |> load() |> fail_compacted()
@@ -573,6 +591,7 @@ defmodule Tiebeam.StateMachine.Replica do
   end
 
   defp apply_batch(batch, replica) do
+    replica = if replica.log.count == 0, do: first_turn(replica, batch), else: replica
     {local, batches} = Map.pop(replica.batches, batch.key)
 
     {replies, state} =
@@ -616,6 +635,40 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # ---- snapshots
 
+  # A replica that ran before the first command is no newcomer, whoever sent that command.
+  defp first_turn(%{catching_up?: false} = replica, _batch), do: set_turn(replica, :first)
+
+  defp first_turn(replica, batch),
+    do: set_turn(replica, Writer.after_first_batch(batch.key, replica.module, replica.state))
+
+  defp renew_turn(replica, snapshot) do
+    if snapshot && Log.matches?(replica.log, snapshot),
+      do: set_turn(replica, Writer.after_snapshot(snapshot, true)),
+      else: replica
+  end
+
+  defp set_turn(replica, turn) do
+    log_if_lossy(turn, replica.name)
+    %{replica | turn: turn, timer: nil}
+  end
+
+  defp log_if_lossy(:last, name) do
+    Logger.warning(
+      "this replica of state machine #{name} cannot reproduce the stored state, and overwrites " <>
+        "its snapshot only when the log is half full; check that restore/1 and snapshot/1 are " <>
+        "meant to drop or change data"
+    )
+  end
+
+  defp log_if_lossy(:never, name) do
+    Logger.error(
+      "this replica of state machine #{name} cannot reproduce the state of the Rust replicas, " <>
+        "and writes no snapshot; use the same terms for its state, or keep a Rust replica running"
+    )
+  end
+
+  defp log_if_lossy(_turn, _name), do: :ok
+
   defp checkpoint(replica, local?) do
     bytes = replica.state |> replica.module.snapshot() |> Encoding.encode()
     digest = :erlang.md5(bytes)
@@ -632,7 +685,9 @@ defmodule Tiebeam.StateMachine.Replica do
 
       Map.merge(replica, %{checkpoint: nil, oversized: byte_size(bytes)})
     else
-      if local?, do: write(replica), else: replica
+      log_if_lossy(replica.turn, replica.name)
+      due? = local? and (replica.turn == :first or Log.half_full?(log))
+      if due?, do: write(replica), else: replica
     end
   end
 
@@ -656,7 +711,10 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp check_size(replica, _local?), do: replica
 
-  defp write(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
+  defp write(replica),
+    do: if(Writer.may_write?(replica.turn, replica.log), do: start_writer(replica), else: replica)
+
+  defp start_writer(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
        when monitor != nil do
     %{cluster: cluster, name: name, log: %{snapshot: latest}} = replica
 
@@ -673,7 +731,7 @@ defmodule Tiebeam.StateMachine.Replica do
     %{replica | writer: pid}
   end
 
-  defp write(replica), do: replica
+  defp start_writer(replica), do: replica
 
   # Drops the checkpoint if a snapshot covers it. Otherwise waits for another node's snapshot.
   defp drop_covered_checkpoint(%{checkpoint: %{count: count}} = replica) do
@@ -686,13 +744,8 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp schedule_takeover(%{checkpoint: %{}, timer: nil} = replica) do
     timer = make_ref()
-
-    Process.send_after(
-      self(),
-      {:take_over, timer},
-      replica.takeover + :rand.uniform(replica.takeover)
-    )
-
+    delay = if replica.turn == :first, do: replica.takeover, else: 3 * replica.takeover
+    Process.send_after(self(), {:take_over, timer}, delay + :rand.uniform(replica.takeover))
     %{replica | timer: timer}
   end
 

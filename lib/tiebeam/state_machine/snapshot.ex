@@ -5,7 +5,7 @@ defmodule Tiebeam.StateMachine.Snapshot do
   # concurrent writers, one wins the `snapshot` key, and the other deletes its chunks.
 
   alias Tiebeam.{KV, Leadership}
-  alias Tiebeam.StateMachine.Log
+  alias Tiebeam.StateMachine.{Log, Writer}
 
   # Maximum state size, in bytes. Two snapshots and the commands that they do not cover fill half
   # of the store.
@@ -33,7 +33,7 @@ defmodule Tiebeam.StateMachine.Snapshot do
   @spec write(Tiebeam.name(), binary, checkpoint, Log.snapshot() | nil) :: :ok | {:error, term}
   def write(cluster, name, checkpoint, latest) do
     {prefix, parts} = Log.prefixes(name)
-    id = Base.encode16(:crypto.strong_rand_bytes(8), case: :lower)
+    id = Writer.snapshot_id()
     chunks = chunks(checkpoint.bytes)
 
     value =

@@ -6,6 +6,7 @@ mod log;
 mod replica;
 mod request;
 mod snapshot;
+mod writer;
 
 use std::fmt;
 use std::sync::Arc;
@@ -102,6 +103,9 @@ const MARGIN: Duration = Duration::from_millis(100);
 ///
 /// A replica that fails or diverges [restarts](crate::TaskMember#recovery) from the latest
 /// snapshot. Until then, its calls fail with [`LeadershipError::Ended`].
+///
+/// A replica whose types drop or change part of the stored state logs that, and
+/// [leaves the snapshots to others](crate::guide::raft#state-machines).
 ///
 /// A state above 8 MiB gets no snapshot. After 16 MiB of commands without one, each command is
 /// tried on a copy, and fails with [`LeadershipError::Busy`] unless it shrinks the state.
@@ -239,7 +243,7 @@ impl<M: StateMachine> Child for Spec<M> {
         let node = self.cluster.node();
         let (requests, request_rx) = mpsc::channel(MAX_WAITING);
         let replica = Replica::new(
-            self.cluster.kv(),
+            self.cluster.clone(),
             self.name.clone(),
             self.snapshot_interval,
             Arc::clone(&self.init),

@@ -68,8 +68,8 @@ impl<M: StateMachine> Batches<M> {
         }
     }
 
-    /// Takes the next batch, unless too many are in flight.
-    pub(super) fn next(&mut self, now: Instant) -> Option<Outgoing> {
+    /// Takes the next batch, unless too many are in flight. Its key ends in `label`.
+    pub(super) fn next(&mut self, now: Instant, label: &str) -> Option<Outgoing> {
         while self.in_flight < IN_FLIGHT && !self.waiting.is_empty() {
             let (mut size, mut count) = (0, 0);
             for command in &self.waiting {
@@ -93,7 +93,7 @@ impl<M: StateMachine> Batches<M> {
                 continue;
             };
             let value = Term::from(Bytes::from(list(&batch)));
-            let key = format!("{}{:016x}", self.keys, self.next).into_bytes();
+            let key = format!("{}{:016x}{label}", self.keys, self.next).into_bytes();
             self.next += 1;
             self.in_flight += 1;
             let callers = batch.into_iter().map(|command| command.caller).collect();

@@ -262,6 +262,17 @@ impl Log {
         Ok(())
     }
 
+    /// Whether this replica had the state of a snapshot that it has not recorded yet.
+    pub(super) fn matches(&self, snapshot: &Snapshot) -> bool {
+        let mut checkpoints = self.checkpoints.iter();
+        checkpoints.any(|point| (point.count, point.digest) == (snapshot.count, snapshot.digest))
+    }
+
+    /// Whether a snapshot is needed soon, or else commands will be rejected.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.uncovered() >= MAX_BYTES / 2
+    }
+
     /// Returns the limit on command bytes without a snapshot, if it has been reached.
     pub(super) fn full(&self) -> Option<usize> {
         (self.uncovered() >= MAX_BYTES).then_some(MAX_BYTES)

@@ -10,19 +10,24 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rand::RngExt;
+use tiebeam_core::Kind;
 use tiebeam_wire::Term;
+use tiebeam_wire::decode::decode;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, sleep_until};
 use tracing::{error, warn};
 
 use super::batches::{Batches, Outgoing};
-use super::log::{Batch, Log, Record, Snapshot, prefixes};
+use super::log::{Batch, Digest, Log, Record, Snapshot, prefixes};
 use super::request::{Query, ReplicaRequest, Waiting};
 use super::snapshot::{self, MAX_BYTES, Point};
+use super::writer::{self, Turn};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
 use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
+use crate::cluster::membership::ClusterHandle;
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::{Jobs, Runtime};
 use crate::util::sync::Mutex;
@@ -30,6 +35,9 @@ use crate::util::sync::Mutex;
 /// How long other nodes wait before writing a missing snapshot, plus jitter of up to the same
 /// amount. Normally the node that sent the last command before the checkpoint writes it.
 const SNAPSHOT_TAKEOVER_DELAY: Duration = Duration::from_secs(5);
+
+/// The same for [`Turn::Second`]: longer than the first turn with its jitter and its write.
+const SECOND_TURN_DELAY: Duration = Duration::from_secs(15);
 
 /// Returns the initial state. Successive replicas share it, although it need not be `Sync`.
 pub(super) type Init<M> = Arc<Mutex<Box<dyn Fn() -> M + Send>>>;
@@ -47,6 +55,7 @@ enum JobResult {
 }
 
 pub(super) struct Replica<M: StateMachine> {
+    cluster: ClusterHandle,
     kv: Kv,
     name: String,
     prefix: String,
@@ -66,13 +75,16 @@ pub(super) struct Replica<M: StateMachine> {
     point: Option<Point>,
     /// The last encoding of a state that has outgrown its snapshots, until the log has room again.
     oversized: Option<Arc<[u8]>>,
+    /// The digest of the initial state, until the first batch is applied.
+    initial: Option<Digest>,
+    turn: Turn,
     writing: bool,
     takeover: Option<Instant>,
 }
 
 impl<M: StateMachine> Replica<M> {
     pub(super) fn new(
-        kv: Kv,
+        cluster: ClusterHandle,
         name: String,
         snapshot_interval: u64,
         init: Init<M>,
@@ -80,7 +92,8 @@ impl<M: StateMachine> Replica<M> {
     ) -> Self {
         let (prefix, _) = prefixes(&name);
         Self {
-            kv,
+            kv: cluster.kv(),
+            cluster,
             name,
             snapshot_interval,
             init,
@@ -96,6 +109,8 @@ impl<M: StateMachine> Replica<M> {
             work: runtime.jobs(),
             point: None,
             oversized: None,
+            initial: None,
+            turn: Turn::First,
             writing: false,
             takeover: None,
         }
@@ -195,13 +210,8 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
             self.state = Some(match (&latest, state) {
-                (None, _) => (self.init.lock())(),
-                (Some(_), Some(bytes)) => {
-                    tiebeam_wire::value::from_bytes(&bytes).map_err(|error| {
-                        error!(machine = %self.name, "failed to decode the snapshot: {error}");
-                        Term::from(error.to_string())
-                    })?
-                }
+                (None, _) => self.initial_state(),
+                (Some(latest), Some(bytes)) => self.restore(latest, &bytes)?,
                 (Some(latest), None) => {
                     return Err(Term::tuple([
                         Term::atom("broken_snapshot"),
@@ -215,6 +225,51 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
             return Ok(changes);
+        }
+    }
+
+    fn initial_state(&mut self) -> M {
+        let state = (self.init.lock())();
+        self.initial = state_bytes(&state)
+            .ok()
+            .map(|bytes| snapshot::digest(&bytes));
+        state
+    }
+
+    /// Decodes a snapshot's state, and checks that encoding it again would lose nothing.
+    fn restore(&mut self, snapshot: &Snapshot, stored: &[u8]) -> Result<M, Term> {
+        let state = tiebeam_wire::value::from_bytes(stored).map_err(|error| {
+            error!(machine = %self.name, "failed to decode the snapshot: {error}");
+            Term::from(error.to_string())
+        })?;
+        let own = state_bytes(&state)?;
+        let term = |bytes: &[u8]| decode(&Bytes::copy_from_slice(bytes)).ok();
+        let is_reproduced = *own == *stored
+            || (term(stored).zip(term(&own)))
+                .is_some_and(|(stored, own)| writer::preserves(&stored, &own));
+        self.initial = None;
+        self.set_turn(Turn::after_snapshot(&snapshot.id, is_reproduced));
+        Ok(state)
+    }
+
+    fn set_turn(&mut self, turn: Turn) {
+        (self.turn, self.takeover) = (turn, None);
+        self.log_if_lossy();
+    }
+
+    fn log_if_lossy(&self) {
+        match self.turn {
+            Turn::First | Turn::Second => {}
+            Turn::Last => warn!(
+                machine = %self.name,
+                "this replica cannot reproduce the stored state, and overwrites its snapshot only \
+                 when the log is half full; check that its types are meant to drop or change data"
+            ),
+            Turn::Never => error!(
+                machine = %self.name,
+                "this replica cannot reproduce the state of the Elixir replicas, and writes no \
+                 snapshot; make its state encode to the same terms, or keep an Elixir replica running"
+            ),
         }
     }
 
@@ -317,7 +372,14 @@ impl<M: StateMachine> Replica<M> {
         }
         if let Some(latest) = latest {
             let count = latest.count;
+            if self.log.matches(&latest) {
+                self.set_turn(Turn::after_snapshot(&latest.id, true));
+            }
             if self.log.snapshot_stored(latest).is_err() {
+                // This is expected while the previous release writes the snapshots.
+                if self.turn == Turn::Last {
+                    return Ok(false);
+                }
                 error!(
                     machine = %self.name,
                     "state diverged from the snapshot after {count} commands; check that commands \
@@ -350,6 +412,15 @@ impl<M: StateMachine> Replica<M> {
         let Some(mut state) = self.state.take() else {
             return Ok(());
         };
+        if self.log.count == 0 {
+            let has_beam = self
+                .cluster
+                .members()
+                .iter()
+                .any(|member| member.kind == Kind::Beam);
+            let initial = self.initial.take();
+            self.set_turn(Turn::after_first_batch(&batch.key, initial, has_beam));
+        }
         let own = self.batches.applied(&batch.key);
         let is_own = own.is_some();
         let mut callers = own.unwrap_or_default().into_iter();
@@ -390,7 +461,8 @@ impl<M: StateMachine> Replica<M> {
             bytes,
             digest,
         });
-        if is_own {
+        self.log_if_lossy();
+        if is_own && (self.turn == Turn::First || self.log.is_half_full()) {
             self.write();
         }
     }
@@ -427,7 +499,12 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn write(&mut self) {
-        if let Some(point) = self.point.clone().filter(|_| !self.writing) {
+        let may_write = match self.turn {
+            Turn::First | Turn::Second => true,
+            Turn::Last => self.log.is_half_full(),
+            Turn::Never => false,
+        };
+        if let Some(point) = self.point.clone().filter(|_| may_write && !self.writing) {
             self.writing = true;
             let (kv, name) = (self.kv.clone(), self.name.clone());
             let latest = self.log.snapshot.clone();
@@ -440,7 +517,11 @@ impl<M: StateMachine> Replica<M> {
     fn arm(&mut self) {
         if self.point.is_some() && self.takeover.is_none() {
             let jitter = rand::rng().random_range(Duration::ZERO..SNAPSHOT_TAKEOVER_DELAY);
-            self.takeover = Some(Instant::now() + SNAPSHOT_TAKEOVER_DELAY + jitter);
+            let delay = match self.turn {
+                Turn::First => SNAPSHOT_TAKEOVER_DELAY,
+                _ => SECOND_TURN_DELAY,
+            };
+            self.takeover = Some(Instant::now() + delay + jitter);
         }
     }
 
@@ -546,7 +627,8 @@ impl<M: StateMachine> Replica<M> {
     /// Sends queued commands in batches, up to the in-flight limit.
     fn send(&mut self) {
         let now = Instant::now();
-        while let Some(Outgoing { key, value, until }) = self.batches.next(now) {
+        let label = self.initial.map(writer::batch_label).unwrap_or_default();
+        while let Some(Outgoing { key, value, until }) = self.batches.next(now, &label) {
             let kv = self.kv.timeout(until - now);
             self.work.spawn(async move {
                 let reply = kv.put_term(&key, &value).await;

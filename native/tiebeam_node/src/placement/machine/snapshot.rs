@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::log::{Digest, Snapshot, prefixes};
+use super::writer;
 use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError};
 
 /// Maximum state size, in bytes. Two snapshots plus the uncovered commands fill half of the store.
@@ -43,7 +44,7 @@ pub(super) async fn write(
 ) -> Result<(), LeadershipError> {
     let kv = kv.timeout(TIMEOUT);
     let (prefix, parts) = prefixes(&name);
-    let id = format!("{:016x}", rand::random::<u64>());
+    let id = format!("{:016x}-{}", rand::random::<u64>(), writer::OWN);
     let chunks: Vec<Term> = point.bytes.chunks(PART_BYTES).map(Term::binary).collect();
     let snapshot = Snapshot {
         at: 0,

@@ -1,0 +1,83 @@
+defmodule Tiebeam.StateMachine.Writer do
+  @moduledoc false
+  # Decides when a replica may write a snapshot. A snapshot replaces the commands, so whatever its
+  # writer drops is lost for all replicas. The Rust counterpart is
+  # `native/tiebeam_node/src/placement/machine/writer.rs`.
+  #
+  # Two labels show who wrote the state. A snapshot's id ends in `-KIND`, which is `beam` or `rust`.
+  # The key of a batch that may be the first ends in `-KIND-DIGEST`, with the hexadecimal digest of
+  # the sender's initial state. Earlier releases write no labels, and do not parse ids or keys.
+  # Without a label, BEAM replicas go first, because they can hold any term.
+
+  alias Tiebeam.StateMachine.{Encoding, Log}
+
+  @typedoc """
+  When a replica writes a snapshot:
+
+  - `:first` - at a checkpoint after its own command, or if that command's node fails to.
+  - `:second` - once the replicas in the other language have had their time, or the log is half
+    full.
+  - `:last` - once the log is half full. The replica loses data, but a new release may mean to.
+  - `:never` - the replica loses data of replicas in the other language.
+  """
+  @type turn :: :first | :second | :last | :never
+
+  @doc "Returns the turn after a snapshot."
+  @spec after_snapshot(Log.snapshot(), reproduced? :: boolean) :: turn
+  def after_snapshot(%{id: id}, reproduced?) do
+    case {String.ends_with?(id, "-rust"), reproduced?} do
+      {false, true} -> :first
+      {true, true} -> :second
+      {false, false} -> :last
+      {true, false} -> :never
+    end
+  end
+
+  @doc "Returns the turn for the first snapshot, given the key of the first batch."
+  @spec after_first_batch(key :: binary, module, initial :: term) :: turn
+  def after_first_batch(key, module, initial) do
+    case key |> String.split("/") |> List.last() |> String.split("-") do
+      [_number, "rust", digest] -> if digest == digest(module, initial), do: :second, else: :never
+      _other -> :first
+    end
+  end
+
+  @doc "Returns whether a replica may write a snapshot that no other has written."
+  @spec may_write?(turn, Log.t()) :: boolean
+  def may_write?(:last, log), do: Log.half_full?(log)
+  def may_write?(turn, _log), do: turn != :never
+
+  @doc "Returns the id for a new snapshot."
+  @spec snapshot_id() :: binary
+  def snapshot_id, do: Base.encode16(:crypto.strong_rand_bytes(8), case: :lower) <> "-beam"
+
+  @doc "Returns the key suffix of a batch that may be the first."
+  @spec batch_label(module, initial :: term) :: binary
+  def batch_label(module, initial), do: "-beam-" <> digest(module, initial)
+
+  defp digest(module, state) do
+    bytes = state |> module.snapshot() |> Encoding.encode()
+    Base.encode16(:erlang.md5(bytes), case: :lower)
+  rescue
+    # Only the states at checkpoints must have a snapshot.
+    _error -> ""
+  end
+
+  @doc "Returns whether `own` equals `stored`, except for keys that it adds to maps."
+  @spec preserves?(stored :: term, own :: term) :: boolean
+  def preserves?([stored | rest], [own | own_rest]),
+    do: preserves?(stored, own) and preserves?(rest, own_rest)
+
+  def preserves?(same, same), do: true
+
+  def preserves?(%{} = stored, %{} = own) do
+    Enum.all?(Map.to_list(stored), fn {key, value} ->
+      is_map_key(own, key) and preserves?(value, Map.fetch!(own, key))
+    end)
+  end
+
+  def preserves?(stored, own) when is_tuple(stored) and is_tuple(own),
+    do: preserves?(Tuple.to_list(stored), Tuple.to_list(own))
+
+  def preserves?(_stored, _own), do: false
+end

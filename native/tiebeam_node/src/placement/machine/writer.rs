@@ -1,0 +1,73 @@
+//! Decides when a replica may write a snapshot. A snapshot replaces the commands, so whatever its
+//! writer's types drop is lost for all replicas. `lib/tiebeam/state_machine/writer.ex` is the Elixir
+//! counterpart, and describes the labels by which a replica knows who wrote the state.
+
+use tiebeam_wire::Term;
+
+use super::log::Digest;
+
+/// The labels of this host's replicas, and of the other's.
+pub(super) const OWN: &str = "rust";
+const OTHER: &str = "beam";
+
+/// When this replica writes a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// At a checkpoint after its own command, or if that command's node fails to.
+    First,
+    /// Once the replicas in the other language have had their time, or the log is half full.
+    Second,
+    /// Once the log is half full. The replica loses data, but a new release may mean to.
+    Last,
+    /// Never, because the replica loses data of replicas in the other language.
+    Never,
+}
+
+impl Turn {
+    /// The turn after the snapshot with this id.
+    pub(super) fn after_snapshot(id: &str, is_reproduced: bool) -> Self {
+        match (id.split('-').nth(1), is_reproduced) {
+            (Some(OWN), true) => Self::First,
+            (_, true) => Self::Second,
+            (Some(OTHER), false) => Self::Never,
+            (_, false) => Self::Last,
+        }
+    }
+
+    /// The turn for the first snapshot, given the key of the first batch. A BEAM member may run a
+    /// replica that has sent no command yet.
+    pub(super) fn after_first_batch(key: &[u8], initial: Option<Digest>, has_beam: bool) -> Self {
+        let key = String::from_utf8_lossy(key);
+        let number = key.rsplit('/').next().unwrap_or_default();
+        match number.split('-').collect::<Vec<_>>()[..] {
+            [_, OTHER, digest] if initial.is_some_and(|own| hex(own) == digest) => Self::Second,
+            [_, OTHER, _] => Self::Never,
+            _ if has_beam => Self::Second,
+            _ => Self::First,
+        }
+    }
+}
+
+/// The key suffix of a batch that may be the first.
+pub(super) fn batch_label(initial: Digest) -> String {
+    format!("-{OWN}-{}", hex(initial))
+}
+
+fn hex(digest: Digest) -> String {
+    format!("{:032x}", u128::from_be_bytes(digest))
+}
+
+/// Whether `own` equals `stored`, except for keys that it adds to maps.
+pub(super) fn preserves(stored: &Term, own: &Term) -> bool {
+    let all = |stored: &[Term], own: &[Term]| {
+        stored.len() == own.len() && stored.iter().zip(own).all(|(a, b)| preserves(a, b))
+    };
+    match (stored, own) {
+        (Term::Map(stored), Term::Map(own)) => stored
+            .iter()
+            .all(|(key, value)| own.get(key).is_some_and(|own| preserves(value, own))),
+        (Term::Tuple(stored), Term::Tuple(own)) => all(stored, own),
+        (Term::List(stored), Term::List(own)) => all(stored, own),
+        _ => stored == own,
+    }
+}
