@@ -448,6 +448,7 @@ impl Cluster {
     /// Drains the log messages accumulated since the last call.
     pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
         let mut diagnostics = core::mem::take(&mut self.diagnostics);
+        diagnostics.extend(self.membership.warning.take());
         diagnostics.extend(self.group.iter_mut().flat_map(Group::diagnostics));
         diagnostics.extend(self.activity.take().into_iter().map(Diagnostic::Activity));
         diagnostics

@@ -6,6 +6,7 @@ use core::fmt;
 
 use crate::activity::Activity;
 use crate::identity::NodeName;
+use crate::membership::MAX_PEERS;
 use crate::time::Duration;
 
 /// Maximum number of nodes that one message names.
@@ -125,6 +126,10 @@ pub enum Diagnostic {
         /// The size beyond which writes fail.
         limit: usize,
     },
+    /// This node ignores further nodes, because it tracks [`MAX_PEERS`] already.
+    TooManyNodes,
+    /// This node cannot refute an update about itself, which has the maximum incarnation.
+    RefutationFailed,
 }
 
 impl Diagnostic {
@@ -151,6 +156,8 @@ impl Diagnostic {
             Self::Activity(activity) => activity.event(),
             Self::Unresponsive(_) => "member_unresponsive",
             Self::Responsive(_) => "member_responsive",
+            Self::TooManyNodes => "too_many_nodes",
+            Self::RefutationFailed => "refutation_failed",
             Self::LeaseExpired => "lease_expired",
             Self::LeaseConfirmed => "lease_confirmed",
             Self::DiskStalled(_) => "disk_stalled",
@@ -218,6 +225,10 @@ impl fmt::Display for Diagnostic {
                  responds, and its work moves to other nodes"
             ),
             Self::Responsive(node) => write!(f, "{node} responds again"),
+            Self::TooManyNodes => write!(f, "failed to track a node: the limit is {MAX_PEERS}"),
+            Self::RefutationFailed => f.write_str(
+                "failed to refute an update about this node: maximum incarnation reached",
+            ),
             Self::LeaseExpired => f.write_str(
                 "session lease expired: this node stalled or reached no quorum in time. Its \
                  supervised children, singletons and strong names are suspended, and its other \

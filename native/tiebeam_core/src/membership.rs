@@ -57,12 +57,13 @@ use alloc::vec::Vec;
 
 use crate::command::Answer;
 use crate::config::{Config, Timing};
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::membership::mutation::Mutation;
 use crate::notice::Notice;
 use crate::random::Random;
 use crate::ready::Ready;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use crate::timers::Timers;
 
 use gossip::Gossip;
@@ -101,6 +102,9 @@ pub(crate) struct Membership {
     metrics: Metrics,
     /// Silent suspects whose verdict was contested in this step.
     timed_out: Vec<NodeName>,
+    /// A warning that the driver has yet to log, and the earliest time for the next.
+    pub(crate) warning: Option<Diagnostic>,
+    next_warning: Instant,
 }
 
 /// A membership timer. Timers with equal deadlines fire in variant order.
@@ -172,6 +176,8 @@ impl Membership {
             stalls: Stalls::default(),
             metrics: Metrics::default(),
             timed_out: Vec::new(),
+            warning: None,
+            next_warning: Instant::ZERO,
         }
     }
 
@@ -325,6 +331,14 @@ impl Membership {
         self.timers.cancel(&Timer::Forget(name.clone()));
         self.forget(&name, ready);
         true
+    }
+
+    /// Reports at most one warning a minute, because every message from a peer can cause one.
+    fn warn(&mut self, now: Instant, warning: Diagnostic) {
+        if now >= self.next_warning {
+            self.warning = Some(warning);
+            self.next_warning = now + Duration::from_secs(60);
+        }
     }
 
     /// Whether the cluster is small enough to check invariants after every event.

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 
 use super::member::{Kind, Status};
 use super::peer::Link;
-use super::{MAX_PEERS, Membership, Timer, merge};
+use super::{Membership, Timer, merge};
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::membership::message::{Body, Claim, Hello, Message, Update};
 use crate::membership::mutation::Mutation;
@@ -26,11 +27,7 @@ impl Membership {
             return;
         }
         if self.peers.get(&to).is_none() && !self.ensure_capacity(ready) {
-            tracing::warn!(
-                node = %to,
-                limit = MAX_PEERS,
-                "failed to track node: too many nodes are connected"
-            );
+            self.warn(now, Diagnostic::TooManyNodes);
             return;
         }
         let peer = self.peers.get_or_insert(&to);

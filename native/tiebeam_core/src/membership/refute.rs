@@ -3,6 +3,7 @@
 
 use super::Membership;
 use super::member::{Kind, Status};
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::membership::message::{Body, Claim, Held, Message, Update};
 use crate::membership::mutation::Mutation;
@@ -101,10 +102,7 @@ impl Membership {
         if update.incarnation == u64::MAX {
             // The maximum incarnation cannot be superseded. Peers must forget this node before they
             // accept it again.
-            tracing::error!(
-                creation = update.creation,
-                "failed to refute an update about this node: maximum incarnation reached"
-            );
+            self.warn(now, Diagnostic::RefutationFailed);
         }
         self.me.bump_incarnation(update.incarnation);
         ready

@@ -5,7 +5,8 @@ use core::cmp::Ordering;
 
 use super::member::{Kind, Member, Status};
 use super::peer::Peer;
-use super::{MAX_PEERS, Membership, Timer, merge};
+use super::{Membership, Timer, merge};
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::membership::message::{Claim, Update};
 use crate::membership::mutation::Mutation;
@@ -63,11 +64,7 @@ impl Membership {
             return;
         }
         if self.peers.get(&update.node).is_none() && !self.ensure_capacity(ready) {
-            tracing::warn!(
-                node = %update.node,
-                limit = MAX_PEERS,
-                "failed to track node: too many nodes are known"
-            );
+            self.warn(now, Diagnostic::TooManyNodes);
             return;
         }
         let peer = self.peers.get_or_insert(&update.node);
