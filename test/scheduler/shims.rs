@@ -45,6 +45,10 @@ pub mod util {
         pub fn install() {}
     }
 
+    pub mod log {
+        pub use tracing::{error, warn};
+    }
+
     pub mod panic {
         pub fn log_panic(_: &dyn std::any::Any) {}
     }

@@ -5,6 +5,7 @@ pub(crate) mod deferred_log;
 pub(crate) mod excerpt;
 pub(crate) mod host;
 pub(crate) mod list;
+pub(crate) mod log;
 pub(crate) mod log_filter;
 pub(crate) mod log_throttle;
 pub(crate) mod panic;

@@ -76,7 +76,6 @@ impl Runtime {
             .thread_name("tiebeam-service")
             .thread_keep_alive(BLOCKING_KEEP_ALIVE)
             .on_thread_start(deferred_log::install)
-            .on_thread_unpark(deferred_log::install)
             .enable_all()
             .build()?;
         services.spawn(reserve_blocking_thread());

@@ -1,11 +1,16 @@
 //! Keeps the application's `tracing` subscriber off the node's system threads.
 //!
 //! A subscriber runs in the thread of the event, and may block, as on a full pipe. System threads
-//! therefore use a proxy, which queues their events for a logging thread.
+//! therefore set a flag, which makes the [crate's macros](super::log) queue their events for a
+//! logging thread.
+//!
+//! Nothing here may set a scoped dispatcher: while one exists on any thread, `Span::current()` is
+//! empty inside the application's layers. Only the logging thread may call `Subscriber::enabled`,
+//! because per-layer filters keep the result for the thread's next event.
 
 mod event;
 
-use std::cell::OnceCell;
+use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -15,13 +20,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tracing::dispatcher::{self, DefaultGuard};
-use tracing::level_filters::LevelFilter;
-use tracing::span::{Attributes, Id, Record};
-use tracing::subscriber::{Interest, NoSubscriber};
-use tracing::{Dispatch, Event, Metadata, Subscriber, warn};
+use tracing::callsite::DefaultCallsite;
+use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
+use tracing::{Dispatch, Level, dispatcher};
 
-use event::OwnedEvent;
+use super::log::capture;
+pub(crate) use event::OwnedEvent;
 
 /// Maximum size of the queued events, in bytes. Further ones are dropped, and their count is
 /// logged. A normal cluster has a few a minute, but every message from a faulty peer can cause one.
@@ -30,38 +34,28 @@ const MAX_QUEUED_BYTES: usize = 4 * 1024 * 1024;
 /// How long a stalled subscriber can delay each step of a shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The proxy for the global subscriber, once there is one. Setting a subscriber any earlier would
-/// turn off the fallback of `tracing` to the `log` crate, for the whole application.
-static PROXY: OnceLock<Dispatch> = OnceLock::new();
+static QUEUE: OnceLock<Queue> = OnceLock::new();
 
 thread_local! {
-    static INSTALLED: OnceCell<DefaultGuard> = const { OnceCell::new() };
+    static IS_SYSTEM: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Defers all further events of this thread. Call it after every wakeup, because the application
-/// may set its subscriber at any time.
+/// Defers all further events of this thread.
 pub(crate) fn install() {
-    INSTALLED.with(|installed| {
-        if installed.get().is_none()
-            && let Some(proxy) = PROXY.get().or_else(start)
-        {
-            installed.get_or_init(|| dispatcher::set_default(proxy));
-        }
-    });
-}
-
-fn start() -> Option<&'static Dispatch> {
-    let subscriber = dispatcher::get_default(Dispatch::clone);
-    if subscriber.is::<NoSubscriber>() {
-        return None;
-    }
-    let proxy = Proxy::start(subscriber).ok()?;
-    Some(PROXY.get_or_init(|| Dispatch::new(proxy)))
+    IS_SYSTEM.set(true);
 }
 
 /// Defers the events of system code that runs on a thread of the application or on a scheduler.
 pub(crate) fn sync_scope<T>(function: impl FnOnce() -> T) -> T {
-    let _guard = PROXY.get().map(dispatcher::set_default);
+    struct Restore(bool);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_SYSTEM.set(self.0);
+        }
+    }
+
+    let _restore = Restore(IS_SYSTEM.replace(true));
     function()
 }
 
@@ -71,19 +65,41 @@ pub(crate) async fn scope<F: Future>(future: F) -> F::Output {
     poll_fn(|context| sync_scope(|| future.as_mut().poll(context))).await
 }
 
+/// Whether this thread queues its events. Without a subscriber it does not, so that `tracing` can
+/// fall back to the `log` crate.
+pub(crate) fn is_deferred() -> bool {
+    IS_SYSTEM.get() && LevelFilter::current() != LevelFilter::OFF
+}
+
+/// Applies the filters whose results `tracing` caches.
+#[inline]
+pub(crate) fn may_be_enabled(level: Level, callsite: &'static DefaultCallsite) -> bool {
+    level <= STATIC_MAX_LEVEL && level <= LevelFilter::current() && !callsite.interest().is_never()
+}
+
+/// Queues an event for this thread's subscriber, or logs it here if no thread can be spawned.
+pub(crate) fn enqueue(event: OwnedEvent) {
+    let subscriber = dispatcher::get_default(Dispatch::clone);
+    let start = || Queue::start().ok().map(|queue| QUEUE.get_or_init(|| queue));
+    match QUEUE.get().or_else(start) {
+        Some(queue) => queue.push(event, subscriber),
+        None => event.dispatch(&subscriber),
+    }
+}
+
 /// Waits briefly until the queued events are logged, because the application may exit next.
 pub(crate) async fn flush() {
-    if let Some(proxy) = PROXY.get().and_then(Dispatch::downcast_ref::<Proxy>)
-        && proxy.counters.queued_bytes.load(SeqCst) > 0
+    if let Some(queue) = QUEUE.get()
+        && queue.counters.queued_bytes.load(SeqCst) > 0
     {
         let (done, flushed) = oneshot::channel();
-        let _ = proxy.queue.send(Entry::Flush(done));
+        let _ = queue.entries.send(Entry::Flush(done));
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
     }
 }
 
 enum Entry {
-    Event(OwnedEvent),
+    Event(OwnedEvent, Dispatch),
     Flush(oneshot::Sender<()>),
 }
 
@@ -93,98 +109,53 @@ struct Counters {
     dropped: AtomicUsize,
 }
 
-/// Queues events, and passes all other calls to the subscriber.
-struct Proxy {
-    subscriber: Dispatch,
-    queue: Sender<Entry>,
+struct Queue {
+    entries: Sender<Entry>,
     counters: Arc<Counters>,
 }
 
-impl Proxy {
-    /// Starts the logging thread, which exits when the proxy is dropped.
-    fn start(subscriber: Dispatch) -> std::io::Result<Self> {
-        let ((queue, entries), counters) = (channel(), Arc::default());
-        let proxy = Self {
-            subscriber: subscriber.clone(),
-            queue,
+impl Queue {
+    /// Starts the logging thread, which exits when the queue is dropped.
+    fn start() -> std::io::Result<Self> {
+        let ((entries, receiver), counters) = (channel(), Arc::default());
+        let queue = Self {
+            entries,
             counters: Arc::clone(&counters),
         };
         let builder = std::thread::Builder::new().name("tiebeam-log".into());
-        builder.spawn(move || run(&subscriber, &entries, &counters))?;
-        Ok(proxy)
+        builder.spawn(move || run(&receiver, &counters))?;
+        Ok(queue)
+    }
+
+    fn push(&self, event: OwnedEvent, subscriber: Dispatch) {
+        if self.counters.queued_bytes.load(SeqCst) >= MAX_QUEUED_BYTES {
+            self.counters.dropped.fetch_add(1, SeqCst);
+            return;
+        }
+        self.counters.queued_bytes.fetch_add(event.size(), SeqCst);
+        // The thread outlives the sender.
+        let _ = self.entries.send(Entry::Event(event, subscriber));
     }
 }
 
-fn run(subscriber: &Dispatch, entries: &Receiver<Entry>, counters: &Counters) {
-    let _guard = dispatcher::set_default(subscriber);
+fn run(entries: &Receiver<Entry>, counters: &Counters) {
     for entry in entries {
         match entry {
             Entry::Flush(done) => _ = done.send(()),
-            Entry::Event(event) => {
+            Entry::Event(event, subscriber) => {
                 // A subscriber that panics loses only this event.
                 let _ = catch_unwind(AssertUnwindSafe(|| {
-                    event.dispatch(subscriber);
-                    if let dropped @ 1.. = counters.dropped.swap(0, SeqCst) {
-                        warn!("dropped {dropped} log entries: the tracing subscriber is too slow");
+                    event.dispatch(&subscriber);
+                    if let dropped @ 1.. = counters.dropped.swap(0, SeqCst)
+                        && let Some(warning) = capture!((WARN, module_path!()) []
+                            "dropped {dropped} log entries: the tracing subscriber is too slow")
+                    {
+                        warning.dispatch(&subscriber);
                     }
                 }));
                 counters.queued_bytes.fetch_sub(event.size(), SeqCst);
             }
         }
-    }
-}
-
-impl Subscriber for Proxy {
-    fn event(&self, event: &Event<'_>) {
-        if self.counters.queued_bytes.load(SeqCst) >= MAX_QUEUED_BYTES {
-            self.counters.dropped.fetch_add(1, SeqCst);
-            return;
-        }
-        let event = OwnedEvent::new(event);
-        self.counters.queued_bytes.fetch_add(event.size(), SeqCst);
-        // The thread outlives the sender.
-        let _ = self.queue.send(Entry::Event(event));
-    }
-
-    /// `tracing` uses the highest level of all subscribers, which this must not raise.
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::OFF)
-    }
-
-    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        self.subscriber.register_callsite(metadata)
-    }
-
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.subscriber.enabled(metadata)
-    }
-
-    fn new_span(&self, span: &Attributes<'_>) -> Id {
-        self.subscriber.new_span(span)
-    }
-
-    fn record(&self, span: &Id, values: &Record<'_>) {
-        self.subscriber.record(span, values);
-    }
-
-    fn record_follows_from(&self, span: &Id, follows: &Id) {
-        self.subscriber.record_follows_from(span, follows);
-    }
-
-    fn enter(&self, span: &Id) {
-        self.subscriber.enter(span);
-    }
-
-    fn exit(&self, span: &Id) {
-        self.subscriber.exit(span);
-    }
-
-    fn clone_span(&self, span: &Id) -> Id {
-        self.subscriber.clone_span(span)
-    }
-
-    fn try_close(&self, span: Id) -> bool {
-        self.subscriber.try_close(span)
     }
 }
 
@@ -194,7 +165,6 @@ mod tests {
     use std::io;
     use std::sync::mpsc::{SyncSender, sync_channel};
 
-    use tracing::info;
     use tracing_subscriber::prelude::*;
 
     use super::*;
@@ -213,7 +183,7 @@ mod tests {
     }
 
     /// Logs to a subscriber that blocks until each warning is read, beside a more verbose layer.
-    fn warnings(log: impl FnOnce()) -> Vec<String> {
+    fn warnings(log: impl FnOnce(&dyn Fn(Option<OwnedEvent>))) -> Vec<String> {
         let (sender, lines) = sync_channel(0);
         let json = tracing_subscriber::fmt::layer().json();
         let json = json.with_writer(move || Pipe(sender.clone()));
@@ -221,16 +191,21 @@ mod tests {
         let subscriber = tracing_subscriber::registry()
             .with(json.with_filter(LevelFilter::WARN))
             .with(verbose.with_filter(LevelFilter::INFO));
-        tracing::subscriber::with_default(Proxy::start(subscriber.into()).unwrap(), log);
+        let (queue, subscriber) = (Queue::start().unwrap(), Dispatch::new(subscriber));
+        // With a single subscriber, a new callsite consults only its own thread's.
+        let _second = Dispatch::new(tracing_subscriber::registry().with(LevelFilter::WARN));
+        log(&move |event| queue.push(event.unwrap(), subscriber.clone()));
         lines.iter().collect()
     }
 
     #[test]
     fn events_keep_their_order_fields_and_filters() {
-        let lines = warnings(|| {
+        let lines = warnings(|push| {
             for term in 0..3 {
-                info!("filtered");
-                warn!(term, node = %"a@h", event = "up", led = true, "text");
+                push(capture!((INFO, "test") [] "filtered"));
+                push(
+                    capture!((WARN, "test") [] term, node = %"a@h", event = "up", led = true, "text"),
+                );
             }
         });
         assert_eq!(lines.len(), 3);
@@ -243,7 +218,8 @@ mod tests {
     #[test]
     fn overflow_is_dropped_and_counted() {
         let text = "x".repeat(MAX_QUEUED_BYTES / 2);
-        let lines = warnings(|| (0..5).for_each(|_| warn!("{text}")));
+        let lines =
+            warnings(|push| (0..5).for_each(|_| push(capture!((WARN, "test") [] "{text}"))));
         assert_eq!(lines.len(), 3);
         assert!(lines[1].contains("dropped 3 log entries"));
     }

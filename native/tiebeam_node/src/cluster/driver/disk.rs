@@ -174,8 +174,8 @@ impl Thread {
         let (batches, to_write) = std::sync::mpsc::sync_channel::<Vec<Disk>>(1);
         let (done, results) = mpsc::unbounded_channel();
         let work = move || {
+            deferred_log::install();
             for batch in &to_write {
-                deferred_log::install();
                 // Tokens increase, so the last one acknowledges the whole batch.
                 let last = batch.last().map(|disk| disk.write.token);
                 let result = loop {

@@ -203,8 +203,8 @@ impl Drop for Watchdog {
 
 impl Shared {
     fn run(&self) {
+        deferred_log::install();
         loop {
-            deferred_log::install();
             let mut state = self.state.lock();
             if state.is_closed {
                 return;

@@ -11,20 +11,23 @@ const MAX_FIELDS: usize = 32;
 
 type OwnedField = (Field, Box<dyn Value + Send>);
 
-pub(super) struct OwnedEvent {
+pub(crate) struct OwnedEvent {
     metadata: &'static Metadata<'static>,
     fields: Vec<OwnedField>,
     text_bytes: usize,
 }
 
 impl OwnedEvent {
-    pub(super) fn new(event: &Event<'_>) -> Self {
+    /// Copies the values of the callsite's fields, which are in the same order.
+    pub(crate) fn new(metadata: &'static Metadata<'static>, values: &[&dyn Value]) -> Self {
         let mut copy = Self {
-            metadata: event.metadata(),
+            metadata,
             fields: Vec::new(),
             text_bytes: 0,
         };
-        event.record(&mut copy);
+        for (field, value) in metadata.fields().iter().zip(values) {
+            value.record(&field, &mut copy);
+        }
         copy
     }
 
@@ -41,10 +44,10 @@ impl OwnedEvent {
         for (entry, (field, value)) in values.iter_mut().zip(&self.fields) {
             *entry = (field, Some(&**value as &dyn Value));
         }
-        // The event has passed this check, but per-layer filters keep their results per thread.
-        subscriber.enabled(self.metadata);
-        let values = self.metadata.fields().value_set(&values);
-        subscriber.event(&Event::new(self.metadata, &values));
+        if subscriber.enabled(self.metadata) {
+            let values = self.metadata.fields().value_set(&values);
+            subscriber.event(&Event::new(self.metadata, &values));
+        }
     }
 
     fn push(&mut self, field: &Field, value: impl Value + Send + 'static) {
