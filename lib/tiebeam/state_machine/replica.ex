@@ -636,7 +636,7 @@ defmodule Tiebeam.StateMachine.Replica do
   # ---- snapshots
 
   # A replica that ran before the first command is no newcomer, whoever sent that command.
-  defp first_turn(%{catching_up?: false} = replica, _batch), do: set_turn(replica, :first)
+  defp first_turn(%{catching_up?: false, turn: :first} = replica, _batch), do: replica
 
   defp first_turn(replica, batch),
     do: set_turn(replica, Writer.after_first_batch(batch.key, replica.module, replica.state))

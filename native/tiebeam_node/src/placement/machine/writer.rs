@@ -1,6 +1,8 @@
 //! Decides when a replica may write a snapshot. A snapshot replaces the commands, so whatever its
-//! writer's types drop is lost for all replicas. `lib/tiebeam/state_machine/writer.ex` is the Elixir
-//! counterpart, and describes the labels by which a replica knows who wrote the state.
+//! writer's types drop is lost for all replicas. `lib/tiebeam/state_machine/writer.ex` is the
+//! Elixir counterpart, and describes the labels by which a replica knows who wrote the state.
+
+use std::collections::HashMap;
 
 use tiebeam_wire::Term;
 
@@ -63,11 +65,63 @@ pub(super) fn preserves(stored: &Term, own: &Term) -> bool {
         stored.len() == own.len() && stored.iter().zip(own).all(|(a, b)| preserves(a, b))
     };
     match (stored, own) {
-        (Term::Map(stored), Term::Map(own)) => stored
-            .iter()
-            .all(|(key, value)| own.get(key).is_some_and(|own| preserves(value, own))),
+        (Term::Map(stored), Term::Map(own)) => {
+            let own: HashMap<_, _> = own.iter().collect();
+            stored
+                .iter()
+                .all(|(key, value)| own.get(key).is_some_and(|own| preserves(value, own)))
+        }
         (Term::Tuple(stored), Term::Tuple(own)) => all(stored, own),
         (Term::List(stored), Term::List(own)) => all(stored, own),
         _ => stored == own,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turn_follows_the_labels() {
+        for (id, turns) in [
+            ("1-rust", [Turn::First, Turn::Last]),
+            ("1-beam", [Turn::Second, Turn::Never]),
+            ("1", [Turn::Second, Turn::Last]),
+        ] {
+            assert_eq!(
+                [true, false].map(|is_reproduced| Turn::after_snapshot(id, is_reproduced)),
+                turns,
+                "{id}"
+            );
+        }
+        for (label, turns) in [
+            (String::new(), [Turn::First, Turn::Second]),
+            (batch_label([2; 16]), [Turn::First, Turn::Second]),
+            (format!("-beam-{}", "01".repeat(16)), [Turn::Second; 2]),
+            (format!("-beam-{}", "02".repeat(16)), [Turn::Never; 2]),
+        ] {
+            let key = format!("tiebeam/machine/a-b/c/1/0{label}");
+            let turn = |has_beam| Turn::after_first_batch(key.as_bytes(), Some([1; 16]), has_beam);
+            assert_eq!([false, true].map(turn), turns, "{key}");
+        }
+    }
+
+    #[test]
+    fn only_added_keys_preserve_a_state() {
+        let stored = Term::parse("{[#{a => 1}, 2]}").unwrap();
+        for (own, expected) in [
+            ("{[#{a => 1, b => 0}, 2]}", true),
+            ("{[#{b => 1}, 2]}", false),
+            ("{[#{a => 1.0}, 2]}", false),
+            ("{[2, #{a => 1}]}", false),
+            ("{[#{a => 1}]}", false),
+            ("[[#{a => 1}, 2]]", false),
+        ] {
+            assert_eq!(
+                preserves(&stored, &Term::parse(own).unwrap()),
+                expected,
+                "{own}"
+            );
+        }
     }
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{Consistency, MachineHandle, MachineInfo, StateMachine};
+use tracing::Level;
 
 use super::*;
+use crate::logs;
 
 /// Named counters, and the number of applied commands.
 #[derive(Default, Serialize, Deserialize)]
@@ -185,6 +187,88 @@ async fn machine_requires_name_and_raft_group() {
     assert!(matches!(refused, Err(LeadershipError::Refused(_))));
     let refused = cluster.machine("a").start(Counters::default);
     assert!(matches!(refused, Err(LeadershipError::NoGroup)));
+    node.stop().await;
+}
+
+/// [`Counters`] without one of its fields.
+#[derive(Default, Serialize, Deserialize)]
+struct Partial {
+    done: u64,
+}
+
+impl StateMachine for Partial {
+    type Command = Count;
+    type Reply = ();
+
+    fn handle_command(&mut self, _: Count) {
+        self.done += 1;
+    }
+}
+
+async fn await_snapshot<M: StateMachine>(machine: &MachineHandle<M>, commands: u64) {
+    let is_written = async || machine.info().await.unwrap().snapshot >= Some(commands);
+    testing::eventually("the snapshot", is_written).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended tier"]
+async fn replica_that_drops_a_field_writes_only_to_keep_the_log_from_filling() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let whole = cluster
+        .machine("narrowed")
+        .snapshot_every(1)
+        .start(Counters::default);
+    let (whole, add) = (whole.unwrap().timeout(DEADLINE), Count::Add("a".into(), 1));
+    whole.command(&add).await.unwrap();
+    await_snapshot(&whole, 1).await;
+
+    let partial = cluster
+        .machine("narrowed")
+        .snapshot_every(1)
+        .start(Partial::default);
+    let partial = partial.unwrap().timeout(DEADLINE);
+    partial.command(&add).await.unwrap();
+    await_snapshot(&partial, 2).await;
+    await_snapshot(&whole, 2).await;
+    assert_eq!(whole.query(|state| state.counters["a"]).await.unwrap(), 2);
+    assert!(logs::containing(Level::WARN, "narrowed")[0].contains("cannot reproduce"));
+
+    whole.stop().await;
+    let large = Count::Add("a".repeat(100 * 1024), 1);
+    for _ in 0..85 {
+        partial.command(&large).await.unwrap();
+    }
+    await_snapshot(&partial, 80).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended tier"]
+async fn replica_with_another_initial_state_than_elixir_never_writes() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let large = Count::Add("a".repeat(100 * 1024), 1);
+    let first = Term::binary(tiebeam_node::wire::value::to_vec(&vec![&large]).unwrap());
+    let key = format!("tiebeam/machine/misported/c/0/0-beam-{:032}", 0);
+    cluster
+        .kv()
+        .timeout(DEADLINE)
+        .put_term(key, &first)
+        .await
+        .unwrap();
+
+    let machine = cluster.machine("misported").start(Partial::default);
+    let (machine, mut result) = (machine.unwrap().timeout(DEADLINE), Ok(()));
+    for _ in 0..200 {
+        result = machine.command(&large).await;
+    }
+    assert!(
+        matches!(result, Err(LeadershipError::Busy { .. })),
+        "{result:?}"
+    );
+    assert_eq!(machine.info().await.unwrap().snapshot, None);
+    assert!(logs::containing(Level::ERROR, "misported")[0].contains("cannot reproduce"));
     node.stop().await;
 }
 
