@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::util::host::lookup_host;
+use crate::util::log::{error, info, warn};
 pub(crate) use directory::Directory;
 use server::Server;
 
@@ -175,7 +176,7 @@ impl Registration {
         // An error means that the task has already exited.
         let _ = self.stop.send(());
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "the epmd registration task failed");
+            error!(%error, "the epmd registration task failed");
         }
     }
 }
@@ -193,7 +194,7 @@ async fn keep_registered(
             if server.is_none()
                 && let Some(address) = unserved_address(&settings).await
             {
-                tracing::warn!(
+                warn!(
                     "other hosts cannot look up this node at {address}, because the local epmd \
                      listens on loopback only; start `epmd -daemon` before the node that now \
                      serves epmd, or start that node last"
@@ -206,7 +207,7 @@ async fn keep_registered(
             () = wait_closed(&mut stream) => {}
             () = hidden => {}
         }
-        tracing::warn!(
+        warn!(
             port = settings.port,
             "epmd closed the registration; registering again"
         );
@@ -219,7 +220,7 @@ async fn keep_registered(
             match establish(&settings, &entry, &mut server).await {
                 Ok(stream) => break stream,
                 Err(error) if !logged => {
-                    tracing::warn!(
+                    warn!(
                         %error,
                         "failed to register with epmd; retrying every {RETRY:?}"
                     );
@@ -228,7 +229,7 @@ async fn keep_registered(
                 Err(_) => {}
             }
         };
-        tracing::info!(port = settings.port, "registered with epmd again");
+        info!(port = settings.port, "registered with epmd again");
     }
 }
 
@@ -255,7 +256,7 @@ async fn unserved_address(settings: &Settings) -> Option<SocketAddr> {
 fn log_shutdown(own: &Entry, server: Option<&Server>) {
     let others = server.map_or(Vec::new(), |server| server.others(own));
     if !others.is_empty() {
-        tracing::warn!(
+        warn!(
             "stopping the embedded epmd: {} cannot be looked up until another Rust node takes \
              over, in about {RETRY:?}, or `epmd -daemon` is started",
             others.join(", ")
@@ -287,7 +288,7 @@ async fn establish(
     *server = None;
     match Server::start(settings) {
         Ok(started) => {
-            tracing::info!(
+            info!(
                 port = settings.port,
                 "no epmd found, started an embedded one"
             );

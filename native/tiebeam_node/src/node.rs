@@ -29,7 +29,6 @@ use std::time::Duration;
 use tiebeam_wire::Atom;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::error;
 
 use crate::node::router::Router;
 use crate::node::runtime::Runtime;
@@ -37,6 +36,7 @@ use crate::otp;
 use crate::otp::global::{self, Global};
 use crate::setup::Config;
 use crate::transport::{StartError, Transport};
+use crate::util::log::error;
 use crate::util::paused_clock::pace;
 
 pub(crate) use crate::node::router::Outcome;

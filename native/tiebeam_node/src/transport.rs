@@ -49,6 +49,7 @@ pub(crate) use tiebeam_wire::slot::ConnectionId;
 
 use crate::epmd::{Directory, EpmdMode, Registration, Settings};
 use crate::transport::tls::{ReloadingConfig, TlsConfig, TlsError, TlsStream};
+use crate::util::log::{error, info};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::pending_sockets::PendingSockets;
 use crate::util::sync::Mutex;
@@ -493,7 +494,7 @@ impl Inner {
     /// Closes a superseded connection and completes its nodedown, even if the new attempt is
     /// cancelled.
     async fn supersede(self: &Arc<Self>, attempt: &Attempt, peer: &str, old: ConnectionId) {
-        tracing::info!(
+        info!(
             peer, connection = %old, replacement = %attempt.id(),
             "peer reconnected, closing its old connection"
         );
@@ -505,7 +506,7 @@ impl Inner {
             inner.slots.down(&peer, old);
         });
         if let Err(error) = superseded.await {
-            tracing::error!(%error, "failed to close a superseded connection");
+            error!(%error, "failed to close a superseded connection");
         }
     }
 

@@ -11,7 +11,6 @@ use serde::Serialize;
 use tiebeam_core::Random;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::task::JoinSet;
-use tracing::debug;
 
 use crate::actor::supervisor::{ChildSpec, Strategy, Supervisor, SupervisorRef};
 use crate::node::error::{CallError, SendError, SpawnError};
@@ -21,6 +20,7 @@ use crate::node::{Node, Outcome, PendingRequest, WeakNode};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::typed;
+use crate::util::log::debug;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::deadline_in;
 use balance::{Balancer, NoWorker};

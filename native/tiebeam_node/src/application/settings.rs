@@ -16,6 +16,7 @@ use crate::discovery::Spec;
 use crate::http::Server;
 use crate::node::Node;
 use crate::setup::{Config, ConnectError};
+use crate::util::log::info;
 
 /// The settings of an [`Application`](super::Application). Read them from the
 /// [variables](crate::guide::configuration), and then change what has no variable.
@@ -123,7 +124,7 @@ impl Settings {
         };
         let server = Server::bind(address).await;
         let server = server.map_err(ApplicationError::Http)?;
-        tracing::info!("serving http://{}/", server.address());
+        info!("serving http://{}/", server.address());
         Ok(Some(server.allow_hosts(&self.http_hosts)))
     }
 

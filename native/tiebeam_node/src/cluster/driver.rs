@@ -31,7 +31,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tiebeam_core::{Answer, Cluster, Command, Event, Instant, NodeName, Question, Ready, Status};
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
-use tracing::error;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::{Atoms, pid_of};
@@ -47,6 +46,7 @@ use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Verdicts;
 use crate::node::process::{Process, Signal};
 use crate::node::{Node, NodeEvent};
+use crate::util::log::error;
 use crate::util::publisher::Publisher;
 
 pub(super) use calls::Calls;

@@ -9,13 +9,13 @@ use tiebeam_wire::handshake::NodeName;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
-use tracing::{debug, info, warn};
 
 use super::epmd_hosts::NoEpmd;
 use super::identify::{EPMD, identify};
 use super::{Discovery, Found, Search};
 use crate::node::Node;
 use crate::transport::{ConnectError, DialReason, DiscoveryPending};
+use crate::util::log::{debug, info, warn};
 use crate::util::panic::caught;
 use crate::util::time::{core_duration, core_instant, std_duration};
 

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{EpmdError, LOOPBACK, REPLY_TIMEOUT, Settings, addresses, wait_closed};
 use crate::transport::socket;
+use crate::util::log::{debug, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::pending_sockets::PendingSockets;
 use crate::util::sync::{Mutex, MutexGuard};
@@ -66,7 +67,7 @@ impl Server {
                 Ok(listener) => listeners.push(listener),
                 // IPv6 may be unavailable.
                 Err(error) if ip == LOOPBACK[1] && ip != own => {
-                    tracing::debug!(%error, "the embedded epmd serves IPv4 only");
+                    debug!(%error, "the embedded epmd serves IPv4 only");
                 }
                 Err(error) => return Err(error),
             }
@@ -116,7 +117,7 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
                 }
                 Err(error) => {
                     if throttle.is_due(&error.to_string()) {
-                        tracing::warn!(%error, "the embedded epmd failed to accept a connection");
+                        warn!(%error, "the embedded epmd failed to accept a connection");
                     }
                     sleep(socket::ACCEPT_BACKOFF).await;
                 }
@@ -133,7 +134,7 @@ async fn serve_client(mut stream: TcpStream, peer: IpAddr, since: Instant, share
         request = timeout(REPLY_TIMEOUT, read_request(&mut stream)) => match request {
             Ok(Ok(request)) => request,
             Ok(Err(error)) => {
-                tracing::debug!(%peer, %error, "the embedded epmd failed to read a request");
+                debug!(%peer, %error, "the embedded epmd failed to read a request");
                 return;
             }
             Err(_) => return,
@@ -160,7 +161,7 @@ async fn serve_client(mut stream: TcpStream, peer: IpAddr, since: Instant, share
                 stream.shutdown().await
             };
             if let Ok(Err(error)) = timeout(REPLY_TIMEOUT, written).await {
-                tracing::debug!(%peer, %error, "the embedded epmd failed to reply");
+                debug!(%peer, %error, "the embedded epmd failed to reply");
             }
         }
     }

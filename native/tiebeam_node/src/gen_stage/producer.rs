@@ -9,7 +9,6 @@ use serde::Serialize;
 use tiebeam_wire::decode::decode;
 use tiebeam_wire::{Atom, Pid, Term, value};
 use tokio::sync::{mpsc, watch};
-use tracing::{debug, warn};
 
 use super::dispatcher::Dispatcher;
 use super::error::StageError;
@@ -20,6 +19,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, Process, Signal};
 use crate::node::{Node, PendingRequest};
 use crate::otp::notsup;
+use crate::util::log::{debug, warn};
 
 /// Maximum number of events per message, regardless of demand.
 const BATCH_MAX: usize = 1_000;

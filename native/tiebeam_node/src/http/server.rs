@@ -18,9 +18,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
-use tracing::debug;
 
 use super::{Endpoints, page};
+use crate::util::log::debug;
 
 /// Maximum number of concurrent connections. A browser and a few monitors need only a handful.
 /// Beyond it, a new connection evicts the oldest, which has been served or is idle.

@@ -1,12 +1,12 @@
 //! Decides whether a call of an exported function may start, and in which scheduler lane.
 
 use tiebeam_wire::{Atom, Term};
-use tracing::warn;
 
 use crate::node::Node;
 use crate::node::drain::{self, Permit};
 use crate::node::function::{Exception, FunctionKey};
 use crate::node::runtime::Lane;
+use crate::util::log::warn;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 

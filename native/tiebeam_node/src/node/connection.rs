@@ -30,10 +30,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use tracing::debug;
 
 use crate::node::router::Router;
 use crate::transport::ConnectionId;
+use crate::util::log::debug;
 use crate::util::sync::{Mutex, MutexGuard};
 pub(crate) use closing::Reason;
 use closing::{CloseGuard, LAST_READ, LAST_WRITE, Writing, discard};

@@ -9,9 +9,9 @@ use tiebeam_core::leadership::group::Phase;
 use tiebeam_wire::Term;
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
-use tracing::warn;
 
 use crate::node::Node;
+use crate::util::log::warn;
 use crate::util::time::deadline_in;
 
 /// Calls were still running when the timeout of [`Node::drain`] expired.

@@ -13,7 +13,6 @@ use std::thread::panicking;
 use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::oneshot;
-use tracing::{debug, error, warn};
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
@@ -23,6 +22,7 @@ use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
 use crate::term::typed;
 use crate::util::causes::with_causes;
+use crate::util::log::{debug, error, warn};
 use crate::util::panic::{caught, log_panic};
 pub(crate) use sys::{system, system_request};
 

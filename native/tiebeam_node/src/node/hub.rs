@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tiebeam_wire::Atom;
 use tiebeam_wire::flags::Flags;
-use tracing::{debug, error};
 
 use crate::node::WeakNode;
 use crate::node::connection::{Connection, ConnectionConfig, Direct, Reason, socket};
 use crate::setup::Config;
 use crate::transport::{ConnectionId, Established, Hub, Stream};
+use crate::util::log::{debug, error};
 use crate::util::sync::Mutex;
 
 /// Receives established connections from the transport.

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use tiebeam_wire::Term;
 use tiebeam_wire::text::excerpt;
-use tracing::warn;
 
 use crate::term::message::{DecodeError, FromTerm};
+use crate::util::log::warn;
 use crate::util::sync::Mutex;
 
 /// Minimum interval between warnings for one server type and kind of request. After a bad deploy,

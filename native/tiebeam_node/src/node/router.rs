@@ -20,7 +20,6 @@ use dashmap::mapref::entry::Entry as Slot;
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 use tokio::sync::{mpsc, oneshot};
-use tracing::{debug, warn};
 
 use crate::node::NodeEvent;
 use crate::node::connection::{Refused, Rejected, Urgency};
@@ -32,6 +31,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Mailbox;
 use crate::node::runtime::Lane;
 use crate::setup::Limits;
+use crate::util::log::{debug, warn};
 use crate::util::sync::{Mutex, RwLock};
 
 use peers::{Backlog, PEERS_MAX, Peer};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use tracing::info;
 
 use crate::node::connection::Connection;
 use crate::node::{Node, WeakNode};
 use crate::util::deferred_log;
+use crate::util::log::info;
 
 /// Maximum time for peers to read queued data at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,7 +6,6 @@ use tiebeam_wire::Atom;
 use tiebeam_wire::handshake::NameError;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, info};
 
 use crate::node::background::BackgroundTasks;
 use crate::node::extensions::Extensions;
@@ -18,6 +17,7 @@ use crate::otp;
 use crate::otp::global;
 use crate::setup::Config;
 use crate::transport::{DialReason, StartError, Transport};
+use crate::util::log::{debug, info};
 
 impl Node {
     pub(super) async fn start_in(

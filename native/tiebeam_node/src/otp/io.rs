@@ -9,11 +9,11 @@ pub(super) mod text;
 use std::io::Write;
 
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::warn;
 
 use crate::node::Node;
 use crate::node::process::{Sender, Signal};
 use crate::otp::notsup;
+use crate::util::log::warn;
 use queues::Queues;
 
 /// Maximum length of the list in `{requests, List}`. A longer list is an error.

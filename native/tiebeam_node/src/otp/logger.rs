@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tiebeam_wire::{Atom, Term};
-use tracing::{debug, error, info, warn};
 
 use crate::node::Node;
 use crate::node::process::Signal;
 use crate::otp::io::queues::Queues;
 use crate::otp::io::text;
 use crate::otp::notsup;
+use crate::util::log::{debug, error, info, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 

@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 
 use tiebeam_wire::{Atom, Term};
-use tracing::warn;
 
+use crate::util::log::warn;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 

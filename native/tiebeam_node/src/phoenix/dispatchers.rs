@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::watch;
-use tracing::debug;
 
 use super::message::{CHANNELS, PUBSUB};
 use crate::node::Node;
 use crate::node::error::RpcError;
+use crate::util::log::debug;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 

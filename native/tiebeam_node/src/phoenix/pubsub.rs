@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::Serialize;
 use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::{Atom, Binary, Pid, Term};
-use tracing::warn;
 
 use super::dispatchers::Dispatcher;
 use super::groups::SCOPE;
@@ -19,6 +18,7 @@ use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Sender, encoded};
 use crate::otp::pg::Pg;
+use crate::util::log::warn;
 use crate::util::paused_clock::pace;
 
 /// A handle to a Phoenix pubsub, shared with all connected nodes that run it. Created by

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tiebeam_wire::{Atom, Term};
-use tracing::{debug, warn};
 
 use super::dispatchers::Dispatchers;
 use super::groups::{Groups, SCOPE};
@@ -16,6 +15,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::{Process, Signal};
 use crate::otp::notsup;
 use crate::otp::pg::{Pg, PgEvent, PgEvents};
+use crate::util::log::{debug, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tiebeam_wire::{Binary, Term};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tracing::warn;
 
 use crate::util::deferred_log;
+use crate::util::log::warn;
 use crate::util::stream::impl_stream;
 use crate::util::sync::Mutex;
 

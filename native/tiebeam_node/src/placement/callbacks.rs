@@ -8,13 +8,13 @@ use std::time::Duration;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::lease::Lease;
 use super::request::SlotRequest;
 use super::runner::{MAX_CALLS, ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
 use crate::node::runtime::Jobs;
+use crate::util::log::warn;
 use crate::util::panic::caught;
 
 /// The steps of a slot's work.

@@ -15,7 +15,6 @@ use tiebeam_core::placement::keeper::{Action, Event, Keeper, Order, Reason, Refu
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-use tracing::{debug, warn};
 
 use super::eventual::{self, NO_TOKEN};
 use super::lease::Lease;
@@ -28,6 +27,7 @@ use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
 use crate::node::runtime::Jobs;
 use crate::util::deferred_log;
+use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use linger::linger;

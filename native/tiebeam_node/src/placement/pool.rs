@@ -15,7 +15,6 @@ use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::callbacks::{self, Callbacks};
 use super::gate::{self, Gate, Gated, Kind, ServerProcess, Target};
@@ -34,6 +33,7 @@ use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::log::warn;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::{core_duration, std_duration};
 

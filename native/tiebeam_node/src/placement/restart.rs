@@ -6,13 +6,13 @@ use std::time::Duration;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
 
 use crate::cluster::leadership::LeadershipError;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::process::{Process, Signal, Target};
 use crate::resilience::{Backoff, Jitter};
 use crate::util::deferred_log;
+use crate::util::log::{info, warn};
 use crate::util::sync::Mutex;
 
 /// Delays between restarts. Each may move work from healthy nodes to one that still fails.

@@ -14,7 +14,6 @@ use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
 use tokio::time::Instant;
-use tracing::{debug, warn};
 
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
@@ -32,6 +31,7 @@ use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::deferred_log;
+use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
 use crate::util::paused_clock::pace;
 pub(super) use attempts::Attempts;

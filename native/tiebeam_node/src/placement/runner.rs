@@ -9,13 +9,13 @@ use std::time::Duration;
 use tiebeam_core::placement::keeper::Order;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
-use tracing::warn;
 
 use super::lease::Lease;
 use super::request::SlotRequest;
 use super::settings::AdminRequestTerm;
 use super::task::Task;
 use crate::node::Node;
+use crate::util::log::warn;
 use crate::util::panic::caught;
 
 /// Cleanup timeout after a lost claim: under an eighth of the minimum session TTL. This node learns

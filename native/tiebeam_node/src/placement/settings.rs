@@ -12,11 +12,11 @@ use tiebeam_core::placement::{
 };
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 
 use super::task::Task;
 use crate::node::error::CallError;
 use crate::util::list;
+use crate::util::log::warn;
 use crate::util::time::core_duration;
 
 /// Admin request timeout. A request only updates the node's published metadata, and waits for

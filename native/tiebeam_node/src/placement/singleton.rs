@@ -14,7 +14,6 @@ use serde::Serialize;
 use tiebeam_core::placement::keeper::{Order, Sharing};
 use tiebeam_wire::{Pid, Term, value};
 use tokio::sync::watch;
-use tracing::debug;
 
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
@@ -25,6 +24,7 @@ use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::error::CallError;
 use crate::term::name::Name;
+use crate::util::log::debug;
 use crate::util::time::core_duration;
 
 pub use server::SingletonError;

@@ -35,7 +35,7 @@ use tiebeam_wire::decode::{self, Decoder};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 use tokio::time::sleep;
-use tracing::{Instrument, warn};
+use tracing::Instrument;
 
 use super::Interface;
 use super::arguments::Arguments;
@@ -55,6 +55,7 @@ use super::streaming::Sender;
 use super::timing::Timing;
 use crate::node::runtime::{Schedulers, Work};
 use crate::term::{Atom, Map, Pid, Term};
+use crate::util::log::warn;
 use crate::util::sync::Mutex;
 
 /// Minimum limit of concurrent calls of a built-in method, so that a low `:max_calls` does not keep

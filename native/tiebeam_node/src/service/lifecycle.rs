@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{error, info, warn};
 
 use super::channel::Channel;
 use super::context::Context;
@@ -26,6 +25,7 @@ use crate::cluster::registry::ServiceOptions;
 use crate::node::Node;
 use crate::term::{Pid, Term};
 use crate::util::causes::with_causes;
+use crate::util::log::{error, info, warn};
 
 /// A service initialization error. `?` converts other errors into it.
 pub type InitError = Box<dyn Error + Send + Sync>;

@@ -18,6 +18,7 @@ use super::readers::{self, Readers};
 use super::responder::{Local, Responder};
 use super::{Interface, memory};
 use crate::term::Term;
+use crate::util::log::{debug, error};
 use crate::util::sync::Mutex;
 
 /// Version of the call protocol on the channel.
@@ -65,7 +66,7 @@ pub(super) fn start<S: Interface>(
     };
     Readers::start(move |readers| {
         if let Err(error) = reader.lead(readers) {
-            tracing::error!("failed to read from the supervisor: {error}");
+            error!("failed to read from the supervisor: {error}");
             std::process::exit(1);
         }
     })
@@ -167,7 +168,7 @@ impl<S: Interface> Reader<S> {
                     && let Err(error) =
                         memory::watch(limit.unsigned_abs(), self.channel, handles, runtime)
                 {
-                    tracing::debug!("failed to watch the memory, so the VM does: {error}");
+                    debug!("failed to watch the memory, so the VM does: {error}");
                 }
             }
             ("stop", []) => _ = self.stop.send_replace(Some(Stop::Shutdown)),

@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Subscriber, error, warn};
+use tracing::{Event, Level, Subscriber};
 use tracing_log::{AsLog, LogTracer, NormalizeEvent};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
@@ -18,6 +18,7 @@ use super::frame::Kind;
 use super::parent;
 use super::request::Request;
 use crate::term::{Map, Term};
+use crate::util::log::{error, warn};
 use crate::util::log_filter::log_filter;
 
 /// The filter used when `RUST_LOG` is unset.

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use crate::util::log::error;
 use crate::util::sync::{Condvar, Mutex, ThreadBuilder, user_stack_size};
 
 /// Time between two checks of the watchdog. Each costs about as much CPU time as ten calls.
@@ -94,7 +95,7 @@ impl Readers {
         if self.take_lead(call)
             && let Err(error) = self.promote()
         {
-            tracing::error!("failed to spawn a reader thread, calls may be delayed: {error}");
+            error!("failed to spawn a reader thread, calls may be delayed: {error}");
         }
     }
 

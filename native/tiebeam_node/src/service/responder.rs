@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tracing::warn;
-
 use super::batch::Batch;
 use super::channel::Channel;
 use super::frame::{Kind, Packet};
@@ -12,6 +10,7 @@ use super::reply::{Body, Reply};
 use super::rpc::Collector;
 use crate::node::Node;
 use crate::term::{Pid, Reference, Term};
+use crate::util::log::warn;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum CallId {

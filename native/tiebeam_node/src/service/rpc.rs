@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tracing::warn;
 
 use super::Interface;
 use super::dispatcher::Dispatcher;
@@ -17,6 +16,7 @@ use crate::node::connection::held;
 use crate::node::function::{Args, Exception};
 use crate::node::{Node, drain};
 use crate::term::{Atom, Map, Pid, Term};
+use crate::util::log::warn;
 use crate::util::sync::Mutex;
 
 /// The module of the built-in methods.

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tiebeam_wire::flags::Flags;
 use tiebeam_wire::handshake::NodeName;
-use tracing::warn;
 
 use crate::epmd::EpmdMode;
 use crate::transport::tls::TlsConfig;
 use crate::transport::{
     MAX_UNAUTHENTICATED, MAX_UNAUTHENTICATED_PER_ADDRESS, SETUP_TIME, StartError, TransportConfig,
 };
+use crate::util::log::warn;
 
 /// The shared secret of a cluster. Anybody who knows it has full control of every node.
 #[derive(Clone, PartialEq, Eq)]

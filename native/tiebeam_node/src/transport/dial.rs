@@ -15,6 +15,7 @@ use super::{ConnectError, DialReason, HandshakeFailure, Inner, Stream, socket, t
 use crate::epmd::{self, EpmdMode};
 use crate::resilience::Backoff;
 use crate::util::host::lookup_host;
+use crate::util::log::debug;
 
 /// Maximum number of addresses tried per host.
 const MAX_ADDRESSES: usize = 8;
@@ -62,10 +63,10 @@ pub(super) async fn run(
     match dialled {
         Ok(handshaken) => match attempt.complete() {
             Ok(opening) => inner.open(opening, handshaken, true).await,
-            Err(failure) => tracing::debug!(%peer, %failure, "connection attempt failed"),
+            Err(failure) => debug!(%peer, %failure, "connection attempt failed"),
         },
         Err(error) => {
-            tracing::debug!(%peer, %error, "connection attempt failed");
+            debug!(%peer, %error, "connection attempt failed");
             attempt.fail(error);
         }
     }

@@ -18,6 +18,7 @@ use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
 use super::{HandshakeFailure, Inner, StartError, Stream, socket, total_setup_time};
 use crate::transport::tls::TlsFailure;
+use crate::util::log::{debug, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::pending_sockets::Permit;
 
@@ -64,7 +65,7 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
             )),
             Err(error) => {
                 if throttle.is_due(&error.to_string()) {
-                    tracing::warn!(%error, "failed to accept a connection");
+                    warn!(%error, "failed to accept a connection");
                 }
                 sleep(socket::ACCEPT_BACKOFF).await;
             }
@@ -79,7 +80,7 @@ async fn handle_connection(
     since: Instant,
 ) {
     if let Err(error) = socket::configure(&stream) {
-        tracing::debug!(%address, %error, "peer disconnected before the handshake");
+        debug!(%address, %error, "peer disconnected before the handshake");
         return;
     }
     let (permit, evicted) = inner
@@ -103,7 +104,7 @@ async fn handle_connection(
         Err(Rejected::Failed(HandshakeFailure::Tls(
             failure @ (TlsFailure::Certificate(_) | TlsFailure::Alert(_) | TlsFailure::NotTls),
         ))) => refused(&inner, address, &failure),
-        Err(reason) => tracing::debug!(%address, %reason, "connection attempt failed"),
+        Err(reason) => debug!(%address, %reason, "connection attempt failed"),
     }
 }
 
@@ -111,8 +112,8 @@ async fn handle_connection(
 fn refused(inner: &Inner, address: SocketAddr, reason: &dyn fmt::Display) {
     let text = format!("{}: {reason}", address.ip());
     match inner.refusals.lock().is_due(&text) {
-        true => tracing::warn!(%address, "connection refused: {reason}"),
-        false => tracing::debug!(%address, "connection refused again: {reason}"),
+        true => warn!(%address, "connection refused: {reason}"),
+        false => debug!(%address, "connection refused again: {reason}"),
     }
 }
 

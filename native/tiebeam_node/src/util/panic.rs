@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::task::Poll;
 
 use tiebeam_wire::Term;
-use tracing::error;
 
 use super::deferred_log;
+use crate::util::log::error;
 
 /// Runs a future to completion, converting a panic to the exit reason `{panic, Text}`.
 pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term> {

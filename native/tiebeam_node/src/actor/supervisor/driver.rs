@@ -9,7 +9,6 @@ use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use tracing::{debug, error, warn};
 
 use super::handle::{
     ChildCounts, ChildError, ChildInfo, ChildStatus, Command, Directory, MAX_COMMANDS, Outcome,
@@ -22,6 +21,7 @@ use super::spec::{ChildKind, ChildSpec, Restart};
 use crate::node::error::SpawnError;
 use crate::node::gen_server::{self, Identity, Started, Startup, already_started};
 use crate::node::process::{Call, Process, ReplyTo, Signal, Target, reply_to_of};
+use crate::util::log::{debug, error, warn};
 
 /// Maximum number of requests queued while the supervisor restarts or terminates children: ample
 /// for manual use, and small enough to reply to each in time.

@@ -11,7 +11,6 @@ use tiebeam_wire::{Binary, Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use tracing::{error, warn};
 
 use crate::cluster::delivery::inbox::DELIVERY;
 use crate::cluster::membership::ClusterHandle;
@@ -20,6 +19,7 @@ use crate::cluster::registry::{Groups, Registry, Shared};
 use crate::node::error::{CallError, SpawnError};
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::log::{error, warn};
 use crate::util::time::{core_duration, deadline_in, std_duration};
 
 /// Capacity of the outbox's request channel. Senders wait when it is full.

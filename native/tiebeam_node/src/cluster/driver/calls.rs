@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::leadership::group::RequestOptions;
 use tiebeam_core::{Answer, CallId, Cluster};
-use tracing::debug;
 
 use crate::cluster::driver::remote::{leadership_codec, registry_codec};
 use crate::cluster::membership::handle::Requester;
 use crate::cluster::registry::done;
+use crate::util::log::debug;
 
 /// Pending requests and the next call id.
 #[derive(Default)]

@@ -2,9 +2,9 @@
 
 use tiebeam_core::{Diagnostic, NodeName};
 use tiebeam_wire::elixir::inspect;
-use tracing::{info, warn};
 
 use crate::term::name::term_of;
+use crate::util::log::{info, warn};
 
 pub(super) fn log(diagnostic: &Diagnostic) {
     let (event, term) = (diagnostic.event(), diagnostic.term());

@@ -7,10 +7,10 @@ use std::time::Instant;
 use tiebeam_core::discovery::Outage;
 use tiebeam_wire::Atom;
 use tokio::task::{JoinError, JoinSet};
-use tracing::{debug, info, warn};
 
 use crate::node::Node;
 use crate::transport::{ConnectError, DialReason};
+use crate::util::log::{debug, info, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::time::core_instant;
 

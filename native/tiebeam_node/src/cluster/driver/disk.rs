@@ -14,11 +14,11 @@ use tiebeam_core::leadership::{MemberId, PersistToken};
 #[cfg(feature = "store")]
 use tiebeam_store::{Store, StoreError};
 use tokio::sync::mpsc;
-use tracing::error;
 
 #[cfg(feature = "store")]
 use crate::cluster::membership::config::ClusterError;
 use crate::util::deferred_log;
+use crate::util::log::{error, warn};
 
 /// How long startup waits for another OS process to close the store, as it may be about to exit.
 #[cfg(feature = "store")]
@@ -162,7 +162,7 @@ impl Writer {
 #[cfg(feature = "store")]
 fn log_warnings(store: &mut Store) {
     for warning in store.take_warnings() {
-        tracing::warn!("{warning}");
+        warn!("{warning}");
     }
 }
 

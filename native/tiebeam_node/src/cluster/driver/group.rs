@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tiebeam_core::leadership::group::{self, ClaimStatus, Led, Readiness, Report};
 use tiebeam_core::{Command, Event};
-use tracing::{error, info, warn};
 
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::watchdog::Status;
@@ -12,6 +11,7 @@ use crate::cluster::leadership::kv::KvChange;
 use crate::cluster::leadership::replica::{Composition, LeaderUpdate, Lease};
 use crate::cluster::membership::event::ClusterEvent;
 use crate::node::process::Process;
+use crate::util::log::{error, info, warn};
 
 impl Driver {
     /// Propagates a Raft report to handles, processes and the log. Returns the resulting event, if

@@ -19,9 +19,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
-use tracing::warn;
 
 use crate::node::Node;
+use crate::util::log::warn;
 
 /// Maximum number of concurrent lookups and probes, each of which uses a socket. The rest wait.
 const MAX_CONCURRENCY: usize = 64;

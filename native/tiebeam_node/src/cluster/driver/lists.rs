@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tiebeam_wire::{Binary, Term};
 use tokio::sync::Semaphore;
-use tracing::debug;
 
 use crate::cluster::driver::remote::leadership_codec;
 use crate::cluster::driver::remote::registry_codec::Read;
@@ -12,6 +11,7 @@ use crate::cluster::leadership::kv::Kv;
 use crate::cluster::registry::Shared;
 use crate::cluster::term;
 use crate::node::process::Call;
+use crate::util::log::debug;
 
 /// Builds one list at a time, since each can use as much memory as the table.
 pub(in crate::cluster) struct Lists(Arc<Semaphore>);

@@ -3,7 +3,6 @@
 use tiebeam_core::registry::{Change, Key, Loss, OnConflict};
 use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::{Pid, Term};
-use tracing::{info, warn};
 
 use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
@@ -12,6 +11,7 @@ use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::status::is_internal;
 use crate::node::process::Process;
 use crate::term::name::term_of;
+use crate::util::log::{info, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 

@@ -5,7 +5,6 @@ pub(super) mod registry_codec;
 
 use tiebeam_core::{Command, Event, registry};
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::debug;
 
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::driver::Driver;
@@ -16,6 +15,7 @@ use crate::cluster::registry::table::Row;
 use crate::cluster::term;
 use crate::node::process::{Call, Process};
 use crate::term::name::Name;
+use crate::util::log::debug;
 
 use leadership_codec::LeadershipRequest;
 use registry_codec::RegistryRequest;

@@ -3,10 +3,10 @@
 
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Pid, Reference, Term};
-use tracing::debug;
 
 use crate::node::process::Process;
 use crate::node::router::NotSent;
+use crate::util::log::debug;
 
 /// Maximum number of subscribed processes. Each event costs one message per subscriber, and
 /// subscribers are expected to be a few tools.

@@ -3,7 +3,6 @@
 use tiebeam_core::{NodeName, Notice, Task, Why};
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::{debug, info, warn};
 
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::signals::TAG;
@@ -11,6 +10,7 @@ use crate::cluster::membership::event::ClusterEvent;
 use crate::cluster::registry::resolvers::Conflict;
 use crate::node::process::Process;
 use crate::node::router::NotSent;
+use crate::util::log::{debug, info, warn};
 use crate::util::time::std_duration;
 
 impl Driver {

@@ -16,7 +16,6 @@ use tiebeam_core::leadership::group::{ClaimLease, Expiry, LeaseUpdate};
 use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::Term;
 use tokio::sync::Notify;
-use tracing::{error, warn};
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::{Atoms, pid_of};
@@ -25,6 +24,7 @@ use crate::cluster::leadership::replica::Replica;
 use crate::node::Node;
 use crate::term::name::term_of;
 use crate::util::deferred_log;
+use crate::util::log::{error, warn};
 use crate::util::sync::Mutex;
 use crate::util::time::std_duration;
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
-use tracing::warn;
 
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership::{LeaseReader, Shared, Token};
@@ -19,6 +18,7 @@ use crate::node::process::ProcessLease;
 use crate::node::process::entry::Entry;
 use crate::term::name::term_of;
 use crate::util::deferred_log;
+use crate::util::log::warn;
 use crate::util::sync::Mutex;
 
 /// The first and the latest token of each name, or `None` until it is granted.

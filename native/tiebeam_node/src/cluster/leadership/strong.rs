@@ -12,7 +12,6 @@ use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::registry::OnConflict;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
-use tracing::warn;
 
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership::claim::{self, ClaimChanges, ClaimEvent, Claims};
@@ -22,6 +21,7 @@ use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
 use crate::node::Node;
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::log::warn;
 use crate::util::paused_clock::pace;
 use crate::util::stream::{Source, SourceStream, impl_stream};
 use crate::util::time::deadline_in;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use tokio::task::JoinSet;
-use tracing::info;
 
 use super::ClusterHandle;
 use crate::util::list;
+use crate::util::log::info;
 
 impl ClusterHandle {
     /// Connects to these nodes concurrently, and returns how many it reached, not counting this

@@ -8,7 +8,6 @@ use tiebeam_core::registry::{Command, What};
 use tiebeam_wire::{Pid, Term};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tracing::debug;
 
 use crate::cluster::registry::event::RegistryEvents;
 use crate::cluster::registry::{Registration, RegistryError, Shared, meta_bytes, no_meta};
@@ -17,6 +16,7 @@ use crate::node::error::{CallError, SendError};
 use crate::node::process::encoded;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
+use crate::util::log::debug;
 use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 use tiebeam_core::Event;
 use tiebeam_core::registry::{Entry, Keep};
 use tokio::task::JoinSet;
-use tracing::warn;
 
 use crate::cluster::codec::Atoms;
 use crate::cluster::registry::Registration;
 use crate::cluster::registry::table::Row;
 use crate::node::runtime::Runtime;
 use crate::term::name::Name;
+use crate::util::log::warn;
 use crate::util::panic::caught;
 use crate::util::sync::RwLock;
 

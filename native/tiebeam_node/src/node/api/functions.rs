@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::{oneshot, watch};
-use tracing::warn;
 
 use crate::node::Node;
 use crate::node::admission::Admission;
@@ -16,6 +15,7 @@ use crate::node::router::Spawned;
 use crate::node::runtime::Lane;
 use crate::otp;
 use crate::term::typed;
+use crate::util::log::warn;
 use crate::util::panic::caught;
 
 impl Node {

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tiebeam_core::discovery::Outage;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use crate::node::{Node, NodeEvent};
 use crate::resilience::{Backoff, Jitter};
 use crate::transport::DialReason;
 use crate::util::list;
+use crate::util::log::{info, warn};
 use crate::util::time::core_instant;
 
 /// Delays between reconnection attempts. The jitter keeps both sides of a lost connection from

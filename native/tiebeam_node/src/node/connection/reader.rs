@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use tiebeam_wire::frame::{Frame, FrameDecoder};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::exchanges::Exchanges;
 use super::pacing::{PAUSE, Pacing};
 use super::{Connection, Direct, Reason};
 use crate::node::router::Router;
 use crate::node::runtime::{tasks_woken, wakeups};
+use crate::util::log::warn;
 
 /// Number of bytes that the reader delivers before yielding: about 900 small messages. The process
 /// that it woke last has to wait for the reader's thread, because such a task cannot be stolen.

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiebeam_wire::{Pid, Reference, Term};
-use tracing::warn;
 
 use crate::node::drain::Permit;
 use crate::node::error::SendError;
 use crate::node::process::sender::encoded;
 use crate::node::process::{Destination, Process, Sender};
 use crate::term::typed;
+use crate::util::log::warn;
 
 /// An incoming call awaiting a reply.
 #[must_use = "a caller waits for the reply"]

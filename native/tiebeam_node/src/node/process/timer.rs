@@ -8,10 +8,10 @@ use serde::Serialize;
 use tiebeam_wire::Term;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
-use tracing::{debug, warn};
 
 use crate::node::error::SendError;
 use crate::node::process::{Destination, Process, Sender, encoded};
+use crate::util::log::{debug, warn};
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 

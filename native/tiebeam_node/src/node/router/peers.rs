@@ -8,7 +8,6 @@ use dashmap::mapref::entry::Entry as Slot;
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
-use tracing::warn;
 
 use crate::node::NodeEvent;
 use crate::node::connection::{Connection, Reason, Refused, Rejected, Urgency, weight};
@@ -16,6 +15,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Item;
 use crate::node::router::{Routed, Router, nodedown};
 use crate::setup::Limits;
+use crate::util::log::warn;
 
 /// Maximum number of node event subscriptions. Each has its own queue.
 const SUBSCRIBERS_MAX: usize = 10_000;

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use tiebeam_wire::control::{Control, ExitTarget};
 use tiebeam_wire::frame::Oversized;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tracing::{debug, error, warn};
 
 use crate::node::connection::{Connection, Urgency, held};
 use crate::node::drain;
@@ -15,6 +14,7 @@ use crate::node::process::entry::{Entry, ExitCleanup, OVERSIZED, State};
 use crate::node::process::mailbox::{Full, Item};
 use crate::node::process::{Target, alias_of, reply_destination};
 use crate::node::router::{Outcome, Routed, Router, spawn};
+use crate::util::log::{debug, error, warn};
 
 impl Router {
     /// Handles a signal from a peer. An error describes a protocol violation, and the caller must

@@ -24,10 +24,10 @@ use std::time::Duration;
 use async_task::Runnable;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
-use tracing::{error, warn};
 
 use super::run_queue::{Lane, RunQueue};
 use crate::util::deferred_log;
+use crate::util::log::{error, warn};
 use crate::util::panic::log_panic;
 use crate::util::paused_clock::Pacer;
 use crate::util::sync::{Condvar, Mutex, MutexGuard, ThreadBuilder, user_stack_size};

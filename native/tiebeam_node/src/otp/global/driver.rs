@@ -9,7 +9,6 @@ use tiebeam_core::Instant;
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Reference, Term};
 use tokio::sync::{mpsc, oneshot};
-use tracing::{debug, error, warn};
 
 use super::handle::{HandleRequest, Shared};
 use super::machine::{Action, Actor, CallId, Event, Machine, Settings, Ticket, Watch};
@@ -21,6 +20,7 @@ use crate::node::connection::Urgency;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Destination, Process, ReplyTo, Signal};
 use crate::node::{Node, NodeEvent, WeakNode};
+use crate::util::log::{debug, error, warn};
 
 /// The registered name of the name server.
 pub(super) const NAME: &str = "global_name_server";

@@ -10,12 +10,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tiebeam_core::{Duration, Instant};
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::{debug, warn};
 
 use super::call::MultiCall;
 use super::locks::GLOBAL;
 use super::machine::{Action, Actor, CallId, Machine};
 use super::messages::{LockId, Message, NameServerRequest, NewNodes, NodeVersion, VERSION_VERIFY};
+use crate::util::log::{debug, warn};
 
 /// Delay before initiating a merge, for a node with no known peers.
 const FIRST_DELAY: Duration = Duration::from_millis(200);

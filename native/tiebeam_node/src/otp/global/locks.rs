@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use tiebeam_wire::{Pid, Term};
-use tracing::error;
 
 use super::machine::{Action, Machine, Watch};
 use super::messages::LockId;
+use crate::util::log::error;
 
 /// The resource that protects the name table.
 pub(super) const GLOBAL: &str = "global";

@@ -15,6 +15,7 @@ use super::names::{Authority, Conflict, Names, Verdict};
 use super::partition::{Loss, Rejoin, Reports};
 use super::registrar::{Change, Outcome, Registrar};
 use super::session::{Hello, Resolved, Session};
+use crate::util::log::warn;
 
 /// Maximum number of attempts to connect to a node in a merged partition, as in OTP's `global`.
 /// Unlike OTP, this backs off between attempts, because an unreachable node may be about to connect
@@ -531,7 +532,7 @@ impl Machine {
             dial.retry_at = Some(self.now + delay);
         } else {
             // The node went down after the merge. No other node will report that.
-            tracing::warn!(%node, "'global' failed to connect to a node in a merged partition");
+            warn!(%node, "'global' failed to connect to a node in a merged partition");
             self.lose(&node, Loss::Disconnected);
         }
     }

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::error;
 
 use super::machine::{Action, Machine, Watch};
 use super::messages::{ExternalName, NameEntry, Op};
+use crate::util::log::error;
 
 /// Maximum number of names. Every node holds all names; a million use about 300 MB here, far more
 /// names than BEAM nodes could handle. Further names are not inserted on this node.

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::{Duration, Instant};
 use tiebeam_wire::{Atom, Term};
-use tracing::{info, warn};
 
 use super::machine::{Action, Machine};
 use super::messages::{Message, VERSION_PARTITIONS};
+use crate::util::log::{info, warn};
 
 /// How long a report is kept for deduplication.
 const DEDUP_WINDOW: Duration = Duration::from_secs(3600);

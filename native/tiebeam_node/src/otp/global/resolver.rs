@@ -1,12 +1,12 @@
 //! Name conflict resolvers.
 
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::info;
 
 use super::messages::{default_method, method};
 use crate::node::Node;
 use crate::node::function::{Args, Exception};
 use crate::node::process::Process;
+use crate::util::log::info;
 use crate::util::panic::caught;
 
 /// Decides which process keeps a name that is registered in two merging partitions. One node

@@ -22,7 +22,6 @@
 
 use tiebeam_core::Duration;
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::{debug, error, warn};
 
 use super::locker::{Finish, LockerMessage, Peer};
 use super::machine::{Action, Actor, Machine};
@@ -30,6 +29,7 @@ use super::messages::{
     ExternalName, LockId, Message, NameEntry, NewNodes, NodeVersion, Op, VERSION, VERSION_VERIFY,
 };
 use super::names::{Conflict, Verdict};
+use crate::util::log::{debug, error, warn};
 
 /// Maximum number of nodes in the full mesh. OTP's own mesh scales to only a few hundred. Further
 /// nodes are neither dialed nor recorded as known.

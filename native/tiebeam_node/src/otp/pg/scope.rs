@@ -24,10 +24,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use tiebeam_wire::{Atom, Pid, Term};
-use tracing::warn;
 
 use super::members::Members;
 use super::messages::Message;
+use crate::util::log::warn;
 
 #[cfg(test)]
 mod simulation;

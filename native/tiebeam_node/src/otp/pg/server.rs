@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tracing::{debug, warn};
 
 use super::PgError;
 use super::messages::Message;
@@ -18,6 +17,7 @@ use crate::node::process::{Process, Signal, Target};
 use crate::node::router::Router;
 use crate::node::{Node, NodeEvent};
 use crate::otp::notsup;
+use crate::util::log::{debug, warn};
 use crate::util::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// A scope that runs on this node.

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use tiebeam_core::NodeName;
 use tiebeam_wire::Term;
 use tokio::sync::watch;
-use tracing::debug;
 
 use super::partitions::Settings;
 use super::warnings::reason_text;
@@ -18,6 +17,7 @@ use crate::cluster::status::FAILING_SCOPE;
 use crate::node::process::Process;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
+use crate::util::log::debug;
 
 /// Earlier releases publish only the reason.
 #[derive(Clone, Default, Serialize, Deserialize)]

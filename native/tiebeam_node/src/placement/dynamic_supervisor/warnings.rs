@@ -7,10 +7,10 @@ use std::time::Duration;
 use tiebeam_core::placement::supervision::partition::DropCause;
 use tiebeam_wire::Term;
 use tokio::runtime::Handle;
-use tracing::warn;
 
 use crate::node::Node;
 use crate::term::name::Name;
+use crate::util::log::warn;
 use crate::util::sync::Mutex;
 
 /// Warnings are collected until one such period passes without any, or for [`MAX_PERIODS`].

@@ -18,7 +18,6 @@ use tiebeam_wire::decode::decode;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, sleep_until};
-use tracing::{error, warn};
 
 use super::batches::{Batches, Outgoing};
 use super::log::{Batch, Digest, Log, Record, Snapshot, prefixes};
@@ -30,6 +29,7 @@ use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, Leadershi
 use crate::cluster::membership::ClusterHandle;
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::{Jobs, Runtime};
+use crate::util::log::{error, warn};
 use crate::util::sync::Mutex;
 
 /// How long other nodes wait before writing a missing snapshot, plus jitter of up to the same

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::{Tls, TlsConfig, TlsError};
+use crate::util::log::{info, warn};
 use crate::util::sync::{Mutex, MutexGuard};
 
 /// A TLS configuration that reloads when its files change.
@@ -62,11 +63,11 @@ impl ReloadingConfig {
             match Tls::load(&self.config) {
                 Ok(tls) => {
                     present.tls = Arc::new(tls);
-                    tracing::info!("reloaded the TLS files for new connections");
+                    info!("reloaded the TLS files for new connections");
                 }
-                Err(error) => tracing::warn!(
-                    "failed to reload the TLS files, keeping the previous ones: {error}"
-                ),
+                Err(error) => {
+                    warn!("failed to reload the TLS files, keeping the previous ones: {error}")
+                }
             }
         }
         Arc::clone(&present.tls)

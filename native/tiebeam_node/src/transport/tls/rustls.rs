@@ -19,10 +19,10 @@ use tokio_rustls::rustls::{
     RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use tracing::warn;
 
 use super::pem::{certificates, secret};
 use super::{TlsConfig, TlsError, TlsFailure};
+use crate::util::log::warn;
 
 /// A node's TLS client and server configuration.
 pub(crate) struct Tls {
