@@ -1,12 +1,14 @@
 //! Captures log events. A process has one global subscriber, so all tests share this one.
 
+use std::path::PathBuf;
 use std::sync::{Mutex, Once};
 use std::time::Duration;
 
 use tiebeam_node::testing::{TestCluster, eventually};
 use tiebeam_node::{CallError, Cookie, GenServer, Node};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::subscriber::Interest;
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 static EVENTS: Mutex<Vec<(Level, String)>> = Mutex::new(Vec::new());
 
@@ -30,12 +32,30 @@ pub(crate) fn containing(level: Level, text: &str) -> Vec<String> {
 struct Capture;
 
 impl Subscriber for Capture {
+    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
+        match *metadata.level() <= Level::WARN {
+            true => Interest::sometimes(),
+            false => Interest::never(),
+        }
+    }
+
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        let text = format!(
+            "filtered {} on {:?}",
+            metadata.target(),
+            std::thread::current().name()
+        );
+        EVENTS.lock().unwrap().push((Level::TRACE, text));
         *metadata.level() <= Level::WARN
     }
 
     fn event(&self, event: &Event<'_>) {
-        let text = format!("{event:?} on {:?}", std::thread::current().name());
+        // `Span::current()` finds the subscriber in the same way.
+        let reentrant = tracing::dispatcher::get_default(Dispatch::is::<Self>);
+        let text = format!(
+            "{event:?}, reentrant: {reentrant}, on {:?}",
+            std::thread::current().name()
+        );
         let captured = (*event.metadata().level(), text);
         EVENTS.lock().unwrap().push(captured);
     }
@@ -93,4 +113,61 @@ async fn unreadable_requests_are_logged_once_per_kind() {
         lines[0].contains("failed to decode a cast")
             && lines[1].contains("failed to decode a call")
     );
+}
+
+#[tokio::test]
+async fn node_leaves_the_spans_and_filters_of_the_application_alone() {
+    struct Panics;
+
+    impl GenServer for Panics {
+        type Call = ();
+        type Cast = ();
+        type Reply = ();
+
+        fn concurrent_calls(&self) -> usize {
+            panic!("beside user code")
+        }
+    }
+
+    capture();
+    let nodes = TestCluster::start(1).await;
+    nodes
+        .node(0)
+        .start_anonymous_server(Panics)
+        .await
+        .unwrap_err();
+    eventually("the panic", async || {
+        containing(Level::ERROR, "beside user code").pop()
+    })
+    .await;
+    let mut filtered = containing(Level::TRACE, "util::panic");
+    filtered.dedup();
+    assert_eq!(
+        filtered,
+        [r#"filtered tiebeam_node::util::panic on Some("tiebeam-log")"#]
+    );
+
+    tracing::warn!("the application's own line");
+    let line = &containing(Level::WARN, "the application's own line")[0];
+    assert!(line.contains("reentrant: true"), "{line}");
+}
+
+/// The macros of `tracing` would call the subscriber on a system thread.
+#[test]
+fn crate_logs_only_through_its_own_macros() {
+    let mut paths = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            for line in std::fs::read_to_string(&path).unwrap().lines() {
+                let code = line.split("//").next().unwrap();
+                let (_, items) = code.split_once("tracing::").unwrap_or_default();
+                let mut items = items.split(['{', '}', ',', ' ', ';', '!']);
+                let is_direct =
+                    items.any(|item| ["error", "warn", "info", "debug"].contains(&item));
+                assert!(!is_direct, "use crate::util::log in {path:?}: {line}");
+            }
+        }
+    }
 }
