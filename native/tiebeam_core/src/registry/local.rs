@@ -14,7 +14,7 @@ use super::replica::LOCAL;
 use super::{Registry, liveness};
 use crate::call_id::CallId;
 use crate::hash::siphash;
-use crate::ready::Ready;
+use crate::ready::{Ready, Task};
 
 /// The data of a [`Command::Register`].
 #[derive(Debug, Clone)]
@@ -142,6 +142,10 @@ impl Registry {
                 });
             }
         }
+        let promotion = self
+            .standby_of(&key)
+            .filter(|pid| **pid == registration.pid)
+            .cloned();
         if self.row(&key).is_none() {
             // The holder's node may have just gone down. Another registration or a standby process
             // then has priority.
@@ -176,6 +180,10 @@ impl Registry {
             return Some(Answer::Refused(refusal));
         }
         self.put_new(registration, verdict, ready);
+        // The reply does not tell a standby that registers again whether it has the name now.
+        ready
+            .tasks
+            .extend(promotion.map(|pid| Task::Promoted { key, pid }));
         Some(Answer::Done)
     }
 
