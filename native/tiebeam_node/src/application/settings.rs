@@ -16,6 +16,7 @@ use crate::discovery::Spec;
 use crate::http::Server;
 use crate::node::Node;
 use crate::setup::{Config, ConnectError};
+#[cfg(feature = "http")]
 use crate::util::log::info;
 
 /// The settings of an [`Application`](super::Application). Read them from the

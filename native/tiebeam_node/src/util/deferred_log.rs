@@ -204,7 +204,7 @@ mod tests {
             for term in 0..3 {
                 push(capture!((INFO, "test") [] "filtered"));
                 push(
-                    capture!((WARN, "test") [] term, node = %"a@h", event = "up", led = true, "text"),
+                    capture!((WARN, "t") [] term, node = %"a@h", event = "up", led = true, "text"),
                 );
             }
         });

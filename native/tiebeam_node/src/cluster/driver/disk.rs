@@ -18,7 +18,9 @@ use tokio::sync::mpsc;
 #[cfg(feature = "store")]
 use crate::cluster::membership::config::ClusterError;
 use crate::util::deferred_log;
-use crate::util::log::{error, warn};
+use crate::util::log::error;
+#[cfg(feature = "store")]
+use crate::util::log::warn;
 
 /// How long startup waits for another OS process to close the store, as it may be about to exit.
 #[cfg(feature = "store")]

@@ -119,8 +119,8 @@ impl ChildSpec {
     /// supervisor sees the exit.
     ///
     /// While another node holds the name, as in a rollout, the child runs as a
-    /// [standby](OnConflict::Standby), and takes the name over once it is free. The start fails with
-    /// `{already_started, Pid}` if another local process holds the name or stands by for it.
+    /// [standby](OnConflict::Standby), and takes the name over once it is free. The start fails
+    /// with `{already_started, Pid}` if another local process holds the name or stands by for it.
     /// [`start_child`](crate::SupervisorRef::start_child) fails like this for any holder, so that
     /// its caller can use that one instead.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {

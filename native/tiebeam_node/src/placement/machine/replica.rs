@@ -268,7 +268,7 @@ impl<M: StateMachine> Replica<M> {
             Turn::Never => error!(
                 machine = %self.name,
                 "this replica cannot reproduce the state of the Elixir replicas, and writes no \
-                 snapshot; make its state encode to the same terms, or keep an Elixir replica running"
+                 snapshot; make its state encode to the same terms, or keep one of them running"
             ),
         }
     }
