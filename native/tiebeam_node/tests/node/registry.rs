@@ -1249,7 +1249,7 @@ async fn ids_values_and_node_names_need_no_conversion() {
     let (groups, room) = (cluster.groups(), ("room", u64::MAX));
     let mut member = a.spawn_anonymous().unwrap();
     groups.join(room, member.pid()).await.unwrap();
-    assert_eq!(groups.publish_value(room, &(1, [true])).unwrap(), 1);
+    assert_eq!(groups.publish_value(room, &(1, vec![true])).unwrap(), 1);
     assert_eq!(message(&mut member).await.to_string(), "{1,[true]}");
 
     for node in [&a, &b] {
