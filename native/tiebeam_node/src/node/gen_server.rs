@@ -13,15 +13,16 @@ use std::thread::panicking;
 use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::oneshot;
-use tracing::{debug, error, warn};
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
 use crate::node::process::{DEFAULT_CONCURRENCY, Process, ReplyTo, Signal, bad_reply, reply_to_of};
+use crate::node::request;
 use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
 use crate::term::typed;
 use crate::util::causes::with_causes;
+use crate::util::log::{debug, error, warn};
 use crate::util::panic::{caught, log_panic};
 pub(crate) use sys::{system, system_request};
 
@@ -75,7 +76,8 @@ pub type CallbackError = Box<dyn Error + Send + Sync>;
 /// BEAM, which is slow.
 pub trait GenServer: Send + 'static {
     /// The `call` request type: any deserializable or [`Versioned`](crate::Versioned) type. A
-    /// request that fails to decode returns an error to the caller, without reaching the server.
+    /// request that fails to decode is logged and returns an error to the caller, without reaching
+    /// the server.
     type Call: FromTerm + Send;
     /// The `cast` message type.
     type Cast: FromTerm + Send;
@@ -203,11 +205,9 @@ fn flow_of(result: Result<Flow, CallbackError>) -> Flow {
 /// Logs a message or a cast that the server does not handle.
 fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
     match signal {
-        Signal::Cast(message) => match C::from_term(message) {
-            Err(error) => warn!(?server, "ignored a cast of an unexpected type: {error}"),
-            Ok(_) => warn!(?server, "ignored a cast"),
-        },
-        Signal::Message(_) => {
+        // A cast that fails to decode is already logged.
+        Signal::Cast(message) if C::from_term(message).is_ok() => warn!(?server, "ignored a cast"),
+        Signal::Message(message) if !is_name_notice(message) => {
             warn!(
                 ?server,
                 "ignored a message that is neither a call nor a cast"
@@ -215,6 +215,19 @@ fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
             debug!(?server, "ignored message: {signal:?}");
         }
         signal => debug!(?server, "ignored a signal: {signal:?}"),
+    }
+}
+
+/// Whether the registry reports a lost or regained name, which it has logged. The notice for a
+/// strong name ends in a token instead, and a server must not ignore that one.
+fn is_name_notice(message: &Term) -> bool {
+    match message.as_tuple() {
+        Some([tag, _cluster, event]) if tag.is_atom("tiebeam") => match event.as_tuple() {
+            Some([kind, _scope, _name]) => kind.is_atom("promoted"),
+            Some([kind, _scope, _name, Term::Pid(_)]) => kind.is_atom("lost"),
+            _ => false,
+        },
+        _ => false,
     }
 }
 
@@ -556,7 +569,7 @@ async fn handle<S: GenServer>(
     match signal {
         Signal::Call(call) => {
             let (request, from) = call.into_parts();
-            let request = match S::Call::from_term(&request) {
+            let request = match request::read::<S, _>("call", &request) {
                 Ok(request) => request,
                 Err(error) => {
                     // Fail the call immediately instead of leaving the caller waiting.
@@ -579,7 +592,7 @@ async fn handle<S: GenServer>(
             }
             Flow::Continue
         }
-        Signal::Cast(message) => match S::Cast::from_term(&message) {
+        Signal::Cast(message) => match request::read::<S, _>("cast", &message) {
             Ok(message) => server.handle_cast(message, process).await,
             Err(_) => server.handle_info(Signal::Cast(message), process).await,
         },

@@ -14,7 +14,6 @@ use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
 use tokio::time::Instant;
-use tracing::{debug, warn};
 
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
@@ -32,6 +31,7 @@ use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::deferred_log;
+use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
 use crate::util::paused_clock::pace;
 pub(super) use attempts::Attempts;
@@ -436,7 +436,8 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
         let expected = Name::try_from(key.clone());
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {
-            H::Call::from_term(&request).map_err(|error| error.to_reply())
+            let kind = if from.is_some() { "call" } else { "cast" };
+            crate::node::request::read::<H, _>(kind, &request).map_err(|error| error.to_reply())
         } else {
             let reason = format!(
                 "key {key} does not belong to partition {slot} of {}",
