@@ -29,7 +29,8 @@ defmodule Tiebeam.Leadership.ClusterTest do
   # Only fencing tokens protect against that.
   @stall 100_000
 
-  @options [profile: :fast, session_ttl: @session_ttl]
+  # For tests in which no claim may expire, even if a node stalls.
+  @long_session [session_ttl: 60_000]
 
   @mixes [[:beam, :beam, :beam]] ++
            if(:rust in Target.kinds(),
@@ -38,19 +39,22 @@ defmodule Tiebeam.Leadership.ClusterTest do
            )
 
   # Starts three voters that see each other and agree on a leader.
-  defp start(kinds, voters \\ &Function.identity/1) do
+  defp start(kinds, overrides \\ []) do
     names = for kind <- kinds, do: Net.name(if kind == :rust, do: "r", else: "b")
-    nodes = for {kind, name} <- Enum.zip(kinds, names), do: start_node(kind, name, voters.(names))
+
+    nodes =
+      for {kind, name} <- Enum.zip(kinds, names), do: start_node(kind, name, names, overrides)
+
     await_leader(nodes)
     nodes
   end
 
-  defp start_node(:beam, name, voters) do
-    peer = BeamMember.start(name, options(voters))
+  defp start_node(:beam, name, voters, overrides) do
+    peer = BeamMember.start(name, options(voters, overrides))
     Map.merge(peer, %{kind: :beam, os_pid: Beam.os_pid(peer)})
   end
 
-  defp start_node(:rust, name, voters) do
+  defp start_node(:rust, name, voters, _overrides) do
     join = voters -- [name]
 
     member =
@@ -63,8 +67,10 @@ defmodule Tiebeam.Leadership.ClusterTest do
   end
 
   # With `:expect`, nodes find each other through `join`, as with `:voters`.
-  defp options({:expect, names}), do: [join: names, expect: length(names)] ++ @options
-  defp options(names), do: [join: names, voters: names] ++ @options
+  defp options(names, overrides) do
+    voters = if overrides[:expect], do: [], else: [voters: names]
+    Keyword.merge([join: names, profile: :fast, session_ttl: @session_ttl] ++ voters, overrides)
+  end
 
   defp on(node, module, function, arguments, timeout \\ 60_000),
     do: Beam.on(node, module, function, [@cluster | arguments], timeout)
@@ -149,7 +155,7 @@ defmodule Tiebeam.Leadership.ClusterTest do
   for mix <- @mixes do
     @mix mix
     test "three voters elect, transfer and fail over: #{inspect(mix)}" do
-      nodes = start(@mix)
+      nodes = start(@mix, @long_session)
       beams = Enum.filter(nodes, &(&1.kind == :beam))
       first = await_leader(nodes)
       {:ok, _, term} = leader(first)
@@ -331,7 +337,7 @@ defmodule Tiebeam.Leadership.ClusterTest do
   @tag :full
   test "a singleton is never active twice" do
     # The voters are counted (`:expect`), not named.
-    nodes = start([:beam, :beam, :beam], &{:expect, &1})
+    nodes = start([:beam, :beam, :beam], expect: 3)
     file = Support.Scratch.file()
 
     for node <- nodes,
@@ -369,7 +375,7 @@ defmodule Tiebeam.Leadership.ClusterTest do
     BeamMember.stop_cluster(three)
     {four, token} = active.(List.delete(nodes, three), token)
 
-    {:ok, _} = BeamMember.start_tiebeam(three, options({:expect, Enum.map(nodes, & &1.node)}))
+    {:ok, _} = BeamMember.start_tiebeam(three, options(Enum.map(nodes, & &1.node), expect: 3))
     # The node rejoins as a new member, and becomes a voter.
     all_vote(nodes)
 
@@ -433,7 +439,7 @@ defmodule Tiebeam.Leadership.ClusterTest do
 
   if :rust in Target.kinds() do
     test "calls follow partitions between BEAM and Rust nodes" do
-      [beam, rust, _] = start([:beam, :rust, :rust])
+      [beam, rust, _] = start([:beam, :rust, :rust], @long_session)
 
       file = Support.Scratch.file()
       options = [cluster: @cluster, name: "r", partitions: 12, handler: {RingRecorder, file}]
@@ -503,7 +509,8 @@ defmodule Tiebeam.Leadership.ClusterTest do
       assert admin.(:move, [moved, rust.node]) == {:error, :cordoned}
 
       # The Rust node loses its partitions when its process exits, and the BEAM node takes over.
-      true = Process.exit(pid, :kill)
+      # After any other reason, the ring would restart and reclaim them.
+      true = Process.exit(pid, :shutdown)
       eventually(fn -> count.(beam) == 12 end, 60_000)
     end
   end
@@ -544,7 +551,7 @@ defmodule Tiebeam.Leadership.ClusterTest do
     {:ok, revision} = put(a, "kept", 1)
 
     # A fourth node is a learner: it replicates the data and forwards requests to the leader.
-    d = start_node(:beam, Net.name("b"), names)
+    d = start_node(:beam, Net.name("b"), names, [])
     nodes = [a, b, c, d]
     await_leader(nodes)
     voters(nodes, [a, b, c], [d])
