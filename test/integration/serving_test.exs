@@ -75,9 +75,13 @@ defmodule Integration.ServingTest do
       {:ok, _pid} = Beam.on(old, DynamicSupervisor, :start_child, [supervisor, Counter.spec(id)])
     end
 
+    # Otherwise `new` may release a partition before `old` has lost it, and its children stay.
+    :ok = Beam.on(old, Tiebeam.Placement, :cordon, [@cluster, old.node])
+
     {replica, _policy} = Beam.on(old, Table.Managers, :get, [@cluster, :replica, "s"])
     Beam.on(old, :sys, :suspend, [replica])
     Beam.on(new, :erlang, :set_cookie, [:"#{Net.cookie()}"])
+    eventually(fn -> owns_all?.(old) end)
 
     # The handoff times out, so callers have no name to go by, and ask the new owner.
     whereis = &Beam.on(old, DynamicSupervisor, :whereis, [supervisor, &1])
