@@ -396,7 +396,14 @@ for kind <- Support.Target.kinds() do
         victim = Target.on(u, :global_trans, [:of_u, self()])
         assert_receive {:entered, ^victim}
         waits = Target.on(p, :global_trans, [:of_u, self()])
-        refute_receive {:entered, _}, 300
+
+        # `global` sleeps only after an attempt has been refused.
+        eventually(fn ->
+          {_key, function} = Target.on(p, :erlang, :process_info, [waits, :current_function])
+          function == {:global, :random_sleep, 1}
+        end)
+
+        refute_received {:entered, _}
         Target.kill(u)
         assert_receive {:entered, ^waits}
         send(waits, :leave)

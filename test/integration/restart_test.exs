@@ -4,10 +4,16 @@ defmodule Integration.RestartTest do
   use Support.NodeCase
 
   alias Support.{Bank, Game}
-  alias Tiebeam.{Capabilities, DynamicSupervisor, Pool, Singleton}
+  alias Tiebeam.{Capabilities, DynamicSupervisor, Pool, Singleton, Table}
 
   @cluster __MODULE__.Cluster
   @supervisor {@cluster, "s"}
+
+  # After how many milliseconds a sibling repeats a request that the cluster has failed.
+  @retry_delay 100
+
+  # How often a supervisor checks the names of its children, in microseconds.
+  @check_interval 5_000_000
 
   defp start_game(id, options),
     do:
@@ -77,7 +83,12 @@ defmodule Integration.RestartTest do
     :ok = Capabilities.put(@cluster, ["v2"])
     :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
     # Meanwhile, both keep calling the stopped cluster.
-    refute_receive {:EXIT, ^top, _reason}, 1_000
+    run_retries(
+      for({_, pid, _, _} when is_pid(pid) <- Supervisor.which_children(top), do: pid),
+      10
+    )
+
+    refute_received {:EXIT, ^top, _reason}
     assert Process.alive?(child)
 
     {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
@@ -91,8 +102,7 @@ defmodule Integration.RestartTest do
     assert_received {:passive, :shutdown}
   end
 
-  # Counts requests during a fixed time.
-  @tag :full
+  @tag :extended
   test "work started after a leave idles until rejoin" do
     supervisor =
       &{DynamicSupervisor, cluster: @cluster, name: &1, promise: :eventual, settle: 100}
@@ -115,13 +125,26 @@ defmodule Integration.RestartTest do
     :ok = Capabilities.put(@cluster, ["v2"])
     {:ok, _pid} = Supervisor.start_child(top, supervisor.("late"))
 
-    # Lets the initial requests complete. A check of the child's name may still arrive.
-    Process.sleep(500)
+    {_id, capabilities, _type, _modules} =
+      List.keyfind(Supervisor.which_children(top), {Capabilities, @cluster}, 0)
+
+    managers =
+      for {kind, name} <- [pool: "p", ring: "s", replica: "s", ring: "late", replica: "late"] do
+        {pid, _policy} = Table.Managers.get(@cluster, kind, name)
+        pid
+      end
+
     server = Process.whereis(:tiebeam_restarted)
+    servers = [capabilities | managers] ++ [server]
+
+    # Lets the initial requests complete. Only the checks of the child's name may follow.
+    run_retries(servers, 5)
     :erlang.trace(server, true, [:receive])
-    Process.sleep(1_500)
+    {elapsed, _rounds} = :timer.tc(fn -> run_retries(servers, 15) end)
     :erlang.trace(server, false, [:receive])
-    assert length(requests(server)) <= 1
+    delivered = :erlang.trace_delivered(server)
+    assert_receive {:trace_delivered, ^server, ^delivered}
+    assert length(requests(server)) <= 1 + div(elapsed, @check_interval)
 
     :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
     {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
@@ -131,6 +154,15 @@ defmodule Integration.RestartTest do
     agent = %{id: 1, start: {Agent, :start_link, [:erlang, :node, []]}}
     assert {:ok, _pid} = DynamicSupervisor.start_child({@cluster, "late"}, agent)
     assert Supervisor.stop(top) == :ok
+  end
+
+  # In each round, the servers handle the retry timers that they set in the previous one. A slow
+  # machine therefore makes as many retries as a fast one.
+  defp run_retries(servers, rounds) do
+    for _round <- 1..rounds do
+      Process.sleep(@retry_delay)
+      Enum.each(servers, &:sys.get_state(&1, 30_000))
+    end
   end
 
   defp requests(server) do

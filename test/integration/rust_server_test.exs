@@ -49,7 +49,10 @@ defmodule Integration.RustServerTest do
     for server <- @servers do
       caller = spawn(fn -> GenServer.call({server, u.node}, {:wait, parent}, :infinity) end)
       assert_receive {:waiting, ^caller}, 60_000
-      refute_receive {:given_up, ^caller}, 50
+      # A later caller that gives up is reported, and this one is not.
+      assert {:timeout, _} = catch_exit(GenServer.call({server, u.node}, {:wait, parent}, 50))
+      assert_receive {:given_up, first}, 60_000
+      assert first == parent
       Process.exit(caller, :kill)
       assert_receive {:given_up, ^caller}, 60_000
     end

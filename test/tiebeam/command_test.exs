@@ -376,7 +376,7 @@ defmodule Tiebeam.CommandTest do
     {:ok, command} =
       Command.start_link(
         run: ["sleep", "1000"],
-        check: "test ! -e ill",
+        check: "test ! -e ill && echo 1 >>passed",
         check_interval: 10,
         # A generous timeout, for runs under load.
         check_timeout: 60_000,
@@ -386,7 +386,9 @@ defmodule Tiebeam.CommandTest do
       )
 
     os_pid = Command.os_pid(command)
-    refute_receive {:EXIT, ^command, _}, 100
+    # More checks pass than would have to fail.
+    eventually(fn -> match?("1\n1\n1" <> _, read(context, "passed")) end)
+    refute_received {:EXIT, ^command, _}
     File.touch!(Path.join(context.folder, "ill"))
     assert_receive {:EXIT, ^command, {:unhealthy, 2}}
     refute running?(os_pid)
@@ -438,7 +440,7 @@ defmodule Tiebeam.CommandTest do
         check_failures: 1
       )
 
-    refute_receive {:EXIT, ^unchecked, _}, 100
+    assert %{timer: nil, checker: nil} = :sys.get_state(unchecked)
     GenServer.stop(unchecked)
   end
 

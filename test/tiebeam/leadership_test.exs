@@ -684,8 +684,14 @@ defmodule Tiebeam.LeadershipTest do
         {:acquire, :name, name, Leadership.holder(dead, nil), nil, Codec.encode(self()), false}
 
       {:done, token} = Leadership.request(@cluster, claim, 5_000, self())
+      wait = {Registry.Strong, :await_release, 4}
+      Code.ensure_loaded!(Registry.Strong)
+      1 = :erlang.trace_pattern(wait, true, [:call_count])
+      on_exit(fn -> :erlang.trace_pattern(wait, false, [:call_count]) end)
+
       reference = Registry.register_async(@cluster, "worker", self(), nil, scope: :strong)
-      refute_receive {^reference, _refusal}, 100
+      eventually(fn -> :erlang.trace_info(wait, :call_count) > {:call_count, 1} end)
+      refute_received {^reference, _refusal}
       {:ok, _token} = Leadership.submit(@cluster, {:release, :name, name, token}, 5_000)
       assert_receive {^reference, :ok}, 30_000
     end
