@@ -13,7 +13,9 @@ defmodule Tiebeam.ServerTest do
   @peer :"nobody@127.0.0.1"
 
   setup do
-    start_supervised!({Tiebeam, name: @cluster, process: @process})
+    # This multiplier makes the suspicion timeout longer than any test.
+    timing = [suspicion_multiplier: 64]
+    start_supervised!({Tiebeam, name: @cluster, process: @process, timing: timing})
     :ok = Tiebeam.subscribe(@cluster)
     %{peer: SimulatedCore.new(@peer)}
   end

@@ -81,14 +81,18 @@ defmodule Tiebeam.RustService.LocalTest do
     assert Task.await(call, 30_000) == {:ok, :ok}
   end
 
-  test "a reply survives a restart while its caller is suspended", context do
-    file = Scratch.path()
-    call = async(fn -> Service.sleep(100, file) end)
-    await_file(file)
+  test "a reply survives a restart while its caller is suspended" do
+    {started, gate} = {Scratch.path(), Scratch.path()}
+    call = async(fn -> Service.download(1, started, gate) end)
+    await_file(started)
     :erlang.suspend_process(call.pid)
+    File.rm!(started)
+    File.touch!(gate)
     assert RustService.restart(Service) == :ok
     :erlang.resume_process(call.pid)
-    assert Task.await(call, 30_000) == {:ok, {:ok, context.os_pid}}
+    assert Task.await(call, 30_000) == {:ok, <<1>>}
+    # The new instance has not repeated the call.
+    refute File.exists?(started)
   end
 
   for restart? <- [false, true] do
@@ -345,7 +349,9 @@ defmodule Tiebeam.RustService.LocalTest do
 
     eventually(fn ->
       threads = Path.wildcard("/proc/#{os_pid}/task/*/status")
-      Enum.all?(threads, &(File.read!(&1) =~ "S (sleeping)"))
+      # An idle thread may exit meanwhile.
+      statuses = for thread <- threads, {:ok, status} <- [File.read(thread)], do: status
+      Enum.all?(statuses, &(&1 =~ "S (sleeping)"))
     end)
   end
 
