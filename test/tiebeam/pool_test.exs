@@ -97,8 +97,11 @@ defmodule Tiebeam.PoolTest do
     assert {Process.alive?(pool), :counters.get(attempts, 1)} == {true, 2}
     stop_supervised!({Pool, @cluster, "p"})
 
-    monitor = Process.monitor(start(child: busy.(1_000), max_restarts: 1))
-    assert_receive {:DOWN, ^monitor, :process, _, {:shutdown, {:runner_ended, 0, _}}}
+    # The pool may give up before the test could monitor it.
+    Process.flag(:trap_exit, true)
+    options = [cluster: @cluster, name: "p", child: busy.(1_000), max_restarts: 1, settle: 100]
+    {:ok, pool} = Pool.start_link(options)
+    assert_receive {:EXIT, ^pool, {:shutdown, {:runner_ended, 0, _}}}
     assert :counters.get(attempts, 1) >= 4
   end
 
