@@ -46,8 +46,24 @@ fn down(cluster: &ClusterHandle) -> Option<String> {
     }
 }
 
+/// Waits until the health check names work that `is_expected`. An outage ends with a timer, so the
+/// clock advances only by one step per poll, however long the machine takes.
+async fn outage(cluster: &ClusterHandle, is_expected: impl Fn(&String) -> bool) -> String {
+    let (start, step) = (std::time::Instant::now(), Duration::from_millis(5));
+    tokio::time::pause();
+    loop {
+        if let Some(names) = down(cluster).filter(&is_expected) {
+            tokio::time::resume();
+            return names;
+        }
+        assert!(start.elapsed() < DEADLINE, "no outage");
+        std::thread::sleep(step);
+        tokio::time::advance(step).await;
+    }
+}
+
 async fn assert_down(cluster: &ClusterHandle, names: &str) {
-    assert_eq!(eventually("the outage", || down(cluster)).await, names);
+    assert_eq!(outage(cluster, |_| true).await, names);
 }
 
 async fn recovered(cluster: &ClusterHandle) {
@@ -59,7 +75,7 @@ async fn exit_worker(node: &Node, pool: &ClusterPool, reason: &'static str) {
     node.send_exit(&pool.workers()[0], Term::atom(reason));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn pool_rejoins_without_a_handle() {
     for reason in ["kill", "shutdown"] {
         let (node, cluster) = single_node().await;
@@ -74,7 +90,7 @@ async fn pool_rejoins_without_a_handle() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn ring_rejoins_after_an_outage_and_then_drains() {
     let (node, cluster) = single_node().await;
     let (ring, is_up) = (cluster.ring("users", 8), Arc::default());
@@ -89,7 +105,7 @@ async fn ring_rejoins_after_an_outage_and_then_drains() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn killed_singleton_and_supervisor_rejoin() {
     let (node, cluster) = single_node().await;
     let standby = cluster
@@ -111,7 +127,7 @@ async fn killed_singleton_and_supervisor_rejoin() {
     }
     let names = [r#"singleton <<"one">>"#, r#"supervisor <<"echoes">>"#];
     let has_both = |down: &String| names.iter().all(|name| down.contains(name));
-    eventually("the outage", || down(&cluster).filter(has_both)).await;
+    outage(&cluster, has_both).await;
     eventually("a new token", || {
         (standby.is_active() > first).then_some(())
     })
@@ -141,7 +157,7 @@ impl StateMachine for Sum {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn state_machine_replays_its_log() {
     let (node, cluster) = single_node().await;
     let machine = cluster.machine("sum").process("sum").start(Sum::default);
@@ -154,7 +170,7 @@ async fn state_machine_replays_its_log() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn drain_or_opt_out_frees_a_failed_pool_for_good() {
     for rejoins in [true, false] {
         let (node, cluster) = single_node().await;

@@ -321,7 +321,7 @@ async fn failed_work_moves_to_another_node() {
     let history: History<(usize, &str)> = History::default();
     let mut standbys = Vec::new();
     for (at, cluster) in fixture.clusters.iter().enumerate() {
-        let singleton = cluster.singleton("db").cooldown(DEADLINE);
+        let singleton = cluster.singleton("db").cooldown(DEADLINE).rejoin(false);
         let active_history = Arc::clone(&history);
         let on_active = move |_| {
             let history = Arc::clone(&active_history);
