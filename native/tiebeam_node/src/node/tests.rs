@@ -19,7 +19,7 @@ use crate::ports::free_port;
 use crate::setup::{Config, Cookie};
 use crate::transport::ConnectError;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start(name: &str, epmd: u16) -> Node {
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))

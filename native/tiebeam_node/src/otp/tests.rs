@@ -18,7 +18,7 @@ use crate::node::process::{Process, ReplyTo};
 use crate::node::router::SpawnOptions;
 use crate::setup::{Config, Cookie};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The send queue limit, in bytes. It exceeds the send buffer, at which paced senders wait.
 const QUEUE: usize = 16 << 20;

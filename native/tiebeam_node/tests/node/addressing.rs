@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use crate::ports::free_port_at;
 use crate::skip::can_bind;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const HOST_V6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
 

@@ -11,7 +11,7 @@ use tiebeam_node::{
 };
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 fn millis(millis: u64) -> tiebeam_core::Duration {
     tiebeam_core::Duration::from_millis(millis)

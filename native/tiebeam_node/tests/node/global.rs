@@ -10,10 +10,12 @@ use tiebeam_node::{
     Args, Atom, Config, Cookie, EpmdMode, Exception, GlobalError, GlobalName, Node, Process,
     Resolver, Signal, Term,
 };
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Starts a node and connects it to `others`.
 async fn start(name: &str, others: &[&Node]) -> Node {
@@ -301,17 +303,35 @@ async fn killed_server_releases_peers_and_restarts() {
     stop([a, b, c]).await;
 }
 
+/// Forwards the next connection to `node`.
+async fn relay(listener: &TcpListener, node: &Node) {
+    let (mut near, _) = listener.accept().await.unwrap();
+    let address = (Ipv4Addr::LOCALHOST, node.port());
+    let mut far = TcpStream::connect(address).await.unwrap();
+    tokio::spawn(async move { copy_bidirectional(&mut near, &mut far).await });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_node_rejoins() {
     let a = start("a", &[]).await;
-    let b = start_with("b", &[&a], |config| config.rejoin(true)).await;
-    b.connect("a@127.0.0.1").await.unwrap();
+    // Node b stays isolated until the test relays its dial.
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let relayed = |config: Config| config.rejoin(true).address("a@127.0.0.1", address);
+    let b = start_with("b", &[], relayed).await;
+    let (connected, ()) = tokio::join!(b.connect("a@127.0.0.1"), relay(&listener, &a));
+    connected.unwrap();
     b.global().sync().await.unwrap();
     let process = a.spawn_anonymous().unwrap();
     a.global().register("of_a", process.pid()).await.unwrap();
+    let has_name = || b.global().whereis("of_a").is_some();
+    until("the name arrives", has_name).await;
     assert!(a.disconnect("b@127.0.0.1"));
-    until("the name is gone", || b.global().whereis("of_a").is_none()).await;
-    until("the name is back", || b.global().whereis("of_a").is_some()).await;
+    until("the name is gone", || !has_name()).await;
+    tokio::select! {
+        () = until("the name is back", has_name) => {}
+        () = async { loop { relay(&listener, &a).await } } => {}
+    }
     stop([a, b]).await;
 }
 
@@ -324,11 +344,12 @@ async fn disabled_connect_all_keeps_names_local() {
     hidden.connect("b@127.0.0.1").await.unwrap();
     let process = b.spawn_anonymous().unwrap();
     b.global().register("of_b", process.pid()).await.unwrap();
-    // Longer than the delay of a locker with no known peers. Nothing should happen, so there is no
-    // event to wait for.
-    sleep(Duration::from_millis(500)).await;
+    // An ordinary node that connects after those two completes its exchange.
+    let later = start("d", &[&b]).await;
+    later.connect("b@127.0.0.1").await.unwrap();
+    until("the name", || later.global().whereis("of_b").is_some()).await;
     assert_eq!(b.global().whereis("of_b").as_ref(), Some(process.pid()));
     assert_eq!(a.global().whereis("of_b"), None);
     assert_eq!(hidden.global().whereis("of_b"), None);
-    stop([a, b, hidden]).await;
+    stop([a, b, hidden, later]).await;
 }

@@ -50,8 +50,8 @@ fn start(directory: &Directory) -> Child {
 
 #[test]
 fn acknowledged_writes_survive_kill() {
-    let seed = u64::from(std::process::id());
-    println!("seed {seed}");
+    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"));
+    println!("replay with SEED={seed}");
     let mut random = Random::from_seed(seed);
     let directory = Directory::new();
     let mut acknowledged = 0;

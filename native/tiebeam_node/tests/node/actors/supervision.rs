@@ -1,6 +1,5 @@
 //! Supervisors: child management and exit signals.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -10,12 +9,11 @@ use tiebeam_node::{
     Backoff, ChildCounts, ChildError, ChildId, ChildKind, ChildSpec, ChildStatus, Restart,
     Shutdown, SpawnError, Strategy, Supervisor, SupervisorRef,
 };
-use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tracing::Level;
 
 use super::*;
 use crate::logs;
-use crate::ports::free_port;
 
 fn counter(name: &'static str) -> ChildSpec {
     ChildSpec::server(name, Counter::default).named(name)
@@ -486,20 +484,20 @@ async fn restarts_honor_backoff() {
     node.stop().await;
 }
 
-/// A restarted child binds the same port as its killed predecessor. An aborted task drops its
+/// A restarted child needs the same resource as its killed predecessor. An aborted task drops its
 /// resources asynchronously, so the restart must wait for that.
 #[tokio::test(flavor = "multi_thread")]
 async fn resources_are_released_before_restart() {
     let node = start_node("ports", &[]).await;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+    // Not a real port: a process that another test is spawning briefly holds a copy of each socket.
+    let port = Arc::new(Semaphore::new(1));
     let failed = Arc::new(AtomicBool::new(false));
     let spec = {
         let failed = Arc::clone(&failed);
         ChildSpec::process("listener", move |process| {
-            let failed = Arc::clone(&failed);
+            let (failed, port) = (Arc::clone(&failed), Arc::clone(&port));
             async move {
-                // Without SO_REUSEPORT, so that a second listener fails.
-                let Ok(_listener) = TcpListener::bind(address).await else {
+                let Ok(_listener) = port.try_acquire() else {
                     failed.store(true, Ordering::SeqCst);
                     return Err(Term::atom("eaddrinuse"));
                 };
