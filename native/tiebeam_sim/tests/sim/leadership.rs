@@ -24,7 +24,8 @@ fn check_properties_in<E: Engine>(kind: Kind, members: usize) -> Counters {
 }
 
 fn check_properties_in_all<E: Engine>(kind: Kind, members: usize, worlds: u64) -> Counters {
-    let (violation, counters) = run_seeds::<E>(0, worlds, 2, |seed| kind(seed, members));
+    let (violation, counters) =
+        run_seeds::<E>(crate::seed::first(), worlds, 2, |seed| kind(seed, members));
     let failures: Vec<String> = violation
         .iter()
         .map(|(seed, violation)| format!("seed {seed} of {members} members: {violation}"))
@@ -186,7 +187,7 @@ fn invariants_hold_with_five_members() {
 fn invariants_hold_for_reference_implementation() {
     for kind in [Plan::random, Plan::changing, Plan::targeted] {
         let (violation, counters) =
-            run_seeds::<ReferenceEngine>(0, seeds(), 2, |seed| kind(seed, 3));
+            run_seeds::<ReferenceEngine>(crate::seed::first(), seeds(), 2, |seed| kind(seed, 3));
         assert_eq!(violation, []);
         let compacts = kind(0, 3).compact.is_some();
         assert!(

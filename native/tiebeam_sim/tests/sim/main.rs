@@ -12,5 +12,6 @@ mod mutants;
 mod ownership;
 mod platform;
 mod scenarios;
+mod seed;
 mod smoke;
 mod witness;

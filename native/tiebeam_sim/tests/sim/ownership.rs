@@ -139,11 +139,11 @@ type RunSeeds = fn(Pattern, u64, u64) -> (Vec<String>, Counters);
 fn check_seeds(run: RunSeeds, patterns: &[Pattern], count: u64, events: &[&str], min: u64) {
     let mut sum = Counters::default();
     for pattern in patterns {
-        let (violations, counters) = run(*pattern, 0, count);
+        let (violations, counters) = run(*pattern, crate::seed::first(), count);
         assert!(violations.is_empty(), "{}", violations.join("\n"));
         sum.merge(&counters);
     }
-    for event in events {
+    for event in crate::seed::required(events) {
         assert!(sum.get(event) >= min, "too few {event} in:\n{sum}");
     }
 }

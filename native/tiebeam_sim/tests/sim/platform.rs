@@ -68,9 +68,9 @@ const EVENTS: &[&str] = &[
 ];
 
 fn check_seeds(count: u64) {
-    let (violations, counters) = run_seeds(0, count);
+    let (violations, counters) = run_seeds(crate::seed::first(), count);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-    for event in EVENTS {
+    for event in crate::seed::required(EVENTS) {
         assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
     }
 }
@@ -87,14 +87,14 @@ fn rules_hold_for_many_seeds() {
 }
 
 fn check_mixed_seeds(count: u64) {
-    let (violations, counters) = run_mixed_seeds(0, count);
+    let (violations, counters) = run_mixed_seeds(crate::seed::first(), count);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-    for event in [
+    for event in crate::seed::required(&[
         "crashed applications",
         "rollbacks",
         "rollouts",
         "scales to zero",
-    ] {
+    ]) {
         assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
     }
 }

@@ -4,7 +4,7 @@ use tiebeam_sim::{Plan, World};
 
 #[test]
 fn invariants_hold_for_few_seeds() {
-    let (violation, counters) = tiebeam_sim::run_seeds(0, 16);
+    let (violation, counters) = tiebeam_sim::run_seeds(crate::seed::first(), 16);
     assert_eq!(violation, [""; 0]);
     assert!(counters.core.deaths > 0, "{counters:#?}");
 }
@@ -13,7 +13,7 @@ fn invariants_hold_for_few_seeds() {
 #[test]
 #[ignore = "full tier"]
 fn invariants_hold_in_eventful_runs() {
-    let (violation, counters) = tiebeam_sim::run_seeds(0, 256);
+    let (violation, counters) = tiebeam_sim::run_seeds(crate::seed::first(), 256);
     assert!(
         violation.is_empty(),
         "{} broke:\n{}",

@@ -52,9 +52,9 @@ const EVENTS: &[&str] = &[
 ];
 
 fn check_seeds(count: u64) {
-    let (violations, counters) = run_witnessed_seeds(0, count);
+    let (violations, counters) = run_witnessed_seeds(crate::seed::first(), count);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-    for event in EVENTS {
+    for event in crate::seed::required(EVENTS) {
         assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
     }
 }
