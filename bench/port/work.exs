@@ -1,7 +1,6 @@
 # Each subject decodes a request, computes the same result, and encodes it. The port with JSON
 # needs Elixir 1.18, and the peak memory needs Linux.
 defmodule Bench.Product do
-  if Code.ensure_loaded?(JSON), do: @derive(JSON.Encoder)
   defstruct [:id, :name, :cents]
 end
 
@@ -101,10 +100,23 @@ defmodule Bench.Work do
   end
 
   defp json_port do
+    encode = fn term -> JSON.encode_to_iodata!(term, &encode_json/2) end
+
     if Code.ensure_loaded?(JSON),
-      do: [{"port, JSON", port("json", &JSON.encode_to_iodata!/1, &decode_json/1)}],
+      do: [{"port, JSON", port("json", encode, &decode_json/1)}],
       else: []
   end
+
+  # Does the work of a derived `JSON.Encoder`, which Mix has consolidated before a script runs.
+  defp encode_json(%Product{id: id, name: name, cents: cents}, encoder) do
+    [
+      [~s({"id":), encoder.(id, encoder)],
+      [~s(,"name":), encoder.(name, encoder)],
+      [~s(,"cents":), encoder.(cents, encoder), ?}]
+    ]
+  end
+
+  defp encode_json(term, encoder), do: JSON.protocol_encode(term, encoder)
 
   defp decode_json(bytes) do
     with maps when is_list(maps) <- JSON.decode!(bytes),

@@ -3,7 +3,7 @@
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).
 
-paths() -> [os:getenv("SYN")].
+paths() -> string:lexemes(os:getenv("SYN"), ":").
 start() ->
     {ok, _} = application:ensure_all_started(syn),
     ok = syn:add_node_to_scopes([bench]).

@@ -5,6 +5,13 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 programs=$target/bench/release
 scratch=
 
+# The environment variables that the benchmarks read. An empty one counts as unset.
+settings="BEFORE CLOCK COUNT ETCD GROUP HORDE MEMBERS MILLISECONDS PARTS RA ROUNDS SECONDS SIZES
+    SUBJECTS SYN"
+for setting in $settings; do
+    [ -n "$(printenv "$setting")" ] || unset "$setting"
+done
+
 # Runs a cargo command in the benchmarks' workspace, with Tiebeam's locked dependency versions.
 bench_cargo() {
     [ bench/Cargo.lock -nt Cargo.lock ] || cp Cargo.lock bench/Cargo.lock
@@ -42,7 +49,7 @@ export_code_paths() {
     mix compile >/dev/null
     elixir=$(elixir -e 'IO.write(Path.dirname(:code.lib_dir(:elixir)))')
     export ELIXIR_PATHS="$elixir/elixir/ebin:$elixir/logger/ebin"
-    export TIEBEAM_PATHS="$ELIXIR_PATHS:$PWD/_build/${MIX_ENV:-dev}/lib/tiebeam/ebin"
+    export TIEBEAM_PATHS="$ELIXIR_PATHS:${MIX_BUILD_ROOT:-$PWD/_build}/${MIX_ENV:-dev}/lib/tiebeam/ebin"
 }
 
 # Runs an Elixir script on a hidden node, which does not join the cluster under test.
