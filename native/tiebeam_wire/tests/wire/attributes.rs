@@ -20,6 +20,8 @@ use tiebeam_wire::value::{from_bytes, from_term, to_term, to_vec};
 use tiebeam_wire::{Atom, Binary, Pid, Term};
 use uuid::Uuid;
 
+use crate::support::contains;
+
 trait Data: Serialize + DeserializeOwned + PartialEq + Debug + Clone {}
 impl<T: Serialize + DeserializeOwned + PartialEq + Debug + Clone> Data for T {}
 
@@ -305,15 +307,12 @@ fn any_term() -> impl Strategy<Value = String> {
     })
 }
 
-/// The full tier takes a new seed for each run. A failure prints it.
+/// A case crosses its term with every type and attribute, so only the full tier runs many. It also
+/// takes a new seed for each run, which a failure prints. `PROPTEST_RNG_SEED` and `PROPTEST_CASES`
+/// override the seed and the number of cases.
 fn config() -> ProptestConfig {
     static NEW_SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
-    config_with_seed(std::env::var_os("TIEBEAM_FULL").map_or(1, |_| *NEW_SEED))
-}
-
-/// A case crosses its term with every type and attribute, so the quick tier runs few.
-/// `PROPTEST_RNG_SEED` and `PROPTEST_CASES` override the seed and their number.
-fn config_with_seed(seed: u64) -> ProptestConfig {
+    let seed = std::env::var_os("TIEBEAM_FULL").map_or(1, |_| *NEW_SEED);
     let mut config = ProptestConfig {
         failure_persistence: None,
         ..ProptestConfig::default()
@@ -334,20 +333,26 @@ fn replay(config: &ProptestConfig) -> String {
     format!("PROPTEST_RNG_SEED={seed} PROPTEST_CASES={cases}")
 }
 
-proptest! {
-    // Pinned in all tiers. Other seeds meet `map_with_raw_bytes_can_become_an_empty_struct`.
-    #![proptest_config(config_with_seed(1))]
-
-    #[test]
-    fn attributes_keep_the_meaning_of_random_terms(text in any_term()) {
-        let changes = for_each_type!(changes, &term(&text));
-        let replay = replay(&config_with_seed(1));
-        prop_assert!(changes.is_empty(), "{replay}:\n{}", changes.join("\n"));
-    }
+/// Whether a term has the shape of `map_with_raw_bytes_can_become_an_empty_struct`.
+fn has_map_with_raw_bytes(term: &Term) -> bool {
+    let is_raw = |it: &Term| matches!(it, Term::Binary(bytes) if str::from_utf8(bytes).is_err());
+    contains(term, &|it| {
+        matches!(it, Term::Map(_)) && contains(it, &is_raw)
+    })
 }
 
 proptest! {
     #![proptest_config(config())]
+
+    #[test]
+    fn attributes_keep_the_meaning_of_random_terms(text in any_term()) {
+        let term = term(&text);
+        let mut changes = for_each_type!(changes, &term);
+        if has_map_with_raw_bytes(&term) {
+            changes.retain(|change| !change.contains("Profile { bio: None, age: None }"));
+        }
+        prop_assert!(changes.is_empty(), "{}:\n{}", replay(&config()), changes.join("\n"));
+    }
 
     #[test]
     fn written_values_return_from_behind_attributes(text in any_term()) {

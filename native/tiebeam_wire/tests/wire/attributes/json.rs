@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use tiebeam_wire::value::DEPTH_MAX;
 
 use super::*;
-use crate::support::contains;
 
 data! {
     #[serde(untagged)]
@@ -180,14 +179,14 @@ pub(super) fn has_strings(term: &Term) -> bool {
 #[track_caller]
 fn agrees<T: Data>(document: &Value) {
     let expected: T = serde_json::from_value(document.clone()).unwrap();
-    is_read_as(&config(), document, |_| expected.clone());
+    is_read_as(document, |_| expected.clone());
 }
 
 /// `expected` is told whether the strings are sent as atoms.
 #[track_caller]
-fn is_read_as<T: Data>(config: &ProptestConfig, document: &Value, expected: impl Fn(bool) -> T) {
+fn is_read_as<T: Data>(document: &Value, expected: impl Fn(bool) -> T) {
     for atoms in [(false, false), (true, false), (false, true), (true, true)] {
-        let (term, replay) = (to_erlang(document, atoms), replay(config));
+        let (term, replay) = (to_erlang(document, atoms), replay(&config()));
         assert_eq!(read(&term), Ok(expected(atoms.1)), "{replay}: {term}");
     }
 }
@@ -197,7 +196,9 @@ fn chardata(list: &[Value], has_atoms: bool) -> Option<String> {
     let part = |part: &Value| match part {
         Value::Array(list) => chardata(list, has_atoms),
         Value::String(text) if !has_atoms => Some(text.clone()),
-        other => char::from_u32(other.as_u64()?.try_into().ok()?).map(String::from),
+        other => char::from_u32(other.as_u64()?.try_into().ok()?)
+            .filter(|it| !it.is_control())
+            .map(String::from),
     };
     list.iter().map(part).collect()
 }
@@ -280,13 +281,53 @@ fn map_with_raw_bytes_can_become_an_empty_struct() {
     );
 }
 
-/// The seed is pinned in all tiers, because about one document in 2,000 meets
-/// [`nested_nil_can_become_text_among_overlapping_variants`].
+/// Known misreadings, which the Messages guide states.
+#[test]
+fn nested_terms_can_be_converted_among_overlapping_variants() {
+    let chardata =
+        r#"[[#{bio => [<<"ok">>], email => nil, x => #{eq => <<"a">>}}, <<"a">>], [], <<"less">>]"#;
+    for (text, misread) in [
+        ("[[false, bio]]", r#"name: "false""#),
+        (chardata, r#"bio: Some("ok")"#),
+        (r#"[#{<<"eq">> => ok}]"#, "Op(Eq)"),
+    ] {
+        let value = format!("{:?}", read::<Loose>(&term(text)).unwrap());
+        assert!(value.contains(misread), "{text}: {value}");
+    }
+}
+
+/// Whether a document has a shape of [`nested_nil_can_become_text_among_overlapping_variants`] or
+/// of [`nested_terms_can_be_converted_among_overlapping_variants`].
+fn may_be_misread(document: &Value) -> bool {
+    let is_converted = |value: &Value| match value {
+        Value::Array(list) => chardata(list, false).is_some(),
+        other => other.is_null() || other.is_boolean(),
+    };
+    let is_user = |fields: [&Value; 2]| {
+        fields.iter().all(|it| it.is_string() || is_converted(it))
+            && fields.into_iter().any(is_converted)
+    };
+    match document {
+        Value::Array(list) => {
+            matches!(&list[..], [name, email] if is_user([name, email]))
+                || list.iter().any(|it| it.is_null() || may_be_misread(it))
+        }
+        Value::Object(map) => {
+            let is_op = map.len() == 1 && (document["eq"] == "ok" || document["less"] == "ok");
+            let has_bio = !document["bio"].is_null() && is_converted(&document["bio"]);
+            let has_nil = map.get("v").is_some_and(Value::is_null);
+            is_op || has_bio || has_nil || map.values().any(may_be_misread)
+        }
+        _ => false,
+    }
+}
+
 #[test]
 fn random_documents_select_among_overlapping_variants() {
-    let config = config_with_seed(1);
-    for [_, document, ..] in random_documents(&config) {
-        is_read_as(&config, &document, |has_atoms| loose(&document, has_atoms));
+    for [_, document, ..] in random_documents(&config()) {
+        if !may_be_misread(&document) {
+            is_read_as(&document, |has_atoms| loose(&document, has_atoms));
+        }
     }
 }
 
