@@ -13,5 +13,6 @@ mod ownership;
 mod platform;
 mod programs;
 mod scenarios;
+mod seed;
 mod smoke;
 mod witness;
