@@ -12,6 +12,7 @@ defmodule Tiebeam.Leadership.Store do
   require Logger
 
   alias Tiebeam.Native
+  alias Tiebeam.Server.Reporter
 
   # Each write has at most one message's entries, or a snapshot.
   @max_batch 256
@@ -73,7 +74,7 @@ defmodule Tiebeam.Leadership.Store do
   def handle_continue({:open, from, node, cluster, new_member_id, remaining}, state) do
     case open(state.directory, node, cluster, new_member_id) do
       {:ok, {store, loaded}} ->
-        for warning <- Native.store_warnings(store), do: Logger.warning(warning)
+        for warning <- Native.store_warnings(store), do: Reporter.log(nil, :warning, warning)
         instance_id = make_ref()
         GenServer.reply(from, {:ok, instance_id, loaded})
         {:noreply, %{state | store: store, instance_id: instance_id}}
@@ -107,7 +108,9 @@ defmodule Tiebeam.Leadership.Store do
     unnamed_dir = Path.join(directory, @unnamed_node)
 
     if File.dir?(unnamed_dir) and not used?(directory) do
-      Logger.warning(
+      Reporter.log(
+        nil,
+        :warning,
         "#{node} is starting with an empty store in #{directory}; data written without a " <>
           "node name is in #{unnamed_dir}, which only a non-distributed node reads"
       )

@@ -68,14 +68,21 @@ defmodule Tiebeam.Server.Reporter do
 
   @doc """
   Logs without waiting for the handlers, for a process that may have to stop work on time. Logs
-  directly if the cluster is not running.
+  directly, at a normal priority, if there is no reporter.
   """
   @spec log(t | nil, Logger.level(), String.t()) :: :ok
   def log(reporter, level, text) do
     if reporter && Process.whereis(reporter.process),
       # A burst of telemetry events must not displace the warning that explains it.
       do: enqueue(reporter, {:log, level, text}, 2 * @max_queued),
-      else: Logger.log(level, text)
+      else: log_directly(level, text)
+  end
+
+  defp log_directly(level, text) do
+    priority = Process.flag(:priority, :normal)
+    Logger.log(level, text)
+    Process.flag(:priority, priority)
+    :ok
   end
 
   defp enqueue(%__MODULE__{counters: counters} = reporter, message, limit \\ @max_queued) do
