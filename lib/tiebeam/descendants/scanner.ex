@@ -19,10 +19,10 @@ defmodule Tiebeam.Descendants.Scanner do
   @batch 256
 
   @typedoc """
-  The descendants, each with the processes that it was started for, and whether any of them or of
-  the roots owns a port or a socket.
+  The descendants, each with the processes that it was started for, and the ports and sockets
+  that they or the roots own.
   """
-  @type result :: {%{pid => [pid]}, owns_port? :: boolean}
+  @type result :: {%{pid => [pid]}, [port | :socket.socket()]}
 
   @doc "Excludes the caller, a helper that runs no user code, from its parent's descendants."
   @spec exempt :: term
@@ -75,8 +75,8 @@ defmodule Tiebeam.Descendants.Scanner do
 
     case from do
       {tag, monitor} ->
-        owns_port? = Enum.any?(Enum.concat(roots, pids), &MapSet.member?(index.owners, &1))
-        send(monitor, {tag, monitor, {found, owns_port?}})
+        ports = Enum.flat_map(Enum.concat(roots, pids), &Map.get(index.ports, &1, []))
+        send(monitor, {tag, monitor, {found, ports}})
 
       :kill ->
         Descendants.kill_together(pids)
@@ -121,7 +121,7 @@ defmodule Tiebeam.Descendants.Scanner do
       children: children,
       tasks: calls,
       global: MapSet.new(:global.registered_names(), &:global.whereis_name/1),
-      owners: port_owners()
+      ports: ports_by_owner()
     }
   end
 
@@ -168,14 +168,14 @@ defmodule Tiebeam.Descendants.Scanner do
     end
   end
 
-  defp port_owners do
-    ports = for port <- Port.list(), {_key, pid} <- [Port.info(port, :connected)], do: pid
+  defp ports_by_owner do
+    ports = for port <- Port.list(), {_key, pid} <- [Port.info(port, :connected)], do: {pid, port}
 
     sockets =
       for socket <- :socket.which_sockets(),
           {:ok, pid} <- [:socket.getopt(socket, {:otp, :controlling_process})],
-          do: pid
+          do: {pid, socket}
 
-    MapSet.new(ports ++ sockets)
+    Enum.group_by(ports ++ sockets, &elem(&1, 0), &elem(&1, 1))
   end
 end

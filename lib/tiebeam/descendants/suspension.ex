@@ -34,12 +34,12 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @enforce_keys [:settle_until, :deadline, :monitor]
   defstruct @enforce_keys ++
-              [:timer, phase: :suspended, processes: %{}, pending: %{}, owns_port?: false]
+              [:timer, phase: :suspended, processes: %{}, pending: %{}, ports: []]
 
   @typedoc """
   - `processes` - those found so far, and whether each handles system messages.
   - `pending` - the unsettled ones, by monitor.
-  - `owns_port?` - whether one has a port or a socket, which can only be closed.
+  - `ports` - their ports and sockets, which can only be closed.
   - `monitor` - that of the `Tiebeam.Descendants.Suspender`.
   """
   @type t :: %__MODULE__{
@@ -50,7 +50,7 @@ defmodule Tiebeam.Descendants.Suspension do
           monitor: reference,
           processes: %{pid => boolean},
           pending: %{reference => {pid, :server | :active_server | :plain}},
-          owns_port?: boolean
+          ports: [port | :socket.socket()]
         }
 
   @typedoc """
@@ -96,15 +96,15 @@ defmodule Tiebeam.Descendants.Suspension do
     do: {:ok, check(suspension)}
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:overdue, monitor}}) do
-    if suspension.owns_port? or is_map_key(suspension.pending, monitor),
+    if suspension.ports != [] or is_map_key(suspension.pending, monitor),
       do: {:busy, suspension},
       else: {:ok, check(suspension)}
   end
 
-  def handle(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, owns_port?}}) do
+  def handle(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, ports}}) do
     case next_generation(found) do
       next when next != %{} -> {:ok, hold(suspension, next)}
-      _none -> {:ok, put_port(%{suspension | phase: :suspended}, owns_port?)}
+      _none -> {:ok, put_ports(%{suspension | phase: :suspended}, ports)}
     end
   end
 
@@ -145,11 +145,38 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @doc "Returns whether none of the processes found so far can act."
   @spec settled?(t) :: boolean
-  def settled?(suspension), do: suspension.pending == %{} and not suspension.owns_port?
+  def settled?(suspension), do: suspension.pending == %{} and suspension.ports == []
 
   @doc "Returns whether one of `pids/1` has settled."
   @spec settled?(t, pid | nil) :: boolean
   def settled?(suspension, pid), do: not List.keymember?(Map.values(suspension.pending), pid, 0)
+
+  @doc "Returns whether only ports or sockets keep the processes from having settled."
+  @spec only_ports?(t) :: boolean
+  def only_ports?(suspension),
+    do: suspension.ports != [] and Enum.all?(Map.values(suspension.pending), &suspends_next?/1)
+
+  @doc "Closes the ports and sockets, and kills any descendants that have not been found."
+  @spec close_ports(t) :: t
+  def close_ports(suspension) do
+    Enum.each(suspension.ports, &close/1)
+
+    # Without the scan, only linked processes and ports are known.
+    if suspension.phase != :suspended do
+      Scanner.kill_descendants(pids(suspension))
+      for pid <- pids(suspension), socket <- :socket.which_sockets(pid), do: close(socket)
+    end
+
+    %{suspension | ports: []}
+  end
+
+  defp close(port) when is_port(port) do
+    Port.close(port)
+  rescue
+    ArgumentError -> :already_closed
+  end
+
+  defp close(socket), do: :socket.close(socket)
 
   @doc "Returns the processes found so far."
   @spec pids(t | nil) :: [pid]
@@ -240,7 +267,7 @@ defmodule Tiebeam.Descendants.Suspension do
 
     case next_generation(for pid <- pids, not is_map_key(processes, pid), do: {pid, []}) do
       next when next != %{} -> hold(suspension, next)
-      _none -> suspension |> scan() |> put_port(ports != [])
+      _none -> suspension |> scan() |> put_ports(ports)
     end
   end
 
@@ -251,10 +278,8 @@ defmodule Tiebeam.Descendants.Suspension do
 
   defp scan(suspension), do: suspension
 
-  defp put_port(suspension, false), do: %{suspension | owns_port?: false}
-
-  defp put_port(suspension, true),
-    do: check_at(%{suspension | owns_port?: true}, due(suspension))
+  defp put_ports(suspension, []), do: %{suspension | ports: []}
+  defp put_ports(suspension, ports), do: check_at(%{suspension | ports: ports}, due(suspension))
 
   defp next_generation(found) do
     classify = fn {pid, origins} ->
@@ -317,7 +342,7 @@ defmodule Tiebeam.Descendants.Suspension do
     due? = now() >= due(suspension)
 
     # A server may reply during this check, so the verdict waits behind what has arrived.
-    if due? and (running != nil or suspension.owns_port?),
+    if due? and (running != nil or suspension.ports != []),
       do: send(self(), {:suspension, deadline, {:overdue, running}})
 
     only_idle? = running == nil and length(settled) < map_size(suspension.pending)

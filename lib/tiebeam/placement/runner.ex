@@ -30,6 +30,9 @@ defmodule Tiebeam.Placement.Runner do
   # | `:interrupted` | was busy, and hands off and stops in the rest of the margin | it is killed |
   # | `:given_up` | hands off, but must not run `terminate/2`: it may have a successor | it is killed |
   #
+  # Thousands of handoffs do not fit into the margin. An idle child that is stopped only for its ports
+  # is therefore not killed at that timeout: they are closed, and it is given up with more time.
+  #
   # A suspension wakes all runners of a node at once, so each hibernates after every step of it.
   # Their heaps would otherwise grow together. It does so after a timeout of 0, because with a
   # message waiting, `:hibernate` only sends it to the back of the run queue with a full heap.
@@ -40,7 +43,7 @@ defmodule Tiebeam.Placement.Runner do
   require Tiebeam.Descendants.Suspension
 
   alias Tiebeam.{Descendants, Leadership, OTP}
-  alias Tiebeam.Descendants.{Suspender, Suspension}
+  alias Tiebeam.Descendants.{FencedCall, Suspender, Suspension}
   alias Tiebeam.Placement.{Gate, Lease, Links}
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
@@ -76,7 +79,7 @@ defmodule Tiebeam.Placement.Runner do
   defstruct @enforce_keys ++
               [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspension] ++
               [:timer, :warned_until, phase: :running, status: :serving] ++
-              [callers: [], warn_links?: false]
+              [callers: [], warn_links?: false, only_ports?: false]
 
   @typedoc """
   `c:start/2` sets:
@@ -104,6 +107,7 @@ defmodule Tiebeam.Placement.Runner do
           suspension: Suspension.t() | nil,
           warned_until: integer | nil,
           warn_links?: boolean,
+          only_ports?: boolean,
           callers: [GenServer.from()],
           status: :serving | :draining | :drained | :stopping | {:reading | :warning, task :: pid}
         }
@@ -251,8 +255,13 @@ defmodule Tiebeam.Placement.Runner do
       else: {:noreply, runner, 0}
   end
 
-  def handle_info({:timeout, timer, :phase}, %{timer: timer} = runner),
-    do: if(runner.phase == :suspended, do: check_mailboxes(runner), else: kill_and_exit(runner))
+  def handle_info({:timeout, timer, :phase}, %{timer: timer} = runner) do
+    case runner do
+      %{phase: :suspended} -> check_mailboxes(runner)
+      %{only_ports?: true, status: {:reading, _task}} -> close_ports(runner)
+      _out_of_time -> kill_and_exit(runner)
+    end
+  end
 
   def handle_info({:resume, token}, runner) do
     if token && runner.gate, do: Lease.put_token(runner.gate.lease, token)
@@ -300,7 +309,11 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp settle({verdict, suspension}, runner) do
-    runner = %{runner | suspension: suspension}
+    only_ports? =
+      verdict == :busy and runner.read_state != nil and Suspension.only_ports?(suspension) and
+        FencedCall.expiry(runner.pid) == nil
+
+    runner = %{runner | suspension: suspension, only_ports?: only_ports?}
     kill_at = Suspension.due(suspension) + @interrupt_timeout
 
     cond do
@@ -309,12 +322,20 @@ defmodule Tiebeam.Placement.Runner do
         runner = %{runner | suspension: Suspension.add(suspension, Descendants.linked(self()))}
         interrupt(runner, :interrupted, max(kill_at - now(), 0))
 
+      only_ports? ->
+        close_ports(runner)
+
       Suspension.settled?(suspension, runner.pid) ->
         interrupt(runner, :given_up, @interrupt_timeout)
 
       true ->
         kill_and_exit(%{runner | cause: :lease_expired})
     end
+  end
+
+  defp close_ports(runner) do
+    suspension = Suspension.close_ports(runner.suspension)
+    interrupt(%{runner | suspension: suspension, only_ports?: false}, :given_up, @give_up_timeout)
   end
 
   defp check_mailboxes(%{pid: child} = runner) do

@@ -220,6 +220,38 @@ defmodule Tiebeam.Placement.SuspensionTest do
     end
   end
 
+  for kind <- [:port, :socket], margin <- [-1_000, 100] do
+    test "a #{kind} closes before a slow handoff ends (margin #{margin})", context do
+      %{runner: runner, child: child} = context
+      test = self()
+
+      read = fn ->
+        send(test, {:reading, self()})
+        receive do: (:go -> {:state, Tiebeam.OTP.take_state(child)})
+      end
+
+      :sys.replace_state(runner, &%{&1 | read_state: {:erlang, :apply, [read, []]}})
+      monitor = open_monitored(unquote(kind), child)
+      suspend(runner, unquote(margin))
+      assert_receive {:DOWN, ^monitor, _kind, _socket, _reason}
+      assert_receive {:reading, reader}
+      GenServer.cast(child, :up)
+      send(reader, :go)
+      assert_receive {:drained, ^runner, {:state, {1, 0}}}
+      assert_receive {:EXIT, ^runner, {:shutdown, {:exited, :killed}}}
+    end
+  end
+
+  defp open_monitored(:port, child) do
+    {:ok, port} = run(child, fn -> :gen_udp.open(0, ip: :loopback) end)
+    Port.monitor(port)
+  end
+
+  defp open_monitored(:socket, child) do
+    {:ok, socket} = run(child, fn -> :socket.open(:inet, :stream, :tcp) end)
+    :socket.monitor(socket)
+  end
+
   test "open files and shared services are left alone", %{runner: runner, child: child} do
     {:ok, _file} = run(child, fn -> File.open(__ENV__.file) end)
     start_supervised!({Registry, keys: :unique, name: Shared})
