@@ -180,6 +180,9 @@ defmodule Tiebeam.DynamicSupervisor do
   Once the nodes see each other, one process per child remains, on the node that has owned the
   partition for longer. A child that implements `c:handoff/1` continues there with the state of
   the longer-running copy. The other state is dropped. Copies that start or stop are logged.
+  [The guarantee](distributing_work.md#eventual-children) covers ids that are used again. Requests
+  for an unknown id wait while the nodes exchange their children: up to 3 seconds, or 10 on a new
+  node.
 
   A node that is cut off still starts and terminates children. It passes these changes on when it
   reconnects. They are lost only if it crashes or stops before it has reached another node.
@@ -230,6 +233,7 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:unresponsive_timeout` - with `consistency: :eventual`, how long children wait for a node that
     is connected but silent, in milliseconds from when it becomes a suspect. Then other nodes
     start copies. Meanwhile `call/4` waits, and other children that move without a state wait too.
+    With `rebalance: false`, so does the start of a new child in that node's partitions.
     A node that disconnects, or is evicted with the cluster's `:evict`, is not awaited.
     Default: 15,000.
   - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.

@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
                   [:max_restarts, :max_seconds, :release_timeout]
   defstruct @enforce_keys ++
               [max_children: :infinity, extra_arguments: [], honour_shutdown?: true] ++
-              [unresponsive_timeout: 0]
+              [unresponsive_timeout: 0, rebalance: []]
 
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -19,6 +19,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
           max_seconds: pos_integer,
           release_timeout: non_neg_integer,
           unresponsive_timeout: non_neg_integer,
+          rebalance: boolean | keyword,
           honour_shutdown?: boolean
         }
 end

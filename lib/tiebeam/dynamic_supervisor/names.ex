@@ -1,9 +1,10 @@
 defmodule Tiebeam.DynamicSupervisor.Names do
   @moduledoc false
   # Registers children as `{supervisor name, id}` in a dedicated scope. The metadata is
-  # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Placement.Gate`.
+  # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Placement.Gate`. A possible copy also
+  # has `:cluster`, for its resolver.
 
-  alias Tiebeam.{Leadership, Registry, Table}
+  alias Tiebeam.{Leadership, Registry, Ring, Table}
   alias Tiebeam.DynamicSupervisor.Config
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Registry.Liveness
@@ -22,6 +23,9 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # restarted server syncs a large registry. After the delay, it also watches for the child's exit.
   @await_timeout 5_000
   @monitor_delay 10
+
+  # How long a conflict over a copy's name waits for that over its partition, in milliseconds.
+  @conflict_timeout 2_000
 
   @spec scope :: atom
   def scope, do: @scope
@@ -108,11 +112,39 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   def register(%{cluster: cluster, name: name} = config, id, pid, runner) do
     metadata = metadata(pid, runner)
     claim = fn -> Registry.Eventual.try_register(cluster, {name, id}, pid, metadata, @options) end
-    attempt = fn -> attempt(config, id, pid, metadata) end
+    attempt = fn -> attempt(config, id, pid, metadata, @options) end
 
     if node(pid) != node() or Table.if_running(:ask, claim) == :ok,
       do: :ok,
       else: spawn(fn -> attempt.() or spawn(fn -> retry(attempt) end) end)
+  end
+
+  @doc """
+  Marks a registered child as a possible copy, without blocking. Its name may be older than that of
+  the id's next life, and must not displace it. Other children keep the faster plain registration.
+  """
+  @spec register_copy(Config.t(), Registry.name(), child :: pid, runner :: pid) :: term
+  def register_copy(config, id, pid, runner) do
+    with %{} = metadata <- metadata(pid, runner) do
+      options = Keyword.put(@options, :resolve, {__MODULE__, :resolve_conflict})
+      metadata = Map.put(metadata, :cluster, config.cluster)
+      spawn(fn -> attempt(config, id, pid, metadata, options) end)
+    end
+  end
+
+  @doc "Keeps the name for a local copy, unless this node loses its partition and so stops it."
+  @spec resolve_conflict(Registry.scope(), Registry.name(), {pid, map}, {pid, term}) :: pid
+  def resolve_conflict(_scope, {name, id}, {copy, %{cluster: cluster}}, {other, _metadata}),
+    do: if(keeps_partition?({cluster, name}, id, 0), do: copy, else: other)
+
+  defp keeps_partition?(_supervisor, _id, waited) when waited >= @conflict_timeout, do: true
+
+  defp keeps_partition?(supervisor, id, waited) do
+    with true <- Ring.owns?(supervisor, id) do
+      delay = max(waited, @retry_delay)
+      Process.sleep(delay)
+      keeps_partition?(supervisor, id, waited + delay)
+    end
   end
 
   @spec await_attempt(pid) :: :ok
@@ -128,10 +160,10 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   # A node that has left cannot register names until its server restarts. The replica then makes
   # its partitions check them.
-  defp attempt(%{cluster: cluster, name: name}, id, pid, metadata) do
+  defp attempt(%{cluster: cluster, name: name}, id, pid, metadata, options) do
     not Process.alive?(pid) or
       Table.if_running(false, fn ->
-        result = Registry.register(cluster, {name, id}, pid, metadata, @options)
+        result = Registry.register(cluster, {name, id}, pid, metadata, options)
         result in [:ok, {:error, :noproc}, {:error, :left}]
       end)
   end

@@ -125,6 +125,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   defp handle(:imported, state), do: step(state, {:changed, nil})
   defp handle({:children_changed, ids}, state), do: step(state, {:changed, ids})
+  defp handle({:complete, _complete?} = event, state), do: step(state, event)
   defp handle(:check_names, state), do: Processes.restore_names(state)
 
   # ---- ownership

@@ -52,12 +52,21 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   @doc """
   Subscribes the caller, in place of the partition's previous owner, to `{:children_changed, ids}`
-  for remote changes, and to `:check_names`. Does not block.
+  for remote changes, to `{:complete, boolean}`, and to `:check_names`. Does not block.
   """
   @spec subscribe(Store.partition_id()) :: :ok
   def subscribe({cluster, name, partition}) do
     cluster |> Mirror.fetch!(name) |> Mirror.subscribe(partition)
     :ok
+  end
+
+  @doc "Returns whether the first sync with the replicas on these nodes has ended."
+  @spec synced?(Config.t(), [node], all_answered? :: boolean) :: boolean
+  def synced?(%{cluster: cluster, name: name}, nodes, all_answered?) do
+    Table.if_running(false, fn ->
+      replica = cluster |> Mirror.fetch!(name) |> Mirror.replica()
+      GenServer.call(replica, {:first_sync, nodes, all_answered?}, :infinity)
+    end)
   end
 
   @doc "Requests or ends the turn of a partition that leaves this node. Does not block."
@@ -103,7 +112,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
          do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
   end
 
-  @doc "Returns whether the local replica has a child. Other nodes call this too."
+  @doc "Returns whether the local replica has a child. Nodes of the previous release call this too."
   @spec member?(Store.partition_id(), Store.id()) :: boolean
   def member?({cluster, name, partition}, id),
     do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil
@@ -115,7 +124,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end
   end
 
-  defp group(name), do: {:tiebeam, :replica, name}
+  @doc "Returns the process group of a supervisor's replicas."
+  @spec group(Registry.name()) :: Registry.name()
+  def group(name), do: {:tiebeam, :replica, name}
 
   # ---- the process
 
@@ -168,6 +179,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   @impl true
   def handle_call({:request, partition, request}, from, driver),
     do: {:noreply, Driver.request(driver, partition, request, from)}
+
+  def handle_call({:first_sync, nodes, all_answered?}, from, driver) do
+    driver = Driver.check_first_sync(driver, nodes, all_answered?)
+    GenServer.reply(from, driver.synced?)
+    {:noreply, driver}
+  end
 
   # Neither a long list nor a busy connection may delay acknowledgements.
   def handle_call(:all, from, %{mirror: mirror} = driver) do

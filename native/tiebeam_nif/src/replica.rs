@@ -11,7 +11,7 @@ use tiebeam_core::placement::supervision::replica::{
 use tiebeam_core::{Duration, Instant};
 
 use crate::partition::store::{
-    ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_spec,
+    ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_nodes, decode_spec,
     encode_batch, encode_ids, encode_spec,
 };
 use crate::partition::unsupported;
@@ -23,11 +23,11 @@ pub(crate) struct ReplicaResource(Mutex<Replica>);
 
 impl rustler::Resource for ReplicaResource {}
 
-/// `{id, {generation, counter, node}, {supersedes, max_age, origin}, spec, {state, age}}`
+/// `{id, {generation, counter, node}, {supersedes, max_age, origin, exits}, spec, {state, age}}`
 type EntryTerm<'a> = (
     Binary<'a>,
     (u64, u64, Term<'a>),
-    (u64, u64, Option<u64>),
+    (u64, u64, Option<u64>, Vec<(u64, u64)>),
     Option<SpecTerm<'a>>,
     Option<(Binary<'a>, Option<u64>)>,
 );
@@ -56,6 +56,9 @@ enum EventTerm<'a> {
     Differs(Term<'a>, Vec<u32>),
     Recover(u32, Vec<EntryTerm<'a>>),
     Stop,
+    PeerExpected(Term<'a>),
+    FirstSync(Term<'a>, bool),
+    KeepInPlace,
 }
 
 #[derive(NifTaggedEnum)]
@@ -67,6 +70,8 @@ enum EffectTerm<'a> {
     Stored(u32, EntryTerm<'a>),
     Evicted(u32, Binary<'a>),
     Stopped(Vec<Atom>),
+    Complete(u32, bool),
+    FirstSyncDone(bool),
 }
 
 /// `{effects, deadline, backlog?}`, or `nil` if the event is malformed, as a peer's may be.
@@ -138,6 +143,9 @@ fn decode_event(event: EventTerm<'_>) -> NifResult<Event> {
         EventTerm::Differs(node, partitions) => Event::Differs(node_name(node)?, partitions),
         EventTerm::Recover(partition, terms) => Event::Recover(partition, decode_entries(terms)?),
         EventTerm::Stop => Event::Stop,
+        EventTerm::PeerExpected(node) => Event::PeerExpected(node_name(node)?),
+        EventTerm::FirstSync(replicas, all_answered) => Event::FirstSync { replicas: decode_nodes(replicas), all_answered },
+        EventTerm::KeepInPlace => Event::KeepInPlace,
     })
 }
 
@@ -154,6 +162,8 @@ fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTerm<'_>> {
         }
         Effect::Evicted(partition, id) => EffectTerm::Evicted(partition, binary(env, &id)),
         Effect::Stopped(nodes) => EffectTerm::Stopped(atoms_of(env, &nodes)?),
+        Effect::Complete(partition, is_complete) => EffectTerm::Complete(partition, is_complete),
+        Effect::FirstSyncDone { timed_out } => EffectTerm::FirstSyncDone(timed_out),
         _ => return unsupported(),
     })
 }
@@ -238,11 +248,11 @@ fn decode_entries(terms: Vec<EntryTerm<'_>>) -> NifResult<Vec<Entry>> {
 }
 
 fn decode_entry(term: EntryTerm<'_>) -> NifResult<Entry> {
-    let (id, (generation, counter, node), (supersedes, max_age, origin), spec, state) = term;
+    let (id, (generation, counter, node), (supersedes, max_age, origin, exits), spec, state) = term;
     let version = Version::new(generation, counter, node_name(node)?);
     let mut entry = Entry::new(decode_id(id), version, spec.map(decode_spec));
     (entry.supersedes, entry.max_age) = (supersedes, Duration::from_millis(max_age));
-    entry.origin = origin;
+    (entry.origin, entry.exits) = (origin, exits);
     entry.state = state
         .map(|(bytes, age)| State::new(bytes.as_slice().into(), age.map(Duration::from_millis)));
     Ok(entry)
@@ -254,7 +264,7 @@ fn encode_entry(env: Env<'_>, entry: Entry) -> NifResult<EntryTerm<'_>> {
     Ok((
         binary(env, &entry.id),
         (entry.version.generation, entry.version.counter, node),
-        (entry.supersedes, millis(entry.max_age), entry.origin),
+        (entry.supersedes, millis(entry.max_age), entry.origin, entry.exits),
         entry.spec.map(|spec| encode_spec(env, &spec)).transpose()?,
         entry.state.map(encode_state),
     ))

@@ -3,7 +3,8 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
   use Support.NodeCase
 
   alias Tiebeam.{DynamicSupervisor, Placement, Table}
-  alias Tiebeam.DynamicSupervisor.Replica.Wire
+  alias Tiebeam.DynamicSupervisor.{Config, Names, Replica, Store}
+  alias Tiebeam.DynamicSupervisor.Replica.{Mirror, Reservation, Wire}
 
   @moduletag :capture_log
 
@@ -33,6 +34,57 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
     for id <- 1..3, do: {:ok, _pid} = start(id)
     log = ExUnit.CaptureLog.capture_log(fn -> stop_supervised!(:application) end)
     assert log =~ "the last known replica is stopping, so its children are lost (3)"
+  end
+
+  def log(%{meta: %{pid: pid}}, %{config: test}),
+    do: send(test, {pid, Process.info(self(), :priority)})
+
+  test "log handlers run at a normal priority" do
+    :ok = :logger.add_handler(:priority, __MODULE__, %{config: self()})
+    on_exit(fn -> :logger.remove_handler(:priority) end)
+    replica = process(:replica)
+    send(replica, {:digests, 2, self(), {:check, :malformed}})
+    assert_receive {^replica, {:priority, :normal}}
+  end
+
+  test "the first sync of the previous release gets its answers" do
+    {:ok, _pid} = start(1)
+    {:ok, id} = Tiebeam.Registry.Name.encode(1)
+    assert Mirror.count(Mirror.fetch!(@cluster, "s")) == {1, 0}
+    assert Replica.member?({@cluster, "s", Placement.partition(1, 256)}, id)
+  end
+
+  describe "a load reserves" do
+    # No partition has this number, so only the test loads it.
+    @partition {@cluster, "s", 256}
+
+    setup do
+      entry = {1, {5, 0, :old@host}, {Map.put(child(1), :restart, :transient), nil}}
+      send(process(:replica), {:merge, 256, [entry], {self(), :stored}})
+      assert_receive {:stored, :merged}
+      {:ok, id} = Tiebeam.Registry.Name.encode(1)
+      config = struct(Config, cluster: @cluster, name: "s")
+      %{id: id, load: fn -> Reservation.load(config, @partition, nil) end}
+    end
+
+    test "a child that stops during the load", %{id: id, load: load} do
+      {replica, scope} = {process(:replica), [scope: Names.scope()]}
+      :ok = Tiebeam.Registry.register(@cluster, {"s", 1}, self(), nil, scope)
+      :sys.suspend(replica)
+      task = Task.async(load)
+      eventually(fn -> Tiebeam.OTP.called_by?(replica, task.pid) end)
+      :ok = Tiebeam.Registry.unregister(@cluster, {"s", 1}, scope)
+      :sys.resume(replica)
+      assert {:loaded, [^id], _children, []} = Task.await(task, :infinity)
+      assert {:loaded, [], _children, []} = load.()
+    end
+
+    test "a child without a name that its previous owner still lists", %{id: id, load: load} do
+      for {listed, reserved} <- [{[id | List.duplicate("other", 2_000)], [id]}, {["other"], []}] do
+        Reservation.put(Store.new(@partition, nil), listed)
+        assert {:loaded, ^reserved, _children, []} = load.()
+      end
+    end
   end
 
   test "a killed replica keeps its children and its subscribers" do
@@ -80,6 +132,7 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
 
     entries = [
       {1, {9, 61, :a@host}, {description, [:state]}},
+      {:history, {:exits, [{5, 6}]}},
       {:origin, 8},
       {:history, {4, 0}},
       {4, {9, 1, :a@host}, nil},

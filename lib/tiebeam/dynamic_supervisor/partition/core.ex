@@ -32,6 +32,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           (:timer | :suspend | :resume | :lost | :turn)
           | {:request, non_neg_integer, id, request}
           | {:store, Store.reply() | :rejected}
+          | {:complete, boolean}
           | {:changed, [id] | nil}
           | {:peers, [node], reservations? :: boolean}
           | {:started, id, hands_off? :: boolean}
@@ -102,7 +103,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   defp size(_core, {:store, {:created, _generation}}), do: 1
 
   defp size(_core, event)
-       when elem(event, 0) in [:request, :started, :drained, :stopping, :exited],
+       when elem(event, 0) in [:request, :started, :drained, :stopping, :exited, :complete],
        do: 1
 
   defp size(core, _event), do: core.children

@@ -4,6 +4,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
 
   alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
+  alias Tiebeam.DynamicSupervisor.Replica.Reservation
 
   # How often a suspended partition reads the lease, in milliseconds.
   @lease_interval 100
@@ -50,7 +51,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
 
   # A node that has stopped the child gracefully has reported the loss itself.
   def perform(state, {:notify, id, :started_without_state = notice}, _cause) do
-    with [_ | _] = nodes <- Replica.lost_peers(state.config), do: report(state, id, notice, nodes)
+    with [_ | _] = nodes <- Replica.lost_peers(state.config) do
+      %{pid: pid, runner: runner} = state.processes[id]
+      Names.register_copy(state.config, Child.decode_id(id), pid, runner)
+      report(state, id, notice, nodes)
+    end
+
     state
   end
 
@@ -107,18 +113,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   defp admit(config, store, request), do: request(config, store, request)
 
   defp request(%{consistency: :strong}, store, request), do: Store.request(store, request)
-  defp request(_config, _store, {:reserve, _ids}), do: :done
-  defp request(config, _store, {:read_reservation, ids}), do: {:reserved, reserved(config, ids)}
+  defp request(_config, store, {:reserve, ids}), do: Reservation.put(store, ids)
 
-  defp request(config, store, {:load, _ids} = request) do
-    with {:loaded, on_late_peers, children, batches} <-
-           Replica.request(store.partition_id, request) do
-      registered = reserved(config, for({id, _spec} <- children, do: id))
-      {:loaded, on_late_peers ++ registered, children, batches}
-    end
-  end
+  defp request(config, _store, {:read_reservation, ids}),
+    do: {:reserved, Reservation.running(config, ids)}
 
+  defp request(config, store, {:load, ids}), do: Reservation.load(config, store.partition_id, ids)
   defp request(_config, store, request), do: Replica.request(store.partition_id, request)
-
-  defp reserved(config, ids), do: Enum.filter(ids, &Names.taken?(config, Child.decode_id(&1)))
 end

@@ -12,7 +12,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
-  alias Tiebeam.DynamicSupervisor.Replica.FirstSync
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.Name
 
@@ -77,7 +76,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
     case result(reply, state, id, child, cause) do
       :retry -> GenServer.reply(from, @not_owner)
-      :unknown_id -> reply_not_found(state, id, from)
       result -> GenServer.reply(from, {:answer, result})
     end
 
@@ -88,17 +86,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
           results: Map.delete(state.results, id)
       },
       else: put_in(state.requests[id], callers)
-  end
-
-  defp reply_not_found(%{config: config, store: %{partition_id: partition_id}}, id, from) do
-    if FirstSync.pending?(config) do
-      Task.start(fn ->
-        known? = FirstSync.known_to_peer?(partition_id, id)
-        GenServer.reply(from, if(known?, do: @not_owner, else: @not_found))
-      end)
-    else
-      GenServer.reply(from, @not_found)
-    end
   end
 
   defp result(reply, state, id, child, cause) do
@@ -115,7 +102,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       {{:ticket, _ticket}, _cause} -> reply
       {:rejected, _cause} -> {:error, state.rejection}
       {:not_owner, _cause} -> :retry
-      {:not_found, _cause} when process == nil -> :unknown_id
       {{:already_started, spec}, _cause} -> duplicate(spec, child) || already_started(process.pid)
       {{:already_present, spec}, _cause} -> duplicate(spec, child) || {:error, :already_present}
       {error, _cause} -> {:error, error}

@@ -26,8 +26,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   @type entry ::
           {Store.id(), {generation :: non_neg_integer, counter :: non_neg_integer, node},
            {supersedes :: non_neg_integer, max_age :: non_neg_integer,
-            origin :: non_neg_integer | nil}, Store.spec() | nil,
-           {state :: binary, age :: non_neg_integer | nil} | nil}
+            origin :: non_neg_integer | nil, exits :: [{non_neg_integer, non_neg_integer}]},
+           Store.spec() | nil, {state :: binary, age :: non_neg_integer | nil} | nil}
 
   @type message ::
           {:merge, sequence :: non_neg_integer, Ring.partition(), [entry]}
@@ -37,9 +37,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   @type event ::
           :timer
           | :stop
+          | :keep_in_place
+          | {:first_sync, replicas :: [node], all_answered? :: boolean}
           | {:request, pos_integer, Ring.partition(), Store.request(), wall_clock :: integer}
           | {:members, [{node, connected? :: boolean}]}
-          | {:peer_up | :peer_down, node}
+          | {:peer_up | :peer_down | :peer_expected, node}
           | {:peer_silent, node, timeout :: non_neg_integer}
           | {:message, node, message}
           | {:differs, node, [Ring.partition()]}
@@ -51,6 +53,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
           | {:changed, Ring.partition(), [Store.id()]}
           | {:conflict | :evicted, Ring.partition(), Store.id()}
           | {:stored, Ring.partition(), entry}
+          | {:complete, Ring.partition(), boolean}
+          | {:first_sync_done, timed_out? :: boolean}
           | {:stopped, [node]}
 
   @spec new :: t

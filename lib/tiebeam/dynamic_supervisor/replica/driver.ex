@@ -3,12 +3,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   # Turns requests, peers and their messages into events for a replica's core, and performs its
   # effects.
 
-  require Logger
-
   alias Tiebeam.DynamicSupervisor.{Child, Config, Report, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Core, Mirror, Pacer, Wire}
   alias Tiebeam.Net.Relay
   alias Tiebeam.Placement.Manager
+  alias Tiebeam.Server.Reporter
   alias Tiebeam.Table
 
   # Maximum number of replicas in `former` and in `legacy`. Above the size of any cluster.
@@ -31,7 +30,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   @enforce_keys [:config, :mirror]
   defstruct @enforce_keys ++
               [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false] ++
-              [silent: %{}, suspects: %{}, pacer: %Pacer{}]
+              [silent: %{}, suspects: %{}, pacer: %Pacer{}, synced?: false]
 
   @type t :: %__MODULE__{
           config: Config.t(),
@@ -44,6 +43,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
           former: [pid],
           legacy: [pid],
           callers: %{pos_integer => GenServer.from()},
+          synced?: boolean,
           stopped?: boolean
         }
 
@@ -53,8 +53,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   defp recover(%{mirror: mirror} = driver) do
     for {_id, from} <- driver.callers, do: GenServer.reply(from, :unavailable)
     entries = Stream.map(Mirror.partitions(mirror), &{:recover, &1, Mirror.entries(mirror, &1)})
+    settings = if driver.config.rebalance == false, do: [:keep_in_place], else: []
+    # A load tells the new core about the local partitions.
+    Mirror.notify(mirror, :_, {:children_changed, nil})
 
-    entries
+    settings
+    |> Stream.concat(entries)
     |> Stream.concat(for {node, _peer} <- driver.peers, do: {:peer_up, node})
     |> Enum.reduce(%{driver | core: Core.new(), callers: %{}}, &step(&2, &1))
   end
@@ -76,6 +80,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     connected = Node.list(:connected)
     step(driver, {:members, for(node <- live, do: {node, node in connected})})
   end
+
+  @doc "Sets `synced?` once the first sync with these replicas has ended."
+  @spec check_first_sync(t, replicas :: [node], all_answered? :: boolean) :: t
+  def check_first_sync(driver, replicas, all_answered?),
+    do: step(driver, {:first_sync, replicas, all_answered?})
 
   @doc "Begins the final sync, also with peers that have reconnected but are not yet listed."
   @spec stop(t) :: t
@@ -103,11 +112,14 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   defp add_peer(driver, replica) do
     driver = stop_forwarder(driver, node(replica))
+    driver = if replica in driver.former, do: expect(driver, node(replica)), else: driver
     Mirror.delete_lost(driver.mirror, node(replica))
     forwarder = Relay.start(replica, self(), replica)
     Process.link(forwarder)
     step(put_in(driver.peers[node(replica)], {replica, forwarder}), {:peer_up, node(replica)})
   end
+
+  defp expect(driver, node), do: step(driver, {:peer_expected, node})
 
   # The forwarder of a silent peer stays, because it reports the replica's exit.
   defp lose_peer(%{config: %{unresponsive_timeout: timeout}} = driver, node) do
@@ -140,7 +152,26 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def handle_info(driver, :timer), do: step(driver, :timer)
 
   def handle_info(%{peers: peers} = driver, {:nodeup, node, _info}) when is_map_key(peers, node),
-    do: add_peer(driver, elem(peers[node], 0))
+    do: driver |> expect(node) |> add_peer(elem(peers[node], 0))
+
+  # The node's callers can arrive before the group lists its replica.
+  def handle_info(driver, {:nodeup, node, _info}) when node != node() do
+    cond do
+      replica = Enum.find(driver.former, &(node(&1) == node)) ->
+        driver = stop_forwarder(driver, node)
+
+        expect(
+          put_in(driver.silent[node], {replica, Relay.start(replica, self(), replica)}),
+          node
+        )
+
+      not driver.synced? and node in Node.list() and syncing?(driver.config) ->
+        expect(driver, node)
+
+      true ->
+        driver
+    end
+  end
 
   def handle_info(driver, {:EXIT, forwarder, _reason}) do
     for {_node, {replica, ^forwarder}} <- driver.peers,
@@ -196,6 +227,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   def handle_info(driver, _message), do: driver
 
+  defp syncing?(config),
+    do: Table.if_running(false, fn -> Table.Readiness.syncing?(config.cluster) end)
+
   # ---- effects
 
   defp step(driver, event, sender \\ nil) do
@@ -240,13 +274,37 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     %{driver | stopped?: true}
   end
 
+  defp perform(driver, {:first_sync_done, timed_out?}, _sender) do
+    if timed_out? do
+      warn(
+        driver,
+        "timed out waiting for the children of the other nodes; this node accepts traffic " <>
+          "without some of them"
+      )
+    end
+
+    %{driver | synced?: true}
+  end
+
   defp perform(%{mirror: mirror} = driver, effect, sender) do
     case effect do
-      {:send, node, message} -> send_message(driver, node, message, sender)
-      {:changed, partition, ids} -> Mirror.notify(mirror, partition, {:children_changed, ids})
-      {:stored, partition, entry} -> Mirror.put(mirror, partition, entry)
-      {:evicted, partition, id} -> Mirror.delete(mirror, partition, id)
-      {:conflict, _partition, id} -> report_conflict(driver.config, Child.decode_id(id))
+      {:send, node, message} ->
+        send_message(driver, node, message, sender)
+
+      {:changed, partition, ids} ->
+        Mirror.notify(mirror, partition, {:children_changed, ids})
+
+      {:complete, partition, complete?} ->
+        Mirror.notify(mirror, partition, {:complete, complete?})
+
+      {:stored, partition, entry} ->
+        Mirror.put(mirror, partition, entry)
+
+      {:evicted, partition, id} ->
+        Mirror.delete(mirror, partition, id)
+
+      {:conflict, _partition, id} ->
+        report_conflict(driver.config, Child.decode_id(id))
     end
 
     driver
@@ -293,7 +351,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     if now >= Process.get({__MODULE__, :next_warning}, now) do
       Process.put({__MODULE__, :next_warning}, now + @warning_interval)
 
-      Logger.warning(
+      Reporter.log(
+        nil,
+        :warning,
         "dropping supervisor replication messages for #{node}: #{@max_queued} are queued on a " <>
           "busy connection; the changes are sent again when it recovers"
       )
@@ -310,6 +370,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def manager(config),
     do: Table.if_running(nil, fn -> Manager.whereis(config.cluster, :ring, config.name) end)
 
+  # The cluster's reporter may stop before it has written the last warnings.
   defp warn(%{config: config}, text),
-    do: Logger.warning("#{inspect(config.cluster)}: supervisor #{inspect(config.name)}: #{text}")
+    do:
+      Reporter.log(
+        nil,
+        :warning,
+        "#{inspect(config.cluster)}: supervisor #{inspect(config.name)}: #{text}"
+      )
 end

@@ -2,6 +2,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   @moduledoc false
   # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, a
   # restart of the cluster, and an upgrade of the NIF, which cannot read its predecessor's memory.
+  #
+  # Nodes of the previous release call `fetch!/2` and `count/1` during their first sync.
 
   alias Tiebeam.Table.Counts
   alias Tiebeam.DynamicSupervisor.Replica.Core
@@ -84,8 +86,20 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
 
   @doc "Returns the entries of a partition, or of all (`:_`)."
   @spec entries(t, Ring.partition() | :_) :: [Core.entry()]
-  def entries(mirror, partition),
-    do: :ets.select(mirror, [{{{:entry, partition, :_}, :"$1"}, [], [:"$1"]}])
+  def entries(mirror, partition) do
+    # A release upgrade leaves entries without exits.
+    for entry <- :ets.select(mirror, [{{{:entry, partition, :_}, :"$1"}, [], [:"$1"]}]) do
+      with {id, version, {supersedes, age, origin}, spec, state} <- entry,
+           do: {id, version, {supersedes, age, origin, []}, spec, state}
+    end
+  end
+
+  @doc "Returns the ids of a partition's children."
+  @spec ids(t, Ring.partition()) :: [binary]
+  def ids(mirror, partition) do
+    row = {{:entry, partition, :"$1"}, {:_, :_, :_, :"$2", :_}}
+    :ets.select(mirror, [{row, [{:"=/=", :"$2", nil}], [:"$1"]}])
+  end
 
   @doc "Returns the partitions that have entries."
   @spec partitions(t) :: [Ring.partition()]

@@ -5,21 +5,22 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   # | message | meaning |
   # |---|---|
   # | `{:merge, partition, entries, {pid, tag} or nil}` | `pid` receives `{tag, :merged}` |
-  # | `{:digests, 2, pid, message}` | the core's digests; version 0.1 ignores them |
+  # | `{:digests, 2, pid, message}` | the core's digests, also for the first sync; version 0.1 ignores them |
   # | `{:digests, pid, digests}` | version 0.1 requests the partitions that differ |
   #
   # An entry is `{id, {generation, counter or :ended, node}, {description, arguments or nil}}`,
   # with `nil` as the value of a tombstone. The description also carries the state's `:age`, and
   # `history: {supersedes, max_age}`, which version 0.1 preserves. A tombstone's history precedes
   # it as `{:history, history}`, which version 0.1 skips. An entry's origin precedes both as
-  # `{:origin, milliseconds}`, which the releases that do not know it skip.
-
-  require Logger
+  # `{:origin, milliseconds}`, which the releases that do not know it skip. Its exits come first, as
+  # `{:history, {:exits, [{generation, origin}]}}`: under this key, earlier releases ignore them
+  # without a log line.
 
   alias Tiebeam.Codec
   alias Tiebeam.DynamicSupervisor.Child
   alias Tiebeam.DynamicSupervisor.Replica.{Core, Mirror}
   alias Tiebeam.Registry.Name
+  alias Tiebeam.Server.Reporter
 
   # The core's counter for `:ended`.
   @deleted 0xFFFFFFFFFFFFFFFF
@@ -38,15 +39,17 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   @doc "Returns the entries of all children, without their states."
   @spec children(Mirror.t()) :: [tuple]
   def children(mirror) do
-    for {id, version, {supersedes, age, _origin}, spec, _state} <- Mirror.entries(mirror, :_),
+    for {id, version, {supersedes, age, _origin, _exits}, spec, _state} <-
+          Mirror.entries(mirror, :_),
         spec != nil,
         entry <- encode_entry({id, version, {supersedes, age}, spec, nil}),
         do: entry
   end
 
-  defp encode_with_origin({id, version, {supersedes, age, origin}, spec, state}) do
+  defp encode_with_origin({id, version, {supersedes, age, origin, exits}, spec, state}) do
     encoded = encode_entry({id, version, {supersedes, age}, spec, state})
-    if origin, do: [{:origin, origin} | encoded], else: encoded
+    encoded = if origin, do: [{:origin, origin} | encoded], else: encoded
+    if exits == [], do: encoded, else: [{:history, {:exits, exits}} | encoded]
   end
 
   defp encode_entry({id, {generation, @deleted, node}, _history, _spec, _state}),
@@ -71,6 +74,14 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   @spec decode_entries(term) :: [Core.entry()]
   def decode_entries(entries), do: decode_entries(entries, %{})
 
+  defp decode_entries([{:history, {:exits, exits}} | rest], prefix) when length(exits) > 0 do
+    exits =
+      for {generation, origin} when is_u64(generation) and is_u64(origin) <- exits,
+          do: {generation, origin}
+
+    decode_entries(rest, Map.put(prefix, :exits, exits))
+  end
+
   defp decode_entries([{key, value} | rest], prefix)
        when key == :history or (key == :origin and is_u64(value)),
        do: decode_entries(rest, Map.put(prefix, key, value))
@@ -87,10 +98,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
          {:ok, id} <- Name.encode(id),
          {:ok, history, spec, state} <- decode_value(value, prefix[:history]) do
       {supersedes, age} = decode_history(history, generation)
-      [{id, {generation, counter, node}, {supersedes, age, prefix[:origin]}, spec, state}]
+      history = {supersedes, age, prefix[:origin], Map.get(prefix, :exits, [])}
+      [{id, {generation, counter, node}, history, spec, state}]
     else
       _unknown ->
-        Logger.debug("skipped a replicated child in an unknown format")
+        Reporter.log(nil, :debug, "skipped a replicated child in an unknown format")
         []
     end
   end

@@ -27,6 +27,7 @@ pub(super) enum EventTerm<'a> {
     Resume,
     Lost,
     Turn,
+    Complete(bool),
     Release(ReleaseTerm),
 }
 
@@ -75,6 +76,7 @@ impl From<EventTerm<'_>> for Event {
             EventTerm::Resume => Self::Resume,
             EventTerm::Lost => Self::Lost,
             EventTerm::Turn => Self::Turn,
+            EventTerm::Complete(is_complete) => Self::Complete(is_complete),
             EventTerm::Release(reason) => Self::Release(reason.into()),
         }
     }

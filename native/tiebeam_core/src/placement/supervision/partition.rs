@@ -116,7 +116,7 @@ pub struct Partition {
     effects: Vec<Effect>,
     /// During a release, only the children that have not left yet.
     children: BTreeMap<ChildId, Child>,
-    /// The children that a previous owner still runs.
+    /// The children that a previous owner still runs, or whose local copy awaits confirmation.
     reserved: BTreeSet<ChildId>,
     /// Requests that wait for a child's start, write or move.
     waiting: BTreeMap<ChildId, Vec<(RequestId, Request)>>,
@@ -130,6 +130,7 @@ pub struct Partition {
     peers_respect_reservations: bool,
     release: Option<Releasing>,
     is_loaded: bool,
+    is_complete: bool,
     is_suspended: bool,
     has_exited: bool,
 }
@@ -172,6 +173,7 @@ impl Partition {
             peers_respect_reservations: false,
             release: None,
             is_loaded: false,
+            is_complete: true,
             is_suspended: false,
             has_exited: false,
         }
@@ -234,6 +236,7 @@ impl Partition {
             Event::Lost => self.on_lost(),
             Event::Release(reason) => self.on_release(reason),
             Event::Turn => self.on_turn(),
+            Event::Complete(is_complete) => self.is_complete = is_complete,
         }
     }
 

@@ -11,9 +11,13 @@
 //!   each other the partitions that differ.
 //! - A load reserves the children that may be running on a member that is not a peer yet, or has
 //!   gone silent.
-//! - A termination ends all copies of a child. A copy's own exit ends only the younger ones.
+//! - A termination ends all copies of a child. A copy's own exit ends only the younger ones. Both
+//!   still hold after the id has been started again.
+//! - A partition neither denies nor starts an unknown child while a peer may be about to send it.
 
+mod catch_up;
 mod entry;
+mod exits;
 mod interface;
 mod late_peers;
 mod mutation;
@@ -32,10 +36,11 @@ pub use mutation::Mutation;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::partition::ChildId;
+use super::partition::{ChildId, StoreRequest};
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
+use catch_up::CatchUp;
 use late_peers::LatePeers;
 use peer::{HANDOFF_PROBES, Peer};
 use requests::PendingWrite;
@@ -65,6 +70,7 @@ pub struct Replica {
     table: Table,
     peers: BTreeMap<NodeName, Peer>,
     late_peers: LatePeers,
+    catch_up: CatchUp,
     /// By partition. Each owner has at most one request in flight.
     writes: BTreeMap<u32, Vec<PendingWrite>>,
     started: Instant,
@@ -82,6 +88,7 @@ impl Replica {
             table: Table::default(),
             peers: BTreeMap::new(),
             late_peers: LatePeers::default(),
+            catch_up: CatchUp::default(),
             writes: BTreeMap::new(),
             started: now,
             next_check: now + CHECK_INTERVAL,
@@ -100,6 +107,9 @@ impl Replica {
                 request,
                 wall_clock,
             } => {
+                if request == StoreRequest::Load(None) {
+                    self.on_full_load(now, partition, effects);
+                }
                 let (reply, written) = self.apply(now, partition, &request, wall_clock, effects);
                 let write = PendingWrite::new(id, &request, reply, written);
                 self.writes.entry(partition).or_default().push(write);
@@ -114,18 +124,26 @@ impl Replica {
             }
             Event::PeerUp(node) => {
                 self.late_peers.on_peer_up(now, &node);
+                self.catch_up.on_peer_up(now, node.clone());
                 self.reset_peer(node);
             }
             Event::PeerSilent(node, timeout) => {
                 self.late_peers.on_peer_silent(now, &node, timeout);
-                self.remove_peer(&node, effects);
+                self.remove_peer(now, &node, effects);
             }
             Event::PeerDown(node) => {
                 self.late_peers.on_peer_down(&node);
-                self.remove_peer(&node, effects);
+                self.remove_peer(now, &node, effects);
             }
             Event::Message(from, message) => self.on_message(now, from, message, effects),
+            Event::PeerExpected(node) => self.catch_up.on_peer_expected(now, node),
+            Event::FirstSync {
+                replicas,
+                all_answered,
+            } => self.check_first_sync(now, &replicas, all_answered, effects),
+            Event::KeepInPlace => self.catch_up.keeps_in_place = true,
             Event::Differs(node, partitions) => {
+                self.catch_up.forget(now, &node);
                 if let Some(peer) = self.peers.get_mut(&node) {
                     peer.repair(partitions);
                     peer.on_digests_reply(true);
@@ -133,6 +151,9 @@ impl Replica {
             }
             Event::Recover(partition, entries) => self.merge(now, partition, entries, effects),
             Event::Stop => self.begin_stop(now),
+        }
+        if self.catch_up.deadline().is_some_and(|due| due <= now) {
+            self.review_catch_up(now, effects);
         }
         for peer in self.peers.values_mut() {
             peer.flush(now, &self.table, effects);
@@ -147,7 +168,9 @@ impl Replica {
             Phase::Running | Phase::Stopped => self.next_check,
         };
         let probes = self.peers.values().filter_map(Peer::deadline);
-        probes.fold(own, Instant::min)
+        probes
+            .chain(self.catch_up.deadline())
+            .fold(own, Instant::min)
     }
 
     /// Whether entries are queued, so that an acknowledgement may cause many to be sent.
@@ -180,7 +203,8 @@ impl Replica {
         self.complete_all_writes(effects);
     }
 
-    fn remove_peer(&mut self, node: &NodeName, effects: &mut Vec<Effect>) {
+    fn remove_peer(&mut self, now: Instant, node: &NodeName, effects: &mut Vec<Effect>) {
+        self.catch_up.forget(now, node);
         self.peers.remove(node);
         self.complete_all_writes(effects);
     }
@@ -216,12 +240,18 @@ impl Replica {
                 if let Some(peer) = peer {
                     peer.repair(self.table.differences(&theirs));
                 }
+                // The sender has just found this replica, which may not have noticed the absence.
+                if theirs.with_tombstones {
+                    self.catch_up.on_peer_up(now, from.clone());
+                    self.compare(now, &from, &theirs);
+                }
                 let ours = self.table.digests(theirs.with_tombstones);
                 effects.push(Effect::Send(from, Message::SyncReply(ours)));
             }
             (Message::SyncReply(theirs), Some(peer)) => {
                 peer.repair(self.table.differences(&theirs));
                 peer.on_digests_reply(theirs.with_tombstones);
+                self.compare(now, &from, &theirs);
             }
             (Message::Check(theirs), Some(peer)) => peer.repair(self.table.differences(&theirs)),
             (Message::Ack(sequence), Some(peer)) => {
@@ -268,7 +298,10 @@ impl Replica {
             } else if is_newer {
                 let writer = &theirs.version.node;
                 if theirs.spec.is_some() && *writer != self.me && !self.peers.contains_key(writer) {
-                    self.late_peers.on_child(now, writer);
+                    match self.catch_up.is_healing() {
+                        true => self.late_peers.on_child_after_netsplit(now, writer),
+                        false => self.late_peers.on_child(now, writer),
+                    }
                 }
                 changed.push(theirs.id.clone());
                 self.table.put_remote(partition, theirs, effects);

@@ -17,6 +17,10 @@ pub(super) struct Child {
     pub(super) started_at: Option<Instant>,
     /// Total uptime of the earlier processes whose state the current one has.
     pub(super) inherited_age: Duration,
+    /// When the first process on this node finished starting, and the age that it inherited.
+    pub(super) first_start: Option<(Instant, Duration)>,
+    /// The stored generation, which this copy joins if the store confirms it.
+    pub(super) later_generation: Option<u64>,
     /// Whether the current process has a state to hand off.
     pub(super) has_handoff: bool,
     /// Whether the current process cannot hand off a state. Stays set while it stops.
@@ -92,6 +96,8 @@ impl Child {
             process: Process::Idle,
             started_at: None,
             inherited_age: Duration::ZERO,
+            first_start: None,
+            later_generation: None,
             has_handoff: false,
             is_stateless: false,
             is_adopted: record == Record::Stored,

@@ -60,6 +60,9 @@ pub enum Event {
     Release(Release),
     /// The reply to [`Effect::RequestTurn`](super::Effect::RequestTurn).
     Turn,
+    /// Without voters, whether an id that the store lacks is free to start here. If not, requests
+    /// for such ids are refused, and their callers retry. Initially `true`.
+    Complete(bool),
 }
 
 /// A request for one child.

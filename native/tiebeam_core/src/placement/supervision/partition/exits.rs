@@ -96,7 +96,10 @@ impl Partition {
             child.spec.failed_on.clone_from(&child.history.failed_on);
             child.needs_update = true;
         }
+        // A restart after a crash does not turn the original into a copy.
+        let (since, inherited) = child.first_start.unwrap_or((self.now, Duration::ZERO));
         let age = child.inherited_age.plus(uptime);
+        let age = age.max(inherited.plus(self.now.since(since)));
         self.children.insert(id.clone(), child);
         self.apply(id, exit, age, verdict);
     }

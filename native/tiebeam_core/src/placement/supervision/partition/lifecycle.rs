@@ -53,7 +53,7 @@ impl Partition {
             self.notify(id, Notice::Recovered);
         }
         // A stored state may belong to a successor, which only a load can tell.
-        if child.needs_reload && self.settings.eventual {
+        if self.settings.eventual && (child.needs_reload || self.states.latest(id).is_some()) {
             self.reload(Some(vec![id.clone()]));
         } else if child.record == Record::Deleted {
             self.discard_stored_states(id);
@@ -121,6 +121,9 @@ impl Partition {
         }
         (child.process, child.started_at) = (Process::Running, Some(self.now));
         (child.has_handoff, child.probe) = (has_handoff, Probe::Off);
+        child
+            .first_start
+            .get_or_insert((self.now, child.inherited_age));
         let had_state = child.state.take().is_some();
         (child.is_unsaved, child.is_stateless) = (false, !has_handoff);
         let is_adopted = core::mem::take(&mut child.is_adopted) && !is_new;

@@ -2,6 +2,7 @@
 //! import or a merge.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
 use alloc::vec::Vec;
 
 use super::child::{Child, Process, Record};
@@ -54,6 +55,7 @@ impl Partition {
         children: Vec<(ChildId, Spec)>,
         batches: Vec<Batch>,
     ) {
+        let unconfirmed = self.check_generations(&children);
         if self.release.is_some() {
             return;
         }
@@ -79,7 +81,8 @@ impl Partition {
                 self.set_timer(Timer::Backoff(id.clone()), MERGE_DELAY);
             }
             let child = self.children.get(&id);
-            if reserved.contains(&id) && child.is_none_or(|child| child.process == Process::Idle) {
+            let is_idle = child.is_none_or(|child| child.process == Process::Idle);
+            if unconfirmed.contains(&id) || (is_idle && reserved.contains(&id)) {
                 self.reserved.insert(id);
                 continue;
             }
@@ -90,20 +93,49 @@ impl Partition {
         self.poll_reservation();
     }
 
+    /// After a load, the store applies this partition's writes to the generations that it returned.
+    /// A copy of an earlier one may belong to a life that has ended, so the store must confirm it
+    /// before any other write, even during a release. Returns those copies.
+    fn check_generations(&mut self, loaded: &[(ChildId, Spec)]) -> BTreeSet<ChildId> {
+        let mut unconfirmed = BTreeSet::new();
+        for (id, stored) in loaded {
+            if let Some(child) = self.children.get_mut(id)
+                && matches!(child.record, Record::Stored | Record::Deleting)
+                && child.spec.generation < stored.generation
+            {
+                self.store.push_first(Job::Confirm(id.clone()));
+                child.later_generation = Some(stored.generation);
+                unconfirmed.insert(id.clone());
+            }
+        }
+        unconfirmed
+    }
+
+    /// The store has decided whether this node's copy of a child continues.
+    pub(super) fn on_restored(&mut self, id: &ChildId, continues: bool) {
+        if !continues {
+            self.mark_deleted(id, Record::Stored);
+        } else if let Some(child) = self.children.get_mut(id)
+            && let Some(generation) = child.later_generation.take()
+        {
+            child.spec.generation = generation;
+        }
+        self.reload(Some(vec![id.clone()]));
+    }
+
     fn merge_spec(&mut self, id: &ChildId, stored: Option<Spec>) {
         let Some(child) = self.children.get_mut(id) else {
             let child = stored.map(|spec| (id.clone(), Child::new(spec, Record::Stored)));
             return self.children.extend(child);
         };
-        let generation = child.spec.generation;
         match stored {
             _ if child.record != Record::Stored => child.needs_reload = true,
-            Some(spec) if spec.generation == generation || spec.supersedes < generation => {
+            Some(spec) => {
                 let failed_on = core::mem::take(&mut child.spec.failed_on);
                 child.spec = Spec { failed_on, ..spec };
             }
             None if self.settings.eventual => self.store.push_once(Job::Restore(id.clone())),
-            Some(_) | None => self.mark_deleted(id, Record::Stored),
+            None => self.mark_deleted(id, Record::Stored),
         }
     }
 

@@ -28,6 +28,8 @@ pub(super) enum Job {
     Finish(ChildId, Duration, Instant),
     Abandon(ChildId),
     Restore(ChildId),
+    /// Like `Restore`, but also for a child that is about to be deleted.
+    Confirm(ChildId),
     Save,
     Prune,
     Reserve,
@@ -45,6 +47,12 @@ impl StoreQueue {
     pub(super) fn push_once(&mut self, job: Job) {
         if self.queued.insert(job.clone()) {
             self.order.push_back(job);
+        }
+    }
+
+    pub(super) fn push_first(&mut self, job: Job) {
+        if self.queued.insert(job.clone()) {
+            self.order.push_front(job);
         }
     }
 
@@ -113,10 +121,15 @@ impl Partition {
                 StoreRequest::Create(id.clone(), self.children.get(id)?.spec.clone())
             }
             Job::Update(id) => StoreRequest::Update(id.clone(), stored_spec(id)?),
-            Job::Restore(id) => match self.children.get(id)?.age(self.now) {
-                None | Some(Duration::ZERO) => StoreRequest::Restore(id.clone(), stored_spec(id)?),
-                Some(age) => StoreRequest::RestoreCopy(id.clone(), stored_spec(id)?, age),
-            },
+            Job::Restore(id) if stored_spec(id).is_none() => return None,
+            Job::Restore(id) | Job::Confirm(id) => {
+                let child = self.children.get(id)?;
+                let (id, spec) = (id.clone(), child.spec.clone());
+                match child.age(self.now) {
+                    None | Some(Duration::ZERO) => StoreRequest::Restore(id, spec),
+                    Some(age) => StoreRequest::RestoreCopy(id, spec, age),
+                }
+            }
             Job::Finish(id, age, exited) => {
                 StoreRequest::Finish(id.clone(), age.plus(self.now.since(*exited)))
             }
@@ -159,15 +172,15 @@ impl Partition {
             ) => {
                 self.mark_deleted(&id, Record::Deleting);
             }
-            (StoreRequest::Restore(id, _), Rejected) => self.mark_deleted(&id, Record::Stored),
+            (StoreRequest::Restore(id, _), Rejected) => self.on_restored(&id, false),
             (StoreRequest::RestoreCopy(id, ..), Rejected) => {
                 self.notify(&id, Notice::CopyStopped);
-                self.mark_deleted(&id, Record::Stored);
+                self.on_restored(&id, false);
             }
-            (
-                StoreRequest::Restore(..) | StoreRequest::RestoreCopy(..) | StoreRequest::Prune(_),
-                Done,
-            ) => {}
+            (StoreRequest::Restore(id, _) | StoreRequest::RestoreCopy(id, ..), Done) => {
+                self.on_restored(&id, true)
+            }
+            (StoreRequest::Prune(_), Done) => {}
             (StoreRequest::Save(batch), Done) => self.on_saved(&batch),
             (StoreRequest::Save(batch), Rejected) => self.on_save_rejected(&batch),
             (StoreRequest::Reserve(ids), Done) => self.on_reserved(ids.len()),
@@ -223,6 +236,8 @@ impl Partition {
             child.record = Record::Deleted;
             // Another replica may have a successor with the same id.
             child.needs_reload |= expected == Record::Stored;
+            // A release must not hand off its state.
+            self.on_child_left(id);
             self.advance(id);
         }
     }

@@ -25,7 +25,7 @@ impl Partition {
             (Request::Locate, Some(child)) if child.process == Process::Running => Reply::Running,
             (Request::Locate, _) if is_reserved || child.is_some() => Reply::Restarting,
             _ if in_transition => return self.defer(request, id, sent),
-            (_, None) if self.is_stale(id) => Reply::NotOwner,
+            (_, None) if self.is_stale(id) || !self.is_complete => Reply::NotOwner,
             (Request::Start(spec), None) => return self.create(request, id, spec.clone()),
             (Request::Start(spec), Some(child)) => match child.process {
                 Process::Running => Reply::AlreadyStarted(child.spec.bytes.clone()),

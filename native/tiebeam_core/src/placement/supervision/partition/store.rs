@@ -109,13 +109,15 @@ pub enum StoreRequest {
     Save(Batch),
     /// Replace these batches, and delete the empty ones.
     Prune(Vec<Batch>),
-    /// Acquire or update the reservation, so that it lists exactly these children. Without voters
-    /// there is nothing to do, because a child's registered name reserves it.
+    /// Acquire or update the reservation, so that it lists exactly these children. Without voters,
+    /// a child's registered name reserves it too. The list then matters only for a child that may
+    /// have finished, because its name disappears before its tombstone is written.
     Reserve(Vec<ChildId>),
     /// Without voters, delete a child whose copy of this [age](State::age) has exited by itself.
     /// An older copy may restore it.
     Finish(ChildId, Duration),
-    /// Like `Restore`, for a copy of this age. Also undoes the `Finish` of a younger one.
+    /// Like `Restore`, for a copy of this age. Also undoes the `Finish` of a younger one. After a
+    /// rejection, no further write for this copy affects a later life of its id.
     RestoreCopy(ChildId, Spec, Duration),
 }
 

@@ -409,3 +409,40 @@ fn child_that_finishes_in_a_lost_partition_is_deleted() {
     let finish = StoreRequest::Finish(id(0), Duration::ZERO);
     assert_eq!(store_request(&effects), Some(&finish));
 }
+
+#[test]
+fn release_saves_no_state_over_a_later_life() {
+    let mut host = Host::running(1, Restart::Transient);
+    host.partition.settings.eventual = true;
+    host.send(Event::Changed(Some(vec![id(0)])));
+    host.send(Event::Lost);
+    host.send(Event::Drained(id(0), Handoff::State([7].into())));
+    let mut later = spec(Restart::Transient);
+    later.generation = 9;
+    let effects = host.send(Event::Store(StoreReply::Loaded {
+        reserved: Vec::new(),
+        children: vec![(id(0), later)],
+        batches: Vec::new(),
+    }));
+    let confirmation = StoreRequest::Restore(id(0), spec(Restart::Transient));
+    assert_eq!(store_request(&effects), Some(&confirmation));
+    let effects = host.send(Event::Store(StoreReply::Rejected));
+    assert!(effects.contains(&Effect::Stop(id(0))));
+    let flush = store_request(&effects);
+    assert!(matches!(flush, Some(StoreRequest::Save(batch)) if batch.states.is_empty()));
+}
+
+#[test]
+fn crash_does_not_make_the_original_younger() {
+    let mut host = Host::running(1, Restart::Transient);
+    host.partition.settings.eventual = true;
+    let age = Duration::from_secs(60);
+    host.now = host.now + age;
+    host.fail(Exit::Crashed);
+    host.started(0);
+    let effects = host.send(Event::Exited(id(0), Exit::Normal));
+    assert_eq!(
+        store_request(&effects),
+        Some(&StoreRequest::Finish(id(0), age))
+    );
+}

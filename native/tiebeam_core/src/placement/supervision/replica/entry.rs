@@ -1,5 +1,8 @@
 //! The versioned record of one child.
 
+use alloc::vec::Vec;
+
+use super::exits;
 use crate::hash::siphash;
 use crate::identity::NodeName;
 use crate::placement::supervision::partition::{ChildId, Spec, State};
@@ -56,6 +59,9 @@ pub struct Entry {
     /// When the copy that left this entry's state, or whose exit left this tombstone, started from
     /// its specification: the wall clock in milliseconds. Earlier releases drop it.
     pub origin: Option<u64>,
+    /// The generation and the origin of the latest copies that exited by themselves before this
+    /// generation started, oldest first. Earlier releases drop them.
+    pub exits: Vec<(u64, u64)>,
 }
 
 impl Entry {
@@ -69,6 +75,7 @@ impl Entry {
             state: None,
             max_age: Duration::ZERO,
             origin: None,
+            exits: Vec::new(),
         }
     }
 
@@ -77,9 +84,15 @@ impl Entry {
         self.spec.is_none() && self.origin.is_some()
     }
 
-    /// Whether that copy was younger than the one with this origin.
+    /// Whether this is a tombstone that another copy may undo.
+    pub(super) fn is_revocable(&self) -> bool {
+        self.spec.is_none() && self.version.counter != Version::DELETED
+    }
+
+    /// Whether the copy with this origin undoes it: a younger one has exited, or none at all.
     pub(super) fn yields_to(&self, origin: Option<u64>) -> bool {
-        self.is_finished() && origin.is_some() && origin < self.origin
+        let is_older = |origin| self.origin.is_none_or(|exited| origin < exited);
+        self.is_revocable() && origin.is_some_and(is_older)
     }
 
     /// Returns the tombstone for the exit of the copy with this origin.
@@ -94,6 +107,21 @@ impl Entry {
     /// Whether the child of this generation had been deleted or replaced before this one started.
     pub(super) fn is_successor_of(&self, generation: u64) -> bool {
         generation < self.version.generation && generation <= self.supersedes
+    }
+
+    /// Whether the life of this copy had ended before this entry's began. Such a copy may neither
+    /// run nor change the entry.
+    pub(super) fn follows(&self, generation: u64, origin: Option<u64>) -> bool {
+        self.is_successor_of(generation) || exits::have_ended(&self.exits, generation, origin)
+    }
+
+    /// The [`Entry::exits`] of the next generation.
+    pub(super) fn next_exits(&self) -> Vec<(u64, u64)> {
+        let mut exits = self.exits.clone();
+        if let Some(origin) = self.origin.filter(|_| self.is_finished()) {
+            exits::push(&mut exits, (self.version.generation, origin));
+        }
+        exits
     }
 
     /// Returns the next version, with this state. The counter grows by the state's age, so that the
@@ -126,7 +154,7 @@ impl Entry {
             generation == self.version.generation && replaces(state.age, loser.max_age);
         let revived = loser.spec.as_ref().filter(|_| self.yields_to(loser.origin));
         let spec = self.spec.as_ref().or(revived)?;
-        let is_copy = !self.is_successor_of(generation);
+        let is_copy = !self.follows(generation, loser.origin);
         (is_copy && !may_be_used && replaces(state.age, self.highest_age())).then(|| Self {
             spec: Some(spec.clone()),
             origin: loser.origin,
@@ -168,6 +196,6 @@ impl Entry {
     pub(super) fn size(&self) -> usize {
         let spec = self.spec.as_ref().map_or(0, |spec| spec.bytes.len());
         let state = self.state.as_ref().map_or(0, |state| state.bytes.len());
-        128 + self.id.len() + spec + state
+        128 + 24 * self.exits.len() + self.id.len() + spec + state
     }
 }

@@ -44,6 +44,19 @@ pub enum Event {
     /// A peer is no longer listed, although its replica is not known to have exited. While its
     /// node stays a connected member, its children are reserved for at most this long.
     PeerSilent(NodeName, Duration),
+    /// A node has connected that is likely to have children which this replica lacks: a former
+    /// peer, or any node during the first sync. Its `PeerUp` may follow later, or never.
+    PeerExpected(NodeName),
+    /// Asks for [`Effect::FirstSyncDone`]. The host of a new node repeats it until then.
+    FirstSync {
+        /// The members that have confirmed that they run a replica.
+        replicas: Vec<NodeName>,
+        /// Whether all live members have answered.
+        all_answered: bool,
+    },
+    /// The supervisor does not rebalance. From now on, a partition that this node takes while it
+    /// waits for a member is not [complete](Effect::Complete), because it may have to go back.
+    KeepInPlace,
 }
 
 /// An effect that the host of a [`Replica`](super::Replica) performs, without blocking.
@@ -64,6 +77,14 @@ pub enum Effect {
     Evicted(u32, ChildId),
     /// The replica may exit. These peers have not confirmed that they have all of its entries.
     Stopped(Vec<NodeName>),
+    /// Pass [`Complete`](crate::placement::supervision::partition::Event::Complete) to the local
+    /// owner of a partition. Reported before the reply to a full load, and on each later change.
+    Complete(u32, bool),
+    /// The node may accept traffic.
+    FirstSyncDone {
+        /// Whether it still lacks children of its peers.
+        timed_out: bool,
+    },
 }
 
 /// A message between replicas.

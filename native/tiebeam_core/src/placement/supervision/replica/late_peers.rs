@@ -18,6 +18,9 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 /// Maximum wait for a connected member, which may no longer run the supervisor.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Maximum wait for the other links of a netsplit, once one has healed.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Maximum wait for a member's names once it is discovered, or for its states once it is down.
 const MAX_GRACE: Duration = Duration::from_secs(1);
 
@@ -29,6 +32,8 @@ enum Phase {
     Connected,
     /// A former peer that is still connected, and may only be paused.
     Silent,
+    /// It was active beyond a netsplit that is healing, although it may still count as dead.
+    Returning,
     Grace,
 }
 
@@ -62,6 +67,22 @@ impl LatePeers {
         });
     }
 
+    /// Like `on_child`, for a child that a returning peer has passed on.
+    pub(super) fn on_child_after_netsplit(&mut self, now: Instant, writer: &NodeName) {
+        let is_awaited = |wait: &Wait| matches!(wait.phase, Phase::Returning | Phase::Disconnected);
+        let previous = self.waits.get(writer);
+        if !previous.is_some_and(is_awaited) {
+            let wait = Wait {
+                phase: Phase::Returning,
+                since: now,
+                until: previous
+                    .map_or(now, |wait| wait.until)
+                    .max(now + HEAL_TIMEOUT),
+            };
+            self.waits.insert(writer.clone(), wait);
+        }
+    }
+
     /// Returns whether a member went down without a connection. Only the peers then have the states
     /// that it handed off.
     pub(super) fn on_members(&mut self, now: Instant, members: Vec<(NodeName, bool)>) -> bool {
@@ -69,7 +90,7 @@ impl LatePeers {
         let mut needs_sync = false;
         for (node, wait) in &mut self.waits {
             match (wait.phase, is_connected.get(node)) {
-                (Phase::Grace, _) | (Phase::Silent, Some(true)) => {}
+                (Phase::Grace | Phase::Returning, _) | (Phase::Silent, Some(true)) => {}
                 (Phase::Silent, _) => wait.until = wait.until.min(now),
                 (_, Some(true)) => wait.phase = Phase::Connected,
                 (_, Some(false)) => {

@@ -23,6 +23,12 @@ pub enum Mutation {
     DatesStartsLate,
     /// A copy that exits by itself deletes all others.
     ExitEndsOlderCopy,
+    /// A start after an exit counts as a copy of the child that has exited.
+    ForgetsExits,
+    /// A partition denies or starts a child that a peer has yet to send.
+    DeniesEarly,
+    /// A partition starts children that must move when a silent node wakes.
+    StartsBesideSilentOwner,
 }
 
 impl Replica {

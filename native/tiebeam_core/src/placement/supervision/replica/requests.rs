@@ -88,6 +88,7 @@ impl Replica {
             }
             StoreRequest::Update(id, spec) => done(self.update(partition, id, spec)),
             StoreRequest::Delete(id) => done(self.delete(partition, id, wall_clock)),
+            StoreRequest::Abandon(id) if self.table.is_outdated(partition, id, None) => done(None),
             StoreRequest::Abandon(id) => done(self.abandon(partition, id)),
             StoreRequest::Finish(id, age) => done(self.finish(partition, id, *age, wall_clock)),
             StoreRequest::Restore(id, spec) => self.restore(partition, id, spec, None),
@@ -208,6 +209,9 @@ impl Replica {
             // or is a tombstone that an older copy may have outlived.
             Some(copy) if spec.supersedes < previous => {
                 (entry.supersedes, entry.max_age) = (copy.supersedes, copy.max_age);
+                if !self.has_mutation(Mutation::ForgetsExits) {
+                    entry.exits = copy.next_exits();
+                }
                 entry.state.clone_from(&copy.state);
                 entry.origin = copy.origin.filter(|_| copy.state.is_some());
             }
@@ -244,6 +248,9 @@ impl Replica {
         wall_clock: u64,
     ) -> Option<Entry> {
         let origin = origin(wall_clock, age);
+        if self.table.is_outdated(partition, id, Some(origin)) {
+            return None;
+        }
         let stored = self.table.known(partition, id).filter(|entry| {
             entry.version.counter != Version::DELETED
                 && !self.has_mutation(Mutation::ExitEndsOlderCopy)
@@ -270,7 +277,7 @@ impl Replica {
     }
 
     fn restore(
-        &self,
+        &mut self,
         partition: u32,
         id: &ChildId,
         spec: &Spec,
@@ -280,9 +287,10 @@ impl Replica {
         let mut entry = match stored.filter(|entry| entry.version.generation >= spec.generation) {
             Some(entry)
                 if entry.version.counter == Version::DELETED
-                    || entry.is_successor_of(spec.generation)
+                    || entry.follows(spec.generation, origin)
                     || (entry.is_finished() && !entry.yields_to(origin)) =>
             {
+                self.table.mark_outdated(partition, id, spec.generation);
                 return (StoreReply::Rejected, Vec::new());
             }
             Some(entry) if entry.spec.is_some() => return (StoreReply::Done, Vec::new()),
@@ -317,9 +325,10 @@ impl Replica {
                 continue;
             };
             let origin = state.age.map(|age| origin(wall_clock, age));
-            let is_live = stored.spec.is_some() || stored.yields_to(origin);
+            let is_outdated = self.table.is_outdated(partition, id, origin);
+            let is_live = !is_outdated && (stored.spec.is_some() || stored.yields_to(origin));
             let Some(spec) = self.table.spec(partition, id).filter(|_| is_live) else {
-                if stored.is_finished() {
+                if is_outdated || stored.is_finished() {
                     effects.push(Effect::Conflict(partition, id.clone()));
                 }
                 continue;

@@ -18,11 +18,11 @@ struct Row {
     entry: Entry,
     /// The value of `Table::changes` when the entry was stored.
     change: u64,
-    /// The generation that the local owner last created or loaded.
+    /// The generation that the local owner means by this id.
     known_generation: Option<u64>,
     /// When the entry arrived, unless the local owner wrote it.
     merged: Option<Instant>,
-    /// The specification of a child that has finished elsewhere, while a copy may run here.
+    /// The specification of a child that has ended elsewhere, while a copy may run here.
     last_spec: Option<Box<Spec>>,
 }
 
@@ -83,6 +83,21 @@ impl Table {
         }
     }
 
+    /// Records that the local owner still has a copy of an earlier generation.
+    pub(super) fn mark_outdated(&mut self, partition: u32, id: &[u8], generation: u64) {
+        if let Some(row) = self.row_mut(partition, id) {
+            row.known_generation = Some(generation);
+        }
+    }
+
+    /// Whether the local owner's copy, which has this origin, belongs to an earlier life.
+    pub(super) fn is_outdated(&self, partition: u32, id: &[u8], origin: Option<u64>) -> bool {
+        self.row(partition, id).is_some_and(|row| {
+            let follows = |generation| row.entry.follows(generation, origin);
+            row.known_generation.is_some_and(follows)
+        })
+    }
+
     /// Stores a peer's entry.
     pub(super) fn put_remote(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) {
         let id = entry.id.clone();
@@ -90,7 +105,7 @@ impl Table {
         let may_run_here = row.is_some_and(|row| row.known_generation.is_some());
         let spec = self.spec(partition, &id);
         let spec = spec
-            .filter(|_| may_run_here && entry.is_finished())
+            .filter(|_| may_run_here && entry.is_revocable())
             .cloned();
         self.put(partition, entry, effects);
         if let Some(row) = self.row_mut(partition, &id) {
@@ -98,7 +113,7 @@ impl Table {
         }
     }
 
-    /// Returns a child's specification, even if a copy on another node has finished.
+    /// Returns a child's specification, even if a copy on another node has ended.
     pub(super) fn spec(&self, partition: u32, id: &[u8]) -> Option<&Spec> {
         let row = self.row(partition, id)?;
         row.entry.spec.as_ref().or(row.last_spec.as_deref())

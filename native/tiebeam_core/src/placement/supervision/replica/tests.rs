@@ -1,5 +1,6 @@
 //! Replicas on a network that the test controls.
 
+mod catch_up;
 mod copies;
 
 use alloc::collections::VecDeque;
@@ -20,6 +21,8 @@ struct Network {
     /// The nodes that have reported a change.
     changed: Vec<usize>,
     conflicts: usize,
+    /// The last `Effect::Complete` of each node.
+    is_complete: [bool; 3],
     stopped: Option<Vec<NodeName>>,
 }
 
@@ -51,6 +54,7 @@ impl Network {
             replies: Vec::new(),
             changed: Vec::new(),
             conflicts: 0,
+            is_complete: [true; 3],
             stopped: None,
         }
     }
@@ -80,6 +84,7 @@ impl Network {
                 Effect::Reply(_, reply) => self.replies.push(reply),
                 Effect::Changed(..) => self.changed.push(at),
                 Effect::Conflict(..) => self.conflicts += 1,
+                Effect::Complete(_, is_complete) => self.is_complete[at] = is_complete,
                 Effect::Stopped(lagging) => self.stopped = Some(lagging),
                 _ => {}
             }
@@ -514,6 +519,8 @@ fn former_member_reserves_nothing() {
 #[test]
 fn fetches_states_of_late_peer_that_left() {
     let mut net = Network::with_late_peer();
+    // Node 2 would fetch the state anyway while it catches up.
+    net.run(100);
     net.request(0, save(1, 5));
     net.run(1_000);
     assert_eq!(net.reserved(Some(false)), [id(1)]);

@@ -66,6 +66,63 @@ fn start_after_exit_does_not_replace_older_copy() {
     assert!(net.load(0).0[0].1.supersedes < spec.generation);
 }
 
+/// The copy on a node exits, and its id has this many further lives there. The last one runs.
+fn start_again(net: &mut Network, at: usize, lives: usize) {
+    finish(net, at);
+    for _ in 1..lives {
+        net.request(at, create(1));
+        net.request(at, Finish(id(1), Duration::from_millis(1)));
+    }
+    net.request(at, create(1));
+}
+
+#[test]
+fn later_lives_yield_only_to_older_copy() {
+    for (exits, moves, ages) in [(1, 0, vec![60]), (0, 1, vec![])] {
+        for (lives, saves_first) in [(1, true), (1, false), (30, true), (30, false)] {
+            let (mut net, _) = split();
+            start_again(&mut net, exits, lives);
+            if !saves_first {
+                heal(&mut net);
+            }
+            net.request(moves, save(1, AGES[moves]));
+            heal(&mut net);
+            assert_eq!(net.ages(2), ages, "{lives} lives");
+            assert!(
+                net.replicas[2]
+                    .entries(7)
+                    .all(|entry| entry.exits.len() <= 8)
+            );
+        }
+    }
+}
+
+#[test]
+fn copy_of_ended_life_changes_nothing_after_a_load() {
+    let age = Duration::from_secs(11);
+    for request in [save(1, 11), Finish(id(1), age), Abandon(id(1))] {
+        let (mut net, spec) = split();
+        start_again(&mut net, 0, 1);
+        heal(&mut net);
+        let before = net.load(1);
+        let reply = net.request(1, RestoreCopy(id(1), spec, age));
+        assert_eq!(reply, Some(StoreReply::Rejected));
+        net.request(1, request);
+        net.run(10);
+        assert_eq!(net.load(2), before);
+    }
+}
+
+#[test]
+fn handoff_undoes_abandonment() {
+    let (mut net, _) = split();
+    net.request(1, Abandon(id(1)));
+    heal(&mut net);
+    net.request(0, save(1, 61));
+    net.run(10);
+    assert_eq!(net.ages(2), [61]);
+}
+
 #[test]
 fn termination_ends_older_copy() {
     let (mut net, spec) = split();

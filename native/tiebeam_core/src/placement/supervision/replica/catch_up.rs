@@ -1,0 +1,204 @@
+//! Tracks what this replica may lack after a join, a netsplit or a pause.
+//!
+//! It has caught up with a peer once each of the peer's partitions has had the same digest here.
+//! They need not match at the same time, which might never happen while children start and stop.
+//! Until then, the owner of such a partition cannot tell that an id is free, and a new node must
+//! not accept traffic: a rollout could stop the last node that has the children.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::mutation::Mutation;
+use super::{Digests, Effect, Replica};
+use crate::identity::NodeName;
+use crate::time::{Duration, Instant};
+
+/// Maximum time that a peer keeps a partition incomplete. Below the default timeout of a call.
+const MAX_WAIT: Duration = Duration::from_secs(3);
+
+/// Like [`MAX_WAIT`], for a new replica, which has all children to fetch.
+const MAX_FIRST_WAIT: Duration = Duration::from_secs(10);
+
+/// Maximum duration of the first sync, so that no rollout hangs forever.
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often incomplete partitions are reviewed, and the initial backoff between comparisons.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How far this replica is behind one peer.
+#[derive(Debug)]
+struct Lag {
+    since: Instant,
+    /// When the partitions stop waiting.
+    until: Instant,
+    /// The partitions that have differed in every comparison, or `None` before the first.
+    partitions: Option<BTreeSet<u32>>,
+    /// Whether all partitions wait for the first comparison.
+    is_expected: bool,
+    /// Whether this replica was new when the lag began.
+    is_first: bool,
+    next_comparison: Option<Instant>,
+}
+
+impl Lag {
+    fn delays(&self, now: Instant, partition: u32) -> bool {
+        let partitions = self.partitions.as_ref();
+        now < self.until && partitions.map_or(self.is_expected, |all| all.contains(&partition))
+    }
+}
+
+/// A partition that was loaded on this node.
+#[derive(Debug)]
+struct Owner {
+    /// Whether it was taken while a member that may still own it was awaited.
+    is_provisional: bool,
+    /// The last [`Effect::Complete`].
+    reported: Option<bool>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    lags: BTreeMap<NodeName, Lag>,
+    owners: BTreeMap<u32, Owner>,
+    /// Whether this replica has ever caught up with a peer.
+    is_established: bool,
+    pub(super) keeps_in_place: bool,
+    first_sync_deadline: Option<Instant>,
+    next_review: Option<Instant>,
+}
+
+impl CatchUp {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.next_review
+    }
+
+    /// Whether this replica is fetching what a former peer has stored in its absence.
+    pub(super) fn is_healing(&self) -> bool {
+        let is_returning = |lag: &Lag| lag.is_expected && !lag.is_first;
+        self.lags.values().any(is_returning)
+    }
+
+    fn is_new(&self) -> bool {
+        !self.is_established || self.first_sync_deadline.is_some()
+    }
+
+    pub(super) fn on_peer_expected(&mut self, now: Instant, node: NodeName) {
+        self.begin(now, node, MAX_WAIT, true);
+    }
+
+    /// An established replica does not wait for a newcomer, which rarely brings children.
+    pub(super) fn on_peer_up(&mut self, now: Instant, node: NodeName) {
+        if self.is_new() {
+            return self.begin(now, node, MAX_FIRST_WAIT, true);
+        }
+        let is_expected = self.lags.get(&node).is_some_and(|lag| lag.is_expected);
+        self.begin(now, node, MAX_WAIT, is_expected);
+    }
+
+    fn begin(&mut self, now: Instant, node: NodeName, wait: Duration, is_expected: bool) {
+        let lag = Lag {
+            since: now,
+            until: now + wait,
+            partitions: None,
+            is_expected,
+            is_first: self.is_new(),
+            next_comparison: None,
+        };
+        self.lags.insert(node, lag);
+        self.next_review = Some(now);
+    }
+
+    pub(super) fn forget(&mut self, now: Instant, node: &NodeName) {
+        self.lags.remove(node);
+        self.next_review = Some(now);
+    }
+}
+
+impl Replica {
+    pub(super) fn on_full_load(&mut self, now: Instant, partition: u32, effects: &mut Vec<Effect>) {
+        let owner = Owner {
+            is_provisional: self.catch_up.keeps_in_place
+                && !self.has_mutation(Mutation::StartsBesideSilentOwner),
+            reported: None,
+        };
+        self.catch_up.owners.insert(partition, owner);
+        self.review_catch_up(now, effects);
+    }
+
+    /// Narrows the lag behind a peer to the partitions that still differ.
+    pub(super) fn compare(&mut self, now: Instant, node: &NodeName, theirs: &Digests) {
+        let Some(lag) = self.catch_up.lags.get_mut(node) else {
+            return;
+        };
+        let ours = self.table.digests(theirs.with_tombstones).partitions;
+        let theirs = &theirs.partitions;
+        let partitions = lag
+            .partitions
+            .get_or_insert_with(|| theirs.keys().copied().collect());
+        partitions.retain(|at| theirs.contains_key(at) && theirs.get(at) != ours.get(at));
+        // Each comparison makes the peer repeat the partition that it is sending.
+        let backoff = Duration::from_micros(now.since(lag.since).as_micros() / 8);
+        lag.next_comparison = Some(now + backoff.clamp(POLL_INTERVAL, super::CHECK_INTERVAL));
+        if partitions.is_empty() {
+            self.catch_up.lags.remove(node);
+            self.catch_up.is_established = true;
+        }
+        self.catch_up.next_review = Some(now);
+    }
+
+    /// Requests the comparisons that are due, and reports which partitions are complete.
+    pub(super) fn review_catch_up(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let ignores_lags = self.has_mutation(Mutation::DeniesEarly);
+        let CatchUp { lags, owners, .. } = &mut self.catch_up;
+        lags.retain(|node, lag| now < lag.until || self.peers.contains_key(node));
+        for (node, lag) in &mut *lags {
+            if lag.next_comparison.take_if(|at| *at <= now).is_some()
+                && let Some(peer) = self.peers.get_mut(node)
+            {
+                peer.request_digests(false);
+            }
+        }
+        let awaits_member = self.late_peers.is_waiting(now);
+        let mut poll = None;
+        for (&partition, owner) in owners {
+            owner.is_provisional &= awaits_member;
+            let is_behind = !ignores_lags && lags.values().any(|lag| lag.delays(now, partition));
+            let is_complete = !owner.is_provisional && !is_behind;
+            if owner.reported.replace(is_complete) != Some(is_complete) {
+                effects.push(Effect::Complete(partition, is_complete));
+            }
+            if !is_complete {
+                poll = Some(now + POLL_INTERVAL);
+            }
+        }
+        let comparisons = lags.values().filter_map(|lag| lag.next_comparison);
+        self.catch_up.next_review = comparisons.chain(poll).min();
+    }
+
+    /// A member that does not answer is awaited only if no other has a replica.
+    pub(super) fn check_first_sync(
+        &mut self,
+        now: Instant,
+        replicas: &[NodeName],
+        all_answered: bool,
+        effects: &mut Vec<Effect>,
+    ) {
+        let CatchUp {
+            lags,
+            first_sync_deadline: deadline,
+            ..
+        } = &mut self.catch_up;
+        let has_caught_up = |node| self.peers.contains_key(node) && !lags.contains_key(node);
+        let is_synced =
+            replicas.iter().all(has_caught_up) && (all_answered || !replicas.is_empty());
+        if is_synced || now >= *deadline.get_or_insert(now + FIRST_SYNC_TIMEOUT) {
+            *deadline = None;
+            // The other nodes that were expected have no replica.
+            lags.retain(|node, _| self.peers.contains_key(node));
+            effects.push(Effect::FirstSyncDone {
+                timed_out: !is_synced,
+            });
+            self.review_catch_up(now, effects);
+        }
+    }
+}
