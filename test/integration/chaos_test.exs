@@ -7,6 +7,8 @@
 # - children that call each other have kept their states through a pause of all nodes;
 # - there is one Raft group, and it has its keys.
 #
+# `Support.Chaos.Lives` checks the histories of eventual children that finish and start again.
+#
 # With odd seeds, the BEAM servers are crowded, and have the default timing: see `Support.Crowd`.
 #
 # A seed determines the steps and their pauses, but not the scheduling. To run one seed:
@@ -18,7 +20,7 @@ defmodule Integration.ChaosTest do
   use Support.NodeCase
 
   alias Support.Chaos
-  alias Support.Chaos.Steps
+  alias Support.Chaos.{Lives, Steps}
 
   @released "_build/upgrade/82f0277/_build/dev/lib/tiebeam/ebin"
   @seeds if seed = System.get_env("TIEBEAM_SEED"), do: [String.to_integer(seed)], else: 1..4
@@ -48,6 +50,22 @@ defmodule Integration.ChaosTest do
     end
   end
 
+  for step <- Lives.steps() do
+    @tag :extended
+    @tag :lives
+    test "no eventual child is replaced by an emptier or earlier one in a #{step}" do
+      run_lives(ExUnit.configuration()[:seed], fn -> [unquote(step)] end)
+    end
+  end
+
+  for seed <- @seeds do
+    @tag :full
+    @tag :seeded
+    test "eventual children keep their lives through all steps (seed #{seed})" do
+      run_lives(unquote(seed), fn -> Enum.shuffle(Lives.steps() ++ Lives.steps()) end)
+    end
+  end
+
   @tag :upgrade
   test "a rolling upgrade from 82f0277 preserves child state" do
     assert File.dir?(@released)
@@ -63,6 +81,16 @@ defmodule Integration.ChaosTest do
       assert File.dir?(ebin)
       run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
     end
+  end
+
+  defp run_lives(seed, plan) do
+    :rand.seed(:exsss, seed)
+
+    Enum.reduce(
+      plan.(),
+      Lives.start(System.get_env("TIEBEAM_CHAOS_EBIN")),
+      &apply(Lives, &1, [&2])
+    )
   end
 
   defp run(seed, plan, options) do

@@ -50,6 +50,11 @@ pub fn run_platform_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<Stri
     run_worlds(World::on_platform, " --platform", pattern, first, count)
 }
 
+/// Like [`run_seeds`], for [`World::with_lives`].
+pub fn run_lives_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::with_lives, " --lives", pattern, first, count)
+}
+
 fn run_worlds(
     world: fn(Pattern, u64) -> World,
     flags: &str,

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_sim::ownership::{Pattern, World, run_platform_seeds, run_seeds};
+use tiebeam_sim::ownership::{Pattern, World, run_lives_seeds, run_platform_seeds, run_seeds};
 
 /// Runs placed work under faults and checks the ownership rules.
 #[derive(Parser)]
@@ -15,6 +15,9 @@ struct Arguments {
     /// Run on a platform: with strong names, replaced nodes, a witness and forced groups.
     #[arg(long)]
     platform: bool,
+    /// Run children without voters that finish, and start again under the same id.
+    #[arg(long, conflicts_with = "platform")]
+    lives: bool,
     /// Run this seed and print its trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -29,6 +32,8 @@ fn main() -> ExitCode {
         Some(count) => {
             let run = if arguments.platform {
                 run_platform_seeds
+            } else if arguments.lives {
+                run_lives_seeds
             } else {
                 run_seeds
             };
@@ -39,6 +44,8 @@ fn main() -> ExitCode {
         None => {
             let world = if arguments.platform {
                 World::on_platform
+            } else if arguments.lives {
+                World::with_lives
             } else {
                 World::new
             };

@@ -5,6 +5,7 @@ mod convergence;
 mod failing;
 mod fencing;
 mod late;
+mod lives;
 mod names;
 mod slots;
 mod states;
@@ -41,6 +42,8 @@ pub enum Rule {
     Handoff,
     /// Nothing stays stuck.
     Liveness,
+    /// Without voters, a child is never replaced by an emptier or an earlier one.
+    Lives,
 }
 
 /// An observation that contradicts a rule.
@@ -72,6 +75,7 @@ pub(super) struct History {
     pub(super) failing: failing::Failing,
     pub(super) fencing: fencing::Fencing,
     pub(super) requests: late::Requests,
+    pub(super) lives: lives::Lives,
     pub(super) slots: slots::Slots,
     pub(super) states: states::States,
     pub(super) tokens: tokens::Tokens,
@@ -88,6 +92,7 @@ impl World {
     }
 
     pub(super) fn observe_effect(&mut self, runner: Pid, effect: &Effect) {
+        self.check_life(runner, effect);
         self.check_deletion(runner, effect);
         self.check_loss(runner, effect);
         if let Effect::Reply(request, _, reply) = effect {
@@ -139,6 +144,7 @@ impl World {
     pub(super) fn observe_own_exit(&mut self, child: &Child, exit: Exit) {
         let restart = self.plan.role(child.id).restart();
         self.history.children.on_own_exit(child, restart, exit);
+        self.history.lives.on_own_exit(child.id, child.pid);
         self.history.states.on_own_exit(child.pid);
     }
 }

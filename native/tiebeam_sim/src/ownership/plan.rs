@@ -6,7 +6,7 @@ use tiebeam_core::placement::keeper::{Keeper, Settings, Sharing};
 use tiebeam_core::placement::supervision::{Restart, partition, replica};
 use tiebeam_core::{Cluster, Duration, Random};
 
-use super::scenario::Scenario;
+use super::scenario::{LivesScenario, Scenario};
 use crate::node;
 
 /// In most scenarios, three nodes start together, and a fourth may join.
@@ -86,6 +86,8 @@ pub(super) enum Role {
     Immovable,
     /// Is written to the store by an import.
     Imported,
+    /// Starts on demand, takes writes, ends, and starts again.
+    Cart(Restart),
 }
 
 impl Role {
@@ -93,6 +95,7 @@ impl Role {
         match self {
             Self::Job | Self::Transient | Self::Linked => Restart::Transient,
             Self::Temporary | Self::Immovable => Restart::Temporary,
+            Self::Cart(restart) => restart,
             _ => Restart::Permanent,
         }
     }
@@ -195,9 +198,23 @@ impl Plan {
         match scenario {
             Scenario::Churn => plan.vary_settings(random),
             Scenario::Platform(scenario) => plan.use_platform(scenario, random),
+            Scenario::Lives(_) if plan.is_supervisor() => plan.use_carts(),
             _ => {}
         }
         plan
+    }
+
+    fn use_carts(&mut self) {
+        let kinds = [Restart::Permanent, Restart::Transient, Restart::Temporary];
+        self.children = kinds.map(Role::Cart).repeat(6);
+        if self.keeps_in_place() {
+            self.reconciler.policy.rebalance.threshold = 2 * self.reconciler.slots;
+        }
+    }
+
+    /// Whether the supervisor has `rebalance: false`.
+    pub(super) fn keeps_in_place(&self) -> bool {
+        self.scenario == Scenario::Lives(LivesScenario::Pause)
     }
 
     /// Replaces the partitions and their children with one worker per slot.

@@ -1,6 +1,9 @@
 //! The course of a run. Most scenarios have one kind of fault, so that its cost can be bounded.
 
 mod copies;
+mod lives;
+
+pub(super) use lives::LivesScenario;
 
 use tiebeam_core::Duration;
 use tiebeam_core::placement::supervision::Restart;
@@ -42,6 +45,7 @@ pub(super) enum Scenario {
     Chaos,
     Churn,
     Platform(PlatformScenario),
+    Lives(LivesScenario),
 }
 
 impl Scenario {
@@ -131,6 +135,7 @@ impl World {
             Scenario::Chaos => self.run_chaos(),
             Scenario::Churn => self.run_churn(),
             Scenario::Platform(scenario) => self.run_on_platform(scenario),
+            Scenario::Lives(scenario) => self.run_lives(scenario),
         }?;
         self.heal();
         self.run_for(self.faults.until.since(self.now))?;

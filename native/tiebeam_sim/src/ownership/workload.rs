@@ -4,16 +4,19 @@ use std::collections::VecDeque;
 
 use tiebeam_core::leadership::group::{self, Command, RequestOptions};
 use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::placement::supervision::{Exit, Restart};
 use tiebeam_core::{Answer, Duration};
 
 use super::check::Tolerance;
-use super::host::{Caller, Key, Operation, new_spec};
+use super::host::{Caller, Key, Message, Operation, new_spec};
 use super::plan::{Id, MAX_HOSTS, Role, STORE_BYTES, pick};
 use super::{Rule, World};
 
 #[derive(Debug, Default)]
 pub(super) struct Workload {
     pub(super) is_running: bool,
+    /// The node of the users, and the carts that they use.
+    pub(super) shoppers: Option<(usize, Vec<Id>)>,
     /// A node that keeps writing and deleting a value of this size.
     writer: Option<(usize, usize)>,
     /// Each node's writes, which it sends one at a time. The first is in flight.
@@ -39,6 +42,7 @@ impl World {
         let operations: &[_] = match self.plan.role(id) {
             Role::Session => &[Operation::Start, Operation::Terminate],
             Role::Job => &[Operation::Start, Operation::Call],
+            Role::Cart(_) => return self.use_carts(),
             Role::Linked => return self.link(id),
             Role::Slow if self.is_called(id) => return,
             _ if self.history.tolerance == Tolerance::Anything => {
@@ -49,6 +53,26 @@ impl World {
         let operation = pick(&mut self.random, operations);
         if operation == Operation::Call || self.plan.role(id) != Role::Imported {
             Caller::spawn(self, node, id, operation, None);
+        }
+    }
+
+    /// Some users each take their next step. A user has one request at a time.
+    fn use_carts(&mut self) {
+        let Some((node, ids)) = self.workload.shoppers.clone() else {
+            return;
+        };
+        for id in ids {
+            if self.is_called(id) || !self.one_in(4) {
+                continue;
+            }
+            let can_finish = self.plan.role(id).restart() != Restart::Permanent;
+            match (self.history.lives.process(id), self.random.below(8)) {
+                (None, 0..3) => Caller::spawn(self, node, id, Operation::Start, None),
+                (None, _) => {}
+                (Some(_), 0) => Caller::spawn(self, node, id, Operation::Terminate, None),
+                (Some(pid), 1..3) if can_finish => self.send(pid, Message::Exit(Exit::Normal)),
+                (Some(_), _) => Caller::spawn(self, node, id, Operation::Call, None),
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tiebeam_core::placement::Participant;
+use tiebeam_core::placement::supervision::partition::ChildId;
 use tiebeam_core::{Duration, Instant, Random};
 
 use super::check::{History, Violation};
@@ -11,7 +12,7 @@ use super::faults::Faults;
 use super::host::{Message, Node, Pid, Process};
 use super::plan::{Mutant, Pattern, Plan, Promise};
 use super::platform::PlatformScenario;
-use super::scenario::Scenario;
+use super::scenario::{LivesScenario, Scenario};
 use super::workload::Workload;
 use super::{Counters, Rule};
 use crate::Conditions;
@@ -39,6 +40,8 @@ pub struct World {
     pub(super) processes: BTreeMap<Pid, Process>,
     /// All published properties. A manager's registry metadata is an index into this list.
     pub(super) participants: Vec<Participant>,
+    /// Without voters, the children that each detached partition has reserved.
+    pub(super) reservations: BTreeMap<Pid, Vec<ChildId>>,
     pub(super) faults: Faults,
     pub(super) workload: Workload,
     pub(super) history: History,
@@ -71,13 +74,20 @@ impl World {
         Self::with_scenario(pattern, scenario, Promise::Strong, seed)
     }
 
+    /// Like [`World::new`], with children that start on demand, take writes, finish, and start
+    /// again under the same id. There are no voters.
+    pub fn with_lives(pattern: Pattern, seed: u64) -> Self {
+        let scenario = Scenario::Lives(LivesScenario::from_seed(seed));
+        Self::with_scenario(pattern, scenario, Promise::Eventual, seed)
+    }
+
     fn with_scenario(pattern: Pattern, scenario: Scenario, promise: Promise, seed: u64) -> Self {
         let mut random = Random::from_seed(seed);
         let plan = Plan::new(pattern, scenario, promise, &mut random);
         // Children without voters wait for a silent node only while it stays connected.
         let keeps_connections = plan.is_supervisor()
             && !plan.is_strong()
-            && (scenario == Scenario::Pause || random.below(2) == 0);
+            && (scenario == Scenario::Pause || plan.keeps_in_place() || random.below(2) == 0);
         let mut network = crate::Plan {
             evict: !keeps_connections,
             conditions: Conditions {
@@ -100,6 +110,7 @@ impl World {
             cluster: crate::World::with_application(network),
             processes: BTreeMap::new(),
             participants: Vec::new(),
+            reservations: BTreeMap::new(),
             faults: Faults::default(),
             workload: Workload::default(),
             history: History::default(),

@@ -6,7 +6,9 @@ use tiebeam_core::leadership;
 use tiebeam_core::placement::keeper;
 use tiebeam_core::placement::supervision::{partition, replica};
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
-use tiebeam_sim::ownership::{CYCLE, Counters, Mutant, Rule, World, run_platform_seeds, run_seeds};
+use tiebeam_sim::ownership::{
+    CYCLE, Counters, Mutant, Rule, World, run_lives_seeds, run_platform_seeds, run_seeds,
+};
 
 macro_rules! mutant {
     (raft, $name:ident) => {
@@ -60,6 +62,14 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
+const LIVES_MUTANTS: &[Pinned] = &[
+    (mutant!(replica, ForgetsExits), Rule::Lives, 2),
+    (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 2),
+    (mutant!(replica, DeniesEarly), Rule::Lives, 2),
+    (mutant!(partition, IgnoresReservation), Rule::Lives, 0),
+    (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 1),
+];
+
 const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];
 
 const RING_MUTANTS: &[Pinned] = &[
@@ -90,6 +100,7 @@ const SUPERVISOR_EVENTS: &[&str] = &[
     "declined moves",
     "exits beside a copy",
     "exits through links",
+    "first syncs",
     "imports",
     "late writes",
     "name conflicts",
@@ -99,6 +110,13 @@ const SUPERVISOR_EVENTS: &[&str] = &[
     "starts with a state",
     "writes fenced off",
     "writes to a full store",
+];
+
+const LIVES_EVENTS: &[&str] = &[
+    "exits beside a copy",
+    "lives",
+    "reservations",
+    "writes to carts",
 ];
 
 const WORKER_EVENTS: &[&str] = &[
@@ -189,6 +207,18 @@ fn invariants_hold_for_few_platform_seeds() {
 fn invariants_hold_for_many_platform_seeds() {
     let patterns = [Supervisor, Singleton, Pool, Ring];
     check_seeds(run_platform_seeds, &patterns, 500, PLATFORM_EVENTS, 20);
+}
+
+#[test]
+fn lives_hold_for_few_seeds() {
+    check_seeds(run_lives_seeds, &[Supervisor], 100, LIVES_EVENTS, 10);
+    check_mutants(World::with_lives, Supervisor, LIVES_MUTANTS);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn lives_hold_for_many_seeds() {
+    check_seeds(run_lives_seeds, &[Supervisor], 2_000, LIVES_EVENTS, 100);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tiebeam_core::placement::supervision::{Exit, Restart};
 
 use super::Tolerance;
 use crate::ownership::host::{Child, Pid, decode_number};
-use crate::ownership::plan::Id;
+use crate::ownership::plan::{Id, Role};
 use crate::ownership::{Rule, World};
 
 #[derive(Debug, Default)]
@@ -149,6 +149,23 @@ impl World {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// In a deploy, a node that accepts traffic has the children that have always existed.
+    pub(crate) fn check_first_sync(&mut self, node: usize) {
+        self.counters.count("first syncs");
+        let servers = self.plan.ids(|role| role == Role::Server);
+        if self.workload.is_running
+            && self.history.tolerance == Tolerance::Nothing
+            && !servers
+                .iter()
+                .all(|id| self.nodes[node].entries.contains_key(id))
+        {
+            self.violate(
+                Rule::Durability,
+                format!("n{node} accepts traffic without the children"),
+            );
         }
     }
 

@@ -194,6 +194,7 @@ impl World {
         let node = self.running_nodes()[0];
         let stored = self.contents(node);
         for id in self.plan.ids(|_| true) {
+            self.check_survivor(id, self.nodes[node].tables.names.children.get(&id).copied());
             self.check_acknowledged(id, stored.children.get(&id).copied());
             self.check_states(id, self.nodes[node].tables.names.children.get(&id).copied());
         }

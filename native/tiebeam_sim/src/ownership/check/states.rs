@@ -141,6 +141,19 @@ impl States {
         predecessor.map_or(pid, |pid| self.first_process(pid))
     }
 
+    /// Whether a process is `ancestor`, or has its state.
+    pub(super) fn descends_from(&self, pid: Pid, ancestor: Pid) -> bool {
+        let predecessor = self.records[&pid].predecessor;
+        pid == ancestor || predecessor.is_some_and(|pid| self.descends_from(pid, ancestor))
+    }
+
+    /// The last process of a child in one partition.
+    pub(super) fn last_process_of(&self, runner: Pid, id: Id) -> Pid {
+        let mut records = self.records.iter();
+        let last = records.rfind(|(_, record)| (record.runner, record.id) == (runner, id));
+        *last.expect("the child has started").0
+    }
+
     /// The last process of a child.
     pub(crate) fn last_process(&self, id: Id) -> Option<Pid> {
         let last = self.records.iter().rfind(|(_, record)| record.id == id);

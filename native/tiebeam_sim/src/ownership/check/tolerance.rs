@@ -120,7 +120,7 @@ impl World {
         ));
         let may_be_absent = matches!(
             self.plan.role(id),
-            Role::Session | Role::Job | Role::Immovable | Role::Imported
+            Role::Session | Role::Job | Role::Immovable | Role::Imported | Role::Cart(_)
         );
         let has_succeeded = match outcome {
             Outcome::Replied

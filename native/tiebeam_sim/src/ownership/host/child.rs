@@ -185,6 +185,7 @@ impl Child {
                 }
             },
             (Message::Handled, _) => {
+                world.check_cart_write(self.id, self.pid);
                 self.handled.extend(self.admitted.pop_front());
                 if self.is_busy() {
                     self.begin_call(world);
@@ -202,7 +203,7 @@ impl Child {
             (Message::Exit(exit), Phase::Running | Phase::Draining) => {
                 self.exit_spontaneously(world, exit)
             }
-            (Message::Exit(exit), Phase::Stopping) => {
+            (Message::Exit(exit), Phase::Stopping) if exit != Exit::Normal => {
                 (self.exit, self.reason) = (Some(exit), ExitReason::Atom("shutdown"));
             }
             (Message::Drain | Message::Interrupt(_) | Message::Stop | Message::Exit(_), _) => {}

@@ -1,10 +1,8 @@
 //! A node's store without voters: the process that drives its replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{
-    self, ChildId, RequestId, StoreReply, StoreRequest,
-};
+use tiebeam_core::placement::supervision::partition::{self, RequestId, StoreReply, StoreRequest};
 use tiebeam_core::placement::supervision::replica::{Effect, Event, Replica};
 use tiebeam_core::{NodeName, Status};
 
@@ -19,6 +17,9 @@ pub(crate) struct ReplicaProcess {
     replica: Replica,
     timer: Timer,
     peers: BTreeMap<NodeName, Pid>,
+    /// The replicas that have been peers at any time.
+    former: BTreeSet<Pid>,
+    is_synced: bool,
     /// The runner that waits for each reply.
     requests: BTreeMap<RequestId, Pid>,
     flow: Flow,
@@ -36,9 +37,17 @@ impl ReplicaProcess {
             replica,
             timer: Timer::default(),
             peers: BTreeMap::new(),
+            former: BTreeSet::new(),
+            is_synced: false,
             requests: BTreeMap::new(),
             flow: Flow::Continue,
         };
+        if world.plan.keeps_in_place() {
+            process.step(world, Event::KeepInPlace);
+        }
+        for runner in world.runners(node) {
+            world.send(runner, Message::Partition(partition::Event::Changed(None)));
+        }
         for (id, entry) in world.nodes[node].entries.clone() {
             process.step(
                 world,
@@ -60,10 +69,14 @@ impl ReplicaProcess {
                 self.update_peers(world);
             }
             Message::TablesChanged => self.update_peers(world),
-            Message::Connection { peer, is_up: true }
-                if self.peers.contains_key(&crate::node(peer)) =>
-            {
-                self.step(world, Event::PeerUp(crate::node(peer)));
+            Message::Connection { peer, is_up: true } => {
+                let replica = world.nodes[peer].replica;
+                if !self.is_synced || replica.is_some_and(|pid| self.former.contains(&pid)) {
+                    self.step(world, Event::PeerExpected(crate::node(peer)));
+                }
+                if self.peers.contains_key(&crate::node(peer)) {
+                    self.step(world, Event::PeerUp(crate::node(peer)));
+                }
             }
             Message::Replicate(from, message) => {
                 self.step(world, Event::Message(crate::node(from.node), message))
@@ -93,6 +106,9 @@ impl ReplicaProcess {
             Message::Timer | Message::Connection { .. } => {}
             other => unreachable!("unexpected message for a replica: {other:?}"),
         }
+        if !self.is_synced {
+            self.check_first_sync(world);
+        }
         self.timer
             .set(world, self.pid, Some(self.replica.deadline()));
         self.flow
@@ -104,6 +120,23 @@ impl ReplicaProcess {
         }
         world.nodes[self.pid.node].replica = None;
         world.supervise(self.pid.node);
+    }
+
+    fn check_first_sync(&mut self, world: &mut World) {
+        let me = self.pid.node;
+        let mut others = world.running_nodes();
+        others.retain(|node| *node != me);
+        let answers = |node: &usize| world.cluster.is_linked(me, *node);
+        let all_answered = others.iter().all(answers);
+        others.retain(|node| answers(node) && world.nodes[*node].replica.is_some());
+        let replicas = others.into_iter().map(crate::node).collect();
+        self.step(
+            world,
+            Event::FirstSync {
+                replicas,
+                all_answered,
+            },
+        );
     }
 
     fn update_members(&mut self, world: &mut World) {
@@ -127,6 +160,9 @@ impl ReplicaProcess {
         let mut previous = std::mem::replace(&mut self.peers, peers.clone());
         for (node, pid) in peers {
             if previous.remove(&node) != Some(pid) {
+                if !self.former.insert(pid) {
+                    self.step(world, Event::PeerExpected(node.clone()));
+                }
                 self.step(world, Event::PeerUp(node));
             }
         }
@@ -175,7 +211,18 @@ impl ReplicaProcess {
                     .expect("a request has one reply");
                 world.send(runner, Message::Stored(reply));
             }
-            Effect::Changed(slot, ids) => self.notify_runners(world, slot as usize, &ids),
+            Effect::Changed(slot, ids) => {
+                self.notify_runners(world, slot as usize, &partition::Event::Changed(Some(ids)))
+            }
+            Effect::Complete(slot, is_complete) => self.notify_runners(
+                world,
+                slot as usize,
+                &partition::Event::Complete(is_complete),
+            ),
+            Effect::FirstSyncDone { .. } => {
+                self.is_synced = true;
+                world.check_first_sync(node);
+            }
             Effect::Conflict(_, id) => world.observe_conflict(self.pid, id),
             Effect::Stored(_, entry) => drop(world.nodes[node].entries.insert(entry.id[0], entry)),
             Effect::Evicted(_, id) => drop(world.nodes[node].entries.remove(&id[0])),
@@ -184,14 +231,11 @@ impl ReplicaProcess {
         }
     }
 
-    fn notify_runners(&self, world: &mut World, slot: usize, ids: &[ChildId]) {
+    fn notify_runners(&self, world: &mut World, slot: usize, event: &partition::Event) {
         let is_subscriber =
             |process: &Process| matches!(process, Process::Runner(runner) if runner.slot() == slot);
         for runner in world.pids(self.pid.node, is_subscriber) {
-            world.send(
-                runner,
-                Message::Partition(partition::Event::Changed(Some(ids.to_vec()))),
-            );
+            world.send(runner, Message::Partition(event.clone()));
         }
     }
 }

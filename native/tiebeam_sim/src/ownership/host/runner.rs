@@ -8,7 +8,7 @@ use tiebeam_core::placement::supervision::partition::{
     ChildId, Effect, Event, Partition, Reply, Request, RequestId, Settings, StoreReply,
     StoreRequest,
 };
-use tiebeam_core::placement::supervision::{CallFailure, Limits};
+use tiebeam_core::placement::supervision::{CallFailure, Limits, Restart};
 
 use super::caller::{self, ReplyTo};
 use super::codec::child_id;
@@ -27,6 +27,9 @@ pub(crate) struct Runner {
     store: Option<RaftStore>,
     children: BTreeMap<Id, Pid>,
     requests: BTreeMap<RequestId, ReplyTo>,
+    /// Without voters, the children whose names were taken, and those that were in a reservation,
+    /// before the current load.
+    unreleased: (Vec<ChildId>, Vec<ChildId>),
     flow: Flow,
 }
 
@@ -52,6 +55,7 @@ impl Runner {
             store: token.map(|token| RaftStore::new(pid, slot, token)),
             children: BTreeMap::new(),
             requests: BTreeMap::new(),
+            unreleased: Default::default(),
             flow: Flow::Continue,
         };
         world
@@ -88,6 +92,7 @@ impl Runner {
 
     pub(super) fn on_exit(self, world: &mut World) {
         self.children.values().for_each(|child| world.kill(*child));
+        world.reservations.remove(&self.pid);
         world.history.children.on_partition_exit(self.pid);
         world.send(self.manager, Message::Exited(self.pid));
     }
@@ -112,13 +117,23 @@ impl Runner {
             Message::Stored(mut reply) => {
                 if let (
                     StoreReply::Loaded {
-                        reserved, children, ..
+                        reserved,
+                        children,
+                        batches,
                     },
                     None,
                 ) = (&mut reply, &self.store)
                 {
                     let ids = children.iter().map(|(id, _)| id);
                     reserved.extend(world.reserved_names(self.pid, ids));
+                    let (named, listed) = &self.unreleased;
+                    for (id, spec) in children {
+                        let is_saved = batches.iter().any(|batch| batch.states[0].0 == *id);
+                        let may_have_finished = spec.restart != Restart::Permanent && !is_saved;
+                        if named.contains(id) || (may_have_finished && listed.contains(id)) {
+                            reserved.push(id.clone());
+                        }
+                    }
                 }
                 Event::Store(reply)
             }
@@ -255,10 +270,20 @@ impl Runner {
         }
     }
 
-    fn request_replica(&self, world: &mut World, request: StoreRequest) {
+    fn request_replica(&mut self, world: &mut World, request: StoreRequest) {
         let (runner, slot) = (self.pid, self.slot);
+        if let StoreRequest::Load(_) = request {
+            let ids: Vec<_> = world.plan.ids(|_| true).into_iter().map(child_id).collect();
+            self.unreleased = (
+                world.reserved_names(runner, ids.iter()),
+                world.listed_children(runner.node),
+            );
+        }
         let reply = match request {
-            StoreRequest::Reserve(_) => StoreReply::Done,
+            StoreRequest::Reserve(ids) => {
+                world.reservations.insert(runner, ids);
+                StoreReply::Done
+            }
             StoreRequest::ReadReservation(ids) => {
                 StoreReply::Reserved(world.reserved_names(runner, ids.iter()))
             }
@@ -290,6 +315,16 @@ impl World {
             Some(Process::Child(child)) => child.runner != runner,
             _ => pid.node != runner.node,
         })
+    }
+
+    /// The reservations that a node sees. On real nodes they replicate with the managers' group.
+    fn listed_children(&self, node: usize) -> Vec<ChildId> {
+        let managers = &self.nodes[node].tables.names.managers;
+        let visible = self
+            .reservations
+            .iter()
+            .filter(|(pid, _)| managers.contains_key(&crate::node(pid.node)));
+        visible.flat_map(|(_, ids)| ids.clone()).collect()
     }
 
     /// Without voters, a child's name reserves it.
