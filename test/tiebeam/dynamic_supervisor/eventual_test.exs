@@ -257,9 +257,18 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
     children = running([one, three], @ids)
     eventually(fn -> Beam.on(one, Placement, :participants, [ring])[three.node].cordoned end)
 
+    owned = fn -> for it <- [@supervisor, only], do: Beam.on(one, Tiebeam.Ring, :owned, [it]) end
+    before = owned.()
     :ok = Beam.on(one, Tiebeam, :leave, [@cluster])
-    # Any children that were going to stop would do so immediately.
-    Process.sleep(1_000)
+
+    # The server revokes claims in the step in which it forgets its peers' names.
+    eventually(fn -> Beam.on(one, Tiebeam.Ring, :partitions, [@supervisor, three.node]) == [] end)
+    Beam.on(one, :sys, :statistics, [:tiebeam, :get])
+    assert owned.() == before
+
+    # A partition that is being released would refuse this.
+    assert Beam.on(one, DynamicSupervisor, :start_child, [only, child]) ==
+             {:error, {:already_started, kept}}
 
     lost =
       for {id, pid} <- children,

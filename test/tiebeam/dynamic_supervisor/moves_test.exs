@@ -60,13 +60,17 @@ defmodule Tiebeam.DynamicSupervisor.MovesTest do
       start_children(one, @ids)
       for id <- @ids, do: {:ok, 1} = call(one, id, :up)
       Beam.on(two, Counter, :hook, [&Counter.fail/2])
+      # The cordon ends by itself, so its event is recorded.
+      topic = [@cluster, [name: {:tiebeam, :ring, "s"}]]
+      {:ok, recorder} = Beam.on(one, Agent, :start, [Tiebeam.Registry, :subscribe, topic])
+      Beam.on(one, :sys, :suspend, [recorder])
       start(two, options)
 
-      participants = fn ->
-        Beam.on(one, Tiebeam.Placement, :participants, [{@cluster, {:ring, "s"}}])
-      end
+      eventually(fn ->
+        {:messages, events} = Beam.on(one, Process, :info, [recorder, :messages])
+        two.node in for({:tiebeam, _, {_, _, _, pid, %{cordoned: true}}} <- events, do: node(pid))
+      end)
 
-      eventually(fn -> match?(%{cordoned: true}, participants.()[two.node]) end)
       for id <- @ids, do: assert(call(one, id, :get) == {:ok, 1})
     end
   end

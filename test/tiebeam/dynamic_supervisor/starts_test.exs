@@ -85,7 +85,9 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
             {id, pid}
           end
 
-        refute_receive {:starting, _id, _pid}, 50
+        {:parent, runner} = starting |> Map.values() |> hd() |> Process.info(:parent)
+        {:parent, partition} = Process.info(runner, :parent)
+        assert map_size(:sys.get_state(partition).runners) == 16
         [started, called] = ids -- Map.keys(starting)
         Counter.hook(nil)
 
