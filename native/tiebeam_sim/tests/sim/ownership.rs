@@ -50,11 +50,11 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
     (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 15),
-    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 34),
-    (mutant!(replica, DatesStartsLate), Rule::Durability, 114),
+    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 94),
+    (mutant!(replica, DatesStartsLate), Rule::Durability, 174),
     (mutant!(partition, MovesTemporary), Rule::Join, 1480),
-    (mutant!(replica, NoSync), Rule::Durability, 2095),
-    (mutant!(replica, RepliesEarly), Rule::Durability, 3454),
+    (mutant!(replica, NoSync), Rule::Durability, 4015),
+    (mutant!(replica, RepliesEarly), Rule::Durability, 10094),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
     (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
     (mutant!(raft, UnpacedBulk), Rule::Handoff, 165),
@@ -63,11 +63,11 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
 ];
 
 const LIVES_MUTANTS: &[Pinned] = &[
-    (mutant!(replica, ForgetsExits), Rule::Lives, 2),
+    (mutant!(replica, ForgetsExits), Rule::Lives, 42),
     (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 2),
-    (mutant!(replica, DeniesEarly), Rule::Lives, 2),
-    (mutant!(partition, IgnoresReservation), Rule::Lives, 0),
-    (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 1),
+    (mutant!(replica, DeniesEarly), Rule::Lives, 102),
+    (mutant!(partition, IgnoresReservation), Rule::Lives, 420),
+    (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 21),
 ];
 
 const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];

@@ -82,8 +82,10 @@ impl World {
             {
                 (id, "is denied")
             }
-            Effect::Notify(id, Notice::StartedWithoutState) if is_graceful || is_pinned => {
-                (id, "starts without its state")
+            Effect::Notify(id, Notice::StartedWithoutState | Notice::TemporaryEnded)
+                if is_graceful || is_pinned =>
+            {
+                (id, "arrives without its state")
             }
             Effect::Drain(id, _) if is_pinned => (id, "is restarted"),
             _ => return,
