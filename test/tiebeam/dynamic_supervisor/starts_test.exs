@@ -85,7 +85,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
             {id, pid}
           end
 
-        {:parent, runner} = Process.info(hd(Map.values(starting)), :parent)
+        {:parent, runner} = starting |> Map.values() |> hd() |> Process.info(:parent)
         {:parent, partition} = Process.info(runner, :parent)
         assert map_size(:sys.get_state(partition).runners) == 16
         [started, called] = ids -- Map.keys(starting)

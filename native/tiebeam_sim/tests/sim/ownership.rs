@@ -6,7 +6,9 @@ use tiebeam_core::leadership;
 use tiebeam_core::placement::keeper;
 use tiebeam_core::placement::supervision::{partition, replica};
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
-use tiebeam_sim::ownership::{CYCLE, Counters, Mutant, Rule, World, run_platform_seeds, run_seeds};
+use tiebeam_sim::ownership::{
+    CYCLE, Counters, Mutant, Rule, World, run_lives_seeds, run_platform_seeds, run_seeds,
+};
 
 macro_rules! mutant {
     (raft, $name:ident) => {
@@ -48,16 +50,24 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
     (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 15),
-    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 34),
-    (mutant!(replica, DatesStartsLate), Rule::Durability, 114),
+    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 94),
+    (mutant!(replica, DatesStartsLate), Rule::Durability, 174),
     (mutant!(partition, MovesTemporary), Rule::Join, 1480),
-    (mutant!(replica, NoSync), Rule::Durability, 2095),
-    (mutant!(replica, RepliesEarly), Rule::Durability, 3454),
+    (mutant!(replica, NoSync), Rule::Durability, 4015),
+    (mutant!(replica, RepliesEarly), Rule::Durability, 10094),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
     (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
     (mutant!(raft, UnpacedBulk), Rule::Handoff, 165),
     (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 683),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
+];
+
+const LIVES_MUTANTS: &[Pinned] = &[
+    (mutant!(replica, ForgetsExits), Rule::Lives, 42),
+    (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 2),
+    (mutant!(replica, DeniesEarly), Rule::Lives, 102),
+    (mutant!(partition, IgnoresReservation), Rule::Lives, 420),
+    (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 21),
 ];
 
 const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];
@@ -90,6 +100,7 @@ const SUPERVISOR_EVENTS: &[&str] = &[
     "declined moves",
     "exits beside a copy",
     "exits through links",
+    "first syncs",
     "imports",
     "late writes",
     "name conflicts",
@@ -99,6 +110,13 @@ const SUPERVISOR_EVENTS: &[&str] = &[
     "starts with a state",
     "writes fenced off",
     "writes to a full store",
+];
+
+const LIVES_EVENTS: &[&str] = &[
+    "exits beside a copy",
+    "lives",
+    "reservations",
+    "writes to carts",
 ];
 
 const WORKER_EVENTS: &[&str] = &[
@@ -189,6 +207,18 @@ fn invariants_hold_for_few_platform_seeds() {
 fn invariants_hold_for_many_platform_seeds() {
     let patterns = [Supervisor, Singleton, Pool, Ring];
     check_seeds(run_platform_seeds, &patterns, 500, PLATFORM_EVENTS, 20);
+}
+
+#[test]
+fn lives_hold_for_few_seeds() {
+    check_seeds(run_lives_seeds, &[Supervisor], 100, LIVES_EVENTS, 10);
+    check_mutants(World::with_lives, Supervisor, LIVES_MUTANTS);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn lives_hold_for_many_seeds() {
+    check_seeds(run_lives_seeds, &[Supervisor], 2_000, LIVES_EVENTS, 100);
 }
 
 #[test]
