@@ -82,7 +82,7 @@ defmodule Tiebeam.MixProject do
       Features: pages(~w(services registry raft distributing_work changing_children discovery)),
       Guides:
         pages(
-          ~w(rust_application messages testing existing_cluster phoenix phoenix_pubsub) ++
+          ~w(rust_application porting messages testing existing_cluster phoenix phoenix_pubsub) ++
             ~w(gen_stage recipes migrating)
         ),
       Production:

@@ -76,6 +76,12 @@ defmodule ExamplesTest.Output do
 
   def check("pool", text), do: mask(text, ~r/(by|on) [ab]@(?=.*\n.)/)
 
+  def check("porting", text) do
+    assert [0, canary, half, 100, 0] = Enum.map(scan(text, ~r/(\d+)%/), &String.to_integer/1)
+    assert canary in 2..8 and half in 25..60
+    mask(text, ~r/\d+%|of \d+/)
+  end
+
   def check("singleton", text) do
     assert_increasing(numbers(text, "token"))
     mask(text, ~r/token \d+|[ab]@.*\nactive in (Rust|Elixir)/)
@@ -142,7 +148,8 @@ for {name, text} <- ExamplesTest.Readme.all() do
   defmodule Module.concat(ExamplesTest, Macro.camelize(name)) do
     use ExUnit.Case, async: true
 
-    @moduletag full: true, example: name
+    @moduletag if(name == "porting", do: :extended, else: :full)
+    @moduletag example: name
 
     alias ExamplesTest.{Output, Readme}
     alias Support.{FailureLog, Multicast, Net, OsProcess}

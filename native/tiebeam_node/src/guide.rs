@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
-//! | Guides | [`rust_application`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
+//! | Guides | [`rust_application`], [`porting`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
 //! | Production | [`deploying`], [`mixed_cluster`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
 //! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
@@ -23,6 +23,7 @@ macro_rules! guide {
         #[doc = "[changing_children]: crate::guide::changing_children"]
         #[doc = "[discovery]: crate::guide::discovery"]
         #[doc = "[rust_application]: crate::guide::rust_application"]
+        #[doc = "[porting]: crate::guide::porting"]
         #[doc = "[messages]: crate::guide::messages"]
         #[doc = "[testing]: crate::guide::testing"]
         #[doc = "[existing_cluster]: crate::guide::existing_cluster"]
@@ -99,6 +100,7 @@ guide!(distributing_work, "guide/distributing_work.md");
 guide!(changing_children, "guide/changing_children.md");
 guide!(discovery, "guide/discovery.md");
 guide!(rust_application, "guide/rust_application.md");
+guide!(porting, "guide/porting.md");
 guide!(messages, "guide/messages.md");
 guide!(testing, "guide/testing.md");
 guide!(existing_cluster, "guide/existing_cluster.md");
