@@ -99,6 +99,8 @@ pub struct Keeper {
     next_publish: Instant,
     /// Whether an operator cordoned this node.
     cordoned: bool,
+    /// Whether an uncordon waits for the drain to complete, and then undoes it.
+    undoes_drain: bool,
     /// The current or most recent backoff after a slot's work failed.
     backoff: Option<Backoff>,
     /// The last snapshot of the tables, and when it changed.
@@ -155,6 +157,7 @@ impl Keeper {
             participant: settings.participant.clone(),
             cordoned: settings.participant.cordoned,
             settings,
+            undoes_drain: false,
             backoff: None,
             published: None,
             cordon_reason: None,
@@ -214,6 +217,11 @@ impl Keeper {
         limits.release = limits.release.times(PARTITION_TIMEOUTS);
         self.is_supervising = true;
         self
+    }
+
+    /// Sets [`Settings::ends_drained`], for an [`Order::Drain`] that must not be undone.
+    pub fn end_when_drained(&mut self) {
+        self.settings.ends_drained = true;
     }
 
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
@@ -285,7 +293,8 @@ impl Keeper {
 
     /// Whether this node's slots are moving, or may need to.
     pub fn is_moving(&self) -> bool {
-        !self.is_idle() || (self.settings.sharing == Sharing::Spread && !self.planned)
+        let plans = self.settings.sharing == Sharing::Spread && !self.participant.draining;
+        !self.is_idle() || (plans && !self.planned)
     }
 
     /// Whether all work from earlier turns has completed.
@@ -546,6 +555,7 @@ impl Keeper {
     /// Releases all slots, and stops accepting new ones.
     fn leave(&mut self, now: Instant, reason: Reason, actions: &mut Vec<Action>) {
         self.participant.draining = true;
+        self.undoes_drain = false;
         self.publish(now, actions);
         self.queue.clear();
         if self.settings.followers > 0 {
@@ -599,5 +609,6 @@ impl Keeper {
         if self.stopped {
             actions.push(Action::End);
         }
+        self.undo_drain(now);
     }
 }

@@ -15,7 +15,7 @@ const MAX_CALLERS: usize = 1024;
 pub enum Order {
     /// Rebalance immediately, ignoring the threshold and the cooldown.
     Rebalance,
-    /// Stop or resume accepting new slots.
+    /// Stop or resume accepting new slots. Resuming also undoes a drain, once that has completed.
     Cordon(bool),
     /// Release all slots and accept no new ones. Replies on completion.
     Drain,
@@ -110,6 +110,8 @@ impl Keeper {
             request => self.refusal(&request).map_or(Ok(()), Err).map(|()| {
                 if let Order::Cordon(cordoned) = request {
                     self.cordoned = cordoned;
+                    self.undoes_drain |= !cordoned && self.participant.draining;
+                    self.undo_drain(now);
                 }
                 request.change(&mut self.participant);
                 self.pin_declined();
@@ -119,6 +121,16 @@ impl Keeper {
             }),
         };
         actions.push(Action::Answer { call, result });
+    }
+
+    /// Accepts slots again after an uncordon. The drain's callers first get their empty node.
+    pub(super) fn undo_drain(&mut self, now: Instant) {
+        if self.undoes_drain && self.callers.is_empty() && !self.is_exiting() {
+            (self.undoes_drain, self.participant.draining) = (false, false);
+            (self.planned, self.followed) = (false, false);
+            // Peers need time to see this node again.
+            (self.since, self.members_since) = (now, now);
+        }
     }
 
     fn refusal(&self, request: &Order) -> Option<Refusal> {

@@ -2,6 +2,7 @@
 
 mod decline;
 mod suspension;
+mod uncordon;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;

@@ -1,0 +1,47 @@
+//! An uncordon undoes a drain.
+
+use super::*;
+
+const UNCORDON: Order = Order::Cordon(false);
+
+/// Drains a node, and returns the slots that it claims after these requests.
+fn claims_after_drain(during: &[Order], after: &[Order]) -> Vec<usize> {
+    let mut driver = Driver::with_slots(settings(1));
+    assert_eq!(released(&driver.admin_request(Order::Drain)), [0]);
+    for order in during {
+        driver.admin_request(order.clone());
+    }
+    driver.handle(Event::Ended(0));
+    let (slot, token, done) = (0, 1, true);
+    let actions = driver.handle(Event::GivenBack { slot, token, done });
+    assert!(actions.contains(&reply(Ok(()))));
+    for order in after {
+        assert_eq!(driver.admin_request(order.clone()), [reply(Ok(()))]);
+    }
+    claimed(&driver.wait(Duration::from_secs(1)))
+}
+
+#[test]
+fn last_request_wins() {
+    assert_eq!(claims_after_drain(&[], &[UNCORDON]), [0]);
+    assert_eq!(claims_after_drain(&[UNCORDON], &[]), [0]);
+    assert!(claims_after_drain(&[], &[]).is_empty());
+    assert!(claims_after_drain(&[UNCORDON, Order::Drain], &[]).is_empty());
+    assert!(claims_after_drain(&[UNCORDON, Order::Cordon(true)], &[]).is_empty());
+}
+
+#[test]
+fn exit_is_not_undone() {
+    let (order, call) = (Order::Drain, 1);
+    for event in [Event::Stop, Event::Ordered { order, call }] {
+        let mut driver = Driver::with_slots(settings(1));
+        driver.reconciler.end_when_drained();
+        driver.handle(event);
+        driver.admin_request(UNCORDON);
+        driver.handle(Event::Ended(0));
+        let (slot, token, done) = (0, 1, true);
+        let actions = driver.handle(Event::GivenBack { slot, token, done });
+        assert_eq!(actions.last(), Some(&Action::End));
+        assert!(driver.reconciler.participant.draining);
+    }
+}
