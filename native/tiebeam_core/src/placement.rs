@@ -49,6 +49,8 @@ pub mod keeper;
 mod linger;
 mod participant;
 mod policy;
+mod presence;
+mod route;
 mod share;
 pub mod supervision;
 mod turn;
@@ -63,6 +65,8 @@ pub use participant::{
     DEFAULT_WEIGHT, Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_PINS, MAX_WEIGHT, Participant,
 };
 pub use policy::{Label, Policy, Rebalance};
+pub use presence::Presence;
+pub use route::route;
 pub use turn::{Moves, Turn, View};
 
 use alloc::collections::{BTreeMap, BTreeSet};

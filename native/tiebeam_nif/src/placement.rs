@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustler::{Atom, Binary, Env, Error, NifResult, Term};
 use tiebeam_core::placement::{
-    self, Label, MAX_SLOTS, Moves, Participant, Policy, Rebalance, Task, View,
+    self, Label, MAX_SLOTS, Moves, Participant, Policy, Presence, Rebalance, Task, View,
 };
-use tiebeam_core::{Duration, Instant, NodeName};
+use tiebeam_core::{Duration, Instant, Kind, NodeName};
 
 use crate::terms::{node_atom, node_name};
 
@@ -34,6 +34,26 @@ fn score(key: Binary<'_>, node: Term<'_>) -> NifResult<u64> {
 fn rank(env: Env<'_>, key: Binary<'_>, nodes: Vec<Term<'_>>) -> NifResult<Vec<Atom>> {
     let nodes: BTreeSet<NodeName> = nodes.into_iter().map(node_name).collect::<NifResult<_>>()?;
     atoms_of(env, &placement::rank(key.as_slice(), nodes))
+}
+
+/// `route(key, [{node, weight}]) :: node | nil`
+#[rustler::nif]
+fn route(env: Env<'_>, key: Binary<'_>, nodes: Vec<(Term<'_>, u32)>) -> NifResult<Option<Atom>> {
+    let nodes = nodes
+        .into_iter()
+        .map(|(node, weight)| Ok((node_name(node)?, weight)));
+    let node = placement::route(key.as_slice(), nodes.collect::<NifResult<Vec<_>>>()?);
+    node.map(|node| node_atom(env, &node)).transpose()
+}
+
+/// `{has_children, partitions, is_eligible}`
+type PresenceTerm = (bool, usize, bool);
+
+/// `yields_supervisor(beam, rust) :: boolean`
+#[rustler::nif]
+fn yields_supervisor(beam: PresenceTerm, rust: PresenceTerm) -> bool {
+    let presence = |(children, partitions, eligible)| Presence::new(children, partitions, eligible);
+    presence(beam).yields_to(presence(rust), Kind::Beam)
 }
 
 /// `{node, weight, labels, draining, cordoned, pinned}`
