@@ -481,6 +481,17 @@ defmodule Tiebeam.Native do
   @spec rank(key :: binary, [node]) :: [node]
   def rank(_key, _nodes), do: :erlang.nif_error(missing())
 
+  @doc "Selects the node for a key, in proportion to the weights."
+  @spec route(key :: binary, [{node, weight :: pos_integer}]) :: node | nil
+  def route(_key, _nodes), do: :erlang.nif_error(missing())
+
+  @typedoc "What the nodes of one kind have in a dynamic supervisor."
+  @type presence :: {children? :: boolean, partitions :: non_neg_integer, eligible? :: boolean}
+
+  @doc "Returns whether BEAM nodes must leave a dynamic supervisor to Rust nodes."
+  @spec yields_supervisor(beam :: presence, rust :: presence) :: boolean
+  def yields_supervisor(_beam, _rust), do: :erlang.nif_error(missing())
+
   @typedoc "A node's view of a ring or pool. See `Tiebeam.Placement.View`."
   @type view ::
           {name :: binary, max_per_node :: pos_integer, policy, holders :: [node | nil],
