@@ -316,6 +316,7 @@ impl Node {
             requests: requests.clone(),
             events: registry_events.subscriptions(),
             resolvers: Resolvers::default(),
+            offers: Arc::default(),
             scope: DEFAULT_SCOPE.into(),
             members: watched.clone(),
             hide_suspects: false,

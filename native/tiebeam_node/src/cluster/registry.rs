@@ -4,6 +4,7 @@ mod actors;
 mod error;
 pub(super) mod event;
 mod groups;
+mod offers;
 mod registration;
 pub(super) mod resolvers;
 mod services;
@@ -77,6 +78,7 @@ pub(super) struct Shared {
     pub(super) requests: mpsc::Sender<DriverRequest>,
     pub(super) events: Subscriptions<KeyedEvent>,
     pub(super) resolvers: Resolvers,
+    pub(super) offers: Arc<offers::OfferTable>,
     pub(super) scope: Arc<str>,
     /// The members of the cluster.
     pub(super) members: watch::Receiver<Arc<[Member]>>,

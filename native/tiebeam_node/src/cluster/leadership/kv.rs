@@ -445,6 +445,13 @@ impl Kv {
         Ok(changes)
     }
 
+    /// Returns the first entries with this prefix in the local copy.
+    pub(crate) fn first_local(&self, prefix: &[u8], limit: usize) -> Vec<KvEntry> {
+        let rows = self.shared.replica.first_keys(prefix, limit).into_iter();
+        rows.map(|(key, stored)| KvEntry::new(key, stored))
+            .collect()
+    }
+
     /// Like [`Kv::watch`], but also returns the revision after which changes are reported. The
     /// driver sends the changes that it knows of before replying to any later request. If the
     /// receiver lags, a `strict` watch closes instead of dropping changes.

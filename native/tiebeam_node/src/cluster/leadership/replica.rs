@@ -217,10 +217,15 @@ impl Replica {
 
     /// Returns the keys that begin with `prefix`, in order.
     pub(in crate::cluster) fn keys(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Stored)> {
+        self.first_keys(prefix, usize::MAX)
+    }
+
+    pub(super) fn first_keys(&self, prefix: &[u8], limit: usize) -> Vec<(Vec<u8>, Stored)> {
         let keys = self.keys.read();
         let from = keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         let rows = from.take_while(|(key, _)| key.starts_with(prefix));
-        rows.map(|(key, stored)| (key.clone(), stored.clone()))
+        rows.take(limit)
+            .map(|(key, stored)| (key.clone(), stored.clone()))
             .collect()
     }
 
