@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use tiebeam_core::leadership::group::Phase;
 use tiebeam_wire::Term;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 use tracing::warn;
 
 use crate::node::Node;
 use crate::util::time::deadline_in;
+
+/// Maximum time that a drain gives the cluster to redirect callers. Its server may have stalled.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Calls were still running when the timeout of [`Node::drain`] expired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +31,10 @@ pub struct DrainError {
 impl Node {
     /// Refuses new calls from other nodes, and waits for the accepted ones to finish. Call it
     /// first in a graceful shutdown: [`Node::stop`] does not wait for calls.
+    ///
+    /// The node first withdraws its [services](crate::Services) and [pool](crate::ClusterPool)
+    /// workers, and gives its peers 100 ms to notice. Those that no other node offers stay listed.
+    /// The last worker of a pool with replicas also keeps serving, like a singleton.
     ///
     /// It covers exported functions and calls to a [`GenServer`](crate::GenServer), including
     /// queued calls and deferred replies. A refused function raises `{:draining, text}`. A refused
@@ -47,20 +54,22 @@ impl Node {
     pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
         let _pace = self.runtime().pace_if_networked();
         let gate = self.router().gate();
-        gate.is_closed.store(true, SeqCst);
-        timeout_at(deadline_in(timeout), gate.idle())
-            .await
-            .map_err(|_| {
-                let running = gate.running.load(SeqCst);
-                let error = DrainError { running, timeout };
-                warn!(node = %self.name(), "{error}");
-                error
-            })
+        let (deadline, closing) = (deadline_in(timeout), Closing(gate));
+        gate.draining.send_replace(true);
+        let withdrawn = deadline_in(WITHDRAWAL_TIMEOUT.min(timeout / 2));
+        let _ = timeout_at(withdrawn, gate.draining.closed()).await;
+        drop(closing);
+        timeout_at(deadline, gate.idle()).await.map_err(|_| {
+            let running = gate.running.load(SeqCst);
+            let error = DrainError { running, timeout };
+            warn!(node = %self.name(), "{error}");
+            error
+        })
     }
 
     /// Whether [`Node::drain`] has been called.
     pub fn is_draining(&self) -> bool {
-        self.router().gate().is_closed.load(SeqCst)
+        *self.router().gate().draining.borrow()
     }
 
     /// Sets whether the application is still starting, and may yet fail to. Meanwhile the node
@@ -111,11 +120,26 @@ pub(crate) fn is_refusal(reply: &Term) -> bool {
 pub(crate) struct Gate {
     running: AtomicUsize,
     is_starting: AtomicBool,
+    draining: watch::Sender<bool>,
     is_closed: AtomicBool,
     on_idle: Notify,
 }
 
+/// Closes the gate when dropped.
+struct Closing<'a>(&'a Gate);
+
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.is_closed.store(true, SeqCst);
+    }
+}
+
 impl Gate {
+    /// Reports the start of a drain. The gate then stays open until the receiver is dropped.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<bool> {
+        self.draining.subscribe()
+    }
+
     /// Admits a call, unless it comes from another node while this one is draining.
     pub(crate) fn admit(self: &Arc<Self>, is_remote: bool) -> Option<Permit> {
         // Counting first means that a concurrent drain either sees this call or refuses it.

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::cluster::registry::event::{MAX_REGISTRY_EVENTS, RegistryEvents};
 use crate::cluster::registry::groups::Groups;
+use crate::cluster::registry::offers::Offers;
 use crate::cluster::registry::{Registration, RegistryError, Shared, status, tags};
 use crate::term::name::Name;
 use crate::term::typed;
@@ -77,7 +78,8 @@ impl Services {
     }
 
     /// Registers a local process as a service until it exits. Registering again replaces the tags
-    /// and metadata.
+    /// and metadata. A node that [drains](crate::Node::drain) withdraws the entry, unless no other
+    /// node offers a service with this name.
     ///
     /// # Cancel safety
     /// See [`Groups::join`].
@@ -94,8 +96,8 @@ impl Services {
         let mut metadata = Map::with_capacity(2);
         metadata.insert(Term::atom("tags"), Term::list(tags.collect::<Vec<_>>()));
         metadata.insert(Term::atom("meta"), options.meta);
-        self.groups()
-            .join_term(name.into(), pid, &metadata.into())
+        Offers(self.shared.clone())
+            .add(name.into(), pid, metadata.into(), false)
             .await
     }
 
@@ -104,7 +106,7 @@ impl Services {
     /// # Cancel safety
     /// See [`Groups::join`].
     pub async fn unregister(&self, name: impl Into<Name>, pid: &Pid) -> Result<(), RegistryError> {
-        self.groups().leave(name, pid).await
+        Offers(self.shared.clone()).remove(name.into(), pid).await
     }
 
     /// Returns the matching services on all nodes, in no particular order. Reads a local table

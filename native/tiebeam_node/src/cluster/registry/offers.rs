@@ -1,0 +1,204 @@
+//! Offers: the group memberships of services and pool workers, which a draining node withdraws so
+//! that callers choose another node.
+//!
+//! An offer that no other node makes stays listed, because the node's own shutdown may need it. It
+//! gets `draining => true` in its metadata, so that two draining nodes do not rely on each other.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tiebeam_wire::{Pid, Term};
+use tokio::sync::{RwLock, watch};
+use tokio::time::sleep;
+
+use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::{Groups, Registration, RegistryError, Shared};
+use crate::term::name::Name;
+use crate::util::sync::Mutex;
+
+/// How long the node accepts calls after a withdrawal, from peers that have not seen it yet.
+const LATE_CALL_GRACE: Duration = Duration::from_millis(100);
+
+/// How often a draining node checks whether other nodes have begun or ceased to make its offers.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+
+const DRAINING: &str = "draining";
+
+/// A scope and a name.
+type Group = (Arc<str>, Name);
+
+/// This node's offers in one cluster.
+#[derive(Default)]
+pub(in crate::cluster) struct OfferTable {
+    offers: Mutex<HashMap<(Group, Pid), Offer>>,
+    /// Held exclusively by a review, which must not undo a concurrent change.
+    writes: RwLock<()>,
+    started: std::sync::Once,
+}
+
+#[derive(Clone)]
+struct Offer {
+    meta: Term,
+    has_claim: bool,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Listed,
+    Withdrawn,
+    /// Listed on a draining node, for lack of an alternative.
+    LastResort,
+}
+
+/// A handle to the offers in one scope.
+pub(crate) struct Offers(pub(super) Shared);
+
+impl ClusterHandle {
+    pub(crate) fn offers(&self) -> Offers {
+        Offers(self.registry.clone())
+    }
+}
+
+impl Offers {
+    /// Joins a group. No other node can replace a server that `has_claim` before this one leaves,
+    /// so as the last resort it accepts calls despite the drain.
+    pub(crate) async fn add(
+        &self,
+        name: Name,
+        pid: &Pid,
+        meta: Term,
+        has_claim: bool,
+    ) -> Result<(), RegistryError> {
+        let (node, table) = (&self.0.node, &self.0.offers);
+        table.started.call_once(|| {
+            let (offers, draining) = (Self(self.0.clone()), node.router().gate().subscribe());
+            node.runtime().services().spawn(async move {
+                tokio::select! {
+                    () = offers.0.requests.closed() => {}
+                    () = offers.follow_drain(draining) => {}
+                }
+            });
+        });
+        let _writing = table.writes.read().await;
+        self.groups().join_term(name.clone(), pid, &meta).await?;
+        let mut offers = table.offers.lock();
+        // Pruning only before the map grows keeps the cost constant per offer.
+        if offers.len() == offers.capacity() {
+            offers.retain(|(_, pid), _| node.is_process_alive(pid));
+            let live = offers.len();
+            offers.reserve(live);
+        }
+        let state = State::Listed;
+        offers.insert(
+            self.key(name, pid),
+            Offer {
+                meta,
+                has_claim,
+                state,
+            },
+        );
+        Ok(())
+    }
+
+    /// Leaves a group.
+    pub(crate) async fn remove(&self, name: Name, pid: &Pid) -> Result<(), RegistryError> {
+        let table = &self.0.offers;
+        let _writing = table.writes.read().await;
+        let offer = table.offers.lock().remove(&self.key(name.clone(), pid));
+        match offer.map(|offer| offer.state) {
+            Some(State::Withdrawn) => Ok(()),
+            _ => self.groups().leave(name, pid).await,
+        }
+    }
+
+    fn key(&self, name: Name, pid: &Pid) -> (Group, Pid) {
+        ((Arc::clone(&self.0.scope), name), pid.clone())
+    }
+
+    fn groups(&self) -> Groups {
+        Groups::new(self.0.clone())
+    }
+
+    async fn follow_drain(&self, mut draining: watch::Receiver<bool>) {
+        // The node has the sender.
+        let _ = draining.wait_for(|is_draining| *is_draining).await;
+        if self.review().await {
+            sleep(LATE_CALL_GRACE).await;
+        }
+        drop(draining);
+        loop {
+            sleep(REVIEW_INTERVAL).await;
+            self.review().await;
+        }
+    }
+
+    /// Withdraws the offers that another node makes, and lists the rest. Returns whether any is
+    /// withdrawn.
+    async fn review(&self) -> bool {
+        let table = &self.0.offers;
+        let _reviewing = table.writes.write().await;
+        let mut views = HashMap::new();
+        let offers = std::mem::take(&mut *table.offers.lock());
+        for ((group, pid), mut offer) in offers {
+            let (members, next) = views
+                .entry(group.clone())
+                .or_insert_with(|| self.view(&group));
+            // Otherwise the process has exited, or has left the group directly.
+            if members.contains(&pid) || offer.state == State::Withdrawn {
+                if offer.state != *next && self.publish(&group, &pid, &offer, *next).await.is_ok() {
+                    offer.state = *next;
+                }
+                table.offers.lock().insert((group, pid), offer);
+            }
+        }
+        views.values().any(|(_, next)| *next == State::Withdrawn)
+    }
+
+    /// Returns a group's members, and the state that this node's offers should have.
+    fn view(&self, (scope, name): &Group) -> (HashSet<Pid>, State) {
+        let members = self.groups().scope(scope).hide_suspects().members(name);
+        let is_alternative = |member: &Registration| {
+            let is_draining = |meta: Term| {
+                meta.as_map()
+                    .is_some_and(|it| it.get_atom(DRAINING).is_some())
+            };
+            member.pid.node != *self.0.node.name() && !member.meta_term().is_ok_and(is_draining)
+        };
+        let state = match members.iter().any(is_alternative) {
+            true => State::Withdrawn,
+            false => State::LastResort,
+        };
+        (
+            members.into_iter().map(|member| member.pid).collect(),
+            state,
+        )
+    }
+
+    async fn publish(
+        &self,
+        (scope, name): &Group,
+        pid: &Pid,
+        offer: &Offer,
+        state: State,
+    ) -> Result<(), RegistryError> {
+        let groups = self.groups().scope(scope);
+        if state == State::Withdrawn {
+            return groups.leave(name, pid).await;
+        }
+        if offer.has_claim
+            && let Some(process) = self.0.node.router().process(pid)
+        {
+            process.is_server.store(false, Ordering::Release);
+        }
+        let mut marked = offer.meta.as_map().cloned().unwrap_or_default();
+        marked.insert(Term::atom(DRAINING), Term::atom("true"));
+        match groups.join_term(name.clone(), pid, &marked.into()).await {
+            // The metadata may have no room for the mark.
+            Err(_) => groups.join_term(name.clone(), pid, &offer.meta).await,
+            joined => joined,
+        }
+    }
+}
