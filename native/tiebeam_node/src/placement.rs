@@ -4,6 +4,7 @@
 //! groups, through which participants discover each other. BEAM nodes running Tiebeam participate
 //! like Rust nodes.
 
+mod call_span;
 mod callbacks;
 mod dynamic_supervisor;
 mod eventual;
@@ -14,6 +15,7 @@ mod links;
 mod machine;
 mod member;
 mod pool;
+mod queue;
 mod request;
 mod restart;
 mod ring;

@@ -3,19 +3,25 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tiebeam_wire::Term;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::lease::Lease;
+use super::queue;
 use super::request::SlotRequest;
 use super::runner::{MAX_CALLS, ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
 use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
+
+/// The runner yields after a cast that took this long, so that a backlog for a blocking handler
+/// cannot hold up its timeouts.
+const SLOW_CAST: Duration = Duration::from_micros(200);
 
 /// The steps of a slot's work.
 pub(super) trait Callbacks: Send + Sync + 'static {
@@ -64,7 +70,7 @@ pub(super) async fn run<W: Callbacks>(
     let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
-        outcome = run_slot(work, &mut slot, &mut calls, task.release_timeout, &mut releasing) => {
+        outcome = run_slot(work, &mut slot, &mut calls, task, &mut releasing) => {
             Some(outcome)
         }
     };
@@ -83,10 +89,10 @@ async fn run_slot<W: Callbacks>(
     work: &Arc<W>,
     runner: &mut Slot,
     calls: &mut Jobs<()>,
-    release_timeout: Duration,
+    task: &Task,
     releasing: &mut bool,
 ) -> Result<(), Term> {
-    let slot = runner.number();
+    let (slot, release_timeout) = (runner.number(), task.release_timeout);
     let Slot {
         lease,
         control,
@@ -100,36 +106,27 @@ async fn run_slot<W: Callbacks>(
         () = wait_for(control, lost) => {}
         owned = caught(work.on_acquire(slot, lease)) => owned.flatten()?,
     }
-    let failed = {
-        let mut held = pin!(caught(work.hold(slot, lease)));
-        loop {
+    let failed = 'served: {
+        let queue = (&mut *requests, control.clone());
+        let mut serving = pin!(serve(work, (slot, lease), queue, calls, task));
+        let failed = tokio::select! {
+            biased;
+            () = wait_for(control, |control| control.release.is_some()) => None,
+            reason = caught(work.hold(slot, lease)) => Some(reason.unwrap_or_else(|panic| panic)),
+            () = &mut serving => break 'served None,
+        };
+        if failed.is_none() {
             tokio::select! {
                 biased;
-                () = wait_for(control, |control| control.release.is_some()) => break None,
-                Some(_) = calls.join_next() => {}
-                Some(request) = requests.recv(), if calls.len() < MAX_CALLS => {
-                    let (work, lease) = (Arc::clone(work), Arc::clone(lease));
-                    calls.spawn(async move {
-                        let call = pin!(caught(work.request(slot, &lease, request)));
-                        if let Err(reason) = lease.run(call).await {
-                            warn!(slot, "a call failed: {reason}");
-                        }
-                    });
-                }
-                reason = &mut held => break Some(reason.unwrap_or_else(|panic| panic)),
+                () = wait_for(control, lost) => {}
+                _ = timeout(release_timeout, serving) => {}
             }
         }
+        failed
     };
     if let Some(reason) = failed {
         let _ = timeout(release_timeout, caught(work.failed(slot, &reason))).await;
         return Err(reason);
-    }
-    requests.close();
-    let done = async { while calls.join_next().await.is_some() {} };
-    tokio::select! {
-        biased;
-        () = wait_for(control, lost) => {}
-        _ = timeout(release_timeout, done) => {}
     }
     cancel_calls(requests, calls).await;
     let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
@@ -138,11 +135,56 @@ async fn run_slot<W: Callbacks>(
     Ok(())
 }
 
+/// Handles requests in their order of arrival. A cast finishes before the next request starts, and
+/// calls run concurrently. After a release, it returns once the accepted work is done.
+async fn serve<W: Callbacks>(
+    work: &Arc<W>,
+    (slot, lease): (u32, &Arc<Lease>),
+    (requests, mut control): (&mut queue::Receiver, watch::Receiver<RunnerControl>),
+    calls: &mut Jobs<()>,
+    task: &Task,
+) {
+    let mut is_released = false;
+    loop {
+        let (request, unhandled) = tokio::select! {
+            biased;
+            () = wait_for(&mut control, |control| control.release.is_some()), if !is_released => {
+                is_released = true;
+                requests.close();
+                continue;
+            }
+            Some(_) = calls.join_next() => continue,
+            Some(next) = requests.recv(), if calls.len() < MAX_CALLS => next,
+            else => return,
+        };
+        let (work, lease, is_cast) = (Arc::clone(work), Arc::clone(lease), request.from.is_none());
+        if is_released && !is_cast {
+            // The caller retries at the next owner, whereas nobody sends a cast again.
+            continue;
+        }
+        let handle = async move {
+            let handler = pin!(caught(work.request(slot, &lease, request)));
+            if let Err(reason) = lease.run(handler).await {
+                warn!(slot, "a request failed: {reason}");
+            }
+            unhandled.disarm();
+        };
+        if is_cast && !task.has_concurrent_casts {
+            let started = Instant::now();
+            Box::pin(handle).await;
+            if started.elapsed() >= SLOW_CAST {
+                yield_now().await;
+            }
+        } else {
+            calls.spawn(handle);
+        }
+    }
+}
+
 /// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.
-async fn cancel_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
-    requests.close();
+async fn cancel_calls(requests: &mut queue::Receiver, calls: &mut Jobs<()>) {
+    requests.discard();
     calls.shutdown().await;
-    while requests.try_recv().is_ok() {}
 }
 
 /// Waits for a control signal that satisfies `is`.

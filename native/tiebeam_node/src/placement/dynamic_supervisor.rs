@@ -5,6 +5,7 @@ mod child;
 mod exclusion;
 mod failing;
 mod instance;
+mod node_kind;
 mod owner;
 mod partition;
 mod partitions;
@@ -126,8 +127,8 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 ///
 /// BEAM nodes can use the supervisor through `Tiebeam.DynamicSupervisor`, for example by passing
 /// `{MyApp.Cluster, "devices"}` and `%{id: "kitchen", start: {:factory, "lamp", 60}}` to
-/// `start_child`. They must not run `devices` themselves: a supervisor runs either on Rust nodes or
-/// on BEAM nodes.
+/// `start_child`. A supervisor runs either on Rust nodes or on BEAM nodes: if both start it, one
+/// kind logs a warning and gets no partitions.
 ///
 /// # Guarantees
 ///

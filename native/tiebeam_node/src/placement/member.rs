@@ -3,7 +3,9 @@
 
 mod handle;
 mod linger;
+mod requests;
 mod runners;
+mod stand_in;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,9 +19,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
 
-use super::eventual::{self, NO_TOKEN};
+use super::eventual::NO_TOKEN;
 use super::lease::Lease;
-use super::request::{self, SlotRequest, not_owner, tagged_error};
 use super::restart::is_orderly;
 use super::runner::{self, ReleaseReason, Report, RunnerId, Work};
 use super::task::Task;
@@ -32,6 +33,7 @@ use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use linger::linger;
 use runners::Runners;
+use stand_in::StandIn;
 
 pub use handle::TaskMember;
 
@@ -46,6 +48,8 @@ type Command = (Order, Option<oneshot::Sender<()>>);
 enum Caller {
     Handle(oneshot::Sender<()>),
     Process(ReplyTo),
+    /// An operator's drain, which also waits for the detached runners.
+    Drain(ReplyTo),
 }
 
 /// The result of a job.
@@ -74,6 +78,9 @@ struct Driver<W: Work> {
     /// Callers awaiting a reply from the reconciler, by call id.
     callers: BTreeMap<u64, Caller>,
     calls: u64,
+    /// Operators whose drain waits only for the detached runners.
+    drains: Vec<ReplyTo>,
+    stand_in: StandIn,
     /// Number of registration attempts for an eventual singleton. The reconciler uses it as the
     /// token.
     registered: u64,
@@ -83,7 +90,7 @@ struct Driver<W: Work> {
     failure: Term,
     /// This process's exit reason.
     failed: Option<Term>,
-    /// Whether a drain was requested, after which the participant must not rejoin.
+    /// Whether the application has drained the participant, which then must not rejoin.
     is_drained: bool,
     stopped: bool,
     /// The node leaves the cluster only after this is dropped.
@@ -101,10 +108,10 @@ impl<W: Work> Drop for Driver<W> {
 }
 
 impl<W: Work> Driver<W> {
-    fn new(task: Arc<Task>, work: W) -> Result<Self, LeadershipError> {
+    fn new(task: Arc<Task>, work: W, stand_in: StandIn) -> Result<Self, LeadershipError> {
         let node = task.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
-        let mut reconciler = Keeper::new(task.reconciler_settings(own));
+        let mut reconciler = Keeper::new(task.reconciler_settings(own, stand_in.take()));
         if task.is_supervisor() {
             reconciler = reconciler.supervising();
         }
@@ -119,10 +126,12 @@ impl<W: Work> Driver<W> {
             work: Arc::new(work),
             jobs: node.runtime().jobs(),
             claimant: node.spawn_anonymous()?,
-            runners: Runners::new(task.slots),
+            runners: Runners::new(&task),
             final_actions: Vec::new(),
             callers: BTreeMap::new(),
             calls: 0,
+            drains: Vec::new(),
+            stand_in,
             registered: 0,
             followed: None,
             failure: Term::atom("normal"),
@@ -142,6 +151,7 @@ impl<W: Work> Driver<W> {
         let own = process.pid().clone();
         let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
         let mut background = std::pin::pin!(work.background());
+        let mut drop_log = std::pin::pin!(Arc::clone(&self.runners.dropped_casts).log());
         let (mut served, mut is_lagging) = (true, false);
         let mut updates = self.task.cluster.placement_updates();
         if self.task.followers > 0 {
@@ -174,7 +184,10 @@ impl<W: Work> Driver<W> {
                     self.step(Event::ServerGone, &own).await;
                     Some(Event::Stop)
                 }
-                Ok(()) = self.leaving.changed() => Some(Event::Stop),
+                Ok(()) = self.leaving.changed() => {
+                    self.receive_queued(&mut process, &own).await;
+                    Some(Event::Stop)
+                }
                 // Timers take priority, so that a flood of requests cannot keep a lost slot
                 // running.
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
@@ -186,6 +199,7 @@ impl<W: Work> Driver<W> {
                     Err(error) => return Err(Term::from(error.to_string())),
                 },
                 Some((request, caller)) = commands.recv() => {
+                    self.receive_queued(&mut process, &own).await;
                     Some(self.submit_admin_request(request, caller.map(Caller::Handle)))
                 }
                 Some((id, report)) = self.runners.reports.recv() => {
@@ -193,6 +207,7 @@ impl<W: Work> Driver<W> {
                     None
                 }
                 never = &mut background => match never {},
+                never = &mut drop_log => match never {},
                 () = claims.lagging_changed(is_lagging) => {
                     is_lagging = !is_lagging;
                     Some(Event::Changed)
@@ -210,6 +225,9 @@ impl<W: Work> Driver<W> {
                 for action in std::mem::take(&mut self.final_actions) {
                     self.execute(action, &own).await;
                 }
+                for caller in self.drains.drain(..) {
+                    let _ = caller.reply_term(Term::atom("ok"));
+                }
             }
         }
         self.work.stopped();
@@ -217,9 +235,15 @@ impl<W: Work> Driver<W> {
         let (node, is_ring) = (self.task.node().clone(), self.task.kind == "ring");
         let has_peers = || !node.router().connections().is_empty();
         linger(&mut process, is_ring, has_peers, |it| _ = self.receive(it)).await;
+        self.runners.dropped_casts.flush();
         deferred_log::flush().await;
         let failed = self.failed.take().filter(|_| !self.is_drained);
         failed.map_or(Ok(()), Err)
+    }
+
+    /// Whether the participant has failed, and another instance will follow.
+    fn will_rejoin(&self) -> bool {
+        self.failed.is_some() && !self.is_drained && !self.task.ends_drained()
     }
 
     /// Feeds an event to the slot reconciler and executes its actions.
@@ -274,7 +298,14 @@ impl<W: Work> Driver<W> {
 
     async fn execute(&mut self, action: Action, own: &Pid) -> Option<Event> {
         match action {
-            Action::Look => return Some(Event::Seen(self.task.seen())),
+            Action::Look => {
+                let mut seen = self.task.seen();
+                if self.work.is_excluded() {
+                    // Peers of earlier releases rely on the resulting cordon.
+                    (seen.able, seen.participants) = (false, BTreeMap::new());
+                }
+                return Some(Event::Seen(seen));
+            }
             Action::Publish(participant) => {
                 let mut meta = self.task.metadata(&participant);
                 if let Some(reason) = self.reconciler.cordon_reason() {
@@ -330,7 +361,11 @@ impl<W: Work> Driver<W> {
                 let error = |reason| Term::tuple([Term::atom("error"), Term::atom(reason)]);
                 match self.callers.remove(&call) {
                     Some(Caller::Handle(caller)) => drop(caller.send(())),
-                    Some(Caller::Process(caller)) => {
+                    Some(Caller::Drain(caller)) if result.is_ok() => {
+                        self.drains.retain(|caller| !caller.is_closed());
+                        self.drains.push(caller);
+                    }
+                    Some(Caller::Process(caller) | Caller::Drain(caller)) => {
                         let refused = result.err().map(|reason| error(reason.as_str()));
                         let _ = caller.reply_term(refused.unwrap_or_else(|| Term::atom("ok")));
                     }
@@ -398,6 +433,10 @@ impl<W: Work> Driver<W> {
             // Application code must not delay the exit forever.
             let _ = timeout(self.task.release_timeout, unfollowed).await;
         }
+        // Operators must find this node until the stand-in takes over.
+        if self.will_rejoin() {
+            return;
+        }
         // If this fails, the process still leaves the group when it exits.
         let groups = self.task.cluster.groups();
         let _ = groups.leave(self.task.group(), own).await;
@@ -461,7 +500,8 @@ impl<W: Work> Driver<W> {
 
     fn start(&mut self, slot: usize, token: Token) {
         let session = self.task.needs_claims().then(|| self.task.claims.lease());
-        let slot = self.runners.add(slot, Lease::new(session, token));
+        let limits = self.task.node().router().limits();
+        let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;
         let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
         self.jobs
@@ -517,77 +557,6 @@ impl<W: Work> Driver<W> {
             }
             JobResult::Unfollowed => None,
         }
-    }
-
-    // ---- requests
-
-    fn submit_admin_request(&mut self, request: Order, caller: Option<Caller>) -> Event {
-        self.is_drained |= request == Order::Drain;
-        self.calls += 1;
-        let call = self.calls;
-        let order = match request {
-            // The caller cannot know the node-local token.
-            Order::StepDown(_) if self.task.is_eventual() => Order::StepDown(self.registered),
-            request => request,
-        };
-        self.callers.extend(caller.map(|caller| (call, caller)));
-        Event::Ordered { order, call }
-    }
-
-    /// Handles a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`,
-    /// or an admin request for the reconciler.
-    fn receive(&mut self, signal: Signal) -> Option<Event> {
-        let (tag, request, from) = match signal {
-            signal if self.task.is_eventual() && eventual::is_name_lost(&signal) => {
-                let (slot, token) = (0, self.registered);
-                return Some(Event::Lost { slot, token });
-            }
-            Signal::Call(call) => {
-                let (request, from) = call.into_parts();
-                match self.work.parse_admin_request(&request) {
-                    Some(Ok(request)) => {
-                        return Some(
-                            self.submit_admin_request(request, Some(Caller::Process(from))),
-                        );
-                    }
-                    Some(Err(reply)) => {
-                        // The caller may be gone.
-                        let _ = from.reply_term(reply);
-                        return None;
-                    }
-                    None => ("ring_call", request, Some(from)),
-                }
-            }
-            Signal::Cast(request) => ("ring_cast", request, None),
-            _ => return None,
-        };
-        let (from, refusal) = self.forward(tag, request, from)?;
-        // The caller may be gone.
-        let _ = from.reply_term(refusal);
-        None
-    }
-
-    /// Forwards a request to its slot. On failure, returns the caller and the error reply.
-    fn forward(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
-        let parsed = match request.as_tuple() {
-            Some([kind, slot, key, payload]) if kind.is_atom(tag) => {
-                let slot = slot.as_integer().and_then(|slot| u32::try_from(slot).ok());
-                slot.map(|slot| (slot, key.clone(), payload.clone()))
-            }
-            _ => None,
-        };
-        let Some((slot, key, request)) = parsed else {
-            return Some((from?, tagged_error("bad_request", request)));
-        };
-        let Some(runner) = self.runners.get(slot as usize) else {
-            let holder = self.task.holder(slot);
-            let node = holder.map(|holder| Term::from(holder.pid.node));
-            return Some((from?, not_owner(node)));
-        };
-        let from = from.map(request::Caller::new);
-        // If the slot's queue is full or closed, dropping the request makes the caller retry.
-        let _ = runner.requests.try_send(SlotRequest { key, request, from });
-        None
     }
 }
 

@@ -1,16 +1,18 @@
 //! Cluster-wide pools: workers on all or some participating nodes, and request routing to them.
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::seq::IndexedRandom;
 use serde::Serialize;
 use tiebeam_core::NodeName;
 use tiebeam_core::placement::keeper::Sharing;
 use tiebeam_core::placement::supervision::ReleasePlan;
-use tiebeam_core::placement::{self, MAX_WEIGHT};
+use tiebeam_core::placement::{self, DEFAULT_WEIGHT, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::task::JoinSet;
@@ -87,13 +89,14 @@ pub struct ClusterPool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Route {
-    /// A random worker.
+    /// A random worker, in proportion to the [weight](ClusterPool::weight) of its node.
     Any,
     /// A local worker if there is one, otherwise any.
     LocalFirst,
     /// The worker on the leader node.
     Leader,
     /// Sticky routing: all nodes send this key to the same worker, for as long as its node has one.
+    /// Nodes get keys in proportion to their weight, so a change of weight moves some keys.
     Key(Name),
 }
 
@@ -205,9 +208,14 @@ impl ClusterPool {
     /// Selects a worker for a route, from the local view.
     fn choose(&self, route: &Route) -> Option<Pid> {
         let mut workers = self.reachable();
-        let random = |workers: &[Pid]| {
-            let at = rand::random_range(..workers.len().max(1));
-            workers.get(at).cloned()
+        let weights = LazyCell::new(|| self.task.weights());
+        let weight = |worker: &Pid| weights.get(&worker.node).copied().unwrap_or(DEFAULT_WEIGHT);
+        let random = |workers: &[Pid]| match workers {
+            [only] => Some(only.clone()),
+            _ => workers
+                .choose_weighted(&mut rand::rng(), weight)
+                .ok()
+                .cloned(),
         };
         let on_node = |workers: &[Pid], node: &str| -> Vec<Pid> {
             let on_node = workers.iter().filter(|worker| worker.node.as_str() == node);
@@ -224,13 +232,10 @@ impl ClusterPool {
                 random(&on_node(&workers, leader.as_str()))
             }
             Route::Key(key) => {
-                let nodes = workers
-                    .iter()
-                    .filter_map(|worker| NodeName::parse(worker.node.as_str()).ok());
-                let mut nodes: Vec<NodeName> = nodes.collect();
-                nodes.sort();
-                nodes.dedup();
-                let first = placement::rank(key.bytes(), nodes).into_iter().next()?;
+                let nodes = workers.iter().filter_map(|worker| {
+                    Some((NodeName::parse(worker.node.as_str()).ok()?, weight(worker)))
+                });
+                let first = placement::route(key.bytes(), nodes)?;
                 workers.retain(|worker| worker.node.as_str() == first.as_str());
                 workers
                     .into_iter()
@@ -268,7 +273,7 @@ impl ClusterPool {
         let find = || std::future::ready(Ok::<_, RouteError>(self.target(&route)));
         let has_successor = |worker: &Pid| self.has_successor(worker);
         let request = (Kind::Call, request);
-        let reply = gate::send(&self.task.cluster, request, timeout, find, has_successor).await?;
+        let reply = gate::send(&self.task, request, timeout, find, has_successor).await?;
         Ok(Node::read_reply(reply.ok_or(RouteError::NoWorker)?)?)
     }
 
@@ -439,14 +444,12 @@ where
             gate,
         };
         started.wait().await.map_err(|error| reason(&error))?;
-        let (groups, group) = (self.task.cluster.groups(), self.group.clone());
-        let joined = groups
-            .join_term(
-                group,
-                worker.server.pid(),
-                &gate::publish(meta, worker.server.pid()),
-            )
-            .await;
+        let (cluster, group, pid) = (&self.task.cluster, self.group.clone(), worker.server.pid());
+        let meta = gate::publish(meta, pid);
+        let joined = match self.task.is_singleton() {
+            true => cluster.groups().join_term(group, pid, &meta).await,
+            false => cluster.offers().add(group, pid, meta, !local).await,
+        };
         joined.map_err(|error| reason(&error))?;
         self.running().insert(slot, worker);
         Ok(())
@@ -472,9 +475,9 @@ where
             if reason == ReleaseReason::Lost {
                 return;
             }
-            let groups = self.task.cluster.groups();
+            let offers = self.task.cluster.offers();
             // If this fails, the worker still leaves the group when it exits.
-            let _ = groups.leave(&self.group, worker.server.pid()).await;
+            let _ = offers.remove(self.group.clone(), worker.server.pid()).await;
             let plan = ReleasePlan::new(core_duration(self.task.release_timeout));
             let drained = worker.gate.drain(&worker.node, worker.server.pid());
             let _ = timeout(std_duration(plan.replies), drained).await;

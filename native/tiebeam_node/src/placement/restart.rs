@@ -36,6 +36,11 @@ pub(super) trait Child: Send + 'static {
     fn spawn(&self) -> Result<Process, LeadershipError>;
 
     fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError>;
+
+    /// Waits between two instances.
+    fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
+        sleep(delay)
+    }
 }
 
 /// A handle to a process that is restarted when it fails, also after all handles are dropped.
@@ -130,7 +135,7 @@ impl<C: Clone + Send + 'static> Supervised<C> {
                 }
                 let delay = delays.next_delay();
                 warn!("{label} failed on this node, restarting it in {delay:.1?}: {reason}");
-                sleep(delay).await;
+                child.back_off(delay).await;
                 // Under the lock, so that a stop cannot miss the new instance.
                 let mut state = self.state.lock();
                 if state.is_stopped || self.is_leaving() {

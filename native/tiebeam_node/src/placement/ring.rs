@@ -16,6 +16,7 @@ use tiebeam_wire::{Atom, Term};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use super::call_span::CallSpan;
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
 use super::member::TaskMember;
@@ -38,8 +39,8 @@ pub(super) use attempts::Attempts;
 
 /// Callbacks that serve the ring partitions owned by this node.
 ///
-/// For each partition, `on_own` runs first, then calls (concurrently), then `on_release`. Different
-/// partitions run concurrently.
+/// For each partition, `on_own` runs first, then calls and casts, then `on_release`. Calls run
+/// concurrently, and so do different partitions.
 pub trait RingHandler: Send + Sync + 'static {
     /// The type of requests in calls and casts. A caller that sends another type gets an error.
     type Call: FromTerm + Send;
@@ -67,6 +68,9 @@ pub trait RingHandler: Send + Sync + 'static {
     ) -> impl Future<Output = Self::Reply> + Send;
 
     /// Handles a cast for a key in the partition. The default does nothing.
+    ///
+    /// The partition starts no other request until this returns, so one sender's casts take effect
+    /// in order, and before its next call. It must therefore not await a call to its own partition.
     fn handle_cast(
         &self,
         partition: u32,
@@ -180,8 +184,16 @@ impl Ring {
         self
     }
 
-    /// Sets the release timeout, which applies first to a partition's in-flight calls and then to
-    /// [`RingHandler::on_release`]. Defaults to five seconds each.
+    /// Sets whether this node handles a partition's casts concurrently, like calls. They then take
+    /// effect in any order. Defaults to false.
+    #[must_use]
+    pub fn concurrent_casts(mut self, is_concurrent: bool) -> Self {
+        self.task.has_concurrent_casts = is_concurrent;
+        self
+    }
+
+    /// Sets the release timeout, which applies first to a partition's in-flight calls and queued
+    /// casts, and then to [`RingHandler::on_release`]. Defaults to five seconds each.
     ///
     /// For a [`DynamicSupervisor`](crate::DynamicSupervisor), it is the time that a moving child
     /// has to reply and hand off its state, by default 10 seconds. If set, it also cuts a longer
@@ -305,18 +317,22 @@ impl Ring {
         let key = key.into();
         let _pace = pace();
         let mut attempts = Attempts::new(self, &key, timeout)?;
+        let span = CallSpan::new("ring", &self.task.name);
         loop {
             let owner = attempts.next_owner().await?;
-            if let Some(reply) = attempts
-                .call(&owner, request.clone(), Instant::now())
-                .await?
-            {
-                return Ok(reply);
+            let result = attempts.call(&owner, request.clone(), Instant::now()).await;
+            if let Some(result) = result.transpose() {
+                span.served_by(&owner);
+                return result;
             }
         }
     }
 
     /// Casts a request to a key's owner without blocking. Returns false if no owner is known.
+    ///
+    /// A Rust owner queues casts per partition, up to [`Limits::mailbox`](crate::Limits::mailbox)
+    /// and [`mailbox_bytes`](crate::Limits::mailbox_bytes). It drops further casts with a warning,
+    /// and also those that arrive while the partition moves.
     pub fn cast<R: Serialize + ?Sized>(
         &self,
         key: impl Into<Name>,

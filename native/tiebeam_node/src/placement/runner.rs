@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::lease::Lease;
-use super::request::SlotRequest;
+use super::queue;
 use super::settings::AdminRequestTerm;
 use super::task::Task;
 use crate::node::Node;
@@ -41,6 +41,11 @@ pub(super) trait Work: Send + Sync + 'static {
     /// Runs in the participant's process for as long as that lives.
     fn background(&self) -> impl Future<Output = Infallible> + Send {
         std::future::pending()
+    }
+
+    /// Whether this node must leave all slots to others. Called at each read of the tables.
+    fn is_excluded(&self) -> bool {
+        false
     }
 
     /// Called before the participant exits.
@@ -77,7 +82,7 @@ pub(super) struct Slot {
     pub(super) id: RunnerId,
     pub(super) lease: Arc<Lease>,
     pub(super) control: watch::Receiver<RunnerControl>,
-    pub(super) requests: mpsc::Receiver<SlotRequest>,
+    pub(super) requests: queue::Receiver,
     pub(super) reports: mpsc::Sender<(RunnerId, Report)>,
 }
 

@@ -307,7 +307,8 @@ macro_rules! task_settings {
             self
         }
 
-        /// Sets this node's relative weight, from 1 to 1,000. Defaults to 100.
+        /// Sets this node's relative share of the slots, and of a pool's requests, from 1 to 1,000.
+        /// Defaults to 100.
         #[must_use]
         pub fn weight(mut self, weight: u32) -> Self {
             self.task.participant.weight = weight.clamp(1, MAX_WEIGHT);
@@ -332,7 +333,8 @@ macro_rules! task_settings {
         }
 
         /// Sets whether a failed participant [rejoins](crate::TaskMember#recovery). Defaults to
-        /// true. Otherwise it stays down, and the health check ignores it.
+        /// true. Otherwise it stays down, and the health check ignores it. It then also exits
+        /// after an operator's drain.
         #[must_use]
         pub fn rejoin(mut self, rejoin: bool) -> Self {
             self.task.rejoins = rejoin;
@@ -413,13 +415,14 @@ impl Operator {
         self.request_on_node(node, Order::Cordon(true)).await
     }
 
-    /// Lets a node take new slots again, after [`Operator::cordon`].
+    /// Lets a node take new slots again, after [`Operator::cordon`] or [`Operator::drain`]. A drain
+    /// that is under way completes first.
     pub async fn uncordon(&self, node: &str) -> Result<(), OperatorError> {
         self.request_on_node(node, Order::Cordon(false)).await
     }
 
-    /// Gracefully releases all of a node's slots and stops its participant. Waits up to `timeout`
-    /// for completion.
+    /// Gracefully releases all of a node's slots. It accepts no more until
+    /// [`Operator::uncordon`]. Waits up to `timeout` for completion.
     pub async fn drain(&self, node: &str, timeout: Duration) -> Result<(), OperatorError> {
         let pid = self.participant_on(node).await?.pid;
         self.call_participant(&pid, &Order::Drain, timeout).await

@@ -7,13 +7,13 @@
 //! | singleton claim | the singleton's name; the value is `{Pid, Metadata}`. Without voters, see `eventual` |
 //! | task, for [`placement::View`] | `{ring, Name}` or `{pool, Name}` |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tiebeam_core::leadership::group::{Condition, Stopped};
 use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
-use tiebeam_core::{NodeName, Status};
+use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
 
 use super::runner::LOST_CLAIM_TIMEOUT;
@@ -65,6 +65,8 @@ pub(super) struct Task {
     pub(super) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
     pub(super) retains_claims: bool,
+    /// Whether a slot's casts run concurrently, like its calls.
+    pub(super) has_concurrent_casts: bool,
 }
 
 /// The last known owner of a partition or replica.
@@ -98,6 +100,7 @@ impl Task {
             meta: Vec::new(),
             claim: Term::from(Map::new()),
             retains_claims: false,
+            has_concurrent_casts: false,
         }
     }
 
@@ -162,6 +165,23 @@ impl Task {
         self.participant_metadata().map(to_participation).collect()
     }
 
+    /// Returns the weight of each participating node.
+    pub(super) fn weights(&self) -> HashMap<Atom, u32> {
+        let weight = |(pid, meta): (Pid, Map)| (pid.node, participant(&meta).weight);
+        self.participant_metadata().map(weight).collect()
+    }
+
+    /// Whether a node is known to be a BEAM node.
+    pub(super) fn is_beam(&self, node: &NodeName) -> bool {
+        let member = self.cluster.member(node.as_str());
+        member.is_some_and(|member| member.kind == Kind::Beam)
+    }
+
+    /// Whether the participant exits after an operator's drain, which then cannot be undone.
+    pub(super) fn ends_drained(&self) -> bool {
+        !self.rejoins || self.is_singleton()
+    }
+
     /// Returns the participating nodes, and whether all of them have the same settings.
     pub(super) fn nodes(&self) -> (BTreeMap<NodeName, Participant>, bool) {
         let (mut nodes, mut settings_match) = (BTreeMap::new(), true);
@@ -209,7 +229,7 @@ impl Task {
         Name::from((Atom::of(self.kind), &self.name))
     }
 
-    fn holders(&self) -> Vec<Option<NodeName>> {
+    pub(super) fn holders(&self) -> Vec<Option<NodeName>> {
         let holder = |slot| NodeName::parse(self.holder(slot)?.pid.node.as_str()).ok();
         (0..self.slots).map(holder).collect()
     }
@@ -222,6 +242,9 @@ impl Task {
     /// Reads the local tables for the slot reconciler.
     pub(super) fn seen(&self) -> Seen {
         let (mut participants, alike) = self.nodes();
+        if self.is_supervisor() {
+            participants.retain(|node, _| !self.is_beam(node));
+        }
         let ineligible = match self.cluster.group_condition() {
             // Peers already know that this node has left, and it can no longer publish updates.
             Some(Condition::Stopped(reason)) => reason != Stopped::Left,
@@ -262,7 +285,7 @@ impl Task {
     }
 
     /// Returns the slot reconciler settings for the node `me`.
-    pub(super) fn reconciler_settings(&self, me: NodeName) -> Settings {
+    pub(super) fn reconciler_settings(&self, me: NodeName, participant: Participant) -> Settings {
         let name = self.task_name().bytes().to_vec();
         let (failures, period) = self.restarts;
         // One timeout for in-flight calls, and another for the work itself.
@@ -271,7 +294,7 @@ impl Task {
             most: self.max_per_node,
             sharing: self.sharing,
             policy: self.policy.clone(),
-            participant: self.participant.clone(),
+            participant,
             followers: self.followers,
             settle: core_duration(self.settle),
             limits: Limits {
@@ -283,8 +306,7 @@ impl Task {
                 },
             },
             restarts: (failures, core_duration(period)),
-            // A participant that exits normally is not restarted.
-            ends_drained: true,
+            ends_drained: self.ends_drained(),
             ..Settings::new(me, name, self.slots as usize)
         }
     }

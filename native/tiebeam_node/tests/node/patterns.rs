@@ -1,6 +1,8 @@
 //! Placement patterns on real Rust nodes, with static addresses instead of epmd.
 
 mod busy_work;
+mod casts;
+mod drains;
 mod dropped_handles;
 mod failures;
 mod frozen;
@@ -18,6 +20,7 @@ mod singletons;
 mod stops;
 mod strong_names;
 mod supervisors;
+mod weights;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};

@@ -100,10 +100,10 @@ impl DynamicSupervisor {
         timeout: Duration,
     ) -> Result<Term, ClusterChildError> {
         id.check().map_err(RingError::Name)?;
-        let (cluster, deadline) = (&self.settings.task.cluster, deadline_in(timeout));
+        let (task, deadline) = (&self.settings.task, deadline_in(timeout));
         let find = || self.find(&id, deadline);
         let has_successor = |child: &Pid| self.has_successor(&id, child);
-        let reply = gate::send(cluster, request, timeout, find, has_successor).await?;
+        let reply = gate::send(task, request, timeout, find, has_successor).await?;
         reply.ok_or(ClusterChildError::Unavailable)
     }
 

@@ -117,7 +117,7 @@ impl Driver {
                     event
                 }
                 Ok(()) = imports.changed() => Event::Changed(None),
-                Some(request) = self.slot.requests.recv() => {
+                Some((request, _)) = self.slot.requests.recv() => {
                     let slot = self.slot.number();
                     self.requests.accept(slot, request, &self.instances).unwrap_or(Event::Timer)
                 }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::exclusion::Exclusion;
+use super::node_kind::KindCheck;
 use super::partition::Driver;
 use super::warnings::Warnings;
 use super::{Factory, RESERVATIONS, RETRY_DELAY, SCOPE};
@@ -84,6 +85,7 @@ pub(super) struct Partitions {
     pub(super) exclusion: Arc<Exclusion>,
     /// The factories with a handoff of which no child has started yet.
     pub(super) unchecked: Mutex<BTreeSet<String>>,
+    kind_check: KindCheck,
     me: NodeName,
 }
 
@@ -94,6 +96,7 @@ impl Partitions {
             imports: watch::Sender::new(()),
             exclusion: settings.node().extension(),
             unchecked: Mutex::new(settings.handoff.clone()),
+            kind_check: KindCheck::default(),
             settings,
             me,
         }
@@ -112,7 +115,7 @@ impl Partitions {
     /// Reads the other participants from the local tables.
     pub(super) fn peers(&self) -> partition::Event {
         let mut nodes = self.settings.task.eligible();
-        nodes.retain(|node| *node != self.me);
+        nodes.retain(|node| *node != self.me && !self.settings.task.is_beam(node));
         let reservations = self.settings.task.all_support(RESERVATIONS);
         partition::Event::Peers {
             nodes,
@@ -137,6 +140,10 @@ impl Work for Partitions {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    fn is_excluded(&self) -> bool {
+        self.kind_check.is_excluded(&self.settings.task)
     }
 
     fn stopped(&self) {

@@ -7,11 +7,12 @@ use tiebeam_core::placement::supervision::{CallFailure, retry_delay};
 use tiebeam_wire::{Pid, Term};
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
+use crate::placement::call_span::CallSpan;
 use crate::placement::failover;
+use crate::placement::task::Task;
 use crate::util::paused_clock::pace;
 use crate::util::time::{deadline_in, std_duration};
 
@@ -83,7 +84,7 @@ impl From<Registration> for Target {
 /// Sends a request to the server that `find` returns, retrying if it was definitely not handled.
 /// Returns the reply, or `None` if no server accepted the request within the timeout.
 pub(in crate::placement) async fn send<E, F>(
-    cluster: &ClusterHandle,
+    task: &Task,
     (kind, request): (Kind, Term),
     timeout: Duration,
     mut find: impl FnMut() -> F,
@@ -93,7 +94,13 @@ where
     E: From<CallError>,
     F: Future<Output = Result<Option<Target>, E>>,
 {
-    let _pace = pace();
+    let (cluster, _pace) = (&task.cluster, pace());
+    // Among rings, only supervisors have gates.
+    let pattern = match task.kind {
+        "ring" => "dynamic_supervisor",
+        kind => kind,
+    };
+    let span = (kind == Kind::Call).then(|| CallSpan::new(pattern, &task.name));
     let (deadline, mut attempt) = (deadline_in(timeout), 0_u32);
     loop {
         let target = find().await?;
@@ -107,10 +114,12 @@ where
                     Err((CallFailure::Disconnected, error))
                 }
             };
-            match result {
-                Ok(reply) => return Ok(Some(reply)),
-                Err((failure, _)) if failure.is_retryable() => {}
-                Err((_, error)) => return Err(failover::with_timeout(error, timeout).into()),
+            if !matches!(&result, Err((failure, _)) if failure.is_retryable()) {
+                if let Some(span) = span {
+                    span.served_by(&pid);
+                }
+                let with_timeout = |(_, error)| failover::with_timeout(error, timeout).into();
+                return result.map(Some).map_err(with_timeout);
             }
         }
         let next = Instant::now() + std_duration(retry_delay(attempt));

@@ -2,11 +2,14 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tiebeam_core::placement::keeper::Order;
 use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{sleep, timeout};
 
+use super::stand_in::{StandIn, running_participant};
 use super::{Command, Driver};
 use crate::cluster::leadership::LeadershipError;
 use crate::node::process::Process;
@@ -32,13 +35,20 @@ impl Task {
             false => format!("{} {}", self.kind, self.name),
         };
         let task = Arc::new(self.clone());
-        Supervised::start(&self.cluster, label, self.rejoins, Spec { task, work }).map(TaskMember)
+        let stand_in = StandIn::new(Arc::clone(&task));
+        let spec = Spec {
+            task,
+            work,
+            stand_in,
+        };
+        Supervised::start(&self.cluster, label, self.rejoins, spec).map(TaskMember)
     }
 }
 
 struct Spec<F> {
     task: Arc<Task>,
     work: F,
+    stand_in: StandIn,
 }
 
 #[derive(Clone)]
@@ -54,20 +64,16 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
         let (task, node) = (&self.task, self.task.node());
         if !task.is_singleton() || task.is_eventual() {
             task.group().check().map_err(LeadershipError::Name)?;
-            let mut local = task
-                .cluster
-                .groups()
-                .local_members(task.group())
-                .into_iter();
-            if let Some(other) = local.find(|other| node.is_process_alive(&other.pid)) {
-                return Err(LeadershipError::AlreadyStarted { pid: other.pid });
+            if let Some(pid) = running_participant(task) {
+                return Err(LeadershipError::AlreadyStarted { pid });
             }
         }
         Ok(node.spawn_anonymous()?)
     }
 
     fn run(&self, process: Process) -> Result<Channel, LeadershipError> {
-        let driver = Driver::new(Arc::clone(&self.task), (self.work)(&self.task))?;
+        let work = (self.work)(&self.task);
+        let driver = Driver::new(Arc::clone(&self.task), work, self.stand_in.clone())?;
         let is_moving = driver.moving.subscribe();
         let (commands, receiver) = mpsc::unbounded_channel();
         // A stalled log must not keep the participant from stopping its work.
@@ -77,6 +83,13 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
             commands,
             is_moving,
         })
+    }
+
+    fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
+        let stand_in = self.stand_in.clone();
+        async move {
+            let _ = tokio::join!(timeout(delay, stand_in.run()), sleep(delay));
+        }
     }
 }
 
@@ -89,6 +102,8 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
 /// work stops with it. It then rejoins as a new process, with the settings that it was started
 /// with. The delay is up to one second at first, and doubles up to 30 seconds while the failures
 /// continue. Meanwhile, [`check_health`](crate::ClusterHandle::check_health) fails and names it.
+/// Operators see it as draining, and their requests apply once it rejoins. An operator's drain
+/// outlasts any failure.
 #[derive(Clone)]
 pub struct TaskMember(Arc<Supervised<Channel>>);
 

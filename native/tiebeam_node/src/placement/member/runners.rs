@@ -6,15 +6,17 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 use crate::placement::lease::Lease;
-use crate::placement::request::SlotRequest;
-use crate::placement::runner::{MAX_CALLS, ReleaseReason, Report, RunnerControl, RunnerId, Slot};
+use crate::placement::queue::{self, DroppedCasts};
+use crate::placement::runner::{ReleaseReason, Report, RunnerControl, RunnerId, Slot};
+use crate::placement::task::Task;
+use crate::setup::Limits;
 
 /// A handle to a runner. Dropping it revokes the lease, which suspends any remaining work.
 pub(super) struct Runner {
     id: RunnerId,
     control: watch::Sender<RunnerControl>,
     pub(super) lease: Arc<Lease>,
-    pub(super) requests: mpsc::Sender<SlotRequest>,
+    pub(super) requests: queue::Sender,
 }
 
 impl Runner {
@@ -46,17 +48,19 @@ pub(super) struct Runners {
     /// Runners that have given up their slot. They limit their own lifetime.
     detached: BTreeMap<RunnerId, Runner>,
     started: u64,
+    pub(super) dropped_casts: Arc<DroppedCasts>,
     reporter: mpsc::Sender<(RunnerId, Report)>,
     pub(super) reports: mpsc::Receiver<(RunnerId, Report)>,
 }
 
 impl Runners {
-    pub(super) fn new(slots: u32) -> Self {
-        let (reporter, reports) = mpsc::channel(slots as usize);
+    pub(super) fn new(task: &Task) -> Self {
+        let (reporter, reports) = mpsc::channel(task.slots as usize);
         Self {
             attached: BTreeMap::new(),
             detached: BTreeMap::new(),
             started: 0,
+            dropped_casts: DroppedCasts::new(task.name.clone()),
             reporter,
             reports,
         }
@@ -68,14 +72,14 @@ impl Runners {
     }
 
     /// Adds a runner, and returns its side of the channels.
-    pub(super) fn add(&mut self, slot: usize, lease: Arc<Lease>) -> Slot {
+    pub(super) fn add(&mut self, slot: usize, lease: Arc<Lease>, limits: &Limits) -> Slot {
         self.started += 1;
         let id = RunnerId {
             slot,
             serial: self.started,
         };
         let (control, control_receiver) = watch::channel(RunnerControl::default());
-        let (requests, request_receiver) = mpsc::channel(MAX_CALLS);
+        let (requests, request_receiver) = queue::channel(limits, &self.dropped_casts);
         let runner = Runner {
             id,
             control,

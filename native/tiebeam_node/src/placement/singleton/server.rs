@@ -79,7 +79,7 @@ impl Singleton {
             })
         };
         let has_successor = |server: &Pid| self.target().is_some_and(|next| next.pid != *server);
-        let reply = gate::send(&self.task.cluster, request, timeout, find, has_successor).await?;
+        let reply = gate::send(&self.task, request, timeout, find, has_successor).await?;
         Ok(Node::read_reply(reply.ok_or(SingletonError::Unavailable)?)?)
     }
 

@@ -148,11 +148,10 @@ async fn admin_requests_work_from_any_node() {
     operator.uncordon(on_b).await.unwrap();
     operator.rebalance().await.unwrap();
     operator.drain(on_b, DEADLINE).await.unwrap();
-    with_deadline(
-        "the end of the member",
-        fixture.nodes[1].wait_for_exit(b.pid()),
-    )
-    .await;
+    eventually("an empty node", || (counts()[1] == 0).then_some(())).await;
+    operator.uncordon(on_b).await.unwrap();
+    eventually("its share", || (counts()[1] > 0).then_some(())).await;
+    with_deadline("the end of the member", b.drain()).await;
     eventually("the others have it all", || {
         let counts = counts();
         let two = operator.participants().len() == 2;

@@ -1,0 +1,21 @@
+//! The `tracing` span of a call to a pool, ring, singleton or supervised child.
+
+use tiebeam_wire::Pid;
+use tracing::field::Empty;
+use tracing::{Span, debug_span};
+
+use crate::term::name::Name;
+
+/// Covers all attempts of one call, and closes when it is dropped.
+pub(super) struct CallSpan(Span);
+
+impl CallSpan {
+    pub(super) fn new(pattern: &'static str, name: &Name) -> Self {
+        Self(debug_span!("call", pattern, %name, node = Empty))
+    }
+
+    /// Records the process that got the request.
+    pub(super) fn served_by(&self, server: &Pid) {
+        self.0.record("node", server.node.as_str());
+    }
+}

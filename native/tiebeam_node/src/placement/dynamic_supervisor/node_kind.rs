@@ -1,0 +1,58 @@
+//! Keeps this node out of a supervisor that runs on BEAM nodes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tiebeam_core::Kind;
+use tiebeam_core::placement::Presence;
+use tracing::warn;
+
+use super::child::Child;
+use super::prefix;
+use crate::placement::task::Task;
+
+/// Number of stored children that are read, as on the BEAM. They normally all have the same kind.
+const SAMPLE: usize = 16;
+
+#[derive(Default)]
+pub(super) struct KindCheck {
+    was_excluded: AtomicBool,
+}
+
+impl KindCheck {
+    /// Reads the local tables, and logs when this node becomes excluded.
+    pub(super) fn is_excluded(&self, task: &Task) -> bool {
+        let [rust, beam] = presences(task);
+        let is_excluded = rust.yields_to(beam, Kind::Rust);
+        if !self.was_excluded.swap(is_excluded, Ordering::Relaxed) && is_excluded {
+            warn!(
+                "this node gets no partitions of the supervisor {}, which belongs to BEAM nodes; \
+                 give the Rust supervisor another name",
+                task.name
+            );
+        }
+        is_excluded
+    }
+}
+
+/// Returns the presence of Rust nodes, and that of BEAM nodes.
+fn presences(task: &Task) -> [Presence; 2] {
+    let mut presences = [Presence::default(); 2];
+    for node in task.eligible() {
+        presences[usize::from(task.is_beam(&node))].is_eligible = true;
+    }
+    for node in task.holders().iter().flatten() {
+        presences[usize::from(task.is_beam(node))].partitions += 1;
+    }
+    let [rust, beam] = presences;
+    // An unopposed incumbent need not decode children.
+    if rust.partitions == 0 || beam != Presence::default() {
+        let rows = task
+            .cluster
+            .kv()
+            .first_local(&prefix("child", &task.name, None), SAMPLE);
+        for (_format, child) in rows.iter().flat_map(|row| row.value::<(u32, Child)>()) {
+            presences[usize::from(child.factory().is_none())].has_children = true;
+        }
+    }
+    presences
+}

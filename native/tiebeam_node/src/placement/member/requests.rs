@@ -1,0 +1,106 @@
+//! Dispatches a participant's messages: admin requests to the reconciler, and the rest to slots.
+
+use tiebeam_core::placement::keeper::{Event, Order};
+use tiebeam_wire::{Pid, Term};
+
+use super::{Caller, Driver};
+use crate::node::process::{Process, ReplyTo, Signal};
+use crate::placement::eventual;
+use crate::placement::queue::Cause;
+use crate::placement::request::{self, SlotRequest, not_owner, tagged_error};
+use crate::placement::runner::Work;
+
+impl<W: Work> Driver<W> {
+    /// Handles the mailbox's current contents, so that a release does not overtake earlier casts.
+    pub(super) async fn receive_queued(&mut self, process: &mut Process, own: &Pid) {
+        for _ in 0..process.entry().mailbox.len() {
+            if let Some(event) = process.try_recv().and_then(|signal| self.receive(signal)) {
+                self.step(event, own).await;
+            }
+        }
+    }
+
+    pub(super) fn submit_admin_request(&mut self, request: Order, caller: Option<Caller>) -> Event {
+        let is_final = matches!(caller, Some(Caller::Handle(_))) || self.task.ends_drained();
+        if request == Order::Drain && is_final {
+            self.is_drained = true;
+            self.reconciler.end_when_drained();
+        } else if matches!(request, Order::Drain | Order::Cordon(false)) {
+            self.stand_in.apply(request.clone());
+        }
+        self.calls += 1;
+        let call = self.calls;
+        let order = match request {
+            // The caller cannot know the node-local token.
+            Order::StepDown(_) if self.task.is_eventual() => Order::StepDown(self.registered),
+            request => request,
+        };
+        self.callers.extend(caller.map(|caller| (call, caller)));
+        Event::Ordered { order, call }
+    }
+
+    /// Handles a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`,
+    /// or an admin request for the reconciler.
+    pub(super) fn receive(&mut self, signal: Signal) -> Option<Event> {
+        let (tag, request, from) = match signal {
+            signal if self.task.is_eventual() && eventual::is_name_lost(&signal) => {
+                let (slot, token) = (0, self.registered);
+                return Some(Event::Lost { slot, token });
+            }
+            Signal::Call(call) => {
+                let (request, from) = call.into_parts();
+                match self.work.parse_admin_request(&request) {
+                    Some(Ok(request)) if self.stopped && self.will_rejoin() => {
+                        let _ = from.reply_term(self.stand_in.apply(request));
+                        return None;
+                    }
+                    Some(Ok(request)) => {
+                        let caller = match request {
+                            Order::Drain => Caller::Drain(from),
+                            _ => Caller::Process(from),
+                        };
+                        return Some(self.submit_admin_request(request, Some(caller)));
+                    }
+                    Some(Err(reply)) => {
+                        // The caller may be gone.
+                        let _ = from.reply_term(reply);
+                        return None;
+                    }
+                    None => ("ring_call", request, Some(from)),
+                }
+            }
+            Signal::Cast(request) => ("ring_cast", request, None),
+            _ => return None,
+        };
+        let (from, refusal) = self.forward(tag, request, from)?;
+        // The caller may be gone.
+        let _ = from.reply_term(refusal);
+        None
+    }
+
+    /// Forwards a request to its slot. On failure, returns the caller and the error reply.
+    fn forward(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
+        let parsed = match request.as_tuple() {
+            Some([kind, slot, key, payload]) if kind.is_atom(tag) => {
+                let slot = slot.as_integer().and_then(|slot| u32::try_from(slot).ok());
+                slot.map(|slot| (slot, key.clone(), payload.clone()))
+            }
+            _ => None,
+        };
+        let Some((slot, key, request)) = parsed else {
+            return Some((from?, tagged_error("bad_request", request)));
+        };
+        let Some(runner) = self.runners.get(slot as usize) else {
+            let Some(from) = from else {
+                self.runners.dropped_casts.add(Cause::Stopped);
+                return None;
+            };
+            let holder = self.task.holder(slot);
+            let node = holder.map(|holder| Term::from(holder.pid.node));
+            return Some((from, not_owner(node)));
+        };
+        let from = from.map(request::Caller::new);
+        runner.requests.send(SlotRequest { key, request, from });
+        None
+    }
+}

@@ -1,0 +1,208 @@
+//! The order and the limits of a ring's casts.
+
+use serde::{Deserialize, Serialize};
+use tiebeam_node::{ReleaseReason, Ring, RingHandler, RingMember};
+use tokio::sync::Semaphore;
+use tracing::Level;
+
+use super::probe::until;
+use super::*;
+use crate::logs;
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Push(usize),
+    Pad(String),
+    Count,
+    Block,
+    Unblock,
+    Panic,
+}
+
+#[derive(Clone)]
+struct List {
+    items: History<usize>,
+    blocked: watch::Sender<usize>,
+    barrier: Arc<Semaphore>,
+}
+
+impl List {
+    async fn await_blocked(&self, count: usize) {
+        until("blocked requests", || *self.blocked.borrow() == count).await;
+    }
+
+    fn assert_counts_to(&self, count: usize) {
+        assert_eq!(*self.items.lock().unwrap(), Vec::from_iter(0..count));
+    }
+}
+
+impl RingHandler for List {
+    type Call = Request;
+    type Reply = usize;
+
+    async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _: u32, _: ReleaseReason) {}
+
+    async fn handle_call(&self, _: u32, _: Term, request: Request) -> usize {
+        match request {
+            Request::Push(item) => self.items.lock().unwrap().push(item),
+            Request::Pad(_) | Request::Count => {}
+            Request::Block => {
+                self.blocked.send_modify(|count| *count += 1);
+                let _ = self.barrier.acquire().await;
+            }
+            Request::Unblock => self.barrier.close(),
+            Request::Panic => panic!("on purpose"),
+        }
+        self.items.lock().unwrap().len()
+    }
+
+    async fn handle_cast(&self, partition: u32, key: Term, request: Request) {
+        tokio::task::yield_now().await;
+        self.handle_call(partition, key, request).await;
+    }
+}
+
+async fn start_list(ring: &Ring) -> (RingMember, List) {
+    let list = List {
+        items: History::default(),
+        blocked: watch::Sender::new(0),
+        barrier: Arc::new(Semaphore::new(0)),
+    };
+    let member = ring
+        .clone()
+        .settle(Duration::ZERO)
+        .start(list.clone())
+        .unwrap();
+    call(ring, Request::Count).await;
+    (member, list)
+}
+
+async fn call(ring: &Ring, request: Request) -> usize {
+    ring.call("key", &request, DEADLINE).await.unwrap()
+}
+
+fn cast(ring: &Ring, request: Request) {
+    assert!(ring.cast("key", &request).unwrap());
+}
+
+/// Waits until the warnings about a ring add up to `count` casts.
+async fn await_drops(ring: &str, cause: &str, count: usize) {
+    let prefix = format!("{ring}\">> dropped ");
+    let number = |line: &String| {
+        line.split_once(&prefix)?
+            .1
+            .split(' ')
+            .next()?
+            .parse::<usize>()
+            .ok()
+    };
+    let total = || {
+        logs::containing(Level::WARN, cause)
+            .iter()
+            .filter_map(number)
+            .sum::<usize>()
+    };
+    until("the warning", || total() == count).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn burst_is_handled_in_order_before_the_next_call() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("burst", 1);
+    let (_, list) = start_list(&ring).await;
+    cast(&ring, Request::Panic);
+    (0..5000).for_each(|item| cast(&ring, Request::Push(item)));
+    assert_eq!(call(&ring, Request::Count).await, 5000);
+    list.assert_counts_to(5000);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_calls_delay_neither_calls_nor_casts() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("calls", 1);
+    let (_, list) = start_list(&ring).await;
+    cast(&ring, Request::Push(0));
+    let unblock = async {
+        list.await_blocked(2).await;
+        cast(&ring, Request::Push(1));
+        cast(&ring, Request::Unblock);
+    };
+    let blocked = || call(&ring, Request::Block);
+    assert_eq!(tokio::join!(blocked(), blocked(), unblock), (2, 2, ()));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_can_be_concurrent() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("concurrent", 1).concurrent_casts(true);
+    let (_, list) = start_list(&ring).await;
+    (0..2).for_each(|_| cast(&ring, Request::Block));
+    list.await_blocked(2).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn graceful_release_handles_earlier_casts() {
+    for leaves in [false, true] {
+        let (node, cluster) = single_node().await;
+        let ring = cluster.ring("released", 1).release_timeout(DEADLINE);
+        let (member, list) = start_list(&ring).await;
+        (0..2000).for_each(|item| cast(&ring, Request::Push(item)));
+        match leaves {
+            true => cluster.leave().await,
+            false => member.drain().await,
+        }
+        list.assert_counts_to(2000);
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_that_miss_the_release_are_logged() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let ring = cluster
+        .ring("stuck", 1)
+        .release_timeout(Duration::from_millis(50));
+    let (member, _) = start_list(&ring).await;
+    (0..3).for_each(|_| cast(&ring, Request::Block));
+    ring.operator().drain(NAMES[0], DEADLINE).await.unwrap();
+    let late = Term::parse("{ring_cast, 0, key, late}").unwrap();
+    node.cast_term(member.pid(), late).unwrap();
+    member.drain().await;
+    await_drops("stuck", "moved or failed", 4).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_has_the_limits_of_a_mailbox() {
+    logs::capture();
+    let mut config = Config::new(NAMES[0], Cookie::new("secret"))
+        .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+        .epmd(EpmdMode::None, 0);
+    (config.limits.mailbox, config.limits.mailbox_bytes) = (50, 100_000);
+    let node = Node::start(config).await.unwrap();
+    let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
+    let ring = node.cluster(config).await.unwrap().ring("full", 1);
+    let (_, list) = start_list(&ring).await;
+    cast(&ring, Request::Block);
+    list.await_blocked(1).await;
+    let large = [(); 2].map(|()| Request::Pad("x".repeat(60_000)));
+    for request in large.into_iter().chain((0..52).map(Request::Push)) {
+        cast(&ring, request);
+        // The reply shows that the cast has left the participant's own mailbox.
+        ring.operator().rebalance().await.unwrap();
+    }
+    list.barrier.close();
+    assert_eq!(call(&ring, Request::Count).await, 49);
+    cast(&ring, Request::Push(49));
+    assert_eq!(call(&ring, Request::Count).await, 50);
+    await_drops("full", "queue is full", 4).await;
+    node.stop().await;
+}

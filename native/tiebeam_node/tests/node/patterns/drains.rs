@@ -1,0 +1,185 @@
+//! What a draining node withdraws, and how long an operator's drain lasts.
+
+use tiebeam_node::{
+    ClusterPool, Pid, RegistryEvent, Restart, Route, ServiceFilter, ServiceOptions,
+};
+
+use super::probe::{self, Idle, until};
+use super::*;
+
+async fn two_nodes() -> TestCluster {
+    TestCluster::start_with(2, |_, config| config.session(LONG_SESSION)).await
+}
+
+async fn call(pool: &ClusterPool, route: Route) {
+    pool.call::<_, ()>(route, &(), DEADLINE).await.unwrap();
+}
+
+fn providers(cluster: &ClusterHandle, name: &str) -> Vec<Pid> {
+    let services = cluster.services().scope("shop");
+    let listed = services.list(&ServiceFilter::any().name(name).tag("v1"));
+    listed.into_iter().map(|service| service.pid).collect()
+}
+
+async fn register(cluster: &ClusterHandle, name: &str, pid: &Pid) {
+    let (services, options) = (cluster.services().scope("shop"), ServiceOptions::new());
+    services
+        .register(name, pid, options.tag("v1"))
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_is_withdrawn_while_another_node_offers_it() {
+    let kit = two_nodes().await;
+    let [a, b] = [0, 1].map(|at| kit.handle(at));
+    let processes = [0, 1].map(|at| kit.node(at).spawn_anonymous().unwrap());
+    let [on_a, on_b] = [0, 1].map(|at| processes[at].pid());
+    let listed = async |name, pids: &[&Pid]| {
+        let is_exact =
+            |it: Vec<Pid>| it.len() == pids.len() && it.iter().all(|it| pids.contains(&it));
+        until(name, || {
+            is_exact(providers(a, name)) && is_exact(providers(b, name))
+        })
+        .await;
+    };
+    for name in ["shared", "ended", "late"] {
+        register(a, name, on_a).await;
+    }
+    for name in ["shared", "ended", "sole"] {
+        register(b, name, on_b).await;
+    }
+
+    kit.node(1).drain(DEADLINE).await.unwrap();
+    register(b, "late", on_b).await;
+    for name in ["shared", "ended", "late"] {
+        listed(name, &[on_a]).await;
+    }
+    listed("sole", &[on_b]).await;
+    register(a, "sole", on_a).await;
+    listed("sole", &[on_a]).await;
+    b.services()
+        .scope("shop")
+        .unregister("ended", on_b)
+        .await
+        .unwrap();
+
+    // When all nodes drain, each may need its own provider.
+    kit.node(0).drain(DEADLINE).await.unwrap();
+    listed("shared", &[on_a, on_b]).await;
+    listed("ended", &[on_a]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pools_serve_all_keys_while_a_node_drains() {
+    let kit = two_nodes().await;
+    let pools = |at| {
+        let pool = |name: &str| kit.handle(at).pool(name).settle(Duration::ZERO);
+        [
+            pool("spread"),
+            pool("two").replicas(2),
+            pool("one").replicas(1),
+        ]
+    };
+    for (at, counts) in [(1, [1, 1, 1]), (0, [2, 2, 1])] {
+        for pool in pools(at) {
+            pool.start(|_| Idle).unwrap();
+        }
+        let has_workers = |at| pools(at).map(|pool| pool.workers().len()) == counts;
+        until("the workers", || has_workers(0) && has_workers(1)).await;
+    }
+    kit.node(1).drain(DEADLINE).await.unwrap();
+    for pool in pools(0) {
+        for key in 0..16 {
+            call(&pool, Route::key(key)).await;
+        }
+        assert_eq!(pool.workers().len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uncordon_brings_children_back_with_their_state() {
+    let (node, cluster) = single_node().await;
+    let (supervisor, _) = probe::probes(&cluster, "uncordoned");
+    let (member, operator) = (supervisor.start().unwrap(), supervisor.operator());
+    probe::add(&supervisor, 0, "stateful", Restart::Permanent).await;
+    operator.drain(NAMES[0], DEADLINE).await.unwrap();
+    assert_eq!(supervisor.whereis(0), None);
+    operator.uncordon(NAMES[0]).await.unwrap();
+    assert_eq!(probe::increment(&supervisor, 0).await, 2);
+
+    operator.drain(NAMES[0], DEADLINE).await.unwrap();
+    with_deadline("the exit", member.drain()).await;
+    assert_eq!(operator.participants(), []);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended tier"]
+async fn drain_holds_across_a_restart() {
+    for is_drained_first in [true, false] {
+        let (node, cluster) = single_node().await;
+        let pool = cluster.pool("idle");
+        let (member, operator) = (pool.start(|_| Idle).unwrap(), pool.operator());
+        let drain = async || operator.drain(NAMES[0], DEADLINE).await;
+        call(&pool, Route::Any).await;
+        if is_drained_first {
+            drain().await.unwrap();
+        }
+        let first = member.pid().clone();
+        node.send_exit(&first, Term::atom("kill"));
+        node.wait_for_exit(&first).await;
+        if !is_drained_first {
+            // On a slow machine, the restart can interrupt a request.
+            testing::eventually("the drain", drain).await;
+        }
+        let rejoined = || {
+            operator
+                .participants()
+                .into_iter()
+                .find(|it| it.pid == *member.pid())
+        };
+        assert!(
+            eventually("the restart", rejoined)
+                .await
+                .participant
+                .draining
+        );
+        assert_eq!(pool.workers(), []);
+        operator.uncordon(NAMES[0]).await.unwrap();
+        call(&pool, Route::Any).await;
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn participant_that_does_not_rejoin_exits_when_drained() {
+    let (node, cluster) = single_node().await;
+    let pool = cluster.pool("idle").rejoin(false);
+    let member = pool.start(|_| Idle).unwrap();
+    call(&pool, Route::Any).await;
+    pool.operator().drain(NAMES[0], DEADLINE).await.unwrap();
+    with_deadline("the exit", node.wait_for_exit(member.pid())).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_participant_stays_visible_to_operators() {
+    let (node, cluster) = single_node().await;
+    let (pool, mut events) = (cluster.pool("idle"), cluster.groups().subscribe());
+    let member = pool.start(|_| Idle).unwrap();
+    call(&pool, Route::Any).await;
+    let known = [member.pid().clone(), pool.workers().remove(0)];
+    node.send_exit(member.pid(), Term::atom("kill"));
+    let stand_in = loop {
+        match with_deadline("a join", events.recv()).await.unwrap() {
+            RegistryEvent::Joined { pid, .. } if !known.contains(&pid) => break pid,
+            _ => {}
+        }
+    };
+    // The next instance replaces it.
+    with_deadline("the restart", node.wait_for_exit(&stand_in)).await;
+    call(&pool, Route::Any).await;
+    assert_ne!(*member.pid(), stand_in);
+    node.stop().await;
+}
