@@ -98,7 +98,7 @@ pub(crate) enum Command {
     Rebalance(RebalanceArguments),
     /// Stop assigning partitions and replicas to a node. It keeps its current ones.
     Cordon(NodeOrderArguments),
-    /// Resume assigning partitions and replicas to a node.
+    /// Resume assigning partitions and replicas to a node, after a cordon or a drain.
     Uncordon(NodeOrderArguments),
     /// Gracefully move all partitions and workers off a node, and assign it no more.
     ///

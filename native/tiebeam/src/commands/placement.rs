@@ -333,14 +333,24 @@ pub(crate) async fn request_on_node(
     arguments: &NodeOrderArguments,
 ) -> Result<(), Failure> {
     let participants = node_participants(arguments).await?;
-    if request == "uncordon" && participants.iter().any(|it| it.is("draining")) {
-        let node = &arguments.member.node;
-        eprintln!("tiebeam: uncordon does not undo a drain; restart {node} to give it work again");
-    }
+    let is_drained = |participants: &[Participant]| participants.iter().any(|it| it.is("draining"));
+    let undoes_drain = request == "uncordon" && is_drained(&participants);
     let requests = participants
         .into_iter()
         .map(|participant| (participant, Term::atom(request)));
-    send_requests(&arguments.member, [requests.collect()], arguments.json).await
+    send_requests(&arguments.member, [requests.collect()], arguments.json).await?;
+    if undoes_drain
+        && node_participants(arguments)
+            .await
+            .is_ok_and(|now| is_drained(&now))
+    {
+        eprintln!(
+            "tiebeam: {} is still draining; if its application drained it, or it runs an earlier \
+             release, restart it to give it work again",
+            arguments.member.node
+        );
+    }
+    Ok(())
 }
 
 /// Drains a node, and names the singletons that stay on it, even if it has no other work.

@@ -1310,9 +1310,9 @@ fn operator_transfers_leadership_and_moves_partitions() {
     succeeds(&host, &["uncordon", b]);
     succeeds(&host, &["rebalance", c, "ring", "users"]);
     assert_prints(&succeeds(&host, &["drain", b, "--timeout", "30"]), &ok(b));
-    until("one is left", &|rings| rings.as_array().unwrap().len() == 1);
+    until("the drain", &|rings| rings[1]["state"] == "draining");
     for args in [
-        &["cordon", b][..],
+        &["cordon", c][..],
         &["rebalance", a, "pool", "users"],
         &["move", a, "ring", "users", "0", "--to", b],
         &["label", a, "zone"],
@@ -1320,6 +1320,8 @@ fn operator_transfers_leadership_and_moves_partitions() {
         let output = host.tiebeam(&[args, &["--cookie", "secret"]].concat());
         assert!(!output.status.success(), "{args:?}");
     }
+    assert_prints(&succeeds(&host, &["uncordon", b]), &ok(b));
+    until("the uncordon", &|rings| rings[1]["state"] == "open");
     let pools = host.tiebeam(&["pools", a, "--cookie", "secret"]);
     assert_prints(&pools, "POOL  NODE  STATE  WEIGHT  LABELS  PINNED");
 }
