@@ -245,7 +245,7 @@ defmodule Tiebeam.DynamicSupervisor do
     it, unless its code is missing or its name is taken. Default: `:retry`.
   """
 
-  alias Tiebeam.{Arguments, Leader, Placement, Registry, Ring}
+  alias Tiebeam.{Arguments, Leader, Placement, Registry, Ring, Telemetry}
 
   alias Tiebeam.DynamicSupervisor.{
     Child,
@@ -395,6 +395,8 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   defp start(%{consistency: :strong}, manager) do
+    manager = %{manager | stored_kinds: &Store.kinds/2}
+
     with {:error, {:no_group, hint}} <- Manager.start_link(manager),
          do:
            {:error,
@@ -479,9 +481,13 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec call(t, id, request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, call_error}
-  def call(supervisor, id, request, options \\ []) do
+  def call({cluster, name} = supervisor, id, request, options \\ []) do
     {locator, timeout} = locator(supervisor, id, options)
-    Gate.Caller.call(locator, request, timeout)
+    metadata = %{cluster: cluster, supervisor: name, id: id}
+
+    Telemetry.routed_span([:dynamic_supervisor, :call], metadata, fn ->
+      Gate.Caller.call(locator, request, timeout)
+    end)
   end
 
   @doc """

@@ -21,6 +21,9 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # How long a batch of states waits for room in the store, in milliseconds.
   @save_timeout 1_000
 
+  # Number of children that `kinds/2` reads, as on Rust nodes. They normally all have one kind.
+  @sample 16
+
   @enforce_keys [:partition_id, :owner, :lease]
   defstruct @enforce_keys ++ [:reservation]
 
@@ -155,6 +158,19 @@ defmodule Tiebeam.DynamicSupervisor.Store do
     # A linearizable read of any key brings the local copy up to date.
     Table.if_running(nil, fn -> KV.get(cluster, "tiebeam/child/") end)
     Table.Counts.get(Table.raft_of(cluster), name)
+  end
+
+  @doc "Returns the kinds of node that the first children in the local copy need."
+  @spec kinds(Tiebeam.name(), Registry.name()) :: [:beam | :rust]
+  def kinds(cluster, name) do
+    {table, prefix} = {Table.raft_of(cluster), "tiebeam/child/#{encode!(name)}/"}
+    keys = Stream.unfold({:key, prefix}, &if(is_tuple(&1), do: {&1, :ets.next(table, &1)}))
+
+    for {:key, key} <- Enum.take(keys, 1 + @sample),
+        String.starts_with?(key, prefix),
+        {_key, _revision, value} <- :ets.lookup(table, {:key, key}),
+        {:ok, {1, %{start: start}}} <- [Codec.decode(value)],
+        do: if(match?({:factory, name, _} when is_binary(name), start), do: :rust, else: :beam)
   end
 
   @doc "Returns whether the local copy has a child."
