@@ -13,7 +13,8 @@ defmodule Tiebeam.Placement do
   Per-node options, which set a node's initial attributes in a `Tiebeam.Ring` or `Tiebeam.Pool`:
 
   - `:weight` - the node's relative share, from 1 to 1,000. A node of weight 200 holds twice as
-    many slots as one of weight 100, to within one slot. Default: 100.
+    many slots as one of weight 100, to within one slot. In a pool, its worker gets twice as many
+    requests. Default: 100.
   - `:labels` - up to 16 labels, such as `[zone: "a", disk: "ssd"]`. Keys and values are atoms or
     strings of at most 64 bytes.
 
@@ -46,7 +47,7 @@ defmodule Tiebeam.Placement do
   cluster's local name). It changes the attributes that a node
   advertises. Nodes act on them once their view has settled, so the call returns before it takes
   effect. Changes are not persistent: when the ring or pool restarts on a node, it reverts to its
-  options.
+  options. Only a drain outlasts a crash.
 
   A node that dropped out of the Raft group after a disk failure cannot hold slots, and cordons
   itself. Other nodes take over its share until its cluster is restarted.
@@ -244,13 +245,18 @@ defmodule Tiebeam.Placement do
   @spec cordon(Tiebeam.name() | task, node) :: :ok | {:error, error}
   def cordon(target, node), do: admin_request(target, node, :cordon, @admin_timeout)
 
-  @doc "Uncordons a node, so that it receives its share again. Blocks like `cordon/2`."
+  @doc """
+  Undoes `cordon/2` and `drain/3`, so that a node receives its share again. A drain that is under
+  way completes first. Blocks like `cordon/2`.
+
+  It does not undo the application's own `Tiebeam.Pool.drain/2` or `Tiebeam.Ring.drain/2`.
+  """
   @spec uncordon(Tiebeam.name() | task, node) :: :ok | {:error, error}
   def uncordon(target, node), do: admin_request(target, node, :uncordon, @admin_timeout)
 
   @doc """
-  Drains a node: it gracefully releases all slots, and accepts none until the ring or pool is
-  restarted there.
+  Drains a node: it gracefully releases all slots, and accepts none until `uncordon/2`, or until
+  the ring or pool is stopped and started there.
 
   Returns when the node is drained. After `timeout` milliseconds, returns `{:error, :timeout}`
   while draining continues.
@@ -375,6 +381,11 @@ defmodule Tiebeam.Placement do
   # it gains or loses get a different first node.
   @spec rank(Registry.name(), [node]) :: [node]
   def rank(key, nodes), do: Native.rank(encode!(key), nodes)
+
+  @doc false
+  # Selects the node for a key by weighted rendezvous hashing.
+  @spec route(Registry.name(), [{node, weight :: pos_integer}]) :: node | nil
+  def route(key, nodes), do: Native.route(encode!(key), nodes)
 
   @doc false
   # Returns the slots that `local_node` should release, and the free slots that it should acquire.

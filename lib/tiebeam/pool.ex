@@ -75,7 +75,7 @@ defmodule Tiebeam.Pool do
 
   alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.{Gate, Manager, Worker}
+  alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -90,11 +90,11 @@ defmodule Tiebeam.Pool do
   @typedoc """
   Selects the worker to call.
 
-  - `:any` - a random worker.
+  - `:any` - a random worker, in proportion to its node's `:weight`.
   - `:local_first` - the local worker if there is one, otherwise any.
   - `:leader` - the worker on the Raft leader's node.
   - `{:key, key}` - the same worker for the same key from all nodes, for as long as its node runs
-    one.
+    one. Nodes get keys in proportion to their `:weight`, so a change of weight moves some keys.
   - `:all` - all workers.
   """
   @type route :: :any | :local_first | :leader | {:key, Registry.name()} | :all
@@ -241,9 +241,9 @@ defmodule Tiebeam.Pool do
     %{route: route, timeout: timeout} =
       options |> Arguments.call_options!(route: :any) |> check_route!()
 
-    Telemetry.span([:pool, :call], %{cluster: cluster, pool: name, route: route}, fn ->
+    Telemetry.routed_span([:pool, :call], %{cluster: cluster, pool: name, route: route}, fn ->
       if route == :all,
-        do: call_all(pool, request, timeout),
+        do: {call_all(pool, request, timeout), nil},
         else: call_one(pool, request, route, timeout)
     end)
   end
@@ -251,8 +251,8 @@ defmodule Tiebeam.Pool do
   defp call_one({cluster, _name} = pool, request, route, timeout) do
     locator = {cluster, &find(pool, route, &1), fn -> workers(pool) end}
 
-    with {:error, :unavailable} <- Gate.Caller.call(locator, request, timeout),
-         do: {:error, :no_worker}
+    with {{:error, :unavailable}, node} <- Gate.Caller.call(locator, request, timeout),
+         do: {{:error, :no_worker}, node}
   end
 
   defp find({cluster, name} = pool, route, timeout) do
@@ -302,24 +302,23 @@ defmodule Tiebeam.Pool do
     end
   end
 
-  defp choose(pool, :any), do: pool |> reachable() |> random()
+  defp choose(pool, :any), do: pool |> reachable() |> random(pool)
 
   defp choose({cluster, name} = pool, :local_first) do
-    random(Group.local_members(cluster, Manager.workers(:pool, name))) || choose(pool, :any)
+    random(Group.local_members(cluster, Manager.workers(:pool, name)), pool) || choose(pool, :any)
   end
 
   defp choose({cluster, _name} = pool, :leader) do
     {leader, _term} = Table.Raft.leader(cluster)
-    pool |> reachable() |> Enum.filter(&(node(&1) == leader)) |> random()
+    pool |> reachable() |> Enum.filter(&(node(&1) == leader)) |> random(pool)
   end
 
   defp choose(pool, {:key, key}) do
-    by_node = pool |> reachable() |> Enum.group_by(&node/1)
+    workers = reachable(pool)
+    nodes = for {worker, weight} <- weigh(workers, pool), do: {node(worker), weight}
 
-    case Placement.rank(key, Map.keys(by_node)) do
-      [first | _] -> Enum.min(by_node[first])
-      [] -> nil
-    end
+    if chosen = Placement.route(key, nodes),
+      do: workers |> Enum.filter(&(node(&1) == chosen)) |> Enum.min()
   end
 
   # Returns the workers on connected nodes. A connection can close long before its node is
@@ -331,8 +330,23 @@ defmodule Tiebeam.Pool do
     with [] <- Enum.filter(workers, &(node(&1) in connected)), do: workers
   end
 
-  defp random([]), do: nil
-  defp random(workers), do: Enum.random(workers)
+  defp random([], _pool), do: nil
+
+  defp random(workers, pool) do
+    weighted = weigh(workers, pool)
+    total = Enum.sum(for {_worker, weight} <- weighted, do: weight)
+    pick(weighted, :rand.uniform(total))
+  end
+
+  defp pick([{worker, weight} | _rest], point) when point <= weight, do: worker
+  defp pick([{_worker, weight} | rest], point), do: pick(rest, point - weight)
+
+  defp weigh([only], _pool), do: [{only, 1}]
+
+  defp weigh(workers, {cluster, name}) do
+    nodes = Map.new(Manager.all(cluster, :pool, name), fn {pid, meta} -> {node(pid), meta} end)
+    for worker <- workers, do: {worker, Participant.weight(nodes[node(worker)])}
+  end
 
   @doc """
   Returns the workers on all nodes, as seen by this node. Reads a local table and never blocks.

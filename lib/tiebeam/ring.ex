@@ -94,12 +94,13 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Lease, Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
+  alias Tiebeam.Server.Reporter
 
   @typedoc "A ring: the cluster's local name and the ring name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -261,8 +262,18 @@ defmodule Tiebeam.Ring do
       policy: Placement.policy!(options),
       attributes: Placement.attributes!(options),
       followers: followers,
-      follower: fn -> Follower.start_link(module, argument) end
+      follower: fn -> Follower.start_link(module, argument) end,
+      report: fn :dropped_cast, count, _partitions -> log_dropped_casts(options, count) end
     })
+  end
+
+  defp log_dropped_casts(%{cluster: cluster, name: name}, count) do
+    Reporter.log(
+      Table.Config.reporter(cluster),
+      :warning,
+      "#{inspect(cluster)}: the ring #{inspect(name)} dropped #{count} casts: their partition " <>
+        "moved or failed; a call would wait for it"
+    )
   end
 
   defp handler!({module, argument}) when is_atom(module) and module != nil,
@@ -310,7 +321,7 @@ defmodule Tiebeam.Ring do
   def call({cluster, name} = ring, key, request, timeout, delivery) when is_integer(timeout) do
     check_key!(key)
 
-    Telemetry.span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
+    Telemetry.routed_span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
       FencedCall.run(timeout, fn -> call_owner(ring, key, request, now() + timeout, delivery) end)
     end)
   end
@@ -320,27 +331,28 @@ defmodule Tiebeam.Ring do
 
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition),
-         true <- node(pid) in [node() | Node.list(:connected)],
-         replaced? = fn -> replaced?(ring, partition, pid) end,
-         call = {:ring_call, partition, key, request},
-         {:ok, reply} <- delivery.deliver.(pid, call, remaining, replaced?) do
-      case reply do
-        {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, delivery)
-        {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
-        reply -> {:ok, reply}
+         true <- node(pid) in [node() | Node.list(:connected)] do
+      replaced? = fn -> replaced?(ring, partition, pid) end
+
+      case delivery.deliver.(pid, {:ring_call, partition, key, request}, remaining, replaced?) do
+        {:ok, {:error, {:not_owner, _hint}}} ->
+          retry_call(ring, key, request, deadline, delivery)
+
+        {:ok, {:error, {:failed, text}} = error} when is_binary(text) ->
+          {error, node(pid)}
+
+        {:error, reason} when delivery.resend? and reason in [:timeout, {:down, :replaced}] ->
+          # The first request may have taken effect.
+          with {{:error, :no_owner}, nil} <- retry_call(ring, key, request, deadline, delivery),
+               do: {{:error, :timeout}, node(pid)}
+
+        {:error, :noproc} ->
+          retry_call(ring, key, request, deadline, delivery)
+
+        result ->
+          {result, node(pid)}
       end
     else
-      {:error, reason} when delivery.resend? and reason in [:timeout, {:down, :replaced}] ->
-        # The first request may have taken effect.
-        with {:error, :no_owner} <- retry_call(ring, key, request, deadline, delivery),
-             do: {:error, :timeout}
-
-      {:error, :noproc} ->
-        retry_call(ring, key, request, deadline, delivery)
-
-      {:error, reason} ->
-        {:error, reason}
-
       # A disconnected owner is down or cut off, so the partition will be reassigned.
       unreachable when unreachable in [nil, false] ->
         retry_call(ring, key, request, deadline, delivery)
@@ -354,22 +366,24 @@ defmodule Tiebeam.Ring do
   end
 
   defp retry_call({cluster, name} = ring, key, request, deadline, delivery) do
-    case deadline - now() do
-      remaining when remaining <= 0 ->
-        {:error, :no_owner}
+    remaining = deadline - now()
 
-      remaining ->
-        with :ok <- Manager.check_quorum(cluster, :ring, name) do
-          Process.sleep(min(remaining, @poll_interval))
-          FencedCall.await_lease()
-          call_owner(ring, key, request, deadline, delivery)
-        end
+    with :ok <- if(remaining > 0, do: :ok, else: {:error, :no_owner}),
+         :ok <- Manager.check_quorum(cluster, :ring, name) do
+      Process.sleep(min(remaining, @poll_interval))
+      FencedCall.await_lease()
+      call_owner(ring, key, request, deadline, delivery)
+    else
+      error -> {error, nil}
     end
   end
 
   @doc """
   Casts to the owner of `key`, if there is one. Never blocks, and does not confirm delivery. While
   the connection is busy, casts are queued as in `Tiebeam.Pool.cast/3`.
+
+  A partition handles one process's casts in order, and before that process's next call. The owner
+  drops the casts that arrive while the partition moves or restarts, and logs their number.
   """
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}

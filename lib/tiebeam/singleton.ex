@@ -112,7 +112,7 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table}
+  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Eventual, Gate, Manager, Strong, Worker}
 
@@ -253,8 +253,13 @@ defmodule Tiebeam.Singleton do
   """
   @spec call({Tiebeam.name(), Registry.name()}, request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, call_error}
-  def call(singleton, request, options \\ []),
-    do: Gate.Caller.call(locator(singleton), request, timeout!(options))
+  def call({cluster, name} = singleton, request, options \\ []) do
+    timeout = timeout!(options)
+
+    Telemetry.routed_span([:singleton, :call], %{cluster: cluster, singleton: name}, fn ->
+      Gate.Caller.call(locator(singleton), request, timeout)
+    end)
+  end
 
   @doc """
   Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the

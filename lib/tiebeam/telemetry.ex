@@ -61,12 +61,20 @@ defmodule Tiebeam.Telemetry do
     {[:state_machine, :command],
      "`Tiebeam.StateMachine.command/3`, whose first argument is `:machine`", [:machine]},
     {[:state_machine, :query], "`Tiebeam.StateMachine.query/3`", [:machine]},
+    {[:rust_service, :call],
+     "a call to a `Tiebeam.RustService`, or one enumeration of its stream", [:service, :function]}
+  ]
+
+  @routed_spans [
     {[:pool, :call], "`Tiebeam.Pool.call/3`, including the wait for a worker",
      [:cluster, :pool, :route]},
     {[:ring, :call], "`Tiebeam.Ring.call/4`, including the wait for an owner",
      [:cluster, :ring, :key]},
-    {[:rust_service, :call],
-     "a call to a `Tiebeam.RustService`, or one enumeration of its stream", [:service, :function]}
+    {[:singleton, :call], "`Tiebeam.Singleton.call/3`, including the wait for the child",
+     [:cluster, :singleton]},
+    {[:dynamic_supervisor, :call],
+     "`Tiebeam.DynamicSupervisor.call/4`, including the wait for the child",
+     [:cluster, :supervisor, :id]}
   ]
 
   @ownership_spans [
@@ -86,7 +94,11 @@ defmodule Tiebeam.Telemetry do
                 do: {name, measurements, [:cluster | metadata]}
               ) ++
                 for(
-                  {spans, stop_keys} <- [{@call_spans, []}, {@ownership_spans, [:reason]}],
+                  {spans, stop_keys} <- [
+                    {@call_spans, []},
+                    {@routed_spans, [:node]},
+                    {@ownership_spans, [:reason]}
+                  ],
                   {name, _covers, metadata} <- spans,
                   {step, measurements, extra} <- [
                     {:start, [:system_time, :monotonic_time], []},
@@ -122,12 +134,14 @@ defmodule Tiebeam.Telemetry do
 
   | prefix | covers | metadata |
   |---|---|---|
-  #{table.(@call_spans)}
+  #{table.(@routed_spans ++ @call_spans)}
 
   - `:start` measures `:system_time` and `:monotonic_time`. `:stop` and `:exception` measure
     `:duration` and `:monotonic_time`. All are in native units.
   - A call that returns `{:error, reason}` emits `:stop`, with the reason in the `:error`
     metadata.
+  - For pools, rings, singletons and supervisors, `:stop` adds `:node`: the node that got the
+    request, even if the call failed. It is `nil` if no node did, and with `route: :all`.
   - `:exception` adds `:kind`, `:reason` and `:stacktrace`. It means that the call raised or
     exited, for example because the cluster stopped.
 
@@ -176,7 +190,11 @@ defmodule Tiebeam.Telemetry do
           summary("tiebeam.kv.request.stop.duration", tags: [:operation], unit: ms),
           summary("tiebeam.lock.request.stop.duration", tags: [:operation], unit: ms),
           summary("tiebeam.state_machine.command.stop.duration", tags: [:machine], unit: ms),
-          summary("tiebeam.pool.call.stop.duration", tags: [:pool], tag_values: names, unit: ms),
+          summary("tiebeam.pool.call.stop.duration",
+            tags: [:pool, :node],
+            tag_values: names,
+            unit: ms
+          ),
           summary("tiebeam.ring.call.stop.duration", tags: [:ring], tag_values: names, unit: ms),
           counter("tiebeam.kv.errors.count",
             event_name: "tiebeam.kv.request.stop",
@@ -239,16 +257,27 @@ defmodule Tiebeam.Telemetry do
   @doc false
   # Runs a call as a span.
   @spec span([atom], map, (-> result)) :: result when result: term
-  def span(name, metadata, call) do
+  def span(name, metadata, call), do: run_span(name, metadata, fn -> {call.(), metadata} end)
+
+  @doc false
+  # Like `span/3`, for a call that also returns the node that served it.
+  @spec routed_span([atom], map, (-> {result, node | nil})) :: result when result: term
+  def routed_span(name, metadata, call) do
+    run_span(name, metadata, fn ->
+      {result, node} = call.()
+      {result, Map.put(metadata, :node, node)}
+    end)
+  end
+
+  defp run_span(name, metadata, call) do
     if function_exported?(:telemetry, :span, 3) do
       :telemetry.span([:tiebeam | name], metadata, fn ->
-        case call.() do
-          {:error, reason} = result -> {result, Map.put(metadata, :error, reason)}
-          result -> {result, metadata}
-        end
+        with {{:error, reason} = result, metadata} <- call.(),
+             do: {result, Map.put(metadata, :error, reason)}
       end)
     else
-      call.()
+      {result, _metadata} = call.()
+      result
     end
   end
 

@@ -3,7 +3,7 @@ defmodule Tiebeam.PlacementTest do
   use Support.NodeCase
 
   alias Support.FollowerHandler
-  alias Tiebeam.{Native, Placement, Pool, Ring}
+  alias Tiebeam.{DynamicSupervisor, Native, Placement, Pool, Ring}
   alias Tiebeam.Placement.{Participant, Policy, View}
 
   @cluster MyApp.Cluster
@@ -183,6 +183,58 @@ defmodule Tiebeam.PlacementTest do
     assert Placement.drain(@cluster, node()) == :ok
     assert Ring.owned(@ring) == []
     assert Placement.move(@task, 1, node()) == {:error, :draining}
+  end
+
+  test "an operator's drain lasts until an uncordon or a deliberate restart" do
+    draining? = fn -> Placement.participants(@task)[node()].draining end
+    manager = start()
+    owned?([0, 1, 2, 3])
+    assert Placement.drain(@task, node()) == :ok
+    Process.exit(manager, :kill)
+
+    eventually(fn ->
+      match?([{pid, _}] when pid != manager, Placement.Manager.all(@cluster, :ring, "placed"))
+    end)
+
+    assert draining?.()
+    assert Placement.uncordon(@task, node()) == :ok
+    refute draining?.()
+    owned?([0, 1, 2, 3])
+
+    assert Placement.drain(@task, node()) == :ok
+    stop_supervised!({Ring, @cluster, "placed"})
+    start()
+    owned?([0, 1, 2, 3])
+
+    assert Ring.drain(@ring) == :ok
+    assert Placement.uncordon(@task, node()) == :ok
+    assert draining?.()
+  end
+
+  test "uncordon restarts drained workers and children" do
+    child = {Support.PoolWorker, nil}
+    options = &[cluster: @cluster, name: &1, settle: 0]
+
+    for {name, mode} <- [spread: [], replicated: [replicas: 1]],
+        do: start_supervised!({Pool, [child: child] ++ mode ++ options.(name)})
+
+    for name <- [:strong, :eventual] do
+      start_supervised!({DynamicSupervisor, [consistency: name] ++ options.(name)})
+      {:ok, _pid} = DynamicSupervisor.start_child({@cluster, name}, child)
+    end
+
+    assert Placement.drain(@cluster, node()) == :ok
+    assert Placement.uncordon(@cluster, node()) == :ok
+
+    for name <- [:spread, :replicated],
+        do: assert({:ok, _} = Pool.call({@cluster, name}, :hello, 30_000))
+
+    for name <- [:strong, :eventual],
+        do:
+          assert(
+            {:ok, _} =
+              DynamicSupervisor.call({@cluster, name}, Support.PoolWorker, :hello, 30_000)
+          )
   end
 
   test "invalid admin requests return their reason" do

@@ -35,6 +35,24 @@ defmodule Tiebeam.RingTest do
 
   defp manager, do: Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
 
+  test "casts that a partition does not handle are counted in the log" do
+    start(partitions: 1, release_timeout: 50)
+    assert Ring.call(@ring, :key, :get, 30_000) == {:ok, nil}
+
+    log =
+      Support.Notices.capture_notices(@ring, fn ->
+        for n <- 1..100, do: :ok = Ring.cast(@ring, :key, n)
+        assert Ring.call(@ring, :key, :get, 30_000) == {:ok, 100}
+        assert Ring.call(@ring, :key, :hang, 1) == {:error, :timeout}
+        for n <- 1..3, do: :ok = Ring.cast(@ring, :key, n)
+        assert Ring.drain(@ring) == :ok
+        GenServer.cast(manager(), {:ring_cast, 0, :key, :late})
+      end)
+
+    counts = for [_, n] <- Regex.scan(~r/"r" dropped (\d+) casts/, log), do: String.to_integer(n)
+    assert Enum.sum(counts) == 4
+  end
+
   test "a single node owns and releases every partition" do
     start()
 

@@ -96,7 +96,11 @@ defmodule Tiebeam.TelemetryTest do
   test "placement calls and ownership emit spans" do
     start_supervised!({Pool, cluster: @cluster, name: "p", child: {Agent, fn -> 1 end}})
     assert {:ok, 1} = Pool.call({@cluster, "p"}, {:get, & &1}, timeout: 30_000)
-    assert stopped([:pool, :call], %{cluster: @cluster, pool: "p", route: :any}) == %{}
+
+    assert stopped([:pool, :call], %{cluster: @cluster, pool: "p", route: :any}) == %{
+             node: node()
+           }
+
     assert_receive {[:tiebeam, :pool, :worker, :start], _, %{pool: "p", slot: 0, token: nil}}
 
     start_supervised!(
@@ -104,7 +108,7 @@ defmodule Tiebeam.TelemetryTest do
     )
 
     assert {:ok, :hello} = Ring.call({@cluster, "r"}, :key, :hello, 30_000)
-    assert stopped([:ring, :call], %{cluster: @cluster, ring: "r", key: :key}) == %{}
+    assert stopped([:ring, :call], %{cluster: @cluster, ring: "r", key: :key}) == %{node: node()}
 
     assert_receive {[:tiebeam, :ring, :partition, :start], _,
                     %{ring: "r", partition: 0, token: token, telemetry_span_context: context}}
@@ -119,6 +123,29 @@ defmodule Tiebeam.TelemetryTest do
     assert stopped([:state_machine, :command], %{machine: Support.Bank}) == %{}
     {:ok, 1} = StateMachine.query(Support.Bank, {:balance, "a"})
     assert stopped([:state_machine, :query], %{machine: Support.Bank}) == %{}
+  end
+
+  test "a call's span names the node that got the request, also after an error" do
+    child = {Agent, fn -> 1 end}
+    start_supervised!({Pool, cluster: @cluster, name: "n", child: child})
+    start_supervised!({Singleton, cluster: @cluster, name: "n", child: child})
+    start_supervised!({DynamicSupervisor, cluster: @cluster, name: "n", settle: 0})
+    {:ok, _pid} = DynamicSupervisor.start_child({@cluster, "n"}, child)
+
+    for {pattern, metadata, call} <- [
+          {:pool, &%{pool: &1, route: :any}, &Pool.call/3},
+          {:singleton, &%{singleton: &1}, &Singleton.call/3},
+          {:dynamic_supervisor, &%{supervisor: &1, id: Agent},
+           &DynamicSupervisor.call(&1, Agent, &2, &3)}
+        ] do
+      stop = &stopped([pattern, :call], Map.put(metadata.(&1), :cluster, @cluster))
+      {:ok, 1} = call.({@cluster, "n"}, {:get, & &1}, 30_000)
+      assert stop.("n") == %{node: node()}
+      {:error, reason} = call.({@cluster, "n"}, {:get, fn _ -> exit(:shutdown) end}, 30_000)
+      assert stop.("n") == %{node: node(), error: reason}
+      {:error, reason} = call.({@cluster, "absent"}, :hello, 1)
+      assert stop.("absent") == %{node: nil, error: reason}
+    end
   end
 
   test "a singleton span distinguishes step-down from child exit" do

@@ -18,15 +18,16 @@ defmodule Tiebeam.Placement.Manager do
   # Admin requests are calls from any BEAM or Rust node: `:rebalance`, `:cordon`, `:uncordon`,
   # `:drain`, `{:pin, slot}`, `{:unpin, slot}`, `{:weight, n}` and `{:labels, map}`. The reply is
   # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
-  # which are lost when this process exits. A singleton takes `:status` and `{:step_down, token}`.
+  # which are lost when this process exits, except that a drain outlasts a crash. `:retire` is the
+  # application's own drain. A singleton takes `:status` and `{:step_down, token}`.
 
   alias Tiebeam.{Group, Native, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Participant, Policy, Strong, View}
-  alias Tiebeam.Placement.Manager.{Notices, Server}
+  alias Tiebeam.Placement.Manager.{NodeKind, Notices, Server}
 
   @enforce_keys [:cluster, :kind, :name, :slots, :start, :settle, :lost_timeout]
   defstruct @enforce_keys ++
-              [:release_timeout, :follower, :report, :cooldown, :on_lost] ++
+              [:release_timeout, :follower, :report, :cooldown, :on_lost, :stored_kinds] ++
               [max_per_node: 1, start_timeout: :infinity, max_restarts: 0, max_seconds: 1] ++
               [metadata: %{}, policy: %Policy{}, attributes: %Participant{}, followers: 0] ++
               [claims: Strong, claim_metadata: %{}, retain: false]
@@ -48,6 +49,7 @@ defmodule Tiebeam.Placement.Manager do
   - `release_timeout` - `nil` if the runners limit their own release.
   - `cooldown`, `claim_metadata` - a singleton's options.
   - `on_lost` - called with `:lost` in a new process, after a lost slot's runner has exited.
+  - `stored_kinds` - for a supervisor with voters, returns the kinds of node that its children need.
   """
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -72,6 +74,7 @@ defmodule Tiebeam.Placement.Manager do
           cooldown: non_neg_integer | nil,
           claim_metadata: term,
           on_lost: (:lost -> term) | nil,
+          stored_kinds: (Tiebeam.name(), Registry.name() -> [:beam | :rust]) | nil,
           report: Notices.report() | nil
         }
 
@@ -232,15 +235,17 @@ defmodule Tiebeam.Placement.Manager do
     eligible?(cluster, name, policy, others)
   end
 
-  # Whether the policy allows any participant to hold a slot, and therefore to follow one.
-  defp eligible?(cluster, name, policy, participants) do
+  @doc "Returns whether the policy allows any participant to hold a slot."
+  @spec eligible?(Tiebeam.name(), Registry.name(), Policy.t(), %{node => Participant.t()}) ::
+          boolean
+  def eligible?(cluster, name, policy, participants) do
     view =
       View.new(name, 1, 1, policy, %{}, Map.drop(participants, excluded_nodes(cluster, policy)))
 
     Native.followers(view, 0, 1) != []
   end
 
-  @doc "Returns the other eligible nodes, including cordoned ones."
+  @doc "Returns the other eligible nodes of a supervisor, including cordoned ones."
   @spec peers(Tiebeam.name(), :ring, Registry.name()) :: [node]
   def peers(cluster, kind, name) do
     policy = policy(cluster, kind, name)
@@ -249,6 +254,7 @@ defmodule Tiebeam.Placement.Manager do
       cluster
       |> all(kind, name)
       |> View.participants()
+      |> NodeKind.only(cluster, :beam)
       |> Map.drop([node() | excluded_nodes(cluster, policy)])
 
     if others == %{},
@@ -262,7 +268,7 @@ defmodule Tiebeam.Placement.Manager do
   def drain(cluster, kind, name, timeout) do
     case whereis(cluster, kind, name) do
       nil -> {:error, :not_started}
-      pid -> GenServer.call(pid, :drain, timeout)
+      pid -> GenServer.call(pid, :retire, timeout)
     end
   end
 end

@@ -34,12 +34,11 @@ defmodule Tiebeam.Placement.Participant do
   @doc "Parses the attributes in a manager's metadata."
   @spec from_metadata(term) :: t
   def from_metadata(metadata) when is_map(metadata) and not is_struct(metadata) do
-    weight = metadata[:weight]
     labels = metadata[:labels]
     pinned = metadata[:pinned]
 
     %__MODULE__{
-      weight: if(weight?(weight), do: weight, else: @default_weight),
+      weight: weight(metadata),
       labels: if(labels?(labels), do: labels, else: %{}),
       draining: metadata[:draining] == true,
       cordoned: metadata[:cordoned] == true,
@@ -48,6 +47,11 @@ defmodule Tiebeam.Placement.Participant do
   end
 
   def from_metadata(_metadata), do: %__MODULE__{}
+
+  @doc "Parses only the weight."
+  @spec weight(metadata :: term) :: pos_integer
+  def weight(%{weight: weight}) when weight in 1..@max_weight, do: weight
+  def weight(_metadata), do: @default_weight
 
   @doc "Converts attributes to metadata, omitting default values."
   @spec metadata(t) :: map

@@ -86,9 +86,10 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   @impl true
-  def handle_cast({:ring_cast, partition, key, request}, runner) do
+  def handle_cast({{:ring_cast, partition, key, request}, backlog}, runner) do
     if await_lease(runner) do
       {:noreply, state} = runner.module.handle_cast(partition, key, request, runner.state)
+      Manager.Casts.handled(backlog)
       {:noreply, %{runner | state: state}}
     else
       release(runner, :lost)

@@ -56,6 +56,18 @@ defmodule Tiebeam.Table.Managers do
     :ok
   end
 
+  @doc "Records whether an operator has drained a manager."
+  @spec put_drained(atom, kind, Tiebeam.Registry.name(), boolean) :: :ok
+  def put_drained(cluster, kind, name, drained?) do
+    {members, key} = {members_of(cluster), {:drained, key(kind, name)}}
+    if drained?, do: :ets.insert(members, {key, true}), else: :ets.delete(members, key)
+    :ok
+  end
+
+  @spec drained?(atom, kind, Tiebeam.Registry.name()) :: boolean
+  def drained?(cluster, kind, name),
+    do: :ets.member(members_of(cluster), {:drained, key(kind, name)})
+
   @doc "Stores the function behind `eligible_peer?/3`, whose rules belong to a higher layer."
   @spec put_peer_check(atom, (atom, kind, Tiebeam.Registry.name() -> boolean)) :: true
   def put_peer_check(cluster, check),

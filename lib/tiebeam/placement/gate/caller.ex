@@ -22,14 +22,19 @@ defmodule Tiebeam.Placement.Gate.Caller do
 
   @type locator :: {Tiebeam.name(), find, lookup}
 
-  @doc "Returns the reply, or `{:error, :unavailable}` if no process took the request in time."
-  @spec call(locator, request :: term, timeout :: pos_integer) :: {:ok, term} | {:error, term}
+  @doc """
+  Returns the reply, or `{:error, :unavailable}` if no process took the request in time. Also
+  returns the node that got the request.
+  """
+  @spec call(locator, request :: term, timeout :: pos_integer) ::
+          {{:ok, term} | {:error, term}, node | nil}
   def call(locator, request, timeout), do: run(locator, {:"$tiebeam_call", request}, timeout)
 
   @doc "Like `call/3`, but returns as soon as the cast is delivered."
   @spec cast(locator, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
   def cast(locator, request, timeout) do
-    with {:ok, _ack} <- run(locator, {:"$tiebeam_cast", request}, timeout), do: :ok
+    {result, _node} = run(locator, {:"$tiebeam_cast", request}, timeout)
+    with {:ok, _ack} <- result, do: :ok
   end
 
   @doc "Calls all targets concurrently, without retries."
@@ -87,20 +92,21 @@ defmodule Tiebeam.Placement.Gate.Caller do
       with {pid, metadata} when is_pid(pid) <- find.(remaining(deadline)),
            :ok <- FencedCall.await_lease(),
            timeout when timeout > 0 <- remaining(deadline) do
-        deliver(pid, metadata, message, timeout, fn -> replaced?(cluster, pid, lookup) end)
+        replaced? = fn -> replaced?(cluster, pid, lookup) end
+        {deliver(pid, metadata, message, timeout, replaced?), node(pid)}
       else
-        {:error, reason} -> {:error, reason}
-        _not_found -> {:failed, :not_delivered, :noproc}
+        {:error, reason} -> {{:error, reason}, nil}
+        _not_found -> {{:failed, :not_delivered, :noproc}, nil}
       end
 
-    with {:failed, failure, reason} <- result do
+    with {{:failed, failure, reason}, node} <- result do
       case {Native.call_retry(failure, number), remaining(deadline)} do
         {nil, _remaining} ->
-          {:error, {:down, reason}}
+          {{:error, {:down, reason}}, node}
 
         {delay, remaining} when delay >= remaining ->
           Process.sleep(remaining)
-          {:error, :unavailable}
+          {{:error, :unavailable}, nil}
 
         {delay, _remaining} ->
           Process.sleep(delay)

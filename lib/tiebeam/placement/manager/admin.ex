@@ -2,7 +2,8 @@ defmodule Tiebeam.Placement.Manager.Admin do
   @moduledoc false
   # Validates a manager's admin requests, and tracks them until the reconciler replies.
 
-  alias Tiebeam.Native
+  alias Tiebeam.{Native, Table}
+  alias Tiebeam.Placement.Manager
   alias Tiebeam.Placement.Manager.{Notices, Requests, State}
   alias Tiebeam.Placement.Participant
 
@@ -23,6 +24,22 @@ defmodule Tiebeam.Placement.Manager.Admin do
     do: if(Participant.labels?(labels), do: {:labels, Map.to_list(labels)})
 
   def parse(_request), do: nil
+
+  @doc "Records an operator's drain outside the manager, so that it outlasts a crash."
+  @spec remember(State.t(), request :: term) :: :ok
+  def remember(%{retired?: false, manager: manager}, :drain), do: put_drained(manager, true)
+  def remember(state, :uncordon), do: forget(state.manager)
+  def remember(_state, _request), do: :ok
+
+  @spec forget(Manager.t()) :: :ok
+  def forget(manager), do: put_drained(manager, false)
+
+  @spec drained?(Manager.t()) :: boolean
+  def drained?(%{cluster: cluster, kind: kind, name: name}),
+    do: Table.if_running(false, fn -> Table.Managers.drained?(cluster, kind, name) end)
+
+  defp put_drained(%{cluster: cluster, kind: kind, name: name}, drained?),
+    do: Table.if_running(:ok, fn -> Table.Managers.put_drained(cluster, kind, name, drained?) end)
 
   @spec add(State.t(), Native.admin_request(), GenServer.from() | nil) ::
           {Native.reconciler_event(), State.t()}

@@ -5,7 +5,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
 
   alias Tiebeam.{Group, Native, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Strong, View}
-  alias Tiebeam.Placement.Manager.State
+  alias Tiebeam.Placement.Manager.{NodeKind, State}
   alias Tiebeam.Registry.Request
 
   # How long a manager waits for the server, in milliseconds. The minimum applies once the lease has
@@ -95,7 +95,10 @@ defmodule Tiebeam.Placement.Manager.Groups do
     members = Manager.all(cluster, kind, name)
 
     participants =
-      members |> View.participants() |> Map.drop(Manager.excluded_nodes(cluster, policy))
+      members
+      |> View.participants()
+      |> Map.drop(Manager.excluded_nodes(cluster, policy))
+      |> NodeKind.sharing(state)
 
     suspects = for {node, _} <- participants, Table.Members.suspect?(cluster, node), do: node
 
@@ -107,6 +110,9 @@ defmodule Tiebeam.Placement.Manager.Groups do
 
     # Even a singleton that needs no quorum must not run beside the cluster's own.
     has_leader? = has_leader? and not (kind == :singleton and Standalone.excluded?(cluster))
+
+    # Peers of earlier releases rely on the resulting cordon.
+    available? = available? and not state.excluded?
 
     consistent? = consistent?(members, state)
     [{:seen, participants, held(state), suspects, has_leader?, available?, consistent?}]

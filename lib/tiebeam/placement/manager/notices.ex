@@ -19,17 +19,17 @@ defmodule Tiebeam.Placement.Manager.Notices do
 
   @type report :: (key :: term, count :: pos_integer, items :: [term] -> term)
 
-  @doc "Adds a notice. The caller receives `:flush_notices` when the batch is due."
-  @spec add(t, key :: term, item :: term) :: t
-  def add(notices, key, item) do
+  @doc "Adds `added` notices. The caller receives `:flush_notices` when the batch is due."
+  @spec add(t, key :: term, item :: term, added :: pos_integer) :: t
+  def add(notices, key, item, added \\ 1) do
     if timer = notices[:timer], do: Process.cancel_timer(timer, async: true, info: false)
     now = System.monotonic_time(:millisecond)
     deadline = Map.get(notices, :deadline, now + @max_delay)
     due = min(now + @quiet_period, deadline)
 
     keys =
-      Map.update(Map.get(notices, :keys, %{}), key, {1, [item]}, fn {count, items} ->
-        {count + 1, if(count < @max_items, do: [item | items], else: items)}
+      Map.update(Map.get(notices, :keys, %{}), key, {added, [item]}, fn {count, items} ->
+        {count + added, if(count < @max_items, do: [item | items], else: items)}
       end)
 
     timer = Process.send_after(self(), :flush_notices, due, abs: true)

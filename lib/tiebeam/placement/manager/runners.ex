@@ -20,7 +20,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
   alias Tiebeam.{Descendants, Native, Table, Telemetry}
-  alias Tiebeam.Placement.Manager.{Requests, State}
+  alias Tiebeam.Placement.Manager.{Casts, Requests, State}
   alias Tiebeam.Placement.Strong
 
   # How a `Tiebeam.Placement.Runner` wraps the exit reason of its child.
@@ -172,6 +172,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   defp fail_requests(state, runner, slot, reason) do
     order = if state.manager.retain, do: :concurrent, else: :serial
     text = exit_text(state, slot, reason)
+    state = Casts.fail(state, runner, slot)
     %{state | requests: Requests.fail(state.requests, runner, order, text)}
   end
 

@@ -11,7 +11,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.{Native, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
-  alias Tiebeam.Placement.Manager.Workers
+  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Workers}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -26,7 +26,8 @@ defmodule Tiebeam.Placement.Manager.Server do
 
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
-      {:ok, start_reconciler(%State{manager: manager, attributes: manager.attributes})}
+      attributes = %{manager.attributes | draining: Admin.drained?(manager)}
+      {:ok, start_reconciler(%State{manager: manager, attributes: attributes})}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
       {:error, reason} -> {:stop, reason}
@@ -74,7 +75,12 @@ defmodule Tiebeam.Placement.Manager.Server do
       else: reply(state, from, {:error, :passive})
   end
 
+  def handle_call(:retire, from, state), do: handle_call(:drain, from, %{state | retired?: true})
+  def handle_call(:uncordon, from, %{retired?: true} = state), do: reply(state, from, :ok)
+
   def handle_call(request, from, state) do
+    Admin.remember(state, request)
+
     case Admin.parse(request) do
       nil -> reply(state, from, {:error, {:bad_request, request}})
       _request when state.stopped? -> reply(state, from, {:error, :not_started})
@@ -91,10 +97,8 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   @impl true
-  def handle_cast({:ring_cast, slot, _key, _request} = request, state) do
-    with %{^slot => {runner, :open}} <- state.slots, do: send(runner, gen_cast(request))
-    {:noreply, state}
-  end
+  def handle_cast({:ring_cast, slot, _key, _request} = request, state),
+    do: {:noreply, Casts.forward(state, slot, request)}
 
   def handle_cast(:rebalance, state), do: state |> admin_request(:rebalance, nil) |> continue()
   def handle_cast(_request, state), do: {:noreply, state}
@@ -216,12 +220,13 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp continue(state), do: {:noreply, state}
 
   @impl true
-  def terminate(_reason, state) do
+  def terminate(reason, state) do
     state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
     state = state |> dispatch(:stop) |> await_runners()
-    Notices.flush(state.notices, state.manager.report)
     Groups.leave(state)
-    linger(state, System.monotonic_time(:microsecond), {0, nil})
+    state = linger(state, System.monotonic_time(:microsecond), {0, nil})
+    Notices.flush(state.notices, state.manager.report)
+    if reason in [:normal, :shutdown], do: Admin.forget(state.manager)
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -231,6 +236,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp await_runners(state) do
     receive do
       gen_call(from, request) -> handle_call(request, from, state)
+      gen_cast(request) -> handle_cast(request, state)
       message -> handle_info(message, state)
     end
     |> next()
@@ -238,13 +244,16 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   # Refuses late calls, so that their callers retry at the next owner.
-  defp linger(_state, _origin, nil), do: :ok
+  defp linger(state, _origin, nil), do: state
 
   defp linger(state, origin, {timeout, linger}) do
     {received?, state} =
       receive do
         gen_call(from, request) ->
           {true, request |> handle_call(from, state) |> next()}
+
+        gen_cast(request) ->
+          {true, next(handle_cast(request, state))}
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
           {true, next(handle_info(down, state))}
@@ -336,7 +345,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   # Performs an action, and returns the resulting events.
-  defp perform(:look, state), do: {Groups.snapshot(state), state}
+  defp perform(:look, state) do
+    state = NodeKind.check(state)
+    {Groups.snapshot(state), state}
+  end
 
   defp perform({:publish, attributes}, state) do
     state =

@@ -17,6 +17,9 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `interrupted?`: whether a singleton keeps its claim without a runner, until it is confirmed.
   # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
   #   pins for other reasons.
+  # - `retired?`: whether the application has drained this node, which no operator can undo.
+  # - `excluded?`: whether this is a supervisor that belongs to Rust nodes.
+  # - `backlogs`: each runner's counter of unhandled casts.
 
   alias Tiebeam.Placement.Manager.Requests
   alias Tiebeam.Server.Reporter
@@ -28,7 +31,7 @@ defmodule Tiebeam.Placement.Manager.State do
               [pending: %{}, slots: %{}, runners: %{}, detached: %{}, spans: %{}] ++
               [workers: %{}, children: %{}, started?: false, interrupted?: false] ++
               [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
-              [pinned: [], cordoned?: false] ++
+              [pinned: [], cordoned?: false, retired?: false, excluded?: false, backlogs: %{}] ++
               [exit_reason: :normal, stopping?: false, stopped?: false]
 
   @type t :: %__MODULE__{}
