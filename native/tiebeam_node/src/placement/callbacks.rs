@@ -9,7 +9,6 @@ use tiebeam_wire::Term;
 use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::lease::Lease;
 use super::queue;
@@ -17,6 +16,7 @@ use super::request::SlotRequest;
 use super::runner::{MAX_CALLS, ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
 use crate::node::runtime::Jobs;
+use crate::util::log::warn;
 use crate::util::panic::caught;
 
 /// The runner yields after a cast that took this long, so that a backlog for a blocking handler

@@ -14,11 +14,11 @@ use tiebeam_core::leadership::{MemberId, PersistToken};
 #[cfg(feature = "store")]
 use tiebeam_store::{Store, StoreError};
 use tokio::sync::mpsc;
-use tracing::error;
 
 #[cfg(feature = "store")]
 use crate::cluster::membership::config::ClusterError;
 use crate::util::deferred_log;
+use crate::util::log::{error, warn};
 
 /// How long startup waits for another OS process to close the store, as it may be about to exit.
 #[cfg(feature = "store")]
@@ -162,7 +162,7 @@ impl Writer {
 #[cfg(feature = "store")]
 fn log_warnings(store: &mut Store) {
     for warning in store.take_warnings() {
-        tracing::warn!("{warning}");
+        warn!("{warning}");
     }
 }
 
@@ -174,8 +174,8 @@ impl Thread {
         let (batches, to_write) = std::sync::mpsc::sync_channel::<Vec<Disk>>(1);
         let (done, results) = mpsc::unbounded_channel();
         let work = move || {
+            deferred_log::install();
             for batch in &to_write {
-                deferred_log::install();
                 // Tokens increase, so the last one acknowledges the whole batch.
                 let last = batch.last().map(|disk| disk.write.token);
                 let result = loop {
