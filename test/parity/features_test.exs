@@ -89,8 +89,10 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
       new = join(cluster)
       start_load(cluster)
       await_served(cluster, [old, new])
+      token = token(cluster, old)
       kill(old)
       await_served(cluster, [new])
+      assert token(cluster, new) > token
 
       each(@features, fn feature ->
         load = stop_load(cluster, feature)
@@ -109,11 +111,13 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
       %{caller: caller, old: old} = cluster
       new = join(cluster)
       start_load(cluster)
+      token = token(cluster, old)
 
       assert on(caller, Placement, :drain, [Parity, old.node, 60_000]) == :ok
       assert on(caller, Singleton, :step_down, [Parity, "singleton"]) == :ok
       await_served(cluster, [new], @routed)
       await_served(cluster, [old, new], @direct)
+      assert token(cluster, new) > token
 
       assert on(caller, Placement, :uncordon, [Parity, old.node]) == :ok
       await_served(cluster, [old, new])
@@ -190,6 +194,12 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
           end
         end)
       end)
+    end
+
+    # Returns the fencing token of the singleton, which must be active on this callee.
+    defp token(%{caller: caller}, %{node: node}) do
+      assert {^node, token} = on(caller, Singleton, :owner, [{Parity, "singleton"}])
+      token
     end
 
     defp start_load(%{caller: caller}),

@@ -71,7 +71,7 @@ defmodule Support.Parity do
 
   def stop(%{kind: :rust, process: process}) do
     OsProcess.signal(process, :TERM)
-    assert {0, _output} = OsProcess.await_exit(process)
+    assert {0, _output} = OsProcess.await_exit(process, :infinity)
   end
 
   @doc "Like `stop/1`, but keeps the callee in its cleanup while `fun` runs."
