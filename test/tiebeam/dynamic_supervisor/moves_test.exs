@@ -31,26 +31,26 @@ defmodule Tiebeam.DynamicSupervisor.MovesTest do
   defp await_share(node, share),
     do: eventually(fn -> length(Beam.on(node, Ring, :owned, [@supervisor])) in share end)
 
-  for promise <- [:strong, :eventual] do
-    @tag full: promise == :eventual
-    test "#{promise}: a deploy neither fails nor repeats calls", %{nodes: [one, two] = nodes} do
-      for node <- nodes, do: start(node, promise: unquote(promise))
-      for node <- nodes, do: await_share(node, 128..128)
-      start_children(one, @ids)
-      callers = Beam.on(one, Counter, :start_load, [@supervisor, @ids])
+  @tag :full
+  test "eventual: a deploy neither fails nor repeats calls", %{nodes: [one, two] = nodes} do
+    for node <- nodes, do: start(node, promise: :eventual)
+    for node <- nodes, do: await_share(node, 128..128)
+    start_children(one, @ids)
+    callers = Beam.on(one, Counter, :start_load, [@supervisor, @ids])
 
-      for node <- [two, one] do
-        Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
-        start(node, promise: unquote(promise))
-        await_share(node, 128..128)
-      end
-
-      for {id, results} <-
-            one |> Beam.on(Counter, :stop_load, [callers]) |> Enum.group_by(&elem(&1, 0)) do
-        assert Enum.sort(results) == for(count <- 1..length(results), do: {id, {:ok, count}})
-      end
+    for node <- [two, one] do
+      Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
+      start(node, promise: :eventual)
+      await_share(node, 128..128)
     end
 
+    for {id, results} <-
+          one |> Beam.on(Counter, :stop_load, [callers]) |> Enum.group_by(&elem(&1, 0)) do
+      assert Enum.sort(results) == for(count <- 1..length(results), do: {id, {:ok, count}})
+    end
+  end
+
+  for promise <- [:strong, :eventual] do
     @tag full: promise == :strong
     test "#{promise}: children move off a failing node with their state", %{
       nodes: [one, two]

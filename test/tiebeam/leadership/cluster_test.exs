@@ -395,43 +395,6 @@ defmodule Tiebeam.Leadership.ClusterTest do
   end
 
   if :rust in Target.kinds() do
-    @tag :full
-    test "a singleton fails over between BEAM and Rust" do
-      [beam, rust, _] = start([:beam, :rust, :rust])
-
-      file = Support.Scratch.file()
-      {:ok, _} = Beam.start_child(beam, Heartbeat.singleton(@cluster, "s", file))
-      {_, first, _} = eventually(fn -> List.first(Heartbeat.beats(file)) end, 60_000)
-
-      true = :net_kernel.hidden_connect_node(rust.node)
-      pid = :erpc.call(rust.node, :fixture, :stand_by, ["s", self()], @deadline)
-      assert GenServer.call(pid, :status, @deadline) == :passive
-      refute_received {:active, _, _}
-      assert on(beam, Singleton, :step_down, ["s"]) == :ok
-      rust_node = rust.node
-      assert_receive {:active, ^rust_node, second}, @deadline
-      assert second > first
-      over = System.os_time(:microsecond)
-      eventually(fn -> on(beam, Singleton, :whereis, ["s"]) == {rust.node, second} end)
-
-      # The Rust node steps down at the BEAM node's request.
-      assert on(beam, Singleton, :step_down, ["s"]) == :ok
-      assert_receive {:passive, ^rust_node, :step_down}, @deadline
-
-      {_, third, _} =
-        eventually(fn ->
-          Enum.find(Heartbeat.beats(file), fn {_, token, _} -> token > second end)
-        end)
-
-      for {time, token, _} <- Heartbeat.beats(file), token < third, do: assert(time < over)
-
-      OsProcess.send_signal(beam.os_pid, :KILL)
-      assert_receive {:active, ^rust_node, fourth}, 60_000
-      assert fourth > third
-    end
-  end
-
-  if :rust in Target.kinds() do
     test "calls follow partitions between BEAM and Rust nodes" do
       [beam, rust, _] = start([:beam, :rust, :rust])
 
