@@ -25,10 +25,12 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
     setup %{kinds: {old_kind, new_kind}} do
       caller = start_caller()
       old = start_callee(caller, old_kind, @features)
-      start_children(caller, old_kind)
+      start_children(caller, old_kind, Caller.keys())
 
       # Children cannot change their language, so they need a second node of their own kind.
-      spares = if old_kind == new_kind, do: [], else: [start_callee(caller, old_kind, [:supervisor])]
+      spares =
+        if old_kind == new_kind, do: [], else: [start_callee(caller, old_kind, [:supervisor])]
+
       cluster = %{caller: caller, old: old, spares: spares, new_kind: new_kind}
       await_served(cluster, [old])
       cluster
@@ -175,6 +177,7 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
       new = start_callee(caller, cluster.new_kind, @features)
       await_served(cluster, [old, new])
       await_served(cluster, [old], [:name, :singleton])
+      start_children(caller, old.kind, 101..120)
       new
     end
 

@@ -9,7 +9,7 @@ defmodule Support.Parity do
   import ExUnit.Assertions
 
   alias Support.OsProcess
-  alias Support.Parity.{Callee, Caller}
+  alias Support.Parity.Callee
   alias Tiebeam.Test
 
   # Together with the profile `:wan`, long enough that a loaded machine causes no failover.
@@ -57,10 +57,10 @@ defmodule Support.Parity do
   end
 
   @doc "Starts a supervised child for each key. Only this depends on the callee's language."
-  def start_children(caller, kind) do
+  def start_children(caller, kind, keys) do
     start = %{beam: {Callee.Server, :start_link, [[]]}, rust: {:factory, "server", []}}
 
-    for key <- Caller.keys() do
+    for key <- keys do
       arguments = [{Parity, "supervisor"}, %{id: key, start: start[kind]}]
       assert {:ok, _pid} = on(caller, Tiebeam.DynamicSupervisor, :start_child, arguments)
     end

@@ -110,7 +110,10 @@ defmodule Support.Parity.Callee do
   def children(features) do
     children =
       for feature <- features,
-          do: Supervisor.child_spec(child(feature, cluster: Parity, name: "#{feature}"), id: feature)
+          do:
+            Supervisor.child_spec(child(feature, cluster: Parity, name: "#{feature}"),
+              id: feature
+            )
 
     # A test crashes all features at once.
     options = [strategy: :one_for_one, max_restarts: length(features)]

@@ -46,7 +46,9 @@ defmodule Support.Parity.Caller do
   defp cast(:group, _key, request), do: Group.publish(Parity, "group", request)
   defp cast(:pool, key, request), do: Pool.cast({Parity, "pool"}, request, route: {:key, key})
   defp cast(:ring, key, request), do: Ring.cast({Parity, "ring"}, key, request)
-  defp cast(:singleton, _key, request), do: Singleton.cast({Parity, "singleton"}, request, @timeout)
+
+  defp cast(:singleton, _key, request),
+    do: Singleton.cast({Parity, "singleton"}, request, @timeout)
 
   defp cast(:supervisor, key, request),
     do: DynamicSupervisor.cast({Parity, "supervisor"}, key, request, @timeout)
