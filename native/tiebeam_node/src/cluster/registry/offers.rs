@@ -5,12 +5,13 @@
 //! gets `draining => true` in its metadata, so that two draining nodes do not rely on each other.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{RwLock, watch};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::cluster::membership::ClusterHandle;
@@ -35,7 +36,7 @@ pub(in crate::cluster) struct OfferTable {
     offers: Mutex<HashMap<(Group, Pid), Offer>>,
     /// Held exclusively by a review, which must not undo a concurrent change.
     writes: RwLock<()>,
-    started: std::sync::Once,
+    follower: OnceLock<JoinHandle<()>>,
 }
 
 #[derive(Clone)]
@@ -73,14 +74,14 @@ impl Offers {
         has_claim: bool,
     ) -> Result<(), RegistryError> {
         let (node, table) = (&self.0.node, &self.0.offers);
-        table.started.call_once(|| {
+        table.follower.get_or_init(|| {
             let (offers, draining) = (Self(self.0.clone()), node.router().gate().subscribe());
             node.runtime().services().spawn(async move {
                 tokio::select! {
                     () = offers.0.requests.closed() => {}
                     () = offers.follow_drain(draining) => {}
                 }
-            });
+            })
         });
         let _writing = table.writes.read().await;
         self.groups().join_term(name.clone(), pid, &meta).await?;
