@@ -133,8 +133,8 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
 
       stop(caller, old, fn ->
         each(@features, fn feature ->
-          # A Rust node refuses direct calls from the start of its shutdown.
-          refuses? = old.kind == :rust and feature in [:name, :group, :machine]
+          # These stay listed, but a Rust node refuses their calls from the start of its shutdown.
+          refuses? = old.kind == :rust and feature in [:name, :group]
 
           await(fn ->
             errors = for {{:error, error}, _} <- on(caller, Caller, :survey, [feature]), do: error
