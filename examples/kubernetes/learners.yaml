@@ -27,6 +27,10 @@ spec:
       containers:
         - name: node
           image: app:1
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
           env:
             - name: POD_IP
               valueFrom:
@@ -57,6 +61,20 @@ spec:
               containerPort: 9100
             - name: http
               containerPort: 8080
+          startupProbe:
+            httpGet:
+              path: /metrics
+              port: 8080
+            periodSeconds: 2
+            failureThreshold: 150
+          # Restarts a node that hangs. Unlike /health, this path does not depend on the quorum.
+          livenessProbe:
+            httpGet:
+              path: /metrics
+              port: 8080
+            periodSeconds: 5
+            timeoutSeconds: 5
+            terminationGracePeriodSeconds: 10
           readinessProbe:
             httpGet:
               path: /serving

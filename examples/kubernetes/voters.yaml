@@ -55,6 +55,10 @@ spec:
       containers:
         - name: node
           image: app:1
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
           env:
             - name: POD_NAME
               valueFrom:
@@ -89,7 +93,20 @@ spec:
               containerPort: 9100
             - name: http
               containerPort: 8080
-          # No liveness probe: a lost quorum is no reason to restart the remaining voters.
+          startupProbe:
+            httpGet:
+              path: /metrics
+              port: 8080
+            periodSeconds: 2
+            failureThreshold: 150
+          # Restarts a node that hangs. Unlike /health, this path does not depend on the quorum.
+          livenessProbe:
+            httpGet:
+              path: /metrics
+              port: 8080
+            periodSeconds: 5
+            timeoutSeconds: 5
+            terminationGracePeriodSeconds: 10
           readinessProbe:
             httpGet:
               path: /serving

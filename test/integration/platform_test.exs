@@ -5,7 +5,7 @@ defmodule Integration.PlatformTest do
 
   alias Support.{Beam, DeployedApplication, Net, Platform}
   alias Tiebeam.{KV, Leader}
-  alias Tiebeam.Table.Readiness
+  alias Tiebeam.Table.{Readiness, Status}
 
   @moduletag :full
   @moduletag skip: Net.skip_without_loopback_range()
@@ -60,7 +60,7 @@ defmodule Integration.PlatformTest do
   end
 
   test "a StatefulSet returns from a crash of all pods at each other's addresses" do
-    platform = Platform.start("Kubernetes Deployment")
+    platform = Platform.start("Kubernetes StatefulSet")
 
     deploy(platform, [1, 2, 3], fn machines, release ->
       Platform.stop(platform, machines, :KILL)
@@ -122,13 +122,43 @@ defmodule Integration.PlatformTest do
   end
 
   test "any two pods of a StatefulSet return from a graceful stop of all" do
-    platform = Platform.start("Kubernetes Deployment")
+    platform = Platform.start("Kubernetes StatefulSet")
 
     deploy(platform, [1, 2, 3], fn machines, release ->
       Platform.stop(platform, machines, :TERM)
       late = rem(release, 3) + 1
       boot(platform, [1, 2, 3] -- [late], []) ++ boot(platform, [late], [])
     end)
+  end
+
+  test "a StatefulSet returns although a Rust pod stops after it, and starts before it" do
+    platform = Platform.start("Kubernetes StatefulSet", File.read!("docs/mixed_cluster.md"))
+
+    deploy(platform, [1], fn [old], release ->
+      rust = Platform.await_ready([Platform.boot_rust(platform, 100 + release, [])])
+      Platform.stop(platform, [old], :TERM)
+      Platform.stop(platform, rust, :TERM)
+
+      rust = [Platform.boot_rust(platform, 100 + release, [])]
+      new = boot(platform, [next(old.n)], volume: 1)
+      Platform.stop(platform, Platform.await_ready(rust), :TERM)
+      new
+    end)
+  end
+
+  for kind <- ["StatefulSet", "Deployment"] do
+    test "the pods of a #{kind} and the Rust pods have their hosts as zones" do
+      platform =
+        Platform.start("Kubernetes #{unquote(kind)}", File.read!("docs/mixed_cluster.md"))
+
+      [elixir] = boot(platform, [1], [])
+      rust = Platform.boot_rust(platform, 2, [])
+
+      eventually(fn ->
+        Map.new(Beam.on(elixir, Status, :get, [MyApp.Cluster]).zones) ==
+          %{elixir.node => "host-1", rust.node => "host-2"}
+      end)
+    end
   end
 
   # Stalls come from the other tests.

@@ -4,12 +4,14 @@ defmodule Support.Platform do
 
   Machine `n` has the address 127.0.9.`n` and its own epmd, and DNS lists the running machines.
   Each runs the page's application, with the variables that the recipe's `rel/env.sh.eex` derives
-  from the platform's.
+  from the platform's. On Kubernetes, the manifests give a pod its variables and its kind of
+  volume, and consecutive pods run on three different hosts.
   """
   import ExUnit.Callbacks
   import Support.Eventually
 
-  alias Support.{Beam, DeployedApplication, DnsServer, HostEpmd, Net, OsProcess, Scratch}
+  alias Support.{Beam, DeployedApplication, DnsServer, HostEpmd}
+  alias Support.{Manifest, Net, OsProcess, Scratch}
 
   @enforce_keys [:files, :dns, :epmd_port, :dir, :probe, :addresses]
   defstruct @enforce_keys
@@ -19,16 +21,8 @@ defmodule Support.Platform do
   `changes` replace those of the recipe.
   """
   def start(heading, changes \\ "") do
-    [tree | recipes] = "docs/deploying.md" |> File.read!() |> String.split("\n### ")
-    recipe = Enum.find(recipes, &String.starts_with?(&1, heading <> "\n"))
-
-    blocks =
-      Regex.scan(~r/^```\w+\n# (\S+)\n(.*?)^```/ms, tree <> recipe <> changes,
-        capture: :all_but_first
-      )
-
     platform = %__MODULE__{
-      files: Map.new(blocks, &List.to_tuple/1),
+      files: files(heading, changes),
       dns: start_supervised!(DnsServer),
       epmd_port: Net.free_port(),
       dir: Scratch.dir(),
@@ -43,12 +37,24 @@ defmodule Support.Platform do
     platform
   end
 
+  @doc "Returns the files of a recipe by name. The arguments are those of `start/2`."
+  def files(heading, changes \\ "") do
+    [tree | sections] = "docs/deploying.md" |> File.read!() |> String.split("\n### ")
+    sections = Map.new(sections, &List.to_tuple(String.split(&1, "\n", parts: 2)))
+    common = if heading =~ "Kubernetes", do: Map.fetch!(sections, "Kubernetes"), else: ""
+    text = tree <> common <> Map.fetch!(sections, heading) <> changes
+
+    for [_, name, content] <- Regex.scan(~r/^```\w+\n# (\S+)\n(.*?)^```/ms, text),
+        into: %{},
+        do: {name, content}
+  end
+
   @doc """
   Starts machine `n`.
 
-  Options: `:release` (a number), `:volume` (default: `n`), `:cookie`, `:listed` (the machines
-  that DNS lists instead of the running ones), and `:boots?` (if `false`, the application's start
-  never returns).
+  Options: `:release` (a number), `:volume` (which persistent volume, by default `n`), `:cookie`,
+  `:listed` (the machines that DNS lists instead of the running ones), and `:boots?` (if `false`,
+  the application's start never returns).
   """
   def boot(platform, n, opts) do
     ip = {127, 0, 9, n}
@@ -85,13 +91,10 @@ defmodule Support.Platform do
   def boot_rust(platform, n, opts) do
     {ip, host, port, http} = {{127, 0, 9, n}, "127.0.9.#{n}", Net.free_port(), Net.free_port()}
     manifest = platform.files["checkout.yaml"]
+    env = pod_env(manifest, n)
 
-    env =
-      for [_, name, value] <- Regex.scan(~r/name: (\w+),?\s+value: "(.*)"/, manifest),
-          reduce: %{"POD_IP" => host, "POD_NAMESPACE" => "prod"} do
-        env ->
-          Map.put(env, name, Regex.replace(~r/\$\((\w+)\)/, value, fn _, key -> env[key] end))
-      end
+    # As the manual says for a cluster without persistent volumes.
+    env = if persistent?(platform), do: env, else: Map.delete(env, "TIEBEAM_NO_VOTE")
 
     {dns_ip, dns_port} = DnsServer.address(platform.dns)
     server = "nameserver=#{:inet.ntoa(dns_ip)}:#{dns_port}"
@@ -137,39 +140,72 @@ defmodule Support.Platform do
 
   # Loopback has only one IPv6 address, so `ERL_AFLAGS` is left out.
   defp release_env(platform, n, opts) do
+    pod = pod_env(platform.files["my-app.yaml"], n)
+    volume = volume(platform, if(persistent?(platform), do: opts[:volume] || n, else: n))
+
     variables =
-      for(name <- ~w(FLY_PRIVATE_IP POD_IP PRIVATE_IP), do: {name, "127.0.9.#{n}"}) ++
+      for(name <- ~w(FLY_PRIVATE_IP PRIVATE_IP), do: {name, "127.0.9.#{n}"}) ++
         [
           {"FLY_APP_NAME", "my-app"},
           {"FLY_IMAGE_REF", "my-app:deployment-01JQ#{opts[:release]}ZX"},
           {"FLY_REGION", Enum.at(~w(ams cdg fra), rem(n, 3))},
-          {"POD_NAMESPACE", "prod"},
           {"PRIVATE_DOMAIN", "my-app.internal"}
         ]
 
     script = platform.files["rel/env.sh.eex"]
-    {output, 0} = System.cmd("sh", ["-euc", script <> "env"], env: variables)
+    {output, 0} = System.cmd("sh", ["-euc", script <> "env"], env: Enum.into(variables, pod))
+
+    loopback = %{
+      "ERL_EPMD_PORT" => "#{platform.epmd_port}",
+      "ERL_INETRC" => Path.join(platform.dir, "inetrc")
+    }
 
     for [name] <- Regex.scan(~r/^export (\w+)/m, script, capture: :all_but_first),
         name != "ERL_AFLAGS",
-        into: %{
-          "POD_NAMESPACE" => "prod",
-          "ERL_EPMD_PORT" => "#{platform.epmd_port}",
-          "ERL_INETRC" => Path.join(platform.dir, "inetrc")
-        } do
+        into: Map.merge(pod, loopback) do
       [value] = Regex.run(~r/^#{name}=(.*)$/m, output, capture: :all_but_first)
-      volume = Path.join(platform.dir, "volume#{opts[:volume] || n}")
       {name, if(name == "DATA_DIR", do: Path.join(volume, value), else: value)}
     end
   end
 
-  @doc "Sends the signal to all these machines, and waits until they have exited."
+  defp pod_env(nil, _n), do: %{}
+
+  defp pod_env(manifest, n) do
+    Manifest.env(container(workload(manifest)), %{
+      "metadata.namespace" => "prod",
+      "spec.nodeName" => "host-#{rem(n, 3)}",
+      "status.podIP" => "127.0.9.#{n}"
+    })
+  end
+
+  defp workload(manifest), do: List.last(Manifest.parse(manifest))["spec"]
+  defp container(workload), do: Manifest.at(workload, ["template", "spec", "containers", 0])
+
+  # Whether a volume outlasts its pod or machine.
+  defp persistent?(%{files: %{"my-app.yaml" => manifest}}) do
+    workload = workload(manifest)
+    [%{"name" => name, "mountPath" => "/data"}] = container(workload)["volumeMounts"]
+    Enum.any?(workload["volumeClaimTemplates"] || [], &(&1["metadata"]["name"] == name))
+  end
+
+  defp persistent?(_platform), do: true
+
+  defp volume(platform, n), do: Path.join(platform.dir, "volume#{n}")
+
+  @doc """
+  Sends the signal to all these machines, and waits until they have exited. `:TERM` deletes a pod
+  with its `emptyDir`, and `:KILL` ends only its container.
+  """
   def stop(platform, machines, signal) do
     for machine <- machines, do: Beam.signal(machine.os_pid, signal)
 
     for machine <- machines do
       await_exit(machine)
       stop_supervised!(machine.ip)
+
+      if signal == :TERM and not persistent?(platform),
+        do: File.rm_rf!(volume(platform, machine.n))
+
       publish(platform, machine, &List.keydelete(&1, machine.ip, 1))
     end
   end

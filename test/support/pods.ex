@@ -73,7 +73,7 @@ defmodule Support.Pods do
     env = env(container, name, host, cluster)
 
     [program | _] =
-      command = Enum.map(container["command"] ++ container["args"], &expand(&1, env))
+      command = Enum.map(container["command"] ++ container["args"], &Manifest.expand(&1, env))
 
     "tiebeam" = program
 
@@ -192,30 +192,12 @@ defmodule Support.Pods do
 
     path = Path.join(cluster.folder, "bin") <> ":" <> System.get_env("PATH")
 
-    first = %{
+    Map.merge(Manifest.env(container, fields), %{
       "PATH" => path,
       "KUBERNETES_SERVICE_HOST" => cluster.control.host,
       "KUBERNETES_SERVICE_PORT" => "443"
-    }
-
-    # A variable may refer to earlier ones.
-    for variable <- container["env"], reduce: first do
-      env ->
-        value =
-          case variable do
-            %{"value" => value} ->
-              expand(value, env)
-
-            %{"valueFrom" => from} ->
-              Map.fetch!(fields, Manifest.at(from, ["fieldRef", "fieldPath"]))
-          end
-
-        Map.put(env, variable["name"], value)
-    end
+    })
   end
-
-  defp expand(text, env),
-    do: Regex.replace(~r/\$\((\w+)\)/, text, fn _, name -> Map.fetch!(env, name) end)
 
   # `ip netns exec` gives each command its own mounts. The volumes are mounted below existing
   # folders, which are hidden by empty ones.
