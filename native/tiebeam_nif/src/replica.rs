@@ -11,8 +11,8 @@ use tiebeam_core::placement::supervision::replica::{
 use tiebeam_core::{Duration, Instant};
 
 use crate::partition::store::{
-    ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_nodes, decode_spec,
-    encode_batch, encode_ids, encode_spec,
+    ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_nodes,
+    decode_spec, encode_batch, encode_ids, encode_spec,
 };
 use crate::partition::unsupported;
 use crate::placement::atoms_of;
@@ -144,7 +144,10 @@ fn decode_event(event: EventTerm<'_>) -> NifResult<Event> {
         EventTerm::Recover(partition, terms) => Event::Recover(partition, decode_entries(terms)?),
         EventTerm::Stop => Event::Stop,
         EventTerm::PeerExpected(node) => Event::PeerExpected(node_name(node)?),
-        EventTerm::FirstSync(replicas, all_answered) => Event::FirstSync { replicas: decode_nodes(replicas), all_answered },
+        EventTerm::FirstSync(replicas, all_answered) => Event::FirstSync {
+            replicas: decode_nodes(replicas),
+            all_answered,
+        },
         EventTerm::KeepInPlace => Event::KeepInPlace,
     })
 }
@@ -264,7 +267,12 @@ fn encode_entry(env: Env<'_>, entry: Entry) -> NifResult<EntryTerm<'_>> {
     Ok((
         binary(env, &entry.id),
         (entry.version.generation, entry.version.counter, node),
-        (entry.supersedes, millis(entry.max_age), entry.origin, entry.exits),
+        (
+            entry.supersedes,
+            millis(entry.max_age),
+            entry.origin,
+            entry.exits,
+        ),
         entry.spec.map(|spec| encode_spec(env, &spec)).transpose()?,
         entry.state.map(encode_state),
     ))

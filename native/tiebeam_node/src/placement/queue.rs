@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
-use tracing::warn;
 
 use super::request::SlotRequest;
 use super::runner::MAX_CALLS;
@@ -16,6 +15,7 @@ use crate::node::connection::held;
 use crate::setup::Limits;
 use crate::term::name::Name;
 use crate::util::deferred_log;
+use crate::util::log::warn;
 use crate::util::sync::Mutex;
 
 /// How long drops are counted before they are logged, so that a burst causes one warning.

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tiebeam_core::Kind;
 use tiebeam_core::placement::Presence;
-use tracing::warn;
 
 use super::child::Child;
 use super::prefix;
 use crate::placement::task::Task;
+use crate::util::log::warn;
 
 /// Number of stored children that are read, as on the BEAM. They normally all have the same kind.
 const SAMPLE: usize = 16;
