@@ -48,7 +48,7 @@ formatters =
 # Only the full tier runs the tag `:full`, and the half of the conformance tests that runs OTP
 # against OTP. The other tags need something that the `bin/test` command of the same name
 # provides. `bin/test` itself excludes `:extended`.
-slow = if System.get_env("TIEBEAM_FULL"), do: [], else: [:full, kind: :beam]
+slow = if System.get_env("TIEBEAM_FULL"), do: [], else: [full: true, kind: :beam]
 
 # The timeouts allow for load. A passing test does not wait for them.
 ExUnit.start(
