@@ -4,6 +4,8 @@ defmodule Integration.FailureDetectionTest do
 
   alias Support.{Beam, Cluster, Target}
 
+  @moduletag :extended
+
   @rust if :rust in Target.kinds(), do: [:rust, :rust], else: [:beam]
   @kinds [:beam, :beam, :plain] ++ @rust
 

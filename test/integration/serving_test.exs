@@ -57,6 +57,7 @@ defmodule Integration.ServingTest do
     assert check(new) == "ok\n"
   end
 
+  @tag :extended
   test "a new owner does not deny a child that it has yet to receive" do
     supervisor = {@cluster, "s"}
     options = [consistency: :eventual, settle: 0, release_timeout: 500]

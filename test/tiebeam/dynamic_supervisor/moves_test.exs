@@ -6,6 +6,8 @@ defmodule Tiebeam.DynamicSupervisor.MovesTest do
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, Ring}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..40)

@@ -115,8 +115,7 @@ async fn uncordon_brings_children_back_with_their_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended tier"]
-async fn drain_holds_across_a_restart() {
+async fn extended_drain_holds_across_a_restart() {
     for is_drained_first in [true, false] {
         let (node, cluster) = single_node().await;
         let pool = cluster.pool("idle");

@@ -118,7 +118,7 @@ async fn extended_requests_follow_a_failover_and_calls_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn owner_refuses_expired_and_foreign_tickets() {
+async fn extended_owner_refuses_expired_and_foreign_tickets() {
     let (node, cluster) = single_node().await;
     let (supervisor, _) = probes(&cluster, "tickets");
     supervisor.start().unwrap();
@@ -151,7 +151,7 @@ async fn owner_refuses_expired_and_foreign_tickets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timeouts_apply_and_name_the_callers_limit() {
+async fn extended_timeouts_apply_and_name_the_callers_limit() {
     let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "timeouts");
     let limit = Duration::from_millis(200);

@@ -62,7 +62,7 @@ async fn suspend_during_calls(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn suspended_children_resume_with_their_states_and_calls() {
+async fn extended_suspended_children_resume_with_their_states_and_calls() {
     let fixture = Fixture::with_session(SHORT_SESSION).await;
     let (supervisor, token, calls) = suspend_during_calls(&fixture, "resumed").await;
     fixture.heal().await;

@@ -211,8 +211,7 @@ async fn await_snapshot<M: StateMachine>(machine: &MachineHandle<M>, commands: u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended tier"]
-async fn replica_that_drops_a_field_writes_only_to_keep_the_log_from_filling() {
+async fn extended_replica_that_drops_a_field_writes_only_to_keep_the_log_from_filling() {
     logs::capture();
     let (node, cluster) = single_node().await;
     let whole = cluster
@@ -244,8 +243,7 @@ async fn replica_that_drops_a_field_writes_only_to_keep_the_log_from_filling() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended tier"]
-async fn replica_with_another_initial_state_than_elixir_never_writes() {
+async fn extended_replica_with_another_initial_state_than_elixir_never_writes() {
     logs::capture();
     let (node, cluster) = single_node().await;
     let large = Count::Add("a".repeat(100 * 1024), 1);
