@@ -62,6 +62,7 @@ enum EventTerm<'a> {
 }
 
 #[derive(NifTaggedEnum)]
+#[allow(clippy::large_enum_variant, reason = "`Stored` is the most frequent")]
 enum EffectTerm<'a> {
     Send(Atom, MessageTerm<'a>),
     Reply(u64, ReplyTerm<'a>),

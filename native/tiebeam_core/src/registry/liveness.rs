@@ -214,11 +214,8 @@ impl Registry {
                 }
                 self.complete_query(query, ready);
             }
-            Some(CheckOrigin::Standby(pid)) => {
-                if !alive {
-                    self.on_process_exit(&pid, ready);
-                }
-            }
+            Some(CheckOrigin::Standby(pid)) if !alive => self.on_process_exit(&pid, ready),
+            Some(CheckOrigin::Standby(_)) => {}
             Some(CheckOrigin::Dispute(dispute)) => self.start_resolver(dispute, alive, ready),
             Some(CheckOrigin::Peer {
                 node,
