@@ -20,9 +20,11 @@
 //! | `operations`, `scenario` | what the platform does, and in which order |
 //! | `transitions` | the scenarios in which the voters change under faults |
 //! | `applications` | the scenario of [`World::mixed`] |
+//! | `accidents` | the scenarios of [`World::accident`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
 
+mod accidents;
 mod applications;
 mod check;
 mod network;
@@ -57,6 +59,11 @@ pub fn run_witnessed_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
 /// Like [`run_seeds`], with two applications.
 pub fn run_mixed_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
     run_worlds(World::mixed, " --mixed", first, count)
+}
+
+/// Like [`run_seeds`], with an accident.
+pub fn run_accident_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::accident, " --accident", first, count)
 }
 
 fn run_worlds(

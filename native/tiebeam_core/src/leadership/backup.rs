@@ -53,6 +53,11 @@ pub(super) fn is_application_key(key: &[u8]) -> bool {
         || key.starts_with(b"tiebeam/snapshot/")
 }
 
+/// Whether a key holds the specification of a supervised child.
+pub(super) fn is_child_key(key: &[u8]) -> bool {
+    key.starts_with(b"tiebeam/child/")
+}
+
 /// A key and its encoded value.
 pub type Put = (Vec<u8>, Vec<u8>);
 

@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_sim::platform::{World, run_mixed_seeds, run_seeds, run_witnessed_seeds};
+use tiebeam_sim::platform::{
+    World, run_accident_seeds, run_mixed_seeds, run_seeds, run_witnessed_seeds,
+};
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
 #[derive(Parser)]
@@ -21,6 +23,9 @@ struct Arguments {
     /// Add a second application, with its own rollouts and without disks.
     #[arg(long, conflicts_with = "witness")]
     mixed: bool,
+    /// Let an accident happen to three voters with volumes.
+    #[arg(long, conflicts_with_all = ["witness", "mixed"])]
+    accident: bool,
 }
 
 fn main() -> ExitCode {
@@ -31,6 +36,8 @@ fn main() -> ExitCode {
                 run_witnessed_seeds
             } else if arguments.mixed {
                 run_mixed_seeds
+            } else if arguments.accident {
+                run_accident_seeds
             } else {
                 run_seeds
             };
@@ -43,6 +50,8 @@ fn main() -> ExitCode {
                 World::witnessed
             } else if arguments.mixed {
                 World::mixed
+            } else if arguments.accident {
+                World::accident
             } else {
                 World::new
             };

@@ -37,7 +37,7 @@ impl World {
         pods
     }
 
-    fn new_pod(&mut self, kind: Kind) -> Machine {
+    pub(super) fn new_pod(&mut self, kind: Kind) -> Machine {
         let machine = self.new_machine();
         Machine {
             kind,

@@ -6,6 +6,7 @@ use std::fmt;
 use tiebeam_core::leadership::{Index, RaftTerm};
 use tiebeam_core::{Duration, Instant};
 
+use super::accidents::Accident;
 use super::plan::Scenario;
 use super::world::{Id, Outcome, World};
 
@@ -199,6 +200,7 @@ impl World {
             Scenario::TwoGroups | Scenario::Neighbour | Scenario::LastCopy => usize::MAX,
             // An operator forces a second group.
             Scenario::Pods if !self.plan.has_volumes => 2,
+            Scenario::Accident(Accident::StrayPod) => 2,
             _ => 1,
         };
         self.require(

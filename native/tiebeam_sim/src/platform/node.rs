@@ -8,7 +8,7 @@ use tiebeam_core::leadership::group::{
     self, Answer, Command, Disk, Phase, Policy, Readiness, Report, Request, Row, Stopped, Stored,
     Timing, Upkeep, Voters,
 };
-use tiebeam_core::leadership::machine::{Expect, Kind};
+use tiebeam_core::leadership::machine::Expect;
 use tiebeam_core::leadership::{Index, MemberId};
 use tiebeam_core::{
     CallId, Cluster, Config, Contact, Duration, Event, Instant, NodeName, Question, Task,
@@ -64,6 +64,8 @@ pub(super) struct Node {
     pub(super) side: usize,
     pub(super) is_stopping: bool,
     pub(super) writes_keys: bool,
+    /// Whether those keys are the specifications of children.
+    pub(super) stores_children: bool,
     /// The Raft group that it has persisted.
     pub(super) group: Option<u64>,
     pub(super) voters: Vec<NodeName>,
@@ -169,6 +171,7 @@ impl World {
             side: 0,
             is_stopping: false,
             writes_keys: true,
+            stores_children: false,
             group,
             voters: Vec::new(),
             keys: BTreeSet::new(),
@@ -269,7 +272,7 @@ impl World {
             .any(|call| matches!(call, Call::Acquire));
         if node.singleton.is_none() && !is_asking {
             let acquire = Command::Acquire {
-                kind: Kind::Singleton,
+                kind: self.plan.claim,
                 name: b"job".to_vec(),
                 value: Arc::default(),
                 ttl: None,
@@ -279,7 +282,13 @@ impl World {
             self.request(id, Call::Acquire, acquire)?;
         }
         if self.nodes[id].writes_keys && self.chance() {
-            let key = format!("{id}/{}/", self.nodes[id].last_call).into_bytes();
+            let node = &self.nodes[id];
+            let prefix = if node.stores_children {
+                "tiebeam/child/"
+            } else {
+                ""
+            };
+            let key = format!("{prefix}{id}/{}/", node.last_call).into_bytes();
             let put = Command::Put {
                 key: key.clone(),
                 value: Arc::default(),

@@ -3,8 +3,10 @@
 use std::ops::RangeInclusive;
 
 use tiebeam_core::leadership::group::DEFAULT_WITNESS_TIMEOUT;
+use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::{Duration, Random};
 
+use super::accidents::{ACCIDENTS, Accident};
 use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
 
 /// Seeds that differ by a multiple of this run the same scenario.
@@ -45,12 +47,15 @@ pub(super) enum Scenario {
     DeadVoter,
     Pods,
     TwoApplications,
+    Accident(Accident),
     Witness(WitnessScenario),
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) scenario: Scenario,
+    /// The kind of claim under which the singleton runs.
+    pub(super) claim: Kind,
     /// The `expect:` setting of all nodes.
     pub(super) voters: RangeInclusive<usize>,
     /// Whether that is a range, and not one number.
@@ -89,6 +94,7 @@ impl Plan {
         };
         Self {
             scenario,
+            claim: Kind::Singleton,
             voters,
             is_range,
             round_trip: pick(&[1, 1, 10, 40, 150, 250, 300]),
@@ -123,6 +129,22 @@ impl Plan {
         }
     }
 
+    pub(super) fn accident(seed: u64, random: &mut Random) -> Self {
+        let plan = Self::new(0, random);
+        Self {
+            scenario: Scenario::Accident(ACCIDENTS[(seed % ACCIDENTS.len() as u64) as usize]),
+            claim: Kind::Lock,
+            voters: 1..=3,
+            is_range: true,
+            has_volumes: true,
+            renames: false,
+            // Beyond this, the default profile does not promise a stable leader.
+            round_trip: plan.round_trip.min(Duration::from_millis(250)),
+            boot_time: Duration::ZERO,
+            ..plan
+        }
+    }
+
     pub(super) fn witnessed(seed: u64, random: &mut Random) -> Self {
         let scenario = WITNESS_SCENARIOS[(seed % CYCLE) as usize];
         let voters = match (scenario, random.below(6)) {
@@ -151,7 +173,10 @@ impl Plan {
 
     /// Whether two Raft groups may count their tokens independently.
     pub(super) const fn has_two_groups(&self) -> bool {
-        matches!(self.scenario, Scenario::TwoGroups | Scenario::Neighbour)
+        matches!(
+            self.scenario,
+            Scenario::TwoGroups | Scenario::Neighbour | Scenario::Accident(Accident::StrayPod)
+        )
     }
 
     /// Whether the rules hold across Raft groups.

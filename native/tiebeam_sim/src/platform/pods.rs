@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Waits until the three running pods are the voters, and know it.
-    fn await_running_voters(&mut self) -> Outcome {
+    pub(super) fn await_running_voters(&mut self) -> Outcome {
         self.await_ready()?;
         self.expect(Rule::Voters, 70, "all pods vote", |world| {
             let mut cores = world.nodes.iter().filter_map(|node| node.core.as_ref());

@@ -35,6 +35,7 @@ impl World {
             Scenario::Pods if self.plan.has_volumes => self.pods(),
             Scenario::Pods => self.pods_without_volumes(),
             Scenario::TwoApplications => self.two_applications(),
+            Scenario::Accident(accident) => self.run_accident(accident),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()

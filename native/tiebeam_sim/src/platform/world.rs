@@ -86,6 +86,11 @@ impl World {
         Self::with_plan(seed, Plan::mixed)
     }
 
+    /// Creates the world with an accident that a seed selects.
+    pub fn accident(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::accident)
+    }
+
     fn with_plan(seed: u64, plan: fn(u64, &mut Random) -> Plan) -> Self {
         let mut random = Random::from_seed(seed);
         Self {

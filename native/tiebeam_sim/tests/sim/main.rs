@@ -1,6 +1,7 @@
 //! Tests of the simulator. They share one binary, because each binary is linked and run
 //! separately.
 
+mod accidents;
 mod figures;
 mod leadership;
 mod leadership_exhaustive;

@@ -47,6 +47,7 @@ impl Context {
                 phase: self.phase.0,
                 is_stranger: !self.is_listed_with_group(to, record.map(|record| record.group)),
                 awaits_traffic: !self.accepts_traffic,
+                has_children: Some(false),
                 ..Extension::default()
             },
             ..Details::default()
@@ -99,6 +100,7 @@ impl Member {
         }
         (details.rank, details.prevails) = (self.conflict.rank, self.conflict.has_defeated(other));
         details.extension.branch = self.leased_term(cx).filter(|_| self.may_serve(cx));
+        details.extension.has_children = Some(self.conflict.has_children);
         details.extension.knows_name = self.has_predecessor_of(cx, to);
         let status = self.is_leaving().then_some(LEAVING);
         cx.send_announcement(to, Some(&self.record), status, details, reply);

@@ -35,6 +35,7 @@
 //!             nothing, or: (0:8 | 1:8 offer)  (nothing, or: extension)
 //! extension = phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
 //!             nothing, or: awaits_traffic:8  knows_name:8
+//!             nothing, or: has_children:8
 //!             the rest is ignored, and reserved for later versions
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
 //!             only from a node with a witness
@@ -214,6 +215,9 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
         out.put_option(details.extension.branch, Vec::put_u64);
         out.put_flag(details.extension.awaits_traffic);
         out.put_flag(details.extension.knows_name);
+        if let Some(has_children) = details.extension.has_children {
+            out.put_flag(has_children);
+        }
     }
 }
 
@@ -420,6 +424,9 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
                 branch: input.option("branch", Reader::u64)?,
                 awaits_traffic: !input.is_empty() && input.flag("awaits traffic")?,
                 knows_name: !input.is_empty() && input.flag("knows name")?,
+                has_children: (!input.is_empty())
+                    .then(|| input.flag("has children"))
+                    .transpose()?,
             },
         },
     };
@@ -644,7 +651,15 @@ mod tests {
         announce.details.as_mut().unwrap().extension.awaits_traffic = true;
         let bytes = bytes_of(Message::Announce(announce.clone()));
         assert_eq!(bytes, [&older[..], &[1, 0]].concat());
-        let longer = [&bytes[..], &[9, 9]].concat();
+        assert_eq!(
+            decode(&bytes).unwrap().message,
+            Message::Announce(announce.clone())
+        );
+        let extension = &mut announce.details.as_mut().unwrap().extension;
+        extension.has_children = Some(true);
+        let latest = bytes_of(Message::Announce(announce.clone()));
+        assert_eq!(latest, [&bytes[..], &[1]].concat());
+        let longer = [&latest[..], &[9, 9]].concat();
         assert_eq!(
             decode(&longer).unwrap().message,
             Message::Announce(announce)

@@ -124,7 +124,7 @@ impl MemberStep<'_> {
         if let Some((session, number)) = origin {
             self.client.on_applied(self.cx, session, number, reply);
             if session == ADVANCE {
-                self.client.restart_singletons(self.cx);
+                self.client.give_up_stale_claims(self.cx);
             }
         }
         for change in changes {

@@ -5,6 +5,9 @@
 //! without a leader does no work, and need not yield. Between groups with a witness, the record
 //! decides instead.
 //!
+//! A group with data, which means keys of the application or stored children, outranks one without.
+//! Otherwise the group that has been in use for longer does.
+//!
 //! A group yields only to one that belongs to the same deployment: the discoveries of both sides
 //! must list each other. One listing is not enough, because it may still hold a reused address.
 //! Groups that both keep working need an operator, so their nodes report themselves unhealthy.
@@ -15,24 +18,25 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 
 use super::bootstrap::{self, succeeds};
 use super::config::Founding;
 use super::life_cycle::{Departure, Flow};
 use super::member::Member;
-use super::message::{Activity, Rank};
+use super::message::{Activity, Details, Rank};
 use super::peers::{MAX_NODES, Peer};
 use super::state::State;
 use super::{Context, Group};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
-use crate::leadership::backup::is_application_key;
+use crate::leadership::backup::{is_application_key, is_child_key};
 use crate::leadership::machine::{Command as Instruction, Operation};
 use crate::leadership::raft::entry::{Index, Payload, RaftTerm};
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
-/// How long a node without keys stays in a leaderless Raft group while another one is working.
+/// How long a node without data stays in a leaderless Raft group while another one is working.
 /// Covers an election after a restart of all its voters.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,6 +49,8 @@ const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Conflict {
     /// This group's rank, while a node of another is connected.
     pub(super) rank: Rank,
+    /// Whether it stored children when it was ranked.
+    pub(super) has_children: bool,
     /// The groups that this node, as a leader, has told to yield.
     defeated: BTreeSet<u64>,
     /// Whether a connected node of another group outranks this one, or cannot say.
@@ -83,6 +89,24 @@ impl Conflict {
             let nodes = working().map(|(node, _)| node.clone()).collect();
             cx.log(Diagnostic::GroupsSplit(nodes));
         }
+    }
+
+    /// Whether the group of `peer` is preferred to this one, whose ID is `group`.
+    fn is_outranked_by(&self, peer: &Peer, group: u64) -> bool {
+        peer.details().is_none_or(|details| {
+            let order = self.compare(details).then(Some(group).cmp(&peer.group()));
+            details.activity != Activity::Yielded && order.is_lt()
+        })
+    }
+
+    /// Compares this group's rank with another's. An older node does not announce its children, so
+    /// then those of neither side count, and both sides reach the same result.
+    fn compare(&self, other: &Details) -> Ordering {
+        let key =
+            |rank: Rank, has_children| (rank.has_keys || has_children, rank.has_leader, rank.age);
+        let announced = other.extension.has_children;
+        let own = key(self.rank, self.has_children && announced.is_some());
+        own.cmp(&key(other.rank, announced == Some(true)))
     }
 
     pub(super) fn has_defeated(&self, group: Option<u64>) -> bool {
@@ -149,7 +173,8 @@ impl Member {
         };
         let is_news =
             core::mem::replace(&mut self.conflict.rank, rank).has_leader != rank.has_leader;
-        let outranks = |(_, peer): (&NodeName, &Peer)| outranks(peer, rank, group);
+        self.conflict.has_children = self.holds_key(cx, is_child_key);
+        let outranks = |(_, peer): (&NodeName, &Peer)| self.conflict.is_outranked_by(peer, group);
         let witnessed = self
             .yields_to_witnessed_group(cx)
             .map(|yields| yields && rivals(cx, group).next().is_some());
@@ -157,9 +182,7 @@ impl Member {
         let defeated = self.conflict.defeated.len();
         // A node that has yielded with keys waits for an operator. This one may still follow the
         // successor of its group, once it has detected the loss of the other voters.
-        let is_successor =
-            |(_, peer): (_, &Peer)| peer.group().is_some_and(|other| succeeds(other, group));
-        let may_follow = rank.has_keys && foreign_peers(cx).any(is_successor);
+        let may_follow = rank.has_keys && sees_successor(cx, group);
         if witnessed.map_or_else(|| self.must_yield(cx), |yields| yields && !may_follow) {
             let working = rivals(cx, group).filter(|(_, peer)| peer.carries_group());
             let to = working.map(|(node, _)| node.clone()).collect();
@@ -192,6 +215,8 @@ impl Member {
 
     fn must_yield(&mut self, cx: &Context) -> bool {
         let (group, rank) = (self.group(), self.conflict.rank);
+        // A forced group has taken over the children of the one that it succeeds.
+        let has_data = rank.has_keys || self.conflict.has_children && !sees_successor(cx, group);
         let has_rival = rivals(cx, group).any(|(_, peer)| is_working(peer));
         let since = &mut self.conflict.leaderless_since;
         *since = (has_rival && !rank.has_leader).then(|| since.unwrap_or(cx.now));
@@ -204,19 +229,19 @@ impl Member {
         // A node that was never admitted may only have tired of waiting for a leader.
         let is_member = |node| self.configuration().member_on(node).is_some();
         let has_group_yielded = own_peers().any(|(node, peer)| {
-            peer.activity() == Some(Activity::Yielded) && (!rank.has_keys || is_member(node))
+            peer.activity() == Some(Activity::Yielded) && (!has_data || is_member(node))
         });
         if rivals(cx, group).any(|(_, peer)| peer.details().is_some_and(|details| details.prevails))
             || has_rival && has_group_yielded
-            || waited >= LEADERLESS_TIMEOUT && !rank.has_keys
+            || waited >= LEADERLESS_TIMEOUT && !has_data
         {
             return true;
         }
         if !self.is_leader() {
             return false;
         }
-        // Older nodes never yield, so a group without them does, if that loses no keys.
-        let may_yield_to_old = !rank.has_keys && !own_peers().any(|(_, peer)| peer.is_old());
+        // Older nodes never yield, so a group without them does, if that loses no data.
+        let may_yield_to_old = !has_data && !own_peers().any(|(_, peer)| peer.is_old());
         let mut defeated = Vec::new();
         for (node, peer) in foreign_peers(cx) {
             let may_yield = is_rival(cx, group, node, peer);
@@ -232,7 +257,7 @@ impl Member {
                         && details.rank.has_leader
                         && group < other =>
                 {
-                    if !outranks(peer, rank, group) {
+                    if !self.conflict.is_outranked_by(peer, group) {
                         defeated.push(other);
                     } else if may_yield {
                         return true;
@@ -248,17 +273,22 @@ impl Member {
         false
     }
 
-    /// Whether the replica or the rest of the log has a key that is not Tiebeam's own.
+    /// Whether this node has a key that is not Tiebeam's own.
     pub(super) fn holds_application_keys(&self, cx: &Context) -> bool {
+        self.holds_key(cx, is_application_key)
+    }
+
+    /// Whether the replica or the rest of the log has such a key.
+    fn holds_key(&self, cx: &Context, is_match: fn(&[u8]) -> bool) -> bool {
         let puts_key = |payload: &Payload| {
             let Payload::Command(command) = payload else {
                 return false;
             };
             let operation = Instruction::decode(command).map(|command| command.operation);
-            matches!(operation, Ok(Operation::Put { key, .. }) if is_application_key(&key))
+            matches!(operation, Ok(Operation::Put { key, .. }) if is_match(&key))
         };
         let mut keys = cx.copy.machine.store().list(&[]);
-        keys.any(|(key, _)| is_application_key(key))
+        keys.any(|(key, _)| is_match(key))
             || (self.engine.undelivered()).any(|entry| puts_key(&entry.payload))
     }
 }
@@ -303,9 +333,43 @@ fn is_working(peer: &Peer) -> bool {
     peer.activity().is_some_and(Activity::has_leader)
 }
 
-/// Whether the group of `peer` is preferred to `group`. The IDs break a tie.
-fn outranks(peer: &Peer, rank: Rank, group: u64) -> bool {
-    peer.details().is_none_or(|details| {
-        details.activity != Activity::Yielded && (details.rank, peer.group()) > (rank, Some(group))
-    })
+/// Whether a connected node is in a group that was forced from `group`.
+fn sees_successor(cx: &Context, group: u64) -> bool {
+    foreign_peers(cx).any(|(_, peer)| peer.group().is_some_and(|other| succeeds(other, group)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_sides_agree_on_the_order_whatever_their_versions() {
+        let sides = (0..8).map(|bits| Conflict {
+            rank: Rank {
+                has_keys: bits & 1 != 0,
+                has_leader: true,
+                age: bits >> 2,
+            },
+            has_children: bits & 2 != 0,
+            ..Conflict::default()
+        });
+        let sides: Vec<Conflict> = sides.collect();
+        let announced = |side: &Conflict, is_current: bool| {
+            let mut details = Details {
+                rank: side.rank,
+                ..Details::default()
+            };
+            details.extension.has_children = is_current.then_some(side.has_children);
+            details
+        };
+        for a in &sides {
+            for b in &sides {
+                let on_current_node = b.compare(&announced(a, true));
+                assert_eq!(a.compare(&announced(b, true)), on_current_node.reverse());
+                let on_older_node =
+                    (b.rank.has_keys, b.rank.age).cmp(&(a.rank.has_keys, a.rank.age));
+                assert_eq!(a.compare(&announced(b, false)), on_older_node.reverse());
+            }
+        }
+    }
 }

@@ -141,6 +141,9 @@ pub(super) struct Extension {
     pub(super) awaits_traffic: bool,
     /// Whether the sender's configuration has an earlier member under the receiver's name.
     pub(super) knows_name: bool,
+    /// Whether the sender's Raft group stores children, as of its [`Rank`]. `None` from an older
+    /// node, which ranks groups without their children, and keeps its locks in a merge.
+    pub(super) has_children: Option<bool>,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.
@@ -167,8 +170,8 @@ impl Activity {
     }
 }
 
-/// Orders two Raft groups that meet, by these fields in turn. The lower one yields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+/// Decides which of two Raft groups yields, together with [`Extension::has_children`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Rank {
     /// Whether it holds keys of the application.
     pub(super) has_keys: bool,

@@ -18,7 +18,7 @@ use super::Context;
 use super::client::is_singleton;
 use super::member::Member;
 use super::message::Tokens;
-use crate::leadership::machine::{Command as Instruction, MAX_TOKEN};
+use crate::leadership::machine::{Command as Instruction, Kind, MAX_TOKEN};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::mutation::Mutation;
@@ -102,9 +102,20 @@ impl Member {
                 .announcements()
                 .any(|(_, peer)| peer.is_old() && peer.group() == Some(self.group()))
         };
+        // An older node keeps its locks, so every new leader would advance again for them.
+        let all_give_up_locks = || {
+            let mut details = cx
+                .peers
+                .announcements()
+                .filter_map(|(_, peer)| peer.details());
+            details.all(|details| details.extension.has_children.is_some())
+        };
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();
-            claims.any(|(kind, name, claim)| is_singleton(kind, name) && claim.token <= revision)
+            claims.any(|(kind, name, claim)| {
+                claim.token <= revision
+                    && (is_singleton(kind, name) || kind == Kind::Lock && all_give_up_locks())
+            })
         };
         if revision > 0
             && (revision > cx.copy.revision() || has_lower_token())

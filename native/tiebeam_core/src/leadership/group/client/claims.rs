@@ -354,12 +354,12 @@ impl Client {
         }
     }
 
-    /// Gives up the singletons, rings and pools, so that they restart with new tokens. A
-    /// supervisor keeps its partitions, whose children would lose their state.
-    pub(crate) fn restart_singletons(&mut self, cx: &mut Context) {
+    /// Gives up the locks, singletons, rings and pools, so that their next holders get new tokens.
+    /// A supervisor keeps its partitions, whose children would lose their state.
+    pub(crate) fn give_up_stale_claims(&mut self, cx: &mut Context) {
         let restarts = |(key, held): &(&ClaimKey, &Held)| {
             let is_supervised = held.retention.is_some() && key.name.starts_with(RING_PREFIX);
-            key.kind == Kind::Singleton && held.is_owned() && !is_supervised
+            key.kind != Kind::Name && held.is_owned() && !is_supervised
         };
         let claims = self.claims.held.iter().filter(restarts);
         for key in claims.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
