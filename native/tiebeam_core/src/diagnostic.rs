@@ -130,10 +130,17 @@ pub enum Diagnostic {
     TooManyNodes,
     /// This node cannot refute an update about itself, which has the maximum incarnation.
     RefutationFailed,
+    /// This node has bootstrapped an empty Raft group, after it gave up waiting for these nodes.
+    BootstrappedWithout(Vec<NodeName>),
 }
 
 impl Diagnostic {
-    /// Whether the message is a warning. The others are informational.
+    /// Whether the message is an error, because data may have been lost.
+    pub const fn is_error(&self) -> bool {
+        matches!(self, Self::BootstrappedWithout(_))
+    }
+
+    /// Whether the message is at least a warning. The others are informational.
     pub fn is_warning(&self) -> bool {
         match self {
             Self::Activity(activity) => activity.is_warning(),
@@ -166,6 +173,7 @@ impl Diagnostic {
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
             Self::BootstrapUnlisted => "bootstrap_unlisted",
             Self::BootstrapStalled(_) => "bootstrap_stalled",
+            Self::BootstrappedWithout(_) => "bootstrapped_without",
             Self::JoinDelayed { .. } => "join_delayed",
             Self::JoinStalled(_) => "join_stalled",
             Self::JoinTimedOut { .. } => "join_timed_out",
@@ -282,6 +290,13 @@ impl fmt::Display for Diagnostic {
                      ready, or turn discovery off on a single machine",
                 )
             }
+            Self::BootstrappedWithout(nodes) => write!(
+                f,
+                "bootstrapped an empty Raft group after giving up on {}. Any keys and children \
+                 that they stored are missing; start them with their data directories, or restore \
+                 a backup",
+                Awaited(nodes, false)
+            ),
             Self::BootstrapStalled(reason) => write!(
                 f,
                 "keys, locks and singletons are still unavailable: {reason}"

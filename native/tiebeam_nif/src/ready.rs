@@ -15,7 +15,7 @@ use crate::witness;
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
-        log, info, warning, event, node, term, singleton, backlog,
+        log, info, warning, error, event, node, term, singleton, backlog,
     }
 }
 
@@ -147,6 +147,7 @@ fn terms<'a>(
 /// Returns `{:notify, {:log, level, text, metadata}}`. The singleton's name stays encoded.
 fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> NifResult<Term<'a>> {
     let level = match diagnostic.is_warning() {
+        true if diagnostic.is_error() => atoms::error(),
         true => atoms::warning(),
         false => atoms::info(),
     };

@@ -99,6 +99,8 @@ struct Wait {
     introduced: Option<Instant>,
     /// Whether the node is known not to run Tiebeam yet.
     is_booting: bool,
+    /// When the node was first known to be down. A crash loop does not renew its time to boot.
+    down_since: Option<Instant>,
     logged: Progress,
 }
 
@@ -116,6 +118,7 @@ impl Wait {
             timeout: TIMEOUT,
             introduced: None,
             is_booting: false,
+            down_since: None,
             logged: Progress::Recent,
         }
     }
@@ -264,7 +267,12 @@ impl Cluster {
                 insert(&mut bootstrap.discovered, node);
             }
             Some(Contact::NotRunning(node)) => insert(&mut bootstrap.not_running, node),
-            Some(Contact::Unreachable(node)) => drop(bootstrap.not_running.remove(&node)),
+            Some(Contact::Unreachable(node)) => {
+                bootstrap.not_running.remove(&node);
+                if let Some(wait) = bootstrap.waits.get_mut(&node) {
+                    wait.down_since = None;
+                }
+            }
             Some(Contact::WithoutTiebeam(node)) => insert(&mut bootstrap.without_tiebeam, node),
             _ => {}
         }
@@ -338,6 +346,13 @@ impl Cluster {
         if let Some(group) = self.group.as_mut().filter(|group| !group.may_bootstrap()) {
             // The hold applies if this node ever starts over.
             group.hold_bootstrap(now, Hold::All);
+            let abandoned = bootstrap.waits.iter().filter(|(node, wait)| {
+                wait.logged == Progress::TimedOut && !group.is_empty_peer(node)
+            });
+            let abandoned: Vec<NodeName> = abandoned.map(|(node, _)| node.clone()).collect();
+            if group.has_bootstrapped() && !abandoned.is_empty() {
+                self.log(Diagnostic::BootstrappedWithout(abandoned));
+            }
             self.bootstrap = None;
             return;
         }
@@ -424,8 +439,13 @@ impl Cluster {
             // The time to boot counts from the last sign of progress, such as a connection.
             let is_booting = missing == Missing::Boot;
             let known = bootstrap.waits.remove(node);
+            let down_since = known.and_then(|wait| wait.down_since);
             let known = known.filter(|wait| wait.is_booting || !is_booting);
             let mut wait = known.unwrap_or(Wait::new(now));
+            wait.down_since = down_since;
+            if is_booting && reach == Reach::Unconnected {
+                wait.since = *wait.down_since.get_or_insert(wait.since);
+            }
             let has_replied = matches!(missing, Missing::Announcement | Missing::Members);
             wait.introduced = has_replied.then(|| wait.introduced.unwrap_or(now));
             wait.is_booting = is_booting;

@@ -77,9 +77,18 @@ impl Cluster {
         // The peers may have been rolled back to a release without Tiebeam, and its cookie.
         let timeout = checks.bootstrap_timeout.filter(|_| group.has_resumed());
         let has_timed_out = timeout.is_some_and(|span| has_lasted(checks.unavailable_since, span));
-        if (has_lasted(checks.waiting_since, JOIN_TIMEOUT) || has_timed_out)
-            && has_lasted(checks.unavailable_since, OUTAGE_TIMEOUT)
-            && group.waits_in_vain(self.listed_peers(group), |node| self.shares_rollout(node))
+        // Peers in a crash loop keep interrupting `waiting_since`.
+        let is_overdue = is_waiting && has_lasted(checks.unavailable_since, STARTUP_GRACE);
+        let has_waited =
+            has_lasted(checks.waiting_since, JOIN_TIMEOUT) || has_timed_out || is_overdue;
+        let is_protected = |node: &NodeName| {
+            let is_down_or_empty =
+                self.checks.not_running.contains(node) || group.is_empty_peer(node);
+            self.shares_rollout(node) && !(is_overdue && is_down_or_empty)
+        };
+        if has_waited
+            && has_lasted(self.checks.unavailable_since, OUTAGE_TIMEOUT)
+            && group.waits_in_vain(self.listed_peers(group), is_protected)
         {
             self.accept_traffic();
         }

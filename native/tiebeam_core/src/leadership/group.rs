@@ -650,6 +650,16 @@ impl Group {
         self.state.stage().is_some_and(Stage::may_bootstrap)
     }
 
+    /// Whether the Raft group that this node has just entered is new, with it as an initial voter.
+    pub(crate) fn has_bootstrapped(&self) -> bool {
+        let record = match (self.state.stage(), self.state.member()) {
+            (Some(Stage::Agreed(entered)), _) => &entered.record,
+            (_, Some(me)) if me.is_log_current => &me.record,
+            _ => return false,
+        };
+        record.configuration.votes(self.cx.member)
+    }
+
     pub(crate) fn announced(&self, node: &NodeName) -> Announced {
         bootstrap::announced(&self.cx, &self.state, node)
     }

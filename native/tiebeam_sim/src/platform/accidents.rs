@@ -1,16 +1,22 @@
 //! Ordinary accidents that happen to three voters with volumes. Their work runs under a lock.
 
+use tiebeam_core::leadership::group::Command;
 use tiebeam_core::{Duration, Kind};
 
 use super::check::Rule;
 use super::node::Machine;
 use super::world::{Id, Outcome, World};
 
-pub(super) const ACCIDENTS: &[Accident] = &[Accident::StrayPod, Accident::StopInAnyOrder];
+pub(super) const ACCIDENTS: &[Accident] = &[
+    Accident::StrayPod,
+    Accident::CrashLoop,
+    Accident::StopInAnyOrder,
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Accident {
     StrayPod,
+    CrashLoop,
     StopInAnyOrder,
 }
 
@@ -23,6 +29,7 @@ impl World {
         self.await_running_voters()?;
         match accident {
             Accident::StrayPod => self.stray_pod(&voters),
+            Accident::CrashLoop => self.crash_loop(voters),
             Accident::StopInAnyOrder => self.stop_in_any_order(),
         }
     }
@@ -66,6 +73,59 @@ impl World {
             holders.eq([self.history.highest_token]),
             "a lock keeps a stale token",
         )
+    }
+
+    /// The voters keep dying in their boot, and a rollback replaces their pods and volumes one at a
+    /// time. A Rust pod may hold the last copy.
+    fn crash_loop(&mut self, mut crashing: Vec<Id>) -> Outcome {
+        let survivor = self.chance().then(|| self.start_rust_pod(false));
+        self.await_ready()?;
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.writes_keys = false);
+        self.pass(Duration::from_secs(3))?;
+        crashing.iter().for_each(|&id| self.kill_container(id));
+        // The crashing pods keep their addresses.
+        for address in 100..103 {
+            let machine = self.new_machine();
+            let new = self.start(Machine { address, ..machine });
+            for _ in 0..2 {
+                self.pass(Duration::from_secs(22))?;
+                self.crash_in_boot(&mut crashing)?;
+            }
+            self.expect(Rule::Availability, 15, "the sound pod serves", |world| {
+                world.nodes[new].is_serving()
+            })?;
+            self.unplug(crashing.remove(0), true);
+        }
+        let errors = self.counters.get("bootstrapped_without");
+        self.require(
+            Rule::Checks,
+            errors == u64::from(survivor.is_none()),
+            "an error is logged unless the data has survived",
+        )?;
+        match survivor {
+            Some(id) => self.request_change(id, Command::ForceNewGroup)?,
+            None => self.history.keys.clear(),
+        }
+        self.await_ready()
+    }
+
+    /// Restarts these containers, whose VMs accept connections and then die before Tiebeam starts.
+    fn crash_in_boot(&mut self, containers: &mut [Id]) -> Outcome {
+        for id in containers.iter_mut() {
+            self.unplug(*id, true);
+            *id = self.start_slowly(self.nodes[*id].machine, [Duration::from_secs(60); 2]);
+            self.keep_listed(*id);
+        }
+        self.pass(Duration::from_secs(6))?;
+        containers.iter().for_each(|&id| self.kill_container(id));
+        Ok(())
+    }
+
+    fn kill_container(&mut self, id: Id) {
+        self.kill(id);
+        self.keep_listed(id);
     }
 
     /// The voters and two Rust pods that do not vote stop one by one, and start in another order.

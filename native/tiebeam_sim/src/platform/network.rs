@@ -70,6 +70,15 @@ impl World {
         });
     }
 
+    /// Lists a node's address from now on, because its pod outlasts its container.
+    pub(super) fn keep_listed(&mut self, id: Id) {
+        self.network.records.push(Record {
+            id,
+            from: self.now,
+            until: None,
+        });
+    }
+
     pub(super) fn fail_dns(&mut self, outage: Outage, span: Duration) {
         self.trace(0, format_args!("! DNS is {outage:?} for {span}"));
         self.counters.count("DNS outages");

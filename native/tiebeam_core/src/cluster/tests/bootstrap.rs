@@ -237,11 +237,13 @@ fn wait_for_seed_is_bounded_and_groups_merge() {
     let [
         delayed @ Diagnostic::BootstrapDelayed { .. },
         timed_out @ Diagnostic::BootstrapTimedOut { .. },
+        bootstrapped @ Diagnostic::BootstrappedWithout(_),
     ] = &logged[..]
     else {
         panic!("{logged:?}");
     };
     assert!(delayed.to_string().contains("old@h") && timed_out.to_string().contains("old@h"));
+    assert!(bootstrapped.is_error() && bootstrapped.to_string().contains("old@h"));
 
     world.node("old@h").frozen = false;
     world.dial("new@h", "old@h");

@@ -122,6 +122,8 @@ fn new_nodes_wait_beside_one_that_serves() {
 #[test]
 fn new_nodes_wait_only_for_their_own_kind() {
     let mut world = without_quorum();
+    // Until the leader steps down, it still sends its log to a new node.
+    world.run(5_000);
     world.is_beam = true;
     // Another Rust node cannot be reached, and discovery has guessed a name on the host `h`.
     world.add("a@silent", None);
@@ -135,18 +137,25 @@ fn new_nodes_wait_only_for_their_own_kind() {
     world.other_cookie.insert(name("web@4"));
     start_pods(&mut world, &["web@3"], &["web@1", "web@2", "web@3", "a@h"]);
     start_pods(&mut world, &["web@4"], &["web@4", "a@h"]);
-    world.run(90_000);
-    assert!(!world.serves("web@3") && !world.serves("web@4"));
+    world.run(55_000);
+    assert!(!world.serves("web@3"));
+    // Its own kind has no data.
+    world.run_until(6_000, |world| world.serves("web@3"));
+    world.run(120_000);
+    assert!(!world.serves("web@4"));
 }
 
 #[test]
 fn peer_that_is_down_delays_a_new_node_but_not_a_restarted_one() {
     let mut world = without_quorum();
+    // Until the leader steps down, it still sends its log to a new node.
+    world.run(5_000);
     start_pods(&mut world, &["b@h"], &PODS);
     world.is_beam = true;
     start_pods(&mut world, &["web@1"], &["a@h", "web@1", "web@crashed"]);
     world.run(30_000);
     assert!(world.serves("b@h") && !world.serves("web@1"));
+    world.run_until(31_000, |world| world.serves("web@1"));
 }
 
 #[test]

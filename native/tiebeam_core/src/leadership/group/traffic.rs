@@ -6,6 +6,9 @@
 //! Without a quorum or the witness no node becomes ready, however sound its release. A node that
 //! has reached its peers then waits only if it is new, and its rollout could stop one that serves.
 //! In any other case, the wait would only keep it from the requests that need no cluster.
+//!
+//! That wait is unlimited only for a peer that may be running, and may have the data. Otherwise the
+//! rollback of a release that keeps crashing would never end.
 
 use super::member::Member;
 use super::message::Activity;
@@ -49,12 +52,19 @@ impl Group {
         (self.state.member()).is_some_and(|me| !me.is_log_current && me.holds_log(&self.cx))
     }
 
+    /// Whether a connected node has announced that it has no Raft log, nor the keys of a group that
+    /// has yielded.
+    pub(crate) fn is_empty_peer(&self, node: &NodeName) -> bool {
+        let peer = self.cx.peers.get(node).filter(|peer| peer.has_announced);
+        (peer.and_then(Peer::details)).is_some_and(|it| !it.has_log && !it.rank.has_keys)
+    }
+
     /// Whether a node that cannot get ready protects nobody by waiting. It must have reached the
-    /// `listed` nodes that run.
+    /// `listed` nodes that run. Only the peers for which `is_protected` holds count.
     pub(crate) fn waits_in_vain<'a>(
         &'a self,
         listed: impl Iterator<Item = &'a NodeName>,
-        shares_rollout: impl Fn(&NodeName) -> bool,
+        is_protected: impl Fn(&NodeName) -> bool,
     ) -> bool {
         let cx = &self.cx;
         match &self.state {
@@ -72,7 +82,7 @@ impl Group {
         let mut peers = cx.peers.announcements().map(|(node, _)| node).chain(listed);
         self.has_resumed()
             || cx.peers.announcements().any(|(_, peer)| peer.knew_name)
-            || !peers.any(|node| may_serve(node) && shares_rollout(node))
+            || !peers.any(|node| may_serve(node) && is_protected(node))
     }
 }
 

@@ -4,7 +4,7 @@ use tiebeam_core::{Diagnostic, NodeName};
 use tiebeam_wire::elixir::inspect;
 
 use crate::term::name::term_of;
-use crate::util::log::{info, warn};
+use crate::util::log::{error, info, warn};
 
 pub(super) fn log(diagnostic: &Diagnostic) {
     let (event, term) = (diagnostic.event(), diagnostic.term());
@@ -15,7 +15,9 @@ pub(super) fn log(diagnostic: &Diagnostic) {
         Some(name) => format!("singleton {name} {diagnostic}"),
         None => diagnostic.to_string(),
     };
-    if diagnostic.is_warning() {
+    if diagnostic.is_error() {
+        error!(event, node, term, singleton, "{text}");
+    } else if diagnostic.is_warning() {
         warn!(event, node, term, singleton, "{text}");
     } else {
         info!(event, node, term, singleton, "{text}");
