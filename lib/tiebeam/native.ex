@@ -274,7 +274,7 @@ defmodule Tiebeam.Native do
           | {:conflict, kept :: Tiebeam.Member.t(), refused :: non_neg_integer}
           | {:broadcast, node, binary}
           | {:refused, node, cluster :: String.t()}
-          | {:log, :info | :warning, String.t(), metadata :: keyword}
+          | {:log, :info | :warning | :error, String.t(), metadata :: keyword}
           | {:ignored, node, reason :: String.t() | :stale}
 
   @doc false
