@@ -10,6 +10,7 @@ use super::world::{Id, Outcome, World};
 pub(super) const ACCIDENTS: &[Accident] = &[
     Accident::StrayPod,
     Accident::CrashLoop,
+    Accident::MissingLink,
     Accident::StopInAnyOrder,
 ];
 
@@ -17,6 +18,7 @@ pub(super) const ACCIDENTS: &[Accident] = &[
 pub(super) enum Accident {
     StrayPod,
     CrashLoop,
+    MissingLink,
     StopInAnyOrder,
 }
 
@@ -30,6 +32,7 @@ impl World {
         match accident {
             Accident::StrayPod => self.stray_pod(&voters),
             Accident::CrashLoop => self.crash_loop(voters),
+            Accident::MissingLink => self.missing_link(voters),
             Accident::StopInAnyOrder => self.stop_in_any_order(),
         }
     }
@@ -126,6 +129,36 @@ impl World {
     fn kill_container(&mut self, id: Id) {
         self.kill(id);
         self.keep_listed(id);
+    }
+
+    /// A restarted voter reaches its leader, but not the third voter.
+    fn missing_link(&mut self, mut voters: Vec<Id>) -> Outcome {
+        voters.sort_by_key(|&id| self.nodes[id].leads(self.now));
+        let (old, third, leader) = (voters[0], voters[1], voters[2]);
+        self.stop(&[old])?;
+        let new = self.restart(old);
+        self.network.broken_link = Some([new, third]);
+        let serves = |world: &Self| world.nodes[new].is_serving();
+        let is_early = self.until(Duration::from_secs(30), serves)?;
+        self.require(Rule::Checks, !is_early, "the rollout may stop the leader")?;
+        match self.pick(0..=2) {
+            0 => self.expect(Rule::Availability, 35, "a broken link is tolerated", serves),
+            1 => {
+                self.crash(third);
+                self.expect(
+                    Rule::Availability,
+                    15,
+                    "a dead voter is not awaited",
+                    serves,
+                )
+            }
+            _ => {
+                self.network.broken_link = None;
+                self.expect(Rule::Availability, 15, "the voters connect", serves)?;
+                self.stop(&[leader])?;
+                self.await_singleton(15)
+            }
+        }
     }
 
     /// The voters and two Rust pods that do not vote stop one by one, and start in another order.

@@ -20,6 +20,8 @@ pub(super) struct Network {
     pub(super) is_split: bool,
     /// The nodes that can neither send nor receive.
     pub(super) isolated: BTreeSet<Id>,
+    /// Two nodes that cannot reach each other.
+    pub(super) broken_link: Option<[Id; 2]>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -243,7 +245,9 @@ impl World {
     }
 
     fn is_cut(&self, a: Id, b: Id) -> bool {
-        self.network.isolated.contains(&a) || self.network.isolated.contains(&b)
+        self.network.isolated.contains(&a)
+            || self.network.isolated.contains(&b)
+            || [Some([a, b]), Some([b, a])].contains(&self.network.broken_link)
     }
 
     pub(super) fn send(&mut self, id: Id, to: &NodeName, bytes: Vec<u8>) {

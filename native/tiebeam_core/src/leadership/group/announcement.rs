@@ -101,6 +101,7 @@ impl Member {
         (details.rank, details.prevails) = (self.conflict.rank, self.conflict.has_defeated(other));
         details.extension.branch = self.leased_term(cx).filter(|_| self.may_serve(cx));
         details.extension.has_children = Some(self.conflict.has_children);
+        details.extension.unreached_voters = self.unreached_voters(cx).collect();
         details.extension.knows_name = self.has_predecessor_of(cx, to);
         let status = self.is_leaving().then_some(LEAVING);
         cx.send_announcement(to, Some(&self.record), status, details, reply);

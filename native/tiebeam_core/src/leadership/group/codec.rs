@@ -35,7 +35,7 @@
 //!             nothing, or: (0:8 | 1:8 offer)  (nothing, or: extension)
 //! extension = phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
 //!             nothing, or: awaits_traffic:8  knows_name:8
-//!             nothing, or: has_children:8
+//!             nothing, or: has_children:8  count:8  unreached_voter:64*
 //!             the rest is ignored, and reserved for later versions
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
 //!             only from a node with a witness
@@ -217,6 +217,9 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
         out.put_flag(details.extension.knows_name);
         if let Some(has_children) = details.extension.has_children {
             out.put_flag(has_children);
+            let voters = &details.extension.unreached_voters;
+            out.put_u8(voters.len() as u8);
+            voters.iter().for_each(|voter| out.put_u64(voter.0));
         }
     }
 }
@@ -427,6 +430,12 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
                 has_children: (!input.is_empty())
                     .then(|| input.flag("has children"))
                     .transpose()?,
+                unreached_voters: match input.is_empty() {
+                    true => Vec::new(),
+                    false => (0..input.u8()?)
+                        .map(|_| input.u64().map(MemberId))
+                        .collect::<Result<_, _>>()?,
+                },
             },
         },
     };
@@ -657,8 +666,9 @@ mod tests {
         );
         let extension = &mut announce.details.as_mut().unwrap().extension;
         extension.has_children = Some(true);
+        extension.unreached_voters.push(MemberId(5));
         let latest = bytes_of(Message::Announce(announce.clone()));
-        assert_eq!(latest, [&bytes[..], &[1]].concat());
+        assert_eq!(latest, [&bytes[..], &[1, 1], &5_u64.to_be_bytes()].concat());
         let longer = [&latest[..], &[9, 9]].concat();
         assert_eq!(
             decode(&longer).unwrap().message,

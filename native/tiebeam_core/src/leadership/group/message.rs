@@ -129,7 +129,7 @@ pub(super) struct Details {
 
 /// The part of the details that is only sent if it differs from the default, which is what older
 /// nodes would have meant.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Extension {
     pub(super) phase: Phase,
     /// Whether the sender's discovery lists neither the receiver nor any node of its Raft group.
@@ -144,6 +144,8 @@ pub(super) struct Extension {
     /// Whether the sender's Raft group stores children, as of its [`Rank`]. `None` from an older
     /// node, which ranks groups without their children, and keeps its locks in a merge.
     pub(super) has_children: Option<bool>,
+    /// The voters that the sender does not reach. Only sent with `has_children`.
+    pub(super) unreached_voters: Vec<MemberId>,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.

@@ -146,7 +146,10 @@ impl Peers {
             return;
         };
         peer.has_announced = true;
-        let extension = announce.details.as_ref().map(|details| details.extension);
+        let extension = announce
+            .details
+            .as_ref()
+            .map(|details| details.extension.clone());
         let extension = extension.unwrap_or_default();
         peer.awaited_traffic |= extension.awaits_traffic;
         peer.knew_name |= extension.knows_name;

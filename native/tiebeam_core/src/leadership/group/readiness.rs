@@ -5,6 +5,9 @@
 //! everything acknowledged before its check. A quorum-confirmed read proves both. A learner on
 //! probation is ready, because it takes the vote from a voter that stops.
 //!
+//! The next node may be the leader, so a voter must also reach the voters that its leader reaches.
+//! Two restarted voters may each still resolve the other's former address.
+//!
 //! The check runs once, so a node stays ready through elections, which say nothing about its own
 //! health. Only a stalled disk makes it unready again, or a peer from another Raft group that
 //! outranks its own, because stopping the nodes of that group would lose their data.
@@ -17,14 +20,19 @@ use super::config::Voters;
 use super::member::Member;
 use super::report::{Condition, Report};
 use super::state::State;
-use super::voters::VoterManager;
+use super::voters::{VoterManager, is_replying};
 use super::{Context, Group, Hold, Timer};
+use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// How long a node waits without peers before it is [`Readiness::Alone`]. Longer than it takes to
 /// find a running Raft group.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a voter waits for its connections to the other voters. Outlasts a DNS cache, but a
+/// broken link must not keep the node from traffic forever.
+const VOTER_LINK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether a node may take work, and whether the next one may be restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -36,8 +44,9 @@ pub enum Readiness {
     /// Raft group, and found no sign of one. It may count as ready, so that its address is
     /// published. The host does not count it as ready while it dials peers and reaches none.
     Alone,
-    /// This node is still catching up on the log, or is waiting for promotion to voter. Also the
-    /// state of a node whose Raft group is outranked by another, or whose disk has stalled.
+    /// This node is still catching up on the log, or is waiting for its vote or for a connection to
+    /// another voter. Also the state of a node whose Raft group is outranked by another, or whose
+    /// disk has stalled.
     Joining,
     /// This node has fully joined the Raft group.
     Ready,
@@ -133,14 +142,14 @@ impl Member {
         }
         let period = cx.timing.heartbeat.times(2);
         cx.timers.set(Timer::Settle, cx.now + period);
-        if self.has_final_role(cx, manager) && !client.is_checked() {
+        if self.has_final_role(cx, manager) && !self.awaits_voter_link(cx) && !client.is_checked() {
             client.start_readiness_check(cx, self);
         }
     }
 
     /// Marks this node ready, once the read of its check was served.
     pub(super) fn on_caught_up(&mut self, cx: &mut Context, manager: &mut VoterManager) {
-        if self.has_final_role(cx, manager) {
+        if self.has_final_role(cx, manager) && !self.awaits_voter_link(cx) {
             (self.is_settled, self.is_log_current) = (true, true);
             // A name that was taken before now says nothing about its former member.
             cx.peers.displaced(|_| false);
@@ -149,6 +158,28 @@ impl Member {
             // away.
             manager.request_promotion(cx, self);
         }
+    }
+
+    /// The voters that are not connected, or do not reply to this node as their leader.
+    pub(super) fn unreached_voters(&self, cx: &Context) -> impl Iterator<Item = MemberId> {
+        self.configuration().voters().filter(move |&voter| {
+            !cx.is_connected(voter) || self.is_leader() && !is_replying(cx, self, voter)
+        })
+    }
+
+    /// Whether this voter still waits to reach another that its leader reaches. An older leader
+    /// names no unreached voters, and so counts as reaching all.
+    fn awaits_voter_link(&self, cx: &Context) -> bool {
+        let Some(leader) = self
+            .leader(cx)
+            .and_then(|(_, node)| cx.peers.details(&node))
+        else {
+            return false;
+        };
+        let is_reachable = |voter| !leader.extension.unreached_voters.contains(&voter);
+        self.configuration().votes(cx.member)
+            && cx.now.since(self.since) < VOTER_LINK_TIMEOUT
+            && self.unreached_voters(cx).any(is_reachable)
     }
 
     /// Whether this node is a voter, or a learner while no voter slot is vacant or about to be.

@@ -7,6 +7,8 @@ mod reconfiguration;
 mod selection;
 mod slots;
 
+pub(super) use slots::is_replying;
+
 use super::Context;
 use crate::time::Instant;
 use admin_requests::AdminRequests;

@@ -384,7 +384,7 @@ pub(super) fn is_up(cx: &Context, me: &Member, member: MemberId) -> bool {
     cx.is_connected(member) && is_replying(cx, me, member)
 }
 
-pub(super) fn is_replying(cx: &Context, me: &Member, member: MemberId) -> bool {
+pub(crate) fn is_replying(cx: &Context, me: &Member, member: MemberId) -> bool {
     silence(cx, me, member) < cx.timing.election.times(2)
 }
 
