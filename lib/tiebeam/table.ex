@@ -27,7 +27,7 @@ defmodule Tiebeam.Table do
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
   # | | `{:manager, _, _}`, `{:manager, :peer_check}` | `Table.Managers` |
-  # | | `{:blind, _}`, `{:missed, _}`, `{:syncing, _}` | `Table.Readiness` |
+  # | | `{:blind, _}`, `{:syncing, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
   # | | `{:scope, _}` | `Registry.AmbiguousVia` |

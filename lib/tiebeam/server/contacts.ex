@@ -33,12 +33,8 @@ defmodule Tiebeam.Server.Contacts do
 
   @doc "Reports a failed dial: the node is known not to be running, or may be running."
   @spec dial_failed(Tiebeam.name(), node, :not_running | :unreachable) :: :ok
-  def dial_failed(cluster, node, outcome) do
-    if_running(:ok, fn ->
-      Table.Readiness.put_dial_failure(cluster, node, outcome)
-      notify(cluster, false, [{outcome, Atom.to_string(node)}])
-    end)
-  end
+  def dial_failed(cluster, node, outcome),
+    do: if_running(:ok, fn -> notify(cluster, false, [{outcome, Atom.to_string(node)}]) end)
 
   @doc """
   Asks a connected node without a cluster server whether it has the code to start one, and reports

@@ -255,9 +255,9 @@ impl Transport {
         self.inner.config.epmd_port
     }
 
-    /// Whether there may be running nodes that this node cannot reach or discover.
-    pub(crate) fn may_miss_nodes(&self) -> bool {
-        self.inner.contacts.borrow().may_miss_nodes()
+    /// Whether a discovery is incomplete, so that unknown nodes may exist.
+    pub(crate) fn is_searching(&self) -> bool {
+        self.inner.contacts.borrow().is_searching()
     }
 
     /// Returns the address on which this node listens, which may be unspecified.

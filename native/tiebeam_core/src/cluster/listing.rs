@@ -33,6 +33,7 @@ pub enum Contact {
     /// The connected node is a VM without Tiebeam's code, so it is not about to start Tiebeam.
     WithoutTiebeam(NodeName),
     /// A dial failed, although the node may be running. Withdraws [`Contact::NotRunning`].
+    /// A driver that repeats this report passes the time of the dial.
     Unreachable(NodeName),
 }
 
@@ -104,10 +105,16 @@ impl Cluster {
             }
             Contact::NotRunning(ref node) => {
                 insert(&mut self.checks.not_running, node.clone());
+                if let Some(group) = &mut self.group {
+                    group.set_dial_failure(node, None);
+                }
                 return self.review_contacts(now, Some(contact));
             }
             Contact::Unreachable(ref node) => {
                 self.checks.not_running.remove(node);
+                if let Some(group) = &mut self.group {
+                    group.set_dial_failure(node, Some(now));
+                }
                 return self.review_contacts(now, Some(contact));
             }
             Contact::Found(_) | Contact::WithoutTiebeam(_) => {

@@ -1,16 +1,12 @@
 //! Tracks the peers that this node keeps connected, and whether discovery is incomplete.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::watch;
 
 /// Maximum number of peers that are tracked, as in the membership table.
 const MAX_PEERS: usize = 4096;
-
-/// How long a failed dial counts as evidence of an unreached peer. Exceeds the redial backoff,
-/// which reaches one minute.
-const DIAL_FAILURE_TTL: Duration = Duration::from_secs(120);
 
 /// The reachability of other nodes that may be running.
 #[derive(Debug, Clone, Default)]
@@ -35,12 +31,6 @@ pub(crate) enum Outcome {
 impl Contacts {
     pub(crate) fn is_searching(&self) -> bool {
         self.searches > 0
-    }
-
-    /// Whether there may be running nodes that this node cannot reach or discover.
-    pub(super) fn may_miss_nodes(&self) -> bool {
-        let is_missed = |last: &Outcome| matches!(last, Outcome::Unreachable(at) if at.elapsed() < DIAL_FAILURE_TTL);
-        self.is_searching() || self.peers.values().any(is_missed)
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = (&str, Outcome)> {
@@ -120,13 +110,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_dial_counts_until_that_peer_is_known_not_to_run() {
-        let mut contacts = Contacts::default();
-        contacts.record("a@h", Outcome::Unreachable(Instant::now()));
-        contacts.record("b@h", Outcome::NotRunning);
+    fn failed_dial_counts_during_the_next_attempt() {
+        let (mut contacts, failure) = (Contacts::default(), Outcome::Unreachable(Instant::now()));
+        contacts.record("a@h", failure);
         contacts.dialling("a@h");
-        assert!(contacts.may_miss_nodes());
-        contacts.record("a@h", Outcome::NotRunning);
-        assert!(!contacts.may_miss_nodes());
+        assert!(contacts.peers().eq([("a@h", failure)]));
     }
 }

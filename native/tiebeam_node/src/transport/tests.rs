@@ -469,7 +469,7 @@ async fn connect_failures_report_reason() {
     ] {
         a.inner.contacts.send_replace(Contacts::default());
         a.connect(peer, DialReason::Reconnect).await.unwrap_err();
-        assert_eq!(a.may_miss_nodes(), runs, "{peer}");
+        assert_eq!(has_unreachable_peer(&a), runs, "{peer}");
     }
     a.shutdown().await;
     assert!(matches!(reason("b@127.0.0.1").await, ConnectError::Stopped));
@@ -588,7 +588,7 @@ async fn registered_unreachable_peer_counts_as_missing() {
             .await
             .unwrap_err();
         assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
-        assert_eq!(a.may_miss_nodes(), runs, "known {times} times");
+        assert_eq!(has_unreachable_peer(&a), runs, "known {times} times");
         a.shutdown().await;
     }
 }
@@ -822,4 +822,11 @@ async fn yielding_dial_does_not_wait_after_nok() {
     dialled.write_all(b"\0\x04snok").await.unwrap();
     let connected = timeout(SETUP_TIME / 2, connect).await.unwrap().unwrap();
     assert!(matches!(connected, Err(ConnectError::Handshake { .. })));
+}
+
+fn has_unreachable_peer(transport: &Transport) -> bool {
+    let contacts = transport.inner.contacts.borrow();
+    contacts
+        .peers()
+        .any(|(_, last)| matches!(last, Outcome::Unreachable(_)))
 }

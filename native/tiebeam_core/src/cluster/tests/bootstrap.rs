@@ -296,6 +296,23 @@ fn empty_discovery_delays_a_lone_bootstrap() {
 }
 
 #[test]
+fn failed_dial_counts_until_it_is_old_or_that_peer_is_down() {
+    let mut world = World::default();
+    world.policy.ready_when_alone = true;
+    world.start("new@h", 2, &[]);
+    let is_alone =
+        |world: &mut World| world.cluster("new@h").view().readiness() == Some(Readiness::Alone);
+    world.contact("new@h", Contact::Unreachable(name("a@h")));
+    assert!(world.run_until(121_000, is_alone) >= 120_000);
+
+    world.contact("new@h", Contact::Unreachable(name("a@h")));
+    world.contact("new@h", Contact::NotRunning(name("b@h")));
+    assert!(!is_alone(&mut world));
+    world.contact("new@h", Contact::NotRunning(name("a@h")));
+    assert!(is_alone(&mut world));
+}
+
+#[test]
 fn listing_without_this_node_is_no_evidence() {
     for stale in [&[][..], &["gone@h"]] {
         let mut world = World::with_range();

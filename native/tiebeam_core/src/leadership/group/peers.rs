@@ -29,6 +29,8 @@ pub(super) struct Peer {
     pub(super) foreign: bool,
     /// When the node disconnected. `None` if it is connected or never was.
     pub(super) disconnected_at: Option<Instant>,
+    /// When a dial last failed although the node may be running.
+    pub(super) dial_failed_at: Option<Instant>,
     /// The phase that the node has announced on this connection, and when it first did.
     pub(super) phase: Option<(Phase, Instant)>,
     /// Whether the node has announced on this connection that it accepts no traffic yet.
@@ -233,6 +235,14 @@ impl Peers {
         self.nodes
             .values()
             .all(|peer| !peer.up && peer.disconnected_at.is_none())
+    }
+
+    /// The latest [`Peer::dial_failed_at`].
+    pub(super) fn last_dial_failure(&self) -> Option<Instant> {
+        self.nodes
+            .values()
+            .filter_map(|peer| peer.dial_failed_at)
+            .max()
     }
 
     /// The member ID that a node announced.

@@ -22,13 +22,18 @@ use super::report::{Condition, Report};
 use super::state::State;
 use super::voters::{VoterManager, is_replying};
 use super::{Context, Group, Hold, Timer};
+use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 
 /// How long a node waits without peers before it is [`Readiness::Alone`]. Longer than it takes to
 /// find a running Raft group.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a failed dial shows that a node is not alone, and may have a wrong cookie, certificate
+/// or network. Exceeds the redial backoff, which reaches one minute.
+const DIAL_FAILURE_TTL: Duration = Duration::from_secs(120);
 
 /// How long a voter waits for its connections to the other voters. Outlasts a DNS cache, but a
 /// broken link must not keep the node from traffic forever.
@@ -42,7 +47,7 @@ pub enum Readiness {
     Founding,
     /// With [`Policy::ready_when_alone`](super::Policy::ready_when_alone): this node waited for a
     /// Raft group, and found no sign of one. It may count as ready, so that its address is
-    /// published. The host does not count it as ready while it dials peers and reaches none.
+    /// published. The host does not count it as ready while a discovery is incomplete.
     Alone,
     /// This node is still catching up on the log, or is waiting for its vote or for a connection to
     /// another voter. Also the state of a node whose Raft group is outranked by another, or whose
@@ -63,7 +68,9 @@ impl Group {
                     && cx.now.since(outside.since) >= ISOLATION_TIMEOUT
                     && outside.stage.hold(cx) <= Hold::Unlisted
                     && !self.awaits_running_group()
-                    && cx.peers.never_connected();
+                    && cx.peers.never_connected()
+                    && (cx.peers.last_dial_failure())
+                        .is_none_or(|at| cx.now.since(at) >= DIAL_FAILURE_TTL);
                 match is_alone {
                     true => Readiness::Alone,
                     false => Readiness::Founding,
@@ -79,6 +86,16 @@ impl Group {
             State::Yielded(_) => Readiness::Joining,
             // The condition tells these apart.
             State::SigningOff(_) | State::Stopped(_) => cx.last_reported.readiness,
+        }
+    }
+
+    /// Records when a dial of `node` failed, or `None` if that node is known not to run.
+    pub(crate) fn set_dial_failure(&mut self, node: &NodeName, at: Option<Instant>) {
+        if at.is_some() && self.may_bootstrap() {
+            self.cx.add_peer(node, None);
+        }
+        if let Some(peer) = self.cx.peers.get_mut(node) {
+            peer.dial_failed_at = at;
         }
     }
 

@@ -113,7 +113,12 @@ impl ContactFeed {
                 // The connection may have closed long before this cluster started.
                 Outcome::Connected if !connected.iter().any(|node| node == name) => continue,
                 Outcome::NotRunning => core.contact(now, Contact::NotRunning(peer.clone())),
-                Outcome::Unreachable(_) => core.contact(now, Contact::Unreachable(peer.clone())),
+                Outcome::Unreachable(at) => {
+                    let at = now
+                        .as_micros()
+                        .saturating_sub(at.elapsed().as_micros() as u64);
+                    core.contact(Instant::from_micros(at), Contact::Unreachable(peer.clone()));
+                }
                 Outcome::Connected | Outcome::Dialling => {}
             }
             core.contact(now, Contact::Found(peer));

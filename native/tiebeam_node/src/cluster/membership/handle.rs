@@ -243,10 +243,7 @@ impl ClusterHandle {
     /// proceed. Returns `None` if no voters are configured. Does not block.
     pub fn readiness(&self) -> Option<Readiness> {
         let readiness = self.observation().readiness;
-        // If all dials fail, or discovery does, this may not be the first node: its cookie,
-        // certificate or network may be misconfigured.
-        let may_miss_nodes = || self.node().transport().may_miss_nodes();
-        if readiness == Some(Readiness::Alone) && may_miss_nodes() {
+        if readiness == Some(Readiness::Alone) && self.node().transport().is_searching() {
             return Some(Readiness::Founding);
         }
         readiness
