@@ -28,9 +28,7 @@ defmodule ConstantsTest do
     {"outbox.ex", :default_retention, "node/src/cluster/delivery", "DEFAULT_RETENTION"},
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
     {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "EPMD_RELEASE_DELAY"},
-    {"server/contacts.ex", :code_check_delay, "node/src/cluster/driver", "CODE_CHECK_DELAY"},
-    {"table/readiness.ex", :dial_failure_ttl, "node/src/transport",
-     {:microseconds, "DIAL_FAILURE_TTL"}}
+    {"server/contacts.ex", :code_check_delay, "node/src/cluster/driver", "CODE_CHECK_DELAY"}
   ]
 
   test "Elixir constants match their Rust definitions" do

@@ -99,15 +99,16 @@ defmodule Tiebeam.Net.DiagnosisTest do
 
     # Simulates a host that publishes epmd's port but not the node's.
     test "a closed port is reported while epmd lists it" do
-      start_supervised!({Tiebeam, name: Shut, process: :shut})
+      start_supervised!({Tiebeam, name: Shut, process: :shut, expect: 2})
+      :erlang.trace(Process.whereis(:shut), true, [:receive])
       firewalled = Net.name("behind")
       registration = Net.epmd_register(firewalled, Net.free_port())
 
       assert unreachable(Shut, firewalled) =~
                ~r/connection refused at 127\.0\.0\.1, port \d+, although epmd lists the node/
 
-      missed? = fn -> :ets.member(Tiebeam.Table.members_of(Shut), {:missed, firewalled}) end
-      assert missed?.()
+      name = Atom.to_string(firewalled)
+      assert_receive {:trace, _, :receive, {:tiebeam_contacts, [unreachable: ^name]}}
 
       :gen_tcp.close(registration)
       eventually(fn -> Net.epmd_lookup(firewalled) == :unknown end)
@@ -115,7 +116,7 @@ defmodule Tiebeam.Net.DiagnosisTest do
       assert unreachable(Shut, firewalled) =~
                "the node is not registered with epmd on 127.0.0.1"
 
-      refute missed?.()
+      assert_receive {:trace, _, :receive, {:tiebeam_contacts, [not_running: ^name]}}
     end
 
     # A socket with a full backlog drops new connections, like a firewall or a host that is down.

@@ -140,7 +140,8 @@ defmodule Tiebeam.Plug.HealthTest do
   test "a lone node is ready once the peer that it failed to reach is known to be down" do
     stranger = Beam.start_peer(Net.name("stranger"), cookie: "another")
 
-    for {name, other} <- [{First, Net.name("nobody")}, {Lost, stranger.node}] do
+    # `Lost` starts first, so it has waited long enough once `First` has.
+    for {name, other} <- [{Lost, stranger.node}, {First, Net.name("nobody")}] do
       start_alone(name, join: [other], voters: [node(), other], bootstrap_timeout: 1)
 
       assert %{status: 503, resp_body: "this node cannot find or reach another member" <> _} =
@@ -148,7 +149,6 @@ defmodule Tiebeam.Plug.HealthTest do
     end
 
     healthy("/ready", cluster: First)
-    await_alone(Lost)
     assert get("/ready", cluster: Lost).status == 503
     BeamMember.kill(stranger)
     healthy("/ready", cluster: Lost)
