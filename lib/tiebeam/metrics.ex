@@ -91,7 +91,7 @@ defmodule Tiebeam.Metrics do
         "1 if this node sees no majority of the members, otherwise 0",
         flag(health.minority)
       ),
-      store(Table.Status.get(cluster).store),
+      raft(Table.Status.get(cluster)),
       witness(health[:witness]),
       counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
@@ -99,12 +99,15 @@ defmodule Tiebeam.Metrics do
     ])
   end
 
-  defp store(nil), do: []
+  defp raft(%{store: nil}), do: []
 
-  defp store(%{bytes: bytes, limit: limit}) do
+  defp raft(%{store: %{bytes: bytes, limit: limit}, quorum: quorum}) do
+    zone_help = "1 if one of several zones holds a majority of the voters, otherwise 0"
+
     [
       gauge("store_bytes", "Size of the keys and values in the store, in bytes", bytes),
-      gauge("store_limit_bytes", "Maximum size of the keys and values, in bytes", limit)
+      gauge("store_limit_bytes", "Maximum size of the keys and values, in bytes", limit),
+      gauge("zone_majority", zone_help, flag(quorum[:majority_zone] != nil))
     ]
   end
 

@@ -18,6 +18,7 @@ defmodule Tiebeam.Status.Text do
       ["children", if(cluster.failing.count > 0, do: "#{cluster.failing.count} failing")],
       ["leader", cluster.store && (cluster.leader || "none")],
       ["voters", cluster.store && quorum(cluster.quorum)],
+      ["zones", zones(cluster.quorum[:majority_zone])],
       ["witness", witness(cluster[:witness])],
       ["store", store(cluster.store)]
     ]
@@ -57,6 +58,9 @@ defmodule Tiebeam.Status.Text do
 
   defp quorum(%{voters: voters, alive: alive, needed: needed}),
     do: "#{alive} of #{length(voters)} alive, #{needed} needed"
+
+  defp zones(nil), do: nil
+  defp zones(zone), do: "#{zone} holds a majority of the voters"
 
   defp witness(nil), do: nil
   defp witness(%{state: state, error: nil}), do: state

@@ -10,7 +10,8 @@ defmodule Tiebeam.Table.Status do
           lost: [node],
           alive: non_neg_integer,
           needed: pos_integer,
-          tolerates: non_neg_integer
+          tolerates: non_neg_integer,
+          majority_zone: String.t() | nil
         }
 
   @typedoc "`observation` has the fields of the core's `health::Observation`."

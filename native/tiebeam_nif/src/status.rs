@@ -30,6 +30,7 @@ struct Quorum {
     alive: usize,
     needed: usize,
     tolerates: usize,
+    majority_zone: Option<String>,
 }
 
 impl Quorum {
@@ -43,6 +44,7 @@ impl Quorum {
             alive: quorum.alive,
             needed: quorum.needed,
             tolerates: quorum.tolerates,
+            majority_zone: quorum.majority_zone.clone(),
         })
     }
 }

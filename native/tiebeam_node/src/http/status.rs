@@ -54,6 +54,8 @@ struct Quorum {
     needed: usize,
     /// Number of further voters that may fail.
     tolerates: usize,
+    /// The one of several zones that holds a majority of the voters.
+    majority_zone: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -187,6 +189,7 @@ impl From<group::Quorum> for Quorum {
             alive: quorum.alive,
             needed: quorum.needed,
             tolerates: quorum.tolerates,
+            majority_zone: quorum.majority_zone,
         }
     }
 }

@@ -264,3 +264,19 @@ fn node_that_leaves_with_keys_warns_only_without_a_quorum_or_disk() {
         assert_eq!(logged.contains(&Diagnostic::KeysAtRisk), warns);
     }
 }
+
+#[test]
+fn quorum_names_the_one_of_several_zones_that_holds_a_majority() {
+    for (zones, expected) in [("xyz", None), ("xxx", None), ("xyy", Some("y"))] {
+        let mut world = World::default();
+        for (node, zone) in PODS.iter().zip(zones.chars()) {
+            world.policy.zone = Some(zone.into());
+            world.start(node, 3, &PODS);
+        }
+        world.await_ready(&PODS);
+        for node in PODS {
+            let quorum = world.cluster(node).view().quorum().unwrap();
+            assert_eq!(quorum.majority_zone.as_deref(), expected, "{zones}");
+        }
+    }
+}

@@ -28,6 +28,8 @@ pub struct Quorum {
     pub needed: usize,
     /// Number of further voters that may fail.
     pub tolerates: usize,
+    /// The zone that holds a majority of the voters, if the nodes are in several zones.
+    pub majority_zone: Option<String>,
 }
 
 impl Group {
@@ -60,12 +62,21 @@ impl Group {
         let needed = voters.len() / 2 + 1;
         let has_witness_vote = (self.witness_status()).is_some_and(|status| status.can_take_over);
         Some(Quorum {
+            majority_zone: self.majority_zone(&voters).map(String::from),
             voters,
             lost: me.lost_voters(cx),
             alive,
             needed,
             tolerates: (alive + usize::from(has_witness_vote)).saturating_sub(needed),
         })
+    }
+
+    fn majority_zone(&self, voters: &[NodeName]) -> Option<&str> {
+        let zones = || voters.iter().filter_map(|node| self.cx.zone_of(node));
+        let count = |zone| zones().filter(|&other| other == zone).count();
+        let majority = zones().find(|&zone| 2 * count(zone) > voters.len())?;
+        let mut all = zones().chain(self.zones().map(|(_, zone)| zone));
+        all.any(|zone| zone != majority).then_some(majority)
     }
 
     /// See [`Quorum::lost`].

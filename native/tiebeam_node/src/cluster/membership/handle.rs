@@ -224,7 +224,6 @@ impl ClusterHandle {
     }
 
     /// The voters, or `None` if this node does not know them.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn quorum(&self) -> Option<Quorum> {
         self.status.get().quorum
     }

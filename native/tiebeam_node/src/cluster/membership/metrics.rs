@@ -118,6 +118,9 @@ impl Exposition {
             self.gauge("store_bytes", help, bytes as f64);
             let help = "Maximum size of the keys and values, in bytes";
             self.gauge("store_limit_bytes", help, MAX_STORE_BYTES as f64);
+            let zone = cluster.quorum().and_then(|quorum| quorum.majority_zone);
+            let help = "1 if one of several zones holds a majority of the voters, otherwise 0";
+            self.gauge("zone_majority", help, flag(zone.is_some()));
         }
         if let Some(status) = cluster.witness() {
             self.witness(&status);

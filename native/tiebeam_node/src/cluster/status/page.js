@@ -88,9 +88,10 @@ function showQuorum(quorum) {
   const style = alive < needed ? "bad" : alive < voters.length ? "warning" : "";
   put("voters", `${alive} of ${voters.length}`, style);
   put("tolerates", number(alive < needed ? needed - alive : tolerates), style);
+  const zone = quorum.majority_zone ? `; zone ${quorum.majority_zone} holds a majority` : "";
   put("tolerates-note", alive < needed
     ? "more needed for a quorum"
-    : `more ${tolerates === 1 ? "voter" : "voters"} may fail`);
+    : `more ${tolerates === 1 ? "voter" : "voters"} may fail${zone}`);
 }
 
 function showWitness(witness) {
