@@ -351,12 +351,13 @@ defmodule Tiebeam.Leader do
   Bootstraps a new Raft group from this node's data, with this node as the only voter.
 
   Use it only if a majority of the voters are permanently lost. Requires the option
-  `i_know: true`.
+  `i_know: true`. With `node: peer`, that BEAM or Rust member bootstraps the group from its own
+  data instead. The result is `{:error, :unknown}` if the peer does not reply.
 
   Writes that had not reached this node are lost, even if they were acknowledged. If the lost
   voters are in fact alive, the result is a split brain: two Raft groups with two leaders, which
   reject each other. Run this on one node only, and only when the other voters cannot return. To
-  choose among several nodes, call `members/2` on each and pick the one whose own `:matched` is
+  choose among several nodes, call `Tiebeam.Status.print/1` and pick the one whose `LOG` is
   highest. Exclude any node that was partitioned or down before the others were lost, because the
   tail of its log was never committed.
 
@@ -367,7 +368,8 @@ defmodule Tiebeam.Leader do
   @spec force_new_cluster(Tiebeam.name(), keyword) ::
           :ok | {:error, {:refused, String.t()} | error}
   def force_new_cluster(cluster, options \\ []) do
-    options = Arguments.request_options!(options, [i_know: false], i_know: :boolean)
+    defaults = [i_know: false, node: node()]
+    options = Arguments.request_options!(options, defaults, i_know: :boolean, node: :atom)
 
     unless options.i_know do
       raise ArgumentError,
@@ -376,7 +378,16 @@ defmodule Tiebeam.Leader do
               "are permanently lost, call force_new_cluster(cluster, i_know: true)"
     end
 
-    with {:ok, _entry} <- Leadership.submit(cluster, :force_new_group, options.timeout), do: :ok
+    with {:ok, _entry} <- force(cluster, options.node, options.timeout), do: :ok
+  end
+
+  defp force(cluster, node, timeout) when node == node(),
+    do: Leadership.submit(cluster, :force_new_group, timeout)
+
+  defp force(cluster, node, timeout) do
+    GenServer.call({Table.process(cluster), Leadership.node!(node)}, :force_new_cluster, timeout)
+  catch
+    :exit, _reason -> {:error, :unknown}
   end
 
   defp submit_ok(cluster, command, options) do

@@ -5,7 +5,7 @@ defmodule Tiebeam.Status do
   """
 
   alias Tiebeam.Plug.Health
-  alias Tiebeam.Status.{Inventory, JSON, Text}
+  alias Tiebeam.Status.{Inventory, JSON, Recovery, Text}
   alias Tiebeam.Table
 
   @counters ~w(sent sent_bytes received received_bytes probes probes_failed suspicions
@@ -17,19 +17,17 @@ defmodule Tiebeam.Status do
 
       bin/my_app rpc 'Tiebeam.Status.print(MyApp.Cluster)'
 
+  After a loss of the quorum, it also asks the peers for their log indexes, and prints the command
+  that forces a new Raft group on the node with the highest.
+
   The format is for people, and may change. Raises `ArgumentError` if the cluster is not running
   on this node.
   """
   @spec print(Tiebeam.name()) :: :ok
   def print(cluster) do
     status = read(cluster, Health.init(cluster: cluster))
-
-    log =
-      with {:ok, members} <- Tiebeam.Leader.members(cluster),
-           do: Map.new(members, &{&1.node, &1.matched}),
-           else: (_error -> %{})
-
-    IO.write(Text.format(status, Tiebeam.health(cluster)[:reason], log))
+    {log, command} = Recovery.read(cluster)
+    IO.write([Text.format(status, Tiebeam.health(cluster)[:reason], log), Text.recovery(command)])
   end
 
   # Returns the same shape as a Rust node's `/status`.

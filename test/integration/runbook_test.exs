@@ -3,6 +3,7 @@ defmodule Integration.RunbookTest do
   use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Net, RustMember}
+  alias Tiebeam.{KV, Leader}
 
   @moduletag :extended
   @cluster BeamMember.cluster()
@@ -20,6 +21,35 @@ defmodule Integration.RunbookTest do
     eventually(fn -> get(port, "/metrics") =~ "tiebeam_zone_majority 1" end)
     assert get(port, "/status") =~ ~s("majority_zone":"ams")
   end
+
+  for kind <- [:rust, :elixir] do
+    test "the status gives the command that recovers the last copy from a peer in #{kind}" do
+      voter = start_elixir([], [])
+      survivor = start_learner(unquote(kind), voter)
+      eventually(fn -> match?({:ok, _}, Beam.on(voter, KV, :put, [@cluster, "kept", 1])) end)
+      read = [{:tiebeam, survivor.node}, {:kv, :get, "kept"}, :infinity]
+      eventually(fn -> match?({:ok, 1, _}, Beam.on(voter, GenServer, :call, read)) end)
+      refute status(voter) =~ "force_new_cluster"
+      BeamMember.kill(voter)
+
+      new = start_elixir([survivor], [])
+      [command] = eventually(fn -> Regex.run(~r/^IO.inspect.*/m, status(new)) end)
+      force = &Beam.on(new, Leader, :force_new_cluster, [@cluster, [i_know: true] ++ &1])
+      assert {:error, {:refused, _reason}} = force.([])
+      assert force.(node: voter.node) == {:error, :unknown}
+
+      assert rpc(new, command) == ":ok\n"
+      eventually(fn -> match?({:ok, 1, _}, Beam.on(new, KV, :get, [@cluster, "kept"])) end)
+
+      eventually(fn ->
+        {:ok, members} = Beam.on(new, Leader, :members, [@cluster])
+        for(member <- members, member.voter, do: member.node) == [new.node]
+      end)
+    end
+  end
+
+  defp start_learner(:rust, voter), do: start_rust([voter], ["--no-vote"])
+  defp start_learner(:elixir, voter), do: start_elixir([voter], voter: false)
 
   defp start_elixir(peers, options, node_options \\ []) do
     node = BeamMember.start_node(Net.name("elixir"), node_options)

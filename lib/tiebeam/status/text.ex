@@ -45,6 +45,18 @@ defmodule Tiebeam.Status.Text do
     ]
   end
 
+  @doc "Formats the advice to run `command`, which forces a new Raft group."
+  @spec recovery(String.t() | nil) :: iodata
+  def recovery(nil), do: []
+
+  def recovery(command) do
+    """
+
+    If the voters are lost for good, read "Lost quorum" in the Operations guide, and then run:
+    IO.inspect(#{command})
+    """
+  end
+
   defp section(_heads, []), do: []
   defp section(heads, rows), do: ["\n", table([heads | rows])]
 

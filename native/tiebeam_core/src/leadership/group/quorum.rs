@@ -98,8 +98,9 @@ impl Member {
     /// Explains why this node hears no leader. Names any voters that it lacks, and the remedy.
     pub(super) fn no_leader_reason(&self, cx: &Context) -> String {
         if !self.holds_log(cx) {
-            return "no leader has sent this node the Raft log yet; if that lasts, check on an \
-                    older node whether the group has a quorum"
+            return "no leader has sent this node the Raft log yet; if that lasts, the group may \
+                    have no quorum. `Tiebeam.Status.print` then gives the command that forces a \
+                    new group on the node with the last copy"
                 .into();
         }
         let is_in_pair = self.configuration().has_pair() && self.configuration().votes(cx.member);

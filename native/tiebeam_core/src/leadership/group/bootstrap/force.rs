@@ -16,8 +16,8 @@ use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Payload;
 
-const NO_LOG: &str =
-    "this node has no copy of the Raft log, but another node has; force the new group there";
+const NO_LOG: &str = "this node has no copy of the Raft log, but another node has; force the new \
+    group there, in Elixir with the option `node:`";
 
 impl Member {
     /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
