@@ -48,6 +48,27 @@ defmodule Integration.RunbookTest do
     end
   end
 
+  test "the documented change of the cookie includes Rust nodes" do
+    old = start_elixir([], [])
+    dialled = Net.name("dialled")
+    rust = start_rust([old, %{node: dialled}], ["--no-vote"])
+    eventually(fn -> rust.node in BeamMember.alive(old) end)
+    connections = fn -> Beam.on(old, :erlang, :nodes, [:visible, %{connection_id: true}]) end
+    before = connections.()
+
+    [_, command] = Regex.run(~r/rpc '(.*set_cookie.*)'/, File.read!("docs/deploying.md"))
+    assert rpc(old, command) == "[ok: true, ok: true]\n"
+    assert connections.() == before
+    refute :net_kernel.hidden_connect_node(rust.node)
+
+    new = start_elixir([rust], [], cookie: "NEW_COOKIE")
+    eventually(fn -> rust.node in BeamMember.alive(new) end)
+    eventually(fn -> match?({:ok, _}, Beam.on(new, KV, :put, [@cluster, "key", 1])) end)
+
+    passive = Beam.start_peer(dialled, cookie: "NEW_COOKIE")
+    eventually(fn -> rust.node in Beam.on(passive, :erlang, :nodes, []) end)
+  end
+
   defp start_learner(:rust, voter), do: start_rust([voter], ["--no-vote"])
   defp start_learner(:elixir, voter), do: start_elixir([voter], voter: false)
 

@@ -82,7 +82,7 @@ const EPMD_RELEASE_DELAY: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct TransportConfig {
     pub(crate) name: NodeName,
-    /// The cookie for peers that have none in `peer_cookies`.
+    /// The initial cookie for peers that have none in `peer_cookies`.
     pub(crate) cookie: String,
     /// Per-peer cookies, by node name, like `erlang:set_cookie(Node, Cookie)`.
     pub(crate) peer_cookies: HashMap<String, String>,
@@ -186,6 +186,8 @@ pub(crate) struct Transport {
 
 struct Inner {
     config: TransportConfig,
+    /// The current cookie for peers that have none of their own.
+    cookie: Mutex<String>,
     local: Local,
     port: u16,
     tls: Option<Arc<ReloadingConfig>>,
@@ -248,6 +250,11 @@ impl Transport {
     /// Returns the port on which this node listens.
     pub(crate) fn port(&self) -> u16 {
         self.inner.port
+    }
+
+    /// Replaces the cookie for later handshakes. Connections and per-peer cookies stay.
+    pub(crate) fn set_cookie(&self, cookie: &str) {
+        *self.inner.cookie.lock() = cookie.to_owned();
     }
 
     /// Returns the epmd port, for both local and remote hosts.
@@ -429,6 +436,7 @@ impl Listening {
                 self.config.max_unauthenticated,
                 self.config.max_unauthenticated_per_address,
             ),
+            cookie: Mutex::new(self.config.cookie.clone()),
             config: self.config,
             local,
             port: self.port,
@@ -458,11 +466,9 @@ impl fmt::Debug for Listening {
 }
 
 impl Inner {
-    fn cookie(&self, peer: &str) -> &str {
-        self.config
-            .peer_cookies
-            .get(peer)
-            .unwrap_or(&self.config.cookie)
+    fn cookie(&self, peer: &str) -> String {
+        let own = self.config.peer_cookies.get(peer).cloned();
+        own.unwrap_or_else(|| self.cookie.lock().clone())
     }
 
     /// Returns the framing of handshake messages.

@@ -46,6 +46,10 @@ pub(super) fn export(node: &Node) {
     export("erlang", "disconnect_node", 1, |node, args| {
         Some(Term::from(node.disconnect(args[0].as_atom()?.as_str())))
     });
+    export("erlang", "set_cookie", 1, |node, args| {
+        node.transport().set_cookie(args[0].as_atom()?.as_str());
+        Some(Term::from(true))
+    });
     export("erlang", "function_exported", 3, |node, args| {
         let [
             Term::Atom(module),

@@ -178,7 +178,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let body = messages.read("challenge").await?;
     let cookie = inner.cookie(peer.as_str());
-    let (replied, reply) = admitted.challenge(&body, cookie, rand::random())?;
+    let (replied, reply) = admitted.challenge(&body, &cookie, rand::random())?;
     messages.write(&[&reply]).await?;
     let body = match messages.read("proof of the cookie").await {
         // OTP closes the connection silently if our digest is wrong.

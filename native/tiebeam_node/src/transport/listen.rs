@@ -253,7 +253,7 @@ async fn finish<S: AsyncRead + AsyncWrite + Unpin>(
     messages.write(&[&challenge]).await?;
     let body = messages.read("challenge reply").await?;
     let cookie = inner.cookie(challenged.peer().as_str());
-    let verified = challenged.reply(&body, cookie)?;
+    let verified = challenged.reply(&body, &cookie)?;
     // The peer is authenticated, so its socket can no longer be evicted.
     drop(permit);
     if let TakeOver::Close(old) = attempt.take_over() {
