@@ -31,7 +31,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # The node that sent the last command before a checkpoint writes the snapshot. If none appears
   # within this many milliseconds, plus up to 100% jitter, any other node writes it. A replica whose
-  # turn is not the first waits three times as long.
+  # turn is not the first waits longer.
   @takeover_delay 5_000
 
   # Timeout of requests that do not depend on other nodes, in milliseconds.
@@ -655,7 +655,7 @@ defmodule Tiebeam.StateMachine.Replica do
   defp log_if_lossy(:last, name) do
     Logger.warning(
       "this replica of state machine #{name} cannot reproduce the stored state, and overwrites " <>
-        "its snapshot only when the log is half full; check that restore/1 and snapshot/1 are " <>
+        "its snapshot if no other replica writes one; check that restore/1 and snapshot/1 are " <>
         "meant to drop or change data"
     )
   end
@@ -686,7 +686,7 @@ defmodule Tiebeam.StateMachine.Replica do
       Map.merge(replica, %{checkpoint: nil, oversized: byte_size(bytes)})
     else
       log_if_lossy(replica.turn, replica.name)
-      due? = local? and (replica.turn == :first or Log.half_full?(log))
+      due? = local? and (replica.turn == :first or low_on_space?(replica))
       if due?, do: write(replica), else: replica
     end
   end
@@ -711,10 +711,15 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp check_size(replica, _local?), do: replica
 
-  defp write(replica),
-    do: if(Writer.may_write?(replica.turn, replica.log), do: start_writer(replica), else: replica)
+  # All machines share the store, and a full one has no room for a snapshot.
+  defp low_on_space?(%{cluster: cluster, log: log}) do
+    store = Table.if_running(nil, fn -> Table.Status.get(cluster).store end)
+    Log.half_full?(log) or (store != nil and 4 * store.bytes >= 3 * store.limit)
+  end
 
-  defp start_writer(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
+  defp write(%{turn: :never} = replica), do: replica
+
+  defp write(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
        when monitor != nil do
     %{cluster: cluster, name: name, log: %{snapshot: latest}} = replica
 
@@ -731,7 +736,7 @@ defmodule Tiebeam.StateMachine.Replica do
     %{replica | writer: pid}
   end
 
-  defp start_writer(replica), do: replica
+  defp write(replica), do: replica
 
   # Drops the checkpoint if a snapshot covers it. Otherwise waits for another node's snapshot.
   defp drop_covered_checkpoint(%{checkpoint: %{count: count}} = replica) do
@@ -744,7 +749,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp schedule_takeover(%{checkpoint: %{}, timer: nil} = replica) do
     timer = make_ref()
-    delay = if replica.turn == :first, do: replica.takeover, else: 3 * replica.takeover
+    delay = Writer.delay(replica.turn, replica.takeover)
     Process.send_after(self(), {:take_over, timer}, delay + :rand.uniform(replica.takeover))
     %{replica | timer: timer}
   end

@@ -15,9 +15,8 @@ defmodule Tiebeam.StateMachine.Writer do
   When a replica writes a snapshot:
 
   - `:first` - at a checkpoint after its own command, or if that command's node fails to.
-  - `:second` - once the replicas in the other language have had their time, or the log is half
-    full.
-  - `:last` - once the log is half full. The replica loses data, but a new release may mean to.
+  - `:second` - once the replicas in the other language have had their time, or space runs low.
+  - `:last` - likewise, but after all others. The replica loses data, but a new release may mean to.
   - `:never` - the replica loses data of replicas in the other language.
   """
   @type turn :: :first | :second | :last | :never
@@ -42,10 +41,11 @@ defmodule Tiebeam.StateMachine.Writer do
     end
   end
 
-  @doc "Returns whether a replica may write a snapshot that no other has written."
-  @spec may_write?(turn, Log.t()) :: boolean
-  def may_write?(:last, log), do: Log.half_full?(log)
-  def may_write?(turn, _log), do: turn != :never
+  @doc "Returns how long a replica awaits another's snapshot: until the earlier turns are over."
+  @spec delay(turn, first :: pos_integer) :: pos_integer
+  def delay(:first, first), do: first
+  def delay(:second, first), do: 3 * first
+  def delay(_turn, first), do: 5 * first
 
   @doc "Returns the id for a new snapshot."
   @spec snapshot_id() :: binary

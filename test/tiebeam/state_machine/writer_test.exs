@@ -55,7 +55,6 @@ defmodule Tiebeam.StateMachine.WriterTest do
   for {stored, writes?} <- [
         {{:snapshot, "0", %{count: 1}}, true},
         {{:snapshot, "0-rust", %{count: 1}}, true},
-        {{:snapshot, "0-beam", %{count: 1, dropped: 1}}, false},
         {{:snapshot, "0-rust", %{count: 1, dropped: 1}}, false},
         {{:batch, nil, nil}, true},
         {{:batch, :beam, %{}}, true},
@@ -82,10 +81,42 @@ defmodule Tiebeam.StateMachine.WriterTest do
     assert String.ends_with?(key, "-beam/0000")
   end
 
+  test "a release that drops a field writes after the others' turns", %{name: name} do
+    store(name, {:snapshot, "0-beam", %{count: 1, dropped: 1}})
+    assert capture_log(fn -> start(name, 2) end) =~ "cannot reproduce"
+    :sys.replace_state(Counter, &%{&1 | takeover: 600_000})
+    for _ <- 1..2, do: {:ok, :ok} = Counter.command(nil, timeout: 60_000)
+    await_writer()
+    assert snapshot() == 1
+    take_over()
+    assert snapshot() == 3
+  end
+
+  @tag :extended
+  test "a release that drops a field writes before the store fills", %{name: name} do
+    keys = for i <- 1..500, do: "filler/#{i}"
+    used = fn -> Tiebeam.Table.Status.get(@cluster).store.bytes end
+
+    on_exit(fn ->
+      for key <- keys, do: KV.delete(@cluster, key, timeout: 60_000)
+      eventually(fn -> used.() < 100 * 102_400 end)
+    end)
+
+    value = :binary.copy("x", 102_400)
+    for key <- keys, do: {:ok, _revision} = KV.put(@cluster, key, value, timeout: 60_000)
+    eventually(fn -> used.() > 500 * 102_400 end)
+    store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
+    start(name, 2)
+    for _ <- 1..2, do: {:ok, :ok} = Counter.command(nil, timeout: 60_000)
+    await_writer()
+    assert snapshot() == 3
+  end
+
   @tag :extended
   test "a release that drops a field writes before the log fills", %{name: name} do
     store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
     start(name, 1_000)
+    :sys.replace_state(Counter, &%{&1 | takeover: 600_000})
     for _ <- 1..85, do: {:ok, :ok} = Counter.command(:binary.copy("x", 102_400), timeout: 60_000)
     eventually(fn -> snapshot() > 80 end)
   end

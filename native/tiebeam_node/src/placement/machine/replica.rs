@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use tiebeam_core::Kind;
+use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
 use tiebeam_wire::Term;
 use tiebeam_wire::decode::decode;
 use tokio::sync::mpsc;
@@ -38,6 +39,9 @@ const SNAPSHOT_TAKEOVER_DELAY: Duration = Duration::from_secs(5);
 
 /// The same for [`Turn::Second`]: longer than the first turn with its jitter and its write.
 const SECOND_TURN_DELAY: Duration = Duration::from_secs(15);
+
+/// The same for [`Turn::Last`].
+const LAST_TURN_DELAY: Duration = Duration::from_secs(25);
 
 /// Returns the initial state. Successive replicas share it, although it need not be `Sync`.
 pub(super) type Init<M> = Arc<Mutex<Box<dyn Fn() -> M + Send>>>;
@@ -262,8 +266,8 @@ impl<M: StateMachine> Replica<M> {
             Turn::First | Turn::Second => {}
             Turn::Last => warn!(
                 machine = %self.name,
-                "this replica cannot reproduce the stored state, and overwrites its snapshot only \
-                 when the log is half full; check that its types are meant to drop or change data"
+                "this replica cannot reproduce the stored state, and overwrites its snapshot if no \
+                 other replica writes one; check that its types are meant to drop or change data"
             ),
             Turn::Never => error!(
                 machine = %self.name,
@@ -462,7 +466,7 @@ impl<M: StateMachine> Replica<M> {
             digest,
         });
         self.log_if_lossy();
-        if is_own && (self.turn == Turn::First || self.log.is_half_full()) {
+        if is_own && (self.turn == Turn::First || self.is_low_on_space()) {
             self.write();
         }
     }
@@ -498,12 +502,13 @@ impl<M: StateMachine> Replica<M> {
             && matches!(catch_unwind(AssertUnwindSafe(trial)), Ok(Some(true)))
     }
 
+    /// All machines share the store, and a full one has no room for a snapshot.
+    fn is_low_on_space(&self) -> bool {
+        self.log.is_half_full() || self.cluster.store_bytes() >= Some(MAX_STORE_BYTES / 4 * 3)
+    }
+
     fn write(&mut self) {
-        let may_write = match self.turn {
-            Turn::First | Turn::Second => true,
-            Turn::Last => self.log.is_half_full(),
-            Turn::Never => false,
-        };
+        let may_write = self.turn != Turn::Never;
         if let Some(point) = self.point.clone().filter(|_| may_write && !self.writing) {
             self.writing = true;
             let (kv, name) = (self.kv.clone(), self.name.clone());
@@ -519,7 +524,8 @@ impl<M: StateMachine> Replica<M> {
             let jitter = rand::rng().random_range(Duration::ZERO..SNAPSHOT_TAKEOVER_DELAY);
             let delay = match self.turn {
                 Turn::First => SNAPSHOT_TAKEOVER_DELAY,
-                _ => SECOND_TURN_DELAY,
+                Turn::Second => SECOND_TURN_DELAY,
+                Turn::Last | Turn::Never => LAST_TURN_DELAY,
             };
             self.takeover = Some(Instant::now() + delay + jitter);
         }

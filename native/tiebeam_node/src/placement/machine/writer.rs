@@ -17,9 +17,9 @@ const OTHER: &str = "beam";
 pub(super) enum Turn {
     /// At a checkpoint after its own command, or if that command's node fails to.
     First,
-    /// Once the replicas in the other language have had their time, or the log is half full.
+    /// Once the replicas in the other language have had their time, or space runs low.
     Second,
-    /// Once the log is half full. The replica loses data, but a new release may mean to.
+    /// Likewise, but after all others. The replica loses data, but a new release may mean to.
     Last,
     /// Never, because the replica loses data of replicas in the other language.
     Never,

@@ -211,7 +211,7 @@ async fn await_snapshot<M: StateMachine>(machine: &MachineHandle<M>, commands: u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn extended_replica_that_drops_a_field_writes_only_to_keep_the_log_from_filling() {
+async fn extended_replica_that_drops_a_field_writes_last() {
     logs::capture();
     let (node, cluster) = single_node().await;
     let whole = cluster
@@ -239,6 +239,30 @@ async fn extended_replica_that_drops_a_field_writes_only_to_keep_the_log_from_fi
         partial.command(&large).await.unwrap();
     }
     await_snapshot(&partial, 80).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_release_that_drops_a_field_compacts_a_short_log() {
+    let (node, cluster) = single_node().await;
+    let machine = || cluster.machine("migrated").snapshot_every(1);
+    let add = Count::Add("a".into(), 1);
+    let whole = machine()
+        .start(Counters::default)
+        .unwrap()
+        .timeout(DEADLINE);
+    whole.command(&add).await.unwrap();
+    await_snapshot(&whole, 1).await;
+    whole.stop().await;
+
+    let partial = machine().start(Partial::default).unwrap().timeout(DEADLINE);
+    partial.command(&add).await.unwrap();
+    with_deadline("the snapshot", async {
+        while partial.info().await.unwrap().snapshot < Some(2) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
     node.stop().await;
 }
 
