@@ -16,6 +16,7 @@ mod machine;
 mod member;
 mod pool;
 mod queue;
+mod reentry;
 mod request;
 mod restart;
 mod ring;

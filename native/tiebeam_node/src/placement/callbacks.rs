@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::lease::Lease;
 use super::queue;
+use super::reentry;
 use super::request::SlotRequest;
 use super::runner::{MAX_CALLS, ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
@@ -171,7 +172,9 @@ async fn serve<W: Callbacks>(
         };
         if is_cast && !task.has_concurrent_casts {
             let started = Instant::now();
-            Box::pin(handle).await;
+            if let Some(unfinished) = reentry::run(task.name.clone(), Box::pin(handle)).await {
+                calls.spawn(unfinished);
+            }
             if started.elapsed() >= SLOW_CAST {
                 yield_now().await;
             }

@@ -19,6 +19,7 @@ use super::call_span::CallSpan;
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
 use super::member::TaskMember;
+use super::reentry;
 use super::request::{SlotRequest, failed};
 use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
@@ -70,7 +71,8 @@ pub trait RingHandler: Send + Sync + 'static {
     /// Handles a cast for a key in the partition. The default does nothing.
     ///
     /// The partition starts no other request until this returns, so one sender's casts take effect
-    /// in order, and before its next call. It must therefore not await a call to its own partition.
+    /// in order, and before its next call. If it calls its own ring, the rest of it runs
+    /// concurrently, because waiting could deadlock.
     fn handle_cast(
         &self,
         partition: u32,
@@ -317,6 +319,7 @@ impl Ring {
         let key = key.into();
         let _pace = pace();
         let mut attempts = Attempts::new(self, &key, timeout)?;
+        reentry::report_call(&self.task.name);
         let span = CallSpan::new("ring", &self.task.name);
         loop {
             let owner = attempts.next_owner().await?;

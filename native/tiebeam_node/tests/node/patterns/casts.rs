@@ -147,6 +147,45 @@ async fn casts_can_be_concurrent() {
     node.stop().await;
 }
 
+/// Each cast calls the key that it names, and counts the reply.
+struct Relay(Ring, watch::Sender<usize>);
+
+impl RingHandler for Relay {
+    type Call = u32;
+    type Reply = u32;
+
+    async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _: u32, _: ReleaseReason) {}
+
+    async fn handle_call(&self, _: u32, _: Term, key: u32) -> u32 {
+        key
+    }
+
+    async fn handle_cast(&self, _: u32, _: Term, key: u32) {
+        let _: u32 = self.0.call(key, &key, DEADLINE).await.unwrap();
+        self.1.send_modify(|count| *count += 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_can_call_their_own_ring() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("relay", 4).settle(Duration::ZERO);
+    let (sender, replies) = watch::channel(0);
+    let _member = ring.clone().start(Relay(ring.clone(), sender)).unwrap();
+    for key in 0..10_u32 {
+        let _: u32 = ring.call(key, &key, DEADLINE).await.unwrap();
+    }
+    for pair in 0..100_u32 {
+        assert!(ring.cast(pair % 10, &(pair / 10)).unwrap());
+    }
+    until("the replies", || *replies.borrow() == 100).await;
+    node.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_release_handles_earlier_casts() {
     for leaves in [false, true] {
