@@ -9,6 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::mutation::Mutation;
+use super::peer::{Peer, WRITE_PROBES};
 use super::{Digests, Effect, Replica};
 use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use crate::time::{Duration, Instant};
 /// Maximum time that a peer keeps a partition incomplete. Below the default timeout of a call.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
-/// Like [`MAX_WAIT`], for a new replica, which has all children to fetch.
+/// Like [`MAX_WAIT`], for a new replica, which has all children to fetch, while the peer responds.
 const MAX_FIRST_WAIT: Duration = Duration::from_secs(10);
 
 /// Maximum duration of the first sync, so that no rollout hangs forever.
@@ -41,9 +42,13 @@ struct Lag {
 }
 
 impl Lag {
-    fn delays(&self, now: Instant, partition: u32) -> bool {
+    fn delays(&self, now: Instant, partition: u32, peer: Option<&Peer>) -> bool {
+        let until = match peer {
+            Some(peer) if !peer.has_missed(WRITE_PROBES) => self.until,
+            _ => self.since + MAX_WAIT,
+        };
         let partitions = self.partitions.as_ref();
-        now < self.until && partitions.map_or(self.is_expected, |all| all.contains(&partition))
+        now < until && partitions.map_or(self.is_expected, |all| all.contains(&partition))
     }
 }
 
@@ -162,7 +167,8 @@ impl Replica {
         let mut poll = None;
         for (&partition, owner) in owners {
             owner.is_provisional &= awaits_member;
-            let is_behind = !ignores_lags && lags.values().any(|lag| lag.delays(now, partition));
+            let delays = |(node, lag): (_, &Lag)| lag.delays(now, partition, self.peers.get(node));
+            let is_behind = !ignores_lags && lags.iter().any(delays);
             let is_complete = !owner.is_provisional && !is_behind;
             if owner.reported.replace(is_complete) != Some(is_complete) {
                 effects.push(Effect::Complete(partition, is_complete));

@@ -70,6 +70,26 @@ fn unresponsive_newcomer_delays_nothing() {
 }
 
 #[test]
+fn unresponsive_first_peer_delays_less_than_a_call_may_take() {
+    let digests = Digests::new(true, [(7, 1)].into());
+    let listed = Event::PeerUp(node(0));
+    let compared = Event::Message(node(0), Message::SyncRequest(digests));
+    let both = [listed, compared];
+    for events in [&both[..1], &both[1..], &both] {
+        let mut net = Network::disconnected();
+        net.isolated = Some(2);
+        net.load(2);
+        for event in events {
+            net.handle(2, event.clone());
+        }
+        net.run(2_900);
+        assert!(!net.is_complete[2], "{events:?}");
+        net.run(200);
+        assert!(net.is_complete[2], "{events:?}");
+    }
+}
+
+#[test]
 fn only_partition_of_silent_peer_waits_and_only_without_rebalancing() {
     let mut net = Network::connected();
     net.handle(2, Event::KeepInPlace);
