@@ -127,6 +127,12 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
     assert digests[Placement.partition(2, 256)] == :erlang.phash2(%{2 => version})
   end
 
+  test "entries of format 2 are read whole" do
+    {:ok, entries} = :file.consult("test/fixture/replica_entries_2.terms")
+    assert [_child, _exit, _termination] = decoded = Wire.decode_entries(entries)
+    assert {:merge, 0, ^entries, _from} = Wire.encode({:merge, 1, 0, decoded}, self(), :b@host)
+  end
+
   test "the history of children and tombstones survives encoding" do
     description = Map.merge(child(1), %{history: {3, 70}, age: 60, failed_on: [:a@host]})
 

@@ -12,9 +12,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   # with `nil` as the value of a tombstone. The description also carries the state's `:age`, and
   # `history: {supersedes, max_age}`, which version 0.1 preserves. A tombstone's history precedes
   # it as `{:history, history}`, which version 0.1 skips. An entry's origin precedes both as
-  # `{:origin, milliseconds}`, which the releases that do not know it skip. Its exits come first, as
-  # `{:history, {:exits, [{generation, origin}]}}`: under this key, earlier releases ignore them
-  # without a log line.
+  # `{:origin, milliseconds}`, which the releases that do not know it skip. Since format 3, its
+  # exits come first, as `{:history, {:exits, [{generation, origin}]}}`: under this key, earlier
+  # releases ignore them without a log line.
 
   alias Tiebeam.Codec
   alias Tiebeam.DynamicSupervisor.Child
