@@ -185,11 +185,12 @@ impl Member {
     }
 
     /// Whether this voter still waits to reach another that its leader reaches. An older leader
-    /// names no unreached voters, and so counts as reaching all.
+    /// does not announce which voters it reaches, so the missing one may be down.
     fn awaits_voter_link(&self, cx: &Context) -> bool {
         let Some(leader) = self
             .leader(cx)
             .and_then(|(_, node)| cx.peers.details(&node))
+            .filter(|leader| leader.extension.has_children.is_some())
         else {
             return false;
         };

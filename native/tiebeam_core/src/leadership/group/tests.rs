@@ -11,6 +11,7 @@ mod members;
 mod names;
 mod net;
 mod ownership;
+mod readiness;
 mod reads;
 mod seeds;
 mod snapshots;

@@ -5,6 +5,8 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::super::codec::{decode, encode};
+use super::super::message::Message;
 use super::super::{
     Answer, ClaimEvent, Command, Config, Disk, Group, Hold, LeaseUpdate, Lost, Policy, Read,
     Readiness, Report, Request, RequestOptions, Stored, Timing, Upkeep, Voters,
@@ -96,6 +98,8 @@ pub(super) struct Net {
     pub(super) slow: BTreeMap<char, Duration>,
     /// Nodes without a disk.
     pub(super) diskless: BTreeSet<char>,
+    /// Nodes that announce neither their children nor their unreached voters.
+    pub(super) older: BTreeSet<char>,
     /// The upper end of the voter range.
     pub(super) max_voters: Option<usize>,
     /// The outputs of all nodes, except for messages and writes, with their times.
@@ -132,6 +136,7 @@ impl Net {
             delay: Duration::from_millis(1),
             slow: BTreeMap::new(),
             diskless: BTreeSet::new(),
+            older: BTreeSet::new(),
             max_voters: None,
             seen: Vec::new(),
             timing: Timing::LAN,
@@ -399,7 +404,15 @@ impl Net {
             .extend(claims.chain(logs).map(|seen| (self.now, name, seen)));
     }
 
-    fn send(&mut self, name: char, to: &NodeName, bytes: Vec<u8>) {
+    fn send(&mut self, name: char, to: &NodeName, mut bytes: Vec<u8>) {
+        if self.older.contains(&name)
+            && let Ok(mut envelope) = decode(&bytes)
+            && let Message::Announce(announce) = &mut envelope.message
+            && let Some(details) = &mut announce.details
+        {
+            details.extension.has_children = None;
+            bytes = encode(&envelope);
+        }
         let to = to.as_str().chars().next().unwrap();
         let lost = self.cut.contains(&(name, to)) || self.random.below(1000) < self.loss;
         // A message is lost if either node stops before it arrives.
