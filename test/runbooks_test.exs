@@ -28,6 +28,7 @@ defmodule RunbooksTest do
 
     Enum.map_join(commands, fn [_line, command] ->
       command = String.replace(command, "/tmp/", directory <> "/")
+      command = String.replace(command, "b@h2", to_string(node.node))
       {output, _binding} = call(node, Code, :eval_string, [@rpc, [command: command]])
       output
     end)
