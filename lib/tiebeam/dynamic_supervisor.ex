@@ -181,7 +181,7 @@ defmodule Tiebeam.DynamicSupervisor do
   partition for longer. A child that implements `c:handoff/1` continues there with the state of
   the longer-running copy. The other state is dropped. Copies that start or stop are logged.
   [The guarantee](distributing_work.md#eventual-children) covers ids that are used again. Requests
-  for an unknown id wait while the nodes exchange their children: up to 3 seconds, or 10 on a new
+  for an unknown id wait while the nodes exchange their children: up to 3 seconds, or 60 on a new
   node.
 
   A node that is cut off still starts and terminates children. It passes these changes on when it

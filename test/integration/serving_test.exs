@@ -90,12 +90,9 @@ defmodule Integration.ServingTest do
 
     assert Enum.uniq(for id <- 1..20, do: call.(id, 100)) == [{:error, :unavailable}]
 
-    eventually(fn ->
-      call.(System.unique_integer([:positive]) + 20, 500) == {:error, :not_found}
-    end)
-
     Beam.on(old, :sys, :resume, [replica])
     for id <- 1..20, do: assert(call.(id, 30_000) == {:ok, 0})
+    assert call.(21, 30_000) == {:error, :not_found}
   end
 
   test "a first node waits for none of its own addresses" do

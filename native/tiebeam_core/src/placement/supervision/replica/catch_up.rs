@@ -32,6 +32,8 @@ struct Lag {
     since: Instant,
     /// When the partitions stop waiting.
     until: Instant,
+    /// When the peer's node was last known to run its replica.
+    confirmed: Instant,
     /// The partitions that have differed in every comparison, or `None` before the first.
     partitions: Option<BTreeSet<u32>>,
     /// Whether all partitions wait for the first comparison.
@@ -45,7 +47,7 @@ impl Lag {
     fn delays(&self, now: Instant, partition: u32, peer: Option<&Peer>) -> bool {
         let until = match peer {
             Some(peer) if !peer.has_missed(WRITE_PROBES) => self.until,
-            _ => self.since + MAX_WAIT,
+            _ => self.confirmed + MAX_WAIT,
         };
         let partitions = self.partitions.as_ref();
         now < until && partitions.map_or(self.is_expected, |all| all.contains(&partition))
@@ -104,6 +106,7 @@ impl CatchUp {
         let lag = Lag {
             since: now,
             until: now + wait,
+            confirmed: now,
             partitions: None,
             is_expected,
             is_first: self.is_new(),
@@ -181,7 +184,8 @@ impl Replica {
         self.catch_up.next_review = comparisons.chain(poll).min();
     }
 
-    /// A member that does not answer is awaited only if no other has a replica.
+    /// A member that does not answer is awaited only if no other has a replica. One that answers
+    /// keeps the partitions waiting for its children, however slow its replica is.
     pub(super) fn check_first_sync(
         &mut self,
         now: Instant,
@@ -194,6 +198,11 @@ impl Replica {
             first_sync_deadline: deadline,
             ..
         } = &mut self.catch_up;
+        for node in replicas {
+            if let Some(lag) = lags.get_mut(node) {
+                (lag.confirmed, lag.until) = (now, lag.until.max(now + MAX_WAIT));
+            }
+        }
         let has_caught_up = |node| self.peers.contains_key(node) && !lags.contains_key(node);
         let is_synced =
             replicas.iter().all(has_caught_up) && (all_answered || !replicas.is_empty());

@@ -44,6 +44,21 @@ fn first_sync_ends_without_replicas_or_at_its_timeout() {
 }
 
 #[test]
+fn first_sync_keeps_partitions_waiting_while_the_node_of_a_slow_replica_answers() {
+    let mut net = Network::disconnected();
+    net.isolated = Some(2);
+    net.load(2);
+    net.handle(2, Event::PeerUp(node(0)));
+    for _ in 0..30 {
+        assert_eq!(first_sync(&mut net, &[0], true), None);
+        net.run(1_000);
+        assert!(!net.is_complete[2]);
+    }
+    net.run(2_100);
+    assert!(net.is_complete[2]);
+}
+
+#[test]
 fn partition_awaits_returning_peer_for_a_limited_time() {
     for (isolated, wait, children) in [(None, 500, 1), (Some(0), 3_100, 0)] {
         let mut net = Network::connected();
