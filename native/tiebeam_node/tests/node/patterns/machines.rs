@@ -245,9 +245,10 @@ async fn extended_replica_that_drops_a_field_writes_last() {
 #[tokio::test(flavor = "multi_thread")]
 async fn extended_release_that_drops_a_field_compacts_a_short_log() {
     let (node, cluster) = single_node().await;
-    let machine = || cluster.machine("migrated").snapshot_every(1);
     let add = Count::Add("a".into(), 1);
-    let whole = machine()
+    let whole = cluster
+        .machine("migrated")
+        .snapshot_every(1)
         .start(Counters::default)
         .unwrap()
         .timeout(DEADLINE);
@@ -255,7 +256,12 @@ async fn extended_release_that_drops_a_field_compacts_a_short_log() {
     await_snapshot(&whole, 1).await;
     whole.stop().await;
 
-    let partial = machine().start(Partial::default).unwrap().timeout(DEADLINE);
+    let partial = cluster
+        .machine("migrated")
+        .snapshot_every(1)
+        .start(Partial::default)
+        .unwrap()
+        .timeout(DEADLINE);
     partial.command(&add).await.unwrap();
     with_deadline("the snapshot", async {
         while partial.info().await.unwrap().snapshot < Some(2) {
