@@ -53,7 +53,7 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 94),
     (mutant!(replica, DatesStartsLate), Rule::Durability, 174),
     (mutant!(partition, MovesTemporary), Rule::Join, 1480),
-    (mutant!(replica, NoSync), Rule::Durability, 4015),
+    (mutant!(replica, NoSync), Rule::Handoff, 4015),
     (mutant!(replica, RepliesEarly), Rule::Durability, 10094),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
     (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
