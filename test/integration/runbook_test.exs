@@ -19,7 +19,8 @@ defmodule Integration.RunbookTest do
     eventually(fn -> status(elixir) =~ "ams holds a majority of the voters" end)
     assert metrics(elixir) =~ "tiebeam_zone_majority 1"
     eventually(fn -> get(port, "/metrics") =~ "tiebeam_zone_majority 1" end)
-    assert get(port, "/status") =~ ~s("majority_zone":"ams")
+    # The status has no quorum until the node has received the Raft log.
+    eventually(fn -> get(port, "/status") =~ ~s("majority_zone":"ams") end)
   end
 
   for kind <- [:rust, :elixir] do
