@@ -3,7 +3,7 @@
 use tiebeam_core::leadership::group::Command;
 use tiebeam_core::{Duration, Kind};
 
-use super::check::Rule;
+use super::check::{Rule, Violation};
 use super::node::Machine;
 use super::world::{Id, Outcome, World};
 
@@ -12,6 +12,8 @@ pub(super) const ACCIDENTS: &[Accident] = &[
     Accident::CrashLoop,
     Accident::MissingLink,
     Accident::StopInAnyOrder,
+    Accident::Stragglers,
+    Accident::StaleVolume,
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,13 +22,22 @@ pub(super) enum Accident {
     CrashLoop,
     MissingLink,
     StopInAnyOrder,
+    Stragglers,
+    StaleVolume,
+}
+
+impl Accident {
+    /// Whether a second Raft group meets the voters, which then store only children.
+    pub(super) const fn has_two_groups(self) -> bool {
+        matches!(self, Self::StrayPod | Self::Stragglers | Self::StaleVolume)
+    }
 }
 
 impl World {
     pub(super) fn run_accident(&mut self, accident: Accident) -> Outcome {
         let voters = self.start_new(3);
         for &id in &voters {
-            self.nodes[id].stores_children = accident == Accident::StrayPod;
+            self.nodes[id].stores_children = accident.has_two_groups();
         }
         self.await_running_voters()?;
         match accident {
@@ -34,6 +45,8 @@ impl World {
             Accident::CrashLoop => self.crash_loop(voters),
             Accident::MissingLink => self.missing_link(voters),
             Accident::StopInAnyOrder => self.stop_in_any_order(),
+            Accident::Stragglers => self.stragglers(&voters),
+            Accident::StaleVolume => self.stale_volume(&voters),
         }
     }
 
@@ -45,18 +58,62 @@ impl World {
         })
     }
 
-    /// A pod bootstraps alone, and may write keys. It then meets the voters, which store only
-    /// children, and may have no quorum at that time.
-    fn stray_pod(&mut self, voters: &[Id]) -> Outcome {
+    /// Splits the network, and starts a pod that bootstraps a younger group on the other side.
+    fn start_second_group(&mut self, writes_keys: bool) -> Result<Id, Violation> {
         self.pass(Duration::from_secs(90))?;
-        let group = self.nodes[voters[0]].group;
         self.network.is_split = true;
         let stray = self.start_rust_pod(false);
-        (self.nodes[stray].side, self.nodes[stray].writes_keys) = (1, self.chance());
+        (self.nodes[stray].side, self.nodes[stray].writes_keys) = (1, writes_keys);
         self.expect(Rule::Availability, 40, "each side works", |world| {
             world.singletons() == 2
         })?;
         self.pass(Duration::from_secs(3))?;
+        Ok(stray)
+    }
+
+    /// Ends the split, and expects `straggler` to join the group of `working`, which stays ready.
+    fn await_straggler(&mut self, straggler: Id, working: Id) -> Outcome {
+        self.network.is_split = false;
+        let is_unready = |world: &Self| !world.nodes[working].is_ready();
+        let was_unready = self.until(Duration::from_secs(60), is_unready)?;
+        self.require(Rule::Checks, !was_unready, "the working group is unready")?;
+        let node = &self.nodes[straggler];
+        let has_joined = node.group == self.nodes[working].group && node.is_ready();
+        self.require(Rule::Availability, has_joined, "a straggler stays behind")
+    }
+
+    /// A voter and a pod without a disk lose their quorum, and meet a working group. Only the voter
+    /// keeps the children, which run again when a second voter returns.
+    fn stragglers(&mut self, voters: &[Id]) -> Outcome {
+        let (group, diskless) = (self.nodes[voters[0]].group, self.start_rust_pod(true));
+        self.nodes[diskless].writes_keys = false;
+        let working = self.start_second_group(false)?;
+        voters[1..].iter().for_each(|&id| self.crash(id));
+        self.pass(Duration::from_secs(15))?;
+        self.await_straggler(diskless, working)?;
+        let returned = self.restart(voters[1]);
+        self.nodes[returned].stores_children = true;
+        self.expect(Rule::Durability, 60, "the children prevail", |world| {
+            (world.running().iter()).all(|&id| world.nodes[id].group == group)
+        })
+    }
+
+    /// A voter without a quorum meets a group that would outrank its own even with a leader.
+    fn stale_volume(&mut self, voters: &[Id]) -> Outcome {
+        let working = self.start_second_group(true)?;
+        voters[1..].iter().for_each(|&id| self.crash(id));
+        self.pass(Duration::from_secs(200))?;
+        // The children end with the group that yields.
+        let stale = self.nodes[voters[0]].group.unwrap_or_default();
+        self.history.keys.remove(&stale);
+        self.await_straggler(voters[0], working)
+    }
+
+    /// A pod bootstraps alone, and may write keys. It then meets the voters, which store only
+    /// children, and may have no quorum at that time.
+    fn stray_pod(&mut self, voters: &[Id]) -> Outcome {
+        let (group, writes_keys) = (self.nodes[voters[0]].group, self.chance());
+        self.start_second_group(writes_keys)?;
         self.network.is_split = false;
         if self.chance() {
             for &id in &voters[1..] {

@@ -200,7 +200,8 @@ impl World {
             Scenario::TwoGroups | Scenario::Neighbour | Scenario::LastCopy => usize::MAX,
             // An operator forces a second group.
             Scenario::Pods if !self.plan.has_volumes => 2,
-            Scenario::Accident(Accident::StrayPod | Accident::CrashLoop) => 2,
+            Scenario::Accident(Accident::CrashLoop) => 2,
+            Scenario::Accident(accident) if accident.has_two_groups() => 2,
             _ => 1,
         };
         self.require(

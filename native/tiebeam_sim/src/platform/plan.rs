@@ -173,10 +173,11 @@ impl Plan {
 
     /// Whether two Raft groups may count their tokens independently.
     pub(super) const fn has_two_groups(&self) -> bool {
-        matches!(
-            self.scenario,
-            Scenario::TwoGroups | Scenario::Neighbour | Scenario::Accident(Accident::StrayPod)
-        )
+        match self.scenario {
+            Scenario::TwoGroups | Scenario::Neighbour => true,
+            Scenario::Accident(accident) => accident.has_two_groups(),
+            _ => false,
+        }
     }
 
     /// Whether the rules hold across Raft groups.

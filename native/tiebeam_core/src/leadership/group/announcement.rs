@@ -95,7 +95,7 @@ impl Member {
         details.has_log = self.holds_log(cx);
         if self.is_leader() {
             details.activity = Activity::Leading;
-        } else if self.reachable_leader(cx).is_some() {
+        } else if self.hears_leader(cx) {
             details.activity = Activity::Following;
         }
         (details.rank, details.prevails) = (self.conflict.rank, self.conflict.has_defeated(other));

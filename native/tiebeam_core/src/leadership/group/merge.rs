@@ -6,7 +6,8 @@
 //! decides instead.
 //!
 //! A group with data, which means keys of the application or stored children, outranks one without.
-//! Otherwise the group that has been in use for longer does.
+//! Otherwise the group that has been in use for longer does. Children count only while their group
+//! has a leader, so that a straggler of a dead group cannot make a working group unready.
 //!
 //! A group yields only to one that belongs to the same deployment: the discoveries of both sides
 //! must list each other. One listing is not enough, because it may still hold a reused address.
@@ -36,8 +37,8 @@ use crate::leadership::raft::entry::{Index, Payload, RaftTerm};
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
-/// How long a node without data stays in a leaderless Raft group while another one is working.
-/// Covers an election after a restart of all its voters.
+/// How long a node stays in a leaderless Raft group while another one is working, unless it has
+/// keys, or children on a disk. Covers an election after a restart of all its voters.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long another Raft group may work beside this one before that is reported. Covers a few
@@ -94,19 +95,37 @@ impl Conflict {
     /// Whether the group of `peer` is preferred to this one, whose ID is `group`.
     fn is_outranked_by(&self, peer: &Peer, group: u64) -> bool {
         peer.details().is_none_or(|details| {
-            let order = self.compare(details).then(Some(group).cmp(&peer.group()));
+            let order = self.compare(self.rank, details);
+            let order = order.then(Some(group).cmp(&peer.group()));
             details.activity != Activity::Yielded && order.is_lt()
         })
     }
 
     /// Compares this group's rank with another's. An older node does not announce its children, so
     /// then those of neither side count, and both sides reach the same result.
-    fn compare(&self, other: &Details) -> Ordering {
-        let key =
-            |rank: Rank, has_children| (rank.has_keys || has_children, rank.has_leader, rank.age);
+    fn compare(&self, rank: Rank, other: &Details) -> Ordering {
+        let key = |rank: Rank, has_children| {
+            let has_data = rank.has_keys || has_children && rank.has_leader;
+            (has_data, rank.has_leader, rank.age)
+        };
         let announced = other.extension.has_children;
-        let own = key(self.rank, self.has_children && announced.is_some());
+        let own = key(rank, self.has_children && announced.is_some());
         own.cmp(&key(other.rank, announced == Some(true)))
+    }
+
+    /// Whether this group has children that survive the meeting if it has a leader.
+    fn can_keep_children(&self, cx: &Context, group: u64) -> bool {
+        let with_leader = Rank {
+            has_leader: true,
+            ..self.rank
+        };
+        let mut working = rivals(cx, group)
+            .filter(|(_, peer)| is_working(peer))
+            .filter_map(|(_, peer)| peer.details());
+        // A forced group has taken over the children of the one that it succeeds.
+        self.has_children
+            && !sees_successor(cx, group)
+            && working.all(|other| self.compare(with_leader, other).is_ge())
     }
 
     pub(super) fn has_defeated(&self, group: Option<u64>) -> bool {
@@ -168,7 +187,7 @@ impl Member {
         let is_own = |node: NodeName| !cx.peers.get(&node).is_some_and(|peer| peer.foreign);
         let rank = Rank {
             has_keys: self.holds_application_keys(cx),
-            has_leader: self.reachable_leader(cx).is_some_and(is_own),
+            has_leader: self.hears_leader(cx) && self.reachable_leader(cx).is_some_and(is_own),
             age: cx.copy.machine.time().as_micros(),
         };
         let is_news =
@@ -215,8 +234,9 @@ impl Member {
 
     fn must_yield(&mut self, cx: &Context) -> bool {
         let (group, rank) = (self.group(), self.conflict.rank);
-        // A forced group has taken over the children of the one that it succeeds.
-        let has_data = rank.has_keys || self.conflict.has_children && !sees_successor(cx, group);
+        let has_data = rank.has_keys || self.conflict.can_keep_children(cx, group);
+        // Children in memory do not outlast an outage anyway, so they do not prolong it.
+        let awaits_quorum = rank.has_keys || has_data && cx.maintenance.durable;
         let has_rival = rivals(cx, group).any(|(_, peer)| is_working(peer));
         let since = &mut self.conflict.leaderless_since;
         *since = (has_rival && !rank.has_leader).then(|| since.unwrap_or(cx.now));
@@ -226,14 +246,18 @@ impl Member {
                 .announcements()
                 .filter(|(_, peer)| peer.group() == Some(group))
         };
-        // A node that was never admitted may only have tired of waiting for a leader.
-        let is_member = |node| self.configuration().member_on(node).is_some();
+        // A node that was never admitted, or has no keys, may only have tired of waiting for a leader.
+        let speaks_for_group = |node, peer: &Peer| {
+            let had_leader = peer.details().is_some_and(|it| it.rank.has_leader);
+            self.configuration().member_on(node).is_some() && (rank.has_keys || had_leader)
+        };
         let has_group_yielded = own_peers().any(|(node, peer)| {
-            peer.activity() == Some(Activity::Yielded) && (!has_data || is_member(node))
+            peer.activity() == Some(Activity::Yielded)
+                && (!has_data || speaks_for_group(node, peer))
         });
         if rivals(cx, group).any(|(_, peer)| peer.details().is_some_and(|details| details.prevails))
             || has_rival && has_group_yielded
-            || waited >= LEADERLESS_TIMEOUT && !has_data
+            || waited >= LEADERLESS_TIMEOUT && !awaits_quorum
         {
             return true;
         }
@@ -364,11 +388,17 @@ mod tests {
         };
         for a in &sides {
             for b in &sides {
-                let on_current_node = b.compare(&announced(a, true));
-                assert_eq!(a.compare(&announced(b, true)), on_current_node.reverse());
+                let on_current_node = b.compare(b.rank, &announced(a, true));
+                assert_eq!(
+                    a.compare(a.rank, &announced(b, true)),
+                    on_current_node.reverse()
+                );
                 let on_older_node =
                     (b.rank.has_keys, b.rank.age).cmp(&(a.rank.has_keys, a.rank.age));
-                assert_eq!(a.compare(&announced(b, false)), on_older_node.reverse());
+                assert_eq!(
+                    a.compare(a.rank, &announced(b, false)),
+                    on_older_node.reverse()
+                );
             }
         }
     }
