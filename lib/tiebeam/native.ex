@@ -167,7 +167,7 @@ defmodule Tiebeam.Native do
           | {:no_replica, limit :: pos_integer}
           | :unknown
           | {:busy, limit :: pos_integer}
-          | {:too_long, raft_settings :: atom, bytes :: non_neg_integer, limit :: pos_integer}
+          | {:too_long, field :: atom, bytes :: non_neg_integer, limit :: pos_integer}
           | {:full, :sessions | :outstanding | :store | :claims}
           | {:no_member, node}
           | {:refused, reason :: String.t()}
@@ -262,7 +262,7 @@ defmodule Tiebeam.Native do
           | :unknown
           | :exited
           | {:refused,
-             {:length, raft_settings :: atom, bytes :: non_neg_integer, limit :: pos_integer}
+             {:length, field :: atom, bytes :: non_neg_integer, limit :: pos_integer}
              | {:scope_full | :scopes_full | :full, limit :: pos_integer}}
 
   @type notice ::
@@ -339,7 +339,7 @@ defmodule Tiebeam.Native do
   def step_here(_cluster, _now, _events), do: :erlang.nif_error(missing())
 
   @doc """
-  Like `step/3`, but runs on a normal scheduler for about half a millisecond. Stops when the time
+  Like `step/3`, but runs on a normal scheduler for about 150 microseconds. Stops when the time
   is up or the next event may be slow, and returns the remaining events as `rest`. If none was
   handled, pass them to `step/3`.
   """

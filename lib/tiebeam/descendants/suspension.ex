@@ -328,7 +328,23 @@ defmodule Tiebeam.Descendants.Suspension do
     settle(suspension, settled)
   end
 
-  # The first process that may still act decides, so the others are not inspected.
+  # Decides whether the child can still act, once its callees may no longer be resumed. A pending
+  # process is *fenced* (it waits in a fenced call, or is exempt), *idle* (a server that suspends
+  # on its next turn), or else *running*. The first running process decides, so the rest are not
+  # inspected. The fenced processes found until then settle.
+  #
+  # | pending processes       | ports | before `due/1`          | from `due/1` on     |
+  # |-------------------------|-------|-------------------------|---------------------|
+  # | at least one running    | any   | check again             | `:overdue`          |
+  # | all fenced or idle      | no    | advance and check again | advance             |
+  # | all fenced or idle      | yes   | advance and check again | advance, `:overdue` |
+  # | none                    | no    | check again             | nothing             |
+  # | none                    | yes   | check again             | `:overdue`          |
+  #
+  # To advance is to look for further descendants. `settle/2` does so when nothing is left
+  # pending, but idle servers stay pending until they reply, hence `only_idle?`. Advancing may
+  # replace or cancel the next check. `handle/2` turns `:overdue` into `:busy` if a port remains
+  # or the running process is still pending, and otherwise checks again.
   defp judge(%{deadline: deadline} = suspension) do
     {settled, running} =
       Enum.reduce_while(suspension.pending, {[], nil}, fn {monitor, process}, {settled, nil} ->

@@ -1,8 +1,8 @@
 //! When a node without voters has joined its cluster, and accepts traffic.
 //!
-//! It has no Raft group to [bootstrap](super::bootstrap), but waits for the same nodes as one that
-//! has: a release that cannot reach them must not replace them. A node has replied once its names
-//! have arrived. One that does not run has nothing to lose, and gets no time to boot.
+//! The node has no Raft group, but waits for the same peers as a [bootstrap](super::bootstrap)
+//! does: a release that cannot reach those peers must not replace them. A peer has replied once its
+//! names have arrived. The node does not wait for a peer that is down, which has no data to lose.
 //!
 //! A seed or a discovered node that has joined ends the wait early, so that one unreachable node
 //! holds up no deploy. Only the alive members are then awaited. To find such a node, this one sends

@@ -202,7 +202,7 @@ impl Membership {
         let kind = hello.map(|hello| hello.kind);
         let known = self.member(from).map(|member| member.kind);
         if let Some(kind) = kind.or(known.filter(|kind| *kind != Kind::Plain)) {
-            let heads =
+            let is_introduction =
                 hello.is_some() || before.is_some_and(|held| held.creation != message.creation);
             let update = Update {
                 node: from.clone(),
@@ -216,7 +216,7 @@ impl Membership {
                 metadata: hello.map(|hello| hello.metadata.clone()),
             };
             let is_leaving = update.claim == Claim::Left;
-            if heads || is_leaving || !self.has_mutation(Mutation::NoSenderIncarnation) {
+            if is_introduction || is_leaving || !self.has_mutation(Mutation::NoSenderIncarnation) {
                 self.compare_sender(now, from, update, &message.body, ready);
             }
         }
