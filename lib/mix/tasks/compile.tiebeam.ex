@@ -25,6 +25,27 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   - `:prebuilt` - the `:url` and the `:targets` of a library's
     [prebuilt executables](services.md#ship-a-library). Default: none.
 
+  ## Prebuilt files
+
+  A library from Hex can have prebuilt executables. `mix compile` downloads the executable for its
+  target, and verifies the file's SHA-256. Mix builds from source instead, and says why, for a git
+  dependency, for a package without its checksum file, for other targets, and for a glibc older
+  than the executable needs.
+
+  Tiebeam's Hex package, which is not published yet, likewise downloads a prebuilt NIF for Linux
+  (musl, or glibc 2.30 or later) or macOS, on x86-64 or ARM64. Two variables apply to both kinds
+  of file. After changing either, recompile the package, as in `mix deps.compile tiebeam --force`.
+
+  - `TIEBEAM_NIF_FROM` - the directory or URL that holds the prebuilt files. A user and password
+    in the URL go only to that host and port, even after a redirect.
+  - `TIEBEAM_BUILD=1` - builds from source instead of using a prebuilt file.
+
+  Files are cached in `$XDG_CACHE_HOME/tiebeam`, by default `~/.cache/tiebeam`, or
+  `~/Library/Caches/tiebeam` on macOS. A download is retried three times, unless the server
+  refuses it or has an invalid certificate. Downloads use `HTTPS_PROXY`, `HTTP_PROXY` and
+  `NO_PROXY`, which may be `*`. They trust the CAs in `SSL_CERT_FILE`, and the CAs of the system
+  or of `HEX_CACERTS_PATH`.
+
   ## Command line options
 
   - `--warnings-as-errors` - fails if the project's Rust code has warnings.

@@ -12,6 +12,8 @@ defmodule Mix.Tasks.Tiebeam.Checksum do
 
   ## Publishing the executables
 
+  Upload the gzipped executables for each tag, then run this task and `mix hex.publish`.
+
   This GitHub workflow uploads the service `engine` of the application `:geo` for each tag. On
   Linux it builds in a container, because an executable needs the glibc that it was built with:
 
