@@ -31,6 +31,7 @@
 //! // TIEBEAM_NAME=rust@127.0.0.1 TIEBEAM_COOKIE=secret TIEBEAM_JOIN=app@127.0.0.1 cargo run
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     tracing_subscriber::fmt().init(); // prints Tiebeam's warnings
 //!     let app = Application::from_env().await?;
 //!     app.node().start_server("pricing", Pricing).await?;
 //!     shutdown_signal()?.await;

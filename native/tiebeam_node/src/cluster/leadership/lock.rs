@@ -16,6 +16,22 @@ use crate::util::paused_clock::pace;
 /// Distributed locks, granted through Raft to at most one holder at a time. Clones share the same
 /// locks.
 ///
+/// Prefer [`Locks::with`], which cancels the work if the lock is lost:
+///
+/// ```no_run
+/// # async fn bill(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
+/// async fn send_invoices(token: tiebeam_node::Token) {
+///     println!("billing with the fencing token {token}");
+/// }
+///
+/// cluster.locks().with("billing", None, send_invoices).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// After [`Locks::acquire`], you must watch the guard and stop the work yourself:
+///
 /// ```no_run
 /// # async fn bill(cluster: tiebeam_node::ClusterHandle)
 /// #     -> Result<(), Box<dyn std::error::Error>> {
