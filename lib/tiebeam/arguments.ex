@@ -102,6 +102,16 @@ defmodule Tiebeam.Arguments do
     options
   end
 
+  @doc "Raises if options stand in the place of an optional argument that comes before them."
+  @spec refuse_options!(term, argument :: String.t(), default :: term) :: :ok
+  def refuse_options!([{key, _value} | _], argument, default) when is_atom(key) do
+    raise ArgumentError,
+          "got the option #{inspect(key)} in the place of the #{argument}; " <>
+            "put the #{argument}, or #{inspect(default)}, before the options"
+  end
+
+  def refuse_options!(_value, _argument, _default), do: :ok
+
   @doc """
   Expands a `:child` that has an `:env` option to its child specification, in which commands and
   Rust services seal the values. Supervisors and crash reports would otherwise print them.

@@ -29,11 +29,24 @@ defmodule Tiebeam.Group do
 
   alias Tiebeam.{Arguments, Registry, Table}
   alias Tiebeam.Descendants.{FencedCall, Scanner}
-  alias Tiebeam.Registry.{Key, Lookup, Request}
+  alias Tiebeam.Registry.{Hints, Key, Lookup, Request}
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
   # arrive together. The limit is divided among nodes in proportion to their members.
   @max_in_flight 1_000
+
+  @doc """
+  Calls `join/5` without options.
+
+  The fourth argument is always metadata. If it looks like options, such as `scope: :chat`, a
+  warning is logged once.
+  """
+  @spec join(Tiebeam.name(), Registry.name(), pid, Registry.metadata()) ::
+          :ok | {:error, Registry.error()}
+  def join(cluster, group, pid, metadata \\ nil) do
+    Hints.check_metadata(cluster, metadata, [:scope], "Tiebeam.Group.join/4")
+    join(cluster, group, pid, metadata, [])
+  end
 
   @doc """
   Adds a local process to a group, or updates its metadata if it is already a member. Accepts the
@@ -48,7 +61,7 @@ defmodule Tiebeam.Group do
   """
   @spec join(Tiebeam.name(), Registry.name(), pid, Registry.metadata(), keyword) ::
           :ok | {:error, Registry.error()}
-  def join(cluster, group, pid, metadata \\ nil, options \\ []) when is_pid(pid) do
+  def join(cluster, group, pid, metadata, options) when is_pid(pid) do
     options = options!(options, [:scope])
 
     with :ok <- Request.check_alive(pid),

@@ -248,6 +248,7 @@ defmodule Tiebeam.KV do
   @spec list(Tiebeam.name(), prefix :: binary, keyword) ::
           {:ok, [{key, value, revision}]} | {:error, Leader.error()}
   def list(cluster, prefix \\ "", options \\ []) do
+    Arguments.refuse_options!(prefix, "prefix", "")
     prefix = key!(prefix)
 
     case read!(options) do

@@ -206,6 +206,7 @@ defmodule Tiebeam.Registry do
     Backoff,
     Backpressure,
     Eventual,
+    Hints,
     Lookup,
     Name,
     Options,
@@ -220,6 +221,9 @@ defmodule Tiebeam.Registry do
 
   # How long a strong registration waits for a quorum, in milliseconds: the default call timeout.
   @strong_timeout 5_000
+
+  # The options of a registration.
+  @options [:scope, :on_conflict, :resolve]
 
   @typedoc "Any term without anonymous functions: see [Names](#module-names-metadata-scopes)."
   @type name :: term
@@ -281,6 +285,18 @@ defmodule Tiebeam.Registry do
              [{:on_conflict, on_conflict} | {:resolve, resolve}]}
 
   @doc """
+  Calls `register/5` without options.
+
+  The fourth argument is always metadata. If it looks like options, such as `scope: :strong`, a
+  warning is logged once.
+  """
+  @spec register(Tiebeam.name(), name, pid, metadata) :: :ok | {:error, error}
+  def register(cluster, name, pid, metadata \\ nil) do
+    Hints.check_metadata(cluster, metadata, @options, "Tiebeam.Registry.register/4")
+    register(cluster, name, pid, metadata, [])
+  end
+
+  @doc """
   Registers a local process under a name. A process can have many names. If it already holds this
   one, the metadata and options are updated.
 
@@ -313,12 +329,12 @@ defmodule Tiebeam.Registry do
       :ok
   """
   @spec register(Tiebeam.name(), name, pid, metadata, keyword) :: :ok | {:error, error}
-  def register(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid),
+  def register(cluster, name, pid, metadata, options) when is_pid(pid),
     do: register(cluster, name, pid, metadata, options, @strong_timeout, &Eventual.register/5)
 
   # `release_timeout` applies only to strong names: see `Tiebeam.Registry.Strong`.
   defp register(cluster, name, pid, metadata, options, release_timeout, eventual) do
-    options = options!(options, [:scope, :on_conflict, :resolve])
+    options = options!(options, @options)
 
     with :ok <- Request.check_local(pid) do
       if options[:scope] == :strong do
@@ -336,6 +352,15 @@ defmodule Tiebeam.Registry do
     do: [timeout: @strong_timeout] ++ Options.conflict(cluster, options)
 
   @doc """
+  Calls `register_async/5` without options. See `register/4`.
+  """
+  @spec register_async(Tiebeam.name(), name, pid, metadata) :: reference
+  def register_async(cluster, name, pid, metadata \\ nil) do
+    Hints.check_metadata(cluster, metadata, @options, "Tiebeam.Registry.register_async/4")
+    register_async(cluster, name, pid, metadata, [])
+  end
+
+  @doc """
   Like `register/5`, but asynchronous: the caller receives the result as `{reference, reply}`.
 
   No reply arrives if the cluster server exits first.
@@ -347,14 +372,29 @@ defmodule Tiebeam.Registry do
       :ok
   """
   @spec register_async(Tiebeam.name(), name, pid, metadata, keyword) :: reference
-  def register_async(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid) do
-    options = options!(options, [:scope, :on_conflict, :resolve])
+  def register_async(cluster, name, pid, metadata, options) when is_pid(pid) do
+    options = options!(options, @options)
     process = Table.process(cluster)
 
     if options[:scope] == :strong and Request.check_alive(pid) == :ok,
       do: Strong.register_async(cluster, name, pid, metadata, strong_options(cluster, options)),
       else:
         Eventual.register_async(process, name, pid, metadata, Options.conflict(cluster, options))
+  end
+
+  @doc """
+  Calls `register_with_retry/5` without options. See `register/4`.
+  """
+  @spec register_with_retry(Tiebeam.name(), name, pid, metadata) :: :ok | {:error, error}
+  def register_with_retry(cluster, name, pid, metadata \\ nil) do
+    Hints.check_metadata(
+      cluster,
+      metadata,
+      [:retry, :timeout | @options],
+      "Tiebeam.Registry.register_with_retry/4"
+    )
+
+    register_with_retry(cluster, name, pid, metadata, [])
   end
 
   @doc """
@@ -376,7 +416,7 @@ defmodule Tiebeam.Registry do
       {:error, {:taken, self()}}
   """
   @spec register_with_retry(Tiebeam.name(), name, pid, metadata, keyword) :: :ok | {:error, error}
-  def register_with_retry(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid) do
+  def register_with_retry(cluster, name, pid, metadata, options) when is_pid(pid) do
     {policy, options} = Keyword.pop(options, :retry)
     {timeout, options} = Keyword.pop(options, :timeout)
 
@@ -535,7 +575,9 @@ defmodule Tiebeam.Registry do
 
     with :ok <- if(scope == :strong, do: :ok, else: Name.check_scope(scope)),
          {:ok, _bytes} <- Name.encode(name) do
-      GenServer.call(Table.process(cluster), {:await, {scope, name}, timeout}, :infinity)
+      result = GenServer.call(Table.process(cluster), {:await, {scope, name}, timeout}, :infinity)
+      if result == {:error, :timeout}, do: Hints.check_similar(cluster, scope, name)
+      result
     end
   end
 

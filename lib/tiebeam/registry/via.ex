@@ -7,7 +7,7 @@ defmodule Tiebeam.Registry.Via do
   require Logger
 
   alias Tiebeam.{Registry, Table}
-  alias Tiebeam.Registry.{AmbiguousVia, Eventual, Liveness, Lookup, Options, Reason}
+  alias Tiebeam.Registry.{AmbiguousVia, Eventual, Hints, Liveness, Lookup, Options, Reason}
 
   # How long a start waits for the name of a holder that has exited or is unreachable, in
   # milliseconds. By then its node is normally declared down, and its Raft session has expired.
@@ -19,6 +19,10 @@ defmodule Tiebeam.Registry.Via do
   @spec register_name(Registry.via(), pid) :: :yes | :no
   def register_name(name, pid) do
     AmbiguousVia.check!(name)
+
+    with {cluster, _scope, _name, metadata} <- name,
+         do: Hints.check_metadata(cluster, metadata, [:on_conflict, :resolve], "a :via name")
+
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
     options = Options.conflict(cluster, options, if(scope == :strong, do: :notify, else: :exit))

@@ -81,7 +81,7 @@ defmodule Tiebeam.Table.Config do
   def put_server(cluster), do: :ets.insert(members_of(cluster), {{:option, :server}, self()})
 
   @doc "Returns whether this is the first call for `topic`, for messages that are logged once."
-  @spec log_once?(atom, topic :: atom) :: boolean
+  @spec log_once?(atom, topic :: term) :: boolean
   def log_once?(cluster, topic),
     do: :ets.insert_new(members_of(cluster), {{:option, {:logged, topic}}, true})
 end
