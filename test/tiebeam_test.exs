@@ -21,7 +21,8 @@ defmodule TiebeamTest do
 
   test "an unknown cluster raises a descriptive error" do
     message =
-      "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
+      "cluster Nobody is not running on this node; start it in a supervision tree, " <>
+        "before the children that use it: {Tiebeam, name: Nobody}"
 
     for fun <- ~w(members health metrics subscribe unsubscribe leave)a do
       assert_raise ArgumentError, message, fn -> apply(Tiebeam, fun, [Nobody]) end

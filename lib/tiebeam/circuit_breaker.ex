@@ -200,7 +200,8 @@ defmodule Tiebeam.CircuitBreaker do
     ArgumentError ->
       reraise ArgumentError,
               "circuit breaker #{inspect(breaker)} is not running on this node; start it in " <>
-                "a supervision tree: {Tiebeam.CircuitBreaker, name: #{inspect(breaker)}}",
+                "a supervision tree, before the children that use it: " <>
+                "{Tiebeam.CircuitBreaker, name: #{inspect(breaker)}}",
               __STACKTRACE__
   end
 

@@ -48,7 +48,7 @@ defmodule Tiebeam.Outbox do
 
   require Logger
 
-  alias Tiebeam.{Arguments, Group, Native, Registry}
+  alias Tiebeam.{Arguments, Group, Native, Registry, Table}
   alias Tiebeam.Net.Relay
 
   @typedoc """
@@ -149,6 +149,7 @@ defmodule Tiebeam.Outbox do
   def init(cluster) do
     # `terminate/2` must run, to wait for receivers.
     Process.flag(:trap_exit, true)
+    Table.warn_unless_running(cluster, "the outbox")
     {:ok, rebuild(%__MODULE__{cluster: cluster, outbox: nil, sender: nil, origin: nil})}
   end
 

@@ -37,6 +37,8 @@ defmodule Tiebeam.Table do
   # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Leadership.Watches` |
 
+  require Logger
+
   @typedoc """
   Identifies a cluster's tables on this node. A restart of the cluster creates another instance,
   whose tables and server have the same names. A restart of only the server does not.
@@ -149,13 +151,23 @@ defmodule Tiebeam.Table do
   @doc "Raises the error for a cluster that is not running on this node."
   @spec no_cluster!(term, Exception.stacktrace()) :: no_return
   def no_cluster!(cluster, stacktrace) when is_atom(cluster) do
-    reraise ArgumentError,
-            "cluster #{inspect(cluster)} is not running on this node; " <>
-              "start it in a supervision tree: {Tiebeam, name: #{inspect(cluster)}}",
-            stacktrace
+    reraise ArgumentError, not_running(cluster), stacktrace
   end
 
   def no_cluster!(cluster, _stacktrace) do
     raise ArgumentError, "invalid cluster name: expected an atom, got: #{inspect(cluster)}"
+  end
+
+  @doc "Logs that error instead, for a child that starts anyway and waits for its cluster."
+  @spec warn_unless_running(atom, child :: String.t()) :: :ok
+  def warn_unless_running(cluster, child) do
+    if :ets.whereis(cluster) == :undefined,
+      do: Logger.warning("#{child} is waiting, because #{not_running(cluster)}"),
+      else: :ok
+  end
+
+  defp not_running(cluster) do
+    "cluster #{inspect(cluster)} is not running on this node; start it in a supervision tree, " <>
+      "before the children that use it: {Tiebeam, name: #{inspect(cluster)}}"
   end
 end

@@ -155,7 +155,8 @@ defmodule Tiebeam.LeadershipTest do
 
     test "invalid arguments raise descriptive errors" do
       message =
-        "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
+        "cluster Nobody is not running on this node; start it in a supervision tree, " <>
+          "before the children that use it: {Tiebeam, name: Nobody}"
 
       for call <- [
             &Leader.leader?/1,

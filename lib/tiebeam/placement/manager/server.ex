@@ -23,6 +23,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     Process.flag(:trap_exit, true)
     # Outside a release, the end of a lease would otherwise wait for the code server.
     :code.ensure_modules_loaded([Tiebeam.Placement.Links, Workers])
+    Table.warn_unless_running(manager.cluster, "the #{manager.kind} #{inspect(manager.name)}")
 
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
