@@ -160,16 +160,19 @@ defmodule Tiebeam.Net.Diagnosis do
 
   defp describe(host, {:error, {:epmd, reason}}),
     do:
-      "failed to reach epmd on #{host} (#{inspect(reason)}): no node is running there, " <>
-        "it uses another ERL_EPMD_PORT, or a firewall blocks it"
+      "failed to reach epmd on #{host} (#{inspect(reason)}): " <>
+        if(reason == :econnrefused, do: loopback_hint(host), else: "") <>
+        "no node is running there, it uses another ERL_EPMD_PORT, or a firewall blocks it"
 
-  defp describe(_host, {:error, {:refused, ip, port}}),
-    do: "no node is listening at #{:inet.ntoa(ip)}, port #{port}; start it, or correct its port"
+  defp describe(host, {:error, {:refused, ip, port}}),
+    do:
+      "no node is listening at #{:inet.ntoa(ip)}, port #{port}; " <>
+        loopback_hint(host) <> "start it, or correct its port"
 
-  defp describe(_host, {:error, {:closed, ip, port}}),
+  defp describe(host, {:error, {:closed, ip, port}}),
     do:
       "connection refused at #{:inet.ntoa(ip)}, port #{port}, although epmd lists the node; " <>
-        "publish the port, or open the firewall"
+        loopback_hint(host) <> "publish the port, or open the firewall"
 
   defp describe(_host, {:error, :not_tcp}), do: "the node did not respond"
 
@@ -188,6 +191,13 @@ defmodule Tiebeam.Net.Diagnosis do
 
     "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; #{advice}"
   end
+
+  defp loopback_hint(host) when host in ["127.0.0.1", "::1", "localhost"], do: ""
+
+  defp loopback_hint(_host),
+    do:
+      "if the node listens only on loopback, put this address in its name and let it listen " <>
+        "there; otherwise "
 
   defp address?(host),
     do: match?({:ok, _ip}, :inet.parse_strict_address(String.to_charlist(host)))

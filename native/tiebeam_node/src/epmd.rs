@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::util::host::lookup_host;
 use crate::util::log::{error, info, warn};
+use crate::util::loopback::loopback_hint;
 pub(crate) use directory::Directory;
 use server::Server;
 
@@ -61,8 +62,9 @@ pub enum EpmdMode {
 pub enum EpmdError {
     /// epmd is unreachable.
     #[error(
-        "failed to reach epmd at {address} ({source}); start it (epmd -daemon), use the node's \
-         embedded epmd, or check ERL_EPMD_PORT"
+        "failed to reach epmd at {address} ({source}); {}start epmd (epmd -daemon), use the \
+         node's embedded epmd, or check ERL_EPMD_PORT",
+        loopback_hint(.address, .source)
     )]
     Unreachable {
         /// The epmd address.

@@ -8,6 +8,7 @@ pub(crate) mod list;
 pub(crate) mod log;
 pub(crate) mod log_filter;
 pub(crate) mod log_throttle;
+pub(crate) mod loopback;
 pub(crate) mod panic;
 pub(crate) mod paused_clock;
 pub(crate) mod pending_sockets;

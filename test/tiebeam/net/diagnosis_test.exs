@@ -97,6 +97,17 @@ defmodule Tiebeam.Net.DiagnosisTest do
                Diagnosis.diagnose(NoCluster, {Kernel, :==, [nil]}, :"a@127.0.0.1")
     end
 
+    # On Linux, 127.0.0.2 is a second address of this host.
+    @tag skip: :os.type() != {:unix, :linux}
+    test "a refusal at another address suggests loopback" do
+      {:ok, listener} = :gen_tcp.listen(0, ip: {127, 0, 0, 1})
+      {:ok, port} = :inet.port(listener)
+      name = Net.name("local")
+      Net.epmd_register(name, port)
+      dialled = name |> Atom.to_string() |> String.replace("127.0.0.1", "127.0.0.2")
+      assert Diagnosis.explain(String.to_atom(dialled)) =~ "listens only on loopback"
+    end
+
     # Simulates a host that publishes epmd's port but not the node's.
     test "a closed port is reported while epmd lists it" do
       start_supervised!({Tiebeam, name: Shut, process: :shut, expect: 2})

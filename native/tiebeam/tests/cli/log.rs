@@ -169,3 +169,16 @@ fn remote_text_cannot_forge_log_lines() {
     );
     assert!(!line.contains('\u{1b}'), "{line}");
 }
+
+/// On Linux, 127.0.0.2 is a second address of this host.
+#[test]
+#[cfg(target_os = "linux")]
+fn refusal_at_another_address_suggests_loopback() {
+    let (host, port) = (Host::new(), free_port().to_string());
+    let _a = host.node("a@127.0.0.1", &["--port", &port]);
+    let ping = ["ping", "a@127.0.0.2", "--cookie", "secret"];
+    for lookup in [&[][..], &["--common-port", &port]] {
+        let output = host.tiebeam(&[&ping[..], lookup].concat());
+        assert_fails(&output, &["listens only on loopback"]);
+    }
+}

@@ -14,6 +14,7 @@ use tiebeam_wire::handshake::{NameError, NodeName};
 use super::HandshakeFailure;
 use crate::epmd::EpmdError;
 use crate::transport::tls::TlsError;
+use crate::util::loopback::loopback_hint;
 use crate::util::resolver::is_unknown_host;
 
 /// An error starting a node.
@@ -135,8 +136,9 @@ pub enum ConnectError {
     },
     /// The TCP connection to the peer failed.
     #[error(
-        "failed to connect to '{peer}' at {address} ({source}); it may have just exited, or a \
-         firewall may be blocking the port"
+        "failed to connect to '{peer}' at {address} ({source}); {}it may have just exited, or a \
+         firewall may be blocking the port",
+        loopback_hint(.address, .source)
     )]
     Unreachable {
         /// The peer.
