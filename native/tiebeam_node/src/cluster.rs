@@ -74,6 +74,7 @@ mod driver;
 pub mod leadership;
 pub mod membership;
 pub mod registry;
+mod similar_name;
 pub mod status;
 mod term;
 

@@ -27,6 +27,7 @@ use crate::cluster::membership::handle::{DriverRequest, Requester};
 use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Resolvers;
 use crate::cluster::registry::table::{Row, Table};
+use crate::cluster::similar_name::warn_of_similar;
 use crate::cluster::status::is_internal;
 use crate::node::Node;
 use crate::resilience::Backoff;
@@ -462,7 +463,10 @@ impl Registry {
         };
         match tokio::time::timeout(timeout, found).await {
             Ok(found) => found,
-            Err(_) => Err(RegistryError::Timeout(timeout)),
+            Err(_) => {
+                warn_of_similar(&name, |other| self.lookup(other).is_some());
+                Err(RegistryError::Timeout(timeout))
+            }
         }
     }
 

@@ -18,6 +18,7 @@ use crate::cluster::leadership::claim::{self, ClaimChanges, ClaimEvent, Claims};
 use crate::cluster::leadership::kv::encoded;
 use crate::cluster::leadership::replica::{self, Changed};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
+use crate::cluster::similar_name::warn_of_similar;
 use crate::node::Node;
 use crate::term::name::Name;
 use crate::term::typed;
@@ -315,7 +316,10 @@ impl StrongNames {
         let _pace = pace();
         tokio::time::timeout(timeout, found)
             .await
-            .unwrap_or(Ok(None))
+            .unwrap_or_else(|_| {
+                warn_of_similar(&name, |other| self.lookup(other).is_some());
+                Ok(None)
+            })
     }
 
     /// Subscribes to registrations, metadata updates and removals of strong names, in commit order.
