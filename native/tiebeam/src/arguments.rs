@@ -8,12 +8,13 @@ mod network;
 mod tests;
 mod values;
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use tiebeam_node::Cookie;
+use tiebeam_node::application::cli::trim_path;
 
 use crate::failure::Failure;
 use crate::log;
@@ -141,8 +142,8 @@ pub(crate) struct NodeArguments {
     /// Address to listen on; `::` means all IPv6 and IPv4 interfaces. The default depends on the
     /// host in --name: the host itself for a loopback address, `::` for an IPv6 address, and
     /// otherwise all IPv4 interfaces.
-    #[arg(long, value_name = "IP")]
-    listen: Option<IpAddr>,
+    #[arg(long, value_name = "IP", value_parser = NonEmptyStringValueParser::new())]
+    listen: Option<String>,
     /// Seed nodes to join the cluster through and stay connected to. The node's own name is
     /// skipped, so all hosts can share one list.
     #[arg(long, value_name = "NAME@HOST,...")]
@@ -214,8 +215,8 @@ pub(crate) struct NodeArguments {
     /// Serve a status page, /status (JSON), /metrics (Prometheus) and the checks over HTTP,
     /// without authentication. Port 0 picks a free port.
     #[cfg(feature = "networking")]
-    #[arg(long, value_name = "IP:PORT")]
-    http: Option<std::net::SocketAddr>,
+    #[arg(long, value_name = "IP:PORT", value_parser = NonEmptyStringValueParser::new())]
+    http: Option<String>,
     /// Additional host names allowed for the status page. IP addresses, unqualified names and the
     /// host in --name are always allowed.
     #[cfg(feature = "networking")]
@@ -551,7 +552,7 @@ impl CookieArguments {
                 "the cookie is empty; use at least one character",
             )),
             (Some(cookie), _) => Ok(cookie.clone()),
-            (None, Some(path)) => Cookie::from_file(path).map_err(Failure::usage),
+            (None, Some(path)) => Cookie::from_file(trim_path(path)).map_err(Failure::usage),
             (None, None) => Cookie::from_home().map_err(|error| {
                 Failure::usage(format!(
                     "{error} (or use --cookie, --cookie-file, TIEBEAM_COOKIE)"

@@ -15,6 +15,7 @@ mod table;
 
 use std::process::ExitCode;
 
+use tiebeam_node::application::cli::warn_of_unknown_variables;
 use tokio::runtime::Runtime;
 use tracing::level_filters::LevelFilter;
 
@@ -36,6 +37,9 @@ fn main() -> ExitCode {
         _ => LevelFilter::WARN,
     };
     log::start(log_format, level);
+    if !matches!(command, Command::Completions(_)) {
+        warn_of_unknown_variables();
+    }
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

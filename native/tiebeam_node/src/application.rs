@@ -5,8 +5,10 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     tracing_subscriber::fmt().init();
+//!     let stop = shutdown_signal()?; // SIGTERM or Ctrl-C
 //!     let app = Application::from_env().await?; // TIEBEAM_NAME, TIEBEAM_JOIN, ...
-//!     shutdown_signal()?.await; // SIGTERM or Ctrl-C
+//!     stop.await;
 //!     app.shutdown().await; // drain, leave and stop
 //!     Ok(())
 //! }
@@ -16,13 +18,22 @@
 
 mod environment;
 mod error;
+mod names;
 mod running;
 mod settings;
 pub(crate) mod shutdown;
 mod signal;
 pub(crate) mod variables;
+mod warnings;
 
 pub use error::{ApplicationError, SettingsError};
 pub use running::Application;
 pub use settings::Settings;
 pub use signal::{ShutdownSignal, shutdown_signal};
+
+/// The rules for variables that the CLI shares. Not part of the API.
+#[doc(hidden)]
+pub mod cli {
+    pub use super::variables::{flag, is_empty, trim, trim_path};
+    pub use super::warnings::warn_of_unknown_variables;
+}

@@ -82,7 +82,7 @@ impl Node {
     /// connections. Its processes run in the caller's Tokio runtime, and the node stops when that
     /// runtime shuts down; see [Threads](crate#threads).
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        config.cookie.warn_of_whitespace();
+        config.cookie.warn_of_padding();
         let runtime = Runtime::start().map_err(|error| StartError::Threads(Arc::new(error)))?;
         let runtime = Arc::new(runtime);
         let node = runtime

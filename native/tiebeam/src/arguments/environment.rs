@@ -1,17 +1,16 @@
 //! Maps options to `TIEBEAM_*` environment variables, such as `TIEBEAM_DATA_DIR` for `--data-dir`.
 
+use std::any::TypeId;
 use std::collections::HashSet;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
-use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Command};
-use tiebeam_node::split_list;
+use tiebeam_node::application::cli::{flag, is_empty, trim};
+use tiebeam_node::{Cookie, split_list};
 
 /// Options of `tiebeam node` that only make sense on the command line and have no variable.
 const TYPED: [&str; 4] = ["fixture", "json", "help", "version"];
-
-/// Values that turn a flag off. Matches what `clap` accepts.
-const OFF: [&str; 7] = ["", "0", "false", "f", "no", "n", "off"];
 
 /// Binds `--timeout` and the options of `tiebeam node` to their variables, in every subcommand that
 /// has them. An option on the command line (`line`) overrides its own variable and those of
@@ -66,21 +65,42 @@ fn is_typed(arg: &Arg, line: &[OsString]) -> bool {
 
 fn from_variable(mut arg: Arg) -> Arg {
     let name = variable(arg.get_long().unwrap_or_default());
-    let value = std::env::var_os(&name).map(|value| value.to_string_lossy().to_lowercase());
-    let is_flag = matches!(arg.get_action(), ArgAction::SetTrue);
-    // Deployments pass empty variables through, so treat those as unset. A flag that is off must
-    // not conflict with other options.
-    let off = if is_flag { &OFF[..] } else { &OFF[..1] };
-    let is_list = matches!(arg.get_action(), ArgAction::Append);
-    let is_empty_list = |value: &str| is_list && split_list(value).next().is_none();
-    if value.is_some_and(|value| off.contains(&value.as_str()) || is_empty_list(&value)) {
-        return arg;
-    }
-    if is_flag {
-        arg = arg.value_parser(BoolishValueParser::new());
+    if let Some(value) = std::env::var_os(&name) {
+        let value = value.to_string_lossy();
+        if is_unset(&arg, &value) {
+            return arg;
+        }
+        if matches!(arg.get_action(), ArgAction::SetTrue) {
+            arg = arg.value_parser(|text: &str| flag(trim(text)));
+        } else if trim(&value) != value && !accepts_untrimmed(&arg) {
+            // `clap` cannot trim a variable, but a default also yields to the command line.
+            let value = trim(&value).to_owned();
+            return arg.default_value(value).hide_default_value(true);
+        }
     }
     // Hide the values: they include the cookie, and users paste help output into tickets.
     arg.env(OsString::from(name)).hide_env_values(true)
+}
+
+/// Deployments pass empty variables through. A flag that is off must not conflict with other
+/// options either.
+fn is_unset(arg: &Arg, value: &str) -> bool {
+    match arg.get_action() {
+        ArgAction::SetTrue if flag(trim(value)) == Ok(false) => true,
+        ArgAction::Append => split_list(trim(value)).next().is_none(),
+        _ => is_empty(&variable(arg.get_long().unwrap_or_default()), value),
+    }
+}
+
+/// Whether `clap` passes the value on, for `tiebeam_node` to trim.
+fn accepts_untrimmed(arg: &Arg) -> bool {
+    let types = [
+        TypeId::of::<String>(),
+        TypeId::of::<PathBuf>(),
+        TypeId::of::<Cookie>(),
+    ];
+    let parsed = arg.get_value_parser().type_id();
+    types.into_iter().any(|id| parsed == id)
 }
 
 pub(super) fn variable(long: &str) -> String {

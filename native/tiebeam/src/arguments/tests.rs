@@ -138,7 +138,7 @@ fn documented_options_exist() {
 fn documented_variables_exist() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
     let others = ["BUILD", "NIF", "NIF_FROM", "WRAPPER", "TOKEN", "PORT"];
-    let service_variables = [
+    let without_option = [
         "THREADS",
         "MAX_CALLS",
         "MAX_HANDLES",
@@ -146,6 +146,8 @@ fn documented_variables_exist() {
         "DRAIN_TIMEOUT",
         "STUCK_TIMEOUT",
         "CHANNEL",
+        "PROCESS",
+        "DISCOVERY",
     ];
     let command = environment::bind(Arguments::command(), &[]);
     let commands = command.get_subcommands().chain([&command]);
@@ -166,7 +168,7 @@ fn documented_variables_exist() {
             let is_bound =
                 |bound: &&str| *bound == variable || is_prefix && bound.starts_with(&variable);
             let exists = others.contains(&name)
-                || service_variables.contains(&name)
+                || without_option.contains(&name)
                 || bound.iter().any(is_bound);
             assert!(exists, "{location}: there is no such variable: {line}");
         }

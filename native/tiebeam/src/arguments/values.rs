@@ -3,11 +3,13 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
+use std::sync::Once;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use tiebeam_node::Cookie;
 use tiebeam_node::application::Settings;
+use tracing::warn;
 
 use super::environment::variable;
 use crate::failure::Failure;
@@ -22,21 +24,49 @@ struct Value {
     is_typed: bool,
 }
 
+impl Value {
+    fn to_variable(&self) -> (String, OsString) {
+        // A shell has already removed the quotes that are not part of the text.
+        let is_verbatim = self.is_typed && self.long == "metadata";
+        let mut text = OsString::from(if is_verbatim { "verbatim:" } else { "" });
+        text.push(&self.text);
+        (variable(&self.long), text)
+    }
+}
+
 impl Values {
-    /// Returns the settings of a node with this name and cookie, without its discovery.
+    /// Adds `TIEBEAM_DISCOVERY`, which has no option, unless `--discover` overrides it.
+    pub(crate) fn add_discovery_alias(&mut self) {
+        let Some(text) = std::env::var_os("TIEBEAM_DISCOVERY") else {
+            return;
+        };
+        match self.0.iter().find(|value| value.long == "discover") {
+            Some(value) if value.is_typed || text.is_empty() || value.text == text => {}
+            Some(_) => warn!("TIEBEAM_DISCOVERY is ignored, because TIEBEAM_DISCOVER is also set"),
+            None => self.0.push(Value {
+                long: "discovery".to_owned(),
+                text,
+                is_typed: false,
+            }),
+        }
+    }
+
+    /// Returns the settings of a node with this name and cookie, without those of `--discover`.
     pub(crate) fn settings(&self, name: &str, cookie: &Cookie) -> Result<Settings, Failure> {
+        // A client may try several names.
+        static WARN: Once = Once::new();
         // Parsing `--discover` again would read its secret file twice, which may be a pipe.
         let values = self.0.iter().filter(|value| value.long != "discover");
-        let values = values.map(|value| (value.long.as_str(), value.text.as_os_str()));
-        let identity = [
-            ("name", OsStr::new(name)),
-            ("cookie", OsStr::new(cookie.as_str())),
-        ];
-        let variables = values
-            .chain(identity)
-            .map(|(long, text)| (variable(long), text));
-        Settings::from_variables(variables)
-            .map_err(|error| Failure::usage(self.with_option_names(&error.to_string())))
+        let identity = [("name", name), ("cookie", cookie.as_str())];
+        let identity = identity.map(|(long, text)| (variable(long), text.into()));
+        let variables = values.map(Value::to_variable).chain(identity);
+        let (settings, warnings) = Settings::from_options(variables.collect());
+        WARN.call_once(|| {
+            for warning in warnings {
+                warn!("{}", self.with_option_names(&warning));
+            }
+        });
+        settings.map_err(|error| Failure::usage(self.with_option_names(&error)))
     }
 
     /// Replaces the variables in a message with the options that the user has typed instead.

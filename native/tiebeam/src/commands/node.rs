@@ -14,10 +14,9 @@ use crate::{client, fixture, sd_notify};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let cookie = arguments.cookie.read()?;
-    let mut settings = arguments
-        .network
-        .values
-        .settings(&arguments.name, &cookie)?;
+    let mut values = arguments.network.values;
+    values.add_discovery_alias();
+    let mut settings = values.settings(&arguments.name, &cookie)?;
     #[cfg(feature = "networking")]
     settings
         .discover

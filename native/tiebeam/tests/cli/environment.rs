@@ -99,3 +99,105 @@ fn help_hides_variable_values() {
     let help = output(&host, &["--help"], &[]);
     assert!(stdout(&help).contains("Exit codes"), "{help:?}");
 }
+
+/// Starts a node, kills it once it is ready, and returns its log.
+fn startup_log(args: &[&str], variables: &[(&str, &str)]) -> String {
+    let host = Host::new();
+    let args = [&["node", "--name", "a@127.0.0.1"], args].concat();
+    let variables = [&[("TIEBEAM_COOKIE", "hunter2")], variables].concat();
+    let mut node = Running::start(command(&host, &args, &variables));
+    let stderr = node.child.stderr.take().unwrap();
+    drop(node);
+    std::io::read_to_string(stderr).unwrap()
+}
+
+#[test]
+fn likely_mistakes_get_one_warning() {
+    for (name, value, warning) in [
+        ("TIEBEAM_COKIE", "hunter2", "did you mean TIEBEAM_COOKIE?"),
+        ("TIEBEAM_COOKIE", "'hunter2'", "the cookie has quotes"),
+        (
+            "TIEBEAM_REPLACE_AFTER",
+            "60000",
+            "TIEBEAM_REPLACE_AFTER is in seconds",
+        ),
+        ("TIEBEAM_CLUSTER_ID", "$(APP)", "was not expanded"),
+        (
+            "TIEBEAM_DISCOVERY",
+            "hunter2",
+            "TIEBEAM_DISCOVERY is ignored",
+        ),
+        (
+            "TIEBEAM_DISCOVER",
+            "epmd:127.0.0.1?interval=5000",
+            "interval is in seconds",
+        ),
+    ] {
+        let log = startup_log(&[], &[(name, value)]);
+        assert_eq!(log.matches(warning).count(), 1, "{name}: {log}");
+        assert!(!log.contains("hunter2"), "{log}");
+    }
+    let log = startup_log(&["--session-ttl", "5000"], &[]);
+    assert!(log.contains("--session-ttl is in seconds"), "{log}");
+}
+
+#[test]
+fn variables_of_the_build_and_of_kubernetes_get_no_warning() {
+    let names = [
+        "TIEBEAM_NIF",
+        "TIEBEAM_BUILD",
+        "TIEBEAM_TOKEN",
+        "TIEBEAM_PORT",
+    ];
+    let log = startup_log(&[], &names.map(|name| (name, "tcp://127.0.0.1:1")));
+    assert!(!log.contains("TIEBEAM_"), "{log}");
+}
+
+#[test]
+fn quotes_and_line_endings_are_dropped() {
+    let host = Host::new();
+    let _a = host.node("a@127.0.0.1", &[]);
+    let file = std::env::temp_dir().join(format!("tiebeam-quoted-{}", std::process::id()));
+    std::fs::write(&file, "secret\n").unwrap();
+    let variables = [
+        ("ERL_EPMD_PORT", &*host.epmd.to_string()),
+        ("TIEBEAM_NAME", "b@127.0.0.1"),
+        ("TIEBEAM_COOKIE_FILE", file.to_str().unwrap()),
+        ("TIEBEAM_DISCOVERY", "static:a@127.0.0.1"),
+        ("TIEBEAM_LISTEN", "127.0.0.1"),
+        ("TIEBEAM_LISTEN_PORT", "0"),
+        ("TIEBEAM_HTTP", "127.0.0.1:0"),
+        ("TIEBEAM_PROFILE", "lan"),
+        ("TIEBEAM_CONNECT_ALL", "true"),
+        ("TIEBEAM_REJOIN", "yes"),
+        ("TIEBEAM_NO_CLUSTER", "false"),
+        ("TIEBEAM_TLS_CERT", ""),
+        ("TIEBEAM_LOG_FORMAT", "json"),
+        ("TIEBEAM_TIMEOUT", "30"),
+    ]
+    .map(|(name, value)| (name, format!("\"{value}\"\r")));
+    let variables = variables.each_ref().map(|(name, value)| (*name, &**value));
+    let _b = Running::start(command(&host, &["node"], &variables));
+    let pong = output(&host, &["ping", "b@127.0.0.1"], &variables);
+    std::fs::remove_file(&file).unwrap();
+    assert_pong(&pong);
+    let both = [("a@127.0.0.1", "alive"), ("b@127.0.0.1", "alive")];
+    await_members(&host, "a@127.0.0.1", &both);
+    let invalid = output(
+        &host,
+        &["ping", "a@127.0.0.1"],
+        &[("TIEBEAM_TIMEOUT", "'x'")],
+    );
+    assert_eq!(invalid.status.code(), Some(2));
+}
+
+#[test]
+fn invalid_address_gets_an_example() {
+    let node = ["node", "--name", "a@127.0.0.1", "--cookie", "secret"];
+    for name in ["TIEBEAM_HTTP", "TIEBEAM_LISTEN"] {
+        for value in [":9568", "localhost:9568", "9568"] {
+            let output = output(&Host::new(), &node, &[(name, value)]);
+            assert_usage_error(&output, &[name, "such as 127.0.0.1"]);
+        }
+    }
+}

@@ -41,6 +41,12 @@ impl Host {
 
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
+        // The CLI would warn of the variables that replay other tests.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("TIEBEAM_") {
+                command.env_remove(name);
+            }
+        }
         command
             .env("ERL_EPMD_PORT", self.epmd.to_string())
             .env_remove("RUST_LOG")

@@ -1,6 +1,6 @@
 //! The meaning of each `TIEBEAM_*` variable, for applications, services and the CLI.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::str::FromStr;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use crate::cluster::membership::ClusterConfig;
 #[cfg(feature = "discovery")]
 use crate::discovery::Spec;
 use crate::setup::{Config, Cookie, EpmdMode, TlsConfig};
+#[cfg(feature = "discovery")]
+use crate::util::log::warn;
 
 /// Variables that work only if a feature of this crate is enabled.
 const FEATURES: [(&str, &str, bool); 4] = [
@@ -42,11 +44,9 @@ impl Settings {
             },
             join: variables.list("JOIN", node_name)?,
             #[cfg(feature = "discovery")]
-            discover: variables
-                .read("DISCOVER", Spec::parse_list)?
-                .unwrap_or_default(),
+            discover: variables.discover()?,
             #[cfg(feature = "http")]
-            http: variables.read("HTTP", str::parse)?,
+            http: variables.read("HTTP", http_address)?,
             #[cfg(feature = "http")]
             http_hosts: variables.list("HTTP_HOST", str::parse)?,
             capabilities: variables.labels("CAPABILITY"),
@@ -63,11 +63,28 @@ impl Variables {
             .unwrap_or(DRAIN_TIMEOUT))
     }
 
+    #[cfg(feature = "discovery")]
+    fn discover(&self) -> Result<Vec<Spec>, String> {
+        if let Some(specs) = self.read("DISCOVER", Spec::parse_list)? {
+            return Ok(specs);
+        }
+        // An application may have a variable of its own with this name, and must still start.
+        let alias = self.read("DISCOVERY", Spec::parse_list);
+        if alias.is_err() {
+            warn!(
+                "TIEBEAM_DISCOVERY is ignored, because it is not a valid list of strategies such \
+                 as dns:app.internal; rename it to TIEBEAM_DISCOVER to see the error"
+            );
+        }
+        Ok(alias.ok().flatten().unwrap_or_default())
+    }
+
     fn node(&self) -> Result<Config, String> {
         let name = self.read("NAME", node_name)?;
         let name =
             name.ok_or("TIEBEAM_NAME is not set; set it to a node name such as app@10.0.0.5")?;
-        let cookie = match (self.text("COOKIE"), self.path("COOKIE_FILE")) {
+        // Not trimmed: a BEAM node with the same env file does not trim its cookie either.
+        let cookie = match (self.literal("COOKIE"), self.path("COOKIE_FILE")) {
             (Some(cookie), _) => Ok(Cookie::new(cookie)),
             (None, Some(path)) => Cookie::from_file(path),
             (None, None) => Cookie::from_home(),
@@ -79,7 +96,7 @@ impl Variables {
         }
         config.addresses.extend(self.list("ADDRESS", address)?);
         self.set(&mut config.port, "LISTEN_PORT", str::parse)?;
-        self.set(&mut config.listen, "LISTEN", str::parse)?;
+        self.set(&mut config.listen, "LISTEN", ip_address)?;
         self.set(&mut config.epmd, "EPMD", epmd)?;
         self.set(&mut config.hidden, "HIDDEN", flag)?;
         self.set(&mut config.rejoin, "REJOIN", flag)?;
@@ -114,7 +131,7 @@ impl Variables {
     fn cluster(&self) -> Result<ClusterConfig, String> {
         let mut config = self.read("PROFILE", profile)?.unwrap_or_default();
         // Not trimmed: the cluster refuses an ID that trimming would change.
-        match (self.text("CLUSTER_ID"), self.text("CLUSTER")) {
+        match (self.literal("CLUSTER_ID"), self.literal("CLUSTER")) {
             (Some(id), Some(alias)) if id != alias => {
                 return Err(
                     "TIEBEAM_CLUSTER_ID conflicts with its alias TIEBEAM_CLUSTER; set one".into(),
@@ -127,12 +144,13 @@ impl Variables {
         self.set(&mut config.evict, "EVICT", flag)?;
         self.set(&mut config.replace_after, "REPLACE_AFTER", seconds)?;
         config = config.metadata(self.text("METADATA").unwrap_or_default());
+        // The cluster trims the directory and the zone.
         #[cfg(feature = "store")]
-        if let Some(directory) = self.path("DATA_DIR") {
+        if let Some(directory) = self.literal_path("DATA_DIR") {
             config = config.data_dir(directory);
         }
         let voters = self.list("VOTERS", node_name)?;
-        if let Some(zone) = self.text("ZONE") {
+        if let Some(zone) = self.literal("ZONE") {
             config = config.zone(zone);
         }
         config = config.voter(!self.is_on("NO_VOTE")?);
@@ -175,6 +193,17 @@ fn address(text: &str) -> Result<(String, SocketAddr), String> {
     let expected = "expected IP:PORT, such as 127.0.0.1:9100 or [::1]:9100";
     let invalid = |_| format!("invalid address '{address}'; {expected}");
     Ok((node_name(name)?, address.parse().map_err(invalid)?))
+}
+
+#[cfg(feature = "http")]
+fn http_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let expected = "expected IP:PORT, such as 127.0.0.1:9568, or 0.0.0.0:9568 for all interfaces";
+    text.parse().map_err(|_| expected)
+}
+
+fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
+    let expected = "expected an IP address without a port, such as 127.0.0.1, 0.0.0.0 or ::";
+    text.parse().map_err(|_| expected)
 }
 
 fn epmd(text: &str) -> Result<EpmdMode, &'static str> {
@@ -254,6 +283,53 @@ mod tests {
         let expected = ClusterConfig::lan().session(Duration::from_secs(8));
         assert_eq!(cluster.leadership.session, expected.leadership.session);
         assert_eq!(cluster.cluster, "shop\r");
+    }
+
+    #[test]
+    fn paths_lists_and_text_are_trimmed() {
+        let variables = [
+            ("TLS_CA", "/tls/ca.pem"),
+            ("TLS_CERT", "/tls/my cert.pem"),
+            ("TLS_KEY", "/tls/key.pem"),
+            ("CAPABILITY", "gpu, big disk"),
+            ("VOTERS", "a@127.0.0.1,b@127.0.0.1"),
+            ("METADATA", r#"{"version": "2"}"#),
+            ("COOKIE_FILE", ""),
+        ];
+        let read = |form: &str| {
+            let line = |(name, value)| (format!("TIEBEAM_{name}"), form.replace('%', value));
+            let variables = Variables::new(variables.map(line));
+            assert_eq!(variables.labels("CAPABILITY"), ["gpu", "big disk"]);
+            assert_eq!(variables.path("COOKIE_FILE"), None);
+            let cluster = variables.cluster().unwrap();
+            let tls = variables.tls().unwrap();
+            format!("{:?}", (tls, cluster.voters, cluster.metadata))
+        };
+        for form in ["\"%\"", "'%'\r", " % \n", "\u{feff}%"] {
+            assert_eq!(read(form), read("%"));
+        }
+        for (list, items) in [("'a', 'b'", ["a", "b"]), ("verbatim:'a',b", ["'a'", "b"])] {
+            let settings = settings(&[("CAPABILITY", list)]).unwrap();
+            assert_eq!(settings.capabilities, items);
+        }
+    }
+
+    #[test]
+    fn cookie_keeps_its_quotes() {
+        let settings = settings(&[("COOKIE", "'secret'")]).unwrap();
+        assert_eq!(settings.node.cookie.as_str(), "'secret'");
+    }
+
+    #[test]
+    #[cfg(feature = "discovery")]
+    fn discover_accepts_its_alias() {
+        let count = |variables| settings(variables).unwrap().discover.len();
+        assert_eq!(count(&[("DISCOVERY", "dns:a,dns:b")]), 2);
+        assert_eq!(
+            count(&[("DISCOVERY", "dns:a,dns:b"), ("DISCOVER", "dns:c")]),
+            1
+        );
+        assert_eq!(count(&[("DISCOVERY", "enabled")]), 0);
     }
 
     #[test]

@@ -62,6 +62,9 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the `TIEBEAM_*` variables of this process. Only `TIEBEAM_NAME` is required.
+    ///
+    /// Logs a warning for each likely mistake, such as an unknown variable, so install the log
+    /// subscriber first.
     pub fn from_env() -> Result<Self, SettingsError> {
         Self::from_variables(std::env::vars_os())
     }
@@ -80,7 +83,16 @@ impl Settings {
     pub fn from_variables(
         variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
     ) -> Result<Self, SettingsError> {
-        Self::read(&Variables::new(variables)).map_err(SettingsError)
+        let variables = Variables::new(variables);
+        variables.log_warnings();
+        Self::read(&variables).map_err(SettingsError)
+    }
+
+    /// Reads the CLI's options, given as variables. The CLI puts its flags' names into the warnings.
+    #[doc(hidden)]
+    pub fn from_options(options: Vec<(String, OsString)>) -> (Result<Self, String>, Vec<String>) {
+        let variables = Variables::new(options);
+        (Self::read(&variables), variables.value_warnings())
     }
 
     /// Refuses a mix of short and long names, which could never connect.

@@ -1,6 +1,6 @@
 //! Typed access to the `TIEBEAM_*` variables. Each error names its variable.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::path::Path;
@@ -8,10 +8,14 @@ use std::time::Duration;
 
 use tiebeam_core::Setting;
 
+use super::names::is_known;
 use crate::util::list::split_list;
 
+/// Variables that count as set even if they hold only quotes or whitespace.
+const LITERAL: [&str; 5] = ["COOKIE", "CLUSTER_ID", "CLUSTER", "DATA_DIR", "INIT_ARG"];
+
 /// The non-empty `TIEBEAM_*` variables, by their names without the prefix.
-pub(crate) struct Variables(HashMap<String, Value>);
+pub(crate) struct Variables(BTreeMap<String, Value>);
 
 struct Value {
     text: String,
@@ -27,28 +31,50 @@ impl Variables {
             let name = name.into().to_str()?.strip_prefix("TIEBEAM_")?.to_owned();
             let raw: OsString = value.into();
             let text = raw.to_string_lossy().into_owned();
-            (!text.is_empty()).then_some((name, Value { text, raw }))
+            (!is_empty(&name, &text)).then_some((name, Value { text, raw }))
         });
         Self(variables.collect())
     }
 
-    /// Returns a value literally.
+    pub(crate) fn from_process() -> Self {
+        Self::new(std::env::vars_os())
+    }
+
+    /// Returns the names and the trimmed values.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let variables = self.0.iter();
+        variables.map(|(name, value)| (name.as_str(), Setting::trim(&value.text)))
+    }
+
+    fn get(&self, name: &str) -> Option<&Value> {
+        debug_assert!(is_known(name), "add {name} to application/names.rs");
+        self.0.get(name)
+    }
+
+    /// Returns a value whose quotes and whitespace are significant, or are trimmed later.
+    pub(crate) fn literal(&self, name: &str) -> Option<&str> {
+        self.get(name).map(|value| value.text.as_str())
+    }
+
+    /// Returns a value without the quotes and whitespace that env files leave around it.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(|value| value.text.as_str())
+        self.literal(name).map(trim).filter(|text| !text.is_empty())
+    }
+
+    pub(super) fn literal_path(&self, name: &str) -> Option<&Path> {
+        self.get(name).map(|value| Path::new(&value.raw))
     }
 
     pub(super) fn path(&self, name: &str) -> Option<&Path> {
-        self.0.get(name).map(|value| Path::new(&value.raw))
+        self.literal_path(name).map(trim_path)
     }
 
-    /// Parses a value, without the quotes and whitespace that env files leave around it.
     pub(crate) fn read<T, E: Display>(
         &self,
         name: &str,
         parse: Parser<T, E>,
     ) -> Result<Option<T>, String> {
-        let text = self.text(name).map(Setting::trim);
-        let text = text.filter(|text| !text.is_empty());
+        let text = self.text(name);
         text.map(|text| parsed(name, text, parse)).transpose()
     }
 
@@ -78,11 +104,39 @@ impl Variables {
         items.map(|item| parsed(name, item, parse)).collect()
     }
 
-    /// Reads a comma-separated list whose items may contain spaces.
+    /// Reads a comma-separated list whose items may contain spaces. Quotes may surround the list or
+    /// its items.
     pub(crate) fn labels(&self, name: &str) -> Vec<String> {
-        let items = self.text(name).unwrap_or_default().split(',');
-        let items = items.map(str::trim).filter(|item| !item.is_empty());
+        let list = self.literal(name).unwrap_or_default();
+        let first = list.split(',').next().unwrap_or_default();
+        let list = match Setting::trim(first).starts_with(['"', '\'']) {
+            true => Setting::trim(list),
+            false => list,
+        };
+        let items = list.split(',').map(trim).filter(|item| !item.is_empty());
         items.map(str::to_owned).collect()
+    }
+}
+
+/// Whether a variable counts as unset. The name may have its prefix.
+pub fn is_empty(name: &str, value: &str) -> bool {
+    match LITERAL.contains(&name.trim_start_matches("TIEBEAM_")) {
+        true => value.is_empty(),
+        false => Setting::trim(value).is_empty(),
+    }
+}
+
+/// Drops the quotes and whitespace around a value, unless it starts with `verbatim:`.
+pub fn trim(text: &str) -> &str {
+    let verbatim = text.strip_prefix("verbatim:");
+    verbatim.unwrap_or_else(|| Setting::trim(text))
+}
+
+/// Trims a path, unless a file has exactly this name.
+pub fn trim_path(path: &Path) -> &Path {
+    match path.to_str() {
+        Some(text) if !path.exists() => Path::new(trim(text)),
+        _ => path,
     }
 }
 
@@ -92,7 +146,8 @@ fn parsed<T, E: Display>(name: &str, text: &str, parse: Parser<T, E>) -> Result<
     parse(text).map_err(|error| format!("invalid value for TIEBEAM_{name}: {error}"))
 }
 
-pub(super) fn flag(text: &str) -> Result<bool, &'static str> {
+/// Parses a boolean in any of its common spellings.
+pub fn flag(text: &str) -> Result<bool, &'static str> {
     match text.to_lowercase().as_str() {
         "1" | "true" | "t" | "yes" | "y" | "on" => Ok(true),
         "0" | "false" | "f" | "no" | "n" | "off" => Ok(false),

@@ -4,12 +4,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::LOOPBACK;
+use crate::util::list::split_list;
 
 /// Returns the addresses in bind order: loopback, then those in `list`, or `default` if it is empty.
 ///
 /// `list` is the value of `ERL_EPMD_ADDRESS`. As in OTP, commas or spaces separate its entries.
 pub(super) fn to_bind(list: &str, default: IpAddr) -> io::Result<Vec<IpAddr>> {
-    let entries = list.split([',', ' ']).filter(|entry| !entry.is_empty());
+    let entries = split_list(list);
     let mut requested = entries.map(parse).collect::<io::Result<Vec<_>>>()?;
     if requested.is_empty() {
         requested.push(default);
@@ -47,6 +48,7 @@ mod tests {
         for (list, default, expected) in [
             ("", "0.0.0.0", "[0.0.0.0, ::1]"),
             (" ", "192.0.2.1", "[127.0.0.1, ::1, 192.0.2.1]"),
+            ("'0.0.0.0'\r", "::", "[0.0.0.0, ::1]"),
             ("", "::", "[::]"),
             ("127.0.0.1", "0.0.0.0", "[127.0.0.1, ::1]"),
             ("::1, 192.0.2.2", "::", "[127.0.0.1, ::1, 192.0.2.2]"),

@@ -37,19 +37,16 @@ pub(super) struct Settings {
 }
 
 impl Variables {
-    pub(super) fn from_process() -> Self {
-        Self::new(std::env::vars_os())
-    }
-
     pub(super) fn is_supervised(&self) -> bool {
         self.text("CHANNEL").is_some()
     }
 
     pub(super) fn settings(&self) -> Result<Settings, String> {
+        self.log_warnings();
         let needs_node = !self.is_supervised()
             || !self.is_on("NO_CLUSTER")?
             || !self.is_on("HIDDEN")?
-            || ["JOIN", "DISCOVER", "HTTP"]
+            || ["JOIN", "DISCOVER", "DISCOVERY", "HTTP"]
                 .iter()
                 .any(|name| self.text(name).is_some());
         let application = match self.application() {
@@ -105,6 +102,17 @@ fn count(text: &str) -> Result<usize, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn init_arg_loses_only_the_quotes_that_its_type_rejects() {
+        let read = |text| InitArg::read(&Variables::new([("TIEBEAM_INIT_ARG", text)])).unwrap();
+        for text in ["50", "\"50\"\r", "'50'"] {
+            assert_eq!(read(text).decode(), Ok(50_u32));
+        }
+        assert_eq!(read(r#""<<"a">>""#).decode(), Ok("a".to_owned()));
+        assert_eq!(read("\"[1]\"").decode(), Ok(vec![91_u32, 49, 93]));
+        assert!(read("'many'").decode::<u32>().is_err());
+    }
 
     #[test]
     fn error_names_variable() {

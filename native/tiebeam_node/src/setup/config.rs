@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tiebeam_core::Setting;
 use tiebeam_wire::flags::Flags;
 use tiebeam_wire::handshake::NodeName;
 
@@ -77,7 +78,14 @@ impl Cookie {
     }
 
     /// Warns of a common cause of a cookie mismatch, such as the newline of a Kubernetes secret.
-    pub(crate) fn warn_of_whitespace(&self) {
+    pub(crate) fn warn_of_padding(&self) {
+        if Setting::trim(&self.0) != self.0.trim() {
+            warn!(
+                "the cookie has quotes or a byte-order mark around it, which are significant, as \
+                 in OTP; remove them from TIEBEAM_COOKIE or the cookie file, unless the other \
+                 nodes have them too"
+            );
+        }
         let (first, last) = (self.0.chars().next(), self.0.chars().next_back());
         for (position, character) in [("begins", first), ("ends", last)] {
             if let Some(character) = character.filter(|it| it.is_whitespace()) {
@@ -422,7 +430,7 @@ impl Config {
 pub fn default_epmd_port() -> u16 {
     std::env::var("ERL_EPMD_PORT")
         .ok()
-        .and_then(|port| port.parse().ok())
+        .and_then(|port| Setting::trim(&port).parse().ok())
         .unwrap_or(4369)
 }
 

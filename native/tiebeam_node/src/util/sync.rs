@@ -9,6 +9,8 @@
 use std::sync::{self, PoisonError};
 use std::time::Duration;
 
+use tiebeam_core::Setting;
+
 pub(crate) use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 // The scheduler's model test replaces this module.
 pub(crate) use std::thread::Builder as ThreadBuilder;
@@ -20,7 +22,7 @@ const USER_STACK_SIZE: usize = 8 << 20;
 /// part takes memory.
 pub(crate) fn user_stack_size() -> usize {
     let requested = std::env::var("RUST_MIN_STACK").unwrap_or_default();
-    USER_STACK_SIZE.max(requested.parse().unwrap_or(0))
+    USER_STACK_SIZE.max(Setting::trim(&requested).parse().unwrap_or(0))
 }
 
 #[derive(Debug, Default)]

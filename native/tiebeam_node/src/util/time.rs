@@ -7,6 +7,19 @@ use tokio::time::Instant;
 /// An effectively infinite timeout: 30 years, as in Tokio.
 const NO_LIMIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
+/// Returns a warning, to follow a setting's name, if its seconds were probably copied from an
+/// option in milliseconds. A long time that is meant is in whole minutes, such as 600 or 3600.
+pub(crate) fn milliseconds_warning(seconds: u64) -> Option<String> {
+    let is_round = seconds.is_multiple_of(500);
+    (seconds >= 500 && (is_round || !seconds.is_multiple_of(60))).then(|| {
+        let (minutes, meant) = (seconds / 60, seconds as f64 / 1000.0);
+        format!(
+            "is in seconds, so {seconds} means {minutes} minutes; for {seconds} milliseconds, as \
+             in Elixir, write {meant}"
+        )
+    })
+}
+
 /// Returns the deadline `limit` from now, without overflowing even for [`Duration::MAX`].
 pub(crate) fn deadline_in(limit: Duration) -> Instant {
     let now = Instant::now();
