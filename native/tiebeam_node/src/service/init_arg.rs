@@ -12,7 +12,12 @@ use super::parts::Frames;
 use super::probe;
 use crate::term::{Map, Term, from_term};
 
-pub(super) struct InitArg(Option<Term>);
+pub(super) struct InitArg {
+    term: Option<Term>,
+    /// The variable without its quotes. Only the type shows whether they came from an env file, or
+    /// belong to a charlist or an atom.
+    unquoted: Option<Term>,
+}
 
 /// The error of [`Context::init_arg`](super::Context::init_arg).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,22 +27,40 @@ pub struct InitArgError(String);
 
 impl InitArg {
     pub(super) fn read(variables: &Variables) -> Result<Self, String> {
-        let term = match (Channel::get(), variables.text("INIT_ARG_FOLLOWS")) {
-            (Some(channel), Some(_)) => receive(channel)
-                .map(Some)
-                .map_err(|error| format!("failed to receive the init argument: {error}")),
-            _ => (variables.text("INIT_ARG").map(Term::parse).transpose())
-                .map_err(|error| format!("invalid value for TIEBEAM_INIT_ARG: {error}")),
-        };
-        term.map(Self)
+        if let (Some(channel), Some(_)) = (Channel::get(), variables.text("INIT_ARG_FOLLOWS")) {
+            let term = receive(channel)
+                .map_err(|error| format!("failed to receive the init argument: {error}"))?;
+            return Ok(Self {
+                term: Some(term),
+                unquoted: None,
+            });
+        }
+        let unquoted = variables.read("INIT_ARG", Term::parse);
+        match variables.literal("INIT_ARG").map(Term::parse) {
+            Some(Ok(term)) => Ok(Self {
+                term: Some(term),
+                unquoted: unquoted.ok().flatten(),
+            }),
+            _ => Ok(Self {
+                term: unquoted?,
+                unquoted: None,
+            }),
+        }
     }
 
     pub(super) fn decode<T: DeserializeOwned>(&self) -> Result<T, InitArgError> {
+        match (Self::decode_term(self.term.as_ref()), &self.unquoted) {
+            (Err(_), Some(unquoted)) => Self::decode_term(Some(unquoted)),
+            (result, _) => result,
+        }
+    }
+
+    fn decode_term<T: DeserializeOwned>(term: Option<&Term>) -> Result<T, InitArgError> {
         let source = match Channel::get() {
             Some(_) => "the option :init_arg",
             None => "TIEBEAM_INIT_ARG",
         };
-        let result = match &self.0 {
+        let result = match term {
             Some(term) if is_unknown(term) => Err(format!(
                 "{source} is not set; give it a value, or nil for the default"
             )),
