@@ -22,6 +22,8 @@ use super::{
 use super::{KubernetesApi, KubernetesResource};
 use crate::node::Node;
 use crate::util::list::split_list;
+use crate::util::log::warn;
+use crate::util::time::milliseconds_warning;
 
 /// A discovery strategy in the syntax of `tiebeam node --discover`, such as
 /// `dns:app.internal?basename=app`. Create it with [`str::parse`].
@@ -97,6 +99,9 @@ impl Spec {
     fn run<D: Discovery>(&self, node: &Node, discovery: D) {
         let mut search = Search::new(discovery).disconnect_vanished(self.disconnect);
         if let Some(interval) = self.interval {
+            if let Some(warning) = milliseconds_warning(interval.as_secs()) {
+                warn!("the discovery interval {warning}");
+            }
             search = search.interval(interval);
         }
         node.discover(search).detach();
