@@ -21,7 +21,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   is no list or `TIEBEAM_BUILD` is set. `subject` names the file in messages.
   """
   def find(list, system, subject) do
-    case System.get_env("TIEBEAM_BUILD", "") in ["", "0", "false"] && :file.consult(list) do
+    case variable("TIEBEAM_BUILD") in ["", "0", "false"] && :file.consult(list) do
       {:ok, terms} ->
         {:address, address} = List.keyfind(terms, :address, 0)
 
@@ -184,10 +184,16 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   another. Only the shell's `PWD` still has the original.
   """
   def location(name) do
-    case System.get_env(name, "") do
+    case variable(name) do
       "" -> nil
       value -> if url?(value), do: value, else: Path.expand(value, System.get_env("PWD", "."))
     end
+  end
+
+  # Drops the quotes and whitespace that env files leave. The NIF has this rule, but is not built.
+  defp variable(name) do
+    value = name |> System.get_env("") |> String.trim()
+    value |> String.replace(~r/\A(["'])(.*)\1\z/s, "\\2") |> String.trim()
   end
 
   defp url?(location), do: location =~ ~r{^https?://}i

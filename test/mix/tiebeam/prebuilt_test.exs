@@ -88,6 +88,13 @@ defmodule Mix.Tiebeam.PrebuiltTest do
     end
   end
 
+  test "quotes and line endings around a variable are dropped" do
+    for {value, location} <- [{~s("/my mirror"\r), "/my mirror"}, {"''", nil}] do
+      System.put_env("TIEBEAM_NIF_FROM", value)
+      assert Prebuilt.location("TIEBEAM_NIF_FROM") == location
+    end
+  end
+
   test "a mirror may have either form, but no other content" do
     prebuilt = publish("geo.gz", @gzip, [])
 
