@@ -81,6 +81,7 @@ defmodule PackagesTest do
     serde = { version = "1", features = ["derive"] }
     tiebeam_node = "=#{Mix.Project.config()[:version]}"
     tokio = { version = "1", features = ["macros", "rt-multi-thread", "signal"] }
+    tracing-subscriber = "0.3"
     """)
 
     UserShell.run!("cargo build", crate, env: env)

@@ -16,7 +16,10 @@ use tiebeam_node::{Groups, LeadershipError, Locks, ServiceOptions, Strategy, Tok
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{Level, debug, error, info, warn};
+use tracing_appender::non_blocking::WorkerGuard;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 /// Timeout of one call. After it, a request tries the next catalog.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +29,7 @@ const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt::init();
+    let _flush_at_exit = start_logging();
     let signal = shutdown_signal()?;
     let host = env::var("BIND").unwrap_or_else(|_| "0.0.0.0".to_owned());
     let port = env::var("PORT").map_or(Ok(8080), |port| port.parse())?;
@@ -60,6 +63,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     })
     .await;
     Ok(result?)
+}
+
+/// Writes the log and panics on a separate thread, so that a stalled pipe blocks no process.
+fn start_logging() -> WorkerGuard {
+    let (writer, guard) = tracing_appender::non_blocking(std::io::stdout());
+    let filter = env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
+    tracing_subscriber::registry()
+        .with(filter.unwrap_or_else(|| Targets::new().with_default(Level::INFO)))
+        .with(tracing_subscriber::fmt::layer().with_writer(writer))
+        .init();
+    std::panic::set_hook(Box::new(|panic| error!("{panic}")));
+    guard
 }
 
 fn router(node: &Node, cluster: &ClusterHandle) -> Router {

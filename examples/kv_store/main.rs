@@ -12,6 +12,7 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init();
     let letter = std::env::args()
         .nth(1)
         .ok_or("missing argument: a, b or c")?;

@@ -13,6 +13,7 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init();
     let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
     let mut stop = shutdown_signal()?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));

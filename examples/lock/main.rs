@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tiebeam_node::Node;
 use tiebeam_node::actor::{Answer, GenServer, Process, ReplyTo, ResultExt};
 use tiebeam_node::application::shutdown_signal;
-use tiebeam_node::leadership::LeadershipError;
+use tiebeam_node::leadership::{LeadershipError, Token};
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::setup::{Config, Cookie};
 use tiebeam_node::term::Term;
@@ -59,6 +59,7 @@ impl GenServer for Ledger {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init();
     let stop = shutdown_signal()?;
     let config = Config::new("bank@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
@@ -68,22 +69,22 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let locks = cluster.locks();
     node.start_server("ledger", Ledger::default()).await?;
 
-    // :rpc.call(:"bank@127.0.0.1", :till, :close, []) acquires the lock if it is free, writes, and
-    // releases it.
+    // :rpc.call(:"bank@127.0.0.1", :till, :close, []) waits up to five seconds for the lock,
+    // writes, and releases the lock. If the lock is lost meanwhile, `with` cancels the work.
     let till = node.clone();
     node.export("till", "close", 0, move |_| {
         let (locks, node) = (locks.clone(), till.clone());
         async move {
-            let lock = match locks.try_acquire("till", None).await {
-                Ok(lock) => lock,
-                Err(LeadershipError::Held { .. }) => return Ok(Err(WriteError::Held)),
-                Err(error) => return Err(error).or_raise(),
+            let close = |token: Token| async move {
+                let line = Request::Write(token.0, "closed".to_owned());
+                node.call::<_, Result<usize, WriteError>>("ledger", &line, TIMEOUT)
+                    .await
             };
-            let line = Request::Write(lock.token().0, "closed".to_owned());
-            let written: Result<usize, WriteError> =
-                node.call("ledger", &line, TIMEOUT).await.or_raise()?;
-            lock.release().await.or_raise()?;
-            Ok(written)
+            match locks.with("till", None, close).await {
+                Ok(written) => written.or_raise(),
+                Err(LeadershipError::Held { .. }) => Ok(Err(WriteError::Held)),
+                Err(error) => Err(error).or_raise(),
+            }
         }
     });
 

@@ -11,6 +11,7 @@ use tiebeam_node::setup::{Config, Cookie};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init();
     let name = env::var("NODE_NAME").map_err(|_| "set NODE_NAME, such as a@127.0.0.1")?;
     let seeds = env::var("SEED_NODES").unwrap_or_default();
 

@@ -37,7 +37,7 @@ impl GenServer for Pricing {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    tracing_subscriber::fmt::init();
+    tracing_subscriber::fmt().init();
     let weight = std::env::var("WEIGHT").map_or(Ok(100), |weight| weight.parse())?;
     let signal = shutdown_signal()?;
     let app = Application::from_env().await?;

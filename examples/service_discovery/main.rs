@@ -42,6 +42,7 @@ impl GenServer for Api {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init();
     let mut arguments = std::env::args().skip(1);
     let name = arguments
         .next()

@@ -68,6 +68,7 @@ impl StateMachine for Bank {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init();
     let stop = shutdown_signal()?;
     let config = Config::new("b@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
