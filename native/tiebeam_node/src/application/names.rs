@@ -26,7 +26,7 @@ const SYNONYMS: [(&str, &str); 4] = [
     ("VOTER", "NO_VOTE"),
 ];
 
-/// Up to this edit distance, a name counts as a typo.
+/// Up to this edit distance, a name counts as a typo, if half of it is intact.
 const MAX_TYPO_DISTANCE: usize = 2;
 
 fn lists(names: &str, name: &str) -> bool {
@@ -62,7 +62,8 @@ pub(super) fn nearest(name: &str) -> &'static str {
     let rank = |setting: &&str| {
         let distance = edit_distance(&name, setting);
         let overlaps = name.contains(setting) || setting.contains(&name);
-        (!overlaps && distance > MAX_TYPO_DISTANCE, distance)
+        let is_typo = distance <= MAX_TYPO_DISTANCE.min(name.len() / 2);
+        (!overlaps && !is_typo, distance)
     };
     SETTINGS.split(' ').min_by_key(rank).unwrap_or_default()
 }
