@@ -34,6 +34,6 @@ pub use signal::{ShutdownSignal, shutdown_signal};
 /// The rules for variables that the CLI shares. Not part of the API.
 #[doc(hidden)]
 pub mod cli {
-    pub use super::variables::{flag, is_empty, trim, trim_path};
-    pub use super::warnings::warn_of_unknown_variables;
+    pub use crate::application::variables::{flag, is_empty, trim, trim_path};
+    pub use crate::application::warnings::warn_of_unknown_variables;
 }
