@@ -1,6 +1,6 @@
 //! Ordinary accidents that happen to three voters with volumes. Their work runs under a lock.
 
-use tiebeam_core::leadership::group::Command;
+use tiebeam_core::leadership::group::{Command, Phase};
 use tiebeam_core::{Duration, Kind};
 
 use super::check::{Rule, Violation};
@@ -14,6 +14,7 @@ pub(super) const ACCIDENTS: &[Accident] = &[
     Accident::StopInAnyOrder,
     Accident::Stragglers,
     Accident::StaleVolume,
+    Accident::MeetingInShutdown,
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,12 +25,16 @@ pub(super) enum Accident {
     StopInAnyOrder,
     Stragglers,
     StaleVolume,
+    MeetingInShutdown,
 }
 
 impl Accident {
     /// Whether a second Raft group meets the voters, which then store only children.
     pub(super) const fn has_two_groups(self) -> bool {
-        matches!(self, Self::StrayPod | Self::Stragglers | Self::StaleVolume)
+        matches!(
+            self,
+            Self::StrayPod | Self::Stragglers | Self::StaleVolume | Self::MeetingInShutdown
+        )
     }
 }
 
@@ -47,6 +52,7 @@ impl World {
             Accident::StopInAnyOrder => self.stop_in_any_order(),
             Accident::Stragglers => self.stragglers(&voters),
             Accident::StaleVolume => self.stale_volume(&voters),
+            Accident::MeetingInShutdown => self.meeting_in_shutdown(&voters),
         }
     }
 
@@ -103,10 +109,27 @@ impl World {
         let working = self.start_second_group(true)?;
         voters[1..].iter().for_each(|&id| self.crash(id));
         self.pass(Duration::from_secs(200))?;
-        // The children end with the group that yields.
-        let stale = self.nodes[voters[0]].group.unwrap_or_default();
-        self.history.keys.remove(&stale);
+        self.forget_children(voters[0]);
         self.await_straggler(voters[0], working)
+    }
+
+    /// The voters meet a younger group with keys while their pods are being deleted.
+    fn meeting_in_shutdown(&mut self, voters: &[Id]) -> Outcome {
+        self.start_second_group(true)?;
+        for &id in voters {
+            self.set_phase(id, Phase::Stopping)?;
+        }
+        self.network.is_split = false;
+        self.pass(Duration::from_secs(25))?;
+        self.stop(voters)?;
+        self.forget_children(voters[0]);
+        self.await_ready()
+    }
+
+    /// Allows the children of this node's group to end with that group.
+    fn forget_children(&mut self, id: Id) {
+        let group = self.nodes[id].group.unwrap_or_default();
+        self.history.keys.remove(&group);
     }
 
     /// A pod bootstraps alone, and may write keys. It then meets the voters, which store only

@@ -9,7 +9,7 @@ fn check_seeds(count: u64) {
 
 #[test]
 fn rules_hold_for_few_seeds() {
-    check_seeds(36);
+    check_seeds(42);
 }
 
 #[test]

@@ -281,10 +281,11 @@ impl Member {
                         && details.rank.has_leader
                         && group < other =>
                 {
-                    if !self.conflict.is_outranked_by(peer, group) {
-                        defeated.push(other);
-                    } else if may_yield {
-                        return true;
+                    // A leader that shuts down may be the last of its group, so it does not prevail.
+                    match self.conflict.is_outranked_by(peer, group) {
+                        true if may_yield && !self.is_shutting_down(cx, node) => return true,
+                        false if !self.is_shutting_down(cx, &cx.node) => defeated.push(other),
+                        _ => {}
                     }
                 }
                 _ => {}

@@ -50,4 +50,13 @@ impl Member {
         };
         Some((phase, cx.now.since(since)))
     }
+
+    /// Whether `node`, which may be this node, is leaving or its application is stopping.
+    pub(super) fn is_shutting_down(&self, cx: &Context, node: &NodeName) -> bool {
+        let is_leaving = match *node == cx.node {
+            true => self.is_leaving(),
+            false => cx.peers.is_leaving(node),
+        };
+        is_leaving || matches!(self.phase_of(cx, node), Some((Phase::Stopping, _)))
+    }
 }
