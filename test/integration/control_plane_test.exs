@@ -1,0 +1,112 @@
+# The manifests and the discovery against a real Kubernetes control plane, in network namespaces.
+# `bin/test.d/kubernetes` provides the programs.
+defmodule Integration.ControlPlaneTest do
+  use Support.NodeCase
+
+  import Support.ControlPlane, only: [create: 2, create: 3, kubectl: 2]
+
+  alias Support.{Beam, BeamMember, ControlPlane, Namespaces, Platform, RustMember, Scratch}
+  alias Tiebeam.Discovery.KubernetesAPI
+
+  @bin System.get_env("KUBERNETES_BIN")
+
+  @moduletag :full
+  @moduletag skip: if(@bin, do: false, else: "run bin/test.d/kubernetes")
+
+  setup_all do
+    [control | hosts] = Namespaces.start(3)
+    %{plane: ControlPlane.start(@bin, control), hosts: hosts}
+  end
+
+  test "the API server accepts every manifest", %{plane: plane} do
+    documented =
+      for page <- Path.wildcard("docs/*.md"),
+          [_, yaml] <- Regex.scan(~r/^```yaml\n(.*?)^```/ms, File.read!(page)),
+          yaml =~ "apiVersion:",
+          do: yaml
+
+    examples = Enum.map(Path.wildcard("examples/kubernetes/*.yaml"), &File.read!/1)
+    assert documented != [] and examples != []
+    kubectl(plane, ~w(create namespace dry))
+    for yaml <- documented ++ examples, do: create(plane, yaml, ~w(--dry-run=server -n dry))
+  end
+
+  for kind <- ["StatefulSet", "Deployment"] do
+    test "each deploy of the #{kind} ends with one pod per machine", %{plane: plane} do
+      kind = unquote(String.downcase(kind))
+      files = Platform.files("Kubernetes #{unquote(kind)}")
+      kubectl(plane, ~w(create namespace #{kind}))
+      create(plane, files["my-app.yaml"], ["-n", kind])
+      kubectl = &kubectl(plane, ["-n", kind | &1])
+
+      for release <- 1..7, image = "my-app:#{release}" do
+        kubectl.(~w(set image #{kind}/my-app my-app=#{image}))
+        assert eventually(fn -> roll_out(kubectl, image) end) == ~w(m1 m2 m3)
+      end
+    end
+  end
+
+  test "both hosts discover a pod that is not ready", %{plane: plane, hosts: [pod, other]} do
+    Enum.each([pod, other], &Namespaces.start_epmd/1)
+    beam = BeamMember.start_node(:"app@#{pod.host}", wrapper: pod.wrapper)
+    kubectl(plane, ~w(create service clusterip app --clusterip None))
+    kubectl(plane, ~w(run app --image app:1 --labels app=app))
+    put_status(&kubectl(plane, &1), "app", ~s("podIP": "#{pod.host}"))
+    create(plane, File.read!("examples/kubernetes/rbac.yaml"))
+
+    account = Scratch.dir()
+    File.cp!(plane.ca, "#{account}/ca.crt")
+    File.write!("#{account}/namespace", "default")
+    File.write!("#{account}/token", kubectl(plane, ~w(create token app)))
+
+    discover = fn resource ->
+      options = [selector: "app=app", server: plane.url, service_account: account]
+      state = Beam.on(beam, KubernetesAPI, :init, [[resource: resource] ++ options])
+      names = ["#{beam.node}"]
+      eventually(fn -> match?({:ok, ^names, _}, Beam.on(beam, KubernetesAPI, :find, [state])) end)
+
+      resource = String.replace("#{resource}", "_", "-")
+      query = "basename=app&resource=#{resource}&server=#{plane.url}&service-account=#{account}"
+      args = ["--discover", "k8s-api:app=app?" <> query]
+      rust = RustMember.start(:"#{resource}@#{other.host}", wrapper: other.wrapper, args: args)
+      eventually(fn -> rust.node in Beam.on(beam, Node, :list, []) end)
+    end
+
+    # The example's role allows only this resource.
+    discover.(:endpoint_slices)
+    kubectl(plane, ~w(create role more --verb list --resource endpoints,pods))
+    kubectl(plane, ~w(create rolebinding more --role more --serviceaccount default:app))
+    Enum.each([:endpoints, :pods], discover)
+  end
+
+  # Acts once as the kubelets. Returns the machines of the pods if the rollout has ended.
+  defp roll_out(kubectl, image) do
+    columns =
+      ~w(metadata.name metadata.deletionTimestamp spec.nodeName status.phase spec.containers[0].image)
+
+    format = "custom-columns=" <> Enum.map_join(columns, ",", &":.#{&1}")
+    rows = String.split(kubectl.(~w(get pods --no-headers -o #{format})), "\n", trim: true)
+    pods = Enum.map(rows, &String.split/1)
+
+    for [name, deleted_at, machine, phase, _image] <- pods, machine != "<none>" do
+      cond do
+        deleted_at != "<none>" ->
+          kubectl.(~w(delete pod #{name} --force --wait=false))
+
+        phase == "Pending" ->
+          put_status(kubectl, name, ~s("conditions": [{"type": "Ready", "status": "True"}]))
+
+        true ->
+          :ok
+      end
+    end
+
+    machines = for [_name, "<none>", machine, "Running", ^image] <- pods, do: machine
+    if length(machines) == 3 and length(pods) == 3, do: Enum.sort(machines)
+  end
+
+  defp put_status(kubectl, pod, fields) do
+    patch = ~s({"status": {"phase": "Running", #{fields}}})
+    kubectl.(~w(patch pod #{pod} --subresource status -p) ++ [patch])
+  end
+end
