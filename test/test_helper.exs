@@ -46,8 +46,8 @@ formatters =
     [Support.FailureLog, Support.Report]
 
 # Only the full tier runs the tag `:full`, and the half of the conformance tests that runs OTP
-# against OTP. The other tags need something that the `bin/test` command of the same name
-# provides. `bin/test` itself excludes `:extended`.
+# against OTP. The other tags need something that the `bin/test` command or part of the same
+# name provides. `bin/test` itself excludes `:extended`.
 slow = if System.get_env("TIEBEAM_FULL"), do: [], else: [full: true, kind: :beam]
 
 # The timeouts allow for load. A passing test does not wait for them.
@@ -56,7 +56,7 @@ ExUnit.start(
   capture_log: true,
   timeout: 600_000,
   assert_receive_timeout: 30_000,
-  exclude: [:partitions, :upgrade, :releases | slow]
+  exclude: [:partitions, :kubernetes, :upgrade, :releases | slow]
 )
 
 epmd = Support.Net.start_epmd(Support.Net.epmd_port())

@@ -1,5 +1,5 @@
 # The manifests and the discovery against a real Kubernetes control plane, in network namespaces.
-# `bin/test.d/kubernetes` provides the programs.
+# Run with `bin/test full kubernetes`.
 defmodule Integration.ControlPlaneTest do
   use Support.NodeCase
 
@@ -8,14 +8,11 @@ defmodule Integration.ControlPlaneTest do
   alias Support.{Beam, BeamMember, ControlPlane, Namespaces, Platform, RustMember, Scratch}
   alias Tiebeam.Discovery.KubernetesAPI
 
-  @bin System.get_env("KUBERNETES_BIN")
-
-  @moduletag :full
-  @moduletag skip: if(@bin, do: false, else: "run bin/test.d/kubernetes")
+  @moduletag :kubernetes
 
   setup_all do
     [control | hosts] = Namespaces.start(3)
-    %{plane: ControlPlane.start(@bin, control), hosts: hosts}
+    %{plane: ControlPlane.start(System.fetch_env!("KUBERNETES_BIN"), control), hosts: hosts}
   end
 
   test "the API server accepts every manifest", %{plane: plane} do
