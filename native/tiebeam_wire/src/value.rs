@@ -117,6 +117,8 @@ mod passthrough;
 mod record_fields;
 pub mod records;
 mod refused_struct;
+mod row_reader;
+mod row_writer;
 mod serde_check;
 mod serializer;
 mod single_pass;
@@ -136,6 +138,8 @@ pub(crate) use embedded::is_ours;
 pub use error::Error;
 #[doc(hidden)]
 pub use layouts::Layout;
+#[doc(hidden)]
+pub use row_reader::RowPlan;
 pub use serializer::Serializer;
 
 use input::Input;
@@ -195,26 +199,50 @@ pub fn encode_within<T: Serialize + ?Sized>(
     max_depth: usize,
     out: &mut Vec<u8>,
 ) -> Result<Option<Vec<Layout>>, Error> {
+    encode_rows(value, max_depth, false, out).map(|(layouts, _)| layouts)
+}
+
+/// Like [`encode_within`], but writes structs as rows if `allows_rows`. Returns the layouts of the
+/// other structs, and the table of the rows' shapes.
+#[doc(hidden)]
+pub fn encode_rows<T: Serialize + ?Sized>(
+    value: &T,
+    max_depth: usize,
+    allows_rows: bool,
+    out: &mut Vec<u8>,
+) -> Result<(Option<Vec<Layout>>, Vec<Term>), Error> {
     let mut atoms = StructCounter::default();
     let mut serializer = Serializer::recording(out, &mut atoms, max_depth);
+    serializer.rows.is_enabled = allows_rows;
     value.serialize(&mut serializer)?;
-    let layouts = serializer.layouts;
-    Ok(layouts.and_then(|layouts| layouts.complete(&atoms)))
+    let Serializer { layouts, rows, .. } = serializer;
+    let shapes = rows.table().map_err(|it| Error::shape(it.to_string()))?;
+    Ok((layouts.and_then(|layouts| layouts.complete(&atoms)), shapes))
 }
 
 /// Deserializes a value, including the version byte. Rejects trailing bytes.
 pub fn from_bytes<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version()?;
-    read(|| Input::Bytes(decoder.clone()), |rest| rest.end())
+    read(|| Input::Bytes(decoder.clone()), None, |rest| rest.end())
 }
 
 /// Deserializes the next value of a decoder, and moves the decoder past it.
 #[doc(hidden)]
 pub fn from_decoder<'de, T: Deserialize<'de>>(decoder: &mut Decoder<'de>) -> Result<T, Error> {
+    from_rows(decoder, None)
+}
+
+/// Like [`from_decoder`], for a value that has rows where `plan` allows them.
+#[doc(hidden)]
+pub fn from_rows<'de, T: Deserialize<'de>>(
+    decoder: &mut Decoder<'de>,
+    plan: Option<&'de RowPlan>,
+) -> Result<T, Error> {
     let start = decoder.clone();
     read(
         || Input::Bytes(start.clone()),
+        plan,
         |rest| {
             *decoder = rest.into_decoder();
             Ok(())
@@ -224,7 +252,7 @@ pub fn from_decoder<'de, T: Deserialize<'de>>(decoder: &mut Decoder<'de>) -> Res
 
 /// Deserializes a value from a term. Binaries are only copied if the target type requires it.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
-    read(|| Input::term(term), |rest| rest.end())
+    read(|| Input::term(term), None, |rest| rest.end())
 }
 
 /// Reads a value, and passes the rest of the input to `finish`. Serde does not reveal what a type
@@ -235,6 +263,7 @@ pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
 /// - `{tag, MapOrList}` is a record with one field.
 fn read<'de, T: Deserialize<'de>>(
     input: impl Fn() -> Input<'de>,
+    plan: Option<&'de RowPlan>,
     mut finish: impl FnMut(Deserializer<'de>) -> Result<(), Error>,
 ) -> Result<T, Error> {
     // A `Deserialize` implementation may read other terms.
@@ -244,6 +273,7 @@ fn read<'de, T: Deserialize<'de>>(
     loop {
         let mut deserializer = Deserializer::with(input());
         deserializer.depth = scope.depth;
+        deserializer.follow(plan);
         deserializer.allow_passes();
         deserializer.fallbacks = rejected
             .iter()

@@ -44,6 +44,15 @@ impl<'de> Input<'de> {
         self.take(|bytes| header(tag::LIST, bytes).filter(|(len, rest)| *len <= rest.len()))
     }
 
+    /// Reads the arity of a tuple.
+    #[inline]
+    pub(super) fn tuple(&mut self) -> Option<usize> {
+        self.take(|bytes| match bytes {
+            [tag::SMALL_TUPLE, arity, rest @ ..] => Some((usize::from(*arity), rest)),
+            _ => header(tag::LARGE_TUPLE, bytes),
+        })
+    }
+
     /// Reads the number of pairs in a map.
     #[inline]
     pub(super) fn map(&mut self) -> Option<usize> {

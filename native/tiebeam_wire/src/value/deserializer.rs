@@ -16,6 +16,7 @@ use super::input::{Input, Position};
 use super::iodata::Unit;
 use super::null::{NULL, Null};
 use super::pairs::{KeyUse, Pairs, Target};
+use super::row_reader::RowPlan;
 use super::variant::Variant;
 use super::{
     Description, Error, expects, iodata, number, passthrough, record_fields, serde_check, stringify,
@@ -48,6 +49,8 @@ pub struct Deserializer<'de> {
     pub(super) null: Null,
     /// The address of the term whose type last asked whether the format is human-readable.
     pub(super) asked_at: AtomicUsize,
+    /// The depth at which a tuple in the current value is a row, and its plan.
+    pub(super) rows: Option<(usize, &'de RowPlan)>,
 }
 
 impl<'de> Deserializer<'de> {
@@ -68,6 +71,7 @@ impl<'de> Deserializer<'de> {
             is_gleam: false,
             null: Null::Absent,
             asked_at: AtomicUsize::new(usize::MAX),
+            rows: None,
         }
     }
 
@@ -404,6 +408,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.refuse_rows()?;
         serde_check::ensure()?;
         let expected = Description::of(&visitor);
         if expected.starts_with("any value") {
@@ -587,6 +592,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     ) -> Result<V::Value, Error> {
         match name {
             TERM => {
+                self.refuse_rows()?;
                 passthrough::stash(self.input.read_term()?);
                 visitor.visit_none()
             }
@@ -652,6 +658,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
+        self.refuse_rows()?;
         if let Some(octets) = self.octets(len)? {
             return address::visit_octets(octets, visitor);
         }
@@ -683,6 +690,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.refuse_rows()?;
         self.map(Target::Unnamed, visitor)
     }
 
@@ -692,6 +700,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if let Some(plan) = self.enter_row(name)? {
+            return self.nested(|this| this.row(plan, visitor));
+        }
         if let Some(len) = self.input.map() {
             let target = Target::Struct { name, fields };
             return self.pairs(Source::new(len, Kind::Map), target, visitor);
@@ -716,6 +727,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        self.refuse_rows()?;
         if variants == ["V4", "V6"]
             && let Some(variant) = self.address_variant(name)?
         {

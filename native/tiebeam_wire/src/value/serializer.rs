@@ -15,6 +15,7 @@ use super::input::Input;
 use super::layouts::Layouts;
 use super::names::NAMES;
 use super::records::RECORDS;
+use super::row_writer::{Field, RowWriter};
 use super::undefined::UNDEFINED;
 use super::variant::has_key;
 use super::{Error, from_term, passthrough, to_term};
@@ -51,6 +52,7 @@ pub struct Serializer<'a, A = InlineAtoms> {
     max_depth: usize,
     /// Records the Elixir structs, if enabled.
     pub(super) layouts: Option<Layouts>,
+    pub(super) rows: RowWriter,
 }
 
 /// State of top-level term capture.
@@ -76,6 +78,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             depth: 0,
             max_depth: usize::MAX,
             layouts: None,
+            rows: RowWriter::default(),
         }
     }
 
@@ -178,6 +181,24 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         let start = self.out.len();
         header(tag, 0, self.out);
         start
+    }
+
+    /// Begins a map, or the tuple of a row.
+    #[inline]
+    fn pairs(&mut self, row: Option<usize>) -> Pairs<'_, 'a, A> {
+        self.rows.open_maps += usize::from(row.is_none());
+        Pairs {
+            start: self.open(row.map_or(tag::MAP, |_| tag::LARGE_TUPLE)),
+            serializer: self,
+            len: 0,
+            module: None,
+            struct_key: None,
+            names: Vec::new(),
+            is_record: false,
+            first: None,
+            layout: None,
+            row,
+        }
     }
 
     fn set_len(&mut self, start: usize, len: usize) -> Result<(), Error> {
@@ -354,13 +375,19 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         match name {
             ATOM => self.as_atom(value),
             TERM => {
-                if let Some(term) = passthrough::taken_over() {
-                    return self.term(term);
+                let term = passthrough::taken_over();
+                let is_escaped = self.rows.begin_escape(term.as_ref(), self.out);
+                if let Some(term) = term {
+                    self.term(term)?;
+                } else {
+                    // Serde buffered the value, so the encoded term is wrapped in a binary.
+                    let start = self.out.len();
+                    value.serialize(&mut *self)?;
+                    self.out.drain(start..start + 5);
                 }
-                // Serde buffered the value, so the encoded term is wrapped in a binary.
-                let start = self.out.len();
-                value.serialize(&mut *self)?;
-                self.out.drain(start..start + 5);
+                if is_escaped {
+                    write_integer(0, self.out);
+                }
                 Ok(())
             }
             NAMES => {
@@ -455,24 +482,18 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     }
 
     fn serialize_map(self, _len: Option<usize>) -> Result<Pairs<'s, 'a, A>, Error> {
-        Ok(Pairs {
-            start: self.open(tag::MAP),
-            serializer: self,
-            len: 0,
-            module: None,
-            struct_key: None,
-            names: Vec::new(),
-            is_record: false,
-            first: None,
-            layout: None,
-        })
+        Ok(self.pairs(None))
     }
 
     fn serialize_struct(self, name: &'static str, _len: usize) -> Result<Pairs<'s, 'a, A>, Error> {
-        let mut pairs = self.serialize_map(None)?;
+        let row = match self.structs_are_records {
+            true => None,
+            false => self.rows.begin(self.out),
+        };
+        let mut pairs = self.pairs(row);
         if name.starts_with("Elixir.") {
             pairs.set_module(name.into())?;
-            let layouts = pairs.serializer.layouts.as_ref();
+            let layouts = pairs.serializer.layouts.as_ref().filter(|_| row.is_none());
             pairs.layout = layouts.map(|layouts| (name, layouts.fields.len()));
         } else if pairs.serializer.structs_are_records {
             return pairs.into_record(name);
@@ -585,7 +606,7 @@ impl<A: AtomWriter> ser::SerializeTupleVariant for Elements<'_, '_, A> {
     }
 }
 
-/// A map or record that is being written.
+/// A map, record or row that is being written.
 pub struct Pairs<'s, 'a, A> {
     serializer: &'s mut Serializer<'a, A>,
     start: usize,
@@ -602,6 +623,8 @@ pub struct Pairs<'s, 'a, A> {
     first: Option<(&'static str, usize)>,
     /// The module and the index of the first field, if the struct's layout is recorded.
     layout: Option<(&'static str, usize)>,
+    /// The index of the first field, if the struct is a row.
+    row: Option<usize>,
 }
 
 impl<A: AtomWriter> Pairs<'_, '_, A> {
@@ -630,6 +653,7 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
                      name the same module"
                 )));
             }
+            None if self.row.is_some() => self.module = Some(module),
             None => {
                 self.len += 1;
                 self.serializer.atom(STRUCT)?;
@@ -656,15 +680,19 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
             return self.set_module(module.to_string().into());
         }
         self.len += 1;
-        if !self.is_record {
+        if !self.is_record && self.row.is_none() {
             self.serializer.atom(key)?;
         }
         if let (Some(_), Some(layouts)) = (self.layout, &mut self.serializer.layouts) {
             layouts.fields.push(key);
         }
-        self.serializer
-            .part(value)
-            .map_err(|error| error.in_key(key))
+        let count = self.serializer.rows.count;
+        let written = self.serializer.part(value);
+        if self.row.is_some() {
+            let has_rows = self.serializer.rows.count > count;
+            self.serializer.rows.fields.push(Field { key, has_rows });
+        }
+        written.map_err(|error| error.in_key(key))
     }
 
     /// Fails for a record with one field that would be read as the fields of its variant by name.
@@ -691,6 +719,12 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
     }
 
     fn finish(self) -> Result<(), Error> {
+        let Serializer { rows, out, .. } = self.serializer;
+        if let Some(start) = self.row {
+            rows.finish(self.module, start, out);
+            return self.serializer.set_len(self.start, self.len);
+        }
+        rows.open_maps -= 1;
         if let (Some((module, start)), Some(layouts)) = (self.layout, &mut self.serializer.layouts)
         {
             layouts.finish(module, start);
