@@ -5,7 +5,7 @@ defmodule Tiebeam.RustService.Call do
 
   alias Tiebeam.Net.Relay
   alias Tiebeam.RustService.{Collector, Exit, Frame, Request, Route, Router}
-  alias Tiebeam.RustService.{StreamBuffer, Structs}
+  alias Tiebeam.RustService.{Rows, StreamBuffer, Structs}
 
   # A stream. Signals go through `:via`: the owner of the channel, or a relay. Replies go to
   # `:alias`, which belongs to `:buffer`.
@@ -42,13 +42,19 @@ defmodule Tiebeam.RustService.Call do
   @spec run_local(Route.t(), atom, [term], map, Router.deadline()) :: Router.result()
   def run_local(%Route{channel: owner} = route, function, arguments, metadata, deadline) do
     id = System.unique_integer([:positive])
-    {_bytes, size} = frame = encode(route, :call, id, function, arguments, metadata)
+    rows = Rows.pack(route, function, arguments)
+    kind = if rows, do: :rows, else: :call
+    {_bytes, size} = frame = encode(route, kind, id, function, rows || arguments, metadata)
 
     with :ok <- check_size(size) do
       reply = exchange(owner, id, function, frame, Router.remaining(deadline))
-      result = reply |> decode() |> accept(route, arguments, deadline)
+      result = reply |> decode(route.service) |> accept(route, arguments, deadline)
       if abandoned?(result), do: cancel(%{id: id, via: owner}, 0)
-      result
+
+      # The method has not run. The error must describe the caller's own terms.
+      if result == {:failed, :bad_rows},
+        do: run_local(%{route | plans: nil}, function, arguments, metadata, deadline),
+        else: result
     end
   end
 
@@ -199,14 +205,18 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  defp encode(route, :call, id, function, arguments, metadata) when route.version >= 3,
-    do: Frame.encode(:request, id, List.to_tuple([function, self(), metadata | arguments]))
+  defp encode(route, kind, id, function, arguments, metadata) do
+    case frame_kind(kind, route.version) do
+      :call -> Frame.encode(:call, id, {kind, id, self(), function, arguments, metadata})
+      frame -> Frame.encode(frame, id, List.to_tuple([function, self(), metadata | arguments]))
+    end
+  end
 
-  defp encode(route, :batches, id, function, arguments, metadata) when route.version >= 4,
-    do: Frame.encode(:stream, id, List.to_tuple([function, self(), metadata | arguments]))
-
-  defp encode(_route, kind, id, function, arguments, metadata),
-    do: Frame.encode(:call, id, {kind, id, self(), function, arguments, metadata})
+  defp frame_kind(:rows, _version), do: {:rows, :both}
+  defp frame_kind(:call, version) when version >= 7, do: {:rows, :reply}
+  defp frame_kind(:call, version) when version >= 3, do: :request
+  defp frame_kind(:batches, version) when version >= 4, do: :stream
+  defp frame_kind(_kind, _version), do: :call
 
   # An instance that is not connected has exited.
   defp send_remote(dispatcher, message, deadline) do
@@ -236,13 +246,19 @@ defmodule Tiebeam.RustService.Call do
     {:failed, {:system_limit, message}}
   end
 
-  defp decode({:encoded, bytes}) do
+  defp decode(reply, service \\ nil)
+
+  defp decode({:encoded, bytes}, service) do
     case :erlang.binary_to_term(IO.iodata_to_binary(bytes)) do
       {_id, :items, items, layouts} ->
         {if(Structs.complete?(layouts), do: :checked_items, else: :items), items}
 
       {_id, :ok, value, layouts} ->
         {if(Structs.complete?(layouts), do: :checked, else: :ok), value}
+
+      {_id, :ok, value, layouts, shapes} ->
+        complete? = Structs.complete?(layouts) and Structs.complete?(Rows.layouts(shapes))
+        {if(complete?, do: :checked, else: :ok), Rows.unpack(value, shapes, service)}
 
       {_id, tag, value} ->
         {tag, value}
@@ -252,7 +268,7 @@ defmodule Tiebeam.RustService.Call do
       {:failed, {:bad_reply, "the VM cannot decode it; check for duplicate map keys"}}
   end
 
-  defp decode(result), do: result
+  defp decode(result, _service), do: result
 
   defp finish(route, call, alias, result) do
     call = if match?({:failed, {:bad_reply, _}}, result), do: with_relay(call, route), else: call

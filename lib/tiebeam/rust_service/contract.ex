@@ -3,7 +3,8 @@ defmodule Tiebeam.RustService.Contract do
   # Reads the contract from a service's executable, and generates functions from it. The format is
   # defined in `tiebeam_node/src/service/contract.rs`.
 
-  alias Tiebeam.RustService.{Client, Definition, Executable, Handle, Keywords, Output, Streaming}
+  alias Tiebeam.RustService.{Client, Definition, Executable, Handle, Keywords, Output}
+  alias Tiebeam.RustService.{RowCompiler, Streaming}
 
   @versions 1..2
 
@@ -120,7 +121,8 @@ defmodule Tiebeam.RustService.Contract do
 
   @doc "Returns the definitions of the functions. They call `__service__/0` for the definition."
   @spec functions(t) :: [Macro.t()]
-  def functions(contract), do: Enum.map(contract.functions, &function/1)
+  def functions(%{functions: functions}),
+    do: Enum.map(functions, &function/1) ++ RowCompiler.definitions(functions)
 
   defp function(%{name: name, arguments: arguments} = function) do
     # Each variable has its own context, so names cannot collide.

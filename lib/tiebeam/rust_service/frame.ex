@@ -12,7 +12,11 @@ defmodule Tiebeam.RustService.Frame do
   @kinds {:call, :items, :control, :log, :error_log, :request, :part}
 
   @doc "Encodes a frame. Large binaries are not copied."
-  @spec encode(:call | :control | :request | :stream, non_neg_integer, term) :: encoded
+  @spec encode(
+          :call | :control | :request | :stream | {:rows, :reply | :both},
+          non_neg_integer,
+          term
+        ) :: encoded
   def encode(kind, id, term) do
     bytes = :erlang.term_to_iovec(term)
     size = :erlang.iolist_size(bytes)
@@ -24,6 +28,8 @@ defmodule Tiebeam.RustService.Frame do
   defp code(:request), do: 5
   defp code(:part), do: 6
   defp code(:stream), do: 7
+  defp code({:rows, :reply}), do: 0x40 + code(:request)
+  defp code({:rows, :both}), do: 0x60 + code(:request)
 
   @doc "Marks a request, so that the service reports its start."
   @spec report_start(encoded) :: encoded

@@ -11,13 +11,26 @@ defmodule Tiebeam.RustService.Instance do
 
   alias Tiebeam.Command
   alias Tiebeam.RustService.{Channel, Contract, Definition, Environment, Executable, Exit}
-  alias Tiebeam.RustService.{BusyPoll, Listener, Log, Loop, Memory, Owners, Proxy, Route, Router}
+
+  alias Tiebeam.RustService.{
+    BusyPoll,
+    Listener,
+    Log,
+    Loop,
+    Memory,
+    Owners,
+    Proxy,
+    Route,
+    Rows,
+    Router
+  }
+
   alias Tiebeam.RustService.Uploads
 
   @compile {:no_warn_undefined, :telemetry}
 
   # The version of the protocol on the channel.
-  @version 6
+  @version 7
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
   @exit_timeout 5_000
@@ -62,6 +75,7 @@ defmodule Tiebeam.RustService.Instance do
       log: Log.attach(log),
       owners: %{},
       handles: 0,
+      plans: nil,
       listener: nil,
       command: nil,
       os_pid: nil,
@@ -222,6 +236,8 @@ defmodule Tiebeam.RustService.Instance do
       dispatcher: dispatcher,
       local?: true,
       version: state.channel.version,
+      service: state.service,
+      plans: state.plans,
       # Each call to a service that was started on demand checks its configuration.
       timeout: unless(options.on_demand, do: options.timeout)
     })
@@ -234,6 +250,7 @@ defmodule Tiebeam.RustService.Instance do
     %{state | channel: %{state.channel | version: version}, loop: %{state.loop | poll: poll}}
   end
 
+  defp handle_control({:plans, [_ | _] = plans}, state), do: %{state | plans: Rows.digest(plans)}
   defp handle_control(:watching_memory, state), do: %{state | memory: Memory.stop(state.memory)}
 
   defp handle_control(:memory_exceeded, state),

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tiebeam_wire::decode::{Decoder, Limits};
-use tiebeam_wire::value::{Error, from_decoder, from_term};
+use tiebeam_wire::value::{Error, RowPlan, from_rows, from_term};
 
+use super::contract::Type;
+use super::frame::Rows;
 use crate::term::Term;
 
 pub(super) enum Arguments {
@@ -14,6 +16,9 @@ pub(super) enum Arguments {
         bytes: Bytes,
         offset: usize,
         count: usize,
+        rows: Rows,
+        /// The plans of the remaining terms in reverse order, if they have rows.
+        plans: Vec<Option<RowPlan>>,
     },
 }
 
@@ -31,6 +36,19 @@ impl Arguments {
         }
     }
 
+    pub(super) fn has_rows(&self) -> bool {
+        matches!(self, Self::Encoded { rows, .. } if *rows == Rows::ArgumentsAndReply)
+    }
+
+    /// Prepares to read the rows in the arguments of a method with these parameters.
+    pub(super) fn follow_plans(&mut self, parameters: &[(&'static str, Type)]) {
+        if self.has_rows()
+            && let Self::Encoded { plans, .. } = self
+        {
+            plans.extend(parameters.iter().rev().map(|(_, ty)| ty.plan.clone()));
+        }
+    }
+
     pub(super) fn next<T: DeserializeOwned>(&mut self) -> Option<Result<T, Error>> {
         match self {
             Self::Terms(terms) => Some(from_term(&terms.next()?)),
@@ -38,10 +56,13 @@ impl Arguments {
                 bytes,
                 offset,
                 count,
+                plans,
+                ..
             } => {
                 *count = count.checked_sub(1)?;
+                let plan = plans.pop().flatten();
                 let mut decoder = Decoder::new(bytes, *offset, &Limits::DEFAULT);
-                let value = from_decoder(&mut decoder);
+                let value = from_rows(&mut decoder, plan.as_ref());
                 *offset = decoder.position();
                 if *count == 0 {
                     // A long call must not keep a large request in memory.

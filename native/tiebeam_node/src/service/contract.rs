@@ -4,6 +4,8 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use tiebeam_wire::value::RowPlan;
+
 use super::invocation::{Invocation, Outcome};
 use crate::term::{Atom, Term};
 
@@ -49,15 +51,53 @@ impl<S> Method<S> {
         let arguments = self.arguments.iter().cloned().map(field_term).collect();
         let with_handles = self.arguments.iter().filter(|(_, ty)| ty.may_hold_handle);
         let with_handles = with_handles.map(|(name, _)| Term::atom(name)).collect();
-        map([
+        let mut pairs = vec![
             ("name", Term::atom(self.name)),
             ("doc", markdown(self.docs).into()),
             ("arguments", Term::List(arguments)),
             ("handles", Term::List(with_handles)),
             ("reply", self.reply.term.clone()),
             ("stream?", self.is_stream.into()),
-        ])
+        ];
+        pairs.extend(self.plans().map(|plans| ("plans", plans)));
+        if !self.is_stream && !self.reply.shapes.is_empty() {
+            pairs.push(("shapes", Term::List(self.reply.shapes.clone())));
+        }
+        map(pairs)
     }
+
+    /// Returns the plan of each argument, if any may have rows.
+    fn plans(&self) -> Option<Term> {
+        let plans = self.arguments.iter().map(|(_, ty)| ty.plan.as_ref());
+        let has_rows = !self.is_stream && plans.clone().any(|plan| plan.is_some());
+        has_rows.then(|| Term::List(plans.map(plan_term).collect()))
+    }
+}
+
+/// Returns `{:plans, [{function, plans}]}`. The VM sends rows only if its contract has the same.
+pub(super) fn plans<'a, S: 'a>(methods: impl Iterator<Item = &'a Method<S>>) -> Term {
+    let plans = methods.filter_map(|it| Some(Term::tuple([Term::atom(it.name), it.plans()?])));
+    Term::tuple([Term::atom("plans"), Term::List(plans.collect())])
+}
+
+/// Returns a plan as `Tiebeam.RustService.RowCompiler` reads it.
+fn plan_term(plan: Option<&RowPlan>) -> Term {
+    plan.map_or(Term::atom("nil"), |plan| {
+        let fields = plan.fields.iter();
+        let fields =
+            fields.map(|(key, plan)| Term::tuple([Term::atom(key), plan_term(plan.as_ref())]));
+        let module = Term::List(Vec::from_iter(module(plan.name)));
+        Term::tuple([
+            (plan.lists as u64).into(),
+            module,
+            Term::List(fields.collect()),
+        ])
+    })
+}
+
+/// Returns the module that a serde name stands for.
+fn module(name: &'static str) -> Option<Term> {
+    name.starts_with("Elixir.").then(|| Term::atom(name))
 }
 
 /// An Elixir type.
@@ -66,6 +106,10 @@ pub struct Type {
     pub(super) term: Term,
     /// Whether a value may contain a handle, for which callers must then search it.
     pub(super) may_hold_handle: bool,
+    /// Where an argument may have rows.
+    pub(super) plan: Option<RowPlan>,
+    /// The structs that a reply is likely to have, as `{[module] | [], keys}`.
+    shapes: Vec<Term>,
 }
 
 impl Type {
@@ -80,10 +124,7 @@ impl Type {
 
     /// A built-in type without parameters, or `string`.
     pub(super) fn basic(name: &'static str) -> Self {
-        Self {
-            term: Term::atom(name),
-            may_hold_handle: matches!(name, "term" | "map" | "keyword"),
-        }
+        Self::new(Term::atom(name), matches!(name, "term" | "map" | "keyword"))
     }
 
     pub fn literal(atom: &'static str) -> Self {
@@ -94,11 +135,18 @@ impl Type {
     }
 
     pub fn list(element: Self) -> Self {
-        Self::tagged("list", element.term, element.may_hold_handle)
+        Self {
+            term: Term::tuple([Term::atom("list"), element.term]),
+            plan: element.plan.map(RowPlan::in_list),
+            ..element
+        }
     }
 
     pub fn option(value: Self) -> Self {
-        Self::union([value, Self::literal("nil")])
+        Self {
+            plan: value.plan.clone(),
+            ..Self::union([value, Self::literal("nil")])
+        }
     }
 
     pub fn tuple(elements: impl IntoIterator<Item = Self>) -> Self {
@@ -122,32 +170,61 @@ impl Type {
         Self::nested("map", [key, value])
     }
 
-    /// A map with these atoms as keys.
-    pub(super) fn fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
-        let fields = Vec::from_iter(fields);
-        let may_hold_handle = fields.iter().any(|(_, ty)| ty.may_hold_handle);
-        let fields = fields.into_iter().map(field_term).collect();
-        Self::tagged("fields", Term::List(fields), may_hold_handle)
-    }
-
-    /// An Elixir struct, by the full name of its module.
-    pub(super) fn structure(module: &'static str, fields: impl IntoIterator<Item = Self>) -> Self {
-        let may_hold_handle = module == "Elixir.Tiebeam.RustService.Handle"
-            || fields.into_iter().any(|ty| ty.may_hold_handle);
-        Self::tagged("struct", Term::atom(module), may_hold_handle)
+    /// An Elixir struct if the serde name is a module, and otherwise a map with atoms as keys.
+    pub(super) fn structure(
+        name: &'static str,
+        keys: &[&'static str],
+        field: impl Fn(usize) -> Self,
+    ) -> Self {
+        let types = Vec::from_iter((0..keys.len()).map(field));
+        let fields = || keys.iter().copied().zip(types.iter().cloned());
+        let mut ty = match module(name) {
+            Some(module) => Self::around("struct", module, &types),
+            None => Self::around(
+                "fields",
+                Term::List(fields().map(field_term).collect()),
+                &types,
+            ),
+        };
+        if name == "Elixir.Tiebeam.RustService.Handle" {
+            ty.may_hold_handle = true;
+        } else if (0..keys.len()).all(|index| !keys[..index].contains(&keys[index])) {
+            let plans = fields().map(|(key, ty)| (key, ty.plan));
+            ty.plan = Some(RowPlan::new(name, plans.collect()));
+            let keys = keys.iter().copied().filter(|key| *key != "__struct__");
+            let shape = [Vec::from_iter(module(name)), keys.map(Term::atom).collect()];
+            ty.shapes.push(Term::tuple(shape.map(Term::List)));
+        }
+        ty
     }
 
     fn nested(tag: &'static str, types: impl IntoIterator<Item = Self>) -> Self {
         let types = Vec::from_iter(types);
-        let may_hold_handle = types.iter().any(|ty| ty.may_hold_handle);
-        let types = types.into_iter().map(|ty| ty.term).collect();
-        Self::tagged(tag, Term::List(types), may_hold_handle)
+        let terms = types.iter().map(|ty| ty.term.clone()).collect();
+        Self::around(tag, Term::List(terms), &types)
+    }
+
+    /// A type whose values contain those of `parts`.
+    fn around(tag: &'static str, content: Term, parts: &[Self]) -> Self {
+        let mut ty = Self::tagged(tag, content, parts.iter().any(|ty| ty.may_hold_handle));
+        for shape in parts.iter().flat_map(|part| &part.shapes) {
+            if !ty.shapes.contains(shape) {
+                ty.shapes.push(shape.clone());
+            }
+        }
+        ty
     }
 
     fn tagged(tag: &'static str, content: Term, may_hold_handle: bool) -> Self {
+        Self::new(Term::tuple([Term::atom(tag), content]), may_hold_handle)
+    }
+
+    fn new(term: Term, may_hold_handle: bool) -> Self {
         Self {
-            term: Term::tuple([Term::atom(tag), content]),
+            term,
             may_hold_handle,
+            plan: None,
+            shapes: Vec::new(),
         }
     }
 }
@@ -156,9 +233,11 @@ fn field_term((name, ty): (&'static str, Type)) -> Term {
     Term::tuple([Term::atom(name), ty.term])
 }
 
-fn map<const N: usize>(pairs: [(&'static str, Term); N]) -> Term {
-    let pairs = pairs.map(|(key, value)| (Term::atom(key), value));
-    Term::Map(pairs.into_iter().collect())
+fn map(pairs: impl IntoIterator<Item = (&'static str, Term)>) -> Term {
+    let pairs = pairs
+        .into_iter()
+        .map(|(key, value)| (Term::atom(key), value));
+    Term::Map(pairs.collect())
 }
 
 /// Joins the lines of a doc comment, without the space that follows `///`.

@@ -1,8 +1,8 @@
 //! The framing of the channel. `Tiebeam.RustService.Frame` is the other side.
 //!
 //! A packet is `<<size::32, frames::binary>>`, and a frame is
-//! `<<reports_start::1, kind::7, call::64, size::32, term::binary>>`. The header lets the VM route
-//! a frame without decoding its term.
+//! `<<reports_start::1, rows::2, kind::5, call::64, size::32, term::binary>>`. The header lets the
+//! VM route a frame without decoding its term.
 
 use std::io::{self, Read};
 
@@ -17,6 +17,8 @@ pub(super) const HEADER: usize = 13;
 
 /// Asks for `{:started, id}`, which a large request always gets (since version 6).
 const REPORTS_START: u8 = 0x80;
+
+const KIND_MASK: u8 = 0x1F;
 
 /// Maximum size of an outgoing term. The VM cannot read a packet of twice that size.
 const MAX_TERM: usize = 1 << 30;
@@ -37,12 +39,21 @@ pub(super) enum Kind {
     Stream = 7,
 }
 
+/// Where the structs of a request's call may be rows (since version 7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rows {
+    Nowhere,
+    Reply,
+    ArgumentsAndReply,
+}
+
 #[derive(Debug)]
 pub(super) struct Frame {
     /// One of the kinds that the VM sends: any but `Items` and the logs.
     pub(super) kind: Kind,
     pub(super) call: i64,
     pub(super) reports_start: bool,
+    pub(super) rows: Rows,
     pub(super) term: Bytes,
 }
 
@@ -144,6 +155,7 @@ pub(super) struct Header {
     pub(super) kind: Kind,
     pub(super) call: i64,
     pub(super) reports_start: bool,
+    pub(super) rows: Rows,
     /// The size of the term.
     pub(super) size: usize,
 }
@@ -154,7 +166,7 @@ impl Header {
         input.read_exact(&mut header)?;
         let mut header = &header[..];
         let first = header.get_u8();
-        let kind = match first & !REPORTS_START {
+        let kind = match first & KIND_MASK {
             kind if kind == Kind::Request as u8 => Kind::Request,
             kind if kind == Kind::Part as u8 => Kind::Part,
             kind if kind == Kind::Stream as u8 => Kind::Stream,
@@ -166,6 +178,11 @@ impl Header {
             kind,
             call,
             reports_start: first & REPORTS_START != 0,
+            rows: match (first >> 5) & 0b11 {
+                0b10 => Rows::Reply,
+                0b11 => Rows::ArgumentsAndReply,
+                _ => Rows::Nowhere,
+            },
             size,
         })
     }

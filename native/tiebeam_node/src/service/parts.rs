@@ -70,6 +70,7 @@ impl Frames {
             kind: header.kind,
             call: header.call,
             reports_start: header.reports_start,
+            rows: header.rows,
             term: term.into(),
         }))
     }

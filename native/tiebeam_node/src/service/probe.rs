@@ -67,11 +67,10 @@ fn explore(probe: &dyn Fn(&[usize]) -> Shape, path: &[usize]) -> Type {
         },
         Shape::Tuple(length) => Type::tuple((0..length).map(child)),
         // Its coefficient is read as any term, but is a number.
-        Shape::Struct(name @ "Elixir.Decimal", _) => Type::structure(name, []),
-        Shape::Struct(name, names) if name.starts_with("Elixir.") => {
-            Type::structure(name, (0..names.len()).map(child))
+        Shape::Struct(name @ "Elixir.Decimal", names) => {
+            Type::structure(name, names, |_| Type::basic("integer"))
         }
-        Shape::Struct(_, names) => Type::fields(names.iter().copied().zip((0..).map(child))),
+        Shape::Struct(name, names) => Type::structure(name, names, child),
         Shape::Enum("Result", ["Ok", "Err"]) => Type::result(child(0), child(1)),
         Shape::Enum(_, []) => Type::basic("none"),
         Shape::Enum(_, names) => Type::union(names.iter().enumerate().map(|(index, name)| {

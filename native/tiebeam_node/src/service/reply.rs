@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use serde::Serialize;
 use tiebeam_wire::decode::{Decoder, Limits};
-use tiebeam_wire::encode::{InlineAtoms, write_integer, write_tuple};
-use tiebeam_wire::value::{Error, Layout, Serializer, encode_within, to_term_within};
+use tiebeam_wire::encode::{InlineAtoms, write_integer, write_term, write_tuple};
+use tiebeam_wire::value::{Error, Layout, Serializer, encode_rows, encode_within, to_term_within};
 
-use super::frame::{Kind, Packet};
+use super::frame::{Kind, Packet, Rows};
 use super::invocation::Failure;
 use crate::term::{Atom, Term};
 
@@ -24,7 +24,7 @@ const SMALL_ATOM: u8 = 119;
 pub(super) enum Format {
     Term,
     /// A packet for the call with this ID, written without building a term.
-    Packet(i64),
+    Packet(i64, Rows),
     /// The bytes of a stream's item, for a [`Batch`](super::batch::Batch).
     Item,
 }
@@ -51,11 +51,10 @@ impl Reply {
     pub(super) fn encode<T: Serialize>(value: &T, format: Format) -> Result<Self, Failure> {
         let body = match format {
             Format::Term => to_term_within(value, MAX_DEPTH).map(Body::Term),
-            Format::Packet(call) => {
+            Format::Packet(call, rows) => {
                 let mut packet = Packet::with_capacity(256);
-                let value = |out: &mut _| encode_within(value, MAX_DEPTH, out);
                 packet
-                    .push_with(Kind::Call, call, |out| write_reply(call, "ok", out, value))
+                    .push_with(Kind::Call, call, |out| write_result(call, value, rows, out))
                     .map(|()| Body::Packet(packet))
             }
             Format::Item => {
@@ -81,6 +80,27 @@ impl Reply {
             Body::Packet(_) => Err(Failure::BadReply("the reply is not a term".to_owned())),
         }
     }
+}
+
+/// Writes `{id, :ok, value, layouts | nil}`, with the shapes as a fifth element if it has rows.
+fn write_result<T: Serialize>(
+    call: i64,
+    value: &T,
+    rows: Rows,
+    out: &mut Vec<u8>,
+) -> Result<(), Error> {
+    // The arity follows the version and the tuple's tag.
+    let (arity_at, mut shapes) = (out.len() + 2, Vec::new());
+    write_reply(call, "ok", out, |out| {
+        let layouts;
+        (layouts, shapes) = encode_rows(value, MAX_DEPTH, rows != Rows::Nowhere, out)?;
+        Ok(layouts)
+    })?;
+    if !shapes.is_empty() {
+        out[arity_at] += 1;
+        write_term(&Term::List(shapes), out, &mut InlineAtoms);
+    }
+    Ok(())
 }
 
 /// Writes `{id, tag, value, layouts | nil}`.

@@ -28,6 +28,7 @@ mod pg;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod registry;
+mod service_rows;
 #[path = "../skip/mod.rs"]
 mod skip;
 mod streams;

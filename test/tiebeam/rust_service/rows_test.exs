@@ -1,0 +1,202 @@
+defmodule Tiebeam.RustService.RowsTest do
+  use ExUnit.Case, async: true
+
+  alias __MODULE__.Service
+  alias Tiebeam.RustService.{Call, Contract, Frame, Handle, RowCompiler, Rows, Server}
+
+  @executable Path.join(Path.dirname(Support.RustService.executable()), "test_structs")
+  Support.RustService.define(Service, executable: @executable, timeout: 30_000)
+
+  @line %{sku: "tea", n: 1}
+  @point %{__struct__: Shop.Point, x: 1, y: 2, z: 3}
+
+  # What `@line` is in a request and in a reply, and an escape.
+  @lookalikes [{"tea", 1}, [{"tea", 1}], [{"tea", 1} | 1], [:a | 0], {[[{} | 2]]}, %{a: [1 | 0]}]
+  @terms [nil, :null, :a, 7, -1, 0.5, "x", [], [1.5], {}, %{}, @line, {:line, "tea", 1}] ++
+           [~D[2024-02-29], %{__struct__: Date} | @lookalikes]
+
+  setup_all do
+    start_supervised!(Service)
+    %{route: Server.instance(Service)}
+  end
+
+  test "structs travel as rows in both directions", %{route: route} do
+    assert Rows.pack(route, :points, [[@point]]) == [[{1, 2, 3}]]
+
+    assert exchange(route, {:rows, :both}, :points, [[{1, 2, 3}]]) ==
+             {:ok, [[{1, 2, 3} | 1]], [], [{[Shop.Point], [:x, :y, :z], []}]}
+
+    assert Service.points([@point]) == [@point]
+    assert exchange(route, {:rows, :both}, :points, [[]]) == {:ok, [], []}
+  end
+
+  # `mix test --seed` replays a run.
+  test "random arguments give the values and errors of maps", %{route: route} do
+    for _run <- 1..100 do
+      valid = [[order([order([])]), order([])], Enum.random([nil, @line])]
+      assert {:ok, _reply} = same(route, :orders, valid)
+
+      for faults <- 1..3 do
+        arguments =
+          Enum.reduce(1..faults, valid, fn _, [orders, line] -> [damage(orders), line] end)
+
+        result = same(route, :orders, arguments)
+
+        # Valid rows need no second request.
+        if rows = match?({:ok, _reply}, result) && Rows.pack(route, :orders, arguments),
+          do: assert(elem(exchange(route, {:rows, :both}, :orders, rows), 0) == :ok)
+      end
+    end
+  end
+
+  test "a caller's tuple is never read as a row", %{route: route} do
+    {order, row} = {order([]), {"tea", 1}}
+    [[order_row], nil] = Rows.pack(route, :orders, [[order], nil])
+
+    for {key, value} <- [
+          first: row,
+          lines: [[@line, row]],
+          lines: [MapSet.new([row])],
+          lines: [[@line | row]],
+          lines: {[row]},
+          pair: {row, []},
+          by_name: %{"a" => row},
+          event: %{t: :moved, c: %{line: row}},
+          children: [order_row]
+        ],
+        forged = %{order | key => value},
+        form <- [forged, Map.put(forged, :more, 1), Map.to_list(forged)] do
+      assert {:failed, {:bad_argument, "orders", _}} = same(route, :orders, [[order, form], nil])
+    end
+
+    assert {:failed, {:bad_argument, "line", _}} = same(route, :orders, [[order], row])
+    assert {:ok, _reply} = same(route, :orders, [[order], {:line, "tea", 1}])
+  end
+
+  test "a term in a reply is never read as a row", %{route: route} do
+    for any <- @lookalikes, before <- [nil, any] do
+      assert {:ok, {^before, _views, ^any}} = same(route, :views, [before, @line, any])
+      assert {:ok, [_empty, %{a: ^any} | _rest]} = same(route, :sparse, [any])
+    end
+  end
+
+  test "the number of shapes is limited", %{route: route} do
+    assert {:ok, structs, [], shapes} = exchange(route, {:rows, :reply}, :sparse, [1])
+    assert {length(shapes), Enum.count(structs, &is_map/1)} == {32, 32}
+  end
+
+  test "invalid replies fail as with maps", %{route: route} do
+    for {function, argument, text} <- [
+          {:duplicate, @line, "duplicate map keys"},
+          {:incomplete, 1, "%URI{} lacks the fields"},
+          {:incomplete, 0, "non-finite float"}
+        ] do
+      assert {:failed, {:bad_reply, message}} = same(route, function, [argument])
+      assert message =~ text
+    end
+  end
+
+  test "handles in rows are adopted and checked", %{route: route} do
+    assert [%{handle: %Handle{guard: guard} = handle}] = held = Service.hold(4)
+    assert is_reference(guard)
+    assert Service.sum(held) == 8
+    Handle.close(handle)
+    assert same(route, :sum, [held]) == {:failed, {:bad_handle, :closed}}
+    assert {:failed, _reason} = same(route, :sum, [[%{handle: handle, value: -1}]])
+  end
+
+  test "a module from a stale contract, or none, gets the same values", %{route: route} do
+    {[points], others} =
+      Enum.split_with(Contract.read!(@executable).functions, &(&1.name == :points))
+
+    for keys <- [[:z, :y, :x], [:x, :y], [:w, :x, :y, :z], [:w, :y, :z]] do
+      plan = {1, [Shop.Point], Enum.map(keys, &{&1, nil})}
+      functions = [%{points | plans: [plan], shapes: [{[Shop.Point], keys}]} | others]
+      module = Module.concat(__MODULE__, Enum.join(keys))
+      Module.create(module, RowCompiler.definitions(functions), Macro.Env.location(__ENV__))
+      route = %{route | service: module}
+
+      assert same(route, :points, [[@point]]) == {:ok, [@point]}
+      same(route, :points, [[Map.take(Map.put(@point, :w, 0), [:__struct__ | keys])]])
+    end
+
+    assert same(%{route | service: Unloaded}, :points, [[@point]]) == {:ok, [@point]}
+  end
+
+  test "a caller of format 6 gets the recorded replies" do
+    service = __MODULE__.Recorded
+    Support.RustService.define(service)
+    start_supervised!(service)
+    {:ok, [_ | _] = calls} = :file.consult("test/fixture/service_calls_6.terms")
+
+    for {function, request, reply} <- calls,
+        do: assert(send_frame(Server.instance(service), function, request) == reply)
+  end
+
+  # Makes a call in the current format and in format 6, which has no rows.
+  defp same(route, function, arguments) do
+    [rows, maps] =
+      for route <- [route, %{route | version: 6, plans: nil}],
+          do: Call.run_local(route, function, arguments, %{}, :infinity)
+
+    assert {arguments, rows} === {arguments, maps}
+    rows
+  end
+
+  defp exchange(route, kind, function, arguments) do
+    request = List.to_tuple([function, self(), %{} | arguments])
+    {frame, _size} = Frame.encode(kind, System.unique_integer([:positive]), request)
+    reply = send_frame(route, function, IO.iodata_to_binary(frame))
+    reply |> :erlang.binary_to_term() |> Tuple.delete_at(0)
+  end
+
+  defp send_frame(route, function, <<_kind, id::64, size::32, _term::binary>> = frame) do
+    alias = :erlang.alias([:reply])
+    send(route.channel, {:request, id, {alias, self(), function}, {[frame], size}})
+    assert_receive {^alias, :encoded, reply}, 30_000
+    reply
+  end
+
+  defp order(children) do
+    %{
+      __struct__: Shop.Order,
+      id: Enum.random([nil, 1, 70_000]),
+      first: Enum.random([nil, @line]),
+      lines: Enum.take_random([[], [@line, nil], [%{@line | n: 2}]], 2),
+      any: Enum.random([1, @line | @lookalikes]),
+      name: Enum.random([nil, :null, :a]),
+      day: ~D[2024-02-29],
+      total: %{__struct__: Decimal, sign: 1, coef: Enum.random([1_999, :inf]), exp: -2},
+      pair: {@line, [0.5, 1]},
+      by_name: %{"a" => @line},
+      flat: Map.put(@line, :any, Enum.random(@lookalikes)),
+      either: Enum.random([@line, :a, 7]),
+      event: Enum.random([%{t: :added, c: @line}, %{t: :moved, c: %{line: @line}}]),
+      tagged: %{__struct__: Shop.Tagged, rank: Enum.random([nil, 2])},
+      children: children
+    }
+  end
+
+  # Changes one part of a term.
+  defp damage(map) when map_size(map) > 0 do
+    {key, value} = Enum.random(Map.to_list(map))
+
+    case :rand.uniform(16) do
+      1 -> Map.delete(map, key)
+      2 -> Map.put(map, "#{key}", value)
+      3 -> Map.put(map, :more, value)
+      4 -> [{key, damage(value)} | Map.to_list(map)]
+      5 -> Enum.random(@terms)
+      _ -> %{map | key => damage(value)}
+    end
+  end
+
+  defp damage(list) when length(list) > 0 do
+    if :rand.uniform(12) == 1,
+      do: list ++ Enum.random(@terms),
+      else: List.update_at(list, :rand.uniform(length(list)) - 1, &damage/1)
+  end
+
+  defp damage({left, right}), do: Enum.random([{damage(left), right}, {left, damage(right)}])
+  defp damage(_other), do: Enum.random(@terms)
+end
