@@ -18,6 +18,7 @@
 //! | `{id, :items, values, [{module, fields}] \| nil}` | the same for a `Stream` frame, with their structs if they are known |
 //! | `{id, :ok, value}` | the result, or the end of a stream |
 //! | `{id, :ok, value, [{module, fields}] \| nil}` | the result of a request, with its structs if they are known |
+//! | `{id, :ok, value, [{module, fields}] \| nil, shapes}` | the same, if it has [`Rows`] (since version 7) |
 //! | `{id, :failed, reason}` | a [`Failure`] |
 
 use std::future::poll_fn;
@@ -41,7 +42,7 @@ use super::Interface;
 use super::arguments::Arguments;
 use super::blocking::Threads;
 use super::contract::{Definition, Method};
-use super::frame::{Frame, Kind};
+use super::frame::{Frame, Kind, Rows};
 use super::handle::methods;
 use super::handle::scope::{Scope, open_deferred};
 use super::handle::table::Table;
@@ -251,7 +252,7 @@ impl<S: Interface> Dispatcher<S> {
             Kind::Stream => "batches",
             _ => "call",
         };
-        let (function, origin, arguments) = parse_request(frame.term)
+        let (function, origin, arguments) = parse_request(frame.term, frame.rows)
             .map_err(|error| responder.fail(Failure::undecodable(&error)))
             .ok()?;
         self.start(kind, function.as_str(), arguments, origin, responder)
@@ -262,7 +263,7 @@ impl<S: Interface> Dispatcher<S> {
         self: &Arc<Self>,
         kind: &str,
         function: &str,
-        arguments: Arguments,
+        mut arguments: Arguments,
         (caller, metadata): (Pid, Map),
         responder: Responder,
     ) -> Option<Admitted> {
@@ -271,9 +272,12 @@ impl<S: Interface> Dispatcher<S> {
         self.route(function, arguments.len(), stream.is_some())
             .and_then(|route| {
                 let id = responder.id();
+                arguments.follow_plans(&route.method.arguments);
                 let format = match (&arguments, &id) {
                     (Arguments::Encoded { .. }, _) if stream.is_some() => Format::Item,
-                    (Arguments::Encoded { .. }, CallId::Local(call)) => Format::Packet(*call),
+                    (Arguments::Encoded { rows, .. }, CallId::Local(call)) => {
+                        Format::Packet(*call, *rows)
+                    }
                     _ => Format::Term,
                 };
                 let handles = Scope::new(&self.handles, id);
@@ -478,7 +482,7 @@ fn time_first_poll<F: Future>(
 }
 
 /// Reads a request up to its arguments.
-fn parse_request(bytes: Bytes) -> Result<(Atom, (Pid, Map), Arguments), DecodeError> {
+fn parse_request(bytes: Bytes, rows: Rows) -> Result<(Atom, (Pid, Map), Arguments), DecodeError> {
     let mut decoder = Decoder::new(&bytes, 0, &decode::Limits::DEFAULT);
     decoder.version()?;
     let count = decoder.tuple()?.saturating_sub(3);
@@ -492,6 +496,8 @@ fn parse_request(bytes: Bytes) -> Result<(Atom, (Pid, Map), Arguments), DecodeEr
         bytes,
         offset,
         count,
+        rows,
+        plans: Vec::new(),
     };
     Ok((function, (caller, metadata), arguments))
 }

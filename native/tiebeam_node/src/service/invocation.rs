@@ -58,6 +58,8 @@ pub enum Failure {
         name: &'static str,
         message: String,
     },
+    /// An argument with rows was refused, so the caller must send it without them.
+    BadRows,
     BadHandle(Term),
     /// The handles in the reply would exceed this limit.
     TooManyHandles(usize),
@@ -87,6 +89,7 @@ impl From<Failure> for Term {
             Failure::BadArgument { name, message } => {
                 Self::tuple([Self::atom("bad_argument"), name.into(), message.into()])
             }
+            Failure::BadRows => Self::atom("bad_rows"),
             Failure::BadHandle(reason) => Self::tuple([Self::atom("bad_handle"), reason]),
             Failure::TooManyHandles(limit) => {
                 Self::tuple([Self::atom("too_many_handles"), (limit as u64).into()])
@@ -128,6 +131,7 @@ impl Invocation {
         let value = self.arguments.next().ok_or(Failure::UndefinedFunction)?;
         match (value, self.request.handles().take_error()) {
             (Ok(value), _) => Ok(value),
+            (Err(_), _) if self.arguments.has_rows() => Err(Failure::BadRows),
             (Err(_), Some(error)) => Err(error.into()),
             (Err(error), None) => {
                 let message = error.to_string();

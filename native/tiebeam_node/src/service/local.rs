@@ -16,13 +16,13 @@ use super::invocation::Failure;
 use super::parts::{Frames, MAX_PART};
 use super::readers::{self, Readers};
 use super::responder::{Local, Responder};
-use super::{Interface, memory};
+use super::{Interface, contract, memory};
 use crate::term::Term;
 use crate::util::log::{debug, error};
 use crate::util::sync::Mutex;
 
 /// Version of the call protocol on the channel.
-const VERSION: i64 = 6;
+const VERSION: i64 = 7;
 
 /// Minimum time between two reports of the number of handles.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,6 +53,7 @@ pub(super) fn start<S: Interface>(
     let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     let version = [Term::atom("version"), VERSION.into(), cpus.into()];
     channel.report(Kind::Control, &Term::tuple(version));
+    channel.report(Kind::Control, &contract::plans(dispatcher.methods()));
     let handles = &dispatcher.handles;
     let owners = report_owners(channel, Arc::clone(handles));
     dispatcher.schedulers.spawn(owners).detach();
