@@ -29,6 +29,27 @@ defmodule Bench.Item do
   defstruct [:id, :name, :tags]
 end
 
+defmodule Decimal do
+  defstruct [:sign, :coef, :exp]
+end
+
+defmodule Bench.Order do
+  defstruct [:id, :email, :tag, :gift, :note, :total, :placed_at, :lines]
+
+  def new(id) do
+    %__MODULE__{
+      id: 5_000_000_000 + id,
+      email: "buyer#{id}@example.com",
+      tag: elem({:a, :b}, rem(id, 2)),
+      gift: rem(id, 5) == 0,
+      note: if(rem(id, 3) == 0, do: String.duplicate("ring twice ", 8)),
+      total: %Decimal{sign: 1, coef: 1_999 + id, exp: -2},
+      placed_at: DateTime.from_unix!(1_800_000_000 + id),
+      lines: for(n <- 1..3, do: %{sku: "tea-#{n}", count: n, weight: n / 4})
+    }
+  end
+end
+
 {:module, _name, echo_code, _result} =
   defmodule Bench.Echo do
     use GenServer
@@ -74,7 +95,9 @@ defmodule Bench.Calls do
 
     small = %{id: 7, name: "tea", tags: [:a, :b]}
     rows = for id <- 1..1_000, do: struct!(Bench.Item, %{small | id: id})
-    typed = peers ++ [{"service, typed structs", &service.echo_items/1}]
+    orders = Enum.map(1..200, &Bench.Order.new/1)
+    floats = Enum.map(1..20_000, &(&1 / 7))
+    typed = &(peers ++ [{"service, typed", &1}])
 
     for {title, subjects, load} <- [
           {"one caller", subjects, {small, 1, 5_000, 0}},
@@ -82,7 +105,9 @@ defmodule Bench.Calls do
           {"4 callers", subjects, {small, 4, 2_000, 0}},
           {"16 callers", subjects, {small, 16, 1_000, 0}},
           {"64 callers", subjects, {small, 64, 300, 0}},
-          {"1,000 rows", typed, {rows, 1, 100, 0}},
+          {"1,000 rows", typed.(&service.echo_items/1), {rows, 1, 100, 0}},
+          {"200 orders", typed.(&service.echo_orders/1), {orders, 1, 50, 0}},
+          {"20,000 floats", typed.(&service.echo_floats/1), {floats, 1, 100, 0}},
           {"1 MiB, one caller", subjects, {:rand.bytes(1_048_576), 1, 100, 0}}
         ],
         do: compare(subjects, title, load, os_pids)

@@ -60,12 +60,16 @@ defmodule Bench.Work do
     for {title, input, counts} <- [
           {"one struct", products(1), [1, 4, 64]},
           {"1,000 structs", products(1_000), [1, 4]},
-          {"2 kB of Markdown", markdown(2_000), [1, 4]},
+          {"2 kB of Markdown", markdown(2_000), [1, 4, 64]},
           {"50 kB of Markdown", markdown(50_000), [1, 4, 64]},
           {"1 MB of Markdown", markdown(1_000_000), [1, 4]}
         ],
         callers <- counts,
         do: compare(subjects, "#{title}, #{callers} calling", [input], callers, 200)
+
+    # The rounds are short, because a service soon forgets a slow call.
+    large = products(8_000)
+    compare(subjects, "after a slow call, 64 calling", [products(1)], 64, 20, & &1.(large))
 
     mix =
       for {bytes, share} <- [{2_000, 40}, {50_000, 9}, {1_000_000, 1}],
@@ -123,13 +127,14 @@ defmodule Bench.Work do
          do: Enum.map(maps, &%Product{id: &1["id"], name: &1["name"], cents: &1["cents"]})
   end
 
-  defp compare(subjects, title, inputs, callers, milliseconds) do
+  defp compare(subjects, title, inputs, callers, milliseconds, prepare \\ & &1) do
     for input <- Enum.uniq(inputs),
         do: [_same] = Enum.uniq_by(subjects, fn {_name, call} -> call.(input) end)
 
     results =
       for _ <- rounds() do
         Map.new(subjects, fn {name, call} ->
+          prepare.(call)
           {name, measure(call, List.to_tuple(inputs), callers, milliseconds)}
         end)
       end

@@ -6,6 +6,7 @@ mod work;
 use std::process::ExitCode;
 
 use serde::{Deserialize, Serialize};
+use tiebeam_node::elixir::{DateTime, Decimal};
 use tiebeam_node::service::Stream;
 use tiebeam_node::{Answer, GenServer, Pid, Process, ReplyTo, Term};
 
@@ -38,6 +39,26 @@ struct Product {
     cents: u32,
 }
 
+#[derive(Deserialize, Serialize)]
+#[serde(rename = "Elixir.Bench.Order")]
+struct Order {
+    id: u64,
+    email: String,
+    tag: Tag,
+    gift: bool,
+    note: Option<String>,
+    total: Decimal,
+    placed_at: DateTime,
+    lines: Vec<Line>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Line {
+    sku: String,
+    count: u32,
+    weight: f64,
+}
+
 struct Service {
     server: Pid,
 }
@@ -65,6 +86,14 @@ impl Service {
 
     fn echo_items(&self, items: Vec<Item>) -> Vec<Item> {
         items
+    }
+
+    fn echo_orders(&self, orders: Vec<Order>) -> Vec<Order> {
+        orders
+    }
+
+    fn echo_floats(&self, floats: Vec<f64>) -> Vec<f64> {
+        floats
     }
 
     fn list(&self, count: u32) -> Vec<Row> {
