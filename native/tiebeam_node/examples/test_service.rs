@@ -125,6 +125,29 @@ impl Drop for Deep {
     }
 }
 
+/// Decodes `nil` as the ID of the current thread.
+#[derive(Deserialize)]
+#[serde(from = "()")]
+struct Thread(String);
+
+impl From<()> for Thread {
+    fn from((): ()) -> Self {
+        Self(format!("{:?}", std::thread::current().id()))
+    }
+}
+
+/// Creates a file when its path is decoded.
+#[derive(Deserialize)]
+#[serde(from = "PathBuf")]
+struct Touched;
+
+impl From<PathBuf> for Touched {
+    fn from(file: PathBuf) -> Self {
+        std::fs::write(file, "").unwrap();
+        Self
+    }
+}
+
 struct TestService {
     settings: Settings,
     shared: Counter,
@@ -470,6 +493,33 @@ impl TestService {
     /// Returns the number of earlier calls.
     fn sequence(&self, _payload: Term) -> u32 {
         self.sequence.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Waits until `gate` exists. Returns the number of earlier calls, and the threads that have
+    /// decoded and run this one.
+    fn trace(&self, decoder: Thread, gate: Option<&Path>, panics: bool) -> (u32, String, String) {
+        let position = self.sequence.fetch_add(1, Ordering::Relaxed);
+        if let Some(gate) = gate {
+            await_file(gate);
+        }
+        assert!(!panics, "as requested");
+        // Each of these panics outside the context of a blocking thread.
+        tokio::runtime::Handle::current().block_on(async {});
+        self.lock();
+        (position, decoder.0, Thread::from(()).0)
+    }
+
+    /// Sleeps, and returns a number that identifies the thread.
+    fn thread(&self, milliseconds: u64) -> usize {
+        thread_local!(static MARK: u8 = const { 0 });
+        std::thread::sleep(Duration::from_millis(milliseconds));
+        MARK.with(|mark| std::ptr::from_ref(mark).addr())
+    }
+
+    /// Reads a counter once `gate` exists.
+    fn peek(&self, counter: Counter, _decoded: Touched, gate: &Path) -> u8 {
+        await_file(gate);
+        self.sum(&[counter])
     }
 
     /// Uses this many bytes of stack, and returns a value whose `Drop` does too.

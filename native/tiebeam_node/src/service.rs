@@ -24,6 +24,7 @@
 //! [guide](crate::guide::services) covers both sides.
 
 mod arguments;
+mod backlog;
 mod barrier;
 mod batch;
 mod blocking;

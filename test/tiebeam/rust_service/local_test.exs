@@ -195,9 +195,9 @@ defmodule Tiebeam.RustService.LocalTest do
   end
 
   for {bytes, env} <- [{7_000_000, %{}}, {14_000_000, %{"RUST_MIN_STACK" => "16000000"}}] do
-    @tag options: [threads: 1, env: env], bytes: bytes
+    @tag options: [threads: 2, env: env], bytes: bytes
     test "user code can use #{bytes} bytes of stack on every thread", %{bytes: bytes} = context do
-      # The first call runs on the thread that has read it, and the queued ones in the pool.
+      # The first call runs on the thread that has read it, and a concurrent one in the pool.
       OsProcess.send_signal(context.os_pid, :STOP)
       calls = for _ <- 1..4, do: async(fn -> RustService.Handle.close(Service.recurse(bytes)) end)
       eventually(fn -> map_size(:sys.get_state(instance()).channel.calls) == 4 end)

@@ -10,18 +10,25 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, block_in_place};
 
-use super::readers;
-use super::timing::Timing;
+use super::backlog::Turn;
+use super::timing::{Pace, Timing};
 use crate::util::sync::user_stack_size;
 
 /// Number of iterators of one method that may block at a time, unless it has more threads. Each
 /// holds a scheduler's thread, and those are limited.
 const BLOCKED_ITERATORS: usize = 64;
 
+/// Maximum number of threads in the pool. Further work waits.
+const POOL_SIZE: usize = 512;
+
+/// Each running or queued job of the pool holds a clone.
+static JOBS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
 /// A runtime of which only the blocking pool is used. The application's has smaller stacks.
 static POOL: LazyLock<Runtime> = LazyLock::new(|| {
     Builder::new_current_thread()
         .thread_name("tiebeam-pool")
+        .max_blocking_threads(POOL_SIZE)
         .thread_stack_size(user_stack_size())
         .build()
         .expect("a runtime without drivers or workers needs no OS resource")
@@ -32,10 +39,16 @@ pub(super) fn spawn<T: Send + 'static>(
     runtime: Handle,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
+    let job = Arc::clone(&JOBS);
     POOL.spawn_blocking(move || {
+        let _job = job;
         let _context = runtime.enter();
         work()
     })
+}
+
+pub(super) fn is_pool_full() -> bool {
+    Arc::strong_count(&JOBS) > POOL_SIZE
 }
 
 type Acquired = Result<OwnedSemaphorePermit, AcquireError>;
@@ -47,6 +60,19 @@ pub(super) enum Ticket {
 }
 
 impl Ticket {
+    /// Takes a free thread, or else has `waker` woken once there is one.
+    fn poll(&mut self, waker: &Waker) {
+        if let Self::Queued(thread) = self
+            && let Poll::Ready(thread) = thread.as_mut().poll(&mut Context::from_waker(waker))
+        {
+            *self = Self::Ready(thread);
+        }
+    }
+
+    fn is_queued(&self) -> bool {
+        matches!(self, Self::Queued(_))
+    }
+
     /// Waits for a free thread. Fails if the method refuses calls.
     pub(super) async fn acquire(self) -> Acquired {
         match self {
@@ -56,12 +82,12 @@ impl Ticket {
     }
 }
 
-/// The threads of one method. A call runs on the thread that has read it, if it can start at once.
-/// Calls on a scheduler go to the pool, unless the recent ones were quick. If such a call blocks
-/// after all, its scheduler is replaced as for any process.
+/// The threads of one method. A call that is a task goes to the pool, unless the recent ones were
+/// quick. If such a call blocks after all, its scheduler is replaced as for any process.
 pub(super) struct Threads {
     free: Arc<Semaphore>,
     pub(super) iterators: Arc<Semaphore>,
+    /// Covers only the calls that are tasks.
     timing: Timing,
 }
 
@@ -80,23 +106,26 @@ impl Threads {
             return Ticket::Ready(Ok(thread));
         }
         // The semaphore is fair from the first poll on, which the cooperative budget could skip.
-        let mut thread = Box::pin(unconstrained(Arc::clone(&self.free).acquire_owned()));
-        match thread
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-        {
-            Poll::Ready(thread) => Ticket::Ready(thread),
-            Poll::Pending => Ticket::Queued(thread),
-        }
+        let thread = unconstrained(Arc::clone(&self.free).acquire_owned());
+        let mut ticket = Ticket::Queued(Box::pin(thread));
+        ticket.poll(Waker::noop());
+        ticket
     }
 
-    /// Prepares this thread for [`Threads::run_inline`]. Returns `false` if other calls need it.
-    pub(super) fn prepare_inline(&self) -> bool {
-        self.timing.is_quick() || readers::step_down()
+    /// Lets a call wait without a task. Returns `None` if it need not wait.
+    pub(super) fn turn(&self, ticket: &mut Ticket) -> Option<Arc<Turn>> {
+        let turn = ticket.is_queued().then(|| Turn::new(&self.free))?;
+        ticket.poll(&Waker::from(Arc::clone(&turn)));
+        ticket.is_queued().then_some(turn)
+    }
+
+    /// Whether a task may use [`Threads::run_inline`].
+    pub(super) fn is_quick(&self) -> bool {
+        self.timing.pace() == Pace::Quick
     }
 
     pub(super) fn run_inline<T>(&self, call: impl FnOnce() -> T) -> T {
-        block_in_place(|| self.timing.time(call))
+        block_in_place(|| self.timing.time_without_preemption(call))
     }
 
     /// Runs a call in the pool. Returns `None` if it was not started.
@@ -104,7 +133,8 @@ impl Threads {
         self: Arc<Self>,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        match spawn(Handle::current(), move || self.timing.time(call)).await {
+        let call = move || self.timing.time_without_preemption(call);
+        match spawn(Handle::current(), call).await {
             Ok(result) => Some(result),
             Err(error) => resume_unwind(error.try_into_panic().ok()?),
         }

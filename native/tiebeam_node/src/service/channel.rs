@@ -38,7 +38,7 @@ use super::barrier::Barrier;
 use super::frame::{Kind, Packet, part_header};
 use super::input::Input;
 use super::parts::MAX_PART;
-use super::readers;
+use super::{backlog, readers};
 use crate::term::Term;
 use crate::util::sync::Mutex;
 
@@ -106,6 +106,7 @@ impl Channel {
 
     async fn send_parts(&self, call: i64, reply: Packet) {
         readers::step_down();
+        backlog::hand_off();
         let _turn = self.large_reply.lock().await;
         for part in reply.frames().chunks(MAX_PART) {
             self.write_part(call, part);

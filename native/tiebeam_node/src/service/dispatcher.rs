@@ -20,12 +20,13 @@
 //! | `{id, :ok, value, [{module, fields}] \| nil}` | the result of a request, with its structs if they are known |
 //! | `{id, :failed, reason}` | a [`Failure`] |
 
+mod execution;
+
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,8 +38,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 use tokio::time::sleep;
 use tracing::Instrument;
 
+pub(super) use self::execution::Admitted;
 use super::Interface;
 use super::arguments::Arguments;
+use super::backlog::{self, Turn};
 use super::blocking::Threads;
 use super::contract::{Definition, Method};
 use super::frame::{Frame, Kind};
@@ -47,7 +50,6 @@ use super::handle::scope::{Scope, open_deferred};
 use super::handle::table::Table;
 use super::health::Health;
 use super::invocation::{Failure, Invocation, catch_panic};
-use super::readers;
 use super::reply::Format;
 use super::request::{CURRENT, Request};
 use super::responder::{CallId, Responder};
@@ -83,10 +85,10 @@ pub(super) struct Capacity {
     pub(super) name: &'static str,
     slots: Arc<Semaphore>,
     threads: Arc<Threads>,
-    /// How long a call runs before it first waits.
+    /// How long a call runs before it first waits, and so would occupy a reader.
     first_poll: Timing,
-    /// The number of [`Starting`] calls.
-    starting: AtomicUsize,
+    /// The number of [claims](execution::Claim).
+    claims: AtomicUsize,
 }
 
 impl Capacity {
@@ -105,47 +107,11 @@ struct Route<S> {
 /// A running call. Dropping it cancels its task.
 struct Call {
     task: Option<Work<()>>,
+    turn: Option<Arc<Turn>>,
     request: Request,
     stream: Option<(Arc<Sender>, Responder)>,
     capacity: Arc<Capacity>,
     slot: Weak<OwnedSemaphorePermit>,
-}
-
-/// A call for [`Dispatcher::run`] or [`Dispatcher::spawn`].
-pub(super) struct Admitted {
-    id: CallId,
-    future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// `None` after the first poll, and for a stream, neither of which runs on a reader's thread.
-    starting: Option<Starting>,
-}
-
-impl Admitted {
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let _starting = self.starting.take();
-        self.future.as_mut().poll(context)
-    }
-}
-
-/// Counts a call until its first poll returns. Later calls of its method become tasks meanwhile,
-/// which keeps them behind it and bounds the number of reader threads.
-struct Starting {
-    method: Arc<Capacity>,
-    is_first: bool,
-}
-
-impl Starting {
-    fn new(method: &Arc<Capacity>) -> Self {
-        Self {
-            method: Arc::clone(method),
-            is_first: method.starting.fetch_add(1, Ordering::Relaxed) == 0,
-        }
-    }
-}
-
-impl Drop for Starting {
-    fn drop(&mut self) {
-        self.method.starting.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 pub(super) struct Dispatcher<S> {
@@ -178,7 +144,7 @@ impl<S: Interface> Dispatcher<S> {
                 slots: Arc::new(Semaphore::new(calls)),
                 threads: Threads::new(limits.threads),
                 first_poll: Timing::default(),
-                starting: AtomicUsize::new(0),
+                claims: AtomicUsize::new(0),
             });
             (method.name, Route { method, capacity })
         };
@@ -292,43 +258,13 @@ impl<S: Interface> Dispatcher<S> {
         }
     }
 
-    /// Starts a call on the thread that has read it. It becomes a task only if it has to wait.
-    pub(super) fn run(&self, mut call: Admitted) {
-        if let Some(starting) = &call.starting
-            && starting.is_first
-        {
-            if !starting.method.first_poll.is_quick() {
-                readers::step_down();
-            }
-            if self.poll_here(&mut call).is_ready() {
-                return;
-            }
-        }
-        self.spawn(call, &self.schedulers);
-    }
-
-    /// Polls a call as its task would: inside the runtime, and with a full cooperative budget. The
-    /// load decides where a call runs, so that must not decide which of Tokio's functions panic. If
-    /// the call waits, its task polls it again with a real waker.
-    fn poll_here(&self, call: &mut Admitted) -> Poll<()> {
-        let poll = poll_fn(|_| Poll::Ready(call.poll(&mut Context::from_waker(Waker::noop()))));
-        self.schedulers.runtime().block_on(poll)
-    }
-
-    pub(super) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {
-        // The lock keeps the task from removing its entry before the entry is complete.
-        let mut calls = self.calls.lock();
-        let entry = calls.get_mut(&call.id);
-        let task = schedulers.spawn(poll_fn(move |context| call.poll(context)));
-        if let Some(entry) = entry {
-            entry.task = Some(task);
-        }
-    }
-
     pub(super) fn cancel(&self, id: &CallId) {
         let call = self.calls.lock().remove(id);
         if let Some(call) = call {
             call.request.cancel();
+            if let Some(turn) = &call.turn {
+                turn.cancel();
+            }
             self.health.abandon(call.capacity, call.slot);
         }
     }
@@ -398,12 +334,13 @@ impl<S: Interface> Dispatcher<S> {
 
     fn admit(
         self: &Arc<Self>,
-        Route { method, capacity }: &Route<S>,
+        route: &Route<S>,
         arguments: Arguments,
         request: Request,
         stream: Option<Arc<Sender>>,
         responder: Responder,
     ) -> Result<Admitted, Failure> {
+        let Route { method, capacity } = route;
         // Subscribing first, and locking until the call is listed, means that a drain either waits
         // for this call or is seen here.
         let mut calls = self.calls.lock();
@@ -418,9 +355,9 @@ impl<S: Interface> Dispatcher<S> {
             Err(TryAcquireError::Closed) => return Err(Failure::Draining),
         };
         let id = responder.id();
-        let starting = stream.is_none().then(|| Starting::new(capacity));
         let call = Call {
             task: None,
+            turn: None,
             request: request.clone(),
             stream: stream.clone().map(|stream| (stream, responder.clone())),
             capacity: Arc::clone(capacity),
@@ -428,7 +365,7 @@ impl<S: Interface> Dispatcher<S> {
         };
         calls.insert(id.clone(), call);
         drop(calls);
-        let invocation = Invocation {
+        let mut invocation = Invocation {
             arguments,
             request: request.clone(),
             local: responder.local(),
@@ -438,11 +375,15 @@ impl<S: Interface> Dispatcher<S> {
             slot: Arc::clone(&slot),
             running: running.clone(),
         };
+        let start = self.plan(route, &mut invocation);
         let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
+            // As a task, a blocking call may wait before its method has run.
+            let is_timed = invocation.ticket.is_none() || backlog::owns_thread();
+            let timing = is_timed.then_some(&capacity.first_poll);
             let span = invocation.request.span();
             let call = catch_panic(handler(service, invocation).instrument(span));
-            let mut outcome = time_first_poll(&capacity.first_poll, pin!(call)).await;
+            let mut outcome = time_first_poll(timing, pin!(call)).await;
             if let Err(Failure::Panic(message)) = &mut outcome {
                 Box::pin(this.health.panicked(&capacity, &CURRENT.get(), message)).await;
             }
@@ -458,19 +399,14 @@ impl<S: Interface> Dispatcher<S> {
             drop(running);
         };
         let future = Box::pin(CURRENT.scope(request, task));
-        Ok(Admitted {
-            id,
-            future,
-            starting,
-        })
+        Ok(Admitted { id, future, start })
     }
 }
 
 fn time_first_poll<F: Future>(
-    timing: &Timing,
+    mut timing: Option<&Timing>,
     mut future: Pin<&mut F>,
 ) -> impl Future<Output = F::Output> {
-    let mut timing = Some(timing);
     poll_fn(move |context| match timing.take() {
         Some(timing) => timing.time(|| future.as_mut().poll(context)),
         None => future.as_mut().poll(context),

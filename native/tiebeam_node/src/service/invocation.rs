@@ -11,9 +11,11 @@ use futures_core::Stream;
 use serde::de::DeserializeOwned;
 use tiebeam_wire::DecodeError;
 use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::block_in_place;
 use tracing::Span;
 
 use super::arguments::Arguments;
+use super::backlog;
 use super::blocking::{Threads, Ticket};
 use super::reply::Reply;
 use super::request::{CURRENT, Request};
@@ -154,7 +156,10 @@ impl Invocation {
                 method()
             }
         };
-        if self.threads.prepare_inline() {
+        if backlog::owns_thread() {
+            return block_in_place(|| unless_cancelled(&self.request));
+        }
+        if self.threads.is_quick() {
             return self.threads.run_inline(|| unless_cancelled(&self.request));
         }
         let (request, span) = (self.request, Span::current());

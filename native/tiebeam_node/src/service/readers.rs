@@ -2,7 +2,7 @@
 //!
 //! The leader reads a request and runs its method, which saves a wakeup. Before a slow method, it
 //! [steps down](step_down), and a follower continues reading. If a quick method blocks after all, a
-//! watchdog promotes the follower.
+//! watchdog promotes the follower, and does so sooner after an [`alert`].
 
 use std::cell::Cell;
 use std::io;
@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::util::log::error;
 use crate::util::sync::{Condvar, Mutex, ThreadBuilder, user_stack_size};
@@ -20,6 +20,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a call may continue after a check has found it, before the leader is replaced.
 const GRACE: Duration = Duration::from_millis(1);
+
+/// Time between two checks after an [`alert`]. A call that both find loses the lead.
+const ALERT_INTERVAL: Duration = Duration::from_micros(400);
+
+/// How long a follower waits before it exits, as in the pool. The last one stays, so that a slow
+/// call need not start a thread.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// The call that this thread has started as the leader.
@@ -36,6 +43,9 @@ pub(super) struct Readers {
     vacancy: Condvar,
     watchdog: OnceLock<Thread>,
     is_watched: AtomicBool,
+    /// The number of the last call that has asked for an [`alert`].
+    alerted: AtomicU64,
+    is_alert: AtomicBool,
 }
 
 #[derive(Default)]
@@ -44,17 +54,26 @@ struct Followers {
     is_vacant: bool,
 }
 
-/// Has another thread continue reading, if this one is the leader. Returns whether this thread is
-/// one of the readers, in which case the current call may now block it.
-pub(super) fn step_down() -> bool {
-    let call = CALL.get();
-    call.inspect(|(readers, call)| readers.replace_leader(*call))
-        .is_some()
+/// Has another thread continue reading, if this one is the leader.
+pub(super) fn step_down() {
+    if let Some((readers, call)) = CALL.get() {
+        readers.replace_leader(call);
+    }
+}
+
+/// Has the watchdog replace this leader within a millisecond, unless the current call returns.
+pub(super) fn alert() {
+    if let Some((readers, call)) = CALL.get() {
+        readers.alerted.fetch_max(call, SeqCst);
+        if !readers.is_alert.swap(true, SeqCst) {
+            readers.watchdog.wait().unpark();
+        }
+    }
 }
 
 impl Readers {
-    /// Starts the threads, which last as long as the process. Each new leader calls `lead`, which
-    /// must return once [`Readers::run`] has returned `false`.
+    /// Starts the watchdog and the first leader. Each new leader calls `lead`, which must return
+    /// once [`Readers::run`] has returned `false`.
     pub(super) fn start(lead: impl Fn(&'static Self) + Send + Sync + 'static) -> io::Result<()> {
         let readers: &Self = Box::leak(Box::new(Self {
             lead: Box::new(lead),
@@ -64,6 +83,8 @@ impl Readers {
             vacancy: Condvar::new(),
             watchdog: OnceLock::new(),
             is_watched: AtomicBool::new(false),
+            alerted: AtomicU64::new(0),
+            is_alert: AtomicBool::new(false),
         }));
         let thread = ThreadBuilder::new().name("tiebeam-watch".to_owned());
         let watchdog = thread.spawn(|| readers.watch())?;
@@ -116,16 +137,25 @@ impl Readers {
     }
 
     fn follow(&'static self) {
-        loop {
-            let mut followers = self.followers.lock();
-            followers.idle += 1;
-            while !std::mem::take(&mut followers.is_vacant) {
-                followers = self.vacancy.wait(followers);
-            }
-            followers.idle -= 1;
-            drop(followers);
+        while self.await_vacancy() {
             (self.lead)(self);
         }
+    }
+
+    /// Returns whether this thread has become the leader. Otherwise it is no longer needed.
+    fn await_vacancy(&self) -> bool {
+        let start = Instant::now();
+        let mut followers = self.followers.lock();
+        followers.idle += 1;
+        while !followers.is_vacant {
+            followers = match KEEP_ALIVE.checked_sub(start.elapsed()) {
+                _ if followers.idle == 1 => self.vacancy.wait(followers),
+                Some(rest) => self.vacancy.wait_timeout(followers, rest),
+                None => break,
+            };
+        }
+        followers.idle -= 1;
+        std::mem::take(&mut followers.is_vacant)
     }
 
     /// The watchdog loop. It sleeps while no calls arrive.
@@ -133,10 +163,12 @@ impl Readers {
         loop {
             self.is_watched.store(true, SeqCst);
             let calls = self.calls.load(Relaxed);
-            thread::sleep(CHECK_INTERVAL);
-            if let call @ 1.. = self.running.load(SeqCst) {
-                thread::sleep(GRACE);
-                self.replace_leader(call);
+            if !self.sleep(CHECK_INTERVAL) {
+                self.watch_closely();
+            } else if let call @ 1.. = self.running.load(SeqCst) {
+                if self.sleep(GRACE) {
+                    self.replace_leader(call);
+                }
             } else if self.calls.load(Relaxed) == calls {
                 // The leader either sees the flag, or its call is seen here.
                 self.is_watched.store(false, SeqCst);
@@ -144,6 +176,33 @@ impl Readers {
                     thread::park();
                 }
             }
+        }
+    }
+
+    /// Returns `false` if an alert has interrupted the sleep.
+    fn sleep(&self, duration: Duration) -> bool {
+        let start = Instant::now();
+        while !self.is_alert.load(SeqCst) {
+            match duration.checked_sub(start.elapsed()) {
+                Some(rest) => thread::park_timeout(rest),
+                None => return true,
+            }
+        }
+        false
+    }
+
+    /// Makes one check at the short interval. The alert ends unless another call has renewed it.
+    fn watch_closely(&'static self) {
+        let alerted = self.alerted.load(SeqCst);
+        let call = self.running.load(SeqCst);
+        thread::sleep(ALERT_INTERVAL);
+        if call > 0 {
+            self.replace_leader(call);
+        }
+        // A concurrent alert either sets the flag again, or its call is seen here.
+        self.is_alert.store(false, SeqCst);
+        if self.alerted.load(SeqCst) != alerted {
+            self.is_alert.store(true, SeqCst);
         }
     }
 }
@@ -174,8 +233,8 @@ mod tests {
 
     #[test]
     fn follower_reads_while_call_blocks() {
-        assert!(!step_down());
-        meet(4, || assert!(step_down() && step_down()));
+        meet(4, || (0..2).for_each(|_| step_down()));
+        meet(4, alert);
         meet(4, || ());
     }
 }

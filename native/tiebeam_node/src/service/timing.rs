@@ -16,13 +16,21 @@ const SLOW_CALL: Duration = Duration::from_millis(1);
 /// Maximum of [`Timing::penalty`].
 const MAX_PENALTY: u128 = 20_000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pace {
+    Quick,
+    /// Quick on average, but a recent call was slow.
+    MostlyQuick,
+    Slow,
+}
+
 /// The durations of a method's recent calls. Concurrent calls may lose an update of the average,
 /// which only delays the switch.
 pub(super) struct Timing {
     /// Exponential moving average, in nanoseconds.
     average: AtomicU32,
-    /// Number of calls for which the method still counts as slow: one for each microsecond of its
-    /// last slow call. The average would forget a cache miss long before the next one.
+    /// Number of calls for which a slow call is remembered: one for each of its microseconds. The
+    /// average would forget a cache miss long before the next one.
     penalty: AtomicU32,
 }
 
@@ -36,18 +44,31 @@ impl Default for Timing {
 }
 
 impl Timing {
-    pub(super) fn is_quick(&self) -> bool {
-        let average = Duration::from_nanos(self.average.load(Relaxed).into());
-        average <= MAX_AVERAGE && self.penalty.load(Relaxed) == 0
+    pub(super) fn pace(&self) -> Pace {
+        if Duration::from_nanos(self.average.load(Relaxed).into()) > MAX_AVERAGE {
+            Pace::Slow
+        } else if self.penalty.load(Relaxed) > 0 {
+            Pace::MostlyQuick
+        } else {
+            Pace::Quick
+        }
     }
 
     pub(super) fn time<T>(&self, work: impl FnOnce() -> T) -> T {
+        let start = Instant::now();
+        let result = work();
+        self.record(start.elapsed());
+        result
+    }
+
+    /// Like [`Timing::time`], but on Linux a preempted call does not count as slow. That costs two
+    /// system calls, and pays on a scheduler, where a slow call sends the next ones to the pool.
+    pub(super) fn time_without_preemption<T>(&self, work: impl FnOnce() -> T) -> T {
         let start = Instant::now();
         #[cfg(target_os = "linux")]
         let usage = usage::Usage::at(start);
         let result = work();
         let duration = start.elapsed();
-        // On a busy machine, any method is preempted now and then.
         #[cfg(target_os = "linux")]
         let duration = match duration >= SLOW_CALL {
             true => usage.cpu_time_unless_blocked().unwrap_or(duration),
@@ -78,7 +99,7 @@ mod tests {
 
     /// Returns the number of instant calls after which the method is quick.
     fn recover(timing: &Timing) -> usize {
-        let call = || (!timing.is_quick()).then(|| timing.record(Duration::ZERO));
+        let call = || (timing.pace() != Pace::Quick).then(|| timing.record(Duration::ZERO));
         std::iter::from_fn(call).count()
     }
 
@@ -93,9 +114,21 @@ mod tests {
     }
 
     #[test]
+    fn rare_slow_call_leaves_method_mostly_quick() {
+        let timing = Timing::default();
+        timing.record(Duration::from_secs(1));
+        assert_eq!(timing.pace(), Pace::Slow);
+        (0..12).for_each(|_| timing.record(Duration::ZERO));
+        assert_eq!(timing.pace(), Pace::MostlyQuick);
+    }
+
+    #[test]
     fn blocking_call_is_slow() {
         let timing = Timing::default();
-        timing.time(|| std::thread::sleep(Duration::from_millis(8)));
+        let call = || std::thread::sleep(Duration::from_millis(8));
+        timing.time(call);
+        assert!(recover(&timing) >= 8_000);
+        timing.time_without_preemption(call);
         assert!(recover(&timing) >= 8_000);
     }
 
@@ -103,7 +136,7 @@ mod tests {
     #[test]
     fn computing_call_is_slow() {
         let timing = Timing::default();
-        timing.time(|| {
+        timing.time_without_preemption(|| {
             let (start, limit) = (Instant::now(), 2 * SLOW_CALL);
             let usage = usage::Usage::at(start);
             while usage.cpu_time_unless_blocked().unwrap_or(start.elapsed()) < limit {}
