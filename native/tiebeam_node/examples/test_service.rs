@@ -509,13 +509,6 @@ impl TestService {
         (position, decoder.0, Thread::from(()).0)
     }
 
-    /// Sleeps, and returns a number that identifies the thread.
-    fn thread(&self, milliseconds: u64) -> usize {
-        thread_local!(static MARK: u8 = const { 0 });
-        std::thread::sleep(Duration::from_millis(milliseconds));
-        MARK.with(|mark| std::ptr::from_ref(mark).addr())
-    }
-
     /// Reads a counter once `gate` exists.
     fn peek(&self, counter: Counter, _decoded: Touched, gate: &Path) -> u8 {
         await_file(gate);

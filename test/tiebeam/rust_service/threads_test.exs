@@ -114,16 +114,6 @@ defmodule Tiebeam.RustService.ThreadsTest do
     assert length(for {_, _, _} = result <- open(gate, tasks), do: result) == 700
   end
 
-  @tag :extended
-  test "quick calls stay on one thread after a slow one" do
-    # Preemption also moves a call, hence the attempts.
-    eventually(fn ->
-      Service.thread(20)
-      runs = Enum.chunk_by(for(_ <- 1..500, do: Service.thread(0)), & &1)
-      length(runs) < 50
-    end)
-  end
-
   if match?({:unix, :linux}, :os.type()) do
     @tag :extended
     @tag options: [threads: 4]
@@ -139,7 +129,7 @@ defmodule Tiebeam.RustService.ThreadsTest do
       tasks = Enum.flat_map(calls, &enqueue(8, &1))
       eventually(fn -> length(switches(os_pid, "reader|pool")) >= 13 end)
       open(gate, tasks)
-      for time <- [20 | List.duplicate(0, 100)], do: Service.thread(time)
+      for time <- [20 | List.duplicate(0, 100)], do: Service.sleep(time, nil)
       before = Enum.sum(switches(os_pid, "watch"))
       # This takes ten seconds, in which a watchdog that stayed awake would make 1,000 checks.
       eventually(fn -> length(switches(os_pid, "reader|pool")) == 2 end, 60_000)

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use super::timing::Pace;
 use crate::util::log::error;
 use crate::util::sync::{Condvar, Mutex, ThreadBuilder, user_stack_size};
 
@@ -54,6 +55,15 @@ struct Followers {
     is_vacant: bool,
 }
 
+/// Ensures that reading continues if the current call takes long.
+pub(super) fn prepare(pace: Pace) {
+    match pace {
+        Pace::Quick => {}
+        Pace::MostlyQuick => alert(),
+        Pace::Slow => step_down(),
+    }
+}
+
 /// Has another thread continue reading, if this one is the leader.
 pub(super) fn step_down() {
     if let Some((readers, call)) = CALL.get() {
@@ -62,7 +72,7 @@ pub(super) fn step_down() {
 }
 
 /// Has the watchdog replace this leader within a millisecond, unless the current call returns.
-pub(super) fn alert() {
+fn alert() {
     if let Some((readers, call)) = CALL.get() {
         readers.alerted.fetch_max(call, SeqCst);
         if !readers.is_alert.swap(true, SeqCst) {
@@ -212,14 +222,20 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::service::timing::Timing;
 
-    /// Runs calls that return only once all have started.
-    fn meet(count: usize, before: fn()) {
+    fn start() -> crossbeam_channel::Sender<Box<dyn FnOnce() + Send>> {
         let (send, calls) = crossbeam_channel::unbounded::<Box<dyn FnOnce() + Send>>();
         let lead = move |readers: &'static Readers| {
             while calls.recv().is_ok_and(|call| readers.run(call)) {}
         };
         Readers::start(lead).unwrap();
+        send
+    }
+
+    /// Runs calls that return only once all have started.
+    fn meet(count: usize, before: fn()) {
+        let send = start();
         let barrier = Arc::new(std::sync::Barrier::new(count + 1));
         for barrier in std::iter::repeat_n(Arc::clone(&barrier), count) {
             let call = move || {
@@ -236,5 +252,32 @@ mod tests {
         meet(4, || (0..2).for_each(|_| step_down()));
         meet(4, alert);
         meet(4, || ());
+    }
+
+    #[test]
+    fn quick_calls_keep_lead_after_slow_call() {
+        let (send, timing) = (start(), Arc::new(Timing::default()));
+        timing.time(|| thread::sleep(Duration::from_millis(20)));
+        let (report, reports) = crossbeam_channel::unbounded();
+        for (timing, report) in std::iter::repeat_n((timing, report), 1_000) {
+            let call = move || {
+                prepare(timing.pace());
+                timing.time(|| ());
+                let (readers, call) = CALL.get().unwrap();
+                let is_leader = readers.running.load(SeqCst) == call;
+                report.send((readers, is_leader)).unwrap();
+            };
+            send.send(Box::new(call)).unwrap();
+        }
+        let reports = Vec::from_iter(reports);
+        // The average takes a few calls to recover, also after a preemption.
+        assert!(reports.iter().filter(|(_, is_leader)| *is_leader).count() > 500);
+        let readers = reports[0].0;
+        assert!(readers.alerted.load(SeqCst) > 500);
+        let start = Instant::now();
+        while readers.is_watched.load(SeqCst) {
+            assert!(start.elapsed().as_secs() < 60, "the watchdog stays awake");
+            thread::sleep(CHECK_INTERVAL);
+        }
     }
 }

@@ -17,7 +17,6 @@ use crate::service::backlog::{self, Job, Turn};
 use crate::service::blocking::Ticket;
 use crate::service::invocation::Invocation;
 use crate::service::responder::CallId;
-use crate::service::timing::Pace;
 use crate::service::{Interface, readers};
 
 /// A call for [`Dispatcher::run`] or [`Dispatcher::spawn`].
@@ -61,15 +60,6 @@ impl Claim {
             is_first: method.claims.fetch_add(1, Ordering::Relaxed) == 0,
         }
     }
-
-    /// Ensures that reading continues if the call takes long.
-    fn prepare_reader(&self) {
-        match self.method.first_poll.pace() {
-            Pace::Quick => {}
-            Pace::MostlyQuick => readers::alert(),
-            Pace::Slow => readers::step_down(),
-        }
-    }
 }
 
 impl Drop for Claim {
@@ -103,7 +93,7 @@ impl<S: Interface> Dispatcher<S> {
         let job = |call| Box::new((Arc::clone(self), call));
         match &call.start {
             Start::Async(claim) if claim.is_first => {
-                claim.prepare_reader();
+                readers::prepare(claim.method.first_poll.pace());
                 self.run_here(call);
             }
             Start::Async(_) | Start::Task => self.spawn(call, &self.schedulers),
@@ -112,7 +102,7 @@ impl<S: Interface> Dispatcher<S> {
                 if !claim.is_first {
                     return backlog::run_in_pool(job(call));
                 }
-                claim.prepare_reader();
+                readers::prepare(claim.method.first_poll.pace());
                 backlog::run(|| self.run_here(call));
             }
             Start::Backlog(turn) => {
