@@ -2,7 +2,7 @@
 //!
 //! The leader reads a request and runs its method, which saves a wakeup. Before a slow method, it
 //! [steps down](step_down), and a follower continues reading. If a quick method blocks after all, a
-//! watchdog promotes the follower.
+//! watchdog promotes the follower, and does so sooner after an [`alert`].
 
 use std::cell::Cell;
 use std::io;
@@ -10,8 +10,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::timing::Pace;
 use crate::util::log::error;
 use crate::util::sync::{Condvar, Mutex, ThreadBuilder, user_stack_size};
 
@@ -20,6 +21,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a call may continue after a check has found it, before the leader is replaced.
 const GRACE: Duration = Duration::from_millis(1);
+
+/// Time between two checks after an [`alert`]. A call that both find loses the lead.
+const ALERT_INTERVAL: Duration = Duration::from_micros(400);
+
+/// How long a follower waits before it exits, as in the pool. The last one stays, so that a slow
+/// call need not start a thread.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// The call that this thread has started as the leader.
@@ -36,6 +44,9 @@ pub(super) struct Readers {
     vacancy: Condvar,
     watchdog: OnceLock<Thread>,
     is_watched: AtomicBool,
+    /// The number of the last call that has asked for an [`alert`].
+    alerted: AtomicU64,
+    is_alert: AtomicBool,
 }
 
 #[derive(Default)]
@@ -44,17 +55,35 @@ struct Followers {
     is_vacant: bool,
 }
 
-/// Has another thread continue reading, if this one is the leader. Returns whether this thread is
-/// one of the readers, in which case the current call may now block it.
-pub(super) fn step_down() -> bool {
-    let call = CALL.get();
-    call.inspect(|(readers, call)| readers.replace_leader(*call))
-        .is_some()
+/// Ensures that reading continues if the current call takes long.
+pub(super) fn prepare(pace: Pace) {
+    match pace {
+        Pace::Quick => {}
+        Pace::MostlyQuick => alert(),
+        Pace::Slow => step_down(),
+    }
+}
+
+/// Has another thread continue reading, if this one is the leader.
+pub(super) fn step_down() {
+    if let Some((readers, call)) = CALL.get() {
+        readers.replace_leader(call);
+    }
+}
+
+/// Has the watchdog replace this leader within a millisecond, unless the current call returns.
+fn alert() {
+    if let Some((readers, call)) = CALL.get() {
+        readers.alerted.fetch_max(call, SeqCst);
+        if !readers.is_alert.swap(true, SeqCst) {
+            readers.watchdog.wait().unpark();
+        }
+    }
 }
 
 impl Readers {
-    /// Starts the threads, which last as long as the process. Each new leader calls `lead`, which
-    /// must return once [`Readers::run`] has returned `false`.
+    /// Starts the watchdog and the first leader. Each new leader calls `lead`, which must return
+    /// once [`Readers::run`] has returned `false`.
     pub(super) fn start(lead: impl Fn(&'static Self) + Send + Sync + 'static) -> io::Result<()> {
         let readers: &Self = Box::leak(Box::new(Self {
             lead: Box::new(lead),
@@ -64,6 +93,8 @@ impl Readers {
             vacancy: Condvar::new(),
             watchdog: OnceLock::new(),
             is_watched: AtomicBool::new(false),
+            alerted: AtomicU64::new(0),
+            is_alert: AtomicBool::new(false),
         }));
         let thread = ThreadBuilder::new().name("tiebeam-watch".to_owned());
         let watchdog = thread.spawn(|| readers.watch())?;
@@ -116,16 +147,25 @@ impl Readers {
     }
 
     fn follow(&'static self) {
-        loop {
-            let mut followers = self.followers.lock();
-            followers.idle += 1;
-            while !std::mem::take(&mut followers.is_vacant) {
-                followers = self.vacancy.wait(followers);
-            }
-            followers.idle -= 1;
-            drop(followers);
+        while self.await_vacancy() {
             (self.lead)(self);
         }
+    }
+
+    /// Returns whether this thread has become the leader. Otherwise it is no longer needed.
+    fn await_vacancy(&self) -> bool {
+        let start = Instant::now();
+        let mut followers = self.followers.lock();
+        followers.idle += 1;
+        while !followers.is_vacant {
+            followers = match KEEP_ALIVE.checked_sub(start.elapsed()) {
+                _ if followers.idle == 1 => self.vacancy.wait(followers),
+                Some(rest) => self.vacancy.wait_timeout(followers, rest),
+                None => break,
+            };
+        }
+        followers.idle -= 1;
+        std::mem::take(&mut followers.is_vacant)
     }
 
     /// The watchdog loop. It sleeps while no calls arrive.
@@ -133,10 +173,12 @@ impl Readers {
         loop {
             self.is_watched.store(true, SeqCst);
             let calls = self.calls.load(Relaxed);
-            thread::sleep(CHECK_INTERVAL);
-            if let call @ 1.. = self.running.load(SeqCst) {
-                thread::sleep(GRACE);
-                self.replace_leader(call);
+            if !self.sleep(CHECK_INTERVAL) {
+                self.watch_closely();
+            } else if let call @ 1.. = self.running.load(SeqCst) {
+                if self.sleep(GRACE) {
+                    self.replace_leader(call);
+                }
             } else if self.calls.load(Relaxed) == calls {
                 // The leader either sees the flag, or its call is seen here.
                 self.is_watched.store(false, SeqCst);
@@ -146,6 +188,33 @@ impl Readers {
             }
         }
     }
+
+    /// Returns `false` if an alert has interrupted the sleep.
+    fn sleep(&self, duration: Duration) -> bool {
+        let start = Instant::now();
+        while !self.is_alert.load(SeqCst) {
+            match duration.checked_sub(start.elapsed()) {
+                Some(rest) => thread::park_timeout(rest),
+                None => return true,
+            }
+        }
+        false
+    }
+
+    /// Makes one check at the short interval. The alert ends unless another call has renewed it.
+    fn watch_closely(&'static self) {
+        let alerted = self.alerted.load(SeqCst);
+        let call = self.running.load(SeqCst);
+        thread::sleep(ALERT_INTERVAL);
+        if call > 0 {
+            self.replace_leader(call);
+        }
+        // A concurrent alert either sets the flag again, or its call is seen here.
+        self.is_alert.store(false, SeqCst);
+        if self.alerted.load(SeqCst) != alerted {
+            self.is_alert.store(true, SeqCst);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -153,14 +222,20 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::service::timing::Timing;
 
-    /// Runs calls that return only once all have started.
-    fn meet(count: usize, before: fn()) {
+    fn start() -> crossbeam_channel::Sender<Box<dyn FnOnce() + Send>> {
         let (send, calls) = crossbeam_channel::unbounded::<Box<dyn FnOnce() + Send>>();
         let lead = move |readers: &'static Readers| {
             while calls.recv().is_ok_and(|call| readers.run(call)) {}
         };
         Readers::start(lead).unwrap();
+        send
+    }
+
+    /// Runs calls that return only once all have started.
+    fn meet(count: usize, before: fn()) {
+        let send = start();
         let barrier = Arc::new(std::sync::Barrier::new(count + 1));
         for barrier in std::iter::repeat_n(Arc::clone(&barrier), count) {
             let call = move || {
@@ -174,8 +249,35 @@ mod tests {
 
     #[test]
     fn follower_reads_while_call_blocks() {
-        assert!(!step_down());
-        meet(4, || assert!(step_down() && step_down()));
+        meet(4, || (0..2).for_each(|_| step_down()));
+        meet(4, alert);
         meet(4, || ());
+    }
+
+    #[test]
+    fn quick_calls_keep_lead_after_slow_call() {
+        let (send, timing) = (start(), Arc::new(Timing::default()));
+        timing.time(|| thread::sleep(Duration::from_millis(20)));
+        let (report, reports) = crossbeam_channel::unbounded();
+        for (timing, report) in std::iter::repeat_n((timing, report), 1_000) {
+            let call = move || {
+                prepare(timing.pace());
+                timing.time(|| ());
+                let (readers, call) = CALL.get().unwrap();
+                let is_leader = readers.running.load(SeqCst) == call;
+                report.send((readers, is_leader)).unwrap();
+            };
+            send.send(Box::new(call)).unwrap();
+        }
+        let reports = Vec::from_iter(reports);
+        // The average takes a few calls to recover, also after a preemption.
+        assert!(reports.iter().filter(|(_, is_leader)| *is_leader).count() > 500);
+        let readers = reports[0].0;
+        assert!(readers.alerted.load(SeqCst) > 500);
+        let start = Instant::now();
+        while readers.is_watched.load(SeqCst) {
+            assert!(start.elapsed().as_secs() < 60, "the watchdog stays awake");
+            thread::sleep(CHECK_INTERVAL);
+        }
     }
 }
