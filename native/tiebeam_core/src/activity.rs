@@ -124,6 +124,12 @@ impl fmt::Display for Activity {
                  stop or rename one of them"
             ),
             Self::LeaderElected { node, term } => write!(f, "{node} is the leader in term {term}"),
+            Self::QuorumLost { alive, voters } if *alive > voters / 2 => write!(
+                f,
+                "quorum lost: this node hears no leader, although {alive} of {voters} voters are \
+                 alive; keys, locks and singletons are unavailable here meanwhile. If that lasts, \
+                 check that this node and the voters can resolve and reach each other"
+            ),
             Self::QuorumLost { alive, voters } => write!(
                 f,
                 "quorum lost: no leader with a majority, {alive} of {voters} voters are alive; \
@@ -149,6 +155,22 @@ impl fmt::Display for Activity {
             Self::Suppressed { topic, count } => {
                 write!(f, "suppressed {count} log messages about {topic}")
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+
+    use super::*;
+
+    #[test]
+    fn forcing_a_group_is_advised_only_without_a_live_majority() {
+        for (alive, voters, expected) in [(1, 2, true), (1, 3, true), (2, 3, false), (3, 3, false)]
+        {
+            let text = Activity::QuorumLost { alive, voters }.to_string();
+            assert_eq!(text.contains(FORCE_ADVICE), expected, "{text}");
         }
     }
 }
