@@ -80,11 +80,15 @@ defmodule Tiebeam.RustService.Rows do
   defp expand_fields([], row, _table), do: row
 
   defp rows?([_row | shape]) when is_integer(shape), do: true
-  defp rows?([head | tail]) when is_list(head) or is_tuple(head), do: rows?(head) or rows?(tail)
-  defp rows?([_head | tail]), do: rows?(tail)
+  # The service writes no rows in such a list.
+  defp rows?([first | _rest]) when is_number(first) or is_binary(first), do: false
+  defp rows?(list) when is_list(list), do: any_rows?(list)
   defp rows?(tuple) when is_tuple(tuple), do: rows?(tuple, tuple_size(tuple))
   defp rows?(_other), do: false
 
   defp rows?(_tuple, 0), do: false
   defp rows?(tuple, size), do: rows?(:erlang.element(size, tuple)) or rows?(tuple, size - 1)
+
+  defp any_rows?([head | tail]), do: rows?(head) or any_rows?(tail)
+  defp any_rows?([]), do: false
 end

@@ -159,6 +159,15 @@ impl Structs {
         (before, views, any)
     }
 
+    fn mixed(&self, first: Term, line: Line, any: Term) -> (Line, Vec<Either>, Line) {
+        let list = vec![
+            Either::Other(first),
+            Either::Line(line.clone()),
+            Either::Other(any),
+        ];
+        (line.clone(), list, line)
+    }
+
     fn sparse(&self, any: Term) -> Vec<Sparse> {
         (0..64).map(|bits| Sparse(bits, any.clone())).collect()
     }

@@ -80,6 +80,12 @@ defmodule Tiebeam.RustService.RowsTest do
     end
   end
 
+  test "structs in a list arrive whatever it begins with" do
+    for first <- [nil, 1, -1, 2 ** 70, 2 ** 3_000, 0.5, "x", <<1::1>>, [1], {1}],
+        any <- [1 | @lookalikes],
+        do: assert(Service.mixed(first, @line, any) == {@line, [first, @line, any], @line})
+  end
+
   test "the number of shapes is limited", %{route: route} do
     assert {:ok, structs, [], shapes} = exchange(route, {:rows, :reply}, :sparse, [1])
     assert {length(shapes), Enum.count(structs, &is_map/1)} == {32, 32}

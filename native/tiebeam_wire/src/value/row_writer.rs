@@ -2,7 +2,8 @@
 //! up their keys once. `shape` is a position, from 1, in the table that follows the value.
 //!
 //! Only a [`Term`] can hold another improper list, so it is escaped as `[term | 0]`. The receiver
-//! does not search maps: they contain neither rows nor escapes.
+//! searches neither maps nor lists that begin with a number or a binary, so these contain no rows
+//! or escapes.
 
 use std::borrow::Cow;
 
@@ -20,8 +21,8 @@ pub(super) struct RowWriter {
     pub(super) fields: Vec<Field>,
     /// The number of rows and escapes that have begun.
     pub(super) count: usize,
-    /// The number of unfinished maps and records.
-    pub(super) open_maps: usize,
+    /// The number of unfinished containers that the receiver does not search.
+    pub(super) unsearched: usize,
     pub(super) is_enabled: bool,
 }
 
@@ -37,11 +38,23 @@ pub(super) struct Field {
     pub(super) has_rows: bool,
 }
 
+/// Whether the receiver skips a list with these encoded elements.
+pub(super) fn is_unsearched(elements: &[u8]) -> bool {
+    use tag::{BINARY, INTEGER, LARGE_BIG, NEW_FLOAT, SMALL_BIG, SMALL_INTEGER};
+    matches!(
+        elements,
+        [
+            SMALL_INTEGER | INTEGER | SMALL_BIG | LARGE_BIG | NEW_FLOAT | BINARY,
+            ..
+        ]
+    )
+}
+
 impl RowWriter {
     /// Begins a row if one is allowed here, and returns the index of its first field.
     #[inline]
     pub(super) fn begin(&mut self, out: &mut Vec<u8>) -> Option<usize> {
-        (self.is_enabled && self.open_maps == 0 && self.shapes.len() < SHAPES_MAX).then(|| {
+        (self.is_enabled && self.unsearched == 0 && self.shapes.len() < SHAPES_MAX).then(|| {
             self.count += 1;
             header(tag::LIST, 1, out);
             self.fields.len()
@@ -82,7 +95,7 @@ impl RowWriter {
             term,
             None | Some(Improper(_) | List(_) | Opaque(_) | Tuple(_))
         );
-        if !is_searched || self.open_maps > 0 {
+        if !is_searched || self.unsearched > 0 {
             return false;
         }
         self.is_enabled = self.count > 0;

@@ -15,7 +15,7 @@ use super::input::Input;
 use super::layouts::Layouts;
 use super::names::NAMES;
 use super::records::RECORDS;
-use super::row_writer::{Field, RowWriter};
+use super::row_writer::{Field, RowWriter, is_unsearched};
 use super::undefined::UNDEFINED;
 use super::variant::has_key;
 use super::{Error, from_term, passthrough, to_term};
@@ -186,7 +186,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
     /// Begins a map, or the tuple of a row.
     #[inline]
     fn pairs(&mut self, row: Option<usize>) -> Pairs<'_, 'a, A> {
-        self.rows.open_maps += usize::from(row.is_none());
+        self.rows.unsearched += usize::from(row.is_none());
         Pairs {
             start: self.open(row.map_or(tag::MAP, |_| tag::LARGE_TUPLE)),
             serializer: self,
@@ -530,6 +530,9 @@ impl<A: AtomWriter> ser::SerializeSeq for List<'_, '_, A> {
 
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let index = self.len;
+        if index == 1 && is_unsearched(&self.serializer.out[self.start + 5..]) {
+            self.serializer.rows.unsearched += 1;
+        }
         self.len += 1;
         self.serializer
             .nested(value)
@@ -539,6 +542,9 @@ impl<A: AtomWriter> ser::SerializeSeq for List<'_, '_, A> {
     fn end(self) -> Result<(), Error> {
         let out = &mut *self.serializer.out;
         let elements = self.start + 5;
+        if self.len > 1 && is_unsearched(&out[elements..]) {
+            self.serializer.rows.unsearched -= 1;
+        }
         if self.len == 0 {
             out.truncate(self.start);
             out.push(tag::NIL);
@@ -724,7 +730,7 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
             rows.finish(self.module, start, out);
             return self.serializer.set_len(self.start, self.len);
         }
-        rows.open_maps -= 1;
+        rows.unsearched -= 1;
         if let (Some((module, start)), Some(layouts)) = (self.layout, &mut self.serializer.layouts)
         {
             layouts.finish(module, start);
