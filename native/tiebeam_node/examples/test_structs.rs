@@ -132,6 +132,33 @@ struct Point {
     z: u8,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Lenient {
+    #[serde(deserialize_with = "or_zero")]
+    tip: u32,
+    amount: u32,
+    count: u32,
+}
+
+fn or_zero<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    Ok(u32::deserialize(deserializer).unwrap_or(0))
+}
+
+/// Defines structs that each have four fields of the next type.
+macro_rules! levels {
+    ($($name:ident: $next:ty),+) => {$(
+        #[derive(Serialize, Deserialize)]
+        struct $name {
+            a: $next,
+            b: $next,
+            c: $next,
+            d: $next,
+        }
+    )+};
+}
+
+levels!(Tree: Branch, Branch: Twig, Twig: Option<Point>);
+
 struct Structs;
 
 #[tiebeam_node::service]
@@ -189,6 +216,14 @@ impl Structs {
 
     fn sum(&self, held: Vec<Held>) -> u8 {
         held.iter().map(|held| *held.handle + held.value).sum()
+    }
+
+    fn lenient(&self, list: Vec<Lenient>, last: Option<Lenient>) -> Vec<Lenient> {
+        list.into_iter().chain(last).collect()
+    }
+
+    fn tree(&self, tree: Tree) -> Tree {
+        tree
     }
 
     fn points(&self, points: Vec<Point>) -> Vec<Point> {

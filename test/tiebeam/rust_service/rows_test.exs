@@ -86,6 +86,23 @@ defmodule Tiebeam.RustService.RowsTest do
         do: assert(Service.mixed(first, @line, any) == {@line, [first, @line, any], @line})
   end
 
+  test "a field that ignores an error shifts no values", %{route: route} do
+    for tip <- [{7}, {7, 8}, [700, 800], %{7 => 8} | @terms],
+        value = %{tip: tip, amount: 100, count: 2},
+        arguments <- [[[], value], [[value], nil], [[value, value], value]] do
+      with {:ok, values} <- same(route, :lenient, arguments),
+           do: assert(Enum.all?(values, &match?(%{amount: 100, count: 2}, &1)))
+    end
+  end
+
+  test "the deepest structs of a large type travel as maps", %{route: route} do
+    tree = Enum.reduce(1..3, @point, fn _, it -> %{a: it, b: it, c: it, d: it} end)
+    rows = Enum.reduce(1..3, @point, fn _, it -> {it, it, it, it} end)
+    assert Rows.pack(route, :tree, [tree]) == [rows]
+    assert elem(exchange(route, {:rows, :both}, :tree, [rows]), 0) == :ok
+    assert same(route, :tree, [tree]) == {:ok, tree}
+  end
+
   test "the number of shapes is limited", %{route: route} do
     assert {:ok, structs, [], shapes} = exchange(route, {:rows, :reply}, :sparse, [1])
     assert {length(shapes), Enum.count(structs, &is_map/1)} == {32, 32}

@@ -56,15 +56,22 @@ impl Arguments {
                 bytes,
                 offset,
                 count,
+                rows,
                 plans,
-                ..
             } => {
                 *count = count.checked_sub(1)?;
                 let plan = plans.pop().flatten();
                 let mut decoder = Decoder::new(bytes, *offset, &Limits::DEFAULT);
-                let value = from_rows(&mut decoder, plan.as_ref());
+                let mut value = from_rows(&mut decoder, plan.as_ref());
                 *offset = decoder.position();
                 if *count == 0 {
+                    // A type that ignores an error can leave terms unread. Rows have no keys, so
+                    // later fields take those for their values, and only the leftover reveals it.
+                    if *rows == Rows::ArgumentsAndReply
+                        && let Err(error) = decoder.end()
+                    {
+                        value = Err(error.into());
+                    }
                     // A long call must not keep a large request in memory.
                     *bytes = Bytes::new();
                 }

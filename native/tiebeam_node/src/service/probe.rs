@@ -11,11 +11,16 @@ use std::marker::PhantomData;
 
 use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
+use tiebeam_wire::value::RowPlan;
 
 use super::contract::Type;
 
 /// Maximum nesting depth of a described type. Deeper parts would make a `@spec` unreadable.
 const MAX_DEPTH: usize = 8;
+
+/// Maximum number of fields in a plan with nested rows. The plan of structs that refer to each other
+/// grows exponentially with its depth, and so would the contract and the generated code.
+const MAX_PLAN_FIELDS: usize = 200;
 
 type Names = &'static [&'static str];
 
@@ -35,7 +40,28 @@ enum Shape {
 
 pub(super) fn describe<T: Deserialize<'static>>() -> Type {
     let probe = |path: &[usize]| enter(PhantomData::<T>, path).err();
-    explore(&|path| probe(path).unwrap_or(unknown()), &[])
+    let mut ty = explore(&|path| probe(path).unwrap_or(unknown()), &[]);
+    ty.plan = ty.plan.map(|plan| {
+        let mut plans = (1..MAX_DEPTH).rev().map(|depth| truncate(&plan, depth));
+        let deepest = plans.find(|plan| field_count(plan) <= MAX_PLAN_FIELDS);
+        deepest.unwrap_or_else(|| truncate(&plan, 0))
+    });
+    ty
+}
+
+/// Keeps `depth` levels of nested rows. Deeper structs travel as maps.
+fn truncate(plan: &RowPlan, depth: usize) -> RowPlan {
+    let nested = |plan: &RowPlan| Some(truncate(plan, depth.checked_sub(1)?));
+    let fields = plan.fields.iter();
+    let fields = fields.map(|(key, plan)| (*key, plan.as_ref().and_then(nested)));
+    let mut truncated = plan.clone();
+    truncated.fields = fields.collect();
+    truncated
+}
+
+fn field_count(plan: &RowPlan) -> usize {
+    let nested = plan.fields.iter().filter_map(|(_, plan)| plan.as_ref());
+    plan.fields.len() + nested.map(field_count).sum::<usize>()
 }
 
 /// Returns the field names of a struct, also of an optional one.
