@@ -59,6 +59,15 @@ defmodule Tiebeam.MistakesTest do
       assert Registry.lookup(@cluster, "a") == {pid, [on_conflict: :standby]}
     end
 
+    test "get one warning in a :via name that was meant to be strong" do
+      register = &capture_log(fn -> assert Registry.register_name(&1, self()) == :yes end)
+
+      refute register.({@cluster, :default, "a", [scope: :strong], []}) =~ "metadata"
+      refute register.({@cluster, :default, "b", [{:scope, :admin} | :improper]}) =~ "metadata"
+      assert register.({@cluster, :default, "c", id: 1, scope: :strong}) =~ "is not strong"
+      refute register.({@cluster, :default, "d", scope: :strong}) =~ "metadata"
+    end
+
     test "raise where they are never valid" do
       for {module, name, options} <- @raising do
         assert_raise ArgumentError, ~r/before the options/, fn ->

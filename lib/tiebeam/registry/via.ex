@@ -19,9 +19,7 @@ defmodule Tiebeam.Registry.Via do
   @spec register_name(Registry.via(), pid) :: :yes | :no
   def register_name(name, pid) do
     AmbiguousVia.check!(name)
-
-    with {cluster, _scope, _name, metadata} <- name,
-         do: Hints.check_metadata(cluster, metadata, [:on_conflict, :resolve], "a :via name")
+    Hints.check_via(name)
 
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
