@@ -361,8 +361,8 @@ impl fmt::Display for Diagnostic {
             Self::GroupsSplit(nodes) => write!(
                 f,
                 "two Raft groups are working, each with its own keys, locks and singletons: this \
-                 node's, and that of {}. They merge only if the discovery of each lists the other; \
-                 follow \"Two groups\" in the Operations guide",
+                 node's, and that of {}. They merge only if each has a leader, and the discovery \
+                 of each lists the other; follow \"Two groups\" in the Operations guide",
                 Awaited(nodes, false)
             ),
             Self::HandoverFailed => f.write_str(
