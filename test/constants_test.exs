@@ -25,6 +25,8 @@ defmodule ConstantsTest do
     {"state_machine/snapshot.ex", :max_bytes, "node/src/placement/machine/snapshot", "MAX_BYTES"},
     {"state_machine/snapshot.ex", :chunk_bytes, "node/src/placement/machine/snapshot",
      "PART_BYTES"},
+    {"state_machine/replica.ex", :takeover_delay, "node/src/placement/machine/writer",
+     "TAKEOVER_DELAY"},
     {"outbox.ex", :default_retention, "node/src/cluster/delivery", "DEFAULT_RETENTION"},
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
     {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "EPMD_RELEASE_DELAY"},

@@ -7,12 +7,16 @@ defmodule VectorsTest do
   alias Tiebeam.Leadership.Leases
   alias Tiebeam.Registry.{Key, SupervisedChild}
   alias Tiebeam.RustService.BusyPoll
-  alias Tiebeam.StateMachine.Log
+  alias Tiebeam.StateMachine.{Log, Writer}
 
   test "the state machine log matches the shared vectors" do
     replay("machine_log.txt", fn [operation | arguments], log ->
       log_step(operation, Enum.map(arguments, &log_argument/1), log)
     end)
+  end
+
+  test "the snapshot writer matches the shared vectors" do
+    replay("machine_writer.txt", fn words, nil -> {writer_step(words), nil} end)
   end
 
   test "the circuit breaker matches the shared vectors" do
@@ -75,7 +79,8 @@ defmodule VectorsTest do
 
     for {line, number} <- Enum.with_index(lines, 1), line =~ ~r/^[^#]/, reduce: nil do
       state ->
-        [operation, expected] = String.split(line, " = ")
+        [operation, results] = String.split(line, " = ")
+        [expected | _rust] = String.split(results, " | ")
         {result, state} = step.(String.split(operation), state)
         assert to_string(result) == expected, "#{file}:#{number}: #{line}, got #{result}"
         state
@@ -178,6 +183,23 @@ defmodule VectorsTest do
 
   defp log_step("full", [], log), do: {Log.full(log) != nil, log}
   defp log_step("accepts", [from, to, max], log), do: {Log.accepts?(log, from, to, max), log}
+
+  defp writer_step(["snapshot", id, reproduced]),
+    do: Writer.after_snapshot(%{id: id}, reproduced == "true")
+
+  defp writer_step(["batch", key, beam]),
+    do: Writer.after_first_batch(key, String.duplicate("01", 16), beam == "running")
+
+  defp writer_step(["delay", priority]),
+    do: Writer.delay(String.to_atom(priority), Tiebeam.StateMachine.Replica.__struct__().takeover)
+
+  defp writer_step(["preserves", stored, own]), do: Writer.preserves?(term(stored), term(own))
+
+  defp term(text) do
+    {:ok, tokens, _location} = :erl_scan.string(String.to_charlist(text <> "."))
+    {:ok, term} = :erl_parse.parse_term(tokens)
+    term
+  end
 
   defp breaker_step(["new" | settings], _state) do
     [failures, cooldown, trials] = integers(settings)

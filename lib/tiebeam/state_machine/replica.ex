@@ -31,7 +31,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # The node that sent the last command before a checkpoint writes the snapshot. If none appears
   # within this many milliseconds, plus up to 100% jitter, any other node writes it. A replica whose
-  # turn is not the first waits longer.
+  # priority is not the first waits longer.
   @takeover_delay 5_000
 
   # Timeout of requests that do not depend on other nodes, in milliseconds.
@@ -52,14 +52,14 @@ defmodule Tiebeam.StateMachine.Replica do
   # - `catching_up?`: the server has just started, so it may lack commands already acknowledged
   #   here.
   # - `initial`: the result of `init/1`.
-  # - `turn`: see `Tiebeam.StateMachine.Writer`.
+  # - `priority`: see `Tiebeam.StateMachine.Writer`.
   # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
   #   log has room again.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :checkpoint, :writer, :timer, takeover: @takeover_delay] ++
               [
-                turn: :first,
+                priority: :first,
                 changes: [],
                 pending: %{},
                 batches: %{},
@@ -174,7 +174,7 @@ defmodule Tiebeam.StateMachine.Replica do
   defp restore_state(%{module: module} = replica, snapshot, stored) do
     state = module.restore(stored)
     reproduced? = Writer.preserves?(stored, module.snapshot(state))
-    set_turn(%{replica | state: state}, Writer.after_snapshot(snapshot, reproduced?))
+    set_priority(%{replica | state: state}, Writer.after_snapshot(snapshot, reproduced?))
   end
 
   defp await_server(replica) do
@@ -565,11 +565,11 @@ defmodule Tiebeam.StateMachine.Replica do
 
       case Log.snapshot(replica.log, snapshot) do
         {:ok, log} ->
-          replica = renew_turn(replica, snapshot)
+          replica = renew_priority(replica, snapshot)
           %{replica | log: log} |> check_size(local?) |> drop_covered_checkpoint()
 
         # This is expected while the previous release writes the snapshots.
-        :diverged when replica.turn == :last ->
+        :diverged when replica.priority == :last ->
           replica |> load() |> fail_compacted()
 
         :diverged ->
@@ -591,7 +591,7 @@ defmodule Tiebeam.StateMachine.Replica do
   end
 
   defp apply_batch(batch, replica) do
-    replica = if replica.log.count == 0, do: first_turn(replica, batch), else: replica
+    replica = if replica.log.count == 0, do: first_priority(replica, batch), else: replica
     {local, batches} = Map.pop(replica.batches, batch.key)
 
     {replies, state} =
@@ -635,21 +635,21 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # ---- snapshots
 
-  # A replica that ran before the first command is no newcomer, whoever sent that command.
-  defp first_turn(%{catching_up?: false, turn: :first} = replica, _batch), do: replica
+  defp first_priority(replica, batch) do
+    running? = not replica.catching_up? and replica.priority == :first
+    initial = Writer.digest(replica.module, replica.state)
+    set_priority(replica, Writer.after_first_batch(batch.key, initial, running?))
+  end
 
-  defp first_turn(replica, batch),
-    do: set_turn(replica, Writer.after_first_batch(batch.key, replica.module, replica.state))
-
-  defp renew_turn(replica, snapshot) do
+  defp renew_priority(replica, snapshot) do
     if snapshot && Log.matches?(replica.log, snapshot),
-      do: set_turn(replica, Writer.after_snapshot(snapshot, true)),
+      do: set_priority(replica, Writer.after_snapshot(snapshot, true)),
       else: replica
   end
 
-  defp set_turn(replica, turn) do
-    log_if_lossy(turn, replica.name)
-    %{replica | turn: turn, timer: nil}
+  defp set_priority(replica, priority) do
+    log_if_lossy(priority, replica.name)
+    %{replica | priority: priority, timer: nil}
   end
 
   defp log_if_lossy(:last, name) do
@@ -667,7 +667,7 @@ defmodule Tiebeam.StateMachine.Replica do
     )
   end
 
-  defp log_if_lossy(_turn, _name), do: :ok
+  defp log_if_lossy(_priority, _name), do: :ok
 
   defp checkpoint(replica, local?) do
     bytes = replica.state |> replica.module.snapshot() |> Encoding.encode()
@@ -685,8 +685,8 @@ defmodule Tiebeam.StateMachine.Replica do
 
       Map.merge(replica, %{checkpoint: nil, oversized: byte_size(bytes)})
     else
-      log_if_lossy(replica.turn, replica.name)
-      due? = local? and (replica.turn == :first or low_on_space?(replica))
+      log_if_lossy(replica.priority, replica.name)
+      due? = local? and (replica.priority == :first or low_on_space?(replica))
       if due?, do: write(replica), else: replica
     end
   end
@@ -717,7 +717,7 @@ defmodule Tiebeam.StateMachine.Replica do
     Log.half_full?(log) or (store != nil and 4 * store.bytes >= 3 * store.limit)
   end
 
-  defp write(%{turn: :never} = replica), do: replica
+  defp write(%{priority: :never} = replica), do: replica
 
   defp write(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
        when monitor != nil do
@@ -749,7 +749,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp schedule_takeover(%{checkpoint: %{}, timer: nil} = replica) do
     timer = make_ref()
-    delay = Writer.delay(replica.turn, replica.takeover)
+    delay = Writer.delay(replica.priority, replica.takeover)
     Process.send_after(self(), {:take_over, timer}, delay + :rand.uniform(replica.takeover))
     %{replica | timer: timer}
   end

@@ -2,12 +2,17 @@ defmodule Tiebeam.StateMachine.Writer do
   @moduledoc false
   # Decides when a replica may write a snapshot. A snapshot replaces the commands, so whatever its
   # writer drops is lost for all replicas. The Rust counterpart is
-  # `native/tiebeam_node/src/placement/machine/writer.rs`.
+  # `native/tiebeam_node/src/placement/machine/writer.rs`, and both replay the test vectors in
+  # `machine_writer.txt`.
   #
   # Two labels show who wrote the state. A snapshot's id ends in `-KIND`, which is `beam` or `rust`.
   # The key of a batch that may be the first ends in `-KIND-DIGEST`, with the hexadecimal digest of
   # the sender's initial state. Earlier releases write no labels, and do not parse ids or keys.
   # Without a label, BEAM replicas go first, because they can hold any term.
+  #
+  # For the same reason, a BEAM replica that ran before the first command goes first, whoever sent
+  # that command: a new Rust port must not take the state over by being the first to write. A Rust
+  # replica cannot know of such a replica, so it goes second while there is any BEAM member.
 
   alias Tiebeam.StateMachine.{Encoding, Log}
 
@@ -19,10 +24,10 @@ defmodule Tiebeam.StateMachine.Writer do
   - `:last` - likewise, but after all others. The replica loses data, but a new release may mean to.
   - `:never` - the replica loses data of replicas in the other language.
   """
-  @type turn :: :first | :second | :last | :never
+  @type priority :: :first | :second | :last | :never
 
-  @doc "Returns the turn after a snapshot."
-  @spec after_snapshot(Log.snapshot(), reproduced? :: boolean) :: turn
+  @doc "Returns the priority after a snapshot."
+  @spec after_snapshot(Log.snapshot(), reproduced? :: boolean) :: priority
   def after_snapshot(%{id: id}, reproduced?) do
     case {String.ends_with?(id, "-rust"), reproduced?} do
       {false, true} -> :first
@@ -32,20 +37,25 @@ defmodule Tiebeam.StateMachine.Writer do
     end
   end
 
-  @doc "Returns the turn for the first snapshot, given the key of the first batch."
-  @spec after_first_batch(key :: binary, module, initial :: term) :: turn
-  def after_first_batch(key, module, initial) do
+  @doc """
+  Returns the priority for the first snapshot, given the key of the first batch, the digest of this
+  replica's initial state, and whether this replica was running before that batch.
+  """
+  @spec after_first_batch(key :: binary, initial :: binary, running? :: boolean) :: priority
+  def after_first_batch(key, initial, running?) do
     case key |> String.split("/") |> List.last() |> String.split("-") do
-      [_number, "rust", digest] -> if digest == digest(module, initial), do: :second, else: :never
+      _label when running? -> :first
+      [_number, "rust", ^initial] -> :second
+      [_number, "rust", _digest] -> :never
       _other -> :first
     end
   end
 
-  @doc "Returns how long a replica awaits another's snapshot: until the earlier turns are over."
-  @spec delay(turn, first :: pos_integer) :: pos_integer
+  @doc "Returns how long a replica awaits a snapshot from those with a higher priority."
+  @spec delay(priority, first :: pos_integer) :: pos_integer
   def delay(:first, first), do: first
   def delay(:second, first), do: 3 * first
-  def delay(_turn, first), do: 5 * first
+  def delay(_priority, first), do: 5 * first
 
   @doc "Returns the id for a new snapshot."
   @spec snapshot_id() :: binary
@@ -55,7 +65,9 @@ defmodule Tiebeam.StateMachine.Writer do
   @spec batch_label(module, initial :: term) :: binary
   def batch_label(module, initial), do: "-beam-" <> digest(module, initial)
 
-  defp digest(module, state) do
+  @doc "Returns the hexadecimal digest of a state, as in a label."
+  @spec digest(module, state :: term) :: binary
+  def digest(module, state) do
     bytes = state |> module.snapshot() |> Encoding.encode()
     Base.encode16(:erlang.md5(bytes), case: :lower)
   rescue

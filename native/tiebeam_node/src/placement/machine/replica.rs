@@ -24,7 +24,7 @@ use super::batches::{Batches, Outgoing};
 use super::log::{Batch, Digest, Log, Record, Snapshot, prefixes};
 use super::request::{Query, ReplicaRequest, Waiting};
 use super::snapshot::{self, MAX_BYTES, Point};
-use super::writer::{self, Turn};
+use super::writer::{self, Priority};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
 use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
@@ -32,16 +32,6 @@ use crate::node::process::{Process, Signal};
 use crate::node::runtime::{Jobs, Runtime};
 use crate::util::log::{error, warn};
 use crate::util::sync::Mutex;
-
-/// How long other nodes wait before writing a missing snapshot, plus jitter of up to the same
-/// amount. Normally the node that sent the last command before the checkpoint writes it.
-const SNAPSHOT_TAKEOVER_DELAY: Duration = Duration::from_secs(5);
-
-/// The same for [`Turn::Second`]: longer than the first turn with its jitter and its write.
-const SECOND_TURN_DELAY: Duration = Duration::from_secs(15);
-
-/// The same for [`Turn::Last`].
-const LAST_TURN_DELAY: Duration = Duration::from_secs(25);
 
 /// Returns the initial state. Successive replicas share it, although it need not be `Sync`.
 pub(super) type Init<M> = Arc<Mutex<Box<dyn Fn() -> M + Send>>>;
@@ -81,7 +71,7 @@ pub(super) struct Replica<M: StateMachine> {
     oversized: Option<Arc<[u8]>>,
     /// The digest of the initial state, until the first batch is applied.
     initial: Option<Digest>,
-    turn: Turn,
+    priority: Priority,
     writing: bool,
     takeover: Option<Instant>,
 }
@@ -114,7 +104,7 @@ impl<M: StateMachine> Replica<M> {
             point: None,
             oversized: None,
             initial: None,
-            turn: Turn::First,
+            priority: Priority::First,
             writing: false,
             takeover: None,
         }
@@ -252,24 +242,24 @@ impl<M: StateMachine> Replica<M> {
             || (term(stored).zip(term(&own)))
                 .is_some_and(|(stored, own)| writer::preserves(&stored, &own));
         self.initial = None;
-        self.set_turn(Turn::after_snapshot(&snapshot.id, is_reproduced));
+        self.set_priority(Priority::after_snapshot(&snapshot.id, is_reproduced));
         Ok(state)
     }
 
-    fn set_turn(&mut self, turn: Turn) {
-        (self.turn, self.takeover) = (turn, None);
+    fn set_priority(&mut self, priority: Priority) {
+        (self.priority, self.takeover) = (priority, None);
         self.log_if_lossy();
     }
 
     fn log_if_lossy(&self) {
-        match self.turn {
-            Turn::First | Turn::Second => {}
-            Turn::Last => warn!(
+        match self.priority {
+            Priority::First | Priority::Second => {}
+            Priority::Last => warn!(
                 machine = %self.name,
                 "this replica cannot reproduce the stored state, and overwrites its snapshot if no \
                  other replica writes one; check that its types are meant to drop or change data"
             ),
-            Turn::Never => error!(
+            Priority::Never => error!(
                 machine = %self.name,
                 "this replica cannot reproduce the state of the Elixir replicas, and writes no \
                  snapshot; make its state encode to the same terms, or keep one of them running"
@@ -377,11 +367,11 @@ impl<M: StateMachine> Replica<M> {
         if let Some(latest) = latest {
             let count = latest.count;
             if self.log.matches(&latest) {
-                self.set_turn(Turn::after_snapshot(&latest.id, true));
+                self.set_priority(Priority::after_snapshot(&latest.id, true));
             }
             if self.log.snapshot_stored(latest).is_err() {
                 // This is expected while the previous release writes the snapshots.
-                if self.turn == Turn::Last {
+                if self.priority == Priority::Last {
                     return Ok(false);
                 }
                 error!(
@@ -423,7 +413,7 @@ impl<M: StateMachine> Replica<M> {
                 .iter()
                 .any(|member| member.kind == Kind::Beam);
             let initial = self.initial.take();
-            self.set_turn(Turn::after_first_batch(&batch.key, initial, has_beam));
+            self.set_priority(Priority::after_first_batch(&batch.key, initial, has_beam));
         }
         let own = self.batches.applied(&batch.key);
         let is_own = own.is_some();
@@ -466,7 +456,7 @@ impl<M: StateMachine> Replica<M> {
             digest,
         });
         self.log_if_lossy();
-        if is_own && (self.turn == Turn::First || self.is_low_on_space()) {
+        if is_own && (self.priority == Priority::First || self.is_low_on_space()) {
             self.write();
         }
     }
@@ -508,7 +498,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn write(&mut self) {
-        let may_write = self.turn != Turn::Never;
+        let may_write = self.priority != Priority::Never;
         if let Some(point) = self.point.clone().filter(|_| may_write && !self.writing) {
             self.writing = true;
             let (kv, name) = (self.kv.clone(), self.name.clone());
@@ -521,13 +511,8 @@ impl<M: StateMachine> Replica<M> {
 
     fn arm(&mut self) {
         if self.point.is_some() && self.takeover.is_none() {
-            let jitter = rand::rng().random_range(Duration::ZERO..SNAPSHOT_TAKEOVER_DELAY);
-            let delay = match self.turn {
-                Turn::First => SNAPSHOT_TAKEOVER_DELAY,
-                Turn::Second => SECOND_TURN_DELAY,
-                Turn::Last | Turn::Never => LAST_TURN_DELAY,
-            };
-            self.takeover = Some(Instant::now() + delay + jitter);
+            let jitter = rand::rng().random_range(Duration::ZERO..writer::TAKEOVER_DELAY);
+            self.takeover = Some(Instant::now() + self.priority.delay() + jitter);
         }
     }
 

@@ -1,8 +1,10 @@
 //! Decides when a replica may write a snapshot. A snapshot replaces the commands, so whatever its
 //! writer's types drop is lost for all replicas. `lib/tiebeam/state_machine/writer.ex` is the
 //! Elixir counterpart, and describes the labels by which a replica knows who wrote the state.
+//! Both replay the test vectors in `machine_writer.txt`.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use tiebeam_wire::Term;
 
@@ -12,9 +14,13 @@ use super::log::Digest;
 pub(super) const OWN: &str = "rust";
 const OTHER: &str = "beam";
 
+/// How long other nodes wait before writing a missing snapshot, plus jitter of up to the same
+/// amount. Normally the node that sent the last command before the checkpoint writes it.
+pub(super) const TAKEOVER_DELAY: Duration = Duration::from_secs(5);
+
 /// When this replica writes a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum Priority {
     /// At a checkpoint after its own command, or if that command's node fails to.
     First,
     /// Once the replicas in the other language have had their time, or space runs low.
@@ -25,8 +31,8 @@ pub(super) enum Turn {
     Never,
 }
 
-impl Turn {
-    /// The turn after the snapshot with this id.
+impl Priority {
+    /// The priority after the snapshot with this id.
     pub(super) fn after_snapshot(id: &str, is_reproduced: bool) -> Self {
         match (id.split('-').nth(1), is_reproduced) {
             (Some(OWN), true) => Self::First,
@@ -36,8 +42,8 @@ impl Turn {
         }
     }
 
-    /// The turn for the first snapshot, given the key of the first batch. A BEAM member may run a
-    /// replica that has sent no command yet.
+    /// The priority for the first snapshot, given the key of the first batch. A BEAM member may
+    /// have run a replica before that batch, which then goes first.
     pub(super) fn after_first_batch(key: &[u8], initial: Option<Digest>, has_beam: bool) -> Self {
         let key = String::from_utf8_lossy(key);
         let number = key.rsplit('/').next().unwrap_or_default();
@@ -46,6 +52,16 @@ impl Turn {
             [_, OTHER, _] => Self::Never,
             _ if has_beam => Self::Second,
             _ => Self::First,
+        }
+    }
+
+    /// How long the replica awaits another's snapshot: longer than each higher priority, with its
+    /// jitter and its write.
+    pub(super) fn delay(self) -> Duration {
+        match self {
+            Self::First => TAKEOVER_DELAY,
+            Self::Second => 3 * TAKEOVER_DELAY,
+            Self::Last | Self::Never => 5 * TAKEOVER_DELAY,
         }
     }
 }
@@ -81,47 +97,41 @@ pub(super) fn preserves(stored: &Term, own: &Term) -> bool {
 mod tests {
     use super::*;
 
-    #[test]
-    fn turn_follows_the_labels() {
-        for (id, turns) in [
-            ("1-rust", [Turn::First, Turn::Last]),
-            ("1-beam", [Turn::Second, Turn::Never]),
-            ("1", [Turn::Second, Turn::Last]),
-        ] {
-            assert_eq!(
-                [true, false].map(|is_reproduced| Turn::after_snapshot(id, is_reproduced)),
-                turns,
-                "{id}"
-            );
-        }
-        for (label, turns) in [
-            (String::new(), [Turn::First, Turn::Second]),
-            (batch_label([2; 16]), [Turn::First, Turn::Second]),
-            (format!("-beam-{}", "01".repeat(16)), [Turn::Second; 2]),
-            (format!("-beam-{}", "02".repeat(16)), [Turn::Never; 2]),
-        ] {
-            let key = format!("tiebeam/machine/a-b/c/1/0{label}");
-            let turn = |has_beam| Turn::after_first_batch(key.as_bytes(), Some([1; 16]), has_beam);
-            assert_eq!([false, true].map(turn), turns, "{key}");
+    fn step(words: &[&str]) -> String {
+        let name = |priority: Priority| format!("{priority:?}").to_lowercase();
+        match *words {
+            ["snapshot", id, reproduced] => {
+                name(Priority::after_snapshot(id, reproduced == "true"))
+            }
+            ["batch", key, beam] => {
+                let initial = Some([1; 16]);
+                name(Priority::after_first_batch(
+                    key.as_bytes(),
+                    initial,
+                    beam != "none",
+                ))
+            }
+            ["delay", word] => {
+                let all = [Priority::First, Priority::Second, Priority::Last];
+                let priority = all.into_iter().find(|&priority| name(priority) == word);
+                priority.unwrap().delay().as_millis().to_string()
+            }
+            ["preserves", stored, own] => {
+                let term = |text| Term::parse(text).unwrap();
+                preserves(&term(stored), &term(own)).to_string()
+            }
+            _ => panic!("invalid operation: {words:?}"),
         }
     }
 
     #[test]
-    fn only_added_keys_preserve_a_state() {
-        let stored = Term::parse("{[#{a => 1}, 2]}").unwrap();
-        for (own, expected) in [
-            ("{[#{a => 1, b => 0}, 2]}", true),
-            ("{[#{b => 1}, 2]}", false),
-            ("{[#{a => 1.0}, 2]}", false),
-            ("{[2, #{a => 1}]}", false),
-            ("{[#{a => 1}]}", false),
-            ("[[#{a => 1}, 2]]", false),
-        ] {
-            assert_eq!(
-                preserves(&stored, &Term::parse(own).unwrap()),
-                expected,
-                "{own}"
-            );
-        }
+    fn writer_matches_shared_vectors() {
+        let vectors = include_str!("../../../tests/vectors/machine_writer.txt");
+        crate::vectors::replay(vectors, step);
+    }
+
+    #[test]
+    fn batch_label_has_the_form_of_the_vectors() {
+        assert_eq!(batch_label([1; 16]), format!("-rust-{}", "01".repeat(16)));
     }
 }
