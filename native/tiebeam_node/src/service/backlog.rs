@@ -1,7 +1,7 @@
 //! The channel's calls that wait for a thread of a blocking method.
 //!
 //! Such a call stays encoded and has no task. It waits in the same queue as the method's remote
-//! calls, with a [`Turn`] as its waker. A call that returns wakes the next one, and its thread runs
+//! calls, with a [`Waiter`] as its waker. A call that returns wakes the next one, and its thread runs
 //! that one after the reply, so a busy method needs no thread switch.
 
 use std::cell::Cell;
@@ -80,7 +80,7 @@ pub(super) fn hand_off() {
 }
 
 /// Holds a call until its method's queue wakes it.
-pub(super) struct Turn {
+pub(super) struct Waiter {
     queue: Arc<Semaphore>,
     state: Mutex<State>,
 }
@@ -88,11 +88,11 @@ pub(super) struct Turn {
 #[derive(Default)]
 struct State {
     job: Option<Box<dyn Job>>,
-    /// Whether the call was woken or cancelled, either of which can precede [`Turn::wait`].
+    /// Whether the call was woken or cancelled, either of which can precede [`Waiter::wait`].
     is_over: bool,
 }
 
-impl Turn {
+impl Waiter {
     pub(super) fn new(queue: &Arc<Semaphore>) -> Arc<Self> {
         Arc::new(Self {
             queue: Arc::clone(queue),
@@ -135,7 +135,7 @@ impl Turn {
     }
 }
 
-impl Wake for Turn {
+impl Wake for Waiter {
     fn wake(self: Arc<Self>) {
         if let Some(job) = self.take() {
             self.start(job);

@@ -10,8 +10,8 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, block_in_place};
 
-use super::backlog::Turn;
-use super::timing::{Pace, Timing};
+use super::backlog::Waiter;
+use super::timing::{Speed, Timing};
 use crate::util::sync::user_stack_size;
 
 /// Number of iterators of one method that may block at a time, unless it has more threads. Each
@@ -113,15 +113,15 @@ impl Threads {
     }
 
     /// Lets a call wait without a task. Returns `None` if it need not wait.
-    pub(super) fn turn(&self, ticket: &mut Ticket) -> Option<Arc<Turn>> {
-        let turn = ticket.is_queued().then(|| Turn::new(&self.free))?;
-        ticket.poll(&Waker::from(Arc::clone(&turn)));
-        ticket.is_queued().then_some(turn)
+    pub(super) fn waiter(&self, ticket: &mut Ticket) -> Option<Arc<Waiter>> {
+        let waiter = ticket.is_queued().then(|| Waiter::new(&self.free))?;
+        ticket.poll(&Waker::from(Arc::clone(&waiter)));
+        ticket.is_queued().then_some(waiter)
     }
 
     /// Whether a task may use [`Threads::run_inline`].
     pub(super) fn is_quick(&self) -> bool {
-        self.timing.pace() == Pace::Quick
+        self.timing.speed() == Speed::Quick
     }
 
     pub(super) fn run_inline<T>(&self, call: impl FnOnce() -> T) -> T {

@@ -1,5 +1,28 @@
 //! Starts and cancels calls, whether they arrive on the channel or over distribution.
 //!
+//! # The path of a call
+//!
+//! The modules named here are in `service/`.
+//!
+//! 1. `lifecycle` starts the service, with the methods that `contract` lists.
+//! 2. A local call arrives on the `channel`. One of the `readers` runs the loop in `local`: it
+//!    waits for `input`, joins the `parts` of a large request, and decodes the `frame`. A call from
+//!    another node arrives in `remote` or `rpc` instead.
+//! 3. This module admits the call within its method's limits, and creates its `request` and its
+//!    `responder`.
+//! 4. `dispatcher/execution` picks a thread, by the method's `timing`: the reader itself, a
+//!    scheduler, or the pool in `blocking`. A call that finds no free thread waits in the `backlog`.
+//! 5. The generated handler gets an `invocation`, decodes its `arguments`, and runs the method. A
+//!    `handle` among them resolves to its value.
+//! 6. `reply` encodes the result, or `streaming` sends each `batch` of items. The `responder` writes
+//!    them, once the `barrier` has let the method's earlier messages pass.
+//!
+//! No call passes through the other modules. `environment`, `init_arg`, `context`, `lazy_node` and
+//! `signals` serve the start, `log` and `parent` the output, and `health` and `memory` the
+//! restarts. `probe` and `specialization` describe a method's types.
+//!
+//! # Messages
+//!
 //! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on the
 //! channel, and otherwise the alias that gets the replies.
 //!
@@ -42,7 +65,7 @@ use tracing::Instrument;
 pub(super) use self::execution::Admitted;
 use super::Interface;
 use super::arguments::Arguments;
-use super::backlog::{self, Turn};
+use super::backlog::{self, Waiter};
 use super::blocking::Threads;
 use super::contract::{Definition, Method};
 use super::frame::{Frame, Kind, Rows};
@@ -88,8 +111,8 @@ pub(super) struct Capacity {
     threads: Arc<Threads>,
     /// How long a call runs before it first waits, and so would occupy a reader.
     first_poll: Timing,
-    /// The number of [claims](execution::Claim).
-    claims: AtomicUsize,
+    /// The number of calls that hold an [`Occupancy`](execution::Occupancy).
+    occupants: AtomicUsize,
 }
 
 impl Capacity {
@@ -108,7 +131,7 @@ struct Route<S> {
 /// A running call. Dropping it cancels its task.
 struct Call {
     task: Option<Work<()>>,
-    turn: Option<Arc<Turn>>,
+    waiter: Option<Arc<Waiter>>,
     request: Request,
     stream: Option<(Arc<Sender>, Responder)>,
     capacity: Arc<Capacity>,
@@ -145,7 +168,7 @@ impl<S: Interface> Dispatcher<S> {
                 slots: Arc::new(Semaphore::new(calls)),
                 threads: Threads::new(limits.threads),
                 first_poll: Timing::default(),
-                claims: AtomicUsize::new(0),
+                occupants: AtomicUsize::new(0),
             });
             (method.name, Route { method, capacity })
         };
@@ -266,8 +289,8 @@ impl<S: Interface> Dispatcher<S> {
         let call = self.calls.lock().remove(id);
         if let Some(call) = call {
             call.request.cancel();
-            if let Some(turn) = &call.turn {
-                turn.cancel();
+            if let Some(waiter) = &call.waiter {
+                waiter.cancel();
             }
             self.health.abandon(call.capacity, call.slot);
         }
@@ -361,7 +384,7 @@ impl<S: Interface> Dispatcher<S> {
         let id = responder.id();
         let call = Call {
             task: None,
-            turn: None,
+            waiter: None,
             request: request.clone(),
             stream: stream.clone().map(|stream| (stream, responder.clone())),
             capacity: Arc::clone(capacity),

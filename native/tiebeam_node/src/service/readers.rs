@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::timing::Pace;
+use super::timing::Speed;
 use crate::util::log::error;
 use crate::util::sync::{Condvar, Mutex, ThreadBuilder, user_stack_size};
 
@@ -56,11 +56,11 @@ struct Followers {
 }
 
 /// Ensures that reading continues if the current call takes long.
-pub(super) fn prepare(pace: Pace) {
-    match pace {
-        Pace::Quick => {}
-        Pace::MostlyQuick => alert(),
-        Pace::Slow => step_down(),
+pub(super) fn prepare(speed: Speed) {
+    match speed {
+        Speed::Quick => {}
+        Speed::MostlyQuick => alert(),
+        Speed::Slow => step_down(),
     }
 }
 
@@ -256,13 +256,14 @@ mod tests {
 
     #[test]
     fn quick_calls_keep_lead_after_slow_call() {
-        let (send, timing) = (start(), Arc::new(Timing::default()));
-        timing.time(|| thread::sleep(Duration::from_millis(20)));
+        let send = start();
+        let timing = Arc::new(Timing::default());
+        timing.record(Duration::from_millis(20));
         let (report, reports) = crossbeam_channel::unbounded();
         for (timing, report) in std::iter::repeat_n((timing, report), 1_000) {
             let call = move || {
-                prepare(timing.pace());
-                timing.time(|| ());
+                prepare(timing.speed());
+                timing.record(Duration::ZERO);
                 let (readers, call) = CALL.get().unwrap();
                 let is_leader = readers.running.load(SeqCst) == call;
                 report.send((readers, is_leader)).unwrap();
@@ -270,7 +271,7 @@ mod tests {
             send.send(Box::new(call)).unwrap();
         }
         let reports = Vec::from_iter(reports);
-        // The average takes a few calls to recover, also after a preemption.
+        // The average takes a few calls to recover, and the watchdog replaces a preempted leader.
         assert!(reports.iter().filter(|(_, is_leader)| *is_leader).count() > 500);
         let readers = reports[0].0;
         assert!(readers.alerted.load(SeqCst) > 500);

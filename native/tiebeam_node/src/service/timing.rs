@@ -17,7 +17,7 @@ const SLOW_CALL: Duration = Duration::from_millis(1);
 const MAX_PENALTY: u128 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum Speed {
     Quick,
     /// Quick on average, but a recent call was slow.
     MostlyQuick,
@@ -44,13 +44,13 @@ impl Default for Timing {
 }
 
 impl Timing {
-    pub(super) fn pace(&self) -> Pace {
+    pub(super) fn speed(&self) -> Speed {
         if Duration::from_nanos(self.average.load(Relaxed).into()) > MAX_AVERAGE {
-            Pace::Slow
+            Speed::Slow
         } else if self.penalty.load(Relaxed) > 0 {
-            Pace::MostlyQuick
+            Speed::MostlyQuick
         } else {
-            Pace::Quick
+            Speed::Quick
         }
     }
 
@@ -78,7 +78,7 @@ impl Timing {
         result
     }
 
-    fn record(&self, duration: Duration) {
+    pub(super) fn record(&self, duration: Duration) {
         let sample = duration.min(SLOW_CALL).as_nanos() as u32;
         let average = (7 * self.average.load(Relaxed) + sample) / 8;
         self.average.store(average, Relaxed);
@@ -99,7 +99,7 @@ mod tests {
 
     /// Returns the number of instant calls after which the method is quick.
     fn recover(timing: &Timing) -> usize {
-        let call = || (timing.pace() != Pace::Quick).then(|| timing.record(Duration::ZERO));
+        let call = || (timing.speed() != Speed::Quick).then(|| timing.record(Duration::ZERO));
         std::iter::from_fn(call).count()
     }
 
@@ -117,9 +117,9 @@ mod tests {
     fn rare_slow_call_leaves_method_mostly_quick() {
         let timing = Timing::default();
         timing.record(Duration::from_secs(1));
-        assert_eq!(timing.pace(), Pace::Slow);
+        assert_eq!(timing.speed(), Speed::Slow);
         (0..12).for_each(|_| timing.record(Duration::ZERO));
-        assert_eq!(timing.pace(), Pace::MostlyQuick);
+        assert_eq!(timing.speed(), Speed::MostlyQuick);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 
 use super::{Capacity, Dispatcher, Route};
 use crate::node::runtime::Schedulers;
-use crate::service::backlog::{self, Job, Turn};
+use crate::service::backlog::{self, Job, Waiter};
 use crate::service::blocking::Ticket;
 use crate::service::invocation::Invocation;
 use crate::service::responder::CallId;
@@ -40,31 +40,31 @@ pub(super) enum Start {
     Task,
     /// An `async` call, which is counted until its first poll returns. Later calls of its method
     /// become tasks meanwhile, which keeps them behind it.
-    Async(Claim),
+    Async(Occupancy),
     /// A blocking call within its method's limit of threads.
     Blocking(Arc<Capacity>),
     /// A blocking call beyond that limit.
-    Backlog(Arc<Turn>),
+    Backlog(Arc<Waiter>),
 }
 
 /// Keeps later calls of a method off the readers.
-pub(super) struct Claim {
+pub(super) struct Occupancy {
     method: Arc<Capacity>,
     is_first: bool,
 }
 
-impl Claim {
+impl Occupancy {
     fn new(method: &Arc<Capacity>) -> Self {
         Self {
             method: Arc::clone(method),
-            is_first: method.claims.fetch_add(1, Ordering::Relaxed) == 0,
+            is_first: method.occupants.fetch_add(1, Ordering::Relaxed) == 0,
         }
     }
 }
 
-impl Drop for Claim {
+impl Drop for Occupancy {
     fn drop(&mut self) {
-        self.method.claims.fetch_sub(1, Ordering::Relaxed);
+        self.method.occupants.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -77,12 +77,12 @@ impl<S: Interface> Dispatcher<S> {
         };
         match &mut invocation.ticket {
             _ if method.is_stream => Start::Task,
-            None => Start::Async(Claim::new(capacity)),
+            None => Start::Async(Occupancy::new(capacity)),
             Some(_) if invocation.local.is_none() => Start::Task,
             // A task decodes before it waits, and so keeps the value of a handle that is closed.
             Some(Ticket::Queued(_)) if may_hold_handle() => Start::Task,
-            Some(ticket) => match capacity.threads.turn(ticket) {
-                Some(turn) => Start::Backlog(turn),
+            Some(ticket) => match capacity.threads.waiter(ticket) {
+                Some(waiter) => Start::Backlog(waiter),
                 None => Start::Blocking(Arc::clone(capacity)),
             },
         }
@@ -92,27 +92,27 @@ impl<S: Interface> Dispatcher<S> {
     pub(in crate::service) fn run(self: &Arc<Self>, call: Admitted) {
         let job = |call| Box::new((Arc::clone(self), call));
         match &call.start {
-            Start::Async(claim) if claim.is_first => {
-                readers::prepare(claim.method.first_poll.pace());
+            Start::Async(occupancy) if occupancy.is_first => {
+                readers::prepare(occupancy.method.first_poll.speed());
                 self.run_here(call);
             }
             Start::Async(_) | Start::Task => self.spawn(call, &self.schedulers),
             Start::Blocking(method) => {
-                let claim = Claim::new(method);
-                if !claim.is_first {
+                let occupancy = Occupancy::new(method);
+                if !occupancy.is_first {
                     return backlog::run_in_pool(job(call));
                 }
-                readers::prepare(claim.method.first_poll.pace());
+                readers::prepare(occupancy.method.first_poll.speed());
                 backlog::run(|| self.run_here(call));
             }
-            Start::Backlog(turn) => {
-                let turn = Arc::clone(turn);
+            Start::Backlog(waiter) => {
+                let waiter = Arc::clone(waiter);
                 match self.calls.lock().get_mut(&call.id) {
-                    Some(entry) => entry.turn = Some(Arc::clone(&turn)),
+                    Some(entry) => entry.waiter = Some(Arc::clone(&waiter)),
                     // The next leader has already read its cancellation.
                     None => return,
                 }
-                turn.wait(job(call));
+                waiter.wait(job(call));
             }
         }
     }
