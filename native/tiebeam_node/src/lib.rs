@@ -74,6 +74,7 @@
 //!   also the timers of your processes. Run blocking code in a process, or in
 //!   `tokio::task::spawn_blocking`.
 #![deny(unsafe_code)]
+#![warn(clippy::disallowed_macros)]
 
 pub mod actor;
 pub mod application;

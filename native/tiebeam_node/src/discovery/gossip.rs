@@ -12,11 +12,11 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
-use tracing::trace;
 
 use self::packet::{Key, MAX_PACKET};
 use super::{Discovery, DiscoveryError, Found};
 use crate::node::Node;
+use crate::util::log::event;
 
 /// Default port of libcluster's gossip.
 pub const GOSSIP_PORT: u16 = 45892;
@@ -245,7 +245,12 @@ impl Gossip {
                 }
             }
             // Any host on the network may send any packet to this port.
-            Err(ignored) => trace!(?ignored, length = bytes.len(), "ignored a gossip packet"),
+            Err(ignored) => event!(
+                TRACE,
+                ?ignored,
+                length = bytes.len(),
+                "ignored a gossip packet"
+            ),
         }
     }
 }
