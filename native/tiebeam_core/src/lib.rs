@@ -4,6 +4,10 @@
 //! cluster owns no socket, clock, thread or random source, so the same code runs in a Tokio task,
 //! in a GenServer behind a NIF, and in a simulator with many nodes on a virtual clock.
 //!
+//! **This crate is internal to Tiebeam.** Applications use `tiebeam_node`, which re-exports the
+//! types that they need. The items documented here keep working. New items that only the drivers
+//! need are hidden from this documentation, and can change in any release.
+//!
 //! # The driver's contract
 //!
 //! In each turn, the driver passes one or more events with the same timestamp to
