@@ -333,13 +333,13 @@ defmodule GuidesTest do
   test "the configuration page lists every option and default" do
     {identity, defaults} = Map.pop!(Tiebeam.Options.validate!(name: __MODULE__), :cluster)
     defaults = Map.put(defaults, :cluster_id, identity)
-    rows = option_rows("option")
+    rows = option_rows()
     assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults))
-    assert Map.keys(rows) -- Map.keys(option_rows("Elixir")) == [:name]
+    assert for({key, [_default, _meaning, "–"]} <- rows, do: key) == [:name]
 
     # A default of `nil` is resolved later, by the core or per registration.
     for {key, default} <- Map.drop(defaults, [:name, :timing]), default != nil do
-      [cell, _meaning] = rows[key]
+      [cell, _meaning, _rust] = rows[key]
       assert Code.string_to_quoted!(hd(spans(cell))) == default, "#{key}: #{cell}"
     end
   end
@@ -380,12 +380,11 @@ defmodule GuidesTest do
     |> Enum.map_join(&String.replace(File.read!(&1), ~r/\\\n *|" <>\n *"/, ""))
   end
 
-  # Returns the cells by Elixir option, of the tables in docs/configuration.md whose first column
-  # has this heading.
-  defp option_rows(heading) do
+  # Returns the cells by Elixir option, of the tables in docs/configuration.md.
+  defp option_rows do
     page = File.read!(Path.join(@root, "docs/configuration.md"))
 
-    for [table] <- Regex.scan(~r/^\| #{heading} \|.*?\n\n/ms, page),
+    for [table] <- Regex.scan(~r/^\| option \|.*?\n\n/ms, page),
         [_, key, cells] <- Regex.scan(~r/^\| `(\w+):` \| (.*) \|$/m, table),
         into: %{},
         do: {String.to_atom(key), String.split(cells, " | ")}

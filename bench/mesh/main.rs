@@ -1,4 +1,7 @@
 //! `bin/bench mesh`: time for many local nodes to form a full mesh, and memory per node afterwards.
+//!
+//! On an overloaded host, connections time out, and `global` then disconnects more nodes to prevent
+//! overlapping partitions.
 
 use std::error::Error;
 use std::process::{Command, ExitCode};

@@ -28,6 +28,41 @@ defmodule Tiebeam.Leader do
 
   `with_leadership/2` runs a function for as long as this node is the leader.
 
+  A new leader serves requests immediately. But `leader?/1` succeeds on it only when the old
+  leader's lease has expired, which takes 0.7 s even after a crash (`:fast`: 0.2 s; `:wan`: 1 s).
+
+  ## How voters are chosen
+
+  With `:expect`, the leader follows these rules, besides those in [the guide](raft.md#voters):
+
+  - A node gets a vote that the quorum depends on only once its application has started. On the
+    BEAM, the OTP application that runs Tiebeam and the rest of its release must have started. In a
+    Rust service, `init` must have returned.
+  - The second of two voters must also have been up for 10 s, unless it takes the vote from a voter
+    that stops gracefully, or that crashed under the same name. So must a single node with a data
+    directory that takes the votes back from diskless nodes.
+  - With a range, the leader adds no voter that would let the loss of one of three zones take the
+    quorum. A node without a disk gets a vote for the sake of its zone only if there are three
+    zones.
+  - A dead voter is always replaced before a living voter.
+  - A vote that you give with `add_voter/2` stays at least until the leader changes.
+
+  ## When a voter stops
+
+  A voter that stops gracefully waits up to 2.5 s for the transfer of its vote, or up to 20 s if
+  the remaining nodes would otherwise have no quorum.
+
+  To tell a stop of all nodes from a scale-down, the voter waits 2 s for the other nodes to stop
+  too, if their quorum depends on it. The last voter with a data directory also waits, before
+  diskless nodes take over. The wait lasts up to 15 s if the voter sees that all other nodes are
+  shutting down. A node counts as shutting down after SIGTERM on the BEAM, or after `Node::drain`
+  in Rust.
+
+  If the node still holds a lock, singleton or partition, other nodes can acquire that claim after
+  an eighth of `:session_ttl`, which gives the holder time to stop. With a TTL above 20 s, they
+  wait until the session expires. At its exit, a node waits at most a second for a peer that has
+  stopped responding, and discards the unsent messages for that peer.
+
   ## Outcomes
 
   All Raft requests in this module, `Tiebeam.KV` and `Tiebeam.Lock` return within their `:timeout`

@@ -10,6 +10,13 @@ defmodule Tiebeam.Metrics do
   `Tiebeam.Plug.Health` serves the text, or you can serve it yourself with `content_type/0`.
   Metric names do not include the cluster, so if a node runs several, serve each at its own path.
 
+  ## Names and groups
+
+  `tiebeam_names`, `tiebeam names` and the status page cover the same names, including strong names
+  and the unique keys of a `Tiebeam.GlobalRegistry`. The duplicate keys of such a registry are
+  process groups in the registry's own scope. The status page counts these groups, and
+  `tiebeam_groups` does not.
+
   ## Application metrics
 
   Tiebeam does not provide application counters. Use `:telemetry`, which also carries Tiebeam's
@@ -18,6 +25,12 @@ defmodule Tiebeam.Metrics do
   crate with its own exporter.
 
       :telemetry.execute([:my_app, :order, :placed], %{count: 1}, %{shop: "a"})
+
+      # in the metrics of your reporter
+      [
+        Telemetry.Metrics.sum("my_app.order.placed.count"),
+        Telemetry.Metrics.sum("tiebeam.member.down.count")
+      ]
   """
 
   alias Tiebeam.{Group, Registry, Table}

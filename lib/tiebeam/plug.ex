@@ -25,6 +25,18 @@ defmodule Tiebeam.Plug do
 
   For probes, which cannot log in, mount `Tiebeam.Plug.Health` separately. Both plugs take the same
   options.
+
+  ## Reading the page
+
+  The header is green only if no child is failing, no voter is down, the store has room, and no
+  node is avoided because of a fault.
+
+  A singleton is `active`, `suspended`, or `unknown` if its node does not respond. Only the
+  singleton's own node knows the state for certain. On any other node, `suspended` means that the
+  node that serves the page has no quorum.
+
+  The page refreshes less often when the tables are large. Names are paginated, and other lists are
+  truncated at 200 rows.
   """
 
   # Plug is not a dependency: an application that uses this plug has it.

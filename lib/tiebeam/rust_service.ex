@@ -73,6 +73,37 @@ defmodule Tiebeam.RustService do
     that name if it is valid, or the current OpenTelemetry span.
   - `:max_demand` - for a stream, the maximum number of items that Rust produces ahead of the
     consumer. Default: 32, growing up to 8,192 for a fast consumer.
+
+  ## Queues
+
+  Beyond [2 MiB](limits.md#rust-services) of queued arguments per method, calls wait in the VM, so
+  a burst does not fill the service's memory. Large arguments and replies travel in parts, and
+  calls of other methods overtake them. A queued call may report an invalid argument only when its
+  turn comes.
+
+  ## Restarts and stops
+
+  The first restart is immediate. The delay then doubles from 50 ms to 1 s, or to 4 s while starts
+  fail, and resets after 5 s of uptime.
+
+  The OS process is killed 5 s after `:drain_timeout`. Abandoned calls delay a stop by at most a
+  tenth of that timeout. Abandoned calls and open streams delay a restart by one second.
+
+  An instance that a call has started stops when the compilation ends, when the service's
+  configuration changes, or when a supervisor starts the service. `runtime.exs` thus still applies.
+  During the application's boot, only the earlier steps of the boot itself, such as `runtime.exs`,
+  start such an instance.
+
+  ## Logs
+
+  `RUST_LOG` also takes the level names of `Logger`. The level defaults to `info`, and to `debug`
+  for your crate if that is the level of `Logger`. A field with a reserved name gets a prefix in
+  the metadata, as in `:rust_function`.
+
+  Running services use at most two thirds of the log handlers' burst limit, and stopping services a
+  tenth. A stop waits up to a second for the service's delayed entries, the most severe first. A
+  long backlog is joined, and keeps only `:service` as metadata. A warning counts any lines that
+  remain.
   """
 
   alias Mix.Tiebeam.ServiceModule

@@ -73,7 +73,7 @@ defmodule Tiebeam.StateMachine do
   Every `:snapshot_every` commands, the replicas compare state digests. A replica whose state
   differs from the snapshot logs an error, exits with `{:diverged, commands}`, and restarts from
   the snapshot. A replica that drops or changes part of the stored state logs that, and
-  [leaves the snapshots to others](raft.md#state-machines).
+  [leaves the snapshots to others](#module-who-writes-a-snapshot).
 
   ## How commands are stored
 
@@ -86,7 +86,8 @@ defmodule Tiebeam.StateMachine do
   While 16 MiB of commands are not covered by a snapshot, new ones are rejected with
   `{:error, {:busy, limit}}`.
 
-  With disk storage and a single caller, a command takes about 25% longer than a `Tiebeam.KV` put.
+  With disk storage and a single caller, a command takes about 25% longer than a `Tiebeam.KV` put:
+  after a snapshot, each batch of commands is deleted by a separate write.
 
   The maximum size in the external term format is 110 KiB for a command, and 8 MiB for the state.
   Keep the state much smaller, because every replica serializes it periodically. All state
@@ -95,6 +96,26 @@ defmodule Tiebeam.StateMachine do
   A larger state gets no snapshot, which is logged, so its commands add up to the limit. Each
   command is then tried on the local state first, and accepted only if it shrinks the state. The
   machine recovers as soon as the state fits.
+
+  ## Who writes a snapshot
+
+  A snapshot replaces the commands, so whatever its writer drops is lost for all replicas. Each
+  replica therefore checks that it can reproduce the snapshot that it loads. One that only adds map
+  keys or fields passes this check. A Rust struct fails it if it lacks a field, or reads a `MapSet`
+  as a `BTreeSet`.
+
+  | the state was written in | a replica that reproduces it writes | any other replica writes |
+  |---|---|---|
+  | the replica's language | immediately | if no snapshot appears for 25 s, so that a release can drop a field |
+  | the other language | if no snapshot appears for 15 s | never |
+
+  A replica stops waiting after 8 MiB of commands, or when the store is three quarters full.
+
+  Before the first snapshot, the state counts as written in the language that sent the first
+  command, and a replica in the other language must have exactly the same initial state. An Elixir
+  replica that was already running at that command is exempt, and goes first: it can hold any term,
+  and the Rust replica may be a port that is still incomplete. Rust replicas therefore wait 15 s
+  for the first snapshot whenever the cluster has a BEAM member.
 
   ## Options
 

@@ -9,10 +9,15 @@ defmodule Tiebeam.Descendants.Suspension do
   #
   # A callback may need the processes that its own process has started, so they are suspended one
   # generation at a time. Tasks come first, because they may need a server of their own
-  # generation. Any other suspended server is resumed briefly when an unsettled process calls it.
+  # generation. Any other suspended server is resumed briefly when an unsettled process calls it,
+  # during the first three quarters of the time until the deadline.
   #
   # Links and monitors lead to most descendants, at a cost that depends only on the child. When
   # those have settled, `Tiebeam.Descendants.Scanner` looks for the others in the background.
+  #
+  # An idle server is suspended on its next turn. Before then, it can handle only a `GenServer`
+  # timeout that has expired meanwhile. If the whole VM was paused until its session may have
+  # expired, the time until the deadline counts from when the VM wakes.
   #
   # The holder must have a high priority. It then needs only its own timer to reach a verdict at
   # the deadline. Polls merely save the state of more processes, and wait in the normal run queue.

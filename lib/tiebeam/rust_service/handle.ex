@@ -9,6 +9,20 @@ defmodule Tiebeam.RustService.Handle do
   Any process on any node may use a handle. One from `Handle::collected` stays open while anything
   on the caller's VM refers to it. One from `Handle::new` stays open until its owner exits, which
   at first is the caller. See [Handles](services.md#handles).
+
+  ## Garbage collection
+
+  Before a call fails for `:max_handles`, or the service restarts for `:max_memory`, each VM that
+  has collected handles runs the garbage collector on all its processes. If that frees no handle,
+  calls beyond `:max_handles` fail without another collection for one to ten seconds, depending on
+  how long the collection took.
+
+  ## Handles over RPC
+
+  RPCs get owned handles, never collected ones, and a calling Rust node owns them as a whole. The
+  module `tiebeam_handle` on the service's node has `close/1`, `give_away/2` and `count/0`. If an
+  RPC times out while its reply is in transit, the handles in the reply stay open until their owner
+  exits.
   """
 
   alias Tiebeam.RustService

@@ -3,6 +3,17 @@ defmodule Tiebeam.RustService.Rows do
   # Converts structs to rows, which are tuples of their values, and back. The VM would otherwise
   # encode and look up each key of each struct. `RowCompiler` generates the code for a service's
   # types, and `tiebeam_wire/src/value/row_{reader,writer}.rs` are the other side.
+  #
+  # Local calls have rows since format 7. Streams, calls between nodes and structs inside maps have
+  # none.
+  #
+  # - An argument has a row for each map with exactly the fields of its Rust struct, if only lists
+  #   and other rows enclose it. The caller sends maps instead if its contract differs from the
+  #   executable's, or if a tuple of its own could be read as a row. In a type with hundreds of
+  #   nested fields, the deepest structs stay maps.
+  # - If the service refuses an argument with rows, the caller repeats the request with maps, so
+  #   that the error describes the caller's terms. The method runs at most once.
+  # - A reply ends with the keys of its rows, so it does not depend on the contract.
 
   alias Tiebeam.RustService.Route
 

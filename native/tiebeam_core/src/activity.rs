@@ -31,7 +31,8 @@ pub enum Activity {
         /// Its term.
         term: u64,
     },
-    /// This node has no leader, or cannot reach a quorum.
+    /// Both the leader and a majority of the voters are missing, or one of the two has been missing
+    /// for 5 seconds.
     #[non_exhaustive]
     QuorumLost {
         /// Number of voters that are alive.

@@ -58,6 +58,7 @@ macro_rules! guide {
         #[doc = "[deployment]: crate::guide::deploying#kubernetes-deployment"]
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
+        #[doc = "[eventual_children]: crate::guide::distributing_work#eventual-children"]
         #[doc = "[failover]: crate::guide::operations#failover-times"]
         #[doc = "[first_deploy]: crate::guide::deploying#the-first-deploy"]
         #[doc = "[fly]: crate::guide::deploying#recipes"]

@@ -3,7 +3,8 @@
 //! When two nodes cannot connect, OTP's `global` disconnects both from all others, and does so
 //! again whenever both are back. If both backed off from these flapping connections, both sessions
 //! would expire, and three voters would lose their quorum. The end with the lower name therefore
-//! redials without backoff.
+//! redials without backoff. If `prevent_overlapping_partitions` is disabled, a broken link cuts a
+//! node off only if the link leads to the leader.
 //!
 //! A node takes a peer for the other end if it lost that peer together with another, and has
 //! since opened and lost a further connection without regaining it.

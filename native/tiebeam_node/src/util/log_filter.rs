@@ -1,5 +1,6 @@
 //! Reads `RUST_LOG`. `tracing` takes any word that it does not know for a target, and then
-//! disables all others, so a small mistake would silence the log.
+//! disables all others, so a small mistake would silence the log. Here such a word is a target that
+//! logs everything, beside all warnings.
 
 /// Returns the directives of `RUST_LOG` as `tracing` spells them, or `None` if there are none.
 pub fn log_filter() -> Option<String> {

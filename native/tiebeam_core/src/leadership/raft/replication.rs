@@ -22,7 +22,9 @@ use crate::time::{Duration, Instant};
 /// newer rounds are acknowledged too.
 const MAX_ROUNDS: usize = 1024;
 
-/// Maximum delay for batching entries on the leader.
+/// Maximum delay for batching entries on the leader, because a distant quorum can take a hundred
+/// milliseconds to reply. The entries of one turn always go together. A message that only advances
+/// the commit index is not acknowledged.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(5);
 
 /// Number of base timeouts without a completed write after which a leader transfers leadership.

@@ -7,6 +7,11 @@
 //! yield, and a stale record, which does not contest in return, ends no branch. A branch that has
 //! accepted writes has one contest more, so it prevails over one that has not.
 //!
+//! A leader may contest once, or twice if its branch has accepted writes. For example, A leads in
+//! term 5 and has accepted writes, and B leads in term 6 and has not. A moves to term 20, B to term
+//! 30, and A to term 40. B has used its only contest, so B yields. A sole voter ignores other
+//! leaders meanwhile, because their logs would overwrite its own.
+//!
 //! The branch that yields then behaves like the loser of two groups: see `merge`.
 
 use alloc::vec;
