@@ -223,10 +223,11 @@ defmodule Tiebeam.Lock do
   @doc """
   Acquires a lock, runs a function with its token, and releases the lock.
 
-  The function runs in a separate process. If the lock is lost, at the latest when its `:ttl`
-  expires, the process is killed and the result is `{:error, :lost}`. If the function crashes, the
-  caller exits with the same reason. If the caller exits, the function is killed. Accepts the same
-  options as `acquire/3`.
+  The function runs in a separate process, which has the `$callers` of a `Task`, so Ecto's sandbox
+  and Mox work in it. If the lock is lost, at the latest when its `:ttl` expires, the process is
+  killed and the result is `{:error, :lost}`. If the function crashes, the caller exits with the
+  same reason. If the caller exits, the function is killed. Accepts the same options as
+  `acquire/3`.
 
       iex> Tiebeam.Lock.with(MyApp.Cluster, "report", [timeout: 1_000], fn _token -> :written end)
       {:ok, :written}

@@ -396,6 +396,18 @@ defmodule Tiebeam.LeadershipTest do
   end
 
   describe "leadership" do
+    test "a guarded function has the callers of a task" do
+      await_leadership()
+      callers = fn _token -> Process.get(:"$callers") end
+
+      for run <- [&Lock.with(@cluster, "c", &1), &Leader.with_leadership(@cluster, &1)] do
+        assert run.(callers) == {:ok, [self() | Process.get(:"$callers", [])]}
+        task = Task.async(fn -> run.(callers) end)
+        assert {:ok, [inner, outer | _]} = Task.await(task, 30_000)
+        assert {inner, outer} == {task.pid, self()}
+      end
+    end
+
     test "with_leadership/2 kills its function on loss" do
       {:ok, term} = await_leadership()
       assert Leader.with_leadership(@cluster, & &1) == {:ok, term}

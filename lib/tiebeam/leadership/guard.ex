@@ -34,8 +34,17 @@ defmodule Tiebeam.Leadership.Guard do
     # With one reference in all messages, the VM skips the caller's older ones.
     reference = make_ref()
     {caller, server} = {{self(), reference}, Table.process(cluster)}
-    :erlang.spawn_opt(fn -> guard(caller, server, guard, fun) end, monitor: [tag: reference])
+    callers = [self() | Process.get(:"$callers", [])]
+    work = {fun, callers}
+    :erlang.spawn_opt(fn -> guard(caller, server, guard, work) end, monitor: [tag: reference])
     receive_result(reference)
+  end
+
+  @doc false
+  # Runs in the worker. Ecto's sandbox and Mox find their owner among a process's callers.
+  def work({fun, callers}, token) do
+    Process.put(:"$callers", callers)
+    fun.(token)
   end
 
   @doc false
@@ -53,7 +62,7 @@ defmodule Tiebeam.Leadership.Guard do
     end
   end
 
-  defp guard(caller, server, guard, fun) do
+  defp guard(caller, server, guard, work) do
     # The guard must run before the processes that it may have to kill.
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
@@ -66,7 +75,7 @@ defmodule Tiebeam.Leadership.Guard do
           {:tiebeam, _cluster, {:lost, _kind, _name, ^token}} -> reply(caller, {:error, :lost})
         after
           # The task does not inherit the guard's priority.
-          0 -> watch(caller, Task.async(fn -> fun.(token) end), token, guard, monitors)
+          0 -> watch(caller, Task.async(__MODULE__, :work, [work, token]), token, guard, monitors)
         end
 
       error ->
