@@ -236,6 +236,14 @@ defmodule Tiebeam.OTP do
   @spec pose_as_supervisor(module) :: term
   def pose_as_supervisor(module), do: Process.put(:"$initial_call", {:supervisor, module, 1})
 
+  @doc """
+  Returns the result of `format_status/2` in which `:release_handler` finds the callback module of
+  an application's top supervisor.
+  """
+  @spec supervisor_status(module, state :: term) :: keyword
+  def supervisor_status(module, state),
+    do: [data: [{~c"State", state}], supervisor: [{~c"Callback", module}]]
+
   # ---- `net_kernel`
 
   @doc "Returns the handle of a connection for `:erlang.dist_get_stat/1`. Raises without one."

@@ -183,7 +183,7 @@ defmodule Tiebeam.Singleton do
 
   @doc """
   Returns the child specification. Its type is `:supervisor`, so the shutdown waits for the
-  child's.
+  child's. `Supervisor.which_children/1` lists the child while it runs on this node.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, Arguments.seal_child(options))

@@ -20,6 +20,17 @@ defmodule Tiebeam.OTPTest do
     [start_supervised!({Counter, 1}), machine]
   end
 
+  defmodule Top do
+    use GenServer
+    def init(state), do: {:ok, state}
+    def format_status(_reason, [_dictionary, state]), do: OTP.supervisor_status(Top, state)
+  end
+
+  test "a status names the callback module of a supervisor" do
+    {:ok, top} = GenServer.start_link(Top, nil)
+    assert :supervisor.get_callback_module(top) == Top
+  end
+
   test "servers take calls, and reply to an alias" do
     for server <- servers() do
       alias = :erlang.alias()

@@ -47,6 +47,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     end
   end
 
+  def handle_call(:which_children, _from, state), do: {:reply, Processes.list(state), state}
+
   @impl true
   def handle_cast(_request, state), do: {:noreply, state}
 
@@ -60,12 +62,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   # ---- runners
 
-  defp handle({:started, runner, result, hands_off?}, %{runners: runners} = state)
+  defp handle({:started, runner, result, hands_off?, kind}, %{runners: runners} = state)
        when is_map_key(runners, runner) do
     id = runners[runner]
 
     state
-    |> Processes.started(id, elem(result, 1), hands_off?)
+    |> Processes.started(id, elem(result, 1), hands_off?, kind)
     |> Requests.put_result(id, result)
     |> step({:started, id, hands_off?})
   end

@@ -4,7 +4,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   #
   # | to the partition | meaning |
   # |---|---|
-  # | `{:started, runner, result, hands_off?}` | the start function's result |
+  # | `{:started, runner, result, hands_off?, {type, modules}}` | the start function's result |
   # | `{:failed, runner, exit, reason}` | the start has failed |
   # | `{:facts, runner, map}` | what only the runner knows about the exit that follows |
 
@@ -57,7 +57,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
          :ok <- if(await_ready?, do: await_ready(pid), else: :ok) do
       module = Handoff.module(child)
       limits = Native.child_limits(config.release_timeout)
-      send(runner.owner, {:started, self(), result, module != nil})
+      send(runner.owner, {:started, self(), result, module != nil, {child.type, child.modules}})
       read_state = module && {Handoff, :read, [pid, module, limits.max_state_bytes]}
       timeouts = {limits.replies, limits.states}
       %{runner | pid: pid, gate: gate, spec: child, timeouts: timeouts, read_state: read_state}

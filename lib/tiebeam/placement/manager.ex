@@ -20,6 +20,8 @@ defmodule Tiebeam.Placement.Manager do
   # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
   # which are lost when this process exits, except that a drain outlasts a crash. `:retire` is the
   # application's own drain. A singleton takes `:status` and `{:step_down, token}`.
+  #
+  # Its child specification has the type `:supervisor`, whose requests `Tree` answers.
 
   alias Tiebeam.{Group, Native, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Participant, Policy, Strong, View}

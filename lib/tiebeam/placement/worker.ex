@@ -5,6 +5,7 @@ defmodule Tiebeam.Placement.Worker do
   #
   # | to the manager | meaning |
   # |---|---|
+  # | `{:listed, runner, {id, pid, type, modules}}` | the child's entry for `which_children` |
   # | `{:worker, runner, pid or nil, metadata}` | the child has started, with this group metadata |
   # | `{:interrupted, runner}` | the child was stopped because it could not be suspended |
 
@@ -53,6 +54,7 @@ defmodule Tiebeam.Placement.Worker do
     # Without a lease to check or a mailbox to observe, callers need no gate.
     metadata = if gate && (token || gate.observable?), do: %{gate: self()}, else: %{}
     claim = if token && worker.kind == :pool, do: %{slot: slot, token: token}, else: %{}
+    if pid, do: send(runner.owner, {:listed, self(), {spec[:id], pid, spec.type, spec.modules}})
     send(runner.owner, {:worker, self(), pid, Map.merge(metadata, claim)})
 
     {drain, shutdown} = timeouts(worker, spec.shutdown)
@@ -95,7 +97,8 @@ defmodule Tiebeam.Placement.Worker do
   defp spec(runner, child, token) do
     spec = expand(child, token)
     shutdown = if spec[:type] == :supervisor, do: :infinity, else: @shutdown
-    Map.merge(%{type: :worker, modules: :dynamic, shutdown: shutdown}, spec)
+    modules = for {module, _function, _arguments} <- [spec[:start]], do: module
+    Map.merge(%{type: :worker, modules: modules, shutdown: shutdown}, spec)
   catch
     kind, reason ->
       reason = if kind == :exit, do: reason, else: {reason, __STACKTRACE__}

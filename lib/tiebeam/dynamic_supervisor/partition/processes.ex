@@ -5,18 +5,35 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   alias Tiebeam.{Descendants, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Names, Runner}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
+  alias Tiebeam.Placement.Manager.Tree
 
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
   def start(state, id, start) do
     runner = Runner.start_link(state.config, state.store, id, start)
-    process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, facts: %{}}
+
+    process = %{
+      runner: runner,
+      pid: nil,
+      kind: nil,
+      registrar: nil,
+      hands_off?: false,
+      facts: %{}
+    }
+
     processes = Map.put(state.processes, id, process)
     %{state | processes: processes, runners: Map.put(state.runners, runner, id)}
   end
 
-  @spec started(State.t(), Core.id(), pid, hands_off? :: boolean) :: State.t()
-  def started(state, id, pid, hands_off?),
-    do: update_in(state.processes[id], &%{&1 | pid: pid, hands_off?: hands_off?})
+  @spec started(State.t(), Core.id(), pid, hands_off? :: boolean, State.kind()) :: State.t()
+  def started(state, id, pid, hands_off?, kind),
+    do: update_in(state.processes[id], &%{&1 | pid: pid, kind: kind, hands_off?: hands_off?})
+
+  @doc "Returns the children that have started."
+  @spec list(State.t()) :: [Tree.child()]
+  def list(state) do
+    for {id, %{pid: pid, kind: {type, modules}}} <- state.processes,
+        do: Tree.child({Child.decode_id(id), pid, type, modules}, state.suspended != nil)
+  end
 
   @doc "Returns the running children that have a handoff state."
   @spec stateful(State.t()) :: [Tiebeam.DynamicSupervisor.id()]

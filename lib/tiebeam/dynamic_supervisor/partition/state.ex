@@ -12,13 +12,17 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
               [shutting_down?: false, exited?: false] ++
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
+  @typedoc "The `:type` and `:modules` of a child's specification."
+  @type kind :: {:worker | :supervisor, [module] | :dynamic}
+
   @typedoc """
-  A child's runner and, once it has started, its pid and the result of `Names.register/4`.
+  A child's runner and, once it has started, its pid, its kind and the result of `Names.register/4`.
   `facts` are for the classification of its exit.
   """
   @type process :: %{
           runner: pid,
           pid: pid | nil,
+          kind: kind | nil,
           registrar: :ok | pid | nil,
           hands_off?: boolean,
           facts: map

@@ -4,12 +4,14 @@ defmodule Tiebeam.Placement.Manager.Casts do
   # shares a counter with each partition, because a killed process cannot report its mailbox.
 
   import Tiebeam.OTP, only: :macros
+  import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
   alias Tiebeam.Placement.Manager.{Notices, State}
 
   @doc "Sends `{cast, backlog}` to the slot's runner, which must then call `handled/1`."
   @spec forward(State.t(), slot :: term, cast :: tuple) :: State.t()
-  def forward(%{manager: %{kind: :ring, retain: false}} = state, slot, cast) do
+  def forward(%{manager: %{kind: :ring} = manager} = state, slot, cast)
+      when not is_dynamic_supervisor(manager) do
     case state.slots do
       %{^slot => {runner, :open}} ->
         backlogs = Map.put_new_lazy(state.backlogs, runner, fn -> :atomics.new(1, []) end)

@@ -3,6 +3,8 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   # Watches the key that signals a finished import, and tells the runners of a strong supervisor
   # to reload. One watch serves all of them, because watches are limited per node.
 
+  import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
+
   alias Tiebeam.Leadership
   alias Tiebeam.Placement.Manager.State
   alias Tiebeam.Placement.Strong
@@ -13,14 +15,11 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   @retry_delay 1_000
 
   @spec start(State.t()) :: State.t()
-  def start(
-        %{manager: %{kind: :ring, retain: true, claims: Strong}, server: {server, _monitor}} =
-          state
-      ),
-      do: %{
-        state
-        | import_watch: Leadership.request_async(server, {:watch, @key}, Leadership.timeout())
-      }
+  def start(%{manager: %{claims: Strong} = manager, server: {server, _monitor}} = state)
+      when is_dynamic_supervisor(manager) do
+    request = Leadership.request_async(server, {:watch, @key}, Leadership.timeout())
+    %{state | import_watch: request}
+  end
 
   def start(state), do: state
 

@@ -3,6 +3,8 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
   # Keeps BEAM and Rust nodes from sharing a dynamic supervisor: neither can start the other's
   # children. `tiebeam_core::placement::Presence` decides which kind runs it.
 
+  import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
+
   alias Tiebeam.{Native, Table}
   alias Tiebeam.Placement.{Manager, View}
   alias Tiebeam.Placement.Manager.State
@@ -29,8 +31,8 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
   @spec sharing(participants, State.t()) :: participants when participants: %{node => term}
   def sharing(_participants, %{excluded?: true}), do: %{}
 
-  def sharing(participants, %{manager: %{kind: :ring, retain: true, cluster: cluster}}),
-    do: only(participants, cluster, :beam)
+  def sharing(participants, %{manager: manager}) when is_dynamic_supervisor(manager),
+    do: only(participants, manager.cluster, :beam)
 
   def sharing(participants, _state), do: participants
 

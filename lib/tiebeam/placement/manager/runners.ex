@@ -17,7 +17,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   #
   # `Tiebeam.Placement.Worker` has the messages of pools and singletons.
 
-  import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
+  import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
   alias Tiebeam.{Descendants, Native, Table, Telemetry}
   alias Tiebeam.Placement.Manager.{Casts, Requests, State}
@@ -39,7 +39,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
   def release(%{manager: manager} = state, slot, :balance)
-      when manager.kind != :ring or not manager.retain,
+      when not is_dynamic_supervisor(manager),
       do: release(state, slot, :rebalance)
 
   def release(state, slot, reason),
@@ -162,6 +162,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     state = %{
       state
       | children: children,
+        listed: Map.delete(state.listed, runner),
         workers: Map.delete(state.workers, child),
         started?: true
     }

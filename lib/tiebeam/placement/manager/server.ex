@@ -6,12 +6,12 @@ defmodule Tiebeam.Placement.Manager.Server do
   use GenServer
 
   import Tiebeam.OTP, only: :macros
-  import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
+  import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
-  alias Tiebeam.{Native, Standalone, Table}
+  alias Tiebeam.{Native, OTP, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
-  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Workers}
+  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Tree, Workers}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -55,6 +55,11 @@ defmodule Tiebeam.Placement.Manager.Server do
       end
 
     {:noreply, %{state | requests: requests}}
+  end
+
+  def handle_call(request, from, state) when request in [:which_children, :count_children] do
+    Tree.reply(state, request, from)
+    {:noreply, state}
   end
 
   def handle_call(:needs_quorum?, from, %{manager: manager} = state),
@@ -221,6 +226,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp continue(state), do: {:noreply, state}
 
   @impl true
+  def format_status(:terminate, [_dictionary, state]), do: state
+  def format_status(_reason, [_dictionary, state]), do: OTP.supervisor_status(__MODULE__, state)
+
+  @impl true
   def terminate(reason, state) do
     state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
     state = state |> dispatch(:stop) |> await_runners()
@@ -287,7 +296,7 @@ defmodule Tiebeam.Placement.Manager.Server do
       slots: if(manager.slots == :local, do: 1, else: manager.slots),
       most: manager.max_per_node,
       sharing: sharing(manager),
-      supervising: manager.retain and manager.kind == :ring,
+      supervising: is_dynamic_supervisor(manager),
       policy: Policy.to_native(manager.policy),
       participant:
         Participant.to_native(node(), %{

@@ -12,6 +12,7 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `import_watch`: the pending request to watch for imports.
   # - `workers`: workers reported by runners, which must be in a process group.
   # - `children`: the child, if any, of each `Tiebeam.Placement.Worker` runner that has started.
+  #   `listed`: the same children, with their ids, types and modules.
   # - `token`: a singleton's current token. `started?`: whether a start has ever finished.
   # - `suspended`: while the lease is unconfirmed, the deadline for suspending the work.
   # - `interrupted?`: whether a singleton keeps its claim without a runner, until it is confirmed.
@@ -29,12 +30,15 @@ defmodule Tiebeam.Placement.Manager.State do
   defstruct @enforce_keys ++
               [:reconciler, :server, :follower, :cause, :import_watch, :token, :suspended] ++
               [pending: %{}, slots: %{}, runners: %{}, detached: %{}, spans: %{}] ++
-              [workers: %{}, children: %{}, started?: false, interrupted?: false] ++
+              [workers: %{}, children: %{}, listed: %{}, started?: false, interrupted?: false] ++
               [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
               [pinned: [], cordoned?: false, retired?: false, excluded?: false, backlogs: %{}] ++
               [exit_reason: :normal, stopping?: false, stopped?: false]
 
   @type t :: %__MODULE__{}
+
+  @doc "Whether a `Tiebeam.Placement.Manager` is that of a dynamic supervisor."
+  defguard is_dynamic_supervisor(manager) when manager.kind == :ring and manager.retain
 
   @spec log(t, String.t()) :: :ok
   def log(%{manager: %{cluster: cluster}}, text),

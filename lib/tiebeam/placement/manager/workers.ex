@@ -51,6 +51,9 @@ defmodule Tiebeam.Placement.Manager.Workers do
 
   @doc "Handles the messages about workers, and ignores all others."
   @spec handle_info(State.t(), message :: term) :: State.t()
+  def handle_info(state, {:listed, runner, child}) when is_map_key(state.runners, runner),
+    do: put_in(state.listed[runner], child)
+
   def handle_info(%{slots: %{0 => {runner, :open}}} = state, {:interrupted, runner}) do
     log(
       state,

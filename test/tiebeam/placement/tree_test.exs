@@ -1,0 +1,157 @@
+# What tools such as LiveDashboard and `:release_handler` ask of a child of type `:supervisor`.
+defmodule Tiebeam.Placement.TreeTest do
+  use Support.NodeCase
+
+  alias Support.CounterChild, as: Counter
+  alias Tiebeam.{DynamicSupervisor, Pool, Ring, Singleton}
+  alias Tiebeam.Placement.{Lease, Manager}
+
+  @cluster __MODULE__.Cluster
+  @moduletag :capture_log
+
+  @tree %{
+    id: :tree,
+    start: {Supervisor, :start_link, [[Counter.spec(:leaf)], [strategy: :one_for_one]]},
+    type: :supervisor
+  }
+
+  defmodule Handler do
+    use Ring
+
+    @impl true
+    def handle_call(_partition, _key, _request, state), do: {:reply, self(), state}
+  end
+
+  setup_all do: Support.SingleVoter.start(@cluster)
+
+  setup context, do: %{name: "#{context.test}"}
+
+  defp start(module, name, options) do
+    spec = module.child_spec([cluster: @cluster, name: name, settle: 0] ++ options)
+    assert spec.type == :supervisor
+    start_supervised!(spec)
+  end
+
+  # Returns all descendants.
+  defp walk(supervisor) do
+    assert {:status, _pid, _module, [_dictionary, :running | _]} = :sys.get_status(supervisor)
+    assert is_atom(:supervisor.get_callback_module(supervisor))
+
+    Enum.flat_map(Supervisor.which_children(supervisor), fn
+      {_id, pid, :supervisor, _modules} = child -> [child | walk(pid)]
+      child -> [child]
+    end)
+  end
+
+  defp await_children(supervisor, count),
+    do: eventually(fn -> Supervisor.count_children(supervisor).active == count end)
+
+  for {module, options} <- [
+        {Singleton, []},
+        {Singleton, consistency: :eventual},
+        {Pool, []},
+        {Pool, replicas: 1}
+      ] do
+    test "#{inspect(module)} #{inspect(options)} lists its child", %{name: name} do
+      manager = start(unquote(module), name, [child: @tree] ++ unquote(options))
+      await_children(manager, 1)
+
+      assert [{:tree, _, :supervisor, [Supervisor]}, {:leaf, _, :worker, [Counter]}] =
+               walk(manager)
+
+      assert Supervisor.count_children(manager) ==
+               %{specs: 1, active: 1, supervisors: 1, workers: 0}
+    end
+  end
+
+  test "a child is listed only while it runs", %{name: name} do
+    test = self()
+
+    init = fn ->
+      send(test, {:starting, self()})
+      receive do: (:go -> :ok)
+    end
+
+    manager = start(Singleton, name, child: {Agent, init}, cooldown: 600_000)
+    assert_receive {:starting, child}
+    assert walk(manager) == []
+    send(child, :go)
+    await_children(manager, 1)
+    assert walk(manager) == [{Agent, child, :worker, [Agent]}]
+    assert Singleton.step_down(@cluster, name) == :ok
+    assert walk(manager) == []
+  end
+
+  test "a ring lists its partitions, even if they are busy", %{name: name} do
+    manager = start(Ring, name, partitions: 3, handler: Handler)
+    await_children(manager, 3)
+    {:ok, partition} = Ring.call({@cluster, name}, "key", :pid)
+    :erlang.suspend_process(partition)
+    assert [{0, a, :worker, _}, {1, b, :worker, _}, {2, c, :worker, _}] = walk(manager)
+    assert partition in [a, b, c]
+    :erlang.resume_process(partition)
+  end
+
+  for consistency <- [:strong, :eventual] do
+    test "a #{consistency} dynamic supervisor lists its children", %{name: name} do
+      top = start(DynamicSupervisor, name, consistency: unquote(consistency))
+      supervisor = {@cluster, name}
+      {:ok, tree} = DynamicSupervisor.start_child(supervisor, @tree, 30_000)
+      {:ok, game} = DynamicSupervisor.start_child(supervisor, Counter.spec({:game, 1}), 30_000)
+      manager = Manager.whereis(@cluster, :ring, name)
+
+      children = [
+        {:tree, tree, :supervisor, [Supervisor]},
+        {{:game, 1}, game, :worker, [Counter]}
+      ]
+
+      assert Enum.sort(Supervisor.which_children(manager)) == children
+      assert children -- walk(top) == []
+
+      assert Supervisor.count_children(manager) ==
+               %{specs: 2, active: 2, supervisors: 1, workers: 1}
+
+      assert DynamicSupervisor.terminate_child(supervisor, :tree) == :ok
+      await_children(manager, 1)
+    end
+  end
+
+  test "a manager does not wait for its partitions", %{name: name} do
+    manager = start(DynamicSupervisor, name, [])
+    {:ok, tree} = DynamicSupervisor.start_child({@cluster, name}, @tree, 30_000)
+    partition = parent(parent(tree))
+    :erlang.suspend_process(partition)
+    request = :gen_server.send_request(manager, :which_children)
+    assert GenServer.call(manager, :needs_quorum?, 30_000)
+    :erlang.resume_process(partition)
+    assert {:reply, [{:tree, ^tree, _, _}]} = :gen_server.receive_response(request, 30_000)
+  end
+
+  test "tools do not call a singleton's suspended child", %{name: name} do
+    manager = start(Singleton, name, child: @tree)
+    await_children(manager, 1)
+    [{:tree, tree, :supervisor, _modules} | _] = running = walk(manager)
+    {:active, token} = Singleton.status(manager)
+    send(manager, {:tiebeam, @cluster, {:suspended, :singleton, name, token}})
+    assert walk(manager) == [{:tree, tree, :worker, []}]
+    send(manager, {:tiebeam, @cluster, {:resumed, :singleton, name, token}})
+    eventually(fn -> Support.Runner.status(tree) == :running end)
+    assert Singleton.status(manager) == {:active, token}
+    assert hd(Supervisor.which_children(manager)) == hd(running)
+  end
+
+  test "tools do not call a supervisor's suspended child", %{name: name} do
+    manager = start(DynamicSupervisor, name, [])
+    {:ok, tree} = DynamicSupervisor.start_child({@cluster, name}, @tree, 30_000)
+    partition = parent(parent(tree))
+    lease = :sys.get_state(partition).store.lease
+    token = Lease.token(lease)
+    Lease.put_token(lease, 0)
+    send(partition, {:suspend, nil})
+    assert walk(manager) == [{:tree, tree, :worker, []}]
+    send(partition, {:resume, token})
+    assert [{:tree, ^tree, :supervisor, _modules}] = Supervisor.which_children(manager)
+  end
+
+  defp parent(pid), do: pid |> Process.info(:parent) |> elem(1)
+end
