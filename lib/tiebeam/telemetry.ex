@@ -125,7 +125,8 @@ defmodule Tiebeam.Telemetry do
       :telemetry.attach_many("tiebeam-log", Tiebeam.Telemetry.events(), &MyApp.Log.handle/4, nil)
 
   Tiebeam does not depend on `:telemetry`. Events are emitted if it is in the code path when the
-  cluster starts. The `:cluster` metadata is the cluster's local name.
+  cluster starts, and while its application runs. The `:cluster` metadata is the cluster's local
+  name.
 
   ## Calls
 
@@ -216,11 +217,9 @@ defmodule Tiebeam.Telemetry do
   `Tiebeam.Metrics` exports the cluster's counters to Prometheus without a reporter.
   """
 
-  # `:telemetry` is not a dependency. A starting cluster loads it if it is installed.
-  @compile {:no_warn_undefined, :telemetry}
-
   alias Tiebeam.Table
   alias Tiebeam.Server.Reporter
+  alias Tiebeam.Telemetry.Emitter
 
   @doc """
   Returns the names of all events, for `:telemetry.attach_many/4`.
@@ -270,8 +269,8 @@ defmodule Tiebeam.Telemetry do
   end
 
   defp run_span(name, metadata, call) do
-    if function_exported?(:telemetry, :span, 3) do
-      :telemetry.span([:tiebeam | name], metadata, fn ->
+    if Emitter.running?() do
+      Emitter.span(name, metadata, fn ->
         with {{:error, reason} = result, metadata} <- call.(),
              do: {result, Map.put(metadata, :error, reason)}
       end)

@@ -33,6 +33,24 @@ defmodule Support.Telemetry do
     end)
   end
 
+  @doc """
+  Makes the stub an application that is installed, but not started. Returns a function that starts
+  it.
+  """
+  def stop_application do
+    table = :telemetry_handler_table
+    {:module, _, _, _} = Module.create(table, nil, Macro.Env.location(__ENV__))
+
+    on_exit(fn ->
+      :code.delete(table)
+      :code.purge(table)
+    end)
+
+    fn ->
+      start_supervised!(%{id: table, start: {Agent, :start_link, [&Map.new/0, [name: table]]}})
+    end
+  end
+
   def execute(event, measurements, metadata) do
     # Only some events of a span have these.
     metadata_keys = Map.keys(metadata) -- [:telemetry_span_context, :error]

@@ -46,6 +46,24 @@ defmodule Tiebeam.TelemetryTest do
     Map.drop(stop_metadata, Map.keys(metadata))
   end
 
+  test "no event is emitted until the application of :telemetry runs" do
+    start_application = Support.Telemetry.stop_application()
+
+    emit = fn key ->
+      {:ok, _revision} = KV.put(@cluster, key, 1)
+      Telemetry.report([:broadcast], %{bytes: 1}, %{cluster: @cluster, node: key})
+      :sys.get_state(Reporter.new(@cluster).process)
+    end
+
+    emit.("early")
+    refute_received {_event, _measurements, %{key: "early"}}
+    refute_received {_event, _measurements, %{node: "early"}}
+    start_application.()
+    emit.("late")
+    assert_received {_event, _measurements, %{key: "late"}}
+    assert_received {_event, _measurements, %{node: "late"}}
+  end
+
   test "KV and lock requests emit spans" do
     request = &%{cluster: @cluster, operation: &1, key: &2}
     {:ok, revision} = KV.put(@cluster, "k", 1)

@@ -15,9 +15,7 @@ defmodule Tiebeam.Discovery.Connector do
   alias Tiebeam.Discovery.{Epmd, Identify, Name}
   alias Tiebeam.Net.{Diagnosis, Naming}
   alias Tiebeam.Server.Contacts
-
-  # `:telemetry` is not a dependency. Events are emitted if it is installed.
-  @compile {:no_warn_undefined, :telemetry}
+  alias Tiebeam.Telemetry.Emitter
 
   # Maximum number of concurrent tasks. Dialling an unresponsive host occupies a process for
   # seconds. Remaining nodes are dialled after the next lookup, or after `@redial_interval`.
@@ -70,7 +68,7 @@ defmodule Tiebeam.Discovery.Connector do
     state = %__MODULE__{
       cluster: cluster,
       discovery: discovery,
-      telemetry?: Code.ensure_loaded?(:telemetry),
+      telemetry?: Emitter.load(),
       discovered: Native.discovery_new()
     }
 
@@ -394,6 +392,6 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp execute(state, event, measurements, metadata) do
     metadata = Map.merge(metadata, %{cluster: state.cluster, discovery: state.discovery.module})
-    :telemetry.execute([:tiebeam | event], measurements, metadata)
+    Emitter.execute(event, measurements, metadata)
   end
 end

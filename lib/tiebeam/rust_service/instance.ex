@@ -26,8 +26,7 @@ defmodule Tiebeam.RustService.Instance do
   }
 
   alias Tiebeam.RustService.Uploads
-
-  @compile {:no_warn_undefined, :telemetry}
+  alias Tiebeam.Telemetry.Emitter
 
   # The version of the protocol on the channel.
   @version 7
@@ -277,9 +276,9 @@ defmodule Tiebeam.RustService.Instance do
   defp handle_control(_message, state), do: state
 
   defp count_handles(state, count) do
-    if count != state.handles and function_exported?(:telemetry, :execute, 3) do
+    if count != state.handles do
       metadata = %{cluster: state.options.cluster, service: state.service}
-      :telemetry.execute([:tiebeam, :rust_service, :handles], %{count: count}, metadata)
+      Emitter.execute([:rust_service, :handles], %{count: count}, metadata)
     end
 
     %{state | handles: count}

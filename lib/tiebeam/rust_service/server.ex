@@ -10,8 +10,7 @@ defmodule Tiebeam.RustService.Server do
 
   alias Tiebeam.{Command, Secret}
   alias Tiebeam.RustService.{Definition, Distribution, Executable, Exit, Instance, Log, Route}
-
-  @compile {:no_warn_undefined, :telemetry}
+  alias Tiebeam.Telemetry.Emitter
 
   # The first restart is immediate, and then the delay doubles, in milliseconds. After a crash, it
   # stays well below the default timeout, so that one caller's input does not fail the others.
@@ -144,7 +143,7 @@ defmodule Tiebeam.RustService.Server do
     Process.flag(:trap_exit, true)
     if options.on_demand, do: detach()
     # Spans are emitted only if the module is loaded.
-    Code.ensure_loaded(:telemetry)
+    Emitter.load()
     table = :ets.new(definition.module, [:named_table, :public, read_concurrency: true])
     defaults = Map.take(options, [:cluster, :timeout, :init_arg?, :on_demand])
     :ets.insert(table, call_defaults: defaults)
@@ -321,13 +320,11 @@ defmodule Tiebeam.RustService.Server do
     do: Logger.log(level, "#{inspect(service)} #{text}", service: service)
 
   defp emit(state, reason) do
-    if function_exported?(:telemetry, :execute, 3) do
-      :telemetry.execute(
-        [:tiebeam, :rust_service, :restart],
-        %{count: 1, backoff: state.backoff},
-        %{cluster: state.options.cluster, service: state.definition.module, reason: reason}
-      )
-    end
+    Emitter.execute(
+      [:rust_service, :restart],
+      %{count: 1, backoff: state.backoff},
+      %{cluster: state.options.cluster, service: state.definition.module, reason: reason}
+    )
   end
 
   defp cwd do

@@ -4,8 +4,7 @@ defmodule Tiebeam.RustService.Streaming do
   # process. Rust produces items only on demand, which is renewed as they are consumed.
 
   alias Tiebeam.RustService.{Call, Collector, Definition, Handle, Request, Router}
-
-  @compile {:no_warn_undefined, :telemetry}
+  alias Tiebeam.Telemetry.Emitter
 
   # Without `:max_demand`, the demand grows between these bounds while the consumer takes less
   # than `@fast_consumer_threshold` microseconds per item, so that round trips would dominate.
@@ -144,8 +143,6 @@ defmodule Tiebeam.RustService.Streaming do
     emit(event, %{duration: now - start, monotonic_time: now}, Map.merge(metadata, more))
   end
 
-  defp emit(event, measurements, metadata) do
-    if function_exported?(:telemetry, :execute, 3),
-      do: :telemetry.execute([:tiebeam, :rust_service, :call, event], measurements, metadata)
-  end
+  defp emit(event, measurements, metadata),
+    do: Emitter.execute([:rust_service, :call, event], measurements, metadata)
 end

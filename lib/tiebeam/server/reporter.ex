@@ -10,9 +10,7 @@ defmodule Tiebeam.Server.Reporter do
   require Logger
 
   alias Tiebeam.{Codec, Event}
-
-  # `:telemetry` is not a dependency. Events are emitted if it is installed.
-  @compile {:no_warn_undefined, :telemetry}
+  alias Tiebeam.Telemetry.Emitter
 
   # Maximum number of notices queued for slow handlers. Further ones are dropped, and their count
   # is logged. A normal cluster has a few notices a minute, but every message from a faulty peer
@@ -37,7 +35,7 @@ defmodule Tiebeam.Server.Reporter do
       cluster: cluster,
       process: Module.concat(cluster, Reporter),
       counters: :atomics.new(2, signed: false),
-      telemetry?: Code.ensure_loaded?(:telemetry)
+      telemetry?: Emitter.load()
     }
   end
 
@@ -231,7 +229,7 @@ defmodule Tiebeam.Server.Reporter do
   defp log(_notice, _cluster), do: :ok
 
   defp execute({name, measurements, metadata}, cluster) do
-    :telemetry.execute([:tiebeam | name], measurements, Map.put(metadata, :cluster, cluster))
+    Emitter.execute(name, measurements, Map.put(metadata, :cluster, cluster))
   end
 
   defp describe({:member, change, member}),

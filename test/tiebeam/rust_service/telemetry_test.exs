@@ -24,6 +24,17 @@ defmodule Tiebeam.RustService.TelemetryTest do
     assert_receive {[:tiebeam, :rust_service, :handles], %{count: 0}, %{service: Service}}
   end
 
+  test "no event is emitted while the application of :telemetry is stopped" do
+    start_supervised!(Service)
+    Support.Telemetry.start()
+    Support.Telemetry.stop_application()
+    Service.nest([1, 2])
+    Enum.to_list(Service.lines("1"))
+    catch_error(Service.abort())
+    assert Service.add(1, 2) == 3
+    refute_received {[:tiebeam | _], _measurements, _metadata}
+  end
+
   test "each call emits a span" do
     start_supervised!(Service)
     Support.Telemetry.start()
