@@ -3,6 +3,8 @@ defmodule Tiebeam.Setting do
   # Reads the options that deployments pass through environment variables, as they were meant. The
   # rules are in `native/tiebeam_core/src/setting.rs`.
 
+  require Logger
+
   alias Tiebeam.Native
 
   @type kind :: :cluster_id | :data_dir | :zone | :query | :node
@@ -12,7 +14,8 @@ defmodule Tiebeam.Setting do
 
   @doc """
   Returns the value, or `nil` if it is empty. Raises an `ArgumentError` that names `option` if it
-  is malformed. A path that already holds a store is taken literally, however it looks.
+  is malformed. A path that already holds a store is taken literally, however it looks. Warns
+  of a comment that becomes part of the value.
   """
   @spec read!(kind, String.t(), option :: String.t()) :: String.t() | nil
   def read!(kind, text, option) do
@@ -24,9 +27,25 @@ defmodule Tiebeam.Setting do
       end
 
     case result do
-      {:ok, value} -> value
-      {:error, reason} -> raise ArgumentError, "invalid option #{option}: #{reason}"
+      {:ok, value} ->
+        if comment?(text), do: warn_of_comment(option, text)
+        value
+
+      {:error, reason} ->
+        raise ArgumentError, "invalid option #{option}: #{reason}"
     end
+  end
+
+  # The same hint as in `native/tiebeam_node/src/application/warnings.rs`.
+  defp comment?("verbatim:" <> _literal), do: false
+  defp comment?(text), do: text =~ ~r/\s#|\A# / and not (text =~ ~r/\A\s*(["']).*\1\s*\z/s)
+
+  defp warn_of_comment(option, text) do
+    Logger.warning(
+      "the option #{option} ends in a comment, which is part of its value #{inspect(text)}; " <>
+        "move the comment to its own line of the env file. If a cluster already runs with " <>
+        "exactly this value, put verbatim: before it instead"
+    )
   end
 
   defp store?(path),

@@ -1,5 +1,7 @@
 defmodule Tiebeam.SettingTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
+
+  import ExUnit.CaptureLog
 
   alias Tiebeam.Discovery.{DNS, Static}
   alias Tiebeam.Options
@@ -52,6 +54,20 @@ defmodule Tiebeam.SettingTest do
           {[discovery: [{Static, nodes: "a@h:4369"}]], ":nodes"}
         ],
         do: assert_raise(ArgumentError, ~r/^invalid option #{name}/, fn -> read(options) end)
+  end
+
+  test "a comment that becomes part of a value gets a warning" do
+    for key <- [:data_dir, :cluster_id, :zone] do
+      for value <- ["a # the volume", "a #1", "# unset"] do
+        log = capture_log(fn -> read([{key, value}]) end)
+        assert log =~ "the option #{inspect(key)} ends in a comment"
+      end
+
+      for value <- ["a#1", "#1", "verbatim:a #1"],
+          do: refute(capture_log(fn -> read([{key, value}]) end) =~ "comment")
+    end
+
+    refute capture_log(fn -> read(data_dir: ~s("/disk #2"\r)) end) =~ "comment"
   end
 
   test "a verbatim value keeps the ID of a running cluster" do

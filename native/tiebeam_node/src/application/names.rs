@@ -3,11 +3,11 @@
 /// The variables that users set.
 const SETTINGS: &str = "\
     ADDRESS BOOTSTRAP_TIMEOUT CAPABILITY CLUSTER_ID COMMON_PORT CONNECT_ALL COOKIE COOKIE_FILE \
-    DATA_DIR DISCOVER DRAIN_TIMEOUT EPMD EVICT EXPECT HIDDEN HTTP HTTP_HOST INIT_ARG JOIN LISTEN \
-    LISTEN_PORT LOG_FORMAT MAX_CALLS MAX_HANDLES METADATA NAME NET_SETUPTIME NET_TICKTIME \
-    NO_CLUSTER NO_VOTE PREVENT_OVERLAPPING_PARTITIONS PROCESS PROFILE READY_WHEN_ALONE REJOIN \
-    REPLACE_AFTER SESSION_TTL STUCK_TIMEOUT THREADS TIMEOUT TLS_ANY_HOST TLS_CA TLS_CERT TLS_KEY \
-    TLS_REQUIRE_CLIENT_CERT VOTERS ZONE CLUSTER DISCOVERY";
+    DATA_DIR DISCOVER DRAIN_TIMEOUT DRAINING_REPLY EPMD EVICT EXPECT HIDDEN HTTP HTTP_HOST \
+    INIT_ARG JOIN LISTEN LISTEN_PORT LOG_FORMAT MAX_CALLS MAX_HANDLES METADATA NAME NET_SETUPTIME \
+    NET_TICKTIME NO_CLUSTER NO_VOTE PREVENT_OVERLAPPING_PARTITIONS PROCESS PROFILE \
+    READY_WHEN_ALONE REJOIN REPLACE_AFTER SESSION_TTL STUCK_TIMEOUT THREADS TIMEOUT TLS_ANY_HOST \
+    TLS_CA TLS_CERT TLS_KEY TLS_REQUIRE_CLIENT_CERT VOTERS ZONE CLUSTER DISCOVERY";
 
 /// The variables that Tiebeam sets for a supervised service or command.
 const INTERNAL: &str = "CHANNEL INIT_ARG_FOLLOWS OWN_LOGGER PARENT SERVICE_TAGS TOKEN";
@@ -25,9 +25,6 @@ const SYNONYMS: [(&str, &str); 4] = [
     ("PORT", "LISTEN_PORT"),
     ("VOTER", "NO_VOTE"),
 ];
-
-/// Up to this edit distance, a name counts as a typo, if half of it is intact.
-const MAX_TYPO_DISTANCE: usize = 2;
 
 fn lists(names: &str, name: &str) -> bool {
     names.split(' ').any(|listed| listed == name)
@@ -53,19 +50,35 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
 }
 
 /// Returns the setting that an unknown name most likely means: a synonym, a typo, or a longer or
-/// shorter form.
-pub(super) fn nearest(name: &str) -> &'static str {
+/// shorter form. Returns `None` if no setting resembles it.
+pub(super) fn nearest(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_uppercase();
     if let Some((_, setting)) = SYNONYMS.iter().find(|(names, _)| lists(names, &name)) {
-        return setting;
+        return Some(setting);
     }
-    let rank = |setting: &&str| {
-        let distance = edit_distance(&name, setting);
-        let overlaps = name.contains(setting) || setting.contains(&name);
-        let is_typo = distance <= MAX_TYPO_DISTANCE.min(name.len() / 2);
-        (!overlaps && !is_typo, distance)
+    let resembles = |setting: &&str| {
+        is_typo(&name, setting) || is_part(&name, setting) || is_part(setting, &name)
     };
-    SETTINGS.split(' ').min_by_key(rank).unwrap_or_default()
+    let similar = SETTINGS.split(' ').filter(resembles);
+    similar.min_by_key(|setting| edit_distance(&name, setting))
+}
+
+/// Whether at most a third of the letters differ, or two have changed places.
+fn is_typo(name: &str, setting: &str) -> bool {
+    let letters = |text: &str| {
+        let mut letters: Vec<_> = text.bytes().collect();
+        letters.sort_unstable();
+        letters
+    };
+    let distance = edit_distance(name, setting);
+    distance <= name.len().max(setting.len()) / 3
+        || (distance == 2 && letters(name) == letters(setting))
+}
+
+/// Whether `part` consists of whole words of `name`, or is at least its first half.
+fn is_part(part: &str, name: &str) -> bool {
+    format!("_{name}_").contains(&format!("_{part}_"))
+        || (name.starts_with(part) && 2 * part.len() >= name.len())
 }
 
 /// The Levenshtein distance.

@@ -1,6 +1,8 @@
 //! Warnings about variables that are probably mistakes, but do not prevent a start. Any value may
 //! be a secret, so only durations are printed.
 
+use tiebeam_core::Setting;
+
 use super::names::{is_known, is_service_link, is_setting, nearest};
 use super::variables::Variables;
 use crate::util::log::warn;
@@ -46,6 +48,13 @@ impl Variables {
                      nothing, and Kubernetes expands only $(NAME), if NAME is defined earlier"
                 ));
             }
+            if self.has_comment(name) {
+                warnings.push(format!(
+                    "TIEBEAM_{name} ends in a comment, which is part of its value; move the \
+                     comment to its own line of the env file. If a cluster already runs with \
+                     exactly this value, put verbatim: before it instead"
+                ));
+            }
             // A supervisor has converted its service's durations.
             if DURATIONS.contains(&name)
                 && self.text("CHANNEL").is_none()
@@ -66,6 +75,21 @@ impl Variables {
         }
         warnings
     }
+
+    /// Docker and systemd keep what follows a value on its line. `Tiebeam.Setting` has the same
+    /// hint.
+    fn has_comment(&self, name: &str) -> bool {
+        let text = self.literal(name).unwrap_or_default();
+        let is_quoted = Setting::trim(text) != text.trim();
+        match name {
+            // Free text may contain any character.
+            "COOKIE" | "INIT_ARG" | "METADATA" => false,
+            // A supervisor has checked the ID of its cluster.
+            "CLUSTER" if self.text("CHANNEL").is_some() => false,
+            _ if is_quoted || text.starts_with("verbatim:") => false,
+            _ => text.starts_with("# ") || text.contains(" #") || text.contains("\t#"),
+        }
+    }
 }
 
 fn unknown(name: &str) -> String {
@@ -74,8 +98,11 @@ fn unknown(name: &str) -> String {
         Some((name, _)) => (name, "..."),
         None => (name, ""),
     };
-    let nearest = nearest(name);
-    format!("ignoring the unknown variable TIEBEAM_{name}{rest}; did you mean TIEBEAM_{nearest}?")
+    let warning = format!("ignoring the unknown variable TIEBEAM_{name}{rest}");
+    match nearest(name) {
+        Some(setting) => format!("{warning}; did you mean TIEBEAM_{setting}?"),
+        None => warning,
+    }
 }
 
 /// Whether a value contains `$NAME`, `${NAME}` or `$(NAME)`.
@@ -113,10 +140,47 @@ mod tests {
             ("TTL", "SESSION_TTL"),
             ("TLS_KEY_FILE", "TLS_KEY"),
             ("PORT", "LISTEN_PORT"),
+            ("COOKY", "COOKIE"),
+            ("NAEM", "NAME"),
+            ("ADDR", "ADDRESS"),
+            ("DATA_DIRECTORY", "DATA_DIR"),
         ] {
             let warning = warnings(name, "hunter2");
             assert!(warning.ends_with(&format!("TIEBEAM_{meant}?")), "{warning}");
             assert!(!warning.contains("hunter2"), "{warning}");
+        }
+    }
+
+    #[test]
+    fn unrelated_variable_gets_no_suggestion() {
+        let names = "VERSION HOME PATH TAG MODE ROLE ENV USER USERNAME NAMESPACE DEBUG IMAGE URL \
+                     REF ROOT ENABLED LOG_LEVEL DATABASE_URL A";
+        for name in names.split(' ').chain([""]) {
+            let expected = format!("ignoring the unknown variable TIEBEAM_{name}");
+            assert_eq!(warnings(name, "hunter2"), expected);
+        }
+    }
+
+    #[test]
+    fn comment_gets_a_warning() {
+        let names = "DATA_DIR CLUSTER_ID CLUSTER ZONE CAPABILITY PROCESS COOKIE_FILE TLS_CA";
+        for name in names.split(' ') {
+            for value in [
+                "a # hunter2",
+                "a\t#hunter2\r",
+                "\"a\" # hunter2",
+                "# hunter2",
+            ] {
+                let warning = warnings(name, value);
+                assert!(warning.starts_with(&format!("TIEBEAM_{name} ends in a comment")));
+                assert!(!warning.contains("hunter2"), "{warning}");
+            }
+            for value in ["a#1", "#1", "\"a #1\"\r", "verbatim:a #1"] {
+                assert_eq!(warnings(name, value), "");
+            }
+        }
+        for name in ["COOKIE", "INIT_ARG", "METADATA"] {
+            assert_eq!(warnings(name, "[a, #{}]"), "");
         }
     }
 
