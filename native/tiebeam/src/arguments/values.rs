@@ -35,19 +35,14 @@ impl Value {
 }
 
 impl Values {
-    /// Adds `TIEBEAM_DISCOVERY`, which has no option, unless `--discover` overrides it.
-    pub(crate) fn add_discovery_alias(&mut self) {
-        let Some(text) = std::env::var_os("TIEBEAM_DISCOVERY") else {
-            return;
-        };
-        match self.0.iter().find(|value| value.long == "discover") {
-            Some(value) if value.is_typed || text.is_empty() || value.text == text => {}
-            Some(_) => warn!("TIEBEAM_DISCOVERY is ignored, because TIEBEAM_DISCOVER is also set"),
-            None => self.0.push(Value {
-                long: "discovery".to_owned(),
+    /// Adds a variable that has no option, named as its option would be.
+    pub(crate) fn add_variable(&mut self, long: &str) {
+        if let Some(text) = std::env::var_os(variable(long)) {
+            self.0.push(Value {
+                long: long.to_owned(),
                 text,
                 is_typed: false,
-            }),
+            });
         }
     }
 
@@ -55,11 +50,9 @@ impl Values {
     pub(crate) fn settings(&self, name: &str, cookie: &Cookie) -> Result<Settings, Failure> {
         // A client may try several names.
         static WARN: Once = Once::new();
-        // Parsing `--discover` again would read its secret file twice, which may be a pipe.
-        let values = self.0.iter().filter(|value| value.long != "discover");
         let identity = [("name", name), ("cookie", cookie.as_str())];
         let identity = identity.map(|(long, text)| (variable(long), text.into()));
-        let variables = values.map(Value::to_variable).chain(identity);
+        let variables = self.0.iter().map(Value::to_variable).chain(identity);
         let (settings, warnings) = Settings::from_options(variables.collect());
         WARN.call_once(|| {
             for warning in warnings {

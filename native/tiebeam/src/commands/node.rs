@@ -15,7 +15,7 @@ use crate::{client, fixture, sd_notify};
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let cookie = arguments.cookie.read()?;
     let mut values = arguments.network.values;
-    values.add_discovery_alias();
+    values.add_variable("discovery");
     let mut settings = values.settings(&arguments.name, &cookie)?;
     #[cfg(feature = "networking")]
     settings

@@ -122,6 +122,8 @@ fn likely_mistakes_get_one_warning() {
             "TIEBEAM_REPLACE_AFTER is in seconds",
         ),
         ("TIEBEAM_CLUSTER_ID", "$(APP)", "was not expanded"),
+        ("TIEBEAM_CLUSTER_ID", "shop # hunter2", "ends in a comment"),
+        ("TIEBEAM_VERSION", "hunter2", "variable TIEBEAM_VERSION\n"),
         (
             "TIEBEAM_DISCOVERY",
             "hunter2",
@@ -139,6 +141,35 @@ fn likely_mistakes_get_one_warning() {
     }
     let log = startup_log(&["--session-ttl", "5000"], &[]);
     assert!(log.contains("--session-ttl is in seconds"), "{log}");
+}
+
+#[test]
+fn discover_overrides_its_alias() {
+    // Only a strategy that starts warns of its interval.
+    let spec = "epmd:127.0.0.1?interval=5000";
+    let other = "static:a@127.0.0.1";
+    let alias = ("TIEBEAM_DISCOVERY", spec);
+    for (log, starts, is_ignored) in [
+        (startup_log(&[], &[alias]), 1, false),
+        (startup_log(&["--discover", other], &[alias]), 0, true),
+        (
+            startup_log(&[], &[alias, ("TIEBEAM_DISCOVER", other)]),
+            0,
+            true,
+        ),
+        (
+            startup_log(&[], &[alias, ("TIEBEAM_DISCOVER", spec)]),
+            1,
+            false,
+        ),
+    ] {
+        assert_eq!(log.matches("is in seconds").count(), starts, "{log}");
+        assert_eq!(
+            log.contains("TIEBEAM_DISCOVERY is ignored"),
+            is_ignored,
+            "{log}"
+        );
+    }
 }
 
 #[test]

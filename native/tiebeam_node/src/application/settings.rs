@@ -89,10 +89,18 @@ impl Settings {
     }
 
     /// Reads the CLI's options, given as variables. The CLI puts its flags' names into the warnings.
+    ///
+    /// The CLI parses `TIEBEAM_DISCOVER` itself, so the result lacks those strategies.
     #[doc(hidden)]
     pub fn from_options(options: Vec<(String, OsString)>) -> (Result<Self, String>, Vec<String>) {
-        let variables = Variables::new(options);
-        (Self::read(&variables), variables.value_warnings())
+        let warnings = Variables::new(options.clone()).value_warnings();
+        // A secret file may be a pipe, which can be read only once. The empty list counts as set.
+        let skip_parsed = |(name, value): (String, OsString)| match name.as_str() {
+            "TIEBEAM_DISCOVER" => (name, ",".into()),
+            _ => (name, value),
+        };
+        let variables = Variables::new(options.into_iter().map(skip_parsed));
+        (Self::read(&variables), warnings)
     }
 
     /// Refuses a mix of short and long names, which could never connect.
