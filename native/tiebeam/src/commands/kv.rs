@@ -1,5 +1,7 @@
 //! `tiebeam kv`: reads and writes the replicated key-value store, through any member.
 
+mod value;
+
 use std::io::IsTerminal;
 
 use serde::Serialize;
@@ -37,7 +39,7 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
         KvAction::Delete => "delete",
         KvAction::List => "list",
     };
-    let request = request(&arguments, verb)?;
+    let request = request(&arguments, verb).await?;
     let KvArguments {
         member,
         action,
@@ -91,7 +93,7 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
 }
 
 /// Builds the request to the member.
-fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure> {
+async fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure> {
     let KvArguments {
         action, key, value, ..
     } = arguments;
@@ -106,15 +108,7 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
         }
     }
     match (value, action) {
-        (Some(value), KvAction::Put) if arguments.term => {
-            let term = Term::parse(value).map_err(|error| {
-                Failure::usage(format!(
-                    "failed to parse the value as an Erlang term: {error}"
-                ))
-            })?;
-            request.push(term);
-        }
-        (Some(value), KvAction::Put) => request.push(Term::binary(value)),
+        (Some(text), KvAction::Put) => request.push(value::read(text, arguments).await?),
         (None, KvAction::Put) => {
             return Err(Failure::usage(
                 "missing value; usage: kv NAME@HOST put KEY VALUE",

@@ -7,6 +7,7 @@ mod clients;
 mod container;
 mod environment;
 mod epmd;
+mod kv_input;
 mod log;
 #[path = "../../../tiebeam_node/tests/ports/mod.rs"]
 mod ports;
