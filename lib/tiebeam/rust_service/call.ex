@@ -40,21 +40,29 @@ defmodule Tiebeam.RustService.Call do
 
   @doc "Like `run/3`, for a route that has a channel."
   @spec run_local(Route.t(), atom, [term], map, Router.deadline()) :: Router.result()
-  def run_local(%Route{channel: owner} = route, function, arguments, metadata, deadline) do
+  def run_local(route, function, arguments, metadata, deadline) do
+    case Rows.pack(route, function, arguments) do
+      nil ->
+        run_local(route, :call, function, {arguments, arguments}, metadata, deadline)
+
+      rows ->
+        # The method has not run. The error must describe the caller's own terms.
+        with {:failed, :bad_rows} <-
+               run_local(route, :rows, function, {rows, arguments}, metadata, deadline),
+             do: run_local(route, :repeat, function, {arguments, arguments}, metadata, deadline)
+    end
+  end
+
+  defp run_local(%Route{channel: owner} = route, kind, function, terms, metadata, deadline) do
+    {sent, arguments} = terms
     id = System.unique_integer([:positive])
-    rows = Rows.pack(route, function, arguments)
-    kind = if rows, do: :rows, else: :call
-    {_bytes, size} = frame = encode(route, kind, id, function, rows || arguments, metadata)
+    {_bytes, size} = frame = encode(route, kind, id, function, sent, metadata)
 
     with :ok <- check_size(size) do
       reply = exchange(owner, id, function, frame, Router.remaining(deadline))
       result = reply |> decode(route.service) |> accept(route, arguments, deadline)
       if abandoned?(result), do: cancel(%{id: id, via: owner}, 0)
-
-      # The method has not run. The error must describe the caller's own terms.
-      if result == {:failed, :bad_rows},
-        do: run_local(%{route | plans: nil}, function, arguments, metadata, deadline),
-        else: result
+      result
     end
   end
 
@@ -213,6 +221,8 @@ defmodule Tiebeam.RustService.Call do
   end
 
   defp frame_kind(:rows, _version), do: {:rows, :both}
+  # The service decodes such a request before it queues it, so an error does not wait twice.
+  defp frame_kind(:repeat, _version), do: :request
   defp frame_kind(:call, version) when version >= 7, do: {:rows, :reply}
   defp frame_kind(:call, version) when version >= 3, do: :request
   defp frame_kind(:batches, version) when version >= 4, do: :stream

@@ -1,7 +1,9 @@
 //! The service that `test/tiebeam/rust_service/rows_test.exs` calls.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::service::{self, Handle};
@@ -228,6 +230,14 @@ impl Structs {
 
     fn points(&self, points: Vec<Point>) -> Vec<Point> {
         points
+    }
+
+    /// Returns once `gate` exists.
+    fn wait(&self, line: Line, gate: &Path) -> Line {
+        while !gate.exists() {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        line
     }
 }
 

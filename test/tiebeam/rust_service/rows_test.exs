@@ -1,11 +1,13 @@
 defmodule Tiebeam.RustService.RowsTest do
   use ExUnit.Case, async: true
 
+  import Support.Eventually
+
   alias __MODULE__.Service
   alias Tiebeam.RustService.{Call, Contract, Frame, Handle, RowCompiler, Rows, Server}
 
   @executable Path.join(Path.dirname(Support.RustService.executable()), "test_structs")
-  Support.RustService.define(Service, executable: @executable, timeout: 30_000)
+  Support.RustService.define(Service, executable: @executable, threads: 1, timeout: 30_000)
 
   @line %{sku: "tea", n: 1}
   @point %{__struct__: Shop.Point, x: 1, y: 2, z: 3}
@@ -47,6 +49,27 @@ defmodule Tiebeam.RustService.RowsTest do
           do: assert(elem(exchange(route, {:rows, :both}, :orders, rows), 0) == :ok)
       end
     end
+  end
+
+  test "an invalid struct does not wait for later calls", %{route: route} do
+    first_gate = Support.Scratch.path()
+    later_gate = Support.Scratch.path()
+    invalid = fn -> catch_error(Service.wait(%{@line | n: "1"}, first_gate)) end
+    calls = [fn -> Service.wait(@line, first_gate) end, invalid]
+    calls = calls ++ [fn -> Service.wait(@line, later_gate) end]
+
+    [first, invalid, later] =
+      for {call, count} <- Enum.with_index(calls, 1) do
+        task = Task.async(call)
+        eventually(fn -> map_size(:sys.get_state(route.channel).channel.calls) == count end)
+        task
+      end
+
+    File.touch!(first_gate)
+    error = Task.await(invalid, 60_000)
+    File.touch!(later_gate)
+    assert %ArgumentError{message: "invalid argument `line`" <> _} = error
+    assert Task.await_many([first, later], 30_000) == [@line, @line]
   end
 
   test "a caller's tuple is never read as a row", %{route: route} do

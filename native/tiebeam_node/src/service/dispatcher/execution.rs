@@ -13,8 +13,10 @@ use tokio::runtime::Handle;
 
 use super::{Capacity, Dispatcher, Route};
 use crate::node::runtime::Schedulers;
+use crate::service::arguments::Arguments;
 use crate::service::backlog::{self, Job, Waiter};
 use crate::service::blocking::Ticket;
+use crate::service::frame::Rows;
 use crate::service::invocation::Invocation;
 use crate::service::responder::CallId;
 use crate::service::{Interface, readers};
@@ -75,12 +77,16 @@ impl<S: Interface> Dispatcher<S> {
             method.arguments.iter().any(|(_, ty)| ty.may_hold_handle)
                 && *self.handles.count().borrow() > 0
         };
+        // Since version 7, only the repetition of a request with refused rows allows no rows.
+        let is_repeated = matches!(invocation.arguments, Arguments::Encoded { rows, .. } if rows == Rows::Nowhere);
         match &mut invocation.ticket {
             _ if method.is_stream => Start::Task,
             None => Start::Async(Occupancy::new(capacity)),
             Some(_) if invocation.local.is_none() => Start::Task,
             // A task decodes before it waits, and so keeps the value of a handle that is closed.
             Some(Ticket::Queued(_)) if may_hold_handle() => Start::Task,
+            // Such a call is probably invalid, and has already waited for its turn.
+            Some(Ticket::Queued(_)) if is_repeated => Start::Task,
             Some(ticket) => match capacity.threads.waiter(ticket) {
                 Some(waiter) => Start::Backlog(waiter),
                 None => Start::Blocking(Arc::clone(capacity)),
