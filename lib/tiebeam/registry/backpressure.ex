@@ -15,6 +15,11 @@ defmodule Tiebeam.Registry.Backpressure do
 
   @batch 256
 
+  # The indexes of the counters in the table's `:process` row. Each holds the length of the mailbox
+  # at the last `report/1`, plus the requests of its kind since then.
+  @change_counter 2
+  @settle_counter 3
+
   # Polling interval in milliseconds, and maximum number of polls, while the server restarts.
   @backoff 10
   @max_polls 500
@@ -54,8 +59,11 @@ defmodule Tiebeam.Registry.Backpressure do
   end
 
   # Reads send `:settle`. It is cheap and has its own allowance, so it overtakes queued changes.
-  defp room?(counters, :settle), do: :atomics.add_get(counters, 3, 1) <= 3 * @max_mailbox
-  defp room?(counters, _request), do: :atomics.add_get(counters, 2, 1) <= @max_mailbox
+  defp room?(counters, :settle),
+    do: :atomics.add_get(counters, @settle_counter, 1) <= 3 * @max_mailbox
+
+  defp room?(counters, _request),
+    do: :atomics.add_get(counters, @change_counter, 1) <= @max_mailbox
 
   defp gate(cluster) do
     case Table.read(cluster, fn -> :ets.lookup(cluster, :process) end) do
@@ -106,8 +114,8 @@ defmodule Tiebeam.Registry.Backpressure do
   @spec report(:atomics.atomics_ref()) :: :ok
   def report(counters) do
     {:message_queue_len, length} = Process.info(self(), :message_queue_len)
-    :atomics.put(counters, 2, length)
-    :atomics.put(counters, 3, length)
+    :atomics.put(counters, @change_counter, length)
+    :atomics.put(counters, @settle_counter, length)
   end
 
   @impl true

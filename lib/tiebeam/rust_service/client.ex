@@ -1,6 +1,27 @@
 defmodule Tiebeam.RustService.Client do
   @moduledoc false
   # Calls a method that has a single reply. Runs in the calling process.
+  #
+  # A call passes through this folder as follows. `Contract` generates its function, which checks
+  # the `Keywords` and comes here, or to `Streaming` with its `StreamBuffer`. A `Request` holds the
+  # options. The `Router` picks a `Route`: to the instance that holds a `Handle` (`HandleRouter`),
+  # to the local one in the table of its `Server`, to one in the cluster, or to one that `OnDemand`
+  # starts. `Call` makes each attempt.
+  #
+  #     caller                       process of the Instance                    OS process
+  #     Call ─► Rows ─► Frame ─────► Loop ─► Channel ─► Admission ─► Uploads ─► service
+  #     Structs ◄─ Rows ◄─ Call ◄─── Channel ◄─ Frame ◄─ Loop ◄────────────────────┘
+  #
+  # The caller encodes the request, with the `Rows` that `RowCompiler` generates code for. The
+  # `Channel` writes it once `Admission` allows, and a large one in parts (`Uploads`). `Loop` waits
+  # for the reply (`BusyPoll`), which the caller decodes and checks (`Structs`). New handles go to
+  # the `Collector`, or are closed when their `Owners` exit. A failure is raised as an `Error`. A
+  # call to another node goes over distribution, to the service's node or through a `Proxy`.
+  #
+  # The other files run the service. The `Server` restarts each `Instance`, which starts the
+  # `Executable` with the `Environment` of its `Definition`, and accepts its connection
+  # (`Listener`). `Distribution` names the VM if necessary, and `Memory` enforces the limit.
+  # `Output` goes to the `Log` (`LogPacer`), and its `Tail` explains an `Exit`.
 
   alias Tiebeam.RustService.{Call, Definition, Handle, Request, Route, Router, Server}
   alias Tiebeam.Telemetry
