@@ -70,7 +70,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     if first? do
       Cargo.check()
       reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
-      Mix.shell().info("tiebeam: #{reason} with cargo, which takes a minute or two")
+      Mix.shell().info("tiebeam: #{reason} with cargo, which takes a few minutes")
     end
 
     install(read(Cargo.build(Target.cargo_env())), library)

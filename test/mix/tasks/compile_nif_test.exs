@@ -106,7 +106,7 @@ defmodule Mix.Tasks.CompileNifTest do
     assert {output, 1} = UserShell.run(@task, package, options)
 
     assert output =~
-             ~r"^tiebeam: no prebuilt NIF for .+; building the NIF with cargo, which takes a minute or two$"m
+             ~r"^tiebeam: no prebuilt NIF for .+; building the NIF with cargo, which takes a few minutes$"m
 
     # The output of cargo is shown.
     assert output =~ "cargo was asked"
