@@ -152,14 +152,29 @@ defmodule Tiebeam.Descendants do
         do: task
   end
 
-  @doc "Returns the processes that a local task was started for, as documented in `Task`."
+  @doc """
+  Returns the processes that a local task was started for, as documented in `Task`, up to those of
+  `detached_callers/0`.
+  """
   @spec callers(pid) :: [pid]
   def callers(pid) do
     case dictionary_value(pid, :"$callers") do
-      [_ | _] = callers -> if List.improper?(callers), do: [], else: callers
+      [_ | _] = callers -> if List.improper?(callers), do: [], else: attached(callers)
       _none -> []
     end
   end
+
+  defp attached([pid, pid | _detached]), do: []
+  defp attached([pid | rest]), do: [pid | attached(rest)]
+  defp attached([]), do: []
+
+  @doc """
+  Returns `$callers` for a process that works for the caller, but whose tasks are no longer the
+  caller's descendants once it has exited. Libraries expect only pids in that list, so the caller's
+  pid is repeated as the mark.
+  """
+  @spec detached_callers :: [pid, ...]
+  def detached_callers, do: [self(), self() | Process.get(:"$callers", [])]
 
   @doc """
   Runs a short function at a high priority. A process answers `Process.info/2` at the priority of

@@ -398,7 +398,7 @@ defmodule Tiebeam.LeadershipTest do
   describe "leadership" do
     test "a guarded function has the callers of a task" do
       await_leadership()
-      callers = fn _token -> Process.get(:"$callers") end
+      callers = fn _token -> Enum.dedup(Process.get(:"$callers")) end
 
       for run <- [&Lock.with(@cluster, "c", &1), &Leader.with_leadership(@cluster, &1)] do
         assert run.(callers) == {:ok, [self() | Process.get(:"$callers", [])]}
@@ -406,6 +406,15 @@ defmodule Tiebeam.LeadershipTest do
         assert {:ok, [inner, outer | _]} = Task.await(task, 30_000)
         assert {inner, outer} == {task.pid, self()}
       end
+    end
+
+    test "the tasks of a guarded function belong to it, not to its caller" do
+      await_leadership()
+      callers = fn -> {Process.get(:"$callers"), Tiebeam.Descendants.callers(self())} end
+      in_task = fn _token -> {self(), Task.await(Task.async(callers), 30_000)} end
+      {:ok, {worker, {all, attached}}} = Lock.with(@cluster, "d", in_task)
+      assert self() in all
+      assert attached == [worker]
     end
 
     test "with_leadership/2 kills its function on loss" do

@@ -34,8 +34,7 @@ defmodule Tiebeam.Leadership.Guard do
     # With one reference in all messages, the VM skips the caller's older ones.
     reference = make_ref()
     {caller, server} = {{self(), reference}, Table.process(cluster)}
-    callers = [self() | Process.get(:"$callers", [])]
-    work = {fun, callers}
+    work = {fun, Descendants.detached_callers()}
     :erlang.spawn_opt(fn -> guard(caller, server, guard, work) end, monitor: [tag: reference])
     receive_result(reference)
   end
