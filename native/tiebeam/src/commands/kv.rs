@@ -1,5 +1,6 @@
 //! `tiebeam kv`: reads and writes the replicated key-value store, through any member.
 
+mod input;
 mod value;
 
 use std::io::IsTerminal;

@@ -1,7 +1,9 @@
 //! `kv put KEY -`, with each kind of standard input.
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Output, Stdio};
 
 use tiebeam_node::MAX_VALUE_BYTES;
@@ -85,10 +87,57 @@ fn dash_stays_a_value_without_input() {
     store.assert_stored(&store.put(&["--", "-"], store.file(b"x")), dash, false);
     store.assert_stored(&store.put_piped(&["-"], b""), dash, true);
 
+    let write_only = File::create(store.directory.0.join("output")).unwrap();
+    store.assert_stored(&store.put(&["-"], write_only), dash, true);
+
     let mut lines = store.file(b"a\nb\n");
     lines.read_exact(&mut [0; 2]).unwrap();
     store.assert_stored(&store.put(&["-"], lines.try_clone().unwrap()), dash, true);
     assert_eq!(std::io::read_to_string(lines).unwrap(), "b\n");
+}
+
+#[test]
+fn input_of_an_option_is_not_the_value() {
+    let store = Store::start();
+    let mut command = store.host.command(env!("CARGO_BIN_EXE_tiebeam"));
+    command.args(["kv", NODE, "put", "k", "-", "--cookie-file=/dev/stdin"]);
+    let put = command.stdin(store.file(b"secret\n")).output().unwrap();
+    store.assert_stored(&put, r#"<<"-">>"#, false);
+}
+
+#[test]
+fn extended_non_blocking_input_is_read_to_its_end() {
+    let store = Store::start();
+    let (mut writer, reader) = UnixStream::pair().unwrap();
+    reader.set_nonblocking(true).unwrap();
+    writer.write_all(b"a").unwrap();
+    let mut child = store.spawn(&["-", "--timeout", "2"], OwnedFd::from(reader));
+    let mut warning = String::new();
+    let mut stderr = BufReader::new(child.stderr.take().unwrap());
+    stderr.read_line(&mut warning).unwrap();
+    assert!(warning.contains("still waiting"), "{warning}");
+    writer.write_all(b"b").unwrap();
+    drop(writer);
+    store.assert_stored(&child.wait_with_output().unwrap(), r#"<<"ab">>"#, false);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn reading_the_pipe_of_a_loop_gets_a_warning() {
+    let store = Store::start();
+    let put = format!(r#""$0" kv {NODE} --cookie secret put k -"#);
+    for (reader, warns) in [
+        (format!("while read x; do {put}; done"), true),
+        (put, false),
+    ] {
+        let script = format!(r"printf 'a\nb\n' | {reader}");
+        let mut command = store.host.command("sh");
+        command.args(["-c", &script, env!("CARGO_BIN_EXE_tiebeam")]);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(log.contains("bytes of standard input"), warns, "{log}");
+    }
 }
 
 #[test]
