@@ -38,12 +38,12 @@ defmodule Tiebeam.Setting do
 
   # The same hint as in `native/tiebeam_node/src/application/warnings.rs`.
   defp comment?("verbatim:" <> _literal), do: false
-  defp comment?(text), do: text =~ ~r/\s#|\A# / and not (text =~ ~r/\A\s*(["']).*\1\s*\z/s)
+  defp comment?(text), do: text =~ ~r/(\A|\s)#/ and not (text =~ ~r/\A\s*(["']).*\1\s*\z/s)
 
   defp warn_of_comment(option, text) do
     Logger.warning(
       "the option #{option} ends in a comment, which is part of its value #{inspect(text)}; " <>
-        "move the comment to its own line of the env file. If a cluster already runs with " <>
+        "move the comment to its own line. If a cluster already runs with " <>
         "exactly this value, put verbatim: before it instead"
     )
   end

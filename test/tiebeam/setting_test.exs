@@ -58,12 +58,12 @@ defmodule Tiebeam.SettingTest do
 
   test "a comment that becomes part of a value gets a warning" do
     for key <- [:data_dir, :cluster_id, :zone] do
-      for value <- ["a # the volume", "a #1", "# unset"] do
+      for value <- ["a # the volume", "a #1", "#unset"] do
         log = capture_log(fn -> read([{key, value}]) end)
         assert log =~ "the option #{inspect(key)} ends in a comment"
       end
 
-      for value <- ["a#1", "#1", "verbatim:a #1"],
+      for value <- ["a#1", "verbatim:a #1"],
           do: refute(capture_log(fn -> read([{key, value}]) end) =~ "comment")
     end
 

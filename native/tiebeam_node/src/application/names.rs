@@ -19,10 +19,12 @@ const BUILD: &str = "\
     TEST_VM";
 
 /// Likely guesses whose spelling would suggest the wrong variable.
-const SYNONYMS: [(&str, &str); 4] = [
+const SYNONYMS: [(&str, &str); 6] = [
     ("SEED SEEDS SEED_NODES PEERS NODES HOSTS", "JOIN"),
-    ("NODE NODE_NAME", "NAME"),
+    ("NODE NODE_NAME NODENAME", "NAME"),
     ("PORT", "LISTEN_PORT"),
+    ("HTTP_PORT HTTPPORT", "HTTP"),
+    ("TLS_CACERT TLS_CACERTFILE TLS_CA_CERT", "TLS_CA"),
     ("VOTER", "NO_VOTE"),
 ];
 

@@ -51,7 +51,7 @@ impl Variables {
             if self.has_comment(name) {
                 warnings.push(format!(
                     "TIEBEAM_{name} ends in a comment, which is part of its value; move the \
-                     comment to its own line of the env file. If a cluster already runs with \
+                     comment to its own line. If a cluster already runs with \
                      exactly this value, put verbatim: before it instead"
                 ));
             }
@@ -80,16 +80,22 @@ impl Variables {
     /// hint.
     fn has_comment(&self, name: &str) -> bool {
         let text = self.literal(name).unwrap_or_default();
-        let is_quoted = Setting::trim(text) != text.trim();
         match name {
             // Free text may contain any character.
             "COOKIE" | "INIT_ARG" | "METADATA" => false,
             // A supervisor has checked the ID of its cluster.
             "CLUSTER" if self.text("CHANNEL").is_some() => false,
-            _ if is_quoted || text.starts_with("verbatim:") => false,
-            _ => text.starts_with("# ") || text.contains(" #") || text.contains("\t#"),
+            // Quotes and `verbatim:` also protect a single item.
+            "CAPABILITY" => contains_comment(text) && text.split(',').any(contains_comment),
+            _ => contains_comment(text),
         }
     }
+}
+
+fn contains_comment(text: &str) -> bool {
+    let text = text.trim();
+    let is_literal = Setting::trim(text) != text || text.starts_with("verbatim:");
+    !is_literal && text.split_whitespace().any(|word| word.starts_with('#'))
 }
 
 fn unknown(name: &str) -> String {
@@ -142,6 +148,7 @@ mod tests {
             ("PORT", "LISTEN_PORT"),
             ("COOKY", "COOKIE"),
             ("NAEM", "NAME"),
+            ("NODENAME", "NAME"),
             ("ADDR", "ADDRESS"),
             ("DATA_DIRECTORY", "DATA_DIR"),
         ] {
@@ -169,16 +176,17 @@ mod tests {
                 "a # hunter2",
                 "a\t#hunter2\r",
                 "\"a\" # hunter2",
-                "# hunter2",
+                "#hunter2",
             ] {
                 let warning = warnings(name, value);
                 assert!(warning.starts_with(&format!("TIEBEAM_{name} ends in a comment")));
                 assert!(!warning.contains("hunter2"), "{warning}");
             }
-            for value in ["a#1", "#1", "\"a #1\"\r", "verbatim:a #1"] {
+            for value in ["a#1", "\"a #1\"\r", "verbatim:a #1"] {
                 assert_eq!(warnings(name, value), "");
             }
         }
+        assert_eq!(warnings("CAPABILITY", "a,'b #1', verbatim:c #2"), "");
         for name in ["COOKIE", "INIT_ARG", "METADATA"] {
             assert_eq!(warnings(name, "[a, #{}]"), "");
         }
