@@ -284,11 +284,11 @@ defmodule Tiebeam.Leader do
   @doc """
   Runs a function with the fencing token, for as long as this node is the leader.
 
-  The function runs in a separate process. If the lease is lost, the process is killed and the
-  result is `{:error, :lost}`. If this node is not the leader, returns
-  `{:error, {:not_leader, node}}` without running the function, where `node` is the known leader
-  or `nil`. If the function crashes, the caller exits with the same reason. If the caller exits,
-  the function is killed.
+  The function runs in a separate process, which has the caller in its `$callers`, like a `Task`.
+  If the lease is lost, the process is killed and the result is `{:error, :lost}`. If this node is
+  not the leader, returns `{:error, {:not_leader, node}}` without running the function, where
+  `node` is the known leader or `nil`. If the function crashes, the caller exits with the same
+  reason. If the caller exits, the function is killed.
   """
   @spec with_leadership(Tiebeam.name(), (token -> result)) ::
           {:ok, result} | {:error, {:not_leader, node | nil} | :lost}

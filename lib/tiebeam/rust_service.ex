@@ -81,6 +81,11 @@ defmodule Tiebeam.RustService do
   calls of other methods overtake them. A queued call may report an invalid argument only when its
   turn comes.
 
+  ## Stacks
+
+  `RUST_MIN_STACK` sets the stack size of methods. Your runtime's `thread_stack_size` applies only
+  to tasks that you spawn yourself.
+
   ## Restarts and stops
 
   The first restart is immediate. The delay then doubles from 50 ms to 1 s, or to 4 s while starts
