@@ -144,6 +144,7 @@ fn documented_variables_exist() {
         "MAX_HANDLES",
         "INIT_ARG",
         "DRAIN_TIMEOUT",
+        "DRAINING_REPLY",
         "STUCK_TIMEOUT",
         "CHANNEL",
         "PROCESS",

@@ -59,7 +59,7 @@ impl Settings {
 impl Variables {
     pub(crate) fn drain_timeout(&self) -> Result<Duration, String> {
         Ok(self
-            .read("DRAIN_TIMEOUT", seconds)?
+            .read("DRAIN_TIMEOUT", seconds_or_zero)?
             .unwrap_or(DRAIN_TIMEOUT))
     }
 
@@ -100,6 +100,7 @@ impl Variables {
         self.set(&mut config.epmd, "EPMD", epmd)?;
         self.set(&mut config.hidden, "HIDDEN", flag)?;
         self.set(&mut config.rejoin, "REJOIN", flag)?;
+        self.set(&mut config.draining_reply, "DRAINING_REPLY", flag)?;
         self.set(&mut config.connect_all, "CONNECT_ALL", flag)?;
         let prevent = &mut config.prevent_overlapping_partitions;
         self.set(prevent, "PREVENT_OVERLAPPING_PARTITIONS", flag)?;
@@ -223,6 +224,13 @@ fn profile(text: &str) -> Result<ClusterConfig, &'static str> {
         "fast" => Ok(ClusterConfig::fast()),
         "wan" => Ok(ClusterConfig::wan()),
         _ => Err("expected lan, fast or wan"),
+    }
+}
+
+fn seconds_or_zero(text: &str) -> Result<Duration, &'static str> {
+    match text.parse() {
+        Ok(0.0_f64) => Ok(Duration::ZERO),
+        _ => seconds(text).map_err(|_| "expected a positive number of seconds, or 0"),
     }
 }
 

@@ -33,14 +33,17 @@ impl Node {
     /// first in a graceful shutdown: [`Node::stop`] does not wait for calls.
     ///
     /// The node first withdraws its [services](crate::Services) and [pool](crate::ClusterPool)
-    /// workers, and gives its peers 100 ms to notice. Those that no other node offers stay listed.
-    /// The last worker of a pool with replicas also keeps serving, like a singleton.
+    /// workers, and gives its peers 100 ms to notice. Those that no other node can replace stay
+    /// listed. Two of them also keep serving: the last worker of a pool with replicas, and a
+    /// service whose tags the other providers of its name lack.
     ///
     /// It covers exported functions and calls to a [`GenServer`](crate::GenServer), including
     /// queued calls and deferred replies. A refused function raises `{:draining, text}`. A refused
-    /// server call returns `{:error, {:draining, text}}`, which is
-    /// [`CallError::Draining`](crate::CallError::Draining) in Rust. Both are safe to retry on
-    /// another node.
+    /// server call exits with `noproc`, as if the server had stopped, which is
+    /// [`CallError::NoProcess`](crate::CallError::NoProcess) in Rust. Both are safe to retry on
+    /// another node, and calls to pools do so. A server call without a monitor, such as a forwarded
+    /// one, cannot exit, and is served. See also
+    /// [`Config::draining_reply`](crate::Config::draining_reply).
     ///
     /// Calls within this node are still accepted, because running calls may depend on them. Casts
     /// to servers, plain messages, singletons, children of dynamic supervisors and the cluster are
@@ -122,6 +125,7 @@ pub(crate) struct Gate {
     is_starting: AtomicBool,
     draining: watch::Sender<bool>,
     is_closed: AtomicBool,
+    refuses_with_reply: AtomicBool,
     on_idle: Notify,
 }
 
@@ -138,6 +142,15 @@ impl Gate {
     /// Reports the start of a drain. The gate then stays open until the receiver is dropped.
     pub(crate) fn subscribe(&self) -> watch::Receiver<bool> {
         self.draining.subscribe()
+    }
+
+    /// Sets [`Config::draining_reply`](crate::Config::draining_reply).
+    pub(crate) fn set_refuses_with_reply(&self, refuses_with_reply: bool) {
+        self.refuses_with_reply.store(refuses_with_reply, SeqCst);
+    }
+
+    pub(crate) fn refuses_with_reply(&self) -> bool {
+        self.refuses_with_reply.load(SeqCst)
     }
 
     /// Admits a call, unless it comes from another node while this one is draining.

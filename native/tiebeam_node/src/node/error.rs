@@ -90,7 +90,9 @@ pub enum CallError {
         /// The decoding error.
         reason: String,
     },
-    /// The server's node is [draining](crate::Node::drain). The request was not handled.
+    /// The server's node is [draining](crate::Node::drain), and has
+    /// [`Config::draining_reply`](crate::Config::draining_reply) set, or runs an earlier release.
+    /// The request was not handled.
     #[error("the server's node is shutting down; retry on another node")]
     Draining,
     /// The server dropped its [`ReplyTo`](crate::ReplyTo) without a reply. The request may have

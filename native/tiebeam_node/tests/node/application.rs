@@ -110,6 +110,23 @@ async fn stuck_call_does_not_prevent_the_leave() {
 }
 
 #[tokio::test]
+async fn drain_timeout_of_zero_serves_calls_during_the_cleanup() {
+    let (a, b) = pair("0").await;
+    b.node().export("shop", "open", 0, |_| async { Ok(true) });
+    let call = a
+        .node()
+        .apply::<bool>("b@127.0.0.1", "shop", "open", (), Duration::MAX);
+    assert!(b.shutdown_with(call).await.unwrap());
+    await_left(&a).await;
+}
+
+#[test]
+fn variable_restores_the_draining_reply() {
+    let replies = |variables| settings("a@127.0.0.1", variables).node.draining_reply;
+    assert!(!replies(&[]) && replies(&[("TIEBEAM_DRAINING_REPLY", "true")]));
+}
+
+#[tokio::test]
 async fn cluster_handle_shuts_its_node_down() {
     let (a, b) = pair("").await;
     b.cluster().unwrap().shutdown().await;

@@ -29,11 +29,11 @@ impl Watchers {
         self.monitors.insert(monitor, watcher);
     }
 
-    pub(crate) fn remove(&mut self, monitor: &Reference) {
-        self.monitors.remove(monitor);
+    pub(crate) fn remove(&mut self, monitor: &Reference) -> Option<(Pid, Target)> {
         if !self.removal_signals.is_empty() {
             self.removal_signals.remove(monitor);
         }
+        self.monitors.remove(monitor)
     }
 
     /// Keeps the monitors for which `keep` returns true.

@@ -336,11 +336,11 @@ impl Router {
         }?;
         let permit = match caller_of(&message) {
             Some((from, tag)) if entry.is_server.load(Ordering::Acquire) => {
-                let Some(permit) = self.gate.admit(peer.is_some()) else {
-                    self.refuse_call(&entry, from, tag);
+                let permit = self.gate.admit(peer.is_some());
+                if permit.is_none() && self.refuse_call(&entry, from, tag) {
                     return None;
-                };
-                Some(Arc::new(permit))
+                }
+                permit.map(Arc::new)
             }
             _ => None,
         };
@@ -359,13 +359,50 @@ impl Router {
         self.overflows(&entry, pushed).then_some(entry)
     }
 
-    /// Replies to a call that arrives while the node is draining, without waiting for the server.
-    fn refuse_call(&self, server: &Arc<Entry>, from: &Pid, tag: &Term) {
-        let to = reply_destination(tag, from.clone());
-        let refusal = Term::tuple([Term::atom("error"), drain::refusal()]);
-        let reply = Term::tuple([tag.clone(), refusal]);
-        if let Err(error) = self.send_as(server, &server.pid, to, reply, Urgency::Ordinary) {
-            debug!("failed to refuse a call while draining: {error}");
+    /// Refuses a call that arrives while the node is draining: the caller's monitor fires with
+    /// `noproc`, as if the server had stopped. Returns false if the caller has no such monitor, as
+    /// with a forwarded call. The call must then be served, or the caller would wait in vain.
+    fn refuse_call(&self, server: &Arc<Entry>, from: &Pid, tag: &Term) -> bool {
+        if self.gate.refuses_with_reply() {
+            let to = reply_destination(tag, from.clone());
+            let refusal = Term::tuple([Term::atom("error"), drain::refusal()]);
+            let reply = Term::tuple([tag.clone(), refusal]);
+            if let Err(error) = self.send_as(server, &server.pid, to, reply, Urgency::Ordinary) {
+                debug!("failed to refuse a call while draining: {error}");
+            }
+            return true;
+        }
+        let Some(monitor) = reference_of(tag) else {
+            return false;
+        };
+        let Some(watcher) = server.state().watched_by.remove(monitor) else {
+            return false;
+        };
+        let down = self.fire(&server.pid, monitor.clone(), watcher, Term::atom("noproc"));
+        self.route_all(VecDeque::from([down]));
+        true
+    }
+
+    /// Builds the `DOWN` signal for a monitor that has been removed from the process `pid`.
+    fn fire(
+        &self,
+        pid: &Pid,
+        reference: Reference,
+        (watcher, target): (Pid, Target),
+        reason: Term,
+    ) -> Routed {
+        if matches!(target, Target::Name(_)) {
+            self.by_name.remove(&reference);
+        }
+        let control = Control::Down {
+            target: target.into(),
+            to: watcher.clone(),
+            reference,
+        };
+        Routed {
+            // The `DOWN` signal of a name monitor does not carry the exited pid.
+            sender: Some(pid.clone()),
+            ..Routed::new(watcher.node, control, Some(reason))
         }
     }
 
@@ -396,12 +433,7 @@ impl Router {
         let Ok([tag, reply]) = <[Term; 2]>::try_from(elements) else {
             return;
         };
-        let reference = match &tag {
-            Term::Reference(reference) => Some(reference),
-            Term::Improper(list) => list.tail.as_reference(),
-            _ => None,
-        };
-        if let Some(reference) = reference {
+        if let Some(reference) = reference_of(&tag) {
             self.complete_request(reference, Outcome::Reply(reply));
         }
     }
@@ -565,20 +597,8 @@ impl Router {
             };
             work.push_back(Routed::new(to.node, control, Some(reason.clone())));
         }
-        for (reference, (watcher, target)) in watched_by {
-            if matches!(target, Target::Name(_)) {
-                self.by_name.remove(&reference);
-            }
-            let control = Control::Down {
-                target: target.into(),
-                to: watcher.clone(),
-                reference,
-            };
-            work.push_back(Routed {
-                // The `DOWN` signal of a name monitor does not carry the exited pid.
-                sender: Some(pid.clone()),
-                ..Routed::new(watcher.node, control, Some(reason.clone()))
-            });
+        for (reference, watcher) in watched_by {
+            work.push_back(self.fire(pid, reference, watcher, reason.clone()));
         }
         for (reference, (target, node)) in monitoring {
             let control = Control::Demonitor {
@@ -593,6 +613,15 @@ impl Router {
         if let Some(task) = task {
             task.cancel();
         }
+    }
+}
+
+/// Reads the reference from the tag of a call: `Ref`, `[alias|Ref]`, or the `[[alias|Alias]|Ref]`
+/// of `multi_call`.
+fn reference_of(tag: &Term) -> Option<&Reference> {
+    match tag {
+        Term::Improper(list) => list.tail.as_reference(),
+        tag => tag.as_reference(),
     }
 }
 

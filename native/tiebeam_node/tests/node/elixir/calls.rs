@@ -68,7 +68,13 @@ async fn drain_finishes_running_calls_and_rejects_new() {
     let calls = r#"other = :"other@127.0.0.1"
         [fn -> :rpc.call(other, :slow, :run, []) end,
          fn -> GenServer.call({:rex, other}, {:call, :slow, :run, [], self()}, :infinity) end,
-         fn -> GenServer.call({:slow, other}, nil, :infinity) end]
+         fn ->
+           try do
+             GenServer.call({:slow, other}, nil, :infinity)
+           catch
+             :exit, {reason, _call} -> reason
+           end
+         end]
         |> Enum.map(&Task.async/1) |> Task.await_many(:infinity)"#;
     let stop = async {
         for _ in 0..3 {
@@ -78,8 +84,13 @@ async fn drain_finishes_running_calls_and_rejects_new() {
         assert!(other.is_draining());
         let refusal = "{draining, <<\"the node is shutting down; retry on another node\">>}";
         let badrpc = format!("{{badrpc, {{'EXIT', {{{refusal}, []}}}}}}");
-        let refused = format!("[{badrpc}, {badrpc}, {{error, {refusal}}}]");
+        let refused = format!("[{badrpc}, {badrpc}, noproc]");
         assert_eq!(beam.eval(calls).await, term(&refused));
+        let multi_call = r#"GenServer.multi_call([:"other@127.0.0.1"], :slow, nil)"#;
+        assert_eq!(
+            beam.eval(multi_call).await,
+            term("{[], ['other@127.0.0.1']}")
+        );
         let built_in = r#":rpc.call(:"other@127.0.0.1", :erlang, :node, [])"#;
         assert_eq!(beam.eval(built_in).await, term("'other@127.0.0.1'"));
 
@@ -102,7 +113,7 @@ async fn draining_node_still_serves_itself() {
 
     let error = a.call::<_, i64>(&server, &(), DEADLINE).await.unwrap_err();
     assert!(
-        matches!(error, CallError::Draining) && error.is_retryable(),
+        matches!(error, CallError::NoProcess) && error.is_retryable(),
         "{error}"
     );
     let refused = a
@@ -115,6 +126,32 @@ async fn draining_node_still_serves_itself() {
         .apply::<i64>("b@127.0.0.1", "slow", "run", (), DEADLINE)
         .await;
     assert_eq!(own.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn draining_node_serves_a_caller_that_would_not_see_an_exit() {
+    let beam = Beam::start().await;
+    let (slow, _starts) = Slow::new();
+    slow.permits.add_permits(1);
+    beam.node.start_server("slow", slow).await.unwrap();
+    beam.node.drain(DEADLINE).await.unwrap();
+    let forwarded = r#"tag = make_ref()
+        send({:slow, rust}, {:"$gen_call", {self(), tag}, nil})
+        receive do: ({^tag, reply} -> reply)"#;
+    assert_eq!(beam.eval(forwarded).await, term("1"));
+}
+
+#[tokio::test]
+async fn option_turns_a_refusal_into_a_reply() {
+    let epmd = free_port();
+    let mut config = config("b", epmd);
+    config.draining_reply = true;
+    let a = start("a", epmd).await;
+    let b = Node::start(config).await.unwrap();
+    let server = b.start_server("slow", Slow::new().0).await.unwrap();
+    b.drain(DEADLINE).await.unwrap();
+    let error = a.call::<_, i64>(&server, &(), DEADLINE).await.unwrap_err();
+    assert!(matches!(error, CallError::Draining), "{error}");
 }
 
 #[tokio::test]
