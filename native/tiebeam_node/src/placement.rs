@@ -6,6 +6,7 @@
 
 mod call_span;
 mod callbacks;
+mod dispatch;
 mod dynamic_supervisor;
 mod eventual;
 mod failover;
@@ -14,6 +15,7 @@ mod lease;
 mod links;
 mod machine;
 mod member;
+mod poison;
 mod pool;
 mod queue;
 mod reentry;
@@ -21,6 +23,7 @@ mod request;
 mod restart;
 mod ring;
 mod runner;
+mod schedule;
 mod settings;
 mod singleton;
 mod task;

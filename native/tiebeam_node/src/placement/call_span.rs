@@ -1,7 +1,9 @@
 //! The `tracing` span of a call to a pool, ring, singleton or supervised child.
 
+use std::fmt::Display;
+
 use tiebeam_wire::Pid;
-use tracing::field::Empty;
+use tracing::field::{Empty, display};
 use tracing::{Span, debug_span};
 
 use crate::term::name::Name;
@@ -11,11 +13,16 @@ pub(super) struct CallSpan(Span);
 
 impl CallSpan {
     pub(super) fn new(pattern: &'static str, name: &Name) -> Self {
-        Self(debug_span!("call", pattern, %name, node = Empty))
+        Self(debug_span!("call", pattern, %name, node = Empty, error = Empty))
     }
 
     /// Records the process that got the request.
     pub(super) fn served_by(&self, server: &Pid) {
         self.0.record("node", server.node.as_str());
+    }
+
+    /// Records why the call failed.
+    pub(super) fn failed(&self, error: &dyn Display) {
+        self.0.record("error", display(error));
     }
 }

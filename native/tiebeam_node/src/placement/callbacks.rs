@@ -3,26 +3,20 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tiebeam_wire::Term;
 use tokio::sync::watch;
-use tokio::task::yield_now;
 use tokio::time::timeout;
 
+use super::dispatch::serve;
 use super::lease::Lease;
 use super::queue;
-use super::reentry;
 use super::request::SlotRequest;
-use super::runner::{MAX_CALLS, ReleaseReason, RunnerControl, Slot};
+use super::runner::{ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
 use crate::node::runtime::Jobs;
-use crate::util::log::warn;
 use crate::util::panic::caught;
-
-/// The runner yields after a cast that took this long, so that a backlog for a blocking handler
-/// cannot hold up its timeouts.
-const SLOW_CAST: Duration = Duration::from_micros(200);
 
 /// The steps of a slot's work.
 pub(super) trait Callbacks: Send + Sync + 'static {
@@ -108,7 +102,9 @@ async fn run_slot<W: Callbacks>(
         owned = caught(work.on_acquire(slot, lease)) => owned.flatten()?,
     }
     let failed = 'served: {
-        let queue = (&mut *requests, control.clone());
+        let mut observer = control.clone();
+        let released = wait_for(&mut observer, |control| control.release.is_some());
+        let queue = (&mut *requests, released);
         let mut serving = pin!(serve(work, (slot, lease), queue, calls, task));
         let failed = tokio::select! {
             biased;
@@ -134,54 +130,6 @@ async fn run_slot<W: Callbacks>(
     *releasing = true;
     let _ = timeout(release_timeout, caught(work.release(slot, reason))).await;
     Ok(())
-}
-
-/// Handles requests in their order of arrival. A cast finishes before the next request starts, and
-/// calls run concurrently. After a release, it returns once the accepted work is done.
-async fn serve<W: Callbacks>(
-    work: &Arc<W>,
-    (slot, lease): (u32, &Arc<Lease>),
-    (requests, mut control): (&mut queue::Receiver, watch::Receiver<RunnerControl>),
-    calls: &mut Jobs<()>,
-    task: &Task,
-) {
-    let mut is_released = false;
-    loop {
-        let (request, unhandled) = tokio::select! {
-            biased;
-            () = wait_for(&mut control, |control| control.release.is_some()), if !is_released => {
-                is_released = true;
-                requests.close();
-                continue;
-            }
-            Some(_) = calls.join_next() => continue,
-            Some(next) = requests.recv(), if calls.len() < MAX_CALLS => next,
-            else => return,
-        };
-        let (work, lease, is_cast) = (Arc::clone(work), Arc::clone(lease), request.from.is_none());
-        if is_released && !is_cast {
-            // The caller retries at the next owner, whereas nobody sends a cast again.
-            continue;
-        }
-        let handle = async move {
-            let handler = pin!(caught(work.request(slot, &lease, request)));
-            if let Err(reason) = lease.run(handler).await {
-                warn!(slot, "a request failed: {reason}");
-            }
-            unhandled.disarm();
-        };
-        if is_cast && !task.has_concurrent_casts {
-            let started = Instant::now();
-            if let Some(unfinished) = reentry::run(task.name.clone(), Box::pin(handle)).await {
-                calls.spawn(unfinished);
-            }
-            if started.elapsed() >= SLOW_CAST {
-                yield_now().await;
-            }
-        } else {
-            calls.spawn(handle);
-        }
-    }
 }
 
 /// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.

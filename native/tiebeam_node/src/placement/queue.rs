@@ -1,10 +1,10 @@
-//! The request queue of a slot, and the log of the casts that it drops.
+//! The request queue of a slot, and the log of the casts that it delays or drops.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
@@ -16,6 +16,7 @@ use crate::setup::Limits;
 use crate::term::name::Name;
 use crate::util::deferred_log;
 use crate::util::log::warn;
+use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 
 /// How long drops are counted before they are logged, so that a burst causes one warning.
@@ -26,6 +27,7 @@ const LOG_DELAY: Duration = Duration::from_secs(1);
 pub(super) enum Cause {
     Full,
     Stopped,
+    Backlog,
 }
 
 /// A participant's dropped casts that have not been logged yet.
@@ -33,6 +35,7 @@ pub(super) struct DroppedCasts {
     ring: Name,
     counts: Mutex<BTreeMap<Cause, usize>>,
     added: Notify,
+    backlog_warnings: Mutex<LogThrottle>,
 }
 
 impl DroppedCasts {
@@ -41,6 +44,7 @@ impl DroppedCasts {
             ring,
             counts: Mutex::default(),
             added: Notify::new(),
+            backlog_warnings: Mutex::default(),
         })
     }
 
@@ -66,6 +70,11 @@ impl DroppedCasts {
                      Limits::mailbox and Limits::mailbox_bytes"
                 }
                 Cause::Stopped => "their partition moved or failed; a call would wait for it",
+                Cause::Backlog => {
+                    "their partition moved or failed before it had handled them; raise \
+                     Ring::release_timeout, or set Ring::concurrent_casts if their order does not \
+                     matter"
+                }
             };
             deferred_log::sync_scope(|| {
                 warn!("the ring {} dropped {count} casts: {cause}", self.ring);
@@ -99,7 +108,8 @@ pub(super) fn channel(limits: &Limits, dropped: &Arc<DroppedCasts>) -> (Sender, 
         max_casts: limits.mailbox,
         max_bytes: limits.mailbox_bytes,
     };
-    (sender, Receiver { receiver, usage })
+    let dropped = Arc::clone(dropped);
+    (sender, Receiver { receiver, dropped })
 }
 
 pub(super) struct Sender {
@@ -133,18 +143,54 @@ impl Sender {
             usage.cast_bytes.fetch_add(bytes, Relaxed);
             unhandled = Unhandled(Some(Arc::clone(&self.dropped)));
         }
+        let share = Share {
+            usage: Arc::clone(usage),
+            cast_bytes: request.from.is_none().then_some(bytes),
+        };
         let _ = self.sender.send(Queued {
             request,
-            bytes,
+            arrival: Instant::now(),
+            share: Some(share),
             unhandled,
         });
     }
 }
 
-struct Queued {
-    request: SlotRequest,
-    bytes: usize,
+/// A request that has not started. It counts toward the queue's limits even once it is received.
+pub(super) struct Queued {
+    pub(super) request: SlotRequest,
+    pub(super) arrival: Instant,
+    share: Option<Share>,
     unhandled: Unhandled,
+}
+
+impl Queued {
+    /// Stops counting this request toward the queue's limits.
+    pub(super) fn leave_queue(&mut self) {
+        self.share = None;
+    }
+
+    pub(super) fn start(self) -> (SlotRequest, Unhandled) {
+        (self.request, self.unhandled)
+    }
+}
+
+/// One request's share of a queue's [`Usage`].
+struct Share {
+    usage: Arc<Usage>,
+    /// `None` for a call.
+    cast_bytes: Option<usize>,
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        if let Some(bytes) = self.cast_bytes {
+            self.usage.casts.fetch_sub(1, Relaxed);
+            self.usage.cast_bytes.fetch_sub(bytes, Relaxed);
+        } else {
+            self.usage.calls.fetch_sub(1, Relaxed);
+        }
+    }
 }
 
 /// Counts a cast as dropped, unless its handler finishes.
@@ -159,14 +205,14 @@ impl Unhandled {
 impl Drop for Unhandled {
     fn drop(&mut self) {
         if let Some(dropped) = &self.0 {
-            dropped.add(Cause::Stopped);
+            dropped.add(Cause::Backlog);
         }
     }
 }
 
 pub(super) struct Receiver {
     receiver: mpsc::UnboundedReceiver<Queued>,
-    usage: Arc<Usage>,
+    dropped: Arc<DroppedCasts>,
 }
 
 impl Receiver {
@@ -174,15 +220,24 @@ impl Receiver {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(super) async fn recv(&mut self) -> Option<(SlotRequest, Unhandled)> {
-        let queued = self.receiver.recv().await?;
-        let count = match queued.request.from {
-            Some(_) => &self.usage.calls,
-            None => &self.usage.casts,
-        };
-        count.fetch_sub(1, Relaxed);
-        self.usage.cast_bytes.fetch_sub(queued.bytes, Relaxed);
-        Some((queued.request, queued.unhandled))
+    pub(super) async fn recv(&mut self) -> Option<Queued> {
+        self.receiver.recv().await
+    }
+
+    /// Warns, at a limited rate for the whole ring, that a key's casts are falling behind.
+    pub(super) fn warn_of_backlog(&self, partition: u32) {
+        let ring = &self.dropped.ring;
+        if self.dropped.backlog_warnings.lock().is_due("backlog") {
+            deferred_log::sync_scope(|| {
+                warn!(
+                    partition,
+                    "the ring {ring} has a backlog: casts for one key arrive faster than they are \
+                     handled, so its calls wait, and a move or stop may drop casts; set \
+                     Ring::concurrent_casts if their order does not matter, or use calls for \
+                     backpressure"
+                );
+            });
+        }
     }
 
     /// Refuses further requests.

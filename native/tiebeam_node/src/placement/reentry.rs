@@ -1,34 +1,47 @@
-//! Detects that a cast's handler calls its own ring. Its partition must then stop waiting for it:
-//! the call may be queued behind this cast, or behind another that calls this partition.
+//! Breaks deadlocks between casts that call rings.
+//!
+//! A call waits for the casts of its key, so two casts that call each other's keys wait for each
+//! other. The cycle can span rings and nodes, so it is detected by a timeout, after which calls
+//! overtake the cast. Later casts still wait: no handler waits for a cast except through a call.
 
-use std::future::Future;
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::Notify;
+use tiebeam_wire::Term;
+use tokio::time::sleep;
 
+use super::dispatch::Partition;
 use crate::term::name::Name;
 
+/// How long a cast's call to a ring may hold up the calls for the cast's key: longer than most
+/// calls take, and a small part of a caller's timeout.
+const DEADLOCK_TIMEOUT: Duration = Duration::from_millis(250);
+
 tokio::task_local! {
-    /// The ring of the running cast, and the signal that it has called that ring.
-    static CAST: (Name, Arc<Notify>);
+    /// The partition and the key of the running cast.
+    static CAST: (Arc<Partition>, Term);
 }
 
-/// Runs a cast's handler. Returns it unfinished if it calls `ring`.
-pub(super) async fn run<F: Future<Output = ()> + Unpin>(ring: Name, mut handler: F) -> Option<F> {
-    let reentered = Arc::new(Notify::new());
-    let is_unfinished = tokio::select! {
-        biased;
-        () = CAST.scope((ring, Arc::clone(&reentered)), &mut handler) => false,
-        () = reentered.notified() => true,
-    };
-    is_unfinished.then_some(handler)
+/// Runs a cast's handler.
+pub(super) fn scope<F: Future>(
+    partition: &Arc<Partition>,
+    key: Term,
+    handler: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    CAST.scope((Arc::clone(partition), key), handler)
 }
 
-/// Reports that the current task calls `ring`.
-pub(super) fn report_call(ring: &Name) {
-    let _ = CAST.try_with(|(own, reentered)| {
-        if own == ring {
-            reentered.notify_one();
+/// Must be polled for as long as a call to this key of this ring is pending.
+pub(super) async fn break_deadlock(ring: &Name, callee: &Name) -> Infallible {
+    if let Ok((partition, key)) = CAST.try_with(Clone::clone) {
+        let calls_itself = partition.ring == *ring && callee.to_term() == key;
+        // Two busy keys that call each other would otherwise wait again for every cast.
+        if !calls_itself && !partition.update(|schedule| schedule.was_opened(&key)) {
+            sleep(DEADLOCK_TIMEOUT).await;
         }
-    });
+        partition.update(|schedule| schedule.open(&key));
+    }
+    pending().await
 }

@@ -19,6 +19,7 @@ use super::call_span::CallSpan;
 use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
 use super::member::TaskMember;
+use super::poison::Poisoned;
 use super::reentry;
 use super::request::{SlotRequest, failed};
 use super::runner::{ReleaseReason, Slot, Work};
@@ -34,14 +35,26 @@ use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::deferred_log;
 use crate::util::log::{debug, warn};
-use crate::util::panic::caught;
+use crate::util::panic::{caught, is_poisoned};
 use crate::util::paused_clock::pace;
 pub(super) use attempts::Attempts;
 
 /// Callbacks that serve the ring partitions owned by this node.
 ///
 /// For each partition, `on_own` runs first, then calls and casts, then `on_release`. Calls run
-/// concurrently, and so do different partitions.
+/// concurrently, and so do the casts of different keys.
+///
+/// # State
+///
+/// Keep each partition's state in a [`tokio::sync::Mutex`], and hold it across the awaits between a
+/// check and its update. See [the guide](crate::guide::porting#the-state-of-a-ring). A handler must
+/// release that lock before it calls a ring, or two handlers can deadlock.
+///
+/// A panic fails one request, and the handler lives on, so it poisons a [`std::sync::Mutex`] that
+/// it holds. Once a callback panics on a poisoned lock, the node logs an error, and
+/// [`check_health`](ClusterHandle::check_health) fails until `on_own` or `on_release` succeeds for
+/// that partition. The node keeps its partitions, because a retry of the request that caused the
+/// panic would poison the next owner too.
 pub trait RingHandler: Send + Sync + 'static {
     /// The type of requests in calls and casts. A caller that sends another type gets an error.
     type Call: FromTerm + Send;
@@ -70,9 +83,14 @@ pub trait RingHandler: Send + Sync + 'static {
 
     /// Handles a cast for a key in the partition. The default does nothing.
     ///
-    /// The partition starts no other request until this returns, so one sender's casts take effect
-    /// in order, and before its next call. If it calls its own ring, the rest of it runs
-    /// concurrently, because waiting could deadlock.
+    /// A key's casts run one at a time, in order, and a call waits for the earlier casts of its
+    /// key. Other keys do not wait. If a cast has waited for two seconds, the node logs a warning;
+    /// see [`Ring::concurrent_casts`].
+    ///
+    /// Casts that call each other's keys would deadlock. So once this has waited 250 ms for a call
+    /// to a ring, calls for its key overtake it. They do so immediately if it calls its own key, or
+    /// if the key has been busy ever since that last happened. Casts stay in order. A call from a
+    /// task that this spawns is not detected.
     fn handle_cast(
         &self,
         partition: u32,
@@ -186,8 +204,10 @@ impl Ring {
         self
     }
 
-    /// Sets whether this node handles a partition's casts concurrently, like calls. They then take
-    /// effect in any order. Defaults to false.
+    /// Sets whether this node handles the casts of one key concurrently, like calls. They then take
+    /// effect in any order, and calls do not wait for them. Use it if a key's casts can arrive
+    /// faster than they are handled: a release drops the backlog that remains after
+    /// [`release_timeout`](Self::release_timeout). Defaults to false.
     #[must_use]
     pub fn concurrent_casts(mut self, is_concurrent: bool) -> Self {
         self.task.has_concurrent_casts = is_concurrent;
@@ -223,8 +243,10 @@ impl Ring {
     /// left, or [`LeadershipError::Ended`] if it has stopped.
     pub fn start<H: RingHandler>(&self, handler: H) -> Result<RingMember, LeadershipError> {
         let handler = Arc::new(handler);
+        let poisoned = Arc::new(Poisoned::new(&self.task));
         self.task.start(move |task| Partitions {
             handler: Arc::clone(&handler),
+            poisoned: Arc::clone(&poisoned),
             name: task.name.clone(),
             partitions: task.slots,
         })
@@ -319,15 +341,21 @@ impl Ring {
         let key = key.into();
         let _pace = pace();
         let mut attempts = Attempts::new(self, &key, timeout)?;
-        reentry::report_call(&self.task.name);
         let span = CallSpan::new("ring", &self.task.name);
-        loop {
-            let owner = attempts.next_owner().await?;
-            let result = attempts.call(&owner, request.clone(), Instant::now()).await;
-            if let Some(result) = result.transpose() {
-                span.served_by(&owner);
-                return result;
+        let call = async {
+            loop {
+                let owner = attempts.next_owner().await?;
+                let result = attempts.call(&owner, request.clone(), Instant::now()).await;
+                if let Some(result) = result.transpose() {
+                    span.served_by(&owner);
+                    return result;
+                }
             }
+        };
+        tokio::select! {
+            biased;
+            result = call => result.inspect_err(|error| span.failed(error)),
+            never = reentry::break_deadlock(&self.task.name, &key) => match never {},
         }
     }
 
@@ -408,6 +436,7 @@ impl From<CallError> for RingError {
 /// The `Work` implementation for rings, which calls the handler for each partition.
 struct Partitions<H> {
     handler: Arc<H>,
+    poisoned: Arc<Poisoned>,
     name: Name,
     partitions: u32,
 }
@@ -415,12 +444,31 @@ struct Partitions<H> {
 impl<H> Partitions<H> {
     /// Logs where a handler panicked, and returns the reply for its caller.
     fn panicked(&self, partition: u32, reason: &Term) -> Term {
+        let text = self.inspect_panic(partition, reason);
+        deferred_log::sync_scope(|| warn!(ring = %self.name, partition, "handler failed: {text}"));
+        failed(format!("panicked: {text}"))
+    }
+
+    /// Returns a panic's message, and records it if it shows a poisoned lock.
+    fn inspect_panic(&self, partition: u32, reason: &Term) -> String {
         let text = match reason.as_tuple() {
             Some([_, Term::Binary(text)]) => String::from_utf8_lossy(text.as_slice()).into_owned(),
             _ => reason.to_string(),
         };
-        deferred_log::sync_scope(|| warn!(ring = %self.name, partition, "handler failed: {text}"));
-        failed(format!("panicked: {text}"))
+        if is_poisoned(&text) {
+            self.poisoned.insert(partition);
+        }
+        text
+    }
+
+    /// Runs a callback that sets up or discards a partition's state.
+    async fn reset<T>(&self, partition: u32, callback: impl Future<Output = T>) -> Result<T, Term> {
+        let result = caught(callback).await;
+        match &result {
+            Ok(_) => self.poisoned.remove(partition),
+            Err(reason) => drop(self.inspect_panic(partition, reason)),
+        }
+        result
     }
 }
 
@@ -440,7 +488,7 @@ impl<H: RingHandler> Work for Partitions<H> {
 impl<H: RingHandler> Callbacks for Partitions<H> {
     async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
         let on_own = pin!(async { self.handler.on_own(slot, lease.token()).await });
-        lease.run(on_own).await
+        self.reset(slot, lease.run(on_own)).await.flatten()
     }
 
     async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {
@@ -485,8 +533,10 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
         }
     }
 
-    fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send {
-        self.handler.on_release(slot, reason)
+    async fn release(&self, slot: u32, reason: ReleaseReason) {
+        let on_release = async { self.handler.on_release(slot, reason).await };
+        // A panic has been logged.
+        let _ = self.reset(slot, on_release).await;
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::dispatcher::{Capacity, Limits};
 use super::request::Request;
 use crate::term::Term;
+use crate::util::panic::is_poisoned;
 use crate::util::sync::Mutex;
 
 /// Interval at which abandoned calls are checked, while there are any.
@@ -69,17 +70,14 @@ impl Health {
         self.changed.notify_one();
     }
 
-    /// Recognizes `unwrap` and `expect` on a poisoned lock, and a poisoned `Once` or `LazyLock`.
-    /// A lock in a handle costs only that handle.
+    /// Recognizes a poisoned lock. A lock in a handle costs only that handle.
     pub(super) async fn panicked(
         &self,
         method: &Capacity,
         request: &Request,
         message: &mut String,
     ) {
-        let is_poisoned = message.ends_with(": PoisonError { .. }")
-            || message.ends_with("instance has previously been poisoned");
-        if !is_poisoned {
+        if !is_poisoned(message) {
             request.handles().mark_panicked();
         } else if request.handles().close_poisoned().await {
             message.push_str("; an earlier panic poisoned a lock in a handle, which is now closed");

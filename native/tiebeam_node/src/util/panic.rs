@@ -25,6 +25,13 @@ pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term
     .await
 }
 
+/// Whether a panic's message is that of `unwrap` or `expect` on a poisoned lock, or of a poisoned
+/// `Once` or `LazyLock`.
+pub(crate) fn is_poisoned(message: &str) -> bool {
+    message.ends_with(": PoisonError { .. }")
+        || message.ends_with("instance has previously been poisoned")
+}
+
 /// Logs a panic, and returns it as an exit reason.
 pub(crate) fn log_panic(panic: &(dyn Any + Send)) -> Term {
     let text = panic

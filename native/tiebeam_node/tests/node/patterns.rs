@@ -6,6 +6,7 @@ mod drains;
 mod dropped_handles;
 mod failures;
 mod frozen;
+mod handler_state;
 mod leases;
 mod machines;
 mod moves;

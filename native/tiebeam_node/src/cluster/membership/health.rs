@@ -13,9 +13,34 @@ use crate::util::sync::Mutex;
 /// Kernel processes that serve requests from peers.
 const KERNEL: [&str; 2] = ["net_kernel", "rex"];
 
-/// The names of the work that waits for its restart.
+/// The node's failed work, by cause.
 #[derive(Default)]
-struct Outages(Mutex<Vec<Weak<str>>>);
+struct Outages {
+    restarting: Reports,
+    poisoned: Reports,
+}
+
+/// Names of work, each listed for as long as its reporter holds it.
+#[derive(Default)]
+struct Reports(Mutex<Vec<Weak<str>>>);
+
+impl Reports {
+    fn add(&self, work: &str) -> Arc<str> {
+        let work = Arc::from(work);
+        let mut reports = self.0.lock();
+        reports.retain(|work| work.strong_count() > 0);
+        reports.push(Arc::downgrade(&work));
+        work
+    }
+
+    fn check(&self, error: fn(WorkNames) -> HealthError) -> Result<(), HealthError> {
+        let names: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        match names.is_empty() {
+            true => Ok(()),
+            false => Err(error(WorkNames::new(&names.join(", ")))),
+        }
+    }
+}
 
 impl Node {
     pub(crate) fn check_health(&self) -> Result<(), HealthError> {
@@ -43,21 +68,20 @@ impl ClusterHandle {
         self.observe_running()?.check_health()?;
         self.node().check_health()?;
         let outages = self.node().extension::<Outages>();
-        let names: Vec<_> = outages.0.lock().iter().filter_map(Weak::upgrade).collect();
-        match names.is_empty() {
-            true => Ok(()),
-            false => Err(HealthError::WorkDown(WorkNames::new(&names.join(", ")))),
-        }
+        outages.poisoned.check(HealthError::Poisoned)?;
+        outages.restarting.check(HealthError::WorkDown)
     }
 
-    /// Fails the health check for this work, until the result is dropped.
+    /// Fails the health check for work that waits to restart, until the result is dropped.
     #[must_use]
     pub(crate) fn report_outage(&self, work: &str) -> Arc<str> {
-        let (outages, work) = (self.node().extension::<Outages>(), Arc::from(work));
-        let mut outages = outages.0.lock();
-        outages.retain(|work| work.strong_count() > 0);
-        outages.push(Arc::downgrade(&work));
-        work
+        self.node().extension::<Outages>().restarting.add(work)
+    }
+
+    /// Fails the health check for work with a poisoned lock, until the result is dropped.
+    #[must_use]
+    pub(crate) fn report_poisoned(&self, work: &str) -> Arc<str> {
+        self.node().extension::<Outages>().poisoned.add(work)
     }
 
     /// Runs the check behind [`/ready`](crate::guide::monitoring#checks): this node

@@ -117,7 +117,8 @@ impl Driver {
                     event
                 }
                 Ok(()) = imports.changed() => Event::Changed(None),
-                Some((request, _)) = self.slot.requests.recv() => {
+                Some(queued) = self.slot.requests.recv() => {
+                    let (request, _) = queued.start();
                     let slot = self.slot.number();
                     self.requests.accept(slot, request, &self.instances).unwrap_or(Event::Timer)
                 }

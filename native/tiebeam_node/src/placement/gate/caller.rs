@@ -1,5 +1,6 @@
 //! The caller's side of a gate.
 
+use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
 
@@ -87,6 +88,34 @@ pub(in crate::placement) async fn send<E, F>(
     task: &Task,
     (kind, request): (Kind, Term),
     timeout: Duration,
+    find: impl FnMut() -> F,
+    has_successor: impl Fn(&Pid) -> bool,
+) -> Result<Option<Term>, E>
+where
+    E: From<CallError> + Display,
+    F: Future<Output = Result<Option<Target>, E>>,
+{
+    // Among rings, only supervisors have gates.
+    let pattern = match task.kind {
+        "ring" => "dynamic_supervisor",
+        kind => kind,
+    };
+    let span = (kind == Kind::Call).then(|| CallSpan::new(pattern, &task.name));
+    let span = span.as_ref();
+    let result = retry(task, (kind, request), timeout, span, find, has_successor).await;
+    match (span, &result) {
+        (Some(span), Ok(None)) => span.failed(&"no server accepted the call within the timeout"),
+        (Some(span), Err(error)) => span.failed(error),
+        _ => {}
+    }
+    result
+}
+
+async fn retry<E, F>(
+    task: &Task,
+    (kind, request): (Kind, Term),
+    timeout: Duration,
+    span: Option<&CallSpan>,
     mut find: impl FnMut() -> F,
     has_successor: impl Fn(&Pid) -> bool,
 ) -> Result<Option<Term>, E>
@@ -94,13 +123,8 @@ where
     E: From<CallError>,
     F: Future<Output = Result<Option<Target>, E>>,
 {
-    let (cluster, _pace) = (&task.cluster, pace());
-    // Among rings, only supervisors have gates.
-    let pattern = match task.kind {
-        "ring" => "dynamic_supervisor",
-        kind => kind,
-    };
-    let span = (kind == Kind::Call).then(|| CallSpan::new(pattern, &task.name));
+    let cluster = &task.cluster;
+    let _pace = pace();
     let (deadline, mut attempt) = (deadline_in(timeout), 0_u32);
     loop {
         let target = find().await?;

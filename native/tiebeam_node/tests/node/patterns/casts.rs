@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{ReleaseReason, Ring, RingHandler, RingMember};
-use tokio::sync::Semaphore;
+use tokio::sync::{Barrier, Semaphore};
+use tokio::task::JoinSet;
 use tracing::Level;
 
 use super::probe::until;
@@ -15,6 +16,7 @@ enum Request {
     Pad(String),
     Count,
     Block,
+    BlockThread,
     Unblock,
     Panic,
 }
@@ -53,6 +55,12 @@ impl RingHandler for List {
             Request::Block => {
                 self.blocked.send_modify(|count| *count += 1);
                 let _ = self.barrier.acquire().await;
+            }
+            Request::BlockThread => {
+                self.blocked.send_modify(|count| *count += 1);
+                while !self.barrier.is_closed() {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
             }
             Request::Unblock => self.barrier.close(),
             Request::Panic => panic!("on purpose"),
@@ -138,6 +146,68 @@ async fn running_calls_delay_neither_calls_nor_casts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn busy_key_delays_no_other_key() {
+    for block in [Request::Block, Request::BlockThread] {
+        let (node, cluster) = single_node().await;
+        let ring = cluster.ring("busy", 1);
+        let (_, list) = start_list(&ring).await;
+        cast(&ring, block);
+        cast(&ring, Request::Push(1));
+        list.await_blocked(1).await;
+        // More calls than a partition queues.
+        let mut waiting = JoinSet::new();
+        for _ in 0..1100 {
+            let ring = ring.clone();
+            waiting.spawn(async move { call(&ring, Request::Count).await });
+        }
+        assert!(ring.cast("other", &Request::Push(0)).unwrap());
+        let count: usize = ring.call("other", &Request::Count, DEADLINE).await.unwrap();
+        assert_eq!(count, 1);
+        list.barrier.close();
+        assert_eq!(waiting.join_all().await, [2; 1100]);
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn call_waits_only_for_its_key_when_all_workers_are_busy() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("crowded", 1);
+    let (_, list) = start_list(&ring).await;
+    for key in 0..1100_u32 {
+        assert!(ring.cast(key, &Request::Block).unwrap());
+    }
+    list.await_blocked(1024).await;
+    cast(&ring, Request::Push(0));
+    assert_eq!(call(&ring, Request::Count).await, 1);
+    list.barrier.close();
+    list.await_blocked(1100).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_backlog_is_logged_once() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("behind", 1);
+    let (_, list) = start_list(&ring).await;
+    let warnings = || logs::containing(Level::WARN, "behind\">> has a backlog");
+    until("the warning", || {
+        for key in ["one", "two"] {
+            assert!(ring.cast(key, &Request::Block).unwrap());
+        }
+        !warnings().is_empty()
+    })
+    .await;
+    list.barrier.close();
+    for key in ["one", "two"] {
+        let _: usize = ring.call(key, &Request::Count, DEADLINE).await.unwrap();
+    }
+    assert!(matches!(&warnings()[..], [only] if only.contains("concurrent_casts")));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn casts_can_be_concurrent() {
     let (node, cluster) = single_node().await;
     let ring = cluster.ring("concurrent", 1).concurrent_casts(true);
@@ -183,6 +253,61 @@ async fn casts_can_call_their_own_ring() {
         assert!(ring.cast(pair % 10, &(pair / 10)).unwrap());
     }
     until("the replies", || *replies.borrow() == 100).await;
+    node.stop().await;
+}
+
+/// Each cast calls its key in another ring, and then records its number. The first casts of both
+/// rings begin together.
+struct Mirror {
+    other: Ring,
+    start: Arc<Barrier>,
+    items: History<u32>,
+}
+
+impl RingHandler for Mirror {
+    type Call = u32;
+    type Reply = ();
+
+    async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _: u32, _: ReleaseReason) {}
+
+    async fn handle_call(&self, _: u32, _: Term, _: u32) {}
+
+    async fn handle_cast(&self, _: u32, _: Term, number: u32) {
+        if number == 0 {
+            self.start.wait().await;
+        }
+        let () = self.other.call("key", &0, DEADLINE).await.unwrap();
+        self.items.lock().unwrap().push(number);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_that_call_each_others_rings_finish_in_order() {
+    let (node, cluster) = single_node().await;
+    let rings = ["users", "rooms"].map(|name| cluster.ring(name, 1).settle(Duration::ZERO));
+    let start = Arc::new(Barrier::new(2));
+    let histories = [0, 1].map(|at| {
+        let items = History::default();
+        let mirror = Mirror {
+            other: rings[1 - at].clone(),
+            start: Arc::clone(&start),
+            items: Arc::clone(&items),
+        };
+        rings[at].start(mirror).unwrap();
+        items
+    });
+    for ring in &rings {
+        let () = ring.call("key", &0, DEADLINE).await.unwrap();
+        (0..500_u32).for_each(|number| assert!(ring.cast("key", &number).unwrap()));
+    }
+    for items in histories {
+        until("the casts", || items.lock().unwrap().len() == 500).await;
+        assert_eq!(*items.lock().unwrap(), Vec::from_iter(0..500));
+    }
     node.stop().await;
 }
 

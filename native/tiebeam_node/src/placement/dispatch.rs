@@ -1,0 +1,135 @@
+//! Runs a partition's requests as its [`Schedule`] allows.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tiebeam_wire::Term;
+use tokio::sync::Notify;
+use tokio::task::yield_now;
+
+use super::callbacks::Callbacks;
+use super::lease::Lease;
+use super::queue::{self, Queued};
+use super::reentry;
+use super::schedule::{Job, Schedule};
+use super::task::Task;
+use crate::node::runtime::Jobs;
+use crate::term::name::Name;
+use crate::util::log::warn;
+use crate::util::panic::caught;
+use crate::util::sync::Mutex;
+
+/// A worker yields at this interval, so that it can be cancelled even if its handler never awaits.
+const TIME_SLICE: Duration = Duration::from_micros(200);
+
+/// What the runner of a partition shares with its jobs.
+pub(super) struct Partition {
+    pub(super) ring: Name,
+    number: u32,
+    lease: Arc<Lease>,
+    schedule: Mutex<Schedule>,
+    wake_runner: Notify,
+}
+
+impl Partition {
+    /// Accesses the schedule from a job, and wakes the runner if that leaves it work.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Schedule) -> T) -> T {
+        let mut schedule = self.schedule.lock();
+        let result = change(&mut schedule);
+        if schedule.needs_runner() {
+            self.wake_runner.notify_one();
+        }
+        result
+    }
+
+    async fn handle<W: Callbacks>(&self, work: &W, queued: Queued) {
+        let (request, unhandled) = queued.start();
+        let handler = pin!(caught(work.request(self.number, &self.lease, request)));
+        if let Err(reason) = self.lease.run(handler).await {
+            warn!(slot = self.number, "a request failed: {reason}");
+        }
+        unhandled.disarm();
+    }
+}
+
+/// Handles requests until `released` completes, and then finishes the accepted work.
+pub(super) async fn serve<W: Callbacks>(
+    work: &Arc<W>,
+    (number, lease): (u32, &Arc<Lease>),
+    (requests, released): (&mut queue::Receiver, impl Future<Output = ()>),
+    jobs: &mut Jobs<()>,
+    task: &Task,
+) {
+    let partition = Arc::new(Partition {
+        ring: task.name.clone(),
+        number,
+        lease: Arc::clone(lease),
+        schedule: Mutex::default(),
+        wake_runner: Notify::new(),
+    });
+    let mut released = pin!(released);
+    let mut is_released = false;
+    loop {
+        let is_full = {
+            let mut schedule = partition.schedule.lock();
+            let due: Vec<_> = std::iter::from_fn(|| schedule.next_job()).collect();
+            let has_new_backlog = schedule.take_new_backlog();
+            let is_full = schedule.is_full();
+            drop(schedule);
+            for job in due {
+                spawn(jobs, job, Arc::clone(work), Arc::clone(&partition));
+            }
+            if has_new_backlog {
+                requests.warn_of_backlog(number);
+            }
+            is_full
+        };
+        let queued = tokio::select! {
+            biased;
+            () = &mut released, if !is_released => {
+                is_released = true;
+                requests.close();
+                partition.schedule.lock().drop_waiting_calls();
+                continue;
+            }
+            () = partition.wake_runner.notified(), if jobs.len() > 0 => continue,
+            Some(_) = jobs.join_next() => continue,
+            Some(queued) = requests.recv(), if !is_full => queued,
+            else => return,
+        };
+        let mut schedule = partition.schedule.lock();
+        match queued.request.from {
+            // The caller retries at the next owner, whereas nobody sends a cast again.
+            Some(_) if is_released => {}
+            Some(_) => schedule.add_call(queued),
+            None if task.has_concurrent_casts => schedule.add_concurrent(queued),
+            None => schedule.add_cast(queued),
+        }
+    }
+}
+
+fn spawn<W: Callbacks>(jobs: &mut Jobs<()>, job: Job, work: Arc<W>, partition: Arc<Partition>) {
+    match job {
+        Job::Concurrent(request) => jobs.spawn(async move {
+            partition.handle(&*work, request).await;
+            // The end of the job wakes the runner.
+            partition.schedule.lock().concurrent_finished();
+        }),
+        Job::Worker(reserved) => jobs.spawn(run_worker(work, partition, reserved)),
+    }
+}
+
+async fn run_worker<W: Callbacks>(work: Arc<W>, partition: Arc<Partition>, reserved: Option<Term>) {
+    let mut next = partition.update(|schedule| schedule.first_cast(reserved));
+    let mut yielded = Instant::now();
+    while let Some(cast) = next {
+        let key = cast.request.key.clone();
+        reentry::scope(&partition, key.clone(), partition.handle(&*work, cast)).await;
+        next = partition.update(|schedule| schedule.next_cast(&key));
+        if next.is_some() && yielded.elapsed() >= TIME_SLICE {
+            yield_now().await;
+            yielded = Instant::now();
+        }
+    }
+}
