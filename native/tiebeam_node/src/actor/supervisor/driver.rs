@@ -464,7 +464,6 @@ impl Driver {
                 end
             }
         });
-        child.spec.on_demand = false;
         child.pid = Some(pid.clone());
         child.dropped = Some(dropped);
         self.pids.insert(pid, key);
@@ -555,6 +554,7 @@ impl Child {
         Rules {
             restart: self.spec.restart,
             shutdown: self.spec.shutdown,
+            is_replaceable: self.spec.is_replaceable(),
         }
     }
 

@@ -43,6 +43,9 @@ pub(super) struct Settings {
 pub(super) struct Rules {
     pub(super) restart: Restart,
     pub(super) shutdown: Shutdown,
+    /// Whether the child stays down if its name is taken at a restart. Retrying would exceed the
+    /// restart intensity, and stop its siblings.
+    pub(super) is_replaceable: bool,
 }
 
 /// Input to the state machine.
@@ -334,11 +337,14 @@ impl Machine {
         now: Duration,
         actions: &mut Vec<Action>,
     ) {
+        let child = self.children.get(&key);
+        let is_replaced = child.is_some_and(|it| it.rules.is_replaceable) && is_taken(&reason);
         match cause {
             StartCause::First => {
                 self.set(key, State::Down);
                 self.shut_down(ExitCause::Failed(key, reason), actions);
             }
+            StartCause::Restart if is_replaced => self.set(key, State::Down),
             StartCause::Restart => {
                 // The remaining starts of the plan must wait as well.
                 self.plan.clear();

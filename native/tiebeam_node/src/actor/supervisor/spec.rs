@@ -86,7 +86,7 @@ pub struct ChildSpec {
     name: Option<Atom>,
     /// The child's cluster-wide name and the hook that registers it, which runs before `hooks`.
     registered: Option<(Arc<dyn ClusterName>, Register)>,
-    /// Whether the next start is that of `start_child`, whose caller gets the pid.
+    /// Whether the child was added with `start_child`.
     pub(super) on_demand: bool,
     hooks: Vec<StartHook>,
     body: Body,
@@ -193,6 +193,11 @@ impl ChildSpec {
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(Atom::new(name).expect("process name exceeds 255 characters"));
         self
+    }
+
+    /// Whether another node may have started the same child on demand, under its cluster-wide name.
+    pub(super) fn is_replaceable(&self) -> bool {
+        self.on_demand && self.registered.is_some()
     }
 
     /// Sets the child's cluster-wide name, and the function that registers a process under it.

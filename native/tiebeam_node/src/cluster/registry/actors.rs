@@ -83,7 +83,8 @@ impl StrongNames {
 impl Node {
     /// Starts a server under a cluster-wide name and waits for its [`GenServer::init`]. The name is
     /// registered before the server receives any message. If it is taken, the server does not
-    /// start. If the server loses the name later, it [stands by](OnConflict::Standby).
+    /// start. If another node has registered the name at the same time, one of the two servers
+    /// [loses it](OnConflict::Notify), and runs on without it. The node logs that.
     ///
     /// # Errors
     /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
@@ -100,8 +101,7 @@ impl Node {
         let (registry, name) = (registry.clone(), name.into());
         let (startup, started) = Startup::new(None, None);
         let pid = self.run(process, |process| async move {
-            let options = RegisterOptions::new().on_conflict(OnConflict::Standby);
-            if let Err(error) = registry.acquire(&name, process.pid(), options).await {
+            if let Err(error) = registry.register(name, process.pid()).await {
                 let reason = not_registered(error);
                 startup.failed(reason.clone());
                 may_block(|| drop(server));
@@ -118,11 +118,14 @@ impl ChildSpec {
     /// message. The name is free on restart, because a process loses its names before its
     /// supervisor sees the exit.
     ///
-    /// While another node holds the name, as in a rollout, the child runs as a
-    /// [standby](OnConflict::Standby), and takes the name over once it is free. The start fails
+    /// While another node holds the name, as in a rollout, a supervisor's static child runs as a
+    /// [standby](OnConflict::Standby), and takes the name over once it is free. Its start fails
     /// with `{already_started, Pid}` if another local process holds the name or stands by for it.
-    /// [`start_child`](crate::SupervisorRef::start_child) fails like this for any holder, so that
-    /// its caller can use that one instead.
+    ///
+    /// A child from [`start_child`](crate::SupervisorRef::start_child) never stands by, or a
+    /// session that has ended would come back as its duplicate. Its start fails for any holder, so
+    /// that the caller can use that one instead. If it [loses the name](OnConflict::Notify) later,
+    /// it runs on without it. If the name is taken when it restarts, it stays down.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }
@@ -137,17 +140,15 @@ impl ChildSpec {
         options: RegisterOptions,
     ) -> Self {
         let name = RegisteredName::new(registry, name);
-        let is_default = options.on_conflict.is_none();
-        let on_conflict = options.on_conflict.unwrap_or(OnConflict::Standby);
-        let options = options.on_conflict(on_conflict);
         self.with_cluster_name(name.clone(), move |pid, on_demand| {
-            let (registered, options) = (Arc::clone(&name), options.clone());
+            let registered = Arc::clone(&name);
+            let mut options = options.clone();
+            if !on_demand {
+                options.on_conflict.get_or_insert(OnConflict::Standby);
+            }
             async move {
                 let RegisteredName { registry, name } = &*registered;
-                let result = match on_demand && is_default {
-                    true => registry.acquire(name, &pid, options).await,
-                    false => registry.register_with(name, &pid, options).await,
-                };
+                let result = registry.register_with(name, &pid, options).await;
                 result.map_err(not_registered)
             }
         })

@@ -15,7 +15,7 @@ use crate::term::name::Name;
 use crate::term::typed;
 
 /// Registration options. Defaults to no metadata and [`OnConflict::Notify`], or
-/// [`OnConflict::Standby`] for a [supervised child](crate::ChildSpec::registered).
+/// [`OnConflict::Standby`] for a supervisor's [static child](crate::ChildSpec::registered).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RegisterOptions {

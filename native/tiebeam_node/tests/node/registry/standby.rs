@@ -21,25 +21,35 @@ fn standby() -> RegisterOptions {
 }
 
 #[tokio::test]
-async fn servers_that_lose_their_names_at_the_join_take_them_over() {
+async fn only_standbys_take_over_the_names_that_they_lose_at_the_join() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     let old_names = a.cluster(settings()).await.unwrap().registry();
     let names = b.cluster(settings()).await.unwrap().registry();
-    let (old, all) = (a.spawn_anonymous().unwrap(), ["plain", "meta", "alone"]);
+    let old = a.spawn_anonymous().unwrap();
+    let all = ["alone", "added", "restarted", "plain", "meta", "asked"];
     for name in all {
         old_names.register(name, old.pid()).await.unwrap();
     }
     // Advances the logical clock, so that the registrations on b are the younger ones.
     let other = b.spawn_anonymous().unwrap();
-    for name in 0..5 {
+    for name in 0..10 {
         names.register(name, other.pid()).await.unwrap();
     }
     let meta = RegisterOptions::new().meta(&1).unwrap();
     let supervisor = Supervisor::new(Strategy::OneForOne)
         .child(child("plain").registered(&names, "plain"))
         .child(child("meta").registered_with(&names, "meta", meta));
-    let _supervisor = supervisor.start(&b).await.unwrap();
+    let supervisor = supervisor.start(&b).await.unwrap();
+    for on_demand in [
+        child("added").registered(&names, "added"),
+        child("restarted").registered(&names, "restarted"),
+        child("asked").registered_with(&names, "asked", standby()),
+    ] {
+        supervisor.start_child(on_demand).await.unwrap();
+    }
+    supervisor.terminate_child("restarted").await.unwrap();
+    supervisor.restart_child("restarted").await.unwrap();
     b.start_registered_server(&names, "alone", Idle)
         .await
         .unwrap();
@@ -50,9 +60,42 @@ async fn servers_that_lose_their_names_at_the_join_take_them_over() {
         await_registered(&names, name, old.pid()).await;
     }
     drop(old);
-    for (name, pid) in successors {
-        await_registered(&old_names, name, &pid).await;
+    let (duplicates, standbys) = successors.split_at(3);
+    for (name, pid) in standbys {
+        await_registered(&old_names, *name, pid).await;
     }
+    for (name, pid) in duplicates {
+        free(&names, *name).await;
+        // A standby would have taken the name as soon as it was free.
+        names.register(*name, other.pid()).await.unwrap();
+        assert!(b.is_process_alive(pid));
+    }
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn child_started_on_demand_stays_down_if_its_name_is_taken_at_a_restart() {
+    let ([a, b], clusters) = pair_of(tolerant_config).await;
+    let [other_names, names] = clusters.map(|cluster| cluster.registry());
+    let supervisor = Supervisor::new(Strategy::OneForOne).child(child("sibling"));
+    let supervisor = supervisor.start(&b).await.unwrap();
+    let sibling = supervisor.child("sibling").await;
+    let session = child("session").registered(&names, "session");
+    let pid = supervisor.start_child(session).await.unwrap();
+    await_registered(&other_names, "session", &pid).await;
+    names.unregister("session").await.unwrap();
+    free(&other_names, "session").await;
+    let holder = a.spawn_anonymous().unwrap();
+    other_names.register("session", holder.pid()).await.unwrap();
+    await_registered(&names, "session", holder.pid()).await;
+
+    b.send_exit(&pid, Term::atom("kill"));
+    // Only a child that is neither running nor restarting can be deleted.
+    eventually("it is down", async || {
+        supervisor.delete_child("session").await
+    })
+    .await;
+    assert_eq!(supervisor.child("sibling").await, sibling);
     stop([a, b]).await;
 }
 

@@ -377,6 +377,7 @@ impl PartialEq for ChildRequest {
 
 fn any_rules(random: &mut Random) -> Rules {
     Rules {
+        is_replaceable: false,
         restart: match random.below(4) {
             0..=1 => Restart::Permanent,
             2 => Restart::Transient,

@@ -21,6 +21,7 @@ fn rules(restart: Restart) -> Rules {
     Rules {
         restart,
         shutdown: Shutdown::Timeout(Duration::from_secs(5)),
+        is_replaceable: false,
     }
 }
 
@@ -309,15 +310,15 @@ fn shutdown_honors_brutal_kill_and_infinity() {
         (
             Key(0),
             Rules {
-                restart: Restart::Permanent,
                 shutdown: Shutdown::Infinity,
+                ..rules(Restart::Permanent)
             },
         ),
         (
             Key(1),
             Rules {
-                restart: Restart::Permanent,
                 shutdown: Shutdown::Brutal,
+                ..rules(Restart::Permanent)
             },
         ),
     ];
