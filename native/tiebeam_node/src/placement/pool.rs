@@ -298,7 +298,8 @@ impl ClusterPool {
     }
 
     /// Calls all workers concurrently and returns each reply or error. Returns an empty list
-    /// immediately if there are no workers.
+    /// immediately if there are no workers. On a [draining](Node::drain) node, it includes the
+    /// node's own workers, which [`ClusterPool::workers`] may no longer list.
     ///
     /// # Errors
     /// The request cannot be encoded as a term. No worker was called.
@@ -317,7 +318,14 @@ impl ClusterPool {
         let request =
             typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
         let mut calls = JoinSet::new();
-        for worker in self.workers() {
+        let mut workers = self.workers();
+        let offers = self.task.cluster.offers();
+        for worker in offers.withdrawn(Task::workers(&self.task.name)).await {
+            if !workers.contains(&worker) {
+                workers.push(worker);
+            }
+        }
+        for worker in workers {
             let (node, request) = (self.task.node().clone(), request.clone());
             calls.spawn(async move {
                 let reply = node.call_term(&worker, request, timeout).await;

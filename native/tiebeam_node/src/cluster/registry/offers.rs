@@ -1,8 +1,9 @@
 //! Offers: the group memberships of services and pool workers, which a draining node withdraws so
 //! that callers choose another node.
 //!
-//! An offer that no other node makes stays listed, because the node's own shutdown may need it. It
-//! gets `draining => true` in its metadata, so that two draining nodes do not rely on each other.
+//! An offer that no other node can replace stays listed, because the node's own shutdown may need
+//! it. It gets `draining => true` in its metadata, so that two draining nodes do not rely on each
+//! other. A replacement is in the same group, and has all the offer's tags.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -15,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::registry::{Groups, Registration, RegistryError, Shared};
+use crate::cluster::registry::{Groups, RegistryError, Shared};
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
 
@@ -52,6 +53,30 @@ enum State {
     Withdrawn,
     /// Listed on a draining node, for lack of an alternative.
     LastResort,
+}
+
+/// A group's members, as a draining node sees them.
+struct View {
+    members: HashSet<Pid>,
+    /// The metadata of the members on other nodes that are not draining.
+    alternatives: Vec<Term>,
+}
+
+impl View {
+    /// The state that one of this node's offers should have.
+    fn state_of(&self, offer: &Offer) -> State {
+        let needed = tags(&offer.meta);
+        let replaces = |meta: &Term| needed.iter().all(|tag| tags(meta).contains(tag));
+        match self.alternatives.iter().any(replaces) {
+            true => State::Withdrawn,
+            false => State::LastResort,
+        }
+    }
+}
+
+fn tags(meta: &Term) -> &[Term] {
+    let tags = meta.as_map().and_then(|meta| meta.get_atom("tags"));
+    tags.and_then(Term::as_list).unwrap_or_default()
 }
 
 /// A handle to the offers in one scope.
@@ -115,6 +140,23 @@ impl Offers {
         }
     }
 
+    /// Returns this node's live members of a group that its drain has withdrawn.
+    pub(crate) async fn withdrawn(&self, name: Name) -> Vec<Pid> {
+        let node = &self.0.node;
+        if !node.is_draining() {
+            return Vec::new();
+        }
+        let group = (Arc::clone(&self.0.scope), name);
+        let _reading = self.0.offers.writes.read().await;
+        let offers = self.0.offers.offers.lock();
+        offers
+            .iter()
+            .filter(|((of, _), offer)| *of == group && offer.state == State::Withdrawn)
+            .map(|((_, pid), _)| pid.clone())
+            .filter(|pid| node.is_process_alive(pid))
+            .collect()
+    }
+
     fn key(&self, name: Name, pid: &Pid) -> (Group, Pid) {
         ((Arc::clone(&self.0.scope), name), pid.clone())
     }
@@ -136,46 +178,56 @@ impl Offers {
         }
     }
 
-    /// Withdraws the offers that another node makes, and lists the rest. Returns whether any is
-    /// withdrawn.
+    /// Withdraws the offers that another node can replace, and lists the rest. Returns whether any
+    /// is withdrawn.
     async fn review(&self) -> bool {
         let table = &self.0.offers;
         let _reviewing = table.writes.write().await;
         let mut views = HashMap::new();
+        let mut has_withdrawn = false;
         let offers = std::mem::take(&mut *table.offers.lock());
         for ((group, pid), mut offer) in offers {
-            let (members, next) = views
+            let view = views
                 .entry(group.clone())
                 .or_insert_with(|| self.view(&group));
-            // Otherwise the process has exited, or has left the group directly.
-            if members.contains(&pid) || offer.state == State::Withdrawn {
-                if offer.state != *next && self.publish(&group, &pid, &offer, *next).await.is_ok() {
-                    offer.state = *next;
-                }
-                table.offers.lock().insert((group, pid), offer);
+            let next = view.state_of(&offer);
+            has_withdrawn |= next == State::Withdrawn;
+            if !view.members.contains(&pid) && offer.state != State::Withdrawn {
+                // The process has exited, or has left the group directly.
+                continue;
             }
+            // Callers that choose among the alternatives by name alone must not fail at this one.
+            let must_serve = offer.has_claim || !view.alternatives.is_empty();
+            if next == State::LastResort
+                && must_serve
+                && let Some(process) = self.0.node.router().process(&pid)
+            {
+                process.is_server.store(false, Ordering::Release);
+            }
+            if offer.state != next && self.publish(&group, &pid, &offer, next).await.is_ok() {
+                offer.state = next;
+            }
+            table.offers.lock().insert((group, pid), offer);
         }
-        views.values().any(|(_, next)| *next == State::Withdrawn)
+        has_withdrawn
     }
 
-    /// Returns a group's members, and the state that this node's offers should have.
-    fn view(&self, (scope, name): &Group) -> (HashSet<Pid>, State) {
+    fn view(&self, (scope, name): &Group) -> View {
         let members = self.groups().scope(scope).hide_suspects().members(name);
-        let is_alternative = |member: &Registration| {
-            let is_draining = |meta: Term| {
-                meta.as_map()
-                    .is_some_and(|it| it.get_atom(DRAINING).is_some())
-            };
-            member.pid.node != *self.0.node.name() && !member.meta_term().is_ok_and(is_draining)
+        let is_draining = |meta: &Term| {
+            meta.as_map()
+                .is_some_and(|it| it.get_atom(DRAINING).is_some())
         };
-        let state = match members.iter().any(is_alternative) {
-            true => State::Withdrawn,
-            false => State::LastResort,
-        };
-        (
-            members.into_iter().map(|member| member.pid).collect(),
-            state,
-        )
+        let alternatives = members
+            .iter()
+            .filter(|member| member.pid.node != *self.0.node.name())
+            .map(|member| member.meta_term().unwrap_or_else(|_| Term::atom("nil")))
+            .filter(|meta| !is_draining(meta))
+            .collect();
+        View {
+            members: members.into_iter().map(|member| member.pid).collect(),
+            alternatives,
+        }
     }
 
     async fn publish(
@@ -188,11 +240,6 @@ impl Offers {
         let groups = self.groups().scope(scope);
         if state == State::Withdrawn {
             return groups.leave(name, pid).await;
-        }
-        if offer.has_claim
-            && let Some(process) = self.0.node.router().process(pid)
-        {
-            process.is_server.store(false, Ordering::Release);
         }
         let mut marked = offer.meta.as_map().cloned().unwrap_or_default();
         marked.insert(Term::atom(DRAINING), Term::atom("true"));
