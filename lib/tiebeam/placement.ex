@@ -46,8 +46,8 @@ defmodule Tiebeam.Placement do
   one `Tiebeam.DynamicSupervisor` (`{cluster, {:supervisor, name}}`), or all of them (the
   cluster's local name). It changes the attributes that a node
   advertises. Nodes act on them once their view has settled, so the call returns before it takes
-  effect. Changes are not persistent: when the ring or pool restarts on a node, it reverts to its
-  options. Only a drain outlasts a crash.
+  effect. Changes outlast a crash of the ring or pool. It reverts to its options when its
+  supervisor stops it, or when its node restarts.
 
   A node that dropped out of the Raft group after a disk failure cannot hold slots, and cordons
   itself. Other nodes take over its share until its cluster is restarted.

@@ -211,6 +211,30 @@ defmodule Tiebeam.PlacementTest do
     assert draining?.()
   end
 
+  test "an operator's settings outlast a crash, but not a deliberate restart" do
+    published = fn -> Map.delete(Placement.participants(@task)[node()], :pid) end
+    manager = start()
+    owned?([0, 1, 2, 3])
+    initial = published.()
+    assert Placement.move(@task, 1, node()) == :ok
+    assert Placement.weight(@task, node(), 5) == :ok
+    assert Placement.label(@task, node(), %{"zone" => "a"}) == :ok
+    assert Placement.cordon(@task, node()) == :ok
+    assert Placement.move(@task, 2, node()) == {:error, :cordoned}
+    assert %{weight: 5, cordoned: true, pinned: [1]} = changed = published.()
+    Process.exit(manager, :kill)
+
+    eventually(fn ->
+      match?([{pid, _}] when pid != manager, Placement.Manager.all(@cluster, :ring, "placed"))
+    end)
+
+    assert published.() == changed
+    stop_supervised!({Ring, @cluster, "placed"})
+    start()
+    owned?([0, 1, 2, 3])
+    assert published.() == initial
+  end
+
   test "uncordon restarts drained workers and children" do
     child = {Support.PoolWorker, nil}
     options = &[cluster: @cluster, name: &1, settle: 0]

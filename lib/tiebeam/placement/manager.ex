@@ -18,7 +18,7 @@ defmodule Tiebeam.Placement.Manager do
   # Admin requests are calls from any BEAM or Rust node: `:rebalance`, `:cordon`, `:uncordon`,
   # `:drain`, `{:pin, slot}`, `{:unpin, slot}`, `{:weight, n}` and `{:labels, map}`. The reply is
   # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
-  # which are lost when this process exits, except that a drain outlasts a crash. `:retire` is the
+  # which outlast a crash of this process, but not its deliberate stop. `:retire` is the
   # application's own drain. A singleton takes `:status` and `{:step_down, token}`.
 
   alias Tiebeam.{Group, Native, Registry, Standalone, Table}

@@ -56,17 +56,26 @@ defmodule Tiebeam.Table.Managers do
     :ok
   end
 
-  @doc "Records whether an operator has drained a manager."
-  @spec put_drained(atom, kind, Tiebeam.Registry.name(), boolean) :: :ok
-  def put_drained(cluster, kind, name, drained?) do
-    {members, key} = {members_of(cluster), {:drained, key(kind, name)}}
-    if drained?, do: :ets.insert(members, {key, true}), else: :ets.delete(members, key)
+  @doc "Records the attributes that an operator has set for a manager."
+  @spec put_overrides(atom, kind, Tiebeam.Registry.name(), map) :: :ok
+  def put_overrides(cluster, kind, name, overrides) do
+    members = members_of(cluster)
+    key = {:admin, key(kind, name)}
+
+    if overrides == %{},
+      do: :ets.delete(members, key),
+      else: :ets.insert(members, {key, overrides})
+
     :ok
   end
 
-  @spec drained?(atom, kind, Tiebeam.Registry.name()) :: boolean
-  def drained?(cluster, kind, name),
-    do: :ets.member(members_of(cluster), {:drained, key(kind, name)})
+  @spec overrides(atom, kind, Tiebeam.Registry.name()) :: map
+  def overrides(cluster, kind, name) do
+    case :ets.lookup(members_of(cluster), {:admin, key(kind, name)}) do
+      [{_key, overrides}] -> overrides
+      [] -> %{}
+    end
+  end
 
   @doc "Stores the function behind `eligible_peer?/3`, whose rules belong to a higher layer."
   @spec put_peer_check(atom, (atom, kind, Tiebeam.Registry.name() -> boolean)) :: true

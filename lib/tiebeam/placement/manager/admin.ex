@@ -1,6 +1,7 @@
 defmodule Tiebeam.Placement.Manager.Admin do
   @moduledoc false
-  # Validates a manager's admin requests, and tracks them until the reconciler replies.
+  # Validates a manager's admin requests, and tracks them until the reconciler replies. What an
+  # operator has set is also recorded outside the manager, so that it outlasts a crash.
 
   alias Tiebeam.{Native, Table}
   alias Tiebeam.Placement.Manager
@@ -25,21 +26,33 @@ defmodule Tiebeam.Placement.Manager.Admin do
 
   def parse(_request), do: nil
 
-  @doc "Records an operator's drain outside the manager, so that it outlasts a crash."
-  @spec remember(State.t(), request :: term) :: :ok
-  def remember(%{retired?: false, manager: manager}, :drain), do: put_drained(manager, true)
-  def remember(state, :uncordon), do: forget(state.manager)
-  def remember(_state, _request), do: :ok
+  @doc "Sets a new manager's attributes: its options, with what operators have set."
+  @spec restore(State.t()) :: State.t()
+  def restore(%{manager: manager} = state) do
+    attributes = struct!(state.attributes, overrides(manager))
+    %{state | attributes: attributes, cordoned?: attributes.cordoned, pinned: attributes.pinned}
+  end
+
+  @doc "Records an operator's drain, which may not complete before a crash, or its undoing."
+  @spec remember(State.t(), request :: term) :: State.t()
+  def remember(%{retired?: false} = state, :drain), do: override(state, :draining, true)
+  def remember(state, :uncordon), do: override(state, :draining, false)
+  def remember(state, _request), do: state
 
   @spec forget(Manager.t()) :: :ok
-  def forget(manager), do: put_drained(manager, false)
+  def forget(manager), do: put_overrides(manager, %{})
 
-  @spec drained?(Manager.t()) :: boolean
-  def drained?(%{cluster: cluster, kind: kind, name: name}),
-    do: Table.if_running(false, fn -> Table.Managers.drained?(cluster, kind, name) end)
+  defp override(%{manager: manager} = state, attribute, value) do
+    put_overrides(manager, Map.put(overrides(manager), attribute, value))
+    state
+  end
 
-  defp put_drained(%{cluster: cluster, kind: kind, name: name}, drained?),
-    do: Table.if_running(:ok, fn -> Table.Managers.put_drained(cluster, kind, name, drained?) end)
+  defp overrides(%{cluster: cluster, kind: kind, name: name}),
+    do: Table.if_running(%{}, fn -> Table.Managers.overrides(cluster, kind, name) end)
+
+  defp put_overrides(%{cluster: cluster, kind: kind, name: name}, overrides) do
+    Table.if_running(:ok, fn -> Table.Managers.put_overrides(cluster, kind, name, overrides) end)
+  end
 
   @spec add(State.t(), Native.admin_request(), GenServer.from() | nil) ::
           {Native.reconciler_event(), State.t()}
@@ -70,11 +83,16 @@ defmodule Tiebeam.Placement.Manager.Admin do
     Enum.reduce(state.drains, %{state | drains: [], notices: notices}, &reply(&2, &1, :ok))
   end
 
-  defp record(state, :cordon), do: %{state | cordoned?: true}
-  defp record(state, :uncordon), do: %{state | cordoned?: false}
-  defp record(state, {:pin, slot}), do: %{state | pinned: Enum.uniq([slot | state.pinned])}
-  defp record(state, {:unpin, slot}), do: %{state | pinned: List.delete(state.pinned, slot)}
+  defp record(state, :cordon), do: put_cordoned(state, true)
+  defp record(state, :uncordon), do: put_cordoned(state, false)
+  defp record(state, {:pin, slot}), do: put_pinned(state, Enum.uniq([slot | state.pinned]))
+  defp record(state, {:unpin, slot}), do: put_pinned(state, List.delete(state.pinned, slot))
+  defp record(state, {:weight, weight}), do: override(state, :weight, weight)
+  defp record(state, {:labels, labels}), do: override(state, :labels, Map.new(labels))
   defp record(state, _request), do: state
+
+  defp put_cordoned(state, value), do: override(%{state | cordoned?: value}, :cordoned, value)
+  defp put_pinned(state, slots), do: override(%{state | pinned: slots}, :pinned, slots)
 
   defp reply(state, nil, _reply), do: state
   defp reply(state, from, reply), do: update_in(state.requests, &Requests.reply(&1, from, reply))

@@ -27,8 +27,8 @@ defmodule Tiebeam.Placement.Manager.Server do
 
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
-      attributes = %{manager.attributes | draining: Admin.drained?(manager)}
-      {:ok, start_reconciler(%State{manager: manager, attributes: attributes})}
+      state = %State{manager: manager, attributes: manager.attributes}
+      {:ok, start_reconciler(Admin.restore(state))}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
       {:error, reason} -> {:stop, reason}

@@ -50,6 +50,8 @@ enum Caller {
     Process(ReplyTo),
     /// An operator's drain, which also waits for the detached runners.
     Drain(ReplyTo),
+    /// An operator's pin of this slot, which outlasts a restart if it is accepted.
+    Pin(ReplyTo, usize),
 }
 
 /// The result of a job.
@@ -111,7 +113,7 @@ impl<W: Work> Driver<W> {
     fn new(task: Arc<Task>, work: W, stand_in: StandIn) -> Result<Self, LeadershipError> {
         let node = task.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
-        let mut reconciler = Keeper::new(task.reconciler_settings(own, stand_in.take()));
+        let mut reconciler = Keeper::new(task.reconciler_settings(own, stand_in.participant()));
         if task.is_supervisor() {
             reconciler = reconciler.supervising();
         }
@@ -365,7 +367,13 @@ impl<W: Work> Driver<W> {
                         self.drains.retain(|caller| !caller.is_closed());
                         self.drains.push(caller);
                     }
-                    Some(Caller::Process(caller) | Caller::Drain(caller)) => {
+                    Some(Caller::Pin(caller, slot)) if result.is_ok() => {
+                        self.stand_in.keep_pin(slot);
+                        let _ = caller.reply_term(Term::atom("ok"));
+                    }
+                    Some(
+                        Caller::Process(caller) | Caller::Drain(caller) | Caller::Pin(caller, _),
+                    ) => {
                         let refused = result.err().map(|reason| error(reason.as_str()));
                         let _ = caller.reply_term(refused.unwrap_or_else(|| Term::atom("ok")));
                     }

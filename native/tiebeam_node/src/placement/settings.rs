@@ -351,7 +351,8 @@ pub(super) use task_settings;
 
 /// An admin handle for a ring or pool. From any node, it can move, drain and reweight work on all
 /// participants, including BEAM nodes. Each request changes the metadata that a participant
-/// publishes, which all nodes then act on. The change lasts until that participant stops.
+/// publishes, which all nodes then act on. The change outlasts a failure of that participant,
+/// and ends when the application stops it.
 #[derive(Clone)]
 pub struct Operator {
     task: Task,

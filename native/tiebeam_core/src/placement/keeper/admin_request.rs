@@ -67,14 +67,33 @@ impl Refusal {
 }
 
 impl Order {
-    fn change(self, participant: &mut Participant) {
+    /// Applies the request to the properties with which a participant that is not running will
+    /// start. It holds no slots, so a drain and its undoing are immediate.
+    ///
+    /// # Errors
+    /// [`Refusal::Draining`] for a request that needs a running participant.
+    #[doc(hidden)]
+    pub fn apply_offline(self, participant: &mut Participant) -> Result<(), Refusal> {
+        match self {
+            Self::Pin(_) | Self::StepDown(_) => return Err(Refusal::Draining),
+            Self::Cordon(false) => participant.draining = false,
+            _ => {}
+        }
+        self.change(participant);
+        Ok(())
+    }
+
+    /// Records an accepted request in a participant's properties.
+    #[doc(hidden)]
+    pub fn change(self, participant: &mut Participant) {
         match self {
             Self::Pin(slot) => drop(participant.pinned.insert(slot)),
             Self::Unpin(slot) => drop(participant.pinned.remove(&slot)),
             Self::Weight(weight) => participant.weight = weight,
             Self::Labels(labels) => participant.labels = labels,
             Self::Drain => participant.draining = true,
-            Self::Cordon(_) | Self::Rebalance | Self::StepDown(_) => {}
+            Self::Cordon(cordoned) => participant.cordoned = cordoned,
+            Self::Rebalance | Self::StepDown(_) => {}
         }
     }
 }

@@ -102,8 +102,8 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
 /// work stops with it. It then rejoins as a new process, with the settings that it was started
 /// with. The delay is up to one second at first, and doubles up to 30 seconds while the failures
 /// continue. Meanwhile, [`check_health`](crate::ClusterHandle::check_health) fails and names it.
-/// Operators see it as draining, and their requests apply once it rejoins. An operator's drain
-/// outlasts any failure.
+/// Operators see it as draining, and their requests apply once it rejoins. What they have set
+/// outlasts any failure: a drain, a cordon, the weight, labels and pins.
 #[derive(Clone)]
 pub struct TaskMember(Arc<Supervised<Channel>>);
 

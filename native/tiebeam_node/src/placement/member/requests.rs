@@ -25,7 +25,8 @@ impl<W: Work> Driver<W> {
         if request == Order::Drain && is_final {
             self.is_drained = true;
             self.reconciler.end_when_drained();
-        } else if matches!(request, Order::Drain | Order::Cordon(false)) {
+        } else {
+            // The reconciler may refuse a pin, so that is kept only with its reply.
             self.stand_in.apply(request.clone());
         }
         self.calls += 1;
@@ -57,6 +58,7 @@ impl<W: Work> Driver<W> {
                     Some(Ok(request)) => {
                         let caller = match request {
                             Order::Drain => Caller::Drain(from),
+                            Order::Pin(slot) => Caller::Pin(from, slot),
                             _ => Caller::Process(from),
                         };
                         return Some(self.submit_admin_request(request, Some(caller)));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tiebeam_core::placement::Participant;
-use tiebeam_core::placement::keeper::{Order, Refusal};
+use tiebeam_core::placement::keeper::Order;
 use tiebeam_wire::{Pid, Term};
 
 use crate::node::process::Signal;
@@ -28,31 +28,22 @@ impl StandIn {
         Self { task, next }
     }
 
-    /// Returns the properties for a new instance. Only a drain outlasts that instance.
-    pub(super) fn take(&self) -> Participant {
-        let mut next = self.next.lock();
-        let initial = Participant {
-            draining: next.draining,
-            ..self.task.participant.clone()
-        };
-        std::mem::replace(&mut *next, initial)
+    /// Returns the properties for a new instance: its settings, with the operators' changes.
+    pub(super) fn participant(&self) -> Participant {
+        self.next.lock().clone()
     }
 
     /// Applies an admin request to the next instance, and returns the reply.
     pub(super) fn apply(&self, request: Order) -> Term {
-        let mut next = self.next.lock();
-        match request {
-            Order::Drain => next.draining = true,
-            Order::Cordon(true) => next.cordoned = true,
-            Order::Cordon(false) => (next.cordoned, next.draining) = (false, false),
-            Order::Weight(weight) => next.weight = weight,
-            Order::Labels(labels) => next.labels = labels,
-            Order::Rebalance | Order::Unpin(_) => {}
-            Order::Pin(_) | Order::StepDown(_) => {
-                return Term::tuple([Term::atom("error"), Term::atom(Refusal::Draining.as_str())]);
-            }
+        match request.apply_offline(&mut self.next.lock()) {
+            Ok(()) => Term::atom("ok"),
+            Err(refusal) => Term::tuple([Term::atom("error"), Term::atom(refusal.as_str())]),
         }
-        Term::atom("ok")
+    }
+
+    /// Keeps a pin that the running instance has accepted.
+    pub(super) fn keep_pin(&self, slot: usize) {
+        Order::Pin(slot).change(&mut self.next.lock());
     }
 
     /// Answers admin requests as a draining participant, which gets no slots. Returns if the
@@ -65,7 +56,7 @@ impl StandIn {
         while running_participant(task).is_none() {
             let next = Participant {
                 draining: true,
-                ..self.next.lock().clone()
+                ..self.participant()
             };
             if published.as_ref() != Some(&next) {
                 let mut meta = task.metadata(published.insert(next));

@@ -1,4 +1,4 @@
-//! What a draining node withdraws, and how long an operator's drain lasts.
+//! What a draining node withdraws, and how long an operator's settings last.
 
 use tiebeam_node::{
     ClusterPool, Pid, RegistryEvent, Restart, Route, ServiceFilter, ServiceOptions,
@@ -71,6 +71,41 @@ async fn service_is_withdrawn_while_another_node_offers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn service_stays_and_serves_while_no_other_provider_has_its_tags() {
+    let kit = two_nodes().await;
+    let offer = async |at, tags: &[&str]| {
+        let name = format!("provider_{}", tags.concat());
+        let pid = kit
+            .node(at)
+            .start_server(name.as_str(), Idle)
+            .await
+            .unwrap();
+        let options = ServiceOptions::new().tags(tags.iter().copied());
+        let services = kit.handle(at).services();
+        services.register("db", &pid, options).await.unwrap();
+        pid
+    };
+    let listed = async |pids: &[&Pid]| {
+        let is_exact = |at| {
+            let found = kit.handle(at).services().list(&ServiceFilter::any());
+            found.len() == pids.len() && found.iter().all(|it| pids.contains(&&it.pid))
+        };
+        until("the providers", || is_exact(0) && is_exact(1)).await;
+    };
+    let reader = offer(0, &["eu", "read"]).await;
+    let writer = offer(0, &["us", "write"]).await;
+    let subset = offer(1, &["read"]).await;
+    let unique = offer(1, &["eu", "write"]).await;
+    listed(&[&reader, &writer, &subset, &unique]).await;
+
+    kit.node(1).drain(DEADLINE).await.unwrap();
+    listed(&[&reader, &writer, &unique]).await;
+    let () = kit.node(0).call(&unique, &(), DEADLINE).await.unwrap();
+    let successor = offer(0, &["eu", "read", "write"]).await;
+    listed(&[&reader, &writer, &successor]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pools_serve_all_keys_while_a_node_drains() {
     let kit = two_nodes().await;
     let pools = |at| {
@@ -94,6 +129,11 @@ async fn pools_serve_all_keys_while_a_node_drains() {
             call(&pool, Route::key(key)).await;
         }
         assert_eq!(pool.workers().len(), 1);
+    }
+    // The node's own cleanup still reaches its workers.
+    for (pool, count) in pools(1).into_iter().zip([2, 2, 1]) {
+        let replies = pool.call_all::<_, ()>(&(), DEADLINE).await.unwrap();
+        assert_eq!(replies.iter().filter(|it| it.1.is_ok()).count(), count);
     }
 }
 
@@ -149,6 +189,37 @@ async fn extended_drain_holds_across_a_restart() {
         call(&pool, Route::Any).await;
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_settings_of_an_operator_outlast_restarts() {
+    let (node, cluster) = single_node().await;
+    let pool = cluster.pool("idle").replicas(2).weight(50);
+    let member = pool.start(|_| Idle).unwrap();
+    let operator = pool.operator();
+    call(&pool, Route::Any).await;
+    operator.move_to(1, NAMES[0]).await.unwrap();
+    operator.move_to(7, NAMES[0]).await.unwrap_err();
+    operator.weight(NAMES[0], 5).await.unwrap();
+    operator.labels(NAMES[0], [("zone", "a")]).await.unwrap();
+    operator.cordon(NAMES[0]).await.unwrap();
+    let published = || {
+        let mut participants = operator.participants().into_iter();
+        let running = participants.find(|it| it.pid == *member.pid())?;
+        node.is_process_alive(&running.pid)
+            .then_some(running.participant)
+    };
+    let before = published().unwrap();
+    assert!(before.weight == 5 && before.cordoned && before.pinned.len() == 1);
+    for _ in 0..2 {
+        let failed = member.pid().clone();
+        node.send_exit(&failed, Term::atom("kill"));
+        node.wait_for_exit(&failed).await;
+        assert_eq!(eventually("the restart", published).await, before);
+    }
+    operator.uncordon(NAMES[0]).await.unwrap();
+    call(&pool, Route::Any).await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
