@@ -11,7 +11,7 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
     import Support.Parity
 
     alias Support.Parity.{Caller, Load}
-    alias Tiebeam.{Placement, Singleton}
+    alias Tiebeam.{Placement, Ring, Singleton}
 
     @moduletag :extended
     @moduletag kinds: {old, new}, callees: "#{old}_#{new}"
@@ -133,12 +133,12 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
 
       stop(caller, old, fn ->
         each(@features, fn feature ->
-          # These stay listed, but a Rust node refuses their calls from the start of its shutdown.
+          # These stay listed, but a Rust node's calls exit from the start of its shutdown.
           refuses? = old.kind == :rust and feature in [:name, :group]
 
           await(fn ->
             errors = for {{:error, error}, _} <- on(caller, Caller, :survey, [feature]), do: error
-            if refuses?, do: assert([draining: _text] = errors), else: assert(errors == [])
+            assert errors == if(refuses?, do: [exit: :noproc], else: [])
           end)
         end)
       end)
@@ -170,6 +170,66 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
       stop(new)
       await_served(cluster, [restored])
       assert_graceful(cluster, [old, new])
+    end
+
+    test "a server that two nodes start at once ends for good", cluster do
+      %{caller: caller, old: old} = cluster
+      callees = [old.node, join(cluster).node]
+      holders = &on(caller, Caller, :holders, [[caller.node | callees], &1])
+
+      duplicated =
+        Stream.iterate(1, &(&1 + 1))
+        |> Stream.filter(&on(caller, Caller, :open, [callees, &1]))
+        |> Enum.take(5)
+
+      for name <- duplicated do
+        await(fn -> assert match?([pid] when is_pid(pid), holders.(name)) end)
+        assert on(caller, GenServer, :stop, holders.(name)) == :ok
+        # A standby would have the name as soon as its node saw it free.
+        await(fn -> assert holders.(name) == [nil] end)
+      end
+    end
+
+    # These need only one callee.
+    if old == new do
+      test "a slow cast delays its own key, and keeps its order", %{caller: caller} = cluster do
+        [busy | others] = Enum.to_list(Caller.keys())
+        partition = &on(caller, Ring, :partition_for, [{Parity, "ring"}, &1])
+        blocker = on(caller, :erlang, :spawn, [Process, :sleep, [:infinity]])
+        casts = [{:wait, blocker} | Enum.map(1..20, &{:add, &1})]
+        assert on(caller, Caller, :cast_all, [:ring, busy, casts]) == :ok
+
+        await(fn -> assert {_, [_call]} = on(caller, Process, :info, [blocker, :messages]) end)
+        # An Elixir partition handles one request at a time.
+        waits? = &(cluster.old.kind == :beam and partition.(&1) == partition.(busy))
+        assert take(cluster, :ring, Enum.reject(others, waits?)) == []
+
+        on(caller, Process, :exit, [blocker, :kill])
+        assert {:ok, {_node, items}} = on(caller, Caller, :call, [:ring, busy, :take])
+        assert items == Enum.to_list(1..20)
+      end
+
+      test "a handler that fails while it holds its state keeps serving", cluster do
+        %{caller: caller, old: old} = cluster
+        partition = &on(caller, Ring, :partition_for, [{Parity, "ring"}, &1])
+        other = Enum.find(Caller.keys(), &(partition.(&1) != partition.(1)))
+        assert {:ok, _reply} = on(caller, Caller, :call, [:ring, other, {:add, 7}])
+
+        assert {:error, {:failed, _text}} = on(caller, Caller, :call, [:ring, 1, :crash])
+        await_served(cluster, [old], [:ring])
+        assert on(caller, Caller, :cast_all, [:ring, 1, [:crash]]) == :ok
+        await_served(cluster, [old], [:ring])
+        assert take(cluster, :ring, Caller.keys()) == [7]
+      end
+
+      test "a direct call during a shutdown is served, or exits", %{caller: caller, old: old} do
+        stop(caller, old, fn ->
+          each(@direct, fn feature ->
+            outcomes = caller |> on(Caller, :survey, [feature]) |> Map.keys()
+            assert outcomes -- [old.node, {:error, {:exit, :noproc}}] == []
+          end)
+        end)
+      end
     end
 
     # Starts the new callee, which takes its share, but neither the name nor the singleton.
@@ -231,7 +291,7 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
     defp stopped?({:exit, reason}, callee),
       do: reason in [:noproc, :shutdown, {:nodedown, callee.node}]
 
-    defp stopped?(error, callee), do: match?({{:draining, _text}, :rust}, {error, callee.kind})
+    defp stopped?(_error, _callee), do: false
 
     defp assert_state_kept(cluster, feature, load) do
       items = take(cluster, feature, Caller.keys())

@@ -6,7 +6,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::actor::Strategy;
+use tiebeam_node::actor::{Restart, Strategy};
 use tiebeam_node::leadership::Token;
 use tiebeam_node::placement::{ReleaseReason, RingHandler, StateMachine};
 use tiebeam_node::prelude::*;
@@ -28,6 +28,7 @@ enum Request {
     Work(u32, Pid),
     Take,
     Crash,
+    Wait(Pid),
 }
 
 type Reply = (Atom, Vec<u32>);
@@ -52,7 +53,7 @@ impl StateMachine for Items {
 
     fn handle_command(&mut self, request: Request) -> Vec<u32> {
         match request {
-            Request::Ping => {}
+            Request::Ping | Request::Wait(_) => {}
             Request::Add(item) | Request::Work(item, _) => self.0.push(item),
             Request::Take => return take(&mut self.0),
             Request::Crash => panic!("crash requested"),
@@ -120,6 +121,10 @@ impl RingHandler for Partitions {
     }
 
     async fn handle_cast(&self, partition: u32, key: Term, request: Request) {
+        if let Request::Wait(pid) = &request {
+            let reply = self.0.call::<_, Term>(pid, &(), PATIENCE).await;
+            reply.expect_err("the process exits without a reply");
+        }
         self.handle_call(partition, key, request).await;
     }
 }
@@ -175,11 +180,31 @@ fn offer(feature: &str, app: &Application) -> Result<Option<ChildSpec>, Box<dyn 
     Ok(None)
 }
 
+/// Exports `open/1`, which starts a server on demand.
+async fn export_open(app: &Application) -> Result<(), Box<dyn Error>> {
+    let names = app.cluster()?.registry();
+    let sessions = Supervisor::new(Strategy::OneForOne);
+    let sessions = sessions.start(app.node()).await?;
+    let module = "Elixir.Support.Parity.Callee";
+    app.node().export(module, "open", 1, move |arguments| {
+        let names = names.clone();
+        let sessions = sessions.clone();
+        async move {
+            let name: u32 = arguments.decode()?;
+            let child = ChildSpec::server(name.to_string().as_str(), Server::default);
+            let child = child.restart(Restart::Transient).registered(&names, name);
+            Ok(sessions.start_child(child).await.is_ok())
+        }
+    });
+    Ok(())
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let signal = shutdown_signal()?;
     let app = Application::from_env().await?;
+    export_open(&app).await?;
     let mut supervisor = Supervisor::new(Strategy::OneForOne);
     for feature in std::env::args().skip(1) {
         if let Some(child) = offer(&feature, &app)? {

@@ -11,9 +11,11 @@ defmodule Support.Parity.Callee do
   | `{:add, item}` | appends the item |
   | `{:work, item, observer}` | also sends `{:handled, item}` to the observer, and takes 20 ms |
   | `:take` | empties the list. Only this reply has items |
-  | `:crash` | raises or panics |
+  | `:crash` | raises or panics, while it holds the list |
+  | `{:wait, pid}` | only as a cast to the ring: calls the process, which never replies |
 
-  A graceful stop begins with a cleanup, which calls the process group `"cleanup"`.
+  `open/1` starts a server on demand. A graceful stop begins with a cleanup, which calls the
+  process group `"cleanup"`.
   """
 
   defmodule Items do
@@ -83,7 +85,13 @@ defmodule Support.Parity.Callee do
     def handle_call(_partition, _key, request, items), do: Items.serve(request, items)
 
     @impl true
-    def handle_cast(_partition, _key, {:add, item}, items), do: {:noreply, [item | items]}
+    def handle_cast(_partition, _key, {:wait, pid}, items) do
+      {:error, _exit} = :gen_server.wait_response(:gen_server.send_request(pid, nil), :infinity)
+      {:noreply, items}
+    end
+
+    def handle_cast(_partition, _key, request, items),
+      do: {:noreply, elem(Items.serve(request, items), 2)}
   end
 
   defmodule Cleanup do
@@ -118,7 +126,21 @@ defmodule Support.Parity.Callee do
     # A test crashes all features at once.
     options = [strategy: :one_for_one, max_restarts: length(features)]
     start = {Supervisor, :start_link, [children, options]}
-    [%{id: __MODULE__, type: :supervisor, start: start}, {Cleanup, @patience}]
+
+    [
+      {DynamicSupervisor, name: __MODULE__.Sessions},
+      %{id: __MODULE__, type: :supervisor, start: start},
+      {Cleanup, @patience}
+    ]
+  end
+
+  @doc "Starts a transient server under a cluster-wide name. Returns false if the name is taken."
+  def open(name) do
+    start =
+      {GenServer, :start_link, [Server, [], [name: {:via, Tiebeam.Registry, {Parity, name}}]]}
+
+    child = %{id: name, start: start, restart: :transient}
+    match?({:ok, _pid}, DynamicSupervisor.start_child(__MODULE__.Sessions, child))
   end
 
   defp child(:name, _options), do: {Server, name: "name"}

@@ -81,6 +81,9 @@ defmodule Support.Parity.Caller do
         do: {with({:ok, {node, []}} <- result, do: node), key}
   end
 
+  @doc "Casts these requests in order."
+  def cast_all(feature, key, requests), do: Enum.each(requests, &(:ok = cast(feature, key, &1)))
+
   @doc "Casts the items of each batch, and returns what a call finds immediately after the batch."
   def cast_batches(feature, key, batches) do
     {:ok, _earlier} = call(feature, key, :take)
@@ -90,6 +93,21 @@ defmodule Support.Parity.Caller do
       {:ok, {_node, items}} = call(feature, key, :take)
       items
     end
+  end
+
+  @doc "Asks all these nodes at once to start a server. Returns whether all of them did."
+  def open(nodes, name) do
+    nodes
+    |> Enum.map(&:erpc.send_request(&1, Support.Parity.Callee, :open, [name]))
+    |> Enum.map(&:erpc.receive_response/1)
+    |> Enum.all?()
+  end
+
+  @doc "Returns the different holders that these nodes know for a name."
+  def holders(nodes, name) do
+    for node <- nodes,
+        uniq: true,
+        do: GenServer.call({:tiebeam, node}, {:whereis, :default, name}, @timeout)
   end
 
   @doc "Kills a node's replica, and waits for its exit. A failing command would crash them all."
