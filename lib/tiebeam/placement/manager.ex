@@ -20,6 +20,8 @@ defmodule Tiebeam.Placement.Manager do
   # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
   # which outlast a crash of this process, but not its deliberate stop. `:retire` is the
   # application's own drain. A singleton takes `:status` and `{:step_down, token}`.
+  #
+  # Its child specification has the type `:supervisor`, whose requests `Tree` answers.
 
   alias Tiebeam.{Group, Native, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Participant, Policy, Strong, View}
