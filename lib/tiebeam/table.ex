@@ -26,7 +26,7 @@ defmodule Tiebeam.Table do
   # | subscriptions | all | `Server.Publisher` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
-  # | | `{:manager, _, _}`, `{:manager, :peer_check}`, `{:drained, _}` | `Table.Managers` |
+  # | | `{:manager, _, _}`, `{:manager, :peer_check}`, `{:admin, _}` | `Table.Managers` |
   # | | `{:blind, _}`, `{:syncing, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
