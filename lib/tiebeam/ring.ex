@@ -382,8 +382,10 @@ defmodule Tiebeam.Ring do
   Casts to the owner of `key`, if there is one. Never blocks, and does not confirm delivery. While
   the connection is busy, casts are queued as in `Tiebeam.Pool.cast/3`.
 
-  A partition handles one process's casts in order, and before that process's next call. The owner
-  drops the casts that arrive while the partition moves or restarts, and logs their number.
+  One process's casts for a key are handled in order, and before its next call for that key. An
+  Elixir partition keeps that order across all its keys: as with a `GenServer`, a slow cast delays
+  them all, and two partitions that call each other wait until a call times out. The owner drops
+  the casts that arrive while the partition moves or restarts, and logs their number.
   """
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}

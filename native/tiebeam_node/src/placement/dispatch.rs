@@ -65,7 +65,7 @@ pub(super) async fn serve<W: Callbacks>(
         ring: task.name.clone(),
         number,
         lease: Arc::clone(lease),
-        schedule: Mutex::default(),
+        schedule: Mutex::new(Schedule::new(task.orders_by_partition)),
         wake_runner: Notify::new(),
     });
     let mut released = pin!(released);
@@ -123,8 +123,7 @@ fn spawn<W: Callbacks>(jobs: &mut Jobs<()>, job: Job, work: Arc<W>, partition: A
 async fn run_worker<W: Callbacks>(work: Arc<W>, partition: Arc<Partition>, reserved: Option<Term>) {
     let mut next = partition.update(|schedule| schedule.first_cast(reserved));
     let mut yielded = Instant::now();
-    while let Some(cast) = next {
-        let key = cast.request.key.clone();
+    while let Some((key, cast)) = next {
         reentry::scope(&partition, key.clone(), partition.handle(&*work, cast)).await;
         next = partition.update(|schedule| schedule.next_cast(&key));
         if next.is_some() && yielded.elapsed() >= TIME_SLICE {

@@ -36,9 +36,13 @@ pub(super) fn scope<F: Future>(
 /// Must be polled for as long as a call to this key of this ring is pending.
 pub(super) async fn break_deadlock(ring: &Name, callee: &Name) -> Infallible {
     if let Ok((partition, key)) = CAST.try_with(Clone::clone) {
-        let calls_itself = partition.ring == *ring && callee.to_term() == key;
-        // Two busy keys that call each other would otherwise wait again for every cast.
-        if !calls_itself && !partition.update(|schedule| schedule.was_opened(&key)) {
+        let is_likely = partition.update(|schedule| {
+            let calls_itself =
+                partition.ring == *ring && (schedule.has_shared_key() || callee.to_term() == key);
+            // Two busy keys that call each other would otherwise wait again for every cast.
+            calls_itself || schedule.was_opened(&key)
+        });
+        if !is_likely {
             sleep(DEADLOCK_TIMEOUT).await;
         }
         partition.update(|schedule| schedule.open(&key));

@@ -214,6 +214,15 @@ impl Ring {
         self
     }
 
+    /// Sets whether this node orders casts by partition instead of by key, as an Elixir ring does.
+    /// One busy key then delays the casts and calls of all keys in its partition. It has no effect
+    /// with [`concurrent_casts`](Self::concurrent_casts). Defaults to false.
+    #[must_use]
+    pub fn order_by_partition(mut self, by_partition: bool) -> Self {
+        self.task.orders_by_partition = by_partition;
+        self
+    }
+
     /// Sets the release timeout, which applies first to a partition's in-flight calls and queued
     /// casts, and then to [`RingHandler::on_release`]. Defaults to five seconds each.
     ///

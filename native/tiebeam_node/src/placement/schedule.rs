@@ -60,6 +60,8 @@ impl Key {
 
 #[derive(Default)]
 pub(super) struct Schedule {
+    /// The key that stands for all others, if the whole partition has one order.
+    shared_key: Option<Term>,
     keys: HashMap<Term, Key>,
     /// The keys that wait for a worker, in order of arrival.
     ready: BTreeMap<u64, Term>,
@@ -76,7 +78,17 @@ pub(super) struct Schedule {
     has_new_backlog: bool,
 }
 
+/// A cast that may start, with the key under which it is ordered.
+pub(super) type Cast = (Term, Queued);
+
 impl Schedule {
+    pub(super) fn new(orders_by_partition: bool) -> Self {
+        Self {
+            shared_key: orders_by_partition.then(|| Term::atom("partition")),
+            ..Self::default()
+        }
+    }
+
     /// Whether further requests must stay in the partition's queue.
     pub(super) fn is_full(&self) -> bool {
         self.running + self.startable.len() >= MAX_CALLS
@@ -88,7 +100,8 @@ impl Schedule {
     }
 
     pub(super) fn add_cast(&mut self, cast: Queued) {
-        let key = self.keys.entry(cast.request.key.clone());
+        let name = self.shared_key.as_ref().unwrap_or(&cast.request.key);
+        let key = self.keys.entry(name.clone());
         let key = key.or_insert_with_key(|name| {
             self.last_position += 1;
             self.ready.insert(self.last_position, name.clone());
@@ -104,8 +117,8 @@ impl Schedule {
 
     /// Adds a call, or drops it if too many are waiting. Its caller then retries.
     pub(super) fn add_call(&mut self, mut call: Queued) {
-        let key = self.keys.get_mut(&call.request.key);
-        let Some(key) = key.filter(|key| !key.is_open) else {
+        let name = self.shared_key.as_ref().unwrap_or(&call.request.key);
+        let Some(key) = self.keys.get_mut(name).filter(|key| !key.is_open) else {
             return self.add_concurrent(call);
         };
         if key.calls.len() >= MAX_CALLS || self.waiting_calls >= MAX_WAITING_CALLS {
@@ -165,7 +178,7 @@ impl Schedule {
     }
 
     /// Returns a new worker's first cast. Without one, the worker must exit.
-    pub(super) fn first_cast(&mut self, reserved: Option<Term>) -> Option<Queued> {
+    pub(super) fn first_cast(&mut self, reserved: Option<Term>) -> Option<Cast> {
         self.has_spare &= reserved.is_some();
         let cast = reserved.and_then(|name| self.pop_cast(&name));
         cast.or_else(|| self.take_ready_key())
@@ -173,7 +186,7 @@ impl Schedule {
 
     /// Records that a worker has finished a cast, and returns its next one. Without one, the worker
     /// must exit.
-    pub(super) fn next_cast(&mut self, name: &Term) -> Option<Queued> {
+    pub(super) fn next_cast(&mut self, name: &Term) -> Option<Cast> {
         if let Some(key) = self.keys.get_mut(name) {
             key.finished += 1;
             key.is_open = false;
@@ -190,7 +203,7 @@ impl Schedule {
         })
     }
 
-    fn take_ready_key(&mut self) -> Option<Queued> {
+    fn take_ready_key(&mut self) -> Option<Cast> {
         let ready = self.ready.first_entry();
         let name = ready.filter(|_| self.workers <= MAX_CALLS);
         let name = name.map(|entry| entry.remove());
@@ -199,11 +212,11 @@ impl Schedule {
         cast
     }
 
-    fn pop_cast(&mut self, name: &Term) -> Option<Queued> {
+    fn pop_cast(&mut self, name: &Term) -> Option<Cast> {
         let key = self.keys.get_mut(name)?;
         key.position = None;
         self.has_new_backlog |= key.develops_backlog();
-        key.casts.pop_front()
+        key.casts.pop_front().map(|cast| (name.clone(), cast))
     }
 
     /// Lets a key's calls overtake its casts, until the running one has finished.
@@ -215,6 +228,11 @@ impl Schedule {
             let calls = key.calls.drain(..).map(|(_, call)| call);
             self.startable.extend(calls);
         }
+    }
+
+    /// Whether all keys share one order.
+    pub(super) fn has_shared_key(&self) -> bool {
+        self.shared_key.is_some()
     }
 
     /// Whether a key has been [opened](Self::open) since it was last idle.

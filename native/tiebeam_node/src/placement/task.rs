@@ -67,6 +67,8 @@ pub(super) struct Task {
     pub(super) retains_claims: bool,
     /// Whether a slot's casts run concurrently, like its calls.
     pub(super) has_concurrent_casts: bool,
+    /// Whether all keys of a slot share one order.
+    pub(super) orders_by_partition: bool,
 }
 
 /// The last known owner of a partition or replica.
@@ -101,6 +103,7 @@ impl Task {
             claim: Term::from(Map::new()),
             retains_claims: false,
             has_concurrent_casts: false,
+            orders_by_partition: false,
         }
     }
 

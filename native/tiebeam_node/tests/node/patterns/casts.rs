@@ -208,6 +208,19 @@ async fn extended_backlog_is_logged_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn casts_can_be_ordered_by_partition() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("whole", 1).order_by_partition(true);
+    let (_, list) = start_list(&ring).await;
+    for item in 0..2000 {
+        assert!(ring.cast(item as u32, &Request::Push(item)).unwrap());
+    }
+    assert_eq!(call(&ring, Request::Count).await, 2000);
+    list.assert_counts_to(2000);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn casts_can_be_concurrent() {
     let (node, cluster) = single_node().await;
     let ring = cluster.ring("concurrent", 1).concurrent_casts(true);
