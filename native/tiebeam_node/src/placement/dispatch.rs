@@ -26,6 +26,7 @@ const TIME_SLICE: Duration = Duration::from_micros(200);
 /// What the runner of a partition shares with its jobs.
 pub(super) struct Partition {
     pub(super) ring: Name,
+    pub(super) warnings: reentry::Warnings,
     number: u32,
     lease: Arc<Lease>,
     schedule: Mutex<Schedule>,
@@ -63,6 +64,7 @@ pub(super) async fn serve<W: Callbacks>(
 ) {
     let partition = Arc::new(Partition {
         ring: task.name.clone(),
+        warnings: Mutex::default(),
         number,
         lease: Arc::clone(lease),
         schedule: Mutex::new(Schedule::new(task.orders_by_partition)),

@@ -14,10 +14,20 @@ use tokio::time::sleep;
 
 use super::dispatch::Partition;
 use crate::term::name::Name;
+use crate::util::deferred_log;
+use crate::util::log::warn;
+use crate::util::log_throttle::LogThrottle;
+use crate::util::sync::Mutex;
 
-/// How long a cast's call to a ring may hold up the calls for the cast's key: longer than most
-/// calls take, and a small part of a caller's timeout.
-const DEADLOCK_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a cast's call to another ring may hold up the calls for the cast's key: longer than a
+/// slow handler or a move usually takes, and well within a caller's default timeout.
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The same for a call to another key of the cast's own ring, where cycles are common.
+const OWN_RING_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Limits the warnings of a partition.
+pub(super) type Warnings = Mutex<LogThrottle>;
 
 tokio::task_local! {
     /// The partition and the key of the running cast.
@@ -36,16 +46,31 @@ pub(super) fn scope<F: Future>(
 /// Must be polled for as long as a call to this key of this ring is pending.
 pub(super) async fn break_deadlock(ring: &Name, callee: &Name) -> Infallible {
     if let Ok((partition, key)) = CAST.try_with(Clone::clone) {
-        let is_likely = partition.update(|schedule| {
-            let calls_itself =
-                partition.ring == *ring && (schedule.has_shared_key() || callee.to_term() == key);
-            // Two busy keys that call each other would otherwise wait again for every cast.
-            calls_itself || schedule.was_opened(&key)
-        });
-        if !is_likely {
-            sleep(DEADLOCK_TIMEOUT).await;
+        let is_own_ring = partition.ring == *ring;
+        let is_one_order = partition.update(|schedule| schedule.has_shared_key());
+        if is_one_order && !is_own_ring {
+            return pending().await;
+        }
+        let calls_itself = is_own_ring && (is_one_order || callee.to_term() == key);
+        // Two busy keys that call each other would otherwise wait again for every cast.
+        if !calls_itself && !partition.update(|schedule| schedule.was_overtaken(&key)) {
+            let timeout = match is_own_ring {
+                true => OWN_RING_TIMEOUT,
+                false => DEADLOCK_TIMEOUT,
+            };
+            sleep(timeout).await;
         }
         partition.update(|schedule| schedule.open(&key));
+        let was_overtaken = partition.update(|schedule| schedule.was_overtaken(&key));
+        if was_overtaken && !is_own_ring && partition.warnings.lock().is_due("overtaken") {
+            let own = &partition.ring;
+            deferred_log::sync_scope(|| {
+                warn!(
+                    "calls to the ring {own} overtake the casts of their key, because a cast's \
+                     call to the ring {ring} is slow or deadlocked"
+                );
+            });
+        }
     }
     pending().await
 }

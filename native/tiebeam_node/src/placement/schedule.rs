@@ -44,7 +44,7 @@ struct Key {
     position: Option<u64>,
     /// Whether calls overtake the running cast.
     is_open: bool,
-    was_opened: bool,
+    was_overtaken: bool,
     has_backlog: bool,
 }
 
@@ -223,7 +223,7 @@ impl Schedule {
     pub(super) fn open(&mut self, name: &Term) {
         if let Some(key) = self.keys.get_mut(name) {
             key.is_open = true;
-            key.was_opened = true;
+            key.was_overtaken |= !key.calls.is_empty();
             self.waiting_calls -= key.calls.len();
             let calls = key.calls.drain(..).map(|(_, call)| call);
             self.startable.extend(calls);
@@ -235,8 +235,8 @@ impl Schedule {
         self.shared_key.is_some()
     }
 
-    /// Whether a key has been [opened](Self::open) since it was last idle.
-    pub(super) fn was_opened(&self, name: &Term) -> bool {
-        self.keys.get(name).is_some_and(|key| key.was_opened)
+    /// Whether [opening](Self::open) a key has released a call since the key was last idle.
+    pub(super) fn was_overtaken(&self, name: &Term) -> bool {
+        self.keys.get(name).is_some_and(|key| key.was_overtaken)
     }
 }
