@@ -47,7 +47,8 @@ defmodule Tiebeam.Placement do
   cluster's local name). It changes the attributes that a node
   advertises. Nodes act on them once their view has settled, so the call returns before it takes
   effect. Changes outlast a crash of the ring or pool. It reverts to its options when its
-  supervisor stops it, or when its node restarts.
+  supervisor stops it, or when its node restarts. A cordoned node loses its slots in a crash,
+  and claims none until it is uncordoned.
 
   A node that dropped out of the Raft group after a disk failure cannot hold slots, and cordons
   itself. Other nodes take over its share until its cluster is restarted.

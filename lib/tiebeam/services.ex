@@ -129,11 +129,16 @@ defmodule Tiebeam.Services do
     filter = Filter.new!(filter)
     rows = Group.rows(cluster, filter.scope, filter.name)
 
-    for {_name, pid, _meta, _owner} = row <- rows,
-        Tiebeam.Registry.Lookup.listed?(pid),
-        service = Service.from_row(cluster, row),
-        Filter.matches?(filter, service),
-        do: service
+    found =
+      for {_name, pid, meta, _owner} = row <- rows,
+          Tiebeam.Registry.Lookup.listed?(pid),
+          service = Service.from_row(cluster, row),
+          Filter.matches?(filter, service),
+          do: {service, match?(%{draining: true}, meta)}
+
+    # A provider on a draining Rust node is listed only if no other of its name matches.
+    preferred = for {service, false} <- found, into: MapSet.new(), do: service.name
+    for {service, draining?} <- found, not (draining? and service.name in preferred), do: service
   end
 
   @doc """

@@ -72,6 +72,20 @@ defmodule Tiebeam.ServicesTest do
       assert for(%{pid: pid} <- Services.list(@cluster, name: "a"), do: pid) == [other]
     end
 
+    test "a draining provider is listed only if no other of its name matches" do
+      [draining, other] = [idle(), idle()]
+      metadata = %{tags: ["v1"], draining: true}
+      :ok = Group.join(@cluster, "a", draining, metadata, scope: :services)
+      :ok = Group.join(@cluster, "b", draining, metadata, scope: :services)
+      :ok = Services.register(@cluster, "a", pid: other, tags: ["v2"])
+
+      found =
+        &Enum.sort(for service <- Services.list(@cluster, &1), do: {service.name, service.pid})
+
+      assert found.([]) == [{"a", other}, {"b", draining}]
+      assert found.(name: "a", tag: "v1") == [{"a", draining}]
+    end
+
     test "exited local processes are omitted" do
       for _ <- 1..100 do
         pid = idle()

@@ -125,7 +125,8 @@ impl ChildSpec {
     /// A child from [`start_child`](crate::SupervisorRef::start_child) never stands by, or a
     /// session that has ended would come back as its duplicate. Its start fails for any holder, so
     /// that the caller can use that one instead. If it [loses the name](OnConflict::Notify) later,
-    /// it runs on without it. If the name is taken when it restarts, it stays down.
+    /// it runs on without it, and keeps its child id: to stop a duplicate session instead, use
+    /// [`OnConflict::Exit`]. If the name is taken when it restarts, it stays down.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }

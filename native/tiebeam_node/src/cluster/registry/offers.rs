@@ -26,7 +26,7 @@ const LATE_CALL_GRACE: Duration = Duration::from_millis(100);
 /// How often a draining node checks whether other nodes have begun or ceased to make its offers.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-const DRAINING: &str = "draining";
+pub(super) const DRAINING: &str = "draining";
 
 /// A scope and a name.
 type Group = (Arc<str>, Name);
@@ -178,20 +178,20 @@ impl Offers {
         }
     }
 
-    /// Withdraws the offers that another node can replace, and lists the rest. Returns whether any
-    /// is withdrawn.
+    /// Withdraws the offers that another node can replace, and lists the rest. Returns whether
+    /// callers must turn to another node.
     async fn review(&self) -> bool {
         let table = &self.0.offers;
         let _reviewing = table.writes.write().await;
         let mut views = HashMap::new();
-        let mut has_withdrawn = false;
+        let mut has_alternatives = false;
         let offers = std::mem::take(&mut *table.offers.lock());
         for ((group, pid), mut offer) in offers {
             let view = views
                 .entry(group.clone())
                 .or_insert_with(|| self.view(&group));
             let next = view.state_of(&offer);
-            has_withdrawn |= next == State::Withdrawn;
+            has_alternatives |= !view.alternatives.is_empty();
             if !view.members.contains(&pid) && offer.state != State::Withdrawn {
                 // The process has exited, or has left the group directly.
                 continue;
@@ -209,7 +209,7 @@ impl Offers {
             }
             table.offers.lock().insert((group, pid), offer);
         }
-        has_withdrawn
+        has_alternatives
     }
 
     fn view(&self, (scope, name): &Group) -> View {

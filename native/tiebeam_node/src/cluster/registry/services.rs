@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::cluster::registry::event::{MAX_REGISTRY_EVENTS, RegistryEvents};
 use crate::cluster::registry::groups::Groups;
-use crate::cluster::registry::offers::Offers;
+use crate::cluster::registry::offers::{DRAINING, Offers};
 use crate::cluster::registry::{Registration, RegistryError, Shared, status, tags};
 use crate::term::name::Name;
 use crate::term::typed;
@@ -116,17 +116,42 @@ impl Services {
     }
 
     fn read(&self, members: &[Member], filter: &ServiceFilter) -> Vec<Service> {
-        let rows = match &filter.name {
+        let rows: Vec<(Name, Registration)> = match &filter.name {
             Some(name) => {
                 let members = self.groups().members(name).into_iter();
                 members.map(|member| (name.clone(), member)).collect()
             }
             None => self.groups().entries(),
         };
-        rows.into_iter()
-            .filter_map(|(name, entry)| Service::from_registration(name, entry, members))
-            .filter(|service| filter.matches(service))
+        let mut preferred = HashSet::new();
+        let mut found = Vec::new();
+        for (name, entry) in rows {
+            let is_last_resort = self.is_last_resort(&entry);
+            let service = Service::from_registration(name, entry, members);
+            if let Some(service) = service.filter(|service| filter.matches(service)) {
+                if !is_last_resort {
+                    preferred.insert(service.name.clone());
+                }
+                found.push((service, is_last_resort));
+            }
+        }
+        found
+            .into_iter()
+            .filter(|(service, is_last_resort)| {
+                !*is_last_resort || !preferred.contains(&service.name)
+            })
+            .map(|(service, _)| service)
             .collect()
+    }
+
+    /// Whether a provider is on another node that is draining. It is listed only if no other
+    /// provider of its name matches the filter.
+    fn is_last_resort(&self, entry: &Registration) -> bool {
+        let is_marked = |meta: Term| {
+            meta.as_map()
+                .is_some_and(|it| it.get_atom(DRAINING).is_some())
+        };
+        entry.pid.node != *self.shared.node.name() && entry.meta_term().is_ok_and(is_marked)
     }
 
     /// Watches the services that match a filter. Starts with a [`ServiceChange::Up`] for each

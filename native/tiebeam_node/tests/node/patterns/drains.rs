@@ -90,7 +90,7 @@ async fn service_stays_and_serves_while_no_other_provider_has_its_tags() {
             let found = kit.handle(at).services().list(&ServiceFilter::any());
             found.len() == pids.len() && found.iter().all(|it| pids.contains(&&it.pid))
         };
-        until("the providers", || is_exact(0) && is_exact(1)).await;
+        until("the providers", || is_exact(1)).await;
     };
     let reader = offer(0, &["eu", "read"]).await;
     let writer = offer(0, &["us", "write"]).await;
@@ -100,6 +100,11 @@ async fn service_stays_and_serves_while_no_other_provider_has_its_tags() {
 
     kit.node(1).drain(DEADLINE).await.unwrap();
     listed(&[&reader, &writer, &unique]).await;
+    // Other nodes find it only by its tags.
+    let services = kit.handle(0).services();
+    let count = |filter: ServiceFilter| services.list(&filter).len();
+    until("the mark", || count(ServiceFilter::any()) == 2).await;
+    assert_eq!(count(ServiceFilter::any().tag("eu").tag("write")), 1);
     let () = kit.node(0).call(&unique, &(), DEADLINE).await.unwrap();
     let successor = offer(0, &["eu", "read", "write"]).await;
     listed(&[&reader, &writer, &successor]).await;
