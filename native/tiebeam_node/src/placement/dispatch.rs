@@ -26,7 +26,6 @@ const TIME_SLICE: Duration = Duration::from_micros(200);
 /// What the runner of a partition shares with its jobs.
 pub(super) struct Partition {
     pub(super) ring: Name,
-    pub(super) warnings: reentry::Warnings,
     number: u32,
     lease: Arc<Lease>,
     schedule: Mutex<Schedule>,
@@ -64,7 +63,6 @@ pub(super) async fn serve<W: Callbacks>(
 ) {
     let partition = Arc::new(Partition {
         ring: task.name.clone(),
-        warnings: Mutex::default(),
         number,
         lease: Arc::clone(lease),
         schedule: Mutex::new(Schedule::new(task.orders_by_partition)),
@@ -92,7 +90,6 @@ pub(super) async fn serve<W: Callbacks>(
             () = &mut released, if !is_released => {
                 is_released = true;
                 requests.close();
-                partition.schedule.lock().drop_waiting_calls();
                 continue;
             }
             () = partition.wake_runner.notified(), if jobs.len() > 0 => continue,

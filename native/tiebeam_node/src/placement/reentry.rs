@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tiebeam_wire::Term;
@@ -26,8 +26,8 @@ const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a call to another key of the cast's own ring, where cycles are common.
 const OWN_RING_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Limits the warnings of a partition.
-pub(super) type Warnings = Mutex<LogThrottle>;
+/// The rings that have recently warned of overtaking calls.
+static WARNED: LazyLock<Mutex<LogThrottle>> = LazyLock::new(Mutex::default);
 
 tokio::task_local! {
     /// The partition and the key of the running cast.
@@ -62,8 +62,8 @@ pub(super) async fn break_deadlock(ring: &Name, callee: &Name) -> Infallible {
         }
         partition.update(|schedule| schedule.open(&key));
         let was_overtaken = partition.update(|schedule| schedule.was_overtaken(&key));
-        if was_overtaken && !is_own_ring && partition.warnings.lock().is_due("overtaken") {
-            let own = &partition.ring;
+        let own = &partition.ring;
+        if was_overtaken && !is_own_ring && WARNED.lock().is_due(&own.to_string()) {
             deferred_log::sync_scope(|| {
                 warn!(
                     "calls to the ring {own} overtake the casts of their key, because a cast's \

@@ -134,12 +134,6 @@ impl Schedule {
         }
     }
 
-    /// Drops the calls that wait for casts. Their callers retry.
-    pub(super) fn drop_waiting_calls(&mut self) {
-        self.keys.values_mut().for_each(|key| key.calls.clear());
-        self.waiting_calls = 0;
-    }
-
     /// Whether the runner has a job to spawn, or a backlog to report.
     pub(super) fn needs_runner(&self) -> bool {
         self.can_start_request() || self.needs_spare() || self.has_new_backlog
