@@ -4,6 +4,8 @@ use std::any::TypeId;
 use std::borrow::Cow;
 use std::net::Ipv6Addr;
 use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use num_bigint::BigInt;
 use serde::ser::{self, Serialize};
@@ -30,8 +32,11 @@ use crate::{Atom, Term, atom::AtomTooLong};
 pub struct Serializer<'a, A = InlineAtoms> {
     out: &'a mut Vec<u8>,
     atoms: &'a mut A,
-    /// The offset of the last `()` written: `Ok(())` is `ok`, not `{ok, nil}`.
+    /// The offset of the last unit written: `Ok(())` is `ok`, not `{ok, nil}`.
     unit_at: Option<usize>,
+    /// The offset of the last content whose type has only one value. Other types also write units,
+    /// as `serde_json::Value` does for its null, and those are data.
+    unit_type_at: Option<usize>,
     /// The offset of the last `Some` written.
     some_at: Option<usize>,
     /// Whether field names and enum tags are written as atoms instead of strings; see
@@ -68,6 +73,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             out,
             atoms,
             unit_at: None,
+            unit_type_at: None,
             some_at: None,
             names_are_atoms: false,
             structs_are_records: false,
@@ -161,6 +167,14 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         written
     }
 
+    /// Records the type of the content of a `Some`, a newtype or a variant, which comes next.
+    #[inline]
+    fn begin_content<T: ?Sized>(&mut self, content: &T) {
+        if is_unit_type(content) {
+            self.unit_type_at = Some(self.out.len());
+        }
+    }
+
     #[inline]
     fn atom(&mut self, text: &str) -> Result<(), Error> {
         let too_long = |error: AtomTooLong| Error::shape(error.to_string());
@@ -220,6 +234,20 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
 /// Whether a key or value of this type is a field name or an enum tag.
 fn is_name<T: ?Sized>() -> bool {
     typeid::of::<T>() == TypeId::of::<str>()
+}
+
+/// Whether a type holds no data, or points to `()`.
+#[inline]
+fn is_unit_type<T: ?Sized>(value: &T) -> bool {
+    let pointers = [
+        TypeId::of::<&()>(),
+        TypeId::of::<&&()>(),
+        TypeId::of::<&mut ()>(),
+        TypeId::of::<Box<()>>(),
+        TypeId::of::<Rc<()>>(),
+        TypeId::of::<Arc<()>>(),
+    ];
+    size_of_val(value) == 0 || pointers.contains(&typeid::of::<T>())
 }
 
 /// Returns the module that the value of a `__struct__` key names, if any. A string counts only if
@@ -342,6 +370,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         if !self.is_gleam {
             self.some_at = Some(self.out.len());
+            self.begin_content(value);
             return value.serialize(self);
         }
         write_tuple(2, self.out);
@@ -372,6 +401,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Error> {
+        self.begin_content(value);
         match name {
             ATOM => self.as_atom(value),
             TERM => {
@@ -439,8 +469,10 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         write_tuple(2, self.out);
         self.atom(variant)?;
         let value_at = self.out.len();
+        self.begin_content(value);
         self.nested(value)?;
-        if name == "Result" && !self.is_gleam && self.unit_at == Some(value_at) {
+        let is_unit = self.unit_at == Some(value_at) && self.unit_type_at == Some(value_at);
+        if is_unit && name == "Result" && !self.is_gleam {
             self.out.truncate(start);
             return self.atom(variant);
         }

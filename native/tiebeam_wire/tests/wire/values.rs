@@ -506,3 +506,25 @@ proptest! {
         prop_assert_eq!(any.ok(), decode(&Bytes::from(bytes)).ok());
     }
 }
+
+#[test]
+fn only_a_unit_type_leaves_ok_bare() {
+    #[derive(Serialize)]
+    struct Done(());
+    fn ok(value: impl Serialize) -> String {
+        to_term(&Ok::<_, ()>(value)).unwrap().to_string()
+    }
+    let null = serde_json::Value::Null;
+    let bare = [
+        ok(()),
+        ok(&()),
+        ok(Box::new(())),
+        ok(Some(())),
+        ok(&Done(())),
+    ];
+    assert_eq!(bare, ["ok"; 5]);
+    let data = [ok(&null), ok(Some(&null)), ok(null.clone())];
+    assert_eq!(data, ["{ok,nil}"; 3]);
+    assert_eq!(to_term(&Err::<(), _>(&null)), Ok(erl("{error,nil}")));
+    assert_eq!(read::<Result<_, ()>>("{ok,nil}"), Ok(null));
+}
