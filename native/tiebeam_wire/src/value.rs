@@ -100,6 +100,7 @@ mod address;
 mod buffer;
 pub mod charlist;
 mod common;
+mod consume;
 mod containers;
 mod deserializer;
 mod embedded;
@@ -280,9 +281,10 @@ fn read<'de, T: Deserialize<'de>>(
             .filter_map(Error::fallback)
             .cloned()
             .collect();
-        let result = deserializer
-            .value()
-            .and_then(|value| finish(deserializer).map(|()| value));
+        let result = deserializer.value().and_then(|value| {
+            deserializer.check_rows()?;
+            finish(deserializer).map(|()| value)
+        });
         let Err(error) = result else { return result };
         let field = error.fallback();
         if field.is_some() && rejected.iter().all(|previous| previous.fallback() != field) {

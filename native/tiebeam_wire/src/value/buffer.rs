@@ -119,6 +119,7 @@ impl<'de> Deserializer<'de> {
         if let Err(error) = &mut value {
             self.name_struct(error, start, is_buffered);
         }
+        self.skip_if_unread(start);
         self.buffers.outer_passes -= usize::from(outer.is_some());
         (self.buffers.pass, self.null) = (outer, null);
         value

@@ -102,6 +102,7 @@ impl<'de> Source<'de> {
             if self.kind != Kind::List {
                 return Ok(None);
             }
+            let tail = input.checkpoint();
             match input.head()? {
                 Head::Nil => self.kind = Kind::Tuple,
                 Head::List(len) => self.remaining = len,
@@ -110,6 +111,10 @@ impl<'de> Source<'de> {
                     self.kind = Kind::Tuple;
                 }
                 _ => {
+                    // The visitor may ignore the error, and must then find the list at its end.
+                    input.rewind(tail);
+                    input.skip()?;
+                    self.kind = Kind::Tuple;
                     return Err(Error::shape(
                         "expected a proper list, found an improper one",
                     ));
@@ -151,7 +156,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     ) -> Result<Option<S::Value>, Error> {
         self.next(|item, deserializer| match item {
             Item::Byte(byte) => seed.deserialize(Byte(byte)),
-            Item::Term => seed.deserialize(deserializer),
+            Item::Term => deserializer.consume(|this| seed.deserialize(this)),
         })
     }
 

@@ -163,6 +163,20 @@ impl<'de> Input<'de> {
         }
     }
 
+    /// Whether nothing has been consumed since the checkpoint.
+    #[inline]
+    pub(super) fn is_at(&self, checkpoint: Checkpoint<'de>) -> bool {
+        match self {
+            Self::Bytes(decoder) => decoder.position() == checkpoint.offset,
+            Self::Term(walk) if walk.0.len() != checkpoint.height => false,
+            Self::Term(walk) => match walk.0.last() {
+                Some(Pending::Terms(terms)) => terms.len() == checkpoint.terms.len(),
+                Some(Pending::Bytes(decoder)) => decoder.position() == checkpoint.offset,
+                None => false,
+            },
+        }
+    }
+
     #[inline]
     pub(super) fn rewind(&mut self, checkpoint: Checkpoint<'de>) {
         match self {

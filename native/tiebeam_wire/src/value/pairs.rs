@@ -53,6 +53,10 @@ pub(super) struct Pairs<'s, 'de> {
     /// A pair to read before all others. It is skipped in its own place.
     first: Option<(Position<'de>, Position<'de>)>,
     step: Step,
+    /// Whether the value of the last key is next in the input.
+    is_at_value: bool,
+    /// An error between two pairs. It ends the map, and fails it even if the visitor goes on.
+    failure: Option<Error>,
     is_empty: bool,
     has_few_keys: bool,
     /// Whether a pair belongs to the struct: its module, or one of its fields.
@@ -98,6 +102,8 @@ impl<'s, 'de> Pairs<'s, 'de> {
             is_flag: false,
             first: None,
             step: Step::Done,
+            is_at_value: false,
+            failure: None,
             is_empty: source.remaining == 0,
             has_few_keys: source.remaining <= FIELDS_MAX,
             is_claimed: false,
@@ -138,7 +144,10 @@ impl<'s, 'de> Pairs<'s, 'de> {
     /// matters.
     #[inline]
     pub(super) fn finish(self) -> Result<(), Error> {
-        let is_done = self.source.kind == Kind::Map && self.source.remaining == 0;
+        let is_done = self.source.kind == Kind::Map
+            && self.source.remaining == 0
+            && !self.is_at_value
+            && self.failure.is_none();
         match self.target {
             Target::Struct { .. } if is_done && self.is_claimed && self.first.is_none() => Ok(()),
             _ => self.check_rest(),
@@ -147,6 +156,9 @@ impl<'s, 'de> Pairs<'s, 'de> {
 
     fn check_rest(mut self) -> Result<(), Error> {
         while de::MapAccess::next_entry::<IgnoredAny, IgnoredAny>(&mut self)?.is_some() {}
+        if let Some(error) = self.failure {
+            return Err(error);
+        }
         let input = &self.deserializer.input;
         if self.may_collide
             && let Some(key) = collision(input, self.text_keys.into_iter())
@@ -322,6 +334,7 @@ impl<'s, 'de> Pairs<'s, 'de> {
         &mut self,
         read: impl FnOnce(&mut Deserializer<'de>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.is_at_value = false;
         let position = match self.first {
             Some((_, value)) if self.step == Step::Value => value,
             _ if self.is_flag => Position::Encoded(TRUE),
@@ -377,7 +390,14 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
             (self.key, self.step) = (key, Step::Value);
             return self.aside(key, |deserializer| seed.deserialize(deserializer).map(Some));
         }
+        if self.failure.is_some() {
+            return Ok(None);
+        }
+        if std::mem::take(&mut self.is_at_value) {
+            self.deserializer.input.skip()?;
+        }
         if let Some(field) = self.advance_to_field() {
+            self.is_at_value = true;
             self.deserializer.field = Some(field);
             let key = seed.deserialize(&mut *self.deserializer);
             self.deserializer.field = None;
@@ -386,16 +406,22 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
         if self.source.kind == Kind::Map && self.source.remaining == 0 {
             return Ok(None);
         }
-        let Some(head) = self.advance()? else {
-            return Ok(None);
+        let head = match self.advance() {
+            Ok(Some(head)) => head,
+            Ok(None) => return Ok(None),
+            Err(error) => return Err(self.failure.insert(error).clone()),
         };
+        self.is_at_value = !self.is_flag;
         if let Target::Struct { .. } = self.target {
-            return seed.deserialize(&mut *self.deserializer).map(Some);
+            return self
+                .deserializer
+                .consume(|this| seed.deserialize(this))
+                .map(Some);
         }
         self.is_native |= matches!(&head, Head::Atom(key) if key == STRUCT);
         self.deserializer.is_key = !matches!(head, Head::Tuple(_) | Head::List(_) | Head::Map(_));
         self.deserializer.key_use = KeyUse::Term;
-        let key = seed.deserialize(&mut *self.deserializer);
+        let key = self.deserializer.consume(|this| seed.deserialize(this));
         self.deserializer.is_key = false;
         let key_use = match head {
             Head::Tuple(_) => KeyUse::Term,
@@ -416,7 +442,7 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.value(|deserializer| seed.deserialize(deserializer))
+        self.value(|deserializer| deserializer.consume(|this| seed.deserialize(this)))
     }
 
     fn next_value<T: Deserialize<'de>>(&mut self) -> Result<T, Error> {

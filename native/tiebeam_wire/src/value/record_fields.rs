@@ -60,7 +60,7 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
-        self.next(|deserializer| seed.deserialize(deserializer))
+        self.next(|deserializer| deserializer.consume(|this| seed.deserialize(this)))
     }
 
     fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, Error> {

@@ -62,6 +62,14 @@ impl<'de> Deserializer<'de> {
         }
     }
 
+    /// Fails if a type has ignored an error that a row may have caused.
+    pub(super) fn check_rows(&self) -> Result<(), Error> {
+        match self.has_failed_rows {
+            true => Err(mismatch()),
+            false => Ok(()),
+        }
+    }
+
     /// Enters the next term if it is a row, and returns its plan.
     #[inline]
     pub(super) fn enter_row(&mut self, name: &str) -> Result<Option<&'de RowPlan>, Error> {
@@ -157,7 +165,7 @@ impl<'de> de::MapAccess<'de> for Row<'_, 'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.value(|deserializer| seed.deserialize(deserializer))
+        self.value(|deserializer| deserializer.consume(|this| seed.deserialize(this)))
     }
 
     #[inline]

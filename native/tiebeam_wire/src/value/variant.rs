@@ -18,6 +18,8 @@ pub(super) struct Variant<'s, 'de> {
     pub(super) tag: Cow<'de, str>,
     /// The number of terms that follow the tag in its tuple; `None` for the bare tag.
     pub(super) arity: Option<usize>,
+    /// Set once those terms are known to be consumed. The visitor may leave them unread.
+    pub(super) is_consumed: &'s mut bool,
 }
 
 impl Variant<'_, '_> {
@@ -52,12 +54,15 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        self.expect(0)
+        self.expect(0)?;
+        *self.is_consumed = true;
+        Ok(())
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
         if self.arity.is_none() && matches!(&*self.tag, "Ok" | "Err") {
             // The bare atom `ok` is `Ok(())`.
+            *self.is_consumed = true;
             return seed.deserialize(().into_deserializer());
         }
         if let (Some(len @ 2..), ["Ok", "Err"]) = (self.arity, self.variants) {
@@ -67,8 +72,10 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
                 .map_err(|error| error.in_key(self.tag));
         }
         self.expect(1)?;
+        *self.is_consumed = true;
         let start = self.deserializer.input.checkpoint();
-        seed.deserialize(&mut *self.deserializer)
+        self.deserializer
+            .consume(|this| seed.deserialize(this))
             .map_err(|mut error| {
                 let is_buffered = self.deserializer.buffers.filled() > 0;
                 self.deserializer
@@ -79,9 +86,10 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
         self.expect(len)?;
-        self.deserializer
-            .all_of(Source::new(len, Kind::Tuple), visitor)
-            .map_err(|error| error.in_key(self.tag))
+        let source = Source::new(len, Kind::Tuple);
+        let value = self.deserializer.all_of(source, visitor);
+        *self.is_consumed = value.is_ok();
+        value.map_err(|error| error.in_key(self.tag))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -97,6 +105,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
             variants,
             tag,
             arity,
+            is_consumed,
         } = self;
         let name = variants
             .iter()
@@ -137,6 +146,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
                 })
             }
         };
+        *is_consumed = value.is_ok();
         value.map_err(|error| error.in_key(tag))
     }
 }

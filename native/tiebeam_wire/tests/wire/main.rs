@@ -13,6 +13,7 @@ mod garbage_frames;
 mod garbage_terms;
 mod golden_handshakes;
 mod golden_terms;
+mod ignored_errors;
 mod messages;
 mod refused_structs;
 mod releases;
