@@ -56,8 +56,8 @@ impl Arguments {
                 bytes,
                 offset,
                 count,
-                rows,
                 plans,
+                ..
             } => {
                 *count = count.checked_sub(1)?;
                 let plan = plans.pop().flatten();
@@ -65,9 +65,9 @@ impl Arguments {
                 let mut value = from_rows(&mut decoder, plan.as_ref());
                 *offset = decoder.position();
                 if *count == 0 {
-                    // A type that ignores an error can leave terms unread. Rows have no keys, so
-                    // later fields take those for their values, and only the leftover reveals it.
-                    if *rows == Rows::ArgumentsAndReply
+                    // Leftover terms mean that some value was read from another one's term. After
+                    // an error, the decoder has not moved.
+                    if value.is_ok()
                         && let Err(error) = decoder.end()
                     {
                         value = Err(error.into());

@@ -103,7 +103,7 @@ enum Speed {
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(untagged)]
 enum Either {
-    Line(Line),
+    Counts(Vec<u8>),
     Count(u8),
 }
 
