@@ -99,7 +99,7 @@ const DIGESTED_MAX: usize = 8;
 
 /// Packs the last eight bytes of a text, or all bytes of a shorter one, into a number.
 #[inline]
-fn digest(text: &[u8]) -> u64 {
+pub(crate) fn digest(text: &[u8]) -> u64 {
     let half = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
     if let Some(last) = text.last_chunk() {
         u64::from_le_bytes(*last)

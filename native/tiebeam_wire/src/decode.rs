@@ -4,6 +4,8 @@
 //! [`Limits`] is validated and kept encoded as an [`Opaque`]. A very deep or large term is
 //! therefore not lost, and does not close the connection.
 
+mod deferred;
+mod scan;
 mod tree;
 mod walk;
 
@@ -16,7 +18,9 @@ use num_bigint::{BigInt, Sign};
 
 use crate::atom::{Atom, CHARACTERS_MAX};
 use crate::error::{DecodeError, DecodeErrorKind as Kind};
+use crate::opaque::Form;
 use crate::term::{Binary, BitString, Opaque, Pid, Port, REFERENCE_WORDS_MAX, Reference, Term};
+pub(crate) use scan::scan;
 
 /// Limits on the CPU time and memory spent decoding untrusted input.
 #[derive(Clone, Debug)]
@@ -74,7 +78,7 @@ impl Opaque {
         let mut decoder = Decoder::new(&bytes, 0, &Limits::DEFAULT);
         decoder.skip()?;
         decoder.end()?;
-        Ok(Self(Arc::new(bytes)))
+        Ok(Self::with_form(bytes, Form::Plain))
     }
 
     /// Decodes the term with different limits. Native records and node-local terms remain opaque.

@@ -155,7 +155,7 @@ pub(crate) fn try_write_term<A: AtomWriter>(
             atoms.write(&export.function, out);
             write_integer(i64::from(export.arity), out);
         }
-        Term::Opaque(opaque) => out.extend_from_slice(opaque.bytes()),
+        Term::Opaque(opaque) => opaque.write(out, atoms),
     }
     Ok(())
 }

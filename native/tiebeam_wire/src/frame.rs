@@ -396,6 +396,17 @@ impl FrameDecoder {
         reason = "an iterator has no third outcome"
     )]
     pub fn next(&mut self) -> Result<Option<Frame>, FrameError> {
+        self.next_deferring(&|_| false)
+    }
+
+    /// Like [`next`](Self::next), but may leave the content of a large call, cast or reply encoded,
+    /// if `defers` accepts its signal. Its receiver must read it as a Rust value, or else call
+    /// [`Term::decode_deferred`].
+    #[doc(hidden)]
+    pub fn next_deferring(
+        &mut self,
+        defers: &dyn Fn(&Control) -> bool,
+    ) -> Result<Option<Frame>, FrameError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
@@ -411,7 +422,7 @@ impl FrameDecoder {
             ]) as usize;
             let mut packet = self.frames.split_to(4 + length);
             packet.advance(4);
-            match self.packet(&packet) {
+            match self.packet(&packet, defers) {
                 Ok(frame) => {
                     self.position += 4 + length as u64;
                     if frame.is_some() {
@@ -510,7 +521,7 @@ impl FrameDecoder {
         error
     }
 
-    fn packet(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
+    fn packet(&mut self, packet: &Bytes, defers: Defers<'_>) -> Result<Option<Frame>, Fault> {
         if packet.is_empty() {
             return Ok(Some(Frame::Tick));
         }
@@ -519,13 +530,13 @@ impl FrameDecoder {
             if packet[0] != PASS_THROUGH {
                 return Err(expected("a packet without a header: 112"));
             }
-            return self.pass_through(packet);
+            return self.pass_through(packet, defers);
         }
         match (packet[0], packet.get(1)) {
-            (tag::VERSION, Some(&DIST_HEADER)) => self.decode_unfragmented(packet),
-            (tag::VERSION, Some(&START)) if self.framing.fragments => self.start(packet),
+            (tag::VERSION, Some(&DIST_HEADER)) => self.decode_unfragmented(packet, defers),
+            (tag::VERSION, Some(&START)) if self.framing.fragments => self.start(packet, defers),
             (tag::VERSION, Some(&CONTINUATION)) if self.framing.fragments => {
-                self.continuation(packet)
+                self.continuation(packet, defers)
             }
             _ if self.framing.fragments => {
                 Err(expected("a packet with a header: 131 68, 131 69 or 131 70"))
@@ -534,20 +545,30 @@ impl FrameDecoder {
         }
     }
 
-    fn pass_through(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
+    fn pass_through(&mut self, packet: &Bytes, defers: Defers<'_>) -> Result<Option<Frame>, Fault> {
         let mut decoder = Decoder::new(packet, 1, &self.limits.terms);
         decoder.version()?;
         let (control, payload) = control::read(&mut decoder)?;
         if payload == Payload::Follows && decoder.remaining() > 0 {
             decoder.version()?;
         }
-        message(control, payload, &mut decoder, &mut self.oversized)
+        message(control, payload, &mut decoder, &mut self.oversized, defers)
     }
 
-    fn decode_unfragmented(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
+    fn decode_unfragmented(
+        &mut self,
+        packet: &Bytes,
+        defers: Defers<'_>,
+    ) -> Result<Option<Frame>, Fault> {
         if let Some((at, control)) = self.run.payload_offset(packet) {
             let mut decoder = Decoder::new(packet, at, &self.limits.terms).with_atoms(&self.atoms);
-            return message(control, Payload::Follows, &mut decoder, &mut self.oversized);
+            return message(
+                control,
+                Payload::Follows,
+                &mut decoder,
+                &mut self.oversized,
+                defers,
+            );
         }
         let at = self.header(packet, 2)?;
         let mut decoder = Decoder::new(packet, at, &self.limits.terms).with_atoms(&self.atoms);
@@ -555,7 +576,7 @@ impl FrameDecoder {
         if payload == Payload::Follows {
             self.run.begin(&packet[..decoder.position()], &control);
         }
-        message(control, payload, &mut decoder, &mut self.oversized)
+        message(control, payload, &mut decoder, &mut self.oversized, defers)
     }
 
     fn header(&mut self, packet: &Bytes, at: usize) -> Result<usize, Fault> {
@@ -568,7 +589,7 @@ impl FrameDecoder {
         self.cache.read(packet, at, &mut self.atoms)
     }
 
-    fn start(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
+    fn start(&mut self, packet: &Bytes, defers: Defers<'_>) -> Result<Option<Frame>, Fault> {
         let (sequence, fragments) = fragment_of(packet)?;
         // The atoms of the header are defined even if the message is never completed.
         let at = self.header(packet, PREFIX)?;
@@ -583,25 +604,29 @@ impl FrameDecoder {
         // message is complete.
         let (control, payload) = control::read(&mut decoder)?;
         if fragments == 1 {
-            return message(control, payload, &mut decoder, &mut self.oversized);
+            return message(control, payload, &mut decoder, &mut self.oversized, defers);
         }
         let atoms = take(&mut self.atoms);
         let progress =
             self.assembler
                 .start(sequence, fragments, atoms, &packet[at..], &self.limits)?;
-        self.assembled(progress)
+        self.assembled(progress, defers)
     }
 
-    fn continuation(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
+    fn continuation(&mut self, packet: &Bytes, defers: Defers<'_>) -> Result<Option<Frame>, Fault> {
         let (sequence, fragment) = fragment_of(packet)?;
         let part = &packet[PREFIX..];
         let progress = self
             .assembler
             .resume(sequence, fragment, part, &self.limits)?;
-        self.assembled(progress)
+        self.assembled(progress, defers)
     }
 
-    fn assembled(&mut self, progress: Progress) -> Result<Option<Frame>, Fault> {
+    fn assembled(
+        &mut self,
+        progress: Progress,
+        defers: Defers<'_>,
+    ) -> Result<Option<Frame>, Fault> {
         let Partial { atoms, terms, .. } = match progress {
             Progress::Open => return Ok(None),
             Progress::Complete(message) => message,
@@ -621,7 +646,7 @@ impl FrameDecoder {
         let terms = Bytes::from(terms);
         let mut decoder = Decoder::new(&terms, 0, &self.limits.terms).with_atoms(&atoms);
         let (control, payload) = control::read(&mut decoder)?;
-        message(control, payload, &mut decoder, &mut self.oversized)
+        message(control, payload, &mut decoder, &mut self.oversized, defers)
     }
 }
 
@@ -670,6 +695,9 @@ fn fragment_of(packet: &Bytes) -> Result<(u64, u64), Fault> {
     }
 }
 
+/// The filter of [`FrameDecoder::next_deferring`].
+type Defers<'a> = &'a dyn Fn(&Control) -> bool;
+
 /// Decodes the payload, if any, and ignores trailing bytes as OTP does. A payload that exceeds a
 /// limit is reported through `oversized`, because the stream is still valid.
 fn message(
@@ -677,7 +705,15 @@ fn message(
     payload: Payload,
     decoder: &mut Decoder<'_>,
     oversized: &mut VecDeque<Oversized>,
+    defers: Defers<'_>,
 ) -> Result<Option<Frame>, Fault> {
+    if payload == Payload::Follows
+        && decoder.is_large()
+        && defers(&control)
+        && let payload @ Some(_) = decoder.deferring(&control)
+    {
+        return Ok(Some(Frame::Message { control, payload }));
+    }
     let payload = match payload {
         Payload::None => None,
         Payload::Inline(reason) => Some(reason),

@@ -32,6 +32,7 @@ pub mod flags;
 mod fragment;
 pub mod frame;
 pub mod handshake;
+mod opaque;
 mod oversized;
 pub mod slot;
 pub mod term;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use num_bigint::BigInt;
 
 use crate::atom::Atom;
+pub use crate::opaque::Opaque;
 
 /// An Erlang term.
 ///
@@ -524,20 +525,6 @@ pub struct Export {
     pub function: Atom,
     /// The number of arguments.
     pub arity: u32,
-}
-
-/// A term kept in encoded form so that it can be forwarded unchanged: a native record (OTP 29), a
-/// node-local term, or a term beyond the decoder's [`Limits`](crate::Limits). It is validated,
-/// including the UTF-8 of its atoms, but not checked for duplicate map keys. Opaque terms compare
-/// bytewise.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Opaque(pub(crate) Arc<Bytes>);
-
-impl Opaque {
-    /// The encoded term without a version byte, valid in any packet.
-    pub fn bytes(&self) -> &Bytes {
-        &self.0
-    }
 }
 
 impl Term {

@@ -25,7 +25,7 @@
 //! | tuple variant | `{name, A, B}` | |
 //! | struct variant | `{name, #{field => Value}}` | proplist inside, [record](records) |
 //! | `IpAddr` | `{'V4', {A, B, C, D}}`; see [`inet`] | `{A, B, C, D}`, its text, its bytes |
-//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone | `{ok, A, B}`, for a tuple |
+//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone, but not for a null such as `serde_json`'s | `{ok, A, B}`, for a tuple |
 //! | [`Term`], [`Atom`], [`Pid`], [`Port`], [`Reference`] | themselves | |
 //!
 //! Serde's renaming applies, so `#[serde(rename_all = "snake_case")]` yields idiomatic atoms.
@@ -67,28 +67,54 @@
 //! refuses a foreign struct, or a non-empty map or proplist, that has none of its fields. A
 //! `String` refuses a list of control characters. Only a `Term`, an `Atom` or a variant of that
 //! name reads `nil`, `undefined` or `null` as an atom. Inside an `Option` it gets only `null`,
-//! because the other two are how `None` is written.
+//! because the other two are how `None` is written. A read that fails still consumes its term, so a
+//! field may ignore an invalid value with `T::deserialize(input).ok()`.
 //!
 //! **Behind `flatten`, `tag` and `untagged`**, data that JSON could express is read as `serde_json`
 //! reads it, in one pass: maps with string or atom keys, lists, text, numbers, booleans and `nil`.
 //! Other atoms are text, but never bytes. Colliding keys, an integer that `f64` would round and a
 //! float beyond the range of `f32` are still refused. Before a flattened `Option` or a catch-all
 //! `Term` takes such data, the other types get to convert it, as from a charlist. Only a list of
-//! strings goes to the `Term` before a `String` would join it.
+//! strings goes to the `Term` before a `String` would join it. Serde's own rules apply to such
+//! data: a struct also reads a list of its fields, and one whose fields are all optional reads any
+//! map.
 //!
-//! In a value with any other term, and in one that `serde_json` would refuse, a type reads what it
-//! reads as a plain field, or fails: a tuple is neither a `Vec` nor a struct. Serde hides some
-//! differences there: records, 128-bit integers, a struct's `nil` that stands for a default, and a
-//! term that two variants would read differently. Such input is refused with an error that
-//! recommends [`unbuffered`]. Each kind of term in each field costs a few passes, and error paths
-//! stop at the attribute. A value with so many kinds that it would take a thousand passes is
-//! refused.
+//! In a value with any other term, such as a tuple, a pid or an Elixir struct, and in one that
+//! `serde_json` would refuse, such as a charlist for a `String`, a type reads what it reads as a
+//! plain field, or fails. `{:error, "denied"}` is never a struct, nor a tuple a `Vec`, nor a string
+//! an `Atom`. Serde hides some differences there: records, 128-bit integers, a struct's `nil` that
+//! stands for a default, and a term that two variants would read differently. Such input is refused
+//! with an error that recommends [`unbuffered`] for its field. Error paths stop at the attribute.
 //!
-//! **Untagged enums.** The first variant that reads a term wins, but a variant that writes the term
-//! beats one that would convert it: `["a", "b"]` is a `Vec<String>` and `:a` an `Atom`, even after
-//! a `String`. As in JSON, `f64` takes an integer from a later `i64`, and `String` a name from a
-//! later enum. `%Deleted{}` is not read as `Created` if a later variant holds a struct called
-//! `Deleted` with at least as many fields.
+//! One such term puts the whole value behind the attribute under these stricter rules, and takes
+//! further passes over all of it. An Elixir struct that the type ignores, or reads as a map, does
+//! not count. Each kind of term in each field costs a few passes, whatever their count or depth: a
+//! recursive filter that holds one keyword list takes up to 100 times as long. A value with so many
+//! kinds that it would take a thousand passes is refused. On a hot path, send plain maps or declare
+//! an enum without attributes.
+//!
+//! These reads need serde 1.0.222 or later. If a release of serde changes what they rely on, they
+//! fail with an error that says so.
+//!
+//! **Untagged enums.** The first variant that reads a term wins, so list the variant with more
+//! fields first, and `i64` before `f64`. A variant that writes the term beats one that would
+//! convert it: `["a", "b"]` is a `Vec<String>` and `:a` an `Atom`, even after a `String`. As in
+//! JSON, `f64` takes an integer from a later `i64`, and `String` a name from a later enum.
+//! `%Deleted{}` is not read as `Created` if a later variant holds a struct called `Deleted` with at
+//! least as many fields.
+//!
+//! **Ambiguous shapes.** These terms have two readings behind `untagged`, and may select another
+//! variant than in `serde_json` or than a plain field suggests. A tag on the variants avoids that.
+//!
+//! - A list that is also text, in a field that one variant reads as a `String`: a charlist such as
+//!   `[104, 105]` or `[7, 300]`, a list of strings, or `[]`, which is Erlang's `""`. That variant
+//!   may win over a later one that reads the field as a list, or ignores it.
+//! - In a recursive enum whose variants overlap, `nil` or a boolean can become its name as a
+//!   string: `[[nil, nil]]` is read as a list with one struct of two strings.
+//! - In such an enum, `%{eq: :ok}` can become the unit variant `eq`, because `:ok` is also `()`.
+//! - A map that holds a binary that is not UTF-8, or a map with numbers as keys, counts as JSON
+//!   data, also behind `flatten` and `tag`. A struct whose fields are all optional therefore reads
+//!   it as empty if it has none of them, where a plain field would refuse it.
 //!
 //! **Embedded terms** are bytes in other binary formats, and [text](crate::text) in human-readable
 //! formats such as JSON.
@@ -146,11 +172,11 @@ pub use serializer::Serializer;
 use input::Input;
 use layouts::StructCounter;
 
-use crate::Term;
 use crate::decode::{Decoder, Limits, tag};
 use crate::encode::InlineAtoms;
 #[cfg(doc)]
 use crate::{Atom, Binary, Pid, Port, Reference};
+use crate::{Opaque, Term};
 
 /// Serializes a value, including the version byte.
 pub fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
@@ -179,6 +205,21 @@ pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
 /// stack.
 #[doc(hidden)]
 pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Result<Term, Error> {
+    convert(value, max_depth, |_| None)
+}
+
+/// Like [`to_term`], but a large value stays encoded. The term must only be sent to another node.
+#[doc(hidden)]
+pub fn to_outgoing_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
+    convert(value, usize::MAX, Opaque::outgoing)
+}
+
+/// Serializes a value, and decodes the bytes unless `keep` takes them.
+fn convert<T: Serialize + ?Sized>(
+    value: &T,
+    max_depth: usize,
+    keep: fn(&Bytes) -> Option<Opaque>,
+) -> Result<Term, Error> {
     let mut out = Vec::new();
     // The writer of `encode_within`, so that a type's serializer is compiled once for both.
     let mut atoms = StructCounter::default();
@@ -188,6 +229,9 @@ pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Res
         return Ok(term);
     }
     let bytes = Bytes::from(out);
+    if let Some(opaque) = keep(&bytes) {
+        return Ok(Term::Opaque(opaque));
+    }
     let mut decoder = Decoder::new(&bytes, 0, &Limits::DEFAULT);
     Ok(decoder.term()?)
 }
@@ -253,7 +297,12 @@ pub fn from_rows<'de, T: Deserialize<'de>>(
 
 /// Deserializes a value from a term. Binaries are only copied if the target type requires it.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
-    read(|| Input::term(term), None, |rest| rest.end())
+    let deferred = term.deferred_decoder();
+    let input = || match &deferred {
+        Some(decoder) => Input::Bytes(decoder.clone()),
+        None => Input::term(term),
+    };
+    read(input, None, |rest| rest.end())
 }
 
 /// Reads a value, and passes the rest of the input to `finish`. Serde does not reveal what a type

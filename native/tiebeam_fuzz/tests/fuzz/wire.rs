@@ -8,8 +8,9 @@ use tiebeam_fuzz::damage;
 use tiebeam_wire::control::Control;
 use tiebeam_wire::epmd::{Alive2Response, Entry, NamesResponse, PortResponse, Request};
 use tiebeam_wire::flags::Flags;
-use tiebeam_wire::frame::{FrameDecoder, FrameEncoder, FrameLimits};
+use tiebeam_wire::frame::{Frame, FrameDecoder, FrameEncoder, FrameLimits};
 use tiebeam_wire::handshake::{self, HandshakeFrames, Local, NodeName, Status, Width};
+use tiebeam_wire::value::from_term;
 use tiebeam_wire::{Atom, Pid, Term, decode, encode};
 
 /// Reads a directory of test vectors captured from real nodes.
@@ -93,6 +94,60 @@ fn fuzz_frames() {
             }
         }
     });
+}
+
+/// A request that stays encoded must give the frames, values and errors of its tree.
+#[test]
+fn fuzz_deferred_requests() {
+    fn read(request: &Term) -> impl PartialEq + std::fmt::Debug + use<> {
+        (
+            from_term::<Term>(request),
+            from_term::<serde_json::Value>(request),
+            from_term::<Vec<HashMap<String, Term>>>(request),
+            from_term::<(Atom, Vec<Option<u8>>, String)>(request),
+        )
+    }
+    // A call with a large tag, to the name `b`. Its header has the atoms `a` and `b`.
+    let mut call = b"\x83\x44\x02\x88\0\0\x01a\x01\x01b".to_vec();
+    call.extend(b"\x68\x04\x61\x06\x58\x52\0\0\0\0\x01\0\0\0\0\0\0\0\x01\x52\0\x52\x01");
+    call.extend(b"\x68\x03\x77\x09$gen_call\x6d\0\0\x02\0");
+    call.extend([0; 512]);
+    let mut seeds = vectors("terms", "etf");
+    seeds.retain(|seed| (2..1000).contains(&seed.len()));
+    for seed in &mut seeds {
+        // The version byte.
+        seed.remove(0);
+    }
+    let maps = b"\x6c\0\0\0\x01\x74\0\0\0\x03\x52\0\x61\x01\x52\x01\x6a\x77\x01c\x6b\0\x01c\x6a";
+    let tuple = b"\x68\x03\x52\0\x6b\0\x02\x01\x02\x6d\0\0\0\x01a";
+    for _ in 0..50 {
+        seeds.extend([maps.to_vec(), tuple.to_vec()]);
+    }
+    let mut deferred = 0;
+    damage("deferred requests", &seeds, |input| {
+        let length = (call.len() + input.len()) as u32;
+        let [tree, frame] = [false, true].map(|defers| {
+            let mut decoder = FrameDecoder::new(Flags::OFFERED, FrameLimits::default());
+            decoder.push(&[&length.to_be_bytes()[..], &call, input].concat());
+            decoder
+                .next_deferring(&|_| defers)
+                .map(|frame| match frame {
+                    Some(Frame::Message { payload, .. }) => payload,
+                    _ => None,
+                })
+        });
+        let (Ok(Some(tree)), Ok(Some(mut message))) = (&tree, frame.clone()) else {
+            return assert_eq!(frame, tree);
+        };
+        let request = &message.as_tuple().unwrap()[2];
+        if request.is_deferred() {
+            deferred += 1;
+            assert_eq!(read(request), read(&tree.as_tuple().unwrap()[2]));
+        }
+        message.decode_deferred();
+        assert_eq!(message, *tree);
+    });
+    assert!(deferred > 100, "{deferred}");
 }
 
 #[test]

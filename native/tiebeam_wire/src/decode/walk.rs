@@ -1,13 +1,12 @@
 //! Skips, copies and decompresses encoded terms without building them.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use flate2::{Decompress, FlushDecompress, Status};
 
 use super::{Decoder, tag};
 use crate::encode::{AtomWriter, InlineAtoms};
 use crate::error::{DecodeError, DecodeErrorKind as Kind};
+use crate::opaque::Form;
 use crate::term::Opaque;
 
 impl Decoder<'_> {
@@ -60,7 +59,7 @@ impl Decoder<'_> {
                 None => Bytes::copy_from_slice(&self.data[start..self.at]),
             },
         };
-        Ok(Opaque(Arc::new(bytes)))
+        Ok(Opaque::with_form(bytes, Form::Plain))
     }
 
     /// Validates and skips one term, without building it or interning atoms.

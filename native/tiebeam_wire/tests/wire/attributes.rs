@@ -20,6 +20,7 @@ use tiebeam_wire::value::{from_bytes, from_term, to_term, to_vec};
 use tiebeam_wire::{Atom, Binary, Pid, Term};
 use uuid::Uuid;
 
+use crate::deferred::received;
 use crate::support::contains;
 
 trait Data: Serialize + DeserializeOwned + PartialEq + Debug + Clone {}
@@ -333,12 +334,52 @@ fn replay(config: &ProptestConfig) -> String {
     format!("PROPTEST_RNG_SEED={seed} PROPTEST_CASES={cases}")
 }
 
-/// Whether a term has the shape of `map_with_raw_bytes_can_become_an_empty_struct`.
-fn has_map_with_raw_bytes(term: &Term) -> bool {
-    let is_raw = |it: &Term| matches!(it, Term::Binary(bytes) if str::from_utf8(bytes).is_err());
-    contains(term, &|it| {
-        matches!(it, Term::Map(_)) && contains(it, &is_raw)
+/// Whether a term has a shape of `map_that_is_nearly_json_can_become_an_empty_struct`.
+fn has_map_that_is_nearly_json(term: &Term) -> bool {
+    let is_number = |it: &Term| matches!(it, Term::Integer(_) | Term::Big(_) | Term::Float(_));
+    let is_beyond_json = |it: &Term| match it {
+        Term::Binary(bytes) => str::from_utf8(bytes).is_err(),
+        Term::Map(map) => map.iter().any(|(key, _)| is_number(key)),
+        _ => false,
+    };
+    contains(term, &|it| match it {
+        Term::Map(map) => map.iter().any(|(_, it)| contains(it, &is_beyond_json)),
+        _ => false,
     })
+}
+
+/// A term, and a map with it as its field, each as a tree and as a typed server receives it.
+fn requests(value: &Term) -> [[Term; 2]; 2] {
+    let map = term(&format!("#{{v => {value}, t => a}}"));
+    [value.clone(), map].map(|tree| [received(&tree), tree])
+}
+
+/// Describes each value or error text that differs between the two forms of [`requests`].
+fn changes_when_deferred<T: Data>([value, map]: &[[Term; 2]; 2]) -> Vec<String> {
+    fn change<T: Data>([deferred, tree]: &[Term; 2]) -> Option<String> {
+        let found = from_term::<T>(deferred);
+        let expected = from_term::<T>(tree);
+        let name = std::any::type_name::<T>();
+        (found != expected).then(|| format!("{tree} as {name}: {found:?}, not {expected:?}"))
+    }
+    let changes = [
+        change::<T>(value),
+        change::<Either<T, Term>>(value),
+        change::<Flat<Field<T>>>(map),
+        change::<Internal<T>>(map),
+        change::<Adjacent<T>>(map),
+    ];
+    changes.into_iter().flatten().collect()
+}
+
+#[test]
+fn deferred_everyday_terms_are_read_like_their_trees() {
+    let step = std::env::var_os("TIEBEAM_FULL").map_or(4, |_| 1);
+    for text in LEAVES.iter().step_by(step) {
+        let requests = requests(&term(text));
+        assert!(requests[0][0].is_deferred(), "{text}");
+        assert_eq!(for_each_type!(changes_when_deferred, &requests), [""; 0]);
+    }
 }
 
 proptest! {
@@ -348,9 +389,16 @@ proptest! {
     fn attributes_keep_the_meaning_of_random_terms(text in any_term()) {
         let term = term(&text);
         let mut changes = for_each_type!(changes, &term);
-        if has_map_with_raw_bytes(&term) {
+        if has_map_that_is_nearly_json(&term) {
             changes.retain(|change| !change.contains("Profile { bio: None, age: None }"));
         }
+        prop_assert!(changes.is_empty(), "{}:\n{}", replay(&config()), changes.join("\n"));
+    }
+
+    #[test]
+    fn deferred_random_terms_are_read_like_their_trees(text in any_term()) {
+        let requests = requests(&term(&text));
+        let changes = for_each_type!(changes_when_deferred, &requests);
         prop_assert!(changes.is_empty(), "{}:\n{}", replay(&config()), changes.join("\n"));
     }
 

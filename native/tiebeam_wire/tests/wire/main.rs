@@ -3,6 +3,7 @@
 
 mod attributes;
 mod beam_terms;
+mod deferred;
 mod elixir_data;
 mod erlang_data;
 #[cfg(feature = "erlang-term")]

@@ -191,16 +191,22 @@ fn is_read_as<T: Data>(document: &Value, expected: impl Fn(bool) -> T) {
     }
 }
 
+/// A control character that a charlist may hold next to text.
+const BELL: char = '\x07';
+
 /// The text of a list of strings, code points and such lists. Atoms are not chardata.
 fn chardata(list: &[Value], has_atoms: bool) -> Option<String> {
-    let part = |part: &Value| match part {
-        Value::Array(list) => chardata(list, has_atoms),
-        Value::String(text) if !has_atoms => Some(text.clone()),
-        other => char::from_u32(other.as_u64()?.try_into().ok()?)
-            .filter(|it| !it.is_control())
-            .map(String::from),
-    };
-    list.iter().map(part).collect()
+    fn join(list: &[Value], has_atoms: bool) -> Option<String> {
+        let part = |part: &Value| match part {
+            Value::Array(list) => join(list, has_atoms),
+            Value::String(text) if !has_atoms => Some(text.clone()),
+            other => char::from_u32(other.as_u64()?.try_into().ok()?)
+                .filter(|it| !it.is_control() || *it == BELL)
+                .map(String::from),
+        };
+        list.iter().map(part).collect()
+    }
+    join(list, has_atoms).filter(|text| text.is_empty() || text.chars().any(|it| it != BELL))
 }
 
 /// What `serde_json` reads, except where [`chardata_is_not_dropped_by_a_later_variant`].
@@ -261,7 +267,7 @@ fn random_documents_are_read_as_by_serde_json() {
     }
 }
 
-/// A known misreading, which the Messages guide states.
+/// An ambiguous shape, which the API reference lists.
 #[test]
 fn nested_nil_can_become_text_among_overlapping_variants() {
     let (name, email) = ("nil".into(), "nil".into());
@@ -269,19 +275,21 @@ fn nested_nil_can_become_text_among_overlapping_variants() {
     assert_eq!(read(&term("[[nil, nil]]")), Ok(misread));
 }
 
-/// A known misreading, which the Messages guide states.
+/// An ambiguous shape, which the API reference lists.
 #[test]
-fn map_with_raw_bytes_can_become_an_empty_struct() {
-    let map = term("#{name => <<255>>}");
-    read::<Profile>(&map).unwrap_err();
-    let (bio, age) = (None, None);
-    assert_eq!(
-        read::<Either<Profile, u8>>(&map),
-        Ok(Either::Left(Profile { bio, age }))
-    );
+fn map_that_is_nearly_json_can_become_an_empty_struct() {
+    for text in ["#{name => <<255>>}", "#{name => #{0 => a}}"] {
+        let map = term(text);
+        read::<Profile>(&map).unwrap_err();
+        let empty = Profile {
+            bio: None,
+            age: None,
+        };
+        assert_eq!(read::<Either<Profile, u8>>(&map), Ok(Either::Left(empty)));
+    }
 }
 
-/// Known misreadings, which the Messages guide states.
+/// Ambiguous shapes, which the API reference lists.
 #[test]
 fn nested_terms_can_be_converted_among_overlapping_variants() {
     let chardata =
