@@ -20,7 +20,6 @@ use crate::node::process::{DEFAULT_CONCURRENCY, Process, ReplyTo, Signal, bad_re
 use crate::node::request;
 use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
-use crate::term::typed;
 use crate::util::causes::with_causes;
 use crate::util::log::{debug, error, warn};
 use crate::util::panic::{caught, log_panic};
@@ -74,6 +73,10 @@ pub type CallbackError = Box<dyn Error + Send + Sync>;
 /// See [`guide::messages`](crate::guide::messages) for the mapping between Elixir terms and Rust
 /// types. Use [`Binary`](crate::Binary) for bytes: a `Vec<u8>` becomes a list of integers on the
 /// BEAM, which is slow.
+///
+/// A request of 512 bytes or more from another node is read straight from its bytes, and a reply of
+/// that size is written as bytes. This builds no [`Term`], and gives the same values and errors.
+/// Rare terms, such as funs or maps with tuples as keys, make a message take the slower way.
 pub trait GenServer: Send + 'static {
     /// The `call` request type: any deserializable or [`Versioned`](crate::Versioned) type. A
     /// request that fails to decode is logged and returns an error to the caller, without reaching
@@ -387,6 +390,7 @@ pub(crate) async fn run_lifecycle<S: GenServer>(
     let mut held = Held(None);
     let server = held.0.insert(server);
     process.entry().is_server.store(true, Ordering::Release);
+    process.defer_requests();
     let init = async {
         process.set_concurrency(server.concurrent_calls());
         server.init(&process).await
@@ -568,8 +572,8 @@ async fn handle<S: GenServer>(
 ) -> Flow {
     match signal {
         Signal::Call(call) => {
-            let (request, from) = call.into_parts();
-            let request = match request::read::<S, _>("call", &request) {
+            let (mut request, from) = call.into_parts();
+            let request = match request::read::<S, _>("call", &mut request) {
                 Ok(request) => request,
                 Err(error) => {
                     // Fail the call immediately instead of leaving the caller waiting.
@@ -579,10 +583,10 @@ async fn handle<S: GenServer>(
             };
             let from = current.from.insert(from.failing_on_drop());
             let response = match server.handle_call(request, from, process).await {
-                Answer::Reply(response) => Some(reply_term(&response)),
+                Answer::Reply(response) => Some(reply_term(&response, from)),
                 Answer::Later => None,
                 Answer::ReplyAndStop(reply, reason) => {
-                    current.final_reply = Some(reply_term(&reply));
+                    current.final_reply = Some(reply_term(&reply, from));
                     return Flow::Stop(reason);
                 }
                 Answer::Stop(reason) => return Flow::Stop(reason),
@@ -592,17 +596,30 @@ async fn handle<S: GenServer>(
             }
             Flow::Continue
         }
-        Signal::Cast(message) => match request::read::<S, _>("cast", &message) {
-            Ok(message) => server.handle_cast(message, process).await,
-            Err(_) => server.handle_info(Signal::Cast(message), process).await,
-        },
+        Signal::Cast(message) => cast(server, process, message).await,
         other => server.handle_info(other, process).await,
     }
 }
 
+/// Handles a cast. One that fails to decode goes to [`GenServer::handle_info`].
+pub(crate) async fn cast<S: GenServer>(
+    server: &mut S,
+    process: &Process,
+    mut message: Term,
+) -> Flow {
+    match request::read::<S, _>("cast", &mut message) {
+        Ok(message) => server.handle_cast(message, process).await,
+        Err(_) => {
+            message.decode_deferred();
+            server.handle_info(Signal::Cast(message), process).await
+        }
+    }
+}
+
 /// Encodes a reply, or an error for the caller if encoding fails.
-pub(crate) fn reply_term<R: Serialize>(reply: &R) -> Term {
-    typed::to_term(reply).unwrap_or_else(|error| bad_reply(&error.to_string()))
+pub(crate) fn reply_term<R: Serialize>(reply: &R, to: &ReplyTo) -> Term {
+    to.encode(reply)
+        .unwrap_or_else(|error| bad_reply(&error.to_string()))
 }
 
 /// Replies with backpressure, because a dropped reply would leave the caller waiting. A slow peer

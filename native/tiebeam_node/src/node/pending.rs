@@ -48,6 +48,14 @@ impl PendingRequest {
     }
 
     pub(super) async fn wait(
+        self,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Result<Outcome, CallError> {
+        self.wait_deferred(deadline, timeout).await.map(decoded)
+    }
+
+    async fn wait_deferred(
         mut self,
         deadline: Instant,
         timeout: Duration,
@@ -66,7 +74,7 @@ impl PendingRequest {
 
     /// Waits for the outcome without a timeout. Returns `None` if this node stops first.
     pub(crate) async fn outcome(mut self) -> Option<Outcome> {
-        (&mut self.reply_rx).await.ok()
+        (&mut self.reply_rx).await.ok().map(decoded)
     }
 
     /// Waits for the reply to a call.
@@ -75,8 +83,19 @@ impl PendingRequest {
         deadline: Instant,
         timeout: Duration,
     ) -> Result<Term, CallError> {
+        let mut reply = self.deferred_reply(deadline, timeout).await?;
+        reply.decode_deferred();
+        Ok(reply)
+    }
+
+    /// Like [`Self::reply`], but a large reply may be [deferred](Term::is_deferred).
+    pub(crate) async fn deferred_reply(
+        self,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Result<Term, CallError> {
         let node = self.node.clone();
-        match self.wait(deadline, timeout).await? {
+        match self.wait_deferred(deadline, timeout).await? {
             Outcome::Reply(reply) => Ok(reply),
             Outcome::Down(reason) => Err(down_error(reason, node)),
             Outcome::Refused(reason) => Err(CallError::Exit(reason.into())),
@@ -93,6 +112,13 @@ impl Drop for PendingRequest {
         self.router
             .demonitor_as(self.router.caller_entry(), &self.sender, &self.reference);
     }
+}
+
+fn decoded(mut outcome: Outcome) -> Outcome {
+    if let Outcome::Reply(reply) = &mut outcome {
+        reply.decode_deferred();
+    }
+    outcome
 }
 
 fn down_error(reason: Term, node: Atom) -> CallError {

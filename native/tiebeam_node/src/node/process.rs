@@ -207,6 +207,13 @@ impl Process {
         self.entry.mailbox.guard();
     }
 
+    /// Lets the large calls and casts from other nodes arrive [deferred](Term::is_deferred). The
+    /// process must pass them to [`request::read`](super::request::read), or decode them before the
+    /// application sees them.
+    pub(crate) fn defer_requests(&self) {
+        self.entry.defers_requests.store(true, Ordering::Relaxed);
+    }
+
     /// The node that delivered the last signal. Unlike node names inside a message, the sender
     /// cannot spoof it.
     pub(crate) fn origin(&self) -> &Atom {
@@ -524,11 +531,21 @@ fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {
     }
     Some(match item {
         Item::Message {
-            message,
+            mut message,
             monitored,
             permit,
             ..
-        } => message_signal(node, entry, message, monitored, permit),
+        } => {
+            // A name may have passed to this process since the message was deferred.
+            if !entry.defers_requests.load(Ordering::Relaxed) {
+                message.decode_deferred();
+            }
+            let mut signal = message_signal(node, entry, message, monitored, permit);
+            if let Signal::Message(message) = &mut signal {
+                message.decode_deferred();
+            }
+            signal
+        }
         Item::Exit { from, reason } => Signal::Exit { from, reason },
         Item::Down {
             reference,

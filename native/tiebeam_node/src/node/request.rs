@@ -40,9 +40,13 @@ impl Failures {
     }
 }
 
-/// Decodes a request for the server `S`. `kind` is `"call"` or `"cast"`.
-pub(crate) fn read<S, R: FromTerm>(kind: &'static str, request: &Term) -> Result<R, DecodeError> {
-    R::from_term(request).inspect_err(|error| log(type_name::<S>(), kind, error))
+/// Decodes a request for the server `S`, from its bytes if it is [deferred](Term::is_deferred).
+/// `kind` is `"call"` or `"cast"`.
+pub(crate) fn read<S, R: FromTerm>(
+    kind: &'static str,
+    request: &mut Term,
+) -> Result<R, DecodeError> {
+    R::from_received(request).inspect_err(|error| log(type_name::<S>(), kind, error))
 }
 
 fn log(server: &'static str, kind: &'static str, error: &DecodeError) {

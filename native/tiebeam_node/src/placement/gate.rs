@@ -16,9 +16,10 @@ use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
 use crate::node::Node;
-use crate::node::gen_server::{Answer, Flow, GenServer};
+use crate::node::gen_server::{self, Answer, Flow, GenServer};
 use crate::node::process::{Process, ReplyTo, Signal, reply_to_of};
 use crate::node::request;
+use crate::term::message::{DecodeError, FromTerm};
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 use caller::Envelope;
@@ -133,6 +134,19 @@ impl<S: GenServer> Drop for Gated<S> {
     }
 }
 
+/// A call as it arrived, neither copied nor decoded.
+pub(super) struct Received(Term);
+
+impl FromTerm for Received {
+    fn from_term(term: &Term) -> Result<Self, DecodeError> {
+        Ok(Self(term.clone()))
+    }
+
+    fn from_received(term: &mut Term) -> Result<Self, DecodeError> {
+        Ok(Self(std::mem::replace(term, Term::List(Vec::new()))))
+    }
+}
+
 /// A reply from the server or its gate.
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -159,12 +173,12 @@ impl<S: GenServer> Gated<S> {
 
     async fn admit(
         &mut self,
-        message: Term,
+        mut message: Term,
         from: &ReplyTo,
         process: &Process,
     ) -> Answer<Reply<S::Reply>> {
-        let Some(call) = Envelope::parse(&message) else {
-            return self.call(&message, from, process).await;
+        let Some((call, mut request)) = Envelope::open(&mut message) else {
+            return self.call(&mut message, from, process).await;
         };
         // A request without a receipt may be sent again, so it must not be handled. Nothing is
         // sent if another thread has just killed the process.
@@ -172,7 +186,7 @@ impl<S: GenServer> Gated<S> {
             receipt.reply_without_lease(Term::atom("received")).is_ok()
                 && process.entry().is_alive()
         };
-        if !(self.gate.admit() && reply_to_of(process, call.receipt).is_some_and(confirm)) {
+        if !(self.gate.admit() && reply_to_of(process, &call.receipt).is_some_and(confirm)) {
             // The caller awaits the exit, and then retries.
             from.set_answered();
             return Answer::Later;
@@ -181,13 +195,13 @@ impl<S: GenServer> Gated<S> {
             // The caller may be gone.
             let _ = from.clone().reply_without_lease(Term::atom("ok"));
             from.set_answered();
-            return match self.cast(call.request, process).await {
+            return match gen_server::cast(&mut self.server, process, request).await {
                 Flow::Continue => Answer::Later,
                 Flow::Stop(reason) => Answer::Stop(reason),
             };
         }
         let deadline = deadline_in(call.timeout);
-        let reply = self.call(call.request, from, process).await;
+        let reply = self.call(&mut request, from, process).await;
         if matches!(reply, Answer::Later) {
             self.gate.defer(from, deadline);
         }
@@ -196,7 +210,7 @@ impl<S: GenServer> Gated<S> {
 
     async fn call(
         &mut self,
-        request: &Term,
+        request: &mut Term,
         from: &ReplyTo,
         process: &Process,
     ) -> Answer<Reply<S::Reply>> {
@@ -213,21 +227,10 @@ impl<S: GenServer> Gated<S> {
             Answer::Stop(reason) => Answer::Stop(reason),
         }
     }
-
-    async fn cast(&mut self, request: &Term, process: &Process) -> Flow {
-        match request::read::<S, _>("cast", request) {
-            Ok(request) => self.server.handle_cast(request, process).await,
-            Err(_) => {
-                self.server
-                    .handle_info(Signal::Cast(request.clone()), process)
-                    .await
-            }
-        }
-    }
 }
 
 impl<S: GenServer> GenServer for Gated<S> {
-    type Call = Term;
+    type Call = Received;
     type Cast = S::Cast;
     type Reply = Reply<S::Reply>;
 
@@ -244,7 +247,7 @@ impl<S: GenServer> GenServer for Gated<S> {
 
     async fn handle_call(
         &mut self,
-        message: Term,
+        Received(message): Received,
         from: &ReplyTo,
         process: &Process,
     ) -> Answer<Self::Reply> {

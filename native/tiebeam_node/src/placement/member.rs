@@ -150,6 +150,9 @@ impl<W: Work> Driver<W> {
         mut process: Process,
         mut commands: mpsc::UnboundedReceiver<Command>,
     ) -> Result<(), Term> {
+        if W::READS_TYPED_REQUESTS {
+            process.defer_requests();
+        }
         let own = process.pid().clone();
         let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
         let mut background = std::pin::pin!(work.background());

@@ -1,12 +1,15 @@
 //! Requests for a slot. Every call gets a reply, however the slot's runner exits.
 
+use serde::Serialize;
 use tiebeam_wire::Term;
 
 use crate::node::process::ReplyTo;
+use crate::term::typed;
 
 /// A call or a cast.
 pub(super) struct SlotRequest {
     pub(super) key: Term,
+    /// It may be [deferred](Term::is_deferred) if the work reads typed requests.
     pub(super) request: Term,
     /// `None` for a cast.
     pub(super) from: Option<Caller>,
@@ -30,6 +33,15 @@ impl Caller {
     /// Records that the request may take effect, so that it must not be retried.
     pub(super) fn admit(&mut self) {
         self.is_admitted = true;
+    }
+
+    /// Converts a reply to a term for this caller, or to an error if it cannot be encoded.
+    pub(super) fn encode<R: Serialize>(&self, reply: &R) -> Term {
+        let term = match &self.from {
+            Some(from) => from.encode(reply),
+            None => typed::to_term(reply),
+        };
+        term.unwrap_or_else(|error| failed(error.to_string()))
     }
 
     pub(super) fn reply(mut self, reply: Term) {

@@ -324,7 +324,7 @@ impl Ring {
     {
         let request = typed::to_term(request)
             .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
-        let reply = self.call_term(key, request, timeout).await?;
+        let reply = self.call_deferred(key.into(), request, timeout).await?;
         Ok(Node::read_reply(reply)?)
     }
 
@@ -338,14 +338,27 @@ impl Ring {
         request: Term,
         timeout: Duration,
     ) -> Result<Term, RingError> {
-        let key = key.into();
+        let mut reply = self.call_deferred(key.into(), request, timeout).await?;
+        reply.decode_deferred();
+        Ok(reply)
+    }
+
+    /// Like [`Ring::call_term`], but a large reply may be [deferred](Term::is_deferred).
+    async fn call_deferred(
+        &self,
+        key: Name,
+        request: Term,
+        timeout: Duration,
+    ) -> Result<Term, RingError> {
         let _pace = pace();
         let mut attempts = Attempts::new(self, &key, timeout)?;
         let span = CallSpan::new("ring", &self.task.name);
         let call = async {
             loop {
                 let owner = attempts.next_owner().await?;
-                let result = attempts.call(&owner, request.clone(), Instant::now()).await;
+                let result = attempts
+                    .call_deferred(&owner, request.clone(), Instant::now())
+                    .await;
                 if let Some(result) = result.transpose() {
                     span.served_by(&owner);
                     return result;
@@ -473,6 +486,8 @@ impl<H> Partitions<H> {
 }
 
 impl<H: RingHandler> Work for Partitions<H> {
+    const READS_TYPED_REQUESTS: bool = true;
+
     async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
         callbacks::run(&self, slot, &task).await
     }
@@ -494,7 +509,7 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
     async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {
         let SlotRequest {
             key,
-            request,
+            mut request,
             mut from,
         } = request;
         if let Some(from) = &mut from {
@@ -504,7 +519,7 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {
             let kind = if from.is_some() { "call" } else { "cast" };
-            crate::node::request::read::<H, _>(kind, &request).map_err(|error| error.to_reply())
+            crate::node::request::read::<H, _>(kind, &mut request).map_err(|error| error.to_reply())
         } else {
             let reason = format!(
                 "key {key} does not belong to partition {slot} of {}",
@@ -514,10 +529,9 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
             Err(Term::tuple([Term::atom("error"), reason]))
         };
         let reply = match (call, &from) {
-            (Ok(call), Some(_)) => match caught(self.handler.handle_call(slot, key, call)).await {
-                Ok(reply) => {
-                    typed::to_term(&reply).unwrap_or_else(|error| failed(error.to_string()))
-                }
+            (Ok(call), Some(from)) => match caught(self.handler.handle_call(slot, key, call)).await
+            {
+                Ok(reply) => from.encode(&reply),
                 Err(reason) => self.panicked(slot, &reason),
             },
             (Ok(cast), None) => match caught(self.handler.handle_cast(slot, key, cast)).await {

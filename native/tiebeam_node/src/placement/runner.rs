@@ -30,6 +30,10 @@ pub(super) const MAX_CALLS: usize = 1024;
 /// The work that a node runs for its slots. An internal trait, implemented by each placement
 /// pattern.
 pub(super) trait Work: Send + Sync + 'static {
+    /// Whether the work reads its requests as Rust values, so that large ones may be
+    /// [deferred](Term::is_deferred).
+    const READS_TYPED_REQUESTS: bool = false;
+
     /// Runs a slot until it is released. Returns an error if its work failed or was killed. None of
     /// the work is running after this returns, and dropping the future cancels it.
     fn run(

@@ -124,12 +124,28 @@ pub trait FromTerm: Sized {
     /// # Errors
     /// The term is not of this type, or its version is not supported.
     fn from_term(term: &Term) -> Result<Self, DecodeError>;
+
+    /// Decodes a request or a reply whose content may be [deferred](Term::is_deferred). After an
+    /// error, `term` still stands for the same message.
+    #[doc(hidden)]
+    fn from_received(term: &mut Term) -> Result<Self, DecodeError> {
+        term.decode_deferred();
+        Self::from_term(term)
+    }
 }
 
 #[diagnostic::do_not_recommend]
 impl<T: DeserializeOwned> FromTerm for T {
     fn from_term(term: &Term) -> Result<Self, DecodeError> {
         typed::from_term(term).map_err(DecodeError::Type)
+    }
+
+    fn from_received(term: &mut Term) -> Result<Self, DecodeError> {
+        // The type may keep a `Term` of an envelope, which must have no deferred part.
+        if !term.is_deferred() {
+            term.decode_deferred();
+        }
+        Self::from_term(term)
     }
 }
 
@@ -169,6 +185,16 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
         typed::from_term(&upgraded)
             .map(Self)
             .map_err(DecodeError::Type)
+    }
+
+    fn from_received(term: &mut Term) -> Result<Self, DecodeError> {
+        // A migration needs the tree.
+        let is_current = matches!(term.as_tuple(), Some([_, _, version, payload])
+            if payload.is_deferred() && version.as_integer() == Some(M::VERSION.into()));
+        if !is_current {
+            term.decode_deferred();
+        }
+        Self::from_term(term)
     }
 }
 

@@ -18,6 +18,7 @@ mod global;
 mod http;
 #[cfg(feature = "kubernetes")]
 mod kubernetes_api;
+mod large_messages;
 mod leadership;
 mod logs;
 mod nodes;

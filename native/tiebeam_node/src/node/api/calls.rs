@@ -61,7 +61,20 @@ impl Node {
         request: Term,
         timeout: Duration,
     ) -> Result<Term, CallError> {
-        self.call_term_of(self.router().caller_entry(), to.into(), request, timeout)
+        let mut reply = self.call_deferred(to.into(), request, timeout).await?;
+        reply.decode_deferred();
+        Ok(reply)
+    }
+
+    /// Like [`Node::call_term`], but a large reply other than `{error, Reason}` may be
+    /// [deferred](Term::is_deferred), for [`Node::read_reply`].
+    pub(crate) async fn call_deferred(
+        &self,
+        to: Destination,
+        request: Term,
+        timeout: Duration,
+    ) -> Result<Term, CallError> {
+        self.call_term_of(self.router().caller_entry(), to, request, timeout)
             .await
     }
 
@@ -80,7 +93,7 @@ impl Node {
         let deadline = deadline_in(timeout);
         self.reach(&to, deadline, timeout).await?;
         let pending = self.send_request(process, &process.pid, to, request)?;
-        pending.reply(deadline, timeout).await
+        pending.deferred_reply(deadline, timeout).await
     }
 
     /// Paces a paused clock, unless the reply depends only on tasks that the clock waits for.
@@ -152,7 +165,7 @@ impl Node {
     }
 
     /// Decodes a reply, converting the error replies of Tiebeam servers to errors.
-    pub(crate) fn read_reply<T: FromTerm>(reply: Term) -> Result<T, CallError> {
+    pub(crate) fn read_reply<T: FromTerm>(mut reply: Term) -> Result<T, CallError> {
         if let Some(mismatch) = VersionMismatch::from_reply(&reply) {
             return Err(CallError::Version(mismatch));
         }
@@ -162,12 +175,15 @@ impl Node {
         if is_no_reply(&reply) {
             return Err(CallError::NoReply);
         }
-        T::from_term(&reply).map_err(|error| match DecodeError::from_reply(&reply) {
-            Some(error) => CallError::BadRequest(error),
-            None => CallError::Reply {
-                reply,
-                reason: error.to_string(),
-            },
+        T::from_received(&mut reply).map_err(|error| {
+            reply.decode_deferred();
+            match DecodeError::from_reply(&reply) {
+                Some(error) => CallError::BadRequest(error),
+                None => CallError::Reply {
+                    reply,
+                    reason: error.to_string(),
+                },
+            }
         })
     }
 

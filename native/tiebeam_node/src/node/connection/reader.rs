@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tiebeam_wire::control::Control;
 use tiebeam_wire::frame::{Frame, FrameDecoder};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
@@ -110,7 +111,11 @@ impl Connection {
     }
 
     fn route(&self, decoder: &mut FrameDecoder, router: &Router) -> Result<(), String> {
-        while let Some(frame) = decoder.next().map_err(|error| error.to_string())? {
+        let defers = |control: &Control| defers(router, control);
+        while let Some(frame) = decoder
+            .next_deferring(&defers)
+            .map_err(|error| error.to_string())?
+        {
             if let Frame::Message { control, payload } = frame {
                 router.incoming(self, control, payload)?;
             }
@@ -120,4 +125,17 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+/// Whether the receiver of a large message is likely to read it as a Rust value. Any other receiver
+/// decodes a deferred message itself.
+fn defers(router: &Router, control: &Control) -> bool {
+    let receiver = match control {
+        Control::Send { to, .. } => router.process(to),
+        Control::RegSend { name, .. } => router.whereis(name),
+        // Usually the reply to a call.
+        Control::AliasSend { .. } => return true,
+        _ => None,
+    };
+    receiver.is_some_and(|entry| entry.defers_requests.load(Ordering::Relaxed))
 }

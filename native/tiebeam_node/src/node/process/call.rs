@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tiebeam_wire::value::to_outgoing_term;
 use tiebeam_wire::{Pid, Reference, Term};
 
 use crate::node::drain::Permit;
 use crate::node::error::SendError;
-use crate::node::process::sender::encoded;
 use crate::node::process::{Destination, Process, Sender};
 use crate::term::typed;
 use crate::util::log::warn;
@@ -196,10 +196,21 @@ impl ReplyTo {
         alias_of(&self.tag).filter(|_| self.monitored)
     }
 
+    /// Converts a reply to a term for this caller. For one on another node, a large reply stays
+    /// encoded.
+    pub(crate) fn encode<T: Serialize + ?Sized>(&self, reply: &T) -> Result<Term, typed::Error> {
+        let node = reply_alias(&self.tag).map_or(&self.from.node, Reference::node);
+        match node == self.server.node.name() {
+            true => typed::to_term(reply),
+            false => to_outgoing_term(reply),
+        }
+    }
+
     /// Replies without blocking. If the reply cannot be encoded, the caller gets
     /// `{error, {bad_reply, Text}}`.
     pub fn reply<T: Serialize + ?Sized>(self, reply: &T) -> Result<(), SendError> {
-        match encoded(reply) {
+        let reply = self.encode(reply);
+        match reply.map_err(|error| SendError::Encode(error.to_string())) {
             Ok(reply) => self.reply_term(reply),
             Err(error) => {
                 // Do not leave the caller waiting. If this fails too, return only the original
@@ -308,15 +319,16 @@ pub(crate) fn alias_of(tag: &Term) -> Option<&Reference> {
 /// `[[alias|Ref]|_]` it is the alias, which keeps late replies out of the caller's mailbox.
 /// Otherwise it is the caller's pid.
 pub(crate) fn reply_destination(tag: &Term, from: Pid) -> Destination {
-    fn alias(tag: &Term) -> Option<&Reference> {
-        alias_of(tag).or_else(|| match tag {
-            Term::Improper(list) if list.elements.len() == 1 => alias(&list.elements[0]),
-            Term::List(list) => list.first().and_then(alias),
-            _ => None,
-        })
-    }
-    match alias(tag) {
+    match reply_alias(tag) {
         Some(reference) => Destination::Alias(reference.clone()),
         None => Destination::Pid(from),
     }
+}
+
+fn reply_alias(tag: &Term) -> Option<&Reference> {
+    alias_of(tag).or_else(|| match tag {
+        Term::Improper(list) if list.elements.len() == 1 => reply_alias(&list.elements[0]),
+        Term::List(list) => list.first().and_then(reply_alias),
+        _ => None,
+    })
 }

@@ -105,7 +105,8 @@ impl Process {
         let task = async move {
             let result = match caught(future).await {
                 Ok(future) => {
-                    reply(from, reply_term(&future)).await;
+                    let response = reply_term(&future, &from);
+                    reply(from, response).await;
                     Ok(())
                 }
                 // A stopping server still replies to its other callers.

@@ -26,6 +26,9 @@ pub(crate) struct Entry {
     dead: AtomicBool,
     /// Whether the process is a `GenServer`, whose calls take part in draining.
     pub(crate) is_server: AtomicBool,
+    /// Whether the process reads its large requests from their bytes; see
+    /// [`Process::defer_requests`](super::Process::defer_requests).
+    pub(crate) defers_requests: AtomicBool,
     /// Whether the process is a `GenServer` that is about to exit, which tells its callers why.
     pub(crate) is_stopping: AtomicBool,
     /// Whether the process is waiting for a signal.
@@ -77,6 +80,7 @@ impl Entry {
             mailbox,
             dead: AtomicBool::new(false),
             is_server: AtomicBool::new(false),
+            defers_requests: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_waiting: AtomicBool::new(false),
             reports_oversized: AtomicBool::new(false),

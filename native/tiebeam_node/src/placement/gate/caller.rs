@@ -34,27 +34,33 @@ impl Kind {
 }
 
 /// A call to a gate.
-pub(super) struct Envelope<'a> {
+pub(super) struct Envelope {
     pub(super) kind: Kind,
     /// The address for the receipt.
-    pub(super) receipt: &'a Term,
+    pub(super) receipt: Term,
     /// The caller's timeout.
     pub(super) timeout: Duration,
-    pub(super) request: &'a Term,
 }
 
-impl<'a> Envelope<'a> {
-    pub(super) fn parse(message: &'a Term) -> Option<Self> {
-        let [tag, receipt, timeout, request] = message.as_tuple()? else {
+impl Envelope {
+    /// Takes the envelope and its request out of a message. Any other message is left as it is.
+    pub(super) fn open(message: &mut Term) -> Option<(Self, Term)> {
+        let [tag, _, timeout, _] = message.as_tuple()? else {
             return None;
         };
         let mut kinds = [Kind::Call, Kind::Cast].into_iter();
-        Some(Self {
-            kind: kinds.find(|kind| tag.is_atom(kind.tag()))?,
+        let kind = kinds.find(|kind| tag.is_atom(kind.tag()))?;
+        let timeout = Duration::from_millis(timeout.as_integer()?.try_into().ok()?);
+        let Term::Tuple(elements) = message else {
+            return None;
+        };
+        let [_, receipt, _, request] = std::mem::take(elements).try_into().ok()?;
+        let envelope = Self {
+            kind,
             receipt,
-            timeout: Duration::from_millis(timeout.as_integer()?.try_into().ok()?),
-            request,
-        })
+            timeout,
+        };
+        Some((envelope, request))
     }
 }
 
@@ -83,7 +89,8 @@ impl From<Registration> for Target {
 }
 
 /// Sends a request to the server that `find` returns, retrying if it was definitely not handled.
-/// Returns the reply, or `None` if no server accepted the request within the timeout.
+/// Returns the reply for [`Node::read_reply`], or `None` if no server accepted the request within
+/// the timeout.
 pub(in crate::placement) async fn send<E, F>(
     task: &Task,
     (kind, request): (Kind, Term),
@@ -178,7 +185,7 @@ async fn deliver(
     let receipt = Term::tuple([Term::from(inbox.pid()), Term::atom("receipt")]);
     let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     let message = Term::tuple([Term::atom(kind.tag()), receipt, millis.into(), request]);
-    let result = node.call_term(&gate, message, timeout).await;
+    let result = node.call_deferred((&gate).into(), message, timeout).await;
     match (result, inbox.try_recv().is_some()) {
         // A Rust server sends a receipt for everything that it handles, so its node refused this.
         (Ok(reply), false) if gate == target.pid && is_draining(&reply) => {

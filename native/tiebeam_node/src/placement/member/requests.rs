@@ -81,15 +81,13 @@ impl<W: Work> Driver<W> {
     }
 
     /// Forwards a request to its slot. On failure, returns the caller and the error reply.
-    fn forward(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
-        let parsed = match request.as_tuple() {
-            Some([kind, slot, key, payload]) if kind.is_atom(tag) => {
-                let slot = slot.as_integer().and_then(|slot| u32::try_from(slot).ok());
-                slot.map(|slot| (slot, key.clone(), payload.clone()))
-            }
-            _ => None,
-        };
-        let Some((slot, key, request)) = parsed else {
+    fn forward(
+        &self,
+        tag: &str,
+        mut request: Term,
+        from: Option<ReplyTo>,
+    ) -> Option<(ReplyTo, Term)> {
+        let Some((slot, key, request)) = open(tag, &mut request) else {
             return Some((from?, tagged_error("bad_request", request)));
         };
         let Some(runner) = self.runners.get(slot as usize) else {
@@ -105,4 +103,17 @@ impl<W: Work> Driver<W> {
         runner.requests.send(SlotRequest { key, request, from });
         None
     }
+}
+
+/// Takes the parts out of `{Tag, Slot, Key, Request}`. Any other message is left as it is.
+fn open(tag: &str, message: &mut Term) -> Option<(u32, Term, Term)> {
+    let Term::Tuple(elements) = message else {
+        return None;
+    };
+    let slot = match elements.as_slice() {
+        [kind, Term::Integer(slot), _, _] if kind.is_atom(tag) => u32::try_from(*slot).ok()?,
+        _ => return None,
+    };
+    let [_, _, key, request] = std::mem::take(elements).try_into().ok()?;
+    Some((slot, key, request))
 }

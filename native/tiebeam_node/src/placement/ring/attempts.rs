@@ -70,6 +70,18 @@ impl<'a> Attempts<'a> {
         request: Term,
         abandon_at: Instant,
     ) -> Result<Option<Term>, RingError> {
+        let mut reply = self.call_deferred(owner, request, abandon_at).await?;
+        reply.iter_mut().for_each(Term::decode_deferred);
+        Ok(reply)
+    }
+
+    /// Like [`Self::call`], but a large reply may be [deferred](Term::is_deferred).
+    pub(super) async fn call_deferred(
+        &self,
+        owner: &Pid,
+        request: Term,
+        abandon_at: Instant,
+    ) -> Result<Option<Term>, RingError> {
         let (task, partition) = (&self.ring.task, self.partition);
         let (tag, key) = (Term::atom("ring_call"), self.key.to_term());
         let message = Term::tuple([tag, partition.into(), key, request]);
@@ -79,7 +91,7 @@ impl<'a> Attempts<'a> {
         };
         let result = tokio::select! {
             biased;
-            result = task.node().call_term(owner, message, self.remaining()) => result,
+            result = task.node().call_deferred(owner.into(), message, self.remaining()) => result,
             error = failover::replaced(&task.cluster, owner, abandon_at, has_successor) => {
                 Err(error)
             }
