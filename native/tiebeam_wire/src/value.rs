@@ -108,9 +108,8 @@
 //!
 //! - A list that is also text, in a field that one variant reads as a `String`: a charlist such as
 //!   `[104, 105]` or `[7, 300]`, a list of strings, or `[]`, which is Erlang's `""`. That variant
-//!   may win over a later one that reads the field as a list, or ignores it.
-//! - In a recursive enum whose variants overlap, `nil` or a boolean can become its name as a
-//!   string: `[[nil, nil]]` is read as a list with one struct of two strings.
+//!   may win over a later one that reads the field as a list, or ignores it. In a recursive enum
+//!   whose variants overlap, the later one may also get the text instead of the list.
 //! - In such an enum, `%{eq: :ok}` can become the unit variant `eq`, because `:ok` is also `()`.
 //! - A map that holds a binary that is not UTF-8, or a map with numbers as keys, counts as JSON
 //!   data, also behind `flatten` and `tag`. A struct whose fields are all optional therefore reads

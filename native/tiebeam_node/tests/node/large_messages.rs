@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tiebeam_node::testing::TestCluster;
 use tiebeam_node::{
     Answer, CallError, ClusterChild, DecodeError, Flow, FromTerm, GenServer, Message, Migration,
-    Process, ReleaseReason, ReplyTo, RingHandler, Signal, Term, Token, Versioned, to_term,
+    Process, ReleaseReason, ReplyTo, RingHandler, Route, Signal, Term, Token, Versioned, to_term,
 };
 use tokio::sync::mpsc;
 
@@ -138,7 +138,11 @@ async fn typed_servers_and_callers_read_bytes_in_every_pattern() {
     let replies: [Probe; 6] = [
         node.call(&server, &request, DEADLINE).await.unwrap(),
         node.call(name, &request, DEADLINE).await.unwrap(),
-        caller.pool("pool").call(&request, DEADLINE).await.unwrap(),
+        caller
+            .pool("pool")
+            .call(Route::Any, &request, DEADLINE)
+            .await
+            .unwrap(),
         caller
             .singleton("one")
             .call(&request, DEADLINE)

@@ -321,7 +321,11 @@ impl<'s, 'de> Search<'s, 'de> {
         if run.is_too_deep && self.plan.terms.is_empty() {
             return Err(self.deserializer.too_deep());
         }
-        self.budget.as_ref().map_or(Ok(()), Budget::end_pass)?;
+        let is_within_budget = self.budget.as_ref().map_or(Ok(()), Budget::end_pass);
+        // A single pass that was right stays so, however much a vain search has cost.
+        if !is_kept || self.plan.stage != Stage::Single {
+            is_within_budget?;
+        }
         if run.markers.len() > EXACT_MARKERS {
             self.passes = self.passes.max(EXACT_PASSES + 1);
         }

@@ -137,6 +137,7 @@ impl<'de> View<'_, 'de> {
             (Kind::UnitStruct, Head::Atom(name)) if reader.is_named_after(name) => {
                 Some(exact(Form::Unknown))
             }
+            (Kind::Enum(None), _) if self.would_become_text() => None,
             (Kind::Enum(variants), _) => self.variant(variants).map(exact),
 
             (Kind::Sequence | Kind::Array, Head::Binary(bytes)) if reader.is_bytes => {
@@ -236,6 +237,19 @@ impl<'de> View<'_, 'de> {
         }
         pairs::collision(self.input, keys()).is_some()
             || (self.is_list() && pairs::duplicate(self.input, keys()).is_some())
+    }
+
+    /// Whether a `String` would take this `nil` or boolean in the form of a variant's name, although
+    /// another type reads it as it is. Probes miss an enum's variants if several types read the
+    /// container, so the enum may well refuse the name.
+    fn would_become_text(&self) -> bool {
+        let is_rival = |it: &Reader| !matches!(it.kind, Kind::Enum(_) | Kind::Identifier);
+        let mut rivals = self.readers.iter().filter(|it| is_rival(it));
+        self.node.is_forked
+            && matches!(self.head, Head::Atom(_))
+            && self.readers.iter().any(|it| it.kind == Kind::Text)
+            && self.plain::<String>().is_none()
+            && rivals.any(|it| self.form_for(it).is_some())
     }
 
     fn variant(&self, variants: Option<&'static [&'static str]>) -> Option<Form<'de>> {

@@ -179,57 +179,18 @@ pub(super) fn has_strings(term: &Term) -> bool {
 #[track_caller]
 fn agrees<T: Data>(document: &Value) {
     let expected: T = serde_json::from_value(document.clone()).unwrap();
-    is_read_as(document, |_| expected.clone());
-}
-
-/// `expected` is told whether the strings are sent as atoms.
-#[track_caller]
-fn is_read_as<T: Data>(document: &Value, expected: impl Fn(bool) -> T) {
     for atoms in [(false, false), (true, false), (false, true), (true, true)] {
         let (term, replay) = (to_erlang(document, atoms), replay(&config()));
-        assert_eq!(read(&term), Ok(expected(atoms.1)), "{replay}: {term}");
+        assert_eq!(read(&term), Ok(expected.clone()), "{replay}: {term}");
     }
 }
 
-/// A control character that a charlist may hold next to text.
-const BELL: char = '\x07';
-
-/// The text of a list of strings, code points and such lists. Atoms are not chardata.
-fn chardata(list: &[Value], has_atoms: bool) -> Option<String> {
-    fn join(list: &[Value], has_atoms: bool) -> Option<String> {
-        let part = |part: &Value| match part {
-            Value::Array(list) => join(list, has_atoms),
-            Value::String(text) if !has_atoms => Some(text.clone()),
-            other => char::from_u32(other.as_u64()?.try_into().ok()?)
-                .filter(|it| !it.is_control() || *it == BELL)
-                .map(String::from),
-        };
-        list.iter().map(part).collect()
-    }
-    join(list, has_atoms).filter(|text| text.is_empty() || text.chars().any(|it| it != BELL))
-}
-
-/// What `serde_json` reads, except where [`chardata_is_not_dropped_by_a_later_variant`].
-fn loose(document: &Value, has_atoms: bool) -> Loose {
-    let text = |key| match &document[key] {
-        Value::Array(list) => chardata(list, has_atoms),
-        other => other.as_str().map(String::from),
-    };
-    let at = |index: usize| loose(&document[index], has_atoms);
-    match (
-        Loose::deserialize(document).unwrap(),
-        text("name").zip(text("email")),
-    ) {
-        (Loose::Field(_) | Loose::Profile(_), Some((name, email))) => {
-            Loose::User(User { name, email })
-        }
-        (Loose::Field(_), _) => Loose::Field(Field {
-            v: loose(&document["v"], has_atoms).into(),
-        }),
-        (Loose::Pair(..), _) => Loose::Pair(at(0).into(), at(1).into()),
-        (Loose::Many(list), _) => Loose::Many((0..list.len()).map(at).collect()),
-        (other, _) => other,
-    }
+/// Whether a list holds only strings, code points and such lists, so that a `String` may read it.
+fn is_chardata(value: &Value) -> bool {
+    let is_part = |part: &Value| part.is_string() || part.is_u64() || is_chardata(part);
+    value
+        .as_array()
+        .is_some_and(|list| list.iter().all(is_part))
 }
 
 /// `serde_json` reads an empty `Profile` here.
@@ -269,14 +230,6 @@ fn random_documents_are_read_as_by_serde_json() {
 
 /// An ambiguous shape, which the API reference lists.
 #[test]
-fn nested_nil_can_become_text_among_overlapping_variants() {
-    let (name, email) = ("nil".into(), "nil".into());
-    let misread = Loose::Many(vec![Loose::User(User { name, email })]);
-    assert_eq!(read(&term("[[nil, nil]]")), Ok(misread));
-}
-
-/// An ambiguous shape, which the API reference lists.
-#[test]
 fn map_that_is_nearly_json_can_become_an_empty_struct() {
     for text in ["#{name => <<255>>}", "#{name => #{0 => a}}"] {
         let map = term(text);
@@ -295,7 +248,7 @@ fn nested_terms_can_be_converted_among_overlapping_variants() {
     let chardata =
         r#"[[#{bio => [<<"ok">>], email => nil, x => #{eq => <<"a">>}}, <<"a">>], [], <<"less">>]"#;
     for (text, misread) in [
-        ("[[false, bio]]", r#"name: "false""#),
+        ("[#{age => #{}, email => []}, []]", r#""email": String("")"#),
         (chardata, r#"bio: Some("ok")"#),
         (r#"[#{<<"eq">> => ok}]"#, "Op(Eq)"),
     ] {
@@ -304,28 +257,20 @@ fn nested_terms_can_be_converted_among_overlapping_variants() {
     }
 }
 
-/// Whether a document has a shape of [`nested_nil_can_become_text_among_overlapping_variants`] or
-/// of [`nested_terms_can_be_converted_among_overlapping_variants`].
-fn may_be_misread(document: &Value) -> bool {
-    let is_converted = |value: &Value| match value {
-        Value::Array(list) => chardata(list, false).is_some(),
-        other => other.is_null() || other.is_boolean(),
-    };
-    let is_user = |fields: [&Value; 2]| {
-        fields.iter().all(|it| it.is_string() || is_converted(it))
-            && fields.into_iter().any(is_converted)
-    };
+/// Whether a document has one of the ambiguous shapes that the API reference lists.
+fn is_ambiguous(document: &Value) -> bool {
     match document {
+        // A struct also reads a list of its fields.
         Value::Array(list) => {
-            matches!(&list[..], [name, email] if is_user([name, email]))
-                || list.iter().any(|it| it.is_null() || may_be_misread(it))
+            let is_field = |it: &Value| it.is_string() || is_chardata(it);
+            let is_user = list.len() == 2 && list.iter().all(is_field);
+            (is_user && list.iter().any(is_chardata)) || list.iter().any(is_ambiguous)
         }
-        Value::Object(map) => {
-            let is_op = map.len() == 1 && (document["eq"] == "ok" || document["less"] == "ok");
-            let has_bio = !document["bio"].is_null() && is_converted(&document["bio"]);
-            let has_nil = map.get("v").is_some_and(Value::is_null);
-            is_op || has_bio || has_nil || map.values().any(may_be_misread)
-        }
+        Value::Object(map) => map.iter().any(|(key, value)| {
+            let is_text = ["name", "email", "bio"].contains(&key.as_str());
+            let is_op = ["eq", "less"].contains(&key.as_str()) && map.len() == 1;
+            (is_text && is_chardata(value)) || (is_op && value == "ok") || is_ambiguous(value)
+        }),
         _ => false,
     }
 }
@@ -333,10 +278,24 @@ fn may_be_misread(document: &Value) -> bool {
 #[test]
 fn random_documents_select_among_overlapping_variants() {
     for [_, document, ..] in random_documents(&config()) {
-        if !may_be_misread(&document) {
-            is_read_as(&document, |has_atoms| loose(&document, has_atoms));
+        if !is_ambiguous(&document) {
+            agrees::<Loose>(&document);
         }
     }
+}
+
+#[test]
+fn nil_and_booleans_do_not_become_text_among_overlapping_variants() {
+    agrees::<Loose>(&json!([[null, null]]));
+    agrees::<Loose>(&json!([[false, "bio"]]));
+    agrees::<Loose>(&json!([["ok"], false, []]));
+    agrees::<Loose>(&json!([[[], {"age": null}, true, []]]));
+}
+
+#[test]
+fn document_is_read_although_its_search_runs_out() {
+    let lists = json!([[7, false, "age"], ["v", "ok", "less", false], []]);
+    agrees::<Loose>(&json!([[lists, [[]], [], false], 2.5, {}, []]));
 }
 
 #[test]
