@@ -25,7 +25,7 @@
 //! | tuple variant | `{name, A, B}` | |
 //! | struct variant | `{name, #{field => Value}}` | proplist inside, [record](records) |
 //! | `IpAddr` | `{'V4', {A, B, C, D}}`; see [`inet`] | `{A, B, C, D}`, its text, its bytes |
-//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone, but not for a null such as `serde_json`'s | `{ok, A, B}`, for a tuple |
+//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone, but not for `serde_json`'s null | `{ok, A, B}`, for a tuple |
 //! | [`Term`], [`Atom`], [`Pid`], [`Port`], [`Reference`] | themselves | |
 //!
 //! Serde's renaming applies, so `#[serde(rename_all = "snake_case")]` yields idiomatic atoms.

@@ -1,11 +1,9 @@
 //! The serde serializer.
 
-use std::any::TypeId;
+use std::any::{TypeId, type_name};
 use std::borrow::Cow;
 use std::net::Ipv6Addr;
 use std::ops::Range;
-use std::rc::Rc;
-use std::sync::Arc;
 
 use num_bigint::BigInt;
 use serde::ser::{self, Serialize};
@@ -32,11 +30,8 @@ use crate::{Atom, Term, atom::AtomTooLong};
 pub struct Serializer<'a, A = InlineAtoms> {
     out: &'a mut Vec<u8>,
     atoms: &'a mut A,
-    /// The offset of the last unit written: `Ok(())` is `ok`, not `{ok, nil}`.
+    /// The offset of the last `()` written: `Ok(())` is `ok`, not `{ok, nil}`.
     unit_at: Option<usize>,
-    /// The offset of the last content whose type has only one value. Other types also write units,
-    /// as `serde_json::Value` does for its null, and those are data.
-    unit_type_at: Option<usize>,
     /// The offset of the last `Some` written.
     some_at: Option<usize>,
     /// Whether field names and enum tags are written as atoms instead of strings; see
@@ -73,7 +68,6 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             out,
             atoms,
             unit_at: None,
-            unit_type_at: None,
             some_at: None,
             names_are_atoms: false,
             structs_are_records: false,
@@ -167,12 +161,22 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         written
     }
 
-    /// Records the type of the content of a `Some`, a newtype or a variant, which comes next.
+    /// Follows the content of a `Some`, a newtype or a variant, which began at `start`. A JSON null
+    /// is data, although serde presents it as `()`.
     #[inline]
-    fn begin_content<T: ?Sized>(&mut self, content: &T) {
-        if is_unit_type(content) {
-            self.unit_type_at = Some(self.out.len());
+    fn end_content<T: ?Sized>(&mut self, start: usize) {
+        if self.unit_at == Some(start) && is_json::<T>() {
+            self.unit_at = None;
         }
+    }
+
+    /// Writes the content of a wrapper that has no term of its own.
+    #[inline]
+    fn content<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        let start = self.out.len();
+        value.serialize(&mut *self)?;
+        self.end_content::<T>(start);
+        Ok(())
     }
 
     #[inline]
@@ -236,18 +240,11 @@ fn is_name<T: ?Sized>() -> bool {
     typeid::of::<T>() == TypeId::of::<str>()
 }
 
-/// Whether a type holds no data, or points to `()`.
-#[inline]
-fn is_unit_type<T: ?Sized>(value: &T) -> bool {
-    let pointers = [
-        TypeId::of::<&()>(),
-        TypeId::of::<&&()>(),
-        TypeId::of::<&mut ()>(),
-        TypeId::of::<Box<()>>(),
-        TypeId::of::<Rc<()>>(),
-        TypeId::of::<Arc<()>>(),
-    ];
-    size_of_val(value) == 0 || pointers.contains(&typeid::of::<T>())
+/// Whether this is `serde_json::Value`, or a pointer to it. Only the name can tell, since this crate
+/// does not depend on that one.
+fn is_json<T: ?Sized>() -> bool {
+    let name = type_name::<T>().trim_end_matches('>');
+    name.ends_with("serde_json::value::Value")
 }
 
 /// Returns the module that the value of a `__struct__` key names, if any. A string counts only if
@@ -370,8 +367,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         if !self.is_gleam {
             self.some_at = Some(self.out.len());
-            self.begin_content(value);
-            return value.serialize(self);
+            return self.content(value);
         }
         write_tuple(2, self.out);
         self.atom("some")?;
@@ -401,7 +397,6 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Error> {
-        self.begin_content(value);
         match name {
             ATOM => self.as_atom(value),
             TERM => {
@@ -446,7 +441,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
                 self.atom(&gleam::constructor(name))?;
                 self.nested(value)
             }
-            _ => value.serialize(self),
+            _ => self.content(value),
         }
     }
 
@@ -469,10 +464,9 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         write_tuple(2, self.out);
         self.atom(variant)?;
         let value_at = self.out.len();
-        self.begin_content(value);
         self.nested(value)?;
-        let is_unit = self.unit_at == Some(value_at) && self.unit_type_at == Some(value_at);
-        if is_unit && name == "Result" && !self.is_gleam {
+        self.end_content::<T>(value_at);
+        if name == "Result" && !self.is_gleam && self.unit_at == Some(value_at) {
             self.out.truncate(start);
             return self.atom(variant);
         }

@@ -508,23 +508,34 @@ proptest! {
 }
 
 #[test]
-fn only_a_unit_type_leaves_ok_bare() {
+fn json_null_in_a_result_is_data() {
     #[derive(Serialize)]
-    struct Done(());
-    fn ok(value: impl Serialize) -> String {
-        to_term(&Ok::<_, ()>(value)).unwrap().to_string()
+    struct Wrapper<T>(T);
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Found {
+        Nothing,
+        Count(u8),
     }
-    let null = serde_json::Value::Null;
-    let bare = [
-        ok(()),
+    fn ok<T: Serialize + ?Sized>(value: &T) -> [String; 2] {
+        let results = [to_term(&Ok::<_, ()>(value)), to_term(&Err::<(), _>(value))];
+        results.map(|term| term.unwrap().to_string())
+    }
+    for bare in [
         ok(&()),
-        ok(Box::new(())),
-        ok(Some(())),
-        ok(&Done(())),
-    ];
-    assert_eq!(bare, ["ok"; 5]);
-    let data = [ok(&null), ok(Some(&null)), ok(null.clone())];
-    assert_eq!(data, ["{ok,nil}"; 3]);
-    assert_eq!(to_term(&Err::<(), _>(&null)), Ok(erl("{error,nil}")));
-    assert_eq!(read::<Result<_, ()>>("{ok,nil}"), Ok(null));
+        ok(&Some(())),
+        ok(&Wrapper(())),
+        ok(&Found::Nothing),
+    ] {
+        assert_eq!(bare, ["ok", "error"]);
+    }
+    assert_eq!(ok(&Found::Count(1))[0], "{ok,1}");
+    let null = serde_json::Value::Null;
+    let boxed = Box::new(null.clone());
+    for data in [ok(&null), ok(&boxed), ok(&Some(&null)), ok(&Wrapper(&null))] {
+        assert_eq!(data, ["{ok,nil}", "{error,nil}"]);
+    }
+    let owned = Ok::<_, ()>(null);
+    assert_eq!(to_term(&owned), Ok(erl("{ok,nil}")));
+    assert_eq!(read::<Result<_, ()>>("{ok,nil}"), owned);
 }
