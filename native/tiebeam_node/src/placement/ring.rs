@@ -87,10 +87,10 @@ pub trait RingHandler: Send + Sync + 'static {
     /// key. Other keys do not wait. If a cast has waited for two seconds, the node logs a warning;
     /// see [`Ring::concurrent_casts`].
     ///
-    /// Casts that call each other's keys would deadlock. So once this has waited 250 ms for a call
-    /// to a ring, calls for its key overtake it. They do so immediately if it calls its own key, or
-    /// if the key has been busy ever since that last happened. Casts stay in order. A call from a
-    /// task that this spawns is not detected.
+    /// Casts that call each other's keys would deadlock. So calls for this key overtake a cast that
+    /// has waited 250 ms for its own ring, or two seconds for another, which is logged. They do so
+    /// immediately if it calls its own key, or if the key has been busy ever since they last did.
+    /// Casts stay in order. A call from a task that this spawns is not detected.
     fn handle_cast(
         &self,
         partition: u32,
@@ -217,6 +217,8 @@ impl Ring {
     /// Sets whether this node orders casts by partition instead of by key, as an Elixir ring does.
     /// One busy key then delays the casts and calls of all keys in its partition. It has no effect
     /// with [`concurrent_casts`](Self::concurrent_casts). Defaults to false.
+    ///
+    /// Calls then never overtake a cast that calls another ring, so such casts can deadlock.
     #[must_use]
     pub fn order_by_partition(mut self, by_partition: bool) -> Self {
         self.task.orders_by_partition = by_partition;
