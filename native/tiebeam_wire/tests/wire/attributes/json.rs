@@ -293,6 +293,7 @@ fn nil_and_booleans_do_not_become_text_among_overlapping_variants() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn document_is_read_although_its_search_runs_out() {
     let lists = json!([[7, false, "age"], ["v", "ok", "less", false], []]);
     agrees::<Loose>(&json!([[lists, [[]], [], false], 2.5, {}, []]));
