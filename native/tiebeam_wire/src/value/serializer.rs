@@ -240,8 +240,8 @@ fn is_name<T: ?Sized>() -> bool {
     typeid::of::<T>() == TypeId::of::<str>()
 }
 
-/// Whether this is `serde_json::Value`, or a pointer to it. Only the name can tell, since this crate
-/// does not depend on that one.
+/// Whether this is `serde_json::Value`, or a pointer to it. Only the name can tell, since this
+/// crate does not depend on that one.
 fn is_json<T: ?Sized>() -> bool {
     let name = type_name::<T>().trim_end_matches('>');
     name.ends_with("serde_json::value::Value")

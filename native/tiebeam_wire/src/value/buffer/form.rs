@@ -239,9 +239,9 @@ impl<'de> View<'_, 'de> {
             || (self.is_list() && pairs::duplicate(self.input, keys()).is_some())
     }
 
-    /// Whether a `String` would take this `nil` or boolean in the form of a variant's name, although
-    /// another type reads it as it is. Probes miss an enum's variants if several types read the
-    /// container, so the enum may well refuse the name.
+    /// Whether a `String` would take this `nil` or boolean in the form of a variant's name,
+    /// although another type reads it as it is. Probes miss an enum's variants if several types
+    /// read the container, so the enum may well refuse the name.
     fn would_become_text(&self) -> bool {
         let is_rival = |it: &Reader| !matches!(it.kind, Kind::Enum(_) | Kind::Identifier);
         let mut rivals = self.readers.iter().filter(|it| is_rival(it));
