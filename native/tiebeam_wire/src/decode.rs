@@ -4,6 +4,7 @@
 //! [`Limits`] is validated and kept encoded as an [`Opaque`]. A very deep or large term is
 //! therefore not lost, and does not close the connection.
 
+mod backoff;
 mod deferred;
 mod scan;
 mod tree;
@@ -20,6 +21,7 @@ use crate::atom::{Atom, CHARACTERS_MAX};
 use crate::error::{DecodeError, DecodeErrorKind as Kind};
 use crate::opaque::Form;
 use crate::term::{Binary, BitString, Opaque, Pid, Port, REFERENCE_WORDS_MAX, Reference, Term};
+pub(crate) use backoff::{Backoff, Backoffs};
 pub(crate) use scan::scan;
 
 /// Limits on the CPU time and memory spent decoding untrusted input.

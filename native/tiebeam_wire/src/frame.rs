@@ -22,7 +22,7 @@ use crate::atom::Atom;
 use crate::atom_cache::{ReceiverCache, SenderCache};
 pub use crate::control::EncodeError;
 use crate::control::{self, Control, Payload};
-use crate::decode::{Decoder, Limits, tag};
+use crate::decode::{Backoffs, Decoder, Limits, tag};
 use crate::encode::{InlineAtoms, try_write_term};
 use crate::error::{DecodeError, DecodeErrorKind};
 use crate::flags::Flags;
@@ -334,6 +334,7 @@ pub struct FrameDecoder {
     skipped: usize,
     /// Dropped messages not yet reported to the caller.
     oversized: VecDeque<Oversized>,
+    backoffs: Backoffs,
     broken: Option<FrameError>,
 }
 
@@ -354,6 +355,7 @@ impl FrameDecoder {
             received: 0,
             skipped: 0,
             oversized: VecDeque::new(),
+            backoffs: Backoffs::new(),
             broken: None,
         }
     }
@@ -552,7 +554,14 @@ impl FrameDecoder {
         if payload == Payload::Follows && decoder.remaining() > 0 {
             decoder.version()?;
         }
-        message(control, payload, &mut decoder, &mut self.oversized, defers)
+        message(
+            control,
+            payload,
+            &mut decoder,
+            &mut self.oversized,
+            &self.backoffs,
+            defers,
+        )
     }
 
     fn decode_unfragmented(
@@ -567,6 +576,7 @@ impl FrameDecoder {
                 Payload::Follows,
                 &mut decoder,
                 &mut self.oversized,
+                &self.backoffs,
                 defers,
             );
         }
@@ -576,7 +586,14 @@ impl FrameDecoder {
         if payload == Payload::Follows {
             self.run.begin(&packet[..decoder.position()], &control);
         }
-        message(control, payload, &mut decoder, &mut self.oversized, defers)
+        message(
+            control,
+            payload,
+            &mut decoder,
+            &mut self.oversized,
+            &self.backoffs,
+            defers,
+        )
     }
 
     fn header(&mut self, packet: &Bytes, at: usize) -> Result<usize, Fault> {
@@ -604,7 +621,14 @@ impl FrameDecoder {
         // message is complete.
         let (control, payload) = control::read(&mut decoder)?;
         if fragments == 1 {
-            return message(control, payload, &mut decoder, &mut self.oversized, defers);
+            return message(
+                control,
+                payload,
+                &mut decoder,
+                &mut self.oversized,
+                &self.backoffs,
+                defers,
+            );
         }
         let atoms = take(&mut self.atoms);
         let progress =
@@ -646,7 +670,14 @@ impl FrameDecoder {
         let terms = Bytes::from(terms);
         let mut decoder = Decoder::new(&terms, 0, &self.limits.terms).with_atoms(&atoms);
         let (control, payload) = control::read(&mut decoder)?;
-        message(control, payload, &mut decoder, &mut self.oversized, defers)
+        message(
+            control,
+            payload,
+            &mut decoder,
+            &mut self.oversized,
+            &self.backoffs,
+            defers,
+        )
     }
 }
 
@@ -705,12 +736,14 @@ fn message(
     payload: Payload,
     decoder: &mut Decoder<'_>,
     oversized: &mut VecDeque<Oversized>,
+    backoffs: &Backoffs,
     defers: Defers<'_>,
 ) -> Result<Option<Frame>, Fault> {
     if payload == Payload::Follows
         && decoder.is_large()
         && defers(&control)
-        && let payload @ Some(_) = decoder.deferring(&control)
+        && let Some(backoff) = backoffs.admit(&control)
+        && let payload @ Some(_) = decoder.deferring(&control, backoff)
     {
         return Ok(Some(Frame::Message { control, payload }));
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::atom::Atom;
-use crate::decode::{scan, tag};
+use crate::decode::{Backoff, scan, tag};
 use crate::encode::AtomWriter;
 
 /// Size in bytes from which a request or a reply stays encoded. Below it, a tree costs next to
@@ -26,7 +26,7 @@ pub(crate) enum Form {
     /// The decoder cannot or must not build it.
     Plain,
     /// Its receiver reads it as a Rust value.
-    Deferred,
+    Deferred(Backoff),
     /// It is on its way to another node. The offsets include those of all its atoms, which go
     /// through the connection's atom cache.
     Outgoing(Vec<u32>),

@@ -168,7 +168,7 @@ pub use layouts::Layout;
 pub use row_reader::RowPlan;
 pub use serializer::Serializer;
 
-use input::Input;
+use input::{Input, TREE_BYTES};
 use layouts::StructCounter;
 
 use crate::decode::{Decoder, Limits, tag};
@@ -301,7 +301,12 @@ pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
         Some(decoder) => Input::Bytes(decoder.clone()),
         None => Input::term(term),
     };
-    read(input, None, |rest| rest.end())
+    let before = TREE_BYTES.get();
+    let value = read(input, None, |rest| rest.end());
+    if let Some(decoder) = &deferred {
+        term.record_read(TREE_BYTES.get().wrapping_sub(before) > decoder.remaining() / 2);
+    }
+    value
 }
 
 /// Reads a value, and passes the rest of the input to `finish`. Serde does not reveal what a type

@@ -76,7 +76,8 @@ pub type CallbackError = Box<dyn Error + Send + Sync>;
 ///
 /// A request of 512 bytes or more from another node is read straight from its bytes, and a reply of
 /// that size is written as bytes. This builds no [`Term`], and gives the same values and errors.
-/// Rare terms, such as funs or maps with tuples as keys, make a message take the slower way.
+/// Rare terms, such as funs or maps with tuples as keys, make a message take the slower way. So does
+/// a server whose requests are mostly read as a `Term`.
 pub trait GenServer: Send + 'static {
     /// The `call` request type: any deserializable or [`Versioned`](crate::Versioned) type. A
     /// request that fails to decode is logged and returns an error to the caller, without reaching

@@ -3,12 +3,13 @@
 //!
 //! Only the envelopes around such a *deferred* term are decoded. The term itself is validated and
 //! copied into an [`Opaque`]. The copy keeps no receive buffer alive, and has its atoms inline and
-//! its strings as lists, so a type sees exactly what it would see in the tree.
+//! its strings as lists, so a type sees exactly what it would see in the tree. Binaries are
+//! copied out of it, because one that a server keeps would otherwise pin the whole copy.
 
 use std::borrow::Cow;
 
 use super::scan::{Outline, scan};
-use super::{Decoder, Head, Limits, tag};
+use super::{Backoff, Decoder, Head, Limits, tag};
 use crate::atom::Atom;
 use crate::control::Control;
 use crate::encode::{AtomWriter, InlineAtoms, header};
@@ -43,7 +44,7 @@ static VALIDATED: Limits = Limits {
 impl<'a> Decoder<'a> {
     /// Reads a call, a cast or the reply to an alias, and defers its content. Returns `None` if the
     /// message must be decoded as a tree.
-    pub(crate) fn deferring(&self, control: &Control) -> Option<Term> {
+    pub(crate) fn deferring(&self, control: &Control, backoff: Backoff) -> Option<Term> {
         let mut decoder = Self {
             // The envelope's binaries must not share the receive buffer either.
             owner: None,
@@ -62,7 +63,7 @@ impl<'a> Decoder<'a> {
         if is_reply && matches!(decoder.tagged_tuple(), Some((2, tag)) if tag == "error") {
             return None;
         }
-        message.push(decoder.content(MAX_ENVELOPES)?);
+        message.push(decoder.content(MAX_ENVELOPES, backoff)?);
         Some(Term::Tuple(message))
     }
 
@@ -84,18 +85,18 @@ impl<'a> Decoder<'a> {
         Some(elements)
     }
 
-    fn content(&mut self, envelopes: usize) -> Option<Term> {
+    fn content(&mut self, envelopes: usize, backoff: Backoff) -> Option<Term> {
         match self.tagged_tuple() {
             Some((4, tag)) if envelopes > 0 && ENVELOPES.contains(&&*tag) => {
                 let mut envelope = self.all_but_last(4)?;
-                envelope.push(self.content(envelopes - 1)?);
+                envelope.push(self.content(envelopes - 1, backoff)?);
                 Some(Term::Tuple(envelope))
             }
-            _ => self.defer().map(Term::Opaque),
+            _ => self.defer(backoff).map(Term::Opaque),
         }
     }
 
-    fn defer(&self) -> Option<Opaque> {
+    fn defer(&self, backoff: Backoff) -> Option<Opaque> {
         let outline = scan(self.rest(), self.atoms)?;
         let Outline { len, terms, .. } = outline;
         let max_len = crate::fragment::FRAGMENT_BYTES.max(terms * MAX_BYTES_PER_TERM);
@@ -103,7 +104,7 @@ impl<'a> Decoder<'a> {
             return None;
         }
         let copy = normalized(&self.rest()[..len], &outline, self.atoms)?;
-        Some(Opaque::with_form(copy.into(), Form::Deferred))
+        Some(Opaque::with_form(copy.into(), Form::Deferred(backoff)))
     }
 
     /// Whether the rest of the message is worth deferring.
@@ -171,14 +172,24 @@ impl Term {
         }
         // The scan has ruled out an error.
         if let Some(Ok(tree)) = term.deferred_decoder().map(|mut decoder| decoder.term()) {
+            term.record_read(true);
             *term = tree;
+        }
+    }
+
+    /// Reports whether most of this deferred term has become a tree.
+    pub(crate) fn record_read(&self, is_tree: bool) {
+        if let Self::Opaque(opaque) = self
+            && let Form::Deferred(backoff) = opaque.form()
+        {
+            backoff.record(is_tree);
         }
     }
 
     pub(crate) fn deferred_decoder(&self) -> Option<Decoder<'_>> {
         match self {
-            Self::Opaque(opaque) if matches!(opaque.form(), Form::Deferred) => {
-                Some(Decoder::new(opaque.bytes(), 0, &VALIDATED))
+            Self::Opaque(opaque) if matches!(opaque.form(), Form::Deferred(_)) => {
+                Some(Decoder::from_slice(opaque.bytes(), &VALIDATED))
             }
             _ => None,
         }

@@ -4,11 +4,17 @@
 //! in a term are borrowed.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::slice;
 
 use crate::decode::{Decoder, Head, Limits, tag};
 use crate::error::{DecodeError, DecodeErrorKind};
 use crate::term::{Opaque, Term};
+
+thread_local! {
+    /// The number of bytes that this thread's reads have decoded as terms. It wraps around.
+    pub(super) static TREE_BYTES: Cell<usize> = const { Cell::new(0) };
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum Input<'de> {
@@ -111,7 +117,12 @@ impl<'de> Input<'de> {
     /// Reads the entire next term.
     pub(super) fn read_term(&mut self) -> Result<Term, DecodeError> {
         match self {
-            Self::Bytes(decoder) => decoder.term(),
+            Self::Bytes(decoder) => {
+                let start = decoder.position();
+                let term = decoder.term()?;
+                TREE_BYTES.set(TREE_BYTES.get().wrapping_add(decoder.position() - start));
+                Ok(term)
+            }
             Self::Term(walk) => walk.read_term(|term| Ok(term.clone()), Decoder::term),
         }
     }

@@ -3,12 +3,13 @@
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use proptest::prelude::*;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Serialize, Serializer};
 use tiebeam_wire::control::Control;
 use tiebeam_wire::flags::Flags;
 use tiebeam_wire::frame::{Frame, FrameDecoder, FrameEncoder, FrameError, FrameLimits};
 use tiebeam_wire::value::{from_term, to_outgoing_term, to_term};
-use tiebeam_wire::{Atom, Opaque, Term};
+use tiebeam_wire::{Atom, Binary, Opaque, Term};
 
 use crate::signals::{encode, pid, random, reference};
 use crate::support::{any_term, contains};
@@ -89,6 +90,46 @@ fn requests_are_deferred_inside_their_envelopes() {
             assert_eq!(from_term(content), Ok(products(count)));
         }
     }
+}
+
+/// Returns how many of 200 calls on one connection are deferred, if `read` gets each request.
+fn deferred_calls(read: impl Fn(&mut Term)) -> usize {
+    let mut encoder = FrameEncoder::new(Flags::OFFERED);
+    let mut decoder = FrameDecoder::new(Flags::OFFERED, FrameLimits::default());
+    let message = call(Term::tuple([1.into(), products(30)]));
+    let is_deferred = |_: &usize| {
+        decoder.push(&encode(&mut encoder, &to_server(), Some(&message)));
+        let Ok(Some(Frame::Message { payload, .. })) = decoder.next_deferring(&|_| true) else {
+            panic!("no message");
+        };
+        let mut request = payload.unwrap().as_tuple().unwrap()[2].clone();
+        let is_deferred = request.is_deferred();
+        read(&mut request);
+        is_deferred
+    };
+    (0..200).filter(is_deferred).count()
+}
+
+#[test]
+fn deferring_backs_off_for_a_receiver_that_builds_trees() {
+    fn read<T: DeserializeOwned>(request: &mut Term) {
+        from_term::<T>(request).unwrap();
+    }
+    assert_eq!(deferred_calls(read::<(Term, IgnoredAny)>), 200);
+    // The first few, and one probe after each backoff.
+    assert_eq!(deferred_calls(read::<Term>), 10);
+    assert_eq!(deferred_calls(read::<(u8, Term)>), 10);
+    assert_eq!(deferred_calls(Term::decode_deferred), 10);
+}
+
+#[test]
+fn kept_binary_pins_no_request() {
+    let request = received(&Term::tuple([Term::binary([1; 2000]), products(30)]));
+    let Term::Opaque(opaque) = &request else {
+        panic!("the request is a tree");
+    };
+    let (binary, _): (Binary, IgnoredAny) = from_term(&request).unwrap();
+    assert!(!opaque.bytes().as_ptr_range().contains(&binary.as_ptr()));
 }
 
 #[test]
