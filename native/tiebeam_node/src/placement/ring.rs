@@ -87,10 +87,10 @@ pub trait RingHandler: Send + Sync + 'static {
     /// key. Other keys do not wait. If a cast has waited for two seconds, the node logs a warning;
     /// see [`Ring::concurrent_casts`].
     ///
-    /// Casts that call each other's keys would deadlock. So once this has waited 250 ms for a call
-    /// to a ring, calls for its key overtake it. They do so immediately if it calls its own key, or
-    /// if the key has been busy ever since that last happened. Casts stay in order. A call from a
-    /// task that this spawns is not detected.
+    /// Casts that call each other's keys would deadlock. So calls for this key overtake a cast that
+    /// has waited 250 ms for its own ring, or two seconds for another, which is logged. They do so
+    /// immediately if it calls its own key, or if the key has been busy ever since they last did.
+    /// Casts stay in order. A call from a task that this spawns is not detected.
     fn handle_cast(
         &self,
         partition: u32,
@@ -217,6 +217,8 @@ impl Ring {
     /// Sets whether this node orders casts by partition instead of by key, as an Elixir ring does.
     /// One busy key then delays the casts and calls of all keys in its partition. It has no effect
     /// with [`concurrent_casts`](Self::concurrent_casts). Defaults to false.
+    ///
+    /// Calls then never overtake a cast that calls another ring, so such casts can deadlock.
     #[must_use]
     pub fn order_by_partition(mut self, by_partition: bool) -> Self {
         self.task.orders_by_partition = by_partition;
@@ -333,7 +335,7 @@ impl Ring {
     {
         let request = typed::to_term(request)
             .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
-        let reply = self.call_term(key, request, timeout).await?;
+        let reply = self.call_deferred(key.into(), request, timeout).await?;
         Ok(Node::read_reply(reply)?)
     }
 
@@ -347,14 +349,27 @@ impl Ring {
         request: Term,
         timeout: Duration,
     ) -> Result<Term, RingError> {
-        let key = key.into();
+        let mut reply = self.call_deferred(key.into(), request, timeout).await?;
+        reply.decode_deferred();
+        Ok(reply)
+    }
+
+    /// Like [`Ring::call_term`], but a large reply may be [deferred](Term::is_deferred).
+    async fn call_deferred(
+        &self,
+        key: Name,
+        request: Term,
+        timeout: Duration,
+    ) -> Result<Term, RingError> {
         let _pace = pace();
         let mut attempts = Attempts::new(self, &key, timeout)?;
         let span = CallSpan::new("ring", &self.task.name);
         let call = async {
             loop {
                 let owner = attempts.next_owner().await?;
-                let result = attempts.call(&owner, request.clone(), Instant::now()).await;
+                let result = attempts
+                    .call_deferred(&owner, request.clone(), Instant::now())
+                    .await;
                 if let Some(result) = result.transpose() {
                     span.served_by(&owner);
                     return result;
@@ -482,6 +497,8 @@ impl<H> Partitions<H> {
 }
 
 impl<H: RingHandler> Work for Partitions<H> {
+    const READS_TYPED_REQUESTS: bool = true;
+
     async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
         callbacks::run(&self, slot, &task).await
     }
@@ -503,7 +520,7 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
     async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {
         let SlotRequest {
             key,
-            request,
+            mut request,
             mut from,
         } = request;
         if let Some(from) = &mut from {
@@ -513,7 +530,7 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {
             let kind = if from.is_some() { "call" } else { "cast" };
-            crate::node::request::read::<H, _>(kind, &request).map_err(|error| error.to_reply())
+            crate::node::request::read::<H, _>(kind, &mut request).map_err(|error| error.to_reply())
         } else {
             let reason = format!(
                 "key {key} does not belong to partition {slot} of {}",
@@ -523,10 +540,9 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
             Err(Term::tuple([Term::atom("error"), reason]))
         };
         let reply = match (call, &from) {
-            (Ok(call), Some(_)) => match caught(self.handler.handle_call(slot, key, call)).await {
-                Ok(reply) => {
-                    typed::to_term(&reply).unwrap_or_else(|error| failed(error.to_string()))
-                }
+            (Ok(call), Some(from)) => match caught(self.handler.handle_call(slot, key, call)).await
+            {
+                Ok(reply) => from.encode(&reply),
                 Err(reason) => self.panicked(slot, &reason),
             },
             (Ok(cast), None) => match caught(self.handler.handle_cast(slot, key, cast)).await {

@@ -1,6 +1,6 @@
 //! The serde serializer.
 
-use std::any::TypeId;
+use std::any::{TypeId, type_name};
 use std::borrow::Cow;
 use std::net::Ipv6Addr;
 use std::ops::Range;
@@ -161,6 +161,24 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         written
     }
 
+    /// Follows the content of a `Some`, a newtype or a variant, which began at `start`. A JSON null
+    /// is data, although serde presents it as `()`.
+    #[inline]
+    fn end_content<T: ?Sized>(&mut self, start: usize) {
+        if self.unit_at == Some(start) && is_json::<T>() {
+            self.unit_at = None;
+        }
+    }
+
+    /// Writes the content of a wrapper that has no term of its own.
+    #[inline]
+    fn content<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        let start = self.out.len();
+        value.serialize(&mut *self)?;
+        self.end_content::<T>(start);
+        Ok(())
+    }
+
     #[inline]
     fn atom(&mut self, text: &str) -> Result<(), Error> {
         let too_long = |error: AtomTooLong| Error::shape(error.to_string());
@@ -220,6 +238,13 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
 /// Whether a key or value of this type is a field name or an enum tag.
 fn is_name<T: ?Sized>() -> bool {
     typeid::of::<T>() == TypeId::of::<str>()
+}
+
+/// Whether this is `serde_json::Value`, or a pointer to it. Only the name can tell, since this
+/// crate does not depend on that one.
+fn is_json<T: ?Sized>() -> bool {
+    let name = type_name::<T>().trim_end_matches('>');
+    name.ends_with("serde_json::value::Value")
 }
 
 /// Returns the module that the value of a `__struct__` key names, if any. A string counts only if
@@ -342,7 +367,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         if !self.is_gleam {
             self.some_at = Some(self.out.len());
-            return value.serialize(self);
+            return self.content(value);
         }
         write_tuple(2, self.out);
         self.atom("some")?;
@@ -416,7 +441,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
                 self.atom(&gleam::constructor(name))?;
                 self.nested(value)
             }
-            _ => value.serialize(self),
+            _ => self.content(value),
         }
     }
 
@@ -440,6 +465,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         self.atom(variant)?;
         let value_at = self.out.len();
         self.nested(value)?;
+        self.end_content::<T>(value_at);
         if name == "Result" && !self.is_gleam && self.unit_at == Some(value_at) {
             self.out.truncate(start);
             return self.atom(variant);

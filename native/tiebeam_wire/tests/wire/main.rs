@@ -3,6 +3,7 @@
 
 mod attributes;
 mod beam_terms;
+mod deferred;
 mod elixir_data;
 mod erlang_data;
 #[cfg(feature = "erlang-term")]
@@ -13,6 +14,7 @@ mod garbage_frames;
 mod garbage_terms;
 mod golden_handshakes;
 mod golden_terms;
+mod ignored_errors;
 mod messages;
 mod refused_structs;
 mod releases;
