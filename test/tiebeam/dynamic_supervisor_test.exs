@@ -66,7 +66,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
             child("info", start: {Support.Game, :start_with_info, [self()]})
           ),
           module.count_children(supervisor),
-          Enum.sort(module.which_children(supervisor)),
+          Enum.sort_by(module.which_children(supervisor), &Tuple.delete_at(&1, 1)),
           module.terminate_child(supervisor, one),
           module.terminate_child(supervisor, one),
           module.count_children(supervisor)
