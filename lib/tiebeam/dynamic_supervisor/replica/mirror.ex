@@ -3,7 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, a
   # restart of the cluster, and an upgrade of the NIF, which cannot read its predecessor's memory.
   #
-  # Nodes of the previous release call `fetch!/2` and `count/1` during their first sync.
+  # Nodes of 0.2.0-e call `fetch!/2` and `count/1` during their first sync.
 
   alias Tiebeam.Table.Counts
   alias Tiebeam.DynamicSupervisor.Replica.Core
@@ -20,7 +20,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
     :ets.insert(mirror, {:replica, self()})
     # The previous replica may have been killed between an entry and its count.
     Counts.clear(mirror)
-    for entry <- entries(mirror, :_), do: Counts.replace(mirror, nil, nil, description(entry))
+    for entry <- children(mirror, :_), do: Counts.replace(mirror, nil, nil, description(entry))
     :persistent_term.put({__MODULE__, cluster, name}, mirror)
   end
 
@@ -36,6 +36,10 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   @doc "Makes the caller a partition's only subscriber."
   @spec subscribe(t, Ring.partition()) :: true
   def subscribe(mirror, partition), do: :ets.insert(mirror, {{:subscriber, partition}, self()})
+
+  @doc "Returns the partitions that have had a subscriber."
+  @spec subscribed(t) :: [Ring.partition()]
+  def subscribed(mirror), do: :ets.select(mirror, [{{{:subscriber, :"$1"}, :_}, [], [:"$1"]}])
 
   @doc "Sends a message to the subscriber of a partition, or of all (`:_`)."
   @spec notify(t, Ring.partition() | :_, term) :: :ok
@@ -84,14 +88,16 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
 
   defp description({_id, _version, _history, spec, _state}), do: spec && elem(spec, 0)
 
-  @doc "Returns the entries of a partition, or of all (`:_`)."
+  @doc "Returns the entries of a partition, or of all (`:_`), including tombstones."
   @spec entries(t, Ring.partition() | :_) :: [Core.entry()]
-  def entries(mirror, partition) do
-    # A release upgrade leaves entries without exits.
-    for entry <- :ets.select(mirror, [{{{:entry, partition, :_}, :"$1"}, [], [:"$1"]}]) do
-      with {id, version, {supersedes, age, origin}, spec, state} <- entry,
-           do: {id, version, {supersedes, age, origin, []}, spec, state}
-    end
+  def entries(mirror, partition),
+    do: :ets.select(mirror, [{{{:entry, partition, :_}, :"$1"}, [], [:"$1"]}])
+
+  @doc "Returns the entries of the children of a partition, or of all (`:_`)."
+  @spec children(t, Ring.partition() | :_) :: [Core.entry()]
+  def children(mirror, partition) do
+    is_child = {:"=/=", {:element, 4, :"$1"}, nil}
+    :ets.select(mirror, [{{{:entry, partition, :_}, :"$1"}, [is_child], [:"$1"]}])
   end
 
   @doc "Returns the ids of a partition's children."

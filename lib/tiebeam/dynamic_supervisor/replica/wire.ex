@@ -5,6 +5,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   # | message | meaning |
   # |---|---|
   # | `{:merge, partition, entries, {pid, tag} or nil}` | `pid` receives `{tag, :merged}` |
+  # | the same without entries | a probe, or with a partition near 65,535 one of the core's signals |
   # | `{:digests, 2, pid, message}` | the core's digests, also for the first sync; version 0.1 ignores them |
   # | `{:digests, pid, digests}` | version 0.1 requests the partitions that differ |
   #
@@ -40,8 +41,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   @spec children(Mirror.t()) :: [tuple]
   def children(mirror) do
     for {id, version, {supersedes, age, _origin, _exits}, spec, _state} <-
-          Mirror.entries(mirror, :_),
-        spec != nil,
+          Mirror.children(mirror, :_),
         entry <- encode_entry({id, version, {supersedes, age}, spec, nil}),
         do: entry
   end
@@ -129,14 +129,14 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   @spec legacy_digests(Mirror.t()) :: %{Tiebeam.Ring.partition() => non_neg_integer}
   def legacy_digests(mirror) do
     for partition <- Mirror.partitions(mirror),
-        versions = versions(Mirror.entries(mirror, partition)),
+        versions = versions(Mirror.children(mirror, partition)),
         versions != %{},
         into: %{},
         do: {partition, :erlang.phash2(versions)}
   end
 
   defp versions(entries) do
-    for {id, version, _history, spec, _state} when spec != nil <- entries,
+    for {id, version, _history, _spec, _state} <- entries,
         into: %{},
         do: {Child.decode_id(id), version}
   end

@@ -8,21 +8,37 @@
 //!   have the whole partition, because any may be the next owner. Neither waits for a peer that has
 //!   stopped responding.
 //! - Replicas compare digests when they connect, periodically, and before a graceful stop, and send
-//!   each other the partitions that differ.
+//!   each other the children of the partitions that differ. A new replica downloads the children
+//!   from one peer, and then the tombstones, which nothing waits for.
 //! - A load reserves the children that may be running on a member that is not a peer yet, or has
 //!   gone silent.
 //! - A termination ends all copies of a child. A copy's own exit ends only the younger ones. Both
 //!   still hold after the id has been started again.
 //! - A partition neither denies nor starts an unknown child while a peer may be about to send it.
+//!
+//! | file | rules |
+//! |---|---|
+//! | `requests` | the local partitions' reads and writes |
+//! | `entry`, `exits`, `merge` | which of two entries wins, and what it keeps of the other |
+//! | `sync`, `signal` | the comparisons between two replicas |
+//! | `peer`, `backlog` | what one peer is sent, and in which order |
+//! | `download` | which peer a replica asks first |
+//! | `catch_up`, `late_peers`, `disputes` | what waits for a peer |
 
+mod backlog;
 mod catch_up;
+mod disputes;
+mod download;
 mod entry;
 mod exits;
 mod interface;
 mod late_peers;
+mod merge;
 mod mutation;
 mod peer;
 mod requests;
+mod signal;
+mod sync;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -36,11 +52,12 @@ pub use mutation::Mutation;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::partition::{ChildId, StoreRequest};
+use super::partition::StoreRequest;
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
 use catch_up::CatchUp;
+use disputes::Disputes;
 use late_peers::LatePeers;
 use peer::{HANDOFF_PROBES, Peer};
 use requests::PendingWrite;
@@ -70,7 +87,10 @@ pub struct Replica {
     table: Table,
     peers: BTreeMap<NodeName, Peer>,
     late_peers: LatePeers,
+    disputes: Disputes,
     catch_up: CatchUp,
+    children_download: download::Children,
+    history_download: download::Tombstones,
     /// By partition. Each owner has at most one request in flight.
     writes: BTreeMap<u32, Vec<PendingWrite>>,
     started: Instant,
@@ -88,7 +108,10 @@ impl Replica {
             table: Table::default(),
             peers: BTreeMap::new(),
             late_peers: LatePeers::default(),
+            disputes: Disputes::default(),
             catch_up: CatchUp::default(),
+            children_download: download::Children::default(),
+            history_download: download::Tombstones::default(),
             writes: BTreeMap::new(),
             started: now,
             next_check: now + CHECK_INTERVAL,
@@ -117,15 +140,14 @@ impl Replica {
             }
             Event::Members(members) => {
                 if self.late_peers.on_members(now, members) {
-                    for peer in self.peers.values_mut() {
-                        peer.request_digests(false);
-                    }
+                    self.peers.values_mut().for_each(Peer::resync);
                 }
             }
             Event::PeerUp(node) => {
                 self.late_peers.on_peer_up(now, &node);
+                self.disputes.on_peer_up(now, &node);
                 self.catch_up.on_peer_up(now, node.clone());
-                self.reset_peer(node);
+                self.reset_peer(now, node);
             }
             Event::PeerSilent(node, timeout) => {
                 self.late_peers.on_peer_silent(now, &node, timeout);
@@ -145,19 +167,19 @@ impl Replica {
             Event::Differs(node, partitions) => {
                 self.catch_up.forget(now, &node);
                 if let Some(peer) = self.peers.get_mut(&node) {
-                    peer.repair(partitions);
-                    peer.on_digests_reply(true);
+                    peer.on_legacy_digests(partitions);
                 }
             }
-            Event::Recover(partition, entries) => self.merge(now, partition, entries, effects),
+            Event::Recover(partition, entries) => {
+                self.children_download.on_local_entry();
+                self.merge(now, None, partition, entries, effects);
+            }
             Event::Stop => self.begin_stop(now),
         }
         if self.catch_up.deadline().is_some_and(|due| due <= now) {
             self.review_catch_up(now, effects);
         }
-        for peer in self.peers.values_mut() {
-            peer.flush(now, &self.table, effects);
-        }
+        self.flush(now, effects);
         self.finish_stop(now, effects);
     }
 
@@ -190,15 +212,15 @@ impl Replica {
         if now >= self.next_check {
             self.next_check = now + CHECK_INTERVAL;
             self.late_peers.prune(now);
+            self.disputes.prune(now);
             let index = self.random.below(self.peers.len().max(1) as u64) as usize;
             if let Some(node) = self.peers.keys().nth(index) {
-                let message = Message::Check(self.table.digests(false));
-                effects.push(Effect::Send(node.clone(), message));
+                self.send_check(node, effects);
             }
         }
         let overflowed = self.peers.iter().filter(|(_, peer)| peer.has_overflowed());
         for node in overflowed.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
-            self.reset_peer(node);
+            self.reset_peer(now, node);
         }
         self.complete_all_writes(effects);
     }
@@ -206,123 +228,24 @@ impl Replica {
     fn remove_peer(&mut self, now: Instant, node: &NodeName, effects: &mut Vec<Effect>) {
         self.catch_up.forget(now, node);
         self.peers.remove(node);
+        self.replace_history_source(now, node);
         self.complete_all_writes(effects);
     }
 
     /// Forgets what a peer was sent. A comparison of digests finds what it lacks.
-    fn reset_peer(&mut self, node: NodeName) {
+    fn reset_peer(&mut self, now: Instant, node: NodeName) {
         // Random sequence numbers keep a late acknowledgement from matching a new message.
         let mut peer = Peer::new(node.clone(), self.random.bits() >> 8);
         if !self.has_mutation(mutation::Mutation::NoSync) {
-            peer.request_digests(true);
+            peer.begin_handshake();
         }
         for (&partition, writes) in &self.writes {
             for id in writes.iter().flat_map(PendingWrite::ids) {
                 peer.enqueue(partition, id);
             }
         }
-        self.peers.insert(node, peer);
-    }
-
-    fn on_message(
-        &mut self,
-        now: Instant,
-        from: NodeName,
-        message: Message,
-        effects: &mut Vec<Effect>,
-    ) {
-        match (message, self.peers.get_mut(&from)) {
-            (Message::Merge(sequence, partition, entries), _) => {
-                self.merge(now, partition, entries, effects);
-                effects.push(Effect::Send(from, Message::Ack(sequence)));
-            }
-            (Message::SyncRequest(theirs), peer) => {
-                if let Some(peer) = peer {
-                    peer.repair(self.table.differences(&theirs));
-                }
-                // The sender has just found this replica, which may not have noticed the absence.
-                if theirs.with_tombstones {
-                    self.catch_up.on_peer_up(now, from.clone());
-                    self.compare(now, &from, &theirs);
-                }
-                let ours = self.table.digests(theirs.with_tombstones);
-                effects.push(Effect::Send(from, Message::SyncReply(ours)));
-            }
-            (Message::SyncReply(theirs), Some(peer)) => {
-                peer.repair(self.table.differences(&theirs));
-                peer.on_digests_reply(theirs.with_tombstones);
-                self.compare(now, &from, &theirs);
-            }
-            (Message::Check(theirs), Some(peer)) => peer.repair(self.table.differences(&theirs)),
-            (Message::Ack(sequence), Some(peer)) => {
-                if let Some(partition) = peer.on_ack(sequence) {
-                    self.complete_writes(partition, effects);
-                }
-            }
-            // `PeerUp` will start a sync.
-            (_, None) => {}
-        }
-    }
-
-    fn merge(
-        &mut self,
-        now: Instant,
-        partition: u32,
-        entries: Vec<Entry>,
-        effects: &mut Vec<Effect>,
-    ) {
-        let mut changed = Vec::new();
-        for theirs in entries {
-            let ours = self.table.get(partition, &theirs.id);
-            let is_newer = ours.is_none_or(|ours| ours.version < theirs.version);
-            let combined = match ours {
-                _ if self.has_mutation(mutation::Mutation::LaterStartWins) => None,
-                Some(ours) if is_newer => theirs.adopt_state(ours, &self.me),
-                Some(ours) => ours.adopt_state(&theirs, &self.me),
-                None => None,
-            };
-            let drops_state = ours.is_some_and(|ours| match combined {
-                Some(_) => ours.state.is_some() && theirs.state.is_some(),
-                // Every replica sees this loss, so it is left to the state's writer, if that is up.
-                None => {
-                    is_newer
-                        && !self.peers.contains_key(&ours.version.node)
-                        && ours.loses_state_to(&theirs)
-                }
-            });
-            if drops_state {
-                effects.push(Effect::Conflict(partition, theirs.id.clone()));
-            }
-            if let Some(entry) = combined {
-                changed.push(self.write(partition, entry, effects));
-            } else if is_newer {
-                let writer = &theirs.version.node;
-                if theirs.spec.is_some() && *writer != self.me && !self.peers.contains_key(writer) {
-                    match self.catch_up.is_healing() {
-                        true => self.late_peers.on_child_after_netsplit(now, writer),
-                        false => self.late_peers.on_child(now, writer),
-                    }
-                }
-                changed.push(theirs.id.clone());
-                self.table.put_remote(partition, theirs, effects);
-            }
-        }
-        for id in &changed {
-            self.table.mark_merged(partition, id, now);
-        }
-        if !changed.is_empty() {
-            effects.push(Effect::Changed(partition, changed));
-        }
-    }
-
-    /// Stores a local change, and queues it for all peers.
-    fn write(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) -> ChildId {
-        let id = entry.id.clone();
-        self.table.put(partition, entry, effects);
-        for peer in self.peers.values_mut() {
-            peer.enqueue(partition, &id);
-        }
-        id
+        self.peers.insert(node.clone(), peer);
+        self.request_history(now, &node);
     }
 
     fn begin_stop(&mut self, now: Instant) {
@@ -332,10 +255,11 @@ impl Replica {
         let skips = self.has_mutation(mutation::Mutation::NoSync);
         let until = if skips { now } else { now + STOP_TIMEOUT };
         self.phase = Phase::Stopping { until };
+        self.children_download.finish();
         let is_isolated = self.peers.values().all(|peer| peer.has_missed(1));
         for peer in self.peers.values_mut() {
             // This replica may be the only one that has the writes of a third.
-            peer.request_digests(false);
+            peer.resync();
             if is_isolated {
                 peer.assume_responsive();
             }
@@ -348,9 +272,9 @@ impl Replica {
         };
         let lagging = || self.peers.iter().filter(|(_, peer)| !peer.is_synced());
         if now >= until || lagging().all(|(_, peer)| peer.has_missed(HANDOFF_PROBES)) {
-            effects.push(Effect::Stopped(
-                lagging().map(|(node, _)| node.clone()).collect(),
-            ));
+            let incomplete = lagging().filter(|(_, peer)| !peer.has_children());
+            let nodes = incomplete.map(|(node, _)| node.clone()).collect();
+            effects.push(Effect::Stopped(nodes));
             self.phase = Phase::Stopped;
         }
     }

@@ -1,9 +1,10 @@
 //! Tracks what this replica may lack after a join, a netsplit or a pause.
 //!
-//! It has caught up with a peer once each of the peer's partitions has had the same digest here.
-//! They need not match at the same time, which might never happen while children start and stop.
-//! Until then, the owner of such a partition cannot tell that an id is free, and a new node must
-//! not accept traffic: a rollout could stop the last node that has the children.
+//! It has caught up with a peer once that peer signals that it has sent all its children, or once
+//! each of the peer's partitions has had the same digest here, which is all that an earlier release
+//! reveals. They need not match at the same time, which might never happen while children start and
+//! stop. Until then, the owner of such a partition cannot tell that an id is free, and a new node
+//! must not accept traffic: a rollout could stop the last node that has the children.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -26,6 +27,10 @@ const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often incomplete partitions are reviewed, and the initial backoff between comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Maximum time that arriving entries postpone a comparison. Each comparison makes an earlier
+/// release repeat the partition that it is sending.
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(1);
+
 /// How far this replica is behind one peer.
 #[derive(Debug)]
 struct Lag {
@@ -40,17 +45,26 @@ struct Lag {
     is_expected: bool,
     /// Whether this replica was new when the lag began.
     is_first: bool,
+    /// Whether the peer has just joined, and only its tombstones are known to differ.
+    is_newcomer: bool,
+    last_comparison: Instant,
     next_comparison: Option<Instant>,
 }
 
 impl Lag {
+    fn backoff(&self, now: Instant) -> Duration {
+        let backoff = Duration::from_micros(now.since(self.since).as_micros() / 8);
+        backoff.clamp(POLL_INTERVAL, super::CHECK_INTERVAL)
+    }
+
     fn delays(&self, now: Instant, partition: u32, peer: Option<&Peer>) -> bool {
         let until = match peer {
             Some(peer) if !peer.has_missed(WRITE_PROBES) => self.until,
             _ => self.confirmed + MAX_WAIT,
         };
         let partitions = self.partitions.as_ref();
-        now < until && partitions.map_or(self.is_expected, |all| all.contains(&partition))
+        let differs = partitions.map_or(self.is_expected, |all| all.contains(&partition));
+        now < until && differs && !self.is_newcomer
     }
 }
 
@@ -85,6 +99,20 @@ impl CatchUp {
         self.lags.values().any(is_returning)
     }
 
+    /// The nodes that this replica has not caught up with, if they are known to run a replica.
+    pub(super) fn ahead<'a>(
+        &'a self,
+        peers: &'a BTreeMap<NodeName, Peer>,
+    ) -> impl Iterator<Item = &'a NodeName> + Clone {
+        let lags = self.lags.iter();
+        lags.filter(|(node, lag)| lag.partitions.is_some() || peers.contains_key(*node))
+            .map(|(node, _)| node)
+    }
+
+    pub(super) fn is_behind(&self, node: &NodeName) -> bool {
+        self.lags.contains_key(node)
+    }
+
     fn is_new(&self) -> bool {
         !self.is_established || self.first_sync_deadline.is_some()
     }
@@ -102,6 +130,29 @@ impl CatchUp {
         self.begin(now, node, MAX_WAIT, is_expected);
     }
 
+    /// A handshake that is not a newcomer's first reveals an absence.
+    pub(super) fn on_handshake(&mut self, now: Instant, node: NodeName) {
+        let is_newcomer = self.lags.get(&node).is_some_and(|lag| lag.is_newcomer);
+        self.on_peer_up(now, node.clone());
+        if let Some(lag) = self.lags.get_mut(&node) {
+            lag.is_newcomer &= is_newcomer;
+        }
+    }
+
+    pub(super) fn on_batch(&mut self, now: Instant, node: &NodeName) {
+        if let Some(lag) = self.lags.get_mut(node)
+            && let Some(due) = lag.next_comparison
+        {
+            let postponed = (now + lag.backoff(now)).min(lag.last_comparison + MAX_POSTPONEMENT);
+            lag.next_comparison = Some(due.max(postponed));
+        }
+    }
+
+    pub(super) fn on_caught_up(&mut self, now: Instant, node: &NodeName) {
+        self.is_established |= self.is_behind(node);
+        self.forget(now, node);
+    }
+
     fn begin(&mut self, now: Instant, node: NodeName, wait: Duration, is_expected: bool) {
         let lag = Lag {
             since: now,
@@ -110,6 +161,8 @@ impl CatchUp {
             partitions: None,
             is_expected,
             is_first: self.is_new(),
+            is_newcomer: !is_expected,
+            last_comparison: now,
             next_comparison: None,
         };
         self.lags.insert(node, lag);
@@ -139,17 +192,16 @@ impl Replica {
             return;
         };
         let ours = self.table.digests(theirs.with_tombstones).partitions;
+        lag.is_newcomer &= theirs.with_tombstones;
+        lag.last_comparison = now;
+        lag.next_comparison = Some(now + lag.backoff(now));
         let theirs = &theirs.partitions;
         let partitions = lag
             .partitions
             .get_or_insert_with(|| theirs.keys().copied().collect());
         partitions.retain(|at| theirs.contains_key(at) && theirs.get(at) != ours.get(at));
-        // Each comparison makes the peer repeat the partition that it is sending.
-        let backoff = Duration::from_micros(now.since(lag.since).as_micros() / 8);
-        lag.next_comparison = Some(now + backoff.clamp(POLL_INTERVAL, super::CHECK_INTERVAL));
         if partitions.is_empty() {
-            self.catch_up.lags.remove(node);
-            self.catch_up.is_established = true;
+            self.catch_up.on_caught_up(now, node);
         }
         self.catch_up.next_review = Some(now);
     }
@@ -163,7 +215,7 @@ impl Replica {
             if lag.next_comparison.take_if(|at| *at <= now).is_some()
                 && let Some(peer) = self.peers.get_mut(node)
             {
-                peer.request_digests(false);
+                peer.poll();
             }
         }
         let awaits_member = self.late_peers.is_waiting(now);

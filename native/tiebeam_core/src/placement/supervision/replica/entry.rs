@@ -89,6 +89,18 @@ impl Entry {
         self.spec.is_none() && self.version.counter != Version::DELETED
     }
 
+    /// Whether this is the tombstone of a child that was lost with its node, and `other` is an
+    /// earlier version of that child.
+    pub(super) fn abandons(&self, other: &Self) -> bool {
+        let is_same_life = self.version.generation == other.version.generation;
+        let is_later = is_same_life && self.version > other.version;
+        self.is_abandoned() && other.spec.is_some() && is_later
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_revocable() && !self.is_finished()
+    }
+
     /// Whether the copy with this origin undoes it: a younger one has exited, or none at all.
     pub(super) fn yields_to(&self, origin: Option<u64>) -> bool {
         let is_older = |origin| self.origin.is_none_or(|exited| origin < exited);
@@ -122,6 +134,25 @@ impl Entry {
             exits::push(&mut exits, (self.version.generation, origin));
         }
         exits
+    }
+
+    /// Returns this entry with the endings of earlier lives that only `older` records, if any.
+    pub(super) fn inherit(&self, older: &Self) -> Option<Self> {
+        if self.version.counter == Version::DELETED {
+            return None;
+        }
+        let is_earlier_life = older.version.generation < self.version.generation;
+        let (supersedes, mut missing) = match older.version.counter {
+            Version::DELETED => (older.version.generation, Vec::new()),
+            _ if is_earlier_life => (older.supersedes, older.next_exits()),
+            _ => (older.supersedes, older.exits.clone()),
+        };
+        missing.retain(|&(generation, origin)| !self.follows(generation, Some(origin)));
+        (supersedes > self.supersedes || !missing.is_empty()).then(|| Self {
+            supersedes: supersedes.max(self.supersedes),
+            exits: exits::union(&self.exits, missing),
+            ..self.clone()
+        })
     }
 
     /// Returns the next version, with this state. The counter grows by the state's age, so that the

@@ -34,3 +34,14 @@ pub(super) fn push(exits: &mut Vec<Exit>, exit: Exit) {
     }
     exits.push(exit);
 }
+
+/// Combines two lists of exits.
+pub(super) fn union(ours: &[Exit], mut theirs: Vec<Exit>) -> Vec<Exit> {
+    theirs.extend(ours);
+    theirs.sort_unstable();
+    let mut exits = Vec::new();
+    for exit in theirs {
+        push(&mut exits, exit);
+    }
+    exits
+}

@@ -75,7 +75,7 @@ pub enum Effect {
     Stored(u32, Entry),
     /// A tombstone of a partition was evicted.
     Evicted(u32, ChildId),
-    /// The replica may exit. These peers have not confirmed that they have all of its entries.
+    /// The replica may exit. These peers have not confirmed that they have all of its changes.
     Stopped(Vec<NodeName>),
     /// Pass [`Complete`](crate::placement::supervision::partition::Event::Complete) to the local
     /// owner of a partition. Reported before the reply to a full load, and on each later change.
@@ -91,7 +91,8 @@ pub enum Effect {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Message {
-    /// A sequence number, a partition, and some of its entries. A probe has no entries.
+    /// A sequence number, a partition, and some of its entries. A probe has no entries, and neither
+    /// has a signal, which is identified by a partition near `0xFFFF`.
     Merge(u64, u32, Vec<Entry>),
     /// Acknowledges the `Merge` with this sequence number.
     Ack(u64),

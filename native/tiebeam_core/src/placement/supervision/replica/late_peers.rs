@@ -19,10 +19,10 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum wait for the other links of a netsplit, once one has healed.
-const HEAL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HEAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum wait for a member's names once it is discovered, or for its states once it is down.
-const MAX_GRACE: Duration = Duration::from_secs(1);
+pub(super) const MAX_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {

@@ -4,14 +4,19 @@
 //! instead, and its acknowledgement shows that earlier unacknowledged messages were lost. Silence
 //! is measured in probes, so that a stall of this node does not count against the peer.
 
+mod comparison;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use super::table::Table;
-use super::{Effect, Message};
+use super::backlog::{History, Repair};
+use super::signal::Signal;
+use super::table::{Key, Table};
+use super::{Effect, Entry, Message};
 use crate::identity::NodeName;
 use crate::placement::supervision::partition::ChildId;
 use crate::time::{Duration, Instant};
+use comparison::{Comparison, Handshake};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -25,28 +30,34 @@ pub(super) const HANDOFF_PROBES: u32 = 10;
 /// heartbeats and the application share.
 pub(super) const WINDOW_BYTES: usize = 512 * 1024;
 
-/// Size at which a message takes no further entry, in bytes. Also the window for repairs, so that
-/// a write never waits behind many of them.
+/// Size at which a message takes no further entry, in bytes. Also the window for repairs and the
+/// history, so that a write never waits behind much of them.
 const MESSAGE_BYTES: usize = 64 * 1024;
 
 /// Maximum number of queued writes. Beyond it, a comparison of digests replaces the queue.
 const MAX_QUEUED: usize = 500_000;
 
-type Key = (u32, ChildId);
+/// What a peer may be sent now, apart from writes and repairs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Clearance {
+    pub(super) digests: bool,
+    pub(super) history: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Write,
+    Signal(Signal),
+    Repair,
+    History,
+}
 
 #[derive(Debug)]
 struct InFlight {
+    kind: Kind,
     partition: u32,
     ids: Vec<ChildId>,
     bytes: usize,
-}
-
-/// A comparison of digests that awaits the peer's reply.
-#[derive(Debug)]
-struct Comparison {
-    with_tombstones: bool,
-    /// The request's position among the sequence numbers, once it is sent.
-    sent: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -55,17 +66,25 @@ pub(super) struct Peer {
     /// The unacknowledged writes, each with its message, or `None` while it is in `writes`.
     unacknowledged: BTreeMap<Key, Option<u64>>,
     writes: VecDeque<Key>,
-    /// The partitions to send in full.
-    differing: BTreeSet<u32>,
-    /// The rest of the partition that is being sent in full.
-    repairs: VecDeque<Key>,
+    signals: BTreeSet<Signal>,
+    repair: Repair,
+    history: Option<History>,
     in_flight: BTreeMap<u64, InFlight>,
     bytes_in_flight: usize,
     first_sequence: u64,
     sequence: u64,
-    comparison: Option<Comparison>,
     next_probe: Option<Instant>,
     missed_probes: u32,
+    comparison: Option<Comparison>,
+    handshake: Handshake,
+    /// Until it is known what the peer lacks, the partitions that handoffs have sent it.
+    expedited: Option<BTreeSet<u32>>,
+    /// The partitions that differed in a check that the peer was asked to repeat.
+    unconfirmed: Option<BTreeSet<u32>>,
+    /// Whether the peer had no entries in most partitions.
+    lacks_history: bool,
+    /// Whether the peer is known not to be of an earlier release.
+    sends_signals: bool,
 }
 
 impl Peer {
@@ -74,16 +93,36 @@ impl Peer {
             node,
             unacknowledged: BTreeMap::new(),
             writes: VecDeque::new(),
-            differing: BTreeSet::new(),
-            repairs: VecDeque::new(),
+            signals: BTreeSet::new(),
+            repair: Repair::default(),
+            history: None,
             in_flight: BTreeMap::new(),
             bytes_in_flight: 0,
             first_sequence: sequence,
             sequence,
-            comparison: None,
             next_probe: None,
             missed_probes: 0,
+            comparison: None,
+            handshake: Handshake::Idle,
+            expedited: None,
+            unconfirmed: None,
+            lacks_history: false,
+            sends_signals: false,
         }
+    }
+
+    pub(super) fn begin_handshake(&mut self) {
+        self.expedited = Some(BTreeSet::new());
+        self.request_digests(true);
+    }
+
+    /// Whether a handshake is under way.
+    pub(super) fn is_joining(&self) -> bool {
+        self.expedited.is_some() || self.handshake != Handshake::Idle
+    }
+
+    pub(super) fn sends_signals(&self) -> bool {
+        self.sends_signals
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -103,11 +142,22 @@ impl Peer {
     }
 
     pub(super) fn has_backlog(&self) -> bool {
-        !(self.writes.is_empty() && self.repairs.is_empty() && self.differing.is_empty())
+        !self.writes.is_empty() || !self.repair.is_empty() || self.history.is_some()
+    }
+
+    /// Whether the peer has confirmed all changes to children. It may still lack old tombstones.
+    pub(super) fn has_children(&self) -> bool {
+        let is_sent = self.writes.is_empty() && self.repair.is_empty();
+        let is_acknowledged = !self.awaits(Kind::Write) && !self.awaits(Kind::Repair);
+        self.comparison.is_none() && is_sent && is_acknowledged
     }
 
     pub(super) fn is_synced(&self) -> bool {
         self.comparison.is_none() && self.in_flight.is_empty() && !self.has_backlog()
+    }
+
+    fn awaits(&self, kind: Kind) -> bool {
+        self.in_flight.values().any(|message| message.kind == kind)
     }
 
     pub(super) fn has_acknowledged(&self, partition: u32, ids: &[ChildId]) -> bool {
@@ -122,13 +172,11 @@ impl Peer {
 
     /// Turns a partition's pending repair into writes, which a handoff waits for.
     pub(super) fn expedite_repair(&mut self, partition: u32, table: &Table) {
-        let is_current = self.repairs.front().is_some_and(|key| key.0 == partition);
-        if is_current {
-            self.repairs.clear();
-        }
-        if self.differing.remove(&partition) || is_current {
-            for entry in table.entries(partition) {
-                self.enqueue(partition, &entry.id);
+        let expedited = self.expedited.as_mut();
+        let may_differ = expedited.is_some_and(|sent| sent.insert(partition));
+        if self.repair.remove(partition) || may_differ {
+            for (_, id) in table.repair_keys(partition) {
+                self.enqueue(partition, &id);
             }
         }
     }
@@ -140,21 +188,8 @@ impl Peer {
         }
     }
 
-    pub(super) fn repair(&mut self, partitions: Vec<u32>) {
-        self.differing.extend(partitions);
-    }
-
-    pub(super) fn request_digests(&mut self, with_tombstones: bool) {
-        let pending = self.comparison.take();
-        self.comparison = Some(Comparison {
-            with_tombstones: with_tombstones || pending.is_some_and(|c| c.with_tombstones),
-            sent: None,
-        });
-    }
-
-    pub(super) fn on_digests_reply(&mut self, with_tombstones: bool) {
-        self.comparison
-            .take_if(|pending| with_tombstones || !pending.with_tombstones);
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.signals.insert(signal);
     }
 
     /// Returns the partition whose entries were acknowledged, if any.
@@ -168,6 +203,9 @@ impl Peer {
             return None;
         };
         self.bytes_in_flight -= message.bytes;
+        if message.kind == Kind::Signal(Signal::ChildrenSent) {
+            self.on_handshake_acknowledged();
+        }
         for id in message.ids {
             let key = (message.partition, id);
             if self.unacknowledged.get(&key) == Some(&Some(sequence)) {
@@ -181,6 +219,9 @@ impl Peer {
         let newer = self.in_flight.split_off(&sequence);
         for lost in core::mem::replace(&mut self.in_flight, newer).into_values() {
             self.bytes_in_flight -= lost.bytes;
+            if let Kind::Signal(signal) = lost.kind {
+                self.signal(signal);
+            }
             for id in &lost.ids {
                 self.enqueue(lost.partition, id);
             }
@@ -200,20 +241,38 @@ impl Peer {
     }
 
     /// Sends as much as the window allows.
-    pub(super) fn flush(&mut self, now: Instant, table: &Table, effects: &mut Vec<Effect>) {
-        while self.bytes_in_flight < WINDOW_BYTES
-            && let Some(message) = self.next_message(table)
-        {
-            effects.push(Effect::Send(self.node.clone(), message));
+    pub(super) fn flush(
+        &mut self,
+        now: Instant,
+        table: &Table,
+        clearance: Clearance,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.send_all(Kind::Write, WINDOW_BYTES, table, effects);
+        // Writes go first, and queued ones would show as differences.
+        if self.writes.is_empty() {
+            self.send_all(Kind::Repair, MESSAGE_BYTES, table, effects);
+            self.finish_repair();
+            if let Some(comparison) = &mut self.comparison
+                && comparison.sent.is_none()
+                && clearance.digests
+            {
+                let request = comparison.send(self.sequence, table);
+                effects.push(Effect::Send(self.node.clone(), request));
+            }
+            if clearance.history {
+                self.send_all(Kind::History, MESSAGE_BYTES, table, effects);
+                self.finish_history();
+            }
         }
-        // Queued writes would show as differences.
-        if let Some(comparison) = &mut self.comparison
-            && comparison.sent.is_none()
-            && self.writes.is_empty()
-        {
-            comparison.sent = Some(self.sequence);
-            let request = Message::SyncRequest(table.digests(comparison.with_tombstones));
-            effects.push(Effect::Send(self.node.clone(), request));
+        while let Some(signal) = self.signals.pop_first() {
+            let message = InFlight {
+                kind: Kind::Signal(signal),
+                partition: signal.partition(),
+                ids: Vec::new(),
+                bytes: 0,
+            };
+            self.send(message, Vec::new(), effects);
         }
         if self.is_synced() {
             (self.next_probe, self.missed_probes) = (None, 0);
@@ -222,46 +281,93 @@ impl Peer {
         }
     }
 
-    fn next_message(&mut self, table: &Table) -> Option<Message> {
-        let is_write = !self.writes.is_empty();
-        if !is_write && self.bytes_in_flight >= MESSAGE_BYTES {
-            return None;
+    fn finish_repair(&mut self) {
+        let is_open = self.handshake == Handshake::Repairing || self.repair.has_covered_any();
+        if !is_open || !self.repair.is_empty() || self.awaits(Kind::Repair) {
+            return;
         }
-        while !is_write && self.repairs.is_empty() {
-            let partition = self.differing.pop_first()?;
-            let entries = table.entries(partition);
-            self.repairs
-                .extend(entries.map(|entry| (partition, entry.id.clone())));
+        self.repair.forget_sent();
+        if self.handshake == Handshake::Repairing {
+            self.handshake = Handshake::Idle;
+            self.signal(Signal::ChildrenSent);
         }
-        let queue = if is_write {
-            &mut self.writes
-        } else {
-            &mut self.repairs
+    }
+
+    fn finish_history(&mut self) {
+        if self.history.as_ref().is_some_and(History::is_empty) && !self.awaits(Kind::History) {
+            self.history = None;
+            self.signal(Signal::HistorySent);
+        }
+    }
+
+    fn send_all(&mut self, kind: Kind, window: usize, table: &Table, effects: &mut Vec<Effect>) {
+        while self.bytes_in_flight < window {
+            let queue = match kind {
+                Kind::Write => Some(&mut self.writes),
+                Kind::Repair => self.repair.next_keys(table),
+                Kind::History => self.history.as_mut().and_then(|it| it.next_keys(table)),
+                Kind::Signal(_) => None,
+            };
+            let Some((message, entries)) = queue.and_then(|keys| take_batch(kind, keys, table))
+            else {
+                return;
+            };
+            self.send(message, entries, effects);
+        }
+    }
+
+    /// Sends entries that are not stored here, and so cannot be repeated.
+    pub(super) fn send_once(
+        &mut self,
+        partition: u32,
+        entries: Vec<Entry>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let message = InFlight {
+            kind: Kind::Repair,
+            partition,
+            ids: Vec::new(),
+            bytes: entries.iter().map(Entry::size).sum(),
         };
-        let partition = queue.front()?.0;
+        self.send(message, entries, effects);
+    }
+
+    fn send(&mut self, message: InFlight, entries: Vec<Entry>, effects: &mut Vec<Effect>) {
         self.sequence += 1;
-        let (mut ids, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < MESSAGE_BYTES
-            && queue.front().is_some_and(|key| key.0 == partition)
-            && let Some(key) = queue.pop_front()
-        {
-            let entry = table.get(partition, &key.1);
-            bytes += entry.map_or(key.1.len(), |entry| entry.size());
-            entries.extend(entry.cloned());
-            ids.push(key.1.clone());
-            if is_write {
+        if message.kind == Kind::Write {
+            for id in &message.ids {
+                let key = (message.partition, id.clone());
                 self.unacknowledged.insert(key, Some(self.sequence));
             }
         }
-        self.bytes_in_flight += bytes;
-        self.in_flight.insert(
-            self.sequence,
-            InFlight {
-                partition,
-                ids,
-                bytes,
-            },
-        );
-        Some(Message::Merge(self.sequence, partition, entries))
+        let merge = Message::Merge(self.sequence, message.partition, entries);
+        effects.push(Effect::Send(self.node.clone(), merge));
+        self.bytes_in_flight += message.bytes;
+        self.in_flight.insert(self.sequence, message);
     }
+}
+
+/// Removes the keys of one message from the front of a queue.
+fn take_batch(
+    kind: Kind,
+    queue: &mut VecDeque<Key>,
+    table: &Table,
+) -> Option<(InFlight, Vec<Entry>)> {
+    let mut message = InFlight {
+        kind,
+        partition: queue.front()?.0,
+        ids: Vec::new(),
+        bytes: 0,
+    };
+    let mut entries = Vec::new();
+    while message.bytes < MESSAGE_BYTES
+        && queue.front().is_some_and(|key| key.0 == message.partition)
+        && let Some((partition, id)) = queue.pop_front()
+    {
+        let entry = table.get(partition, &id);
+        message.bytes += entry.map_or(id.len(), Entry::size);
+        entries.extend(entry.cloned());
+        message.ids.push(id);
+    }
+    Some((message, entries))
 }

@@ -13,6 +13,13 @@ use crate::time::{Duration, Instant};
 /// Maximum number of tombstones. Bounds how many deletions during a netsplit reach the other side.
 pub(super) const MAX_TOMBSTONES: usize = 100_000;
 
+/// Number of a partition's most recent tombstones that a repair includes. They cover the children
+/// that end during a handshake or a short netsplit.
+pub(super) const LATEST_TOMBSTONES: usize = 16;
+
+/// A partition and an id.
+pub(super) type Key = (u32, ChildId);
+
 #[derive(Debug)]
 struct Row {
     entry: Entry,
@@ -31,6 +38,7 @@ struct Shard {
     rows: BTreeMap<ChildId, Row>,
     /// A hash of each state. A state's batch key is this hash, followed by the child's id.
     states: BTreeMap<ChildId, [u8; 8]>,
+    tombstones: usize,
     children_digest: u64,
     full_digest: u64,
 }
@@ -49,7 +57,7 @@ impl Shard {
 pub(super) struct Table {
     shards: BTreeMap<u32, Shard>,
     /// By `Row::change`, so oldest first.
-    tombstones: BTreeMap<u64, (u32, ChildId)>,
+    tombstones: BTreeMap<u64, Key>,
     changes: u64,
     children: usize,
 }
@@ -74,6 +82,53 @@ impl Table {
     pub(super) fn entries(&self, partition: u32) -> impl Iterator<Item = &Entry> {
         let shard = self.shards.get(&partition).into_iter();
         shard.flat_map(|shard| shard.rows.values().map(|row| &row.entry))
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        self.shards.len()
+    }
+
+    /// Whether a partition may have had more tombstones than a repair includes.
+    pub(super) fn has_history(&self, partition: u32) -> bool {
+        let shard = self.shards.get(&partition);
+        shard.is_some_and(|shard| shard.tombstones >= LATEST_TOMBSTONES)
+    }
+
+    /// Returns a partition's latest tombstones, followed by its children.
+    pub(super) fn repair_keys(&self, partition: u32) -> Vec<Key> {
+        let shard = self.shards.get(&partition).into_iter();
+        let rows = shard.flat_map(|shard| shard.rows.values());
+        let (mut tombstones, children): (Vec<_>, Vec<_>) =
+            rows.partition(|row| row.entry.spec.is_none());
+        tombstones.sort_unstable_by_key(|row| row.change);
+        let latest = &tombstones[tombstones.len().saturating_sub(LATEST_TOMBSTONES)..];
+        let key = |row: &&Row| (partition, row.entry.id.clone());
+        latest.iter().chain(&children).map(key).collect()
+    }
+
+    /// Returns the tombstones from a position on, oldest first, each with its position.
+    pub(super) fn tombstones_from(&self, position: u64) -> impl Iterator<Item = (&u64, &Key)> {
+        self.tombstones.range(position..)
+    }
+
+    /// Makes a tombstone the last to be evicted.
+    pub(super) fn renew_tombstone(&mut self, partition: u32, id: &[u8]) {
+        let shard = self.shards.get_mut(&partition);
+        if let Some(row) = shard.and_then(|shard| shard.rows.get_mut(id))
+            && let Some(key) = self.tombstones.remove(&row.change)
+        {
+            self.changes += 1;
+            row.change = self.changes;
+            self.tombstones.insert(row.change, key);
+        }
+    }
+
+    /// Replaces an entry by one that differs only in what it records of earlier lives.
+    pub(super) fn amend(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) {
+        if let Some(row) = self.row_mut(partition, &entry.id) {
+            effects.push(Effect::Stored(partition, entry.clone()));
+            row.entry = entry;
+        }
     }
 
     /// Records that the local owner knows a child's current generation.
@@ -159,6 +214,7 @@ impl Table {
         }
         let shard = self.shards.entry(partition).or_default();
         shard.toggle_digests(&entry);
+        shard.tombstones += usize::from(entry.spec.is_none());
         if let Some(state) = &entry.state {
             let hash = siphash(&state.bytes) ^ state.age.map_or(0, Duration::as_micros);
             shard.states.insert(id.clone(), hash.to_be_bytes());
@@ -185,6 +241,7 @@ impl Table {
         let shard = self.shards.get_mut(&partition)?;
         let row = shard.rows.remove(id)?;
         shard.toggle_digests(&row.entry);
+        shard.tombstones -= usize::from(row.entry.spec.is_none());
         shard.states.remove(id);
         self.tombstones.remove(&row.change);
         self.children -= usize::from(row.entry.spec.is_some());

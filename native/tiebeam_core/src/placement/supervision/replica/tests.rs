@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod copies;
+mod history;
 
 use alloc::collections::VecDeque;
 use alloc::{format, vec};
@@ -9,7 +10,9 @@ use alloc::{format, vec};
 use super::*;
 use crate::placement::supervision::Restart;
 use crate::placement::supervision::partition::StoreRequest::*;
-use crate::placement::supervision::partition::{Batch, Spec, State, StoreReply, StoreRequest};
+use crate::placement::supervision::partition::{
+    Batch, ChildId, Spec, State, StoreReply, StoreRequest,
+};
 
 struct Network {
     now: Instant,

@@ -133,3 +133,49 @@ fn children_wait_for_the_last_link_of_a_netsplit() {
     net.run(5_000);
     assert_eq!(net.reserved(None), []);
 }
+
+/// Node 2 has abandoned a child of node 0 during a netsplit, and reaches node 1 again.
+fn heal_one_link(is_listed_there: bool, tombstone_arrives_first: bool) -> Network {
+    let mut net = Network::connected();
+    net.request(0, create(1));
+    net.run(10);
+    for (at, peer) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+        net.handle(at, Event::PeerDown(node(peer)));
+    }
+    net.request(2, Abandon(id(1)));
+    if !is_listed_there {
+        net.request(1, Abandon(id(1)));
+    }
+    for (at, peer) in [(1, 2), (2, 1)] {
+        net.handle(at, Event::PeerExpected(node(peer)));
+        net.handle(at, Event::PeerUp(node(peer)));
+    }
+    if tombstone_arrives_first {
+        let entries = net.replicas[2].entries(7).cloned().collect();
+        net.handle(1, Event::Message(node(2), Message::Merge(0, 7, entries)));
+    }
+    net.run(10);
+    net
+}
+
+#[test]
+fn abandoned_child_waits_for_the_last_link_if_the_other_side_lists_it() {
+    for tombstone_arrives_first in [false, true] {
+        let mut net = heal_one_link(true, tombstone_arrives_first);
+        net.run(4_900);
+        assert_eq!(net.reserved(None), [id(1)]);
+        net.run(100);
+        assert_eq!(net.reserved(None), []);
+    }
+    assert_eq!(heal_one_link(false, false).reserved(None), []);
+}
+
+#[test]
+fn abandoned_child_waits_briefly_once_its_node_is_back() {
+    let mut net = heal_one_link(true, false);
+    net.handle(2, Event::PeerUp(node(0)));
+    net.run(900);
+    assert_eq!(net.reserved(Some(true)), [id(1)]);
+    net.run(100);
+    assert_eq!(net.reserved(Some(true)), []);
+}

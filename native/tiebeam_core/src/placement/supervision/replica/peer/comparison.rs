@@ -1,0 +1,130 @@
+//! What a peer is sent in response to its digests. See [`sync`](super::super::sync).
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::Peer;
+use crate::placement::supervision::replica::backlog::History;
+use crate::placement::supervision::replica::signal::Signal;
+use crate::placement::supervision::replica::table::Table;
+use crate::placement::supervision::replica::{Digests, Message};
+
+/// A comparison of digests that awaits the peer's reply.
+#[derive(Debug)]
+pub(super) struct Comparison {
+    with_tombstones: bool,
+    /// Whether the reply only informs this replica, and starts no repair.
+    is_poll: bool,
+    /// The request's position among the sequence numbers, once it is sent.
+    pub(super) sent: Option<u64>,
+}
+
+impl Comparison {
+    pub(super) fn send(&mut self, sequence: u64, table: &Table) -> Message {
+        self.sent = Some(sequence);
+        Message::SyncRequest(table.digests(self.with_tombstones))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handshake {
+    /// None is under way.
+    Idle,
+    /// The digests with tombstones have arrived, but not those without.
+    Comparing,
+    /// `ChildrenSent` follows the repair.
+    Repairing,
+}
+
+impl Peer {
+    pub(in super::super) fn request_digests(&mut self, with_tombstones: bool) {
+        let pending = self.comparison.take();
+        self.comparison = Some(Comparison {
+            with_tombstones: with_tombstones || pending.is_some_and(|c| c.with_tombstones),
+            is_poll: false,
+            sent: None,
+        });
+    }
+
+    /// Compares once more, even the partitions that a repair has just sent.
+    pub(in super::super) fn resync(&mut self) {
+        self.repair.forget_sent();
+        self.request_digests(false);
+    }
+
+    pub(in super::super) fn poll(&mut self) {
+        self.comparison.get_or_insert(Comparison {
+            with_tombstones: false,
+            is_poll: true,
+            sent: None,
+        });
+    }
+
+    pub(in super::super) fn on_sync_reply(&mut self, table: &Table, theirs: &Digests) {
+        let is_answered = |pending: &mut Comparison| {
+            pending.sent.is_some() && pending.with_tombstones == theirs.with_tombstones
+        };
+        if self
+            .comparison
+            .take_if(is_answered)
+            .is_some_and(|comparison| !comparison.is_poll)
+        {
+            self.on_digests(table, theirs);
+        }
+    }
+
+    pub(in super::super) fn on_digests(&mut self, table: &Table, theirs: &Digests) {
+        let mut differences = table.differences(theirs);
+        if theirs.with_tombstones {
+            let is_missing = |partition: &u32| !theirs.partitions.contains_key(partition);
+            let missing = differences.iter().filter(|at| is_missing(at));
+            let without_history = missing.filter(|at| table.has_history(**at)).count();
+            self.lacks_history |= without_history * 2 > table.partition_count();
+            differences.retain(|at| is_missing(at) || !table.has_history(*at));
+            self.handshake = Handshake::Comparing;
+            // This also replaces a pending request with tombstones, whose answer is known now.
+            self.comparison = None;
+            self.request_digests(false);
+        } else {
+            self.expedited = None;
+            if self.handshake == Handshake::Comparing {
+                self.handshake = Handshake::Repairing;
+            }
+        }
+        self.repair.add(differences);
+    }
+
+    /// A peer of version 0.1 may lack these partitions.
+    pub(in super::super) fn on_legacy_digests(&mut self, partitions: Vec<u32>) {
+        self.comparison = None;
+        self.expedited = None;
+        self.repair.add(partitions);
+    }
+
+    pub(in super::super) fn on_check(&mut self, differences: Vec<u32>) {
+        let differences = BTreeSet::from_iter(differences);
+        match self.unconfirmed.take() {
+            Some(earlier) => self.repair.add(earlier.intersection(&differences).copied()),
+            None if !self.sends_signals => self.repair.add(differences),
+            None if differences.is_empty() => {}
+            None => {
+                self.unconfirmed = Some(differences);
+                self.signal(Signal::RepeatCheck);
+            }
+        }
+    }
+
+    pub(in super::super) fn on_signal(&mut self, signal: Signal) {
+        self.sends_signals = true;
+        if signal == Signal::SendHistory {
+            self.history.get_or_insert_with(History::new);
+        }
+    }
+
+    /// An earlier release does not ask for the history.
+    pub(super) fn on_handshake_acknowledged(&mut self) {
+        if core::mem::take(&mut self.lacks_history) && !self.sends_signals {
+            self.history.get_or_insert_with(History::new);
+        }
+    }
+}
