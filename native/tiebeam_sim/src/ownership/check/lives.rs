@@ -4,19 +4,31 @@
 //! 2. Within a life, the exit of a copy never ends the original.
 //! 3. A graceful move starts the child once, with its state.
 //! 4. Without rebalancing, another node's pause restarts no child.
+//!
+//! A node that returns from a netsplit neither denies nor copies a cart of the other side, unless
+//! it has not reached the cart's node [`HEAL_TIMEOUT`] after the first link healed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tiebeam_core::placement::supervision::partition::{Effect, Notice, Reply, StoreRequest};
+use tiebeam_core::{Duration, Instant};
 
 use super::Tolerance;
 use crate::ownership::host::Pid;
 use crate::ownership::plan::{Id, Role};
 use crate::ownership::{Rule, World};
 
+/// How long a returning node waits for its other links. A link may stay broken, so the netsplit
+/// then counts as continuing.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Default)]
 pub(crate) struct Lives {
     current: BTreeMap<Id, Life>,
+    /// The node that was cut off, and when its first link healed.
+    pub(crate) returning: Option<(usize, Instant)>,
+    /// The runners that have started a copy of a cart because a link healed too late.
+    late_copies: BTreeSet<(Pid, Id)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -50,6 +62,24 @@ impl World {
         life.is_some_and(|life| self.history.states.descends_from(pid, life.writer))
     }
 
+    /// Whether a runner's node has waited in vain for the link to a cart's original.
+    fn has_given_up(&self, runner: Pid, id: Id) -> bool {
+        let lives = &self.history.lives;
+        let (Some((node, since)), Some(original)) = (lives.returning, lives.process(id)) else {
+            return false;
+        };
+        let replicas = &self.nodes[node].tables.names.replicas;
+        let is_reached = replicas.contains_key(&crate::node(original.node));
+        runner.node == node && !is_reached && self.now >= since + HEAL_TIMEOUT
+    }
+
+    fn is_late_copy(&self, id: Id, pid: Pid) -> bool {
+        let mut copies = self.history.lives.late_copies.iter();
+        copies.any(|&(runner, cart)| {
+            cart == id && self.history.states.last_process_of(runner, id) == pid
+        })
+    }
+
     pub(super) fn check_life(&mut self, runner: Pid, effect: &Effect) {
         let is_pinned = self.plan.keeps_in_place();
         let is_graceful = self.history.tolerance == Tolerance::Nothing;
@@ -77,8 +107,14 @@ impl World {
                 }
                 return;
             }
+            Effect::Start { id, .. } if self.has_given_up(runner, id[0]) => {
+                self.counters.count("copies behind a late link");
+                self.history.lives.late_copies.insert((runner, id[0]));
+                return;
+            }
             Effect::Reply(_, id, Reply::NotFound)
-                if self.history.lives.process(id[0]).is_some() =>
+                if self.history.lives.process(id[0]).is_some()
+                    && !self.has_given_up(runner, id[0]) =>
             {
                 (id, "is denied")
             }
@@ -103,7 +139,7 @@ impl World {
             self.counters.count("writes to carts");
             let life = self.history.lives.current.entry(id);
             life.and_modify(|life| life.writer = pid);
-        } else {
+        } else if !self.is_late_copy(id, pid) {
             self.check_survivor(id, Some(pid));
         }
     }

@@ -86,6 +86,16 @@ impl World {
             .contains_key(&crate::node(home))
         {
             self.step(self.now + super::POLL_INTERVAL)?;
+            let is_connected = |other| {
+                self.cluster
+                    .connected(&crate::node(node), &crate::node(other))
+            };
+            if (0..SPARE_NODE)
+                .filter(|other| *other != node)
+                .any(is_connected)
+            {
+                self.history.lives.returning.get_or_insert((node, self.now));
+            }
         }
         self.run_for(self.plan.mailbox_delay.times(2))?;
         for id in unseen {
