@@ -60,7 +60,17 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
       {:error, reason} when reason in [:already_present, :no_quorum, :unknown] -> nil
       {:error, reason} -> {:error, {:not_started, reason}}
       :ignore -> {:error, {:not_started, :ignore}}
-      _started -> nil
+      {:ok, pid} -> find_started(supervisor, child.id, pid, deadline)
+      {:ok, pid, _info} -> find_started(supervisor, child.id, pid, deadline)
+      _no_reply -> nil
+    end
+  end
+
+  # The name usually arrives before the reply. If the child has exited again, the caller retries.
+  defp find_started({cluster, name} = supervisor, id, pid, deadline) do
+    case Registry.lookup(cluster, {name, id}, scope: Names.scope()) do
+      {^pid, _metadata} = target -> target
+      _other -> with {:error, _reason} <- locate(supervisor, id, nil, deadline), do: nil
     end
   end
 

@@ -119,8 +119,7 @@ impl DynamicSupervisor {
     /// Locates a child's process. Every request that this sends is safe to retry.
     async fn find(&self, id: &Name, until: Instant) -> Result<Option<Target>, ClusterChildError> {
         let node = self.settings.node();
-        let registered = self.settings.names().lookup((&self.settings.name, id));
-        if let Some(target) = registered.map(Target::from)
+        if let Some(target) = self.registered(id)
             && (target.pid.node == *node.name()
                 || (node.router().connection(&target.pid.node).is_some()
                     && (failover::is_alive(&self.settings.task.cluster, &target.pid)
@@ -128,30 +127,57 @@ impl DynamicSupervisor {
         {
             return Ok(Some(target));
         }
-        let remaining = || until.saturating_duration_since(Instant::now());
-        let timeout = remaining().min(LOCATE_TIMEOUT);
-        let located = self
-            .ring
-            .call_term(id, tagged("locate", Term::atom("nil")), timeout);
-        let error = match located.await.map_err(Into::into).and_then(unwrap_answer) {
-            Ok(reply) => match reply.as_tuple() {
-                Some([_ok, Term::Pid(pid), meta]) => {
-                    return Ok(Some(Target::new(pid.clone(), meta)));
-                }
-                Some(error) => ClusterChildError::from_reply(Some(error)),
-                None => return Ok(None),
-            },
-            Err(error @ ClusterChildError::Ring(RingError::BadRequest(_))) => error,
-            Err(_) => return Ok(None),
+        let error = match self.locate(id, until).await {
+            Ok(target) => return Ok(target),
+            Err(error) => error,
         };
         // Any other error comes from an owner on an older release that does not support `locate`.
         match (&self.on_demand, error) {
             (None, error @ ClusterChildError::Child(ChildError::NotFound)) => Err(error),
             (None, _) => Ok(None),
-            (Some(child), _) => match self.start_within(id, child.clone(), remaining()).await {
-                Err(error) if !is_transient(&error) => Err(error),
-                _ => Ok(None),
+            (Some(child), _) => self.start_and_find(id, child.clone(), until).await,
+        }
+    }
+
+    fn registered(&self, id: &Name) -> Option<Target> {
+        let entry = self.settings.names().lookup((&self.settings.name, id));
+        entry.map(Target::from)
+    }
+
+    /// Asks the child's owner. Returns `None` while the child or its partition is moving.
+    async fn locate(&self, id: &Name, until: Instant) -> Result<Option<Target>, ClusterChildError> {
+        let remaining = until.saturating_duration_since(Instant::now());
+        let request = tagged("locate", Term::atom("nil"));
+        let located = self
+            .ring
+            .call_term(id, request, remaining.min(LOCATE_TIMEOUT));
+        match located.await.map_err(Into::into).and_then(unwrap_answer) {
+            Ok(reply) => match reply.as_tuple() {
+                Some([_ok, Term::Pid(pid), meta]) => Ok(Some(Target::new(pid.clone(), meta))),
+                Some(error) => Err(ClusterChildError::from_reply(Some(error))),
+                None => Ok(None),
             },
+            Err(error @ ClusterChildError::Ring(RingError::BadRequest(_))) => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn start_and_find(
+        &self,
+        id: &Name,
+        child: ClusterChild,
+        until: Instant,
+    ) -> Result<Option<Target>, ClusterChildError> {
+        let remaining = until.saturating_duration_since(Instant::now());
+        let pid = match self.start_within(id, child, remaining).await {
+            Ok(pid) => pid,
+            Err(error) if is_transient(&error) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        // The name usually arrives before the reply. If the child has exited, the caller retries.
+        match self.registered(id).filter(|target| target.pid == pid) {
+            Some(target) => Ok(Some(target)),
+            None => Ok(self.locate(id, until).await.ok().flatten()),
         }
     }
 
