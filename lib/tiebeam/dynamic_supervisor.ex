@@ -180,9 +180,6 @@ defmodule Tiebeam.DynamicSupervisor do
   Once the nodes see each other, one process per child remains, on the node that has owned the
   partition for longer. A child that implements `c:handoff/1` continues there with the state of
   the longer-running copy. The other state is dropped. Copies that start or stop are logged.
-  [The guarantee](distributing_work.md#eventual-children) covers ids that are used again. Requests
-  for an unknown id wait while the nodes exchange their children: up to 3 seconds, or 60 on a new
-  node.
 
   A node that is cut off still starts and terminates children. It passes these changes on when it
   reconnects. They are lost only if it crashes or stops before it has reached another node.
@@ -218,6 +215,38 @@ defmodule Tiebeam.DynamicSupervisor do
   - The limits are one million children and 120 KiB per specification.
 
   Rust nodes do not run children in this mode.
+
+  ### Lives and copies
+
+  An id can be used again after its child has ended. Each use is a *life*, which lasts from the
+  start until the child exits by itself or `terminate_child/3` ends it. During a netsplit, or a
+  pause beyond `:unresponsive_timeout`, a second process can run for the same life. The one that
+  started first, by the nodes' wall clocks, is the *original*. The other is a *copy*, and its
+  changes are dropped afterwards. A life that ends leaves a *tombstone*, which the id's next life
+  inherits. [The guarantees](distributing_work.md#eventual-children) rest on these.
+
+  ### Catching up
+
+  A new node fetches the children from one peer, compares them with the others, and is then ready.
+  The tombstones follow in the background, so the time does not depend on how many children have
+  ended. Nodes that reconnect exchange the children of the partitions that differ.
+
+  | what waits | for | at most |
+  |---|---|---|
+  | a request for an unknown id, after a peer reconnects | that peer's children | 3 s |
+  | the same on a new node, and `/serving` | the children of all peers | 60 s |
+  | a child of the other side of a netsplit, once one link has healed | the link to its node | 5 s |
+  | a child of a member that this node has not reached yet | that member | 10 s |
+  | a start or a termination | one peer's acknowledgement | 1 s of silence |
+  | a move | the acknowledgements of all peers | 2.5 s of silence |
+  | a graceful stop | the same, also for the tombstones | 10 s |
+
+  A link that takes longer to heal counts as broken: the returning node then starts a copy of a
+  child behind it, or answers `{:error, :not_found}` for a `:temporary` one.
+
+  Every 5 seconds, each node compares its children with one peer, and repairs what a crashed node
+  left unsent. A child that has lost its name is registered again within 5 seconds, or within 80
+  if a stale name hides the loss.
 
   ## Options
 

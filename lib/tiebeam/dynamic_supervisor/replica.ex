@@ -18,8 +18,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # Retry delay while the cluster is down, in milliseconds.
   @retry_delay 100
 
-  # How often the partitions check that their children are registered, in milliseconds.
+  # How often the number of names is compared with that of children, in milliseconds.
   @check_interval 5_000
+
+  # Number of intervals in which each partition checks its names even if those numbers are equal,
+  # because a stale name can hide a missing one.
+  @check_rounds 16
 
   # Timeout for listing another node's children, in milliseconds.
   @timeout 5_000
@@ -112,7 +116,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
          do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
   end
 
-  @doc "Returns whether the local replica has a child. Nodes of the previous release call this too."
+  @doc "Returns whether the local replica has a child. Nodes of 0.2.0-e call this too."
   @spec member?(Store.partition_id(), Store.id()) :: boolean
   def member?({cluster, name, partition}, id),
     do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil
@@ -202,9 +206,15 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end
   end
 
-  defp handle(:check_names, driver) do
-    Mirror.notify(driver.mirror, :_, :check_names)
-    driver
+  # A partition looks up each of its children.
+  defp handle(:check_names, %{mirror: mirror, check_round: round} = driver) do
+    all? = count_names(driver.config) != elem(Mirror.count(mirror), 0)
+
+    for partition <- Mirror.subscribed(mirror),
+        all? or rem(partition, @check_rounds) == round,
+        do: Mirror.notify(mirror, partition, :check_names)
+
+    %{driver | check_round: rem(round + 1, @check_rounds)}
   end
 
   defp handle({:server_down, _monitor, :process, _server, _reason}, driver),
@@ -212,6 +222,10 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   defp handle(:join, driver), do: join(driver)
   defp handle(message, driver), do: Driver.handle_info(driver, message)
+
+  # Unlike `Names.count/2`, this does not wait for the cluster's server.
+  defp count_names(%{cluster: cluster, name: name}),
+    do: Table.if_running(nil, fn -> elem(Table.Counts.get(Table.index_of(cluster), name), 0) end)
 
   # After a crash, the successor continues from the mirror.
   @impl true

@@ -69,6 +69,32 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
     nodes |> Enum.map(&length(Beam.on(&1, Game, :local, []))) |> Enum.sum()
   end
 
+  @tag :extended
+  test "a new replica receives the children, and then the tombstones", %{
+    nodes: [one, two, three] = nodes,
+    options: options
+  } do
+    start_children(one, @ids)
+    stop(three)
+
+    for node <- [one, two],
+        {partition, ids} <- Enum.group_by(1..10_000, &rem(&1, 256)) do
+      {replica, _policy} = Beam.on(node, Tiebeam.Table.Managers, :get, [@cluster, :replica, "s"])
+      tombstones = for id <- ids, do: {"ended#{id}", {1, :ended, :old@host}, nil}
+      Beam.on(node, :erlang, :send, [replica, {:merge, partition, tombstones, nil}])
+    end
+
+    count = fn node ->
+      mirror = Beam.on(node, DynamicSupervisor.Replica.Mirror, :fetch!, [@cluster, "s"])
+      length(Beam.on(node, DynamicSupervisor.Replica.Mirror, :entries, [mirror, :_]))
+    end
+
+    eventually(fn -> Enum.all?([one, two], &(count.(&1) == 10_040)) end)
+    start(three, options)
+    running(nodes, @ids)
+    eventually(fn -> count.(three) == 10_040 end)
+  end
+
   test "child state survives a deploy and a scale-down", %{
     nodes: [one, two, three] = nodes,
     options: options

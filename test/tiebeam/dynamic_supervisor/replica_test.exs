@@ -3,7 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
   use Support.NodeCase
 
   alias Tiebeam.{DynamicSupervisor, Placement, Table}
-  alias Tiebeam.DynamicSupervisor.{Config, Names, Replica, Store}
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Locator, Names, Replica, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Mirror, Reservation, Wire}
 
   @moduletag :capture_log
@@ -47,11 +47,59 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
     assert_receive {^replica, {:priority, :normal}}
   end
 
-  test "the first sync of the previous release gets its answers" do
+  test "the first sync of 0.2.0-e gets its answers" do
     {:ok, _pid} = start(1)
     {:ok, id} = Tiebeam.Registry.Name.encode(1)
     assert Mirror.count(Mirror.fetch!(@cluster, "s")) == {1, 0}
     assert Replica.member?({@cluster, "s", Placement.partition(1, 256)}, id)
+  end
+
+  test "a start on demand returns the child, so that its caller needs no retry" do
+    eventually(fn -> Locator.find(@supervisor, 1, nil, 5_000) == {:error, :not_found} end)
+    assert {pid, %{gate: _gate}} = Locator.find(@supervisor, 1, Child.new!(child(1)), 60_000)
+    assert whereis(1) == pid
+  end
+
+  describe "the periodic check of names" do
+    @scope [scope: Names.scope()]
+
+    setup do
+      {:ok, pid} = start(1)
+      %{pid: pid}
+    end
+
+    defp check_names(times) do
+      for _ <- 1..times, do: send(process(:replica), :check_names)
+      :sys.get_state(process(:replica))
+    end
+
+    defp unregister(pid),
+      do: :ok = Tiebeam.Registry.unregister(@cluster, {"s", 1}, [pid: pid] ++ @scope)
+
+    test "spares most partitions while each child has a name" do
+      eventually(fn -> Names.count(@cluster, "s") == 1 end)
+      # No partition has these numbers, so only the test is notified for them.
+      for partition <- 256..271, do: Replica.subscribe({@cluster, "s", partition})
+      check_names(1)
+      {:messages, messages} = Process.info(self(), :messages)
+      assert Enum.count(messages, &(&1 == :check_names)) in 1..8
+    end
+
+    test "restores a missing name immediately", %{pid: pid} do
+      unregister(pid)
+      eventually(fn -> Names.count(@cluster, "s") == 0 end)
+      for partition <- 256..271, do: Replica.subscribe({@cluster, "s", partition})
+      check_names(1)
+      for _ <- 256..271, do: assert_received(:check_names)
+      eventually(fn -> whereis(1) == pid end)
+    end
+
+    test "restores a missing name that a stale one hides", %{pid: pid} do
+      :ok = Tiebeam.Registry.register(@cluster, {"s", 2}, self(), nil, @scope)
+      unregister(pid)
+      check_names(16)
+      eventually(fn -> whereis(1) == pid end)
+    end
   end
 
   describe "a load reserves" do

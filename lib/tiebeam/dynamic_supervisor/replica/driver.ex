@@ -26,11 +26,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   # `former` lists the replicas that left the group without exiting, and `legacy` those of version
   # 0.1, latest first. `silent` has the former peers that are still connected, and `suspects` the
-  # time at which each current suspicion began.
+  # time at which each current suspicion began. `check_round` selects the next partitions to check
+  # their names.
   @enforce_keys [:config, :mirror]
   defstruct @enforce_keys ++
               [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false] ++
-              [silent: %{}, suspects: %{}, pacer: %Pacer{}, synced?: false]
+              [silent: %{}, suspects: %{}, pacer: %Pacer{}, check_round: 0, synced?: false]
 
   @type t :: %__MODULE__{
           config: Config.t(),
@@ -40,6 +41,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
           silent: %{node => {replica :: pid, forwarder :: pid}},
           suspects: %{node => integer},
           pacer: Pacer.t(),
+          check_round: non_neg_integer,
           former: [pid],
           legacy: [pid],
           callers: %{pos_integer => GenServer.from()},
