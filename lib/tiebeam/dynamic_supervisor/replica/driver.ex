@@ -201,10 +201,16 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def handle_info(driver, {:pacer, message}),
     do: %{driver | pacer: Pacer.handle(driver.pacer, driver.config, message)}
 
-  # The sender's tag is opaque, so the core gets a placeholder for it.
-  def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF,
-    do:
-      step(driver, {:message, node(), {:merge, 0, partition, Wire.decode_entries(entries)}}, from)
+  # The sender's tag is opaque, so the core gets a placeholder for it. Version 0.1 may send none.
+  def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF do
+    node =
+      case from do
+        {pid, _tag} when is_pid(pid) -> node(pid)
+        _anonymous -> node()
+      end
+
+    step(driver, {:message, node, {:merge, 0, partition, Wire.decode_entries(entries)}}, from)
+  end
 
   def handle_info(driver, {{node, sequence}, :merged}),
     do: step(driver, {:message, node, {:ack, sequence}})
