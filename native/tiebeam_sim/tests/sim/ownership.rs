@@ -49,12 +49,12 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(partition, IgnoresReservation), Rule::Fencing, 60),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
-    (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 15),
+    (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 35),
     (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 94),
-    (mutant!(replica, DatesStartsLate), Rule::Durability, 174),
+    (mutant!(replica, DatesStartsLate), Rule::Durability, 314),
     (mutant!(partition, MovesTemporary), Rule::Join, 1480),
     (mutant!(replica, NoSync), Rule::Handoff, 4015),
-    (mutant!(replica, RepliesEarly), Rule::Durability, 10094),
+    (mutant!(replica, RepliesEarly), Rule::Durability, 5394),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
     (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
     (mutant!(raft, UnpacedBulk), Rule::Handoff, 165),
@@ -63,10 +63,10 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
 ];
 
 const LIVES_MUTANTS: &[Pinned] = &[
-    (mutant!(replica, ForgetsExits), Rule::Lives, 42),
-    (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 2),
-    (mutant!(replica, DeniesEarly), Rule::Lives, 102),
-    (mutant!(partition, IgnoresReservation), Rule::Lives, 420),
+    (mutant!(replica, ForgetsExits), Rule::Lives, 62),
+    (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 42),
+    (mutant!(replica, DeniesEarly), Rule::Lives, 202),
+    (mutant!(partition, IgnoresReservation), Rule::Lives, 1020),
     (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 21),
 ];
 
