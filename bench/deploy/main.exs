@@ -121,12 +121,19 @@ defmodule Bench.DeployTest do
 
         spawn(fn ->
           began = now()
-          reply = fun.(node, id)
+          reply = attempt(fun, node, id)
           send(client, {:result, %{id: id, reply: reply, began: began, ended: now()}})
         end)
 
         client(nodes, period, fun, results)
     end
+  end
+
+  # The node may stop during the request.
+  defp attempt(fun, node, id) do
+    fun.(node, id)
+  catch
+    _kind, _reason -> :node_stopped
   end
 
   defp stop_client(client) do
