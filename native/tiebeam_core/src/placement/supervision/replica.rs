@@ -237,7 +237,7 @@ impl Replica {
         // Random sequence numbers keep a late acknowledgement from matching a new message.
         let mut peer = Peer::new(node.clone(), self.random.bits() >> 8);
         if !self.has_mutation(mutation::Mutation::NoSync) {
-            peer.begin_handshake();
+            peer.begin_handshake(self.catch_up.is_new());
         }
         for (&partition, writes) in &self.writes {
             for id in writes.iter().flat_map(PendingWrite::ids) {

@@ -61,33 +61,54 @@ impl Repair {
     }
 }
 
-#[derive(Debug)]
+/// The whole history, or only its end.
+#[derive(Debug, Default)]
 pub(super) struct History {
+    is_whole: bool,
     /// The position of the next slice among the table's tombstones, or `None` after the last.
     cursor: Option<u64>,
+    /// The partitions of which only the latest tombstones are to be sent.
+    latest: BTreeSet<u32>,
     keys: VecDeque<Key>,
 }
 
 impl History {
-    pub(super) fn new() -> Self {
+    pub(super) fn whole() -> Self {
         Self {
+            is_whole: true,
             cursor: Some(0),
-            keys: VecDeque::new(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.is_whole
+    }
+
+    pub(super) fn add_latest(&mut self, partitions: BTreeSet<u32>) {
+        if self.cursor.is_none() {
+            self.latest.extend(partitions);
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.cursor.is_none() && self.keys.is_empty()
+        self.cursor.is_none() && self.latest.is_empty() && self.keys.is_empty()
     }
 
     pub(super) fn next_keys(&mut self, table: &Table) -> Option<&mut VecDeque<Key>> {
-        if self.keys.is_empty() {
-            let tombstones = table.tombstones_from(self.cursor?);
-            let mut slice: Vec<_> = tombstones.take(HISTORY_SLICE).collect();
-            self.cursor = slice.get(HISTORY_SLICE - 1).map(|(change, _)| **change + 1);
-            slice.sort_by_key(|(_, key)| key.0);
-            self.keys = slice.into_iter().map(|(_, key)| key.clone()).collect();
+        while self.keys.is_empty() {
+            self.keys = match self.cursor {
+                Some(cursor) => self.next_slice(cursor, table),
+                None => table.latest_tombstones(self.latest.pop_first()?).into(),
+            };
         }
-        (!self.keys.is_empty()).then_some(&mut self.keys)
+        Some(&mut self.keys)
+    }
+
+    fn next_slice(&mut self, cursor: u64, table: &Table) -> VecDeque<Key> {
+        let mut slice: Vec<_> = table.tombstones_from(cursor).take(HISTORY_SLICE).collect();
+        self.cursor = slice.get(HISTORY_SLICE - 1).map(|(change, _)| **change + 1);
+        slice.sort_by_key(|(_, key)| key.0);
+        slice.into_iter().map(|(_, key)| key.clone()).collect()
     }
 }

@@ -113,7 +113,7 @@ impl CatchUp {
         self.lags.contains_key(node)
     }
 
-    fn is_new(&self) -> bool {
+    pub(super) fn is_new(&self) -> bool {
         !self.is_established || self.first_sync_deadline.is_some()
     }
 

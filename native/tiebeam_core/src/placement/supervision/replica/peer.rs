@@ -81,8 +81,11 @@ pub(super) struct Peer {
     expedited: Option<BTreeSet<u32>>,
     /// The partitions that differed in a check that the peer was asked to repeat.
     unconfirmed: Option<BTreeSet<u32>>,
-    /// Whether the peer had no entries in most partitions.
-    lacks_history: bool,
+    /// The partitions in which the handshake has found only the tombstones to differ.
+    differing_tombstones: BTreeSet<u32>,
+    may_lack_history: bool,
+    /// Whether this replica was new when it met the peer.
+    is_first: bool,
     /// Whether the peer is known not to be of an earlier release.
     sends_signals: bool,
 }
@@ -106,12 +109,15 @@ impl Peer {
             handshake: Handshake::Idle,
             expedited: None,
             unconfirmed: None,
-            lacks_history: false,
+            differing_tombstones: BTreeSet::new(),
+            may_lack_history: false,
+            is_first: false,
             sends_signals: false,
         }
     }
 
-    pub(super) fn begin_handshake(&mut self) {
+    pub(super) fn begin_handshake(&mut self, is_first: bool) {
+        self.is_first = is_first;
         self.expedited = Some(BTreeSet::new());
         self.request_digests(true);
     }

@@ -9,7 +9,7 @@ pub(super) enum Signal {
     ChildrenSent = 0xFFFF,
     /// Requests all tombstones.
     SendHistory = 0xFFFE,
-    /// The receiver has all of the sender's tombstones.
+    /// Ends a transfer of tombstones: all, or the latest after a handshake.
     HistorySent = 0xFFFD,
     /// Requests a second [`Message::Check`](super::Message::Check).
     RepeatCheck = 0xFFFC,

@@ -8,7 +8,8 @@
 //! | check | periodically | a repair of what differs twice in a row, unlike a write in flight |
 //!
 //! A handshake compares digests with tombstones, and then without. The first are conclusive only for
-//! partitions with few tombstones, because replicas evict them at different times.
+//! partitions with few tombstones, because replicas evict them at different times. Of the others,
+//! the latest tombstones are sent after the handshake. A peer that knew few of them asks for all.
 //!
 //! A repair leaves out older tombstones. Where a peer needs one of them, its own repair contains
 //! the ended child, and is [answered](super::merge) with the tombstone.
@@ -119,17 +120,14 @@ impl Replica {
         match signal {
             Signal::ChildrenSent => {
                 self.catch_up.on_caught_up(now, from);
-                if self.history_download.is_candidate(from) {
-                    self.history_download.set_source(now, Some(from.clone()));
-                }
-                // A source that repeats the handshake has forgotten an earlier request.
-                self.request_history(now, from);
+                self.fill_gap(now, from);
             }
             Signal::HistorySent if self.history_download.source(now) == Some(from) => {
                 self.history_download.set_source(now, None);
             }
+            Signal::HistorySent => self.fill_gap(now, from),
             Signal::RepeatCheck if self.peers.contains_key(from) => self.send_check(from, effects),
-            Signal::HistorySent | Signal::RepeatCheck | Signal::SendHistory => {}
+            Signal::RepeatCheck | Signal::SendHistory => {}
         }
     }
 
@@ -142,6 +140,15 @@ impl Replica {
 
     fn may_compare(&self, node: &NodeName) -> bool {
         self.children_download.admits(node) || !self.catch_up.is_behind(node)
+    }
+
+    /// Asks a peer for its history if its latest tombstones were unknown here. A source that repeats
+    /// the handshake has forgotten the request, and is asked again.
+    fn fill_gap(&mut self, now: Instant, from: &NodeName) {
+        if self.history_download.is_candidate(from) {
+            self.history_download.set_source(now, Some(from.clone()));
+        }
+        self.request_history(now, from);
     }
 
     /// Asks a peer for its history, if it is the source.

@@ -84,26 +84,28 @@ impl Table {
         shard.flat_map(|shard| shard.rows.values().map(|row| &row.entry))
     }
 
-    pub(super) fn partition_count(&self) -> usize {
-        self.shards.len()
-    }
-
     /// Whether a partition may have had more tombstones than a repair includes.
     pub(super) fn has_history(&self, partition: u32) -> bool {
         let shard = self.shards.get(&partition);
         shard.is_some_and(|shard| shard.tombstones >= LATEST_TOMBSTONES)
     }
 
-    /// Returns a partition's latest tombstones, followed by its children.
-    pub(super) fn repair_keys(&self, partition: u32) -> Vec<Key> {
+    pub(super) fn latest_tombstones(&self, partition: u32) -> Vec<Key> {
         let shard = self.shards.get(&partition).into_iter();
         let rows = shard.flat_map(|shard| shard.rows.values());
-        let (mut tombstones, children): (Vec<_>, Vec<_>) =
-            rows.partition(|row| row.entry.spec.is_none());
+        let mut tombstones: Vec<_> = rows.filter(|row| row.entry.spec.is_none()).collect();
         tombstones.sort_unstable_by_key(|row| row.change);
         let latest = &tombstones[tombstones.len().saturating_sub(LATEST_TOMBSTONES)..];
         let key = |row: &&Row| (partition, row.entry.id.clone());
-        latest.iter().chain(&children).map(key).collect()
+        latest.iter().map(key).collect()
+    }
+
+    /// Returns a partition's latest tombstones, followed by its children.
+    pub(super) fn repair_keys(&self, partition: u32) -> Vec<Key> {
+        let children = self.entries(partition).filter(|entry| entry.spec.is_some());
+        let mut keys = self.latest_tombstones(partition);
+        keys.extend(children.map(|entry| (partition, entry.id.clone())));
+        keys
     }
 
     /// Returns the tombstones from a position on, oldest first, each with its position.

@@ -77,9 +77,12 @@ impl Peer {
         let mut differences = table.differences(theirs);
         if theirs.with_tombstones {
             let is_missing = |partition: &u32| !theirs.partitions.contains_key(partition);
-            let missing = differences.iter().filter(|at| is_missing(at));
-            let without_history = missing.filter(|at| table.has_history(**at)).count();
-            self.lacks_history |= without_history * 2 > table.partition_count();
+            let with_history = differences.iter().filter(|at| table.has_history(**at));
+            let (missing, outdated): (Vec<u32>, Vec<u32>) =
+                with_history.partition(|at| is_missing(at));
+            // A new replica has no tombstones that an established peer lacks.
+            self.may_lack_history |= !missing.is_empty() || !(outdated.is_empty() || self.is_first);
+            self.differing_tombstones.extend(outdated);
             differences.retain(|at| is_missing(at) || !table.has_history(*at));
             self.handshake = Handshake::Comparing;
             // This also replaces a pending request with tombstones, whose answer is known now.
@@ -87,6 +90,9 @@ impl Peer {
             self.request_digests(false);
         } else {
             self.expedited = None;
+            for partition in &differences {
+                self.differing_tombstones.remove(partition);
+            }
             if self.handshake == Handshake::Comparing {
                 self.handshake = Handshake::Repairing;
             }
@@ -115,16 +121,37 @@ impl Peer {
     }
 
     pub(in super::super) fn on_signal(&mut self, signal: Signal) {
-        self.sends_signals = true;
+        // The peer was taken for an earlier release, but can ask for what it needs.
+        if !core::mem::replace(&mut self.sends_signals, true)
+            && self.history.take_if(|history| history.is_whole()).is_some()
+        {
+            self.send_latest_tombstones();
+        }
         if signal == Signal::SendHistory {
-            self.history.get_or_insert_with(History::new);
+            self.send_history();
         }
     }
 
-    /// An earlier release does not ask for the history.
+    fn send_history(&mut self) {
+        if !self.history.as_ref().is_some_and(History::is_whole) {
+            self.history = Some(History::whole());
+        }
+    }
+
+    /// Children that started and ended in a peer's absence leave only tombstones. The latest of
+    /// them show the peer whether to ask for the history, which an earlier release cannot do.
     pub(super) fn on_handshake_acknowledged(&mut self) {
-        if core::mem::take(&mut self.lacks_history) && !self.sends_signals {
-            self.history.get_or_insert_with(History::new);
+        if core::mem::take(&mut self.may_lack_history) && !self.sends_signals {
+            self.send_history();
+        } else {
+            self.send_latest_tombstones();
+        }
+    }
+
+    fn send_latest_tombstones(&mut self) {
+        let partitions = core::mem::take(&mut self.differing_tombstones);
+        if !partitions.is_empty() {
+            self.history.get_or_insert_default().add_latest(partitions);
         }
     }
 }

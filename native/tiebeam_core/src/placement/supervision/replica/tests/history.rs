@@ -28,13 +28,17 @@ impl Cluster {
         cluster
     }
 
-    fn with_one_node() -> Self {
-        let mut cluster = Self {
+    fn new() -> Self {
+        Self {
             net: Network::disconnected(),
             received: [0; 3],
             earlier_release: None,
             next_child: ENDED + LIVE,
-        };
+        }
+    }
+
+    fn with_one_node() -> Self {
+        let mut cluster = Self::new();
         for number in 0..ENDED + LIVE {
             cluster.request(0, number, create(number));
         }
@@ -155,7 +159,7 @@ fn new_replica_receives_each_entry_about_once_and_children_first() {
     cluster.assert_converged();
     let [first, second, new] = cluster.received;
     assert!(new < cluster.entries(2).count() * 5 / 4, "{new}");
-    assert!(first.max(second) < LIVE, "{first}, {second}");
+    assert!(first.max(second) < ENDED / 8, "{first}, {second}");
 }
 
 #[test]
@@ -308,4 +312,34 @@ fn child_that_starts_before_the_history_arrives_follows_its_predecessor() {
             );
         }
     }
+}
+
+#[test]
+fn returning_replica_learns_of_children_that_started_and_ended_in_its_absence() {
+    for (count, earlier_release) in [(20, None), (2_000, None), (2_000, Some(2))] {
+        let mut cluster = Cluster::aged();
+        cluster.join();
+        cluster.run(1_000);
+        cluster.isolate(2);
+        for number in (ENDED + LIVE..).take(count) {
+            cluster.request(0, number, create(number));
+            cluster.request(0, number, Delete(id(number)));
+        }
+        cluster.run(10);
+        cluster.earlier_release = earlier_release;
+        cluster.heal();
+        cluster.assert_converged();
+    }
+}
+
+#[test]
+fn earlier_release_receives_the_history_of_a_single_partition() {
+    let mut cluster = Cluster::new();
+    cluster.earlier_release = Some(1);
+    for number in (0..PARTITIONS).chain((1..100).map(|n| n * PARTITIONS)) {
+        cluster.request(0, number, Delete(id(number)));
+    }
+    cluster.link(0, 1);
+    cluster.run(100);
+    assert!(cluster.entries(0).eq(cluster.entries(1)));
 }
