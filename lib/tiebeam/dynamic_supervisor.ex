@@ -242,7 +242,8 @@ defmodule Tiebeam.DynamicSupervisor do
   | a graceful stop | the same, also for the tombstones | 10 s |
 
   A link that takes longer to heal counts as broken: the returning node then starts a copy of a
-  child behind it, or answers `{:error, :not_found}` for a `:temporary` one.
+  child behind it, or answers `{:error, :not_found}` if that child is `:temporary` or its copy
+  has exited.
 
   Every 5 seconds, each node compares its children with one peer, and repairs what a crashed node
   left unsent. A child that has lost its name is registered again within 5 seconds, or within 80

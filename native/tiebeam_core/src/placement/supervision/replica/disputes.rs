@@ -1,5 +1,5 @@
-//! Tracks the temporary children that were abandoned here during a netsplit, but that the other
-//! side still lists.
+//! Tracks the children that were abandoned here during a netsplit, or whose copy has exited here,
+//! but that the other side still lists.
 //!
 //! Such a child's node restores it once the tombstone arrives there. The links of a netsplit heal
 //! one at a time, so until then the child is reserved: it is neither denied nor started again.
@@ -14,7 +14,7 @@ use crate::time::Instant;
 
 #[derive(Debug)]
 struct Dispute {
-    /// The last writer of the other side's entry. A temporary child runs there.
+    /// The last writer of the other side's entry. The child probably runs there.
     host: NodeName,
     until: Instant,
 }

@@ -89,16 +89,13 @@ impl Entry {
         self.spec.is_none() && self.version.counter != Version::DELETED
     }
 
-    /// Whether this is the tombstone of a child that was lost with its node, and `other` is an
-    /// earlier version of that child.
+    /// Whether this tombstone replaces a version of the same child whose writer may undo it: the
+    /// child was lost with that node, or a copy has exited on another.
     pub(super) fn abandons(&self, other: &Self) -> bool {
         let is_same_life = self.version.generation == other.version.generation;
         let is_later = is_same_life && self.version > other.version;
-        self.is_abandoned() && other.spec.is_some() && is_later
-    }
-
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.is_revocable() && !self.is_finished()
+        let has_exited_there = self.is_finished() && self.version.node == other.version.node;
+        self.is_revocable() && !has_exited_there && other.spec.is_some() && is_later
     }
 
     /// Whether the copy with this origin undoes it: a younger one has exited, or none at all.

@@ -161,13 +161,13 @@ impl Replica {
         for (id, _) in &children {
             self.table.mark_known(partition, id);
         }
-        let is_abandoned = |id: &ChildId| {
+        let is_revocable = |id: &ChildId| {
             self.table
                 .get(partition, id)
-                .is_some_and(Entry::is_abandoned)
+                .is_some_and(Entry::is_revocable)
         };
         let disputed = self.disputes.ids(now, partition);
-        reserved.extend(disputed.filter(|id| is_abandoned(id)).cloned());
+        reserved.extend(disputed.filter(|id| is_revocable(id)).cloned());
         StoreReply::Loaded {
             reserved,
             children,

@@ -179,3 +179,22 @@ fn abandoned_child_waits_briefly_once_its_node_is_back() {
     net.run(100);
     assert_eq!(net.reserved(Some(true)), []);
 }
+
+#[test]
+fn exit_of_a_copy_waits_for_the_last_link_unlike_that_of_the_original() {
+    for (host, reserved) in [(0, vec![id(1)]), (2, vec![])] {
+        let mut net = Network::connected();
+        net.request(host, create(1));
+        net.run(10);
+        for (at, peer) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+            net.handle(at, Event::PeerDown(node(peer)));
+        }
+        net.request(2, Finish(id(1), Duration::ZERO));
+        for (at, peer) in [(1, 2), (2, 1)] {
+            net.handle(at, Event::PeerExpected(node(peer)));
+            net.handle(at, Event::PeerUp(node(peer)));
+        }
+        net.run(2_000);
+        assert_eq!(net.reserved(None), reserved);
+    }
+}
