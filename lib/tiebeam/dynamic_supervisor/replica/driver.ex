@@ -26,11 +26,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   # `former` lists the replicas that left the group without exiting, and `legacy` those of version
   # 0.1, latest first. `silent` has the former peers that are still connected, and `suspects` the
-  # time at which each current suspicion began.
+  # time at which each current suspicion began. `check_round` selects the next partitions to check
+  # their names.
   @enforce_keys [:config, :mirror]
   defstruct @enforce_keys ++
               [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false] ++
-              [silent: %{}, suspects: %{}, pacer: %Pacer{}, synced?: false]
+              [silent: %{}, suspects: %{}, pacer: %Pacer{}, check_round: 0, synced?: false]
 
   @type t :: %__MODULE__{
           config: Config.t(),
@@ -40,6 +41,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
           silent: %{node => {replica :: pid, forwarder :: pid}},
           suspects: %{node => integer},
           pacer: Pacer.t(),
+          check_round: non_neg_integer,
           former: [pid],
           legacy: [pid],
           callers: %{pos_integer => GenServer.from()},
@@ -199,10 +201,16 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def handle_info(driver, {:pacer, message}),
     do: %{driver | pacer: Pacer.handle(driver.pacer, driver.config, message)}
 
-  # The sender's tag is opaque, so the core gets a placeholder for it.
-  def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF,
-    do:
-      step(driver, {:message, node(), {:merge, 0, partition, Wire.decode_entries(entries)}}, from)
+  # The sender's tag is opaque, so the core gets a placeholder for it. Version 0.1 may send none.
+  def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF do
+    node =
+      case from do
+        {pid, _tag} when is_pid(pid) -> node(pid)
+        _anonymous -> node()
+      end
+
+    step(driver, {:message, node, {:merge, 0, partition, Wire.decode_entries(entries)}}, from)
+  end
 
   def handle_info(driver, {{node, sequence}, :merged}),
     do: step(driver, {:message, node, {:ack, sequence}})
