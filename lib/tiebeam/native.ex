@@ -384,7 +384,7 @@ defmodule Tiebeam.Native do
   @typedoc "Information about nodes that may already be in a Raft group."
   @type contact ::
           {:searching, boolean}
-          | {:listed, [String.t()]}
+          | {:listed | :static, [String.t()]}
           | {:found | :not_running | :unreachable | :without_tiebeam, node :: String.t()}
 
   @doc """

@@ -6,7 +6,7 @@ defmodule Tiebeam.Server.Contacts do
 
   import Tiebeam.Table, only: [members_of: 1, if_running: 2]
 
-  alias Tiebeam.{Native, Options, Table}
+  alias Tiebeam.{Discovery, Native, Options, Table}
 
   # How long a discovery that only listens, such as gossip, counts as searching, in milliseconds.
   # Running nodes connect as soon as they hear this one. A Rust node uses the same value.
@@ -77,7 +77,12 @@ defmodule Tiebeam.Server.Contacts do
       if listens?(options),
         do: Process.send_after(self(), {:tiebeam_contacts, []}, @listen_period)
 
-      report(core, options, [])
+      static =
+        for %{module: Discovery.Static, state: nodes} <- options.discovery,
+            node <- nodes,
+            do: Atom.to_string(node)
+
+      report(core, options, static: static)
     end
 
     :ok

@@ -8,6 +8,7 @@ mod checks;
 mod joining;
 mod latency;
 mod listing;
+mod outage;
 mod rollout;
 #[cfg(test)]
 mod tests;

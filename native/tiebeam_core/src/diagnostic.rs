@@ -132,6 +132,12 @@ pub enum Diagnostic {
     RefutationFailed,
     /// This node has bootstrapped an empty Raft group, after it gave up waiting for these nodes.
     BootstrappedWithout(Vec<NodeName>),
+    /// This node does not bootstrap a Raft group while these nodes are listed and down.
+    #[doc(hidden)]
+    BootstrapAwaitsData(Vec<NodeName>),
+    /// This node keeps the data of a leaderless Raft group, and so cannot join that of these nodes.
+    #[doc(hidden)]
+    GroupStranded(Vec<NodeName>),
 }
 
 impl Diagnostic {
@@ -150,6 +156,7 @@ impl Diagnostic {
                     | Self::LeaseConfirmed
                     | Self::DiskRecovered
                     | Self::BootstrapDelayed { .. }
+                    | Self::BootstrapAwaitsData(_)
                     | Self::BootstrapUnlisted
                     | Self::JoinDelayed { .. }
                     | Self::WitnessRecovered
@@ -169,7 +176,7 @@ impl Diagnostic {
             Self::LeaseConfirmed => "lease_confirmed",
             Self::DiskStalled(_) => "disk_stalled",
             Self::DiskRecovered => "disk_recovered",
-            Self::BootstrapDelayed { .. } => "bootstrap_delayed",
+            Self::BootstrapDelayed { .. } | Self::BootstrapAwaitsData(_) => "bootstrap_delayed",
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
             Self::BootstrapUnlisted => "bootstrap_unlisted",
             Self::BootstrapStalled(_) => "bootstrap_stalled",
@@ -180,6 +187,7 @@ impl Diagnostic {
             Self::KeysAtRisk => "keys_at_risk",
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
+            Self::GroupStranded(_) => "group_stranded",
             Self::GroupsSplit(_) => "groups_split",
             Self::HandoverFailed => "handover_failed",
             Self::HighLatency { .. } => "high_latency",
@@ -279,6 +287,19 @@ impl fmt::Display for Diagnostic {
                     ),
                 }
             }
+            Self::BootstrapAwaitsData(nodes) => {
+                write!(
+                    f,
+                    "not bootstrapping a Raft group yet, as listed nodes that are down may hold \
+                     the data: {}",
+                    Awaited(nodes, false)
+                )?;
+                advise(
+                    f,
+                    "start them, or roll back a release that keeps crashing. If they are gone for \
+                     good, remove them from discovery",
+                )
+            }
             Self::BootstrapUnlisted => {
                 f.write_str(
                     "not bootstrapping a Raft group yet: discovery does not list this node, so it \
@@ -358,6 +379,14 @@ impl fmt::Display for Diagnostic {
                     }
                 })
             }
+            Self::GroupStranded(nodes) => write!(
+                f,
+                "cannot join the working Raft group of {}: this node holds keys or children of \
+                 another group, which has no leader. If that data is obsolete, restart this node \
+                 with an empty data directory. Otherwise start that group's voters, or follow \
+                 \"Two groups\" in the Operations guide",
+                Awaited(nodes, false)
+            ),
             Self::GroupsSplit(nodes) => write!(
                 f,
                 "two Raft groups are working, each with its own keys, locks and singletons: this \

@@ -11,6 +11,7 @@ enum ContactTerm {
     Searching(bool),
     Found(String),
     Listed(Vec<String>),
+    Static(Vec<String>),
     NotRunning(String),
     Unreachable(String),
     WithoutTiebeam(String),
@@ -25,10 +26,8 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
     let reports = terms.into_iter().filter_map(|contact| match contact {
         ContactTerm::Searching(searching) => Some(Contact::Searching(searching)),
         ContactTerm::Found(node) => NodeName::parse(&node).ok().map(Contact::Found),
-        ContactTerm::Listed(nodes) => {
-            let valid = nodes.iter().filter_map(|node| NodeName::parse(node).ok());
-            Some(Contact::Listed(valid.collect()))
-        }
+        ContactTerm::Listed(nodes) => Some(Contact::Listed(valid_names(&nodes))),
+        ContactTerm::Static(nodes) => Some(Contact::Static(valid_names(&nodes))),
         ContactTerm::NotRunning(node) => NodeName::parse(&node).ok().map(Contact::NotRunning),
         ContactTerm::Unreachable(node) => NodeName::parse(&node).ok().map(Contact::Unreachable),
         ContactTerm::WithoutTiebeam(node) => {
@@ -39,6 +38,11 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
         reports.for_each(|contact| cluster.contact(Instant::from_micros(now), contact));
         Ok(rustler::types::atom::ok())
     })
+}
+
+fn valid_names(nodes: &[String]) -> Vec<NodeName> {
+    let valid = nodes.iter().filter_map(|node| NodeName::parse(node).ok());
+    valid.collect()
 }
 
 /// `set_phase(cluster, now, phase) :: :ok`

@@ -116,6 +116,12 @@ pub trait Discovery: Send + 'static {
         false
     }
 
+    /// Whether the results name a node even after it is gone for good.
+    #[doc(hidden)]
+    fn is_static(&self) -> bool {
+        false
+    }
+
     /// Looks up the current candidate peers of `node`.
     ///
     /// The lookup may take any amount of time, and is never run concurrently. Invalid names and the

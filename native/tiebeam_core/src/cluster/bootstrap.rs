@@ -8,7 +8,7 @@
 //! - replies to the hello and to a ping but announces nothing, so it does not run Raft;
 //! - is known not to run, or not to run Tiebeam. With a voter range, that may only mean that it is
 //!   booting, so a listed node and a connected seed get time for that, unless the VM lacks
-//!   Tiebeam's code; or
+//!   Tiebeam's code. If the listed node may hold the data, see [`outage`](super::outage); or
 //! - stays silent for [`TIMEOUT`]. There is no such timeout for a node that discovery still lists,
 //!   nor, with a voter range, for a seed or for discovery itself.
 //!
@@ -28,6 +28,7 @@ use alloc::vec::Vec;
 
 use super::joining::{self, Joining};
 use super::listing::{Contact, Listing};
+use super::outage::Outage;
 use super::{Cluster, Phase};
 use crate::diagnostic::Diagnostic;
 use crate::discovery::{STARTUP_GRACE, is_other_family};
@@ -84,6 +85,11 @@ pub(super) struct Bootstrap {
     /// The same for those among them that lack Tiebeam's code.
     without_tiebeam: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, Wait>,
+    outage: Outage,
+    /// Whether this node has asked its peers to wait, as of the last check.
+    holds_peers: bool,
+    /// Whether the hold is due to the outage, and to nothing that a sound release would overcome.
+    pub(super) is_held_by_outage: bool,
     /// The current hold, if checks may be deferred: there are many peers, and this node cannot take
     /// part in a bootstrap before the next check.
     deferring: Option<Hold>,
@@ -101,6 +107,10 @@ struct Wait {
     is_booting: bool,
     /// When the node was first known to be down. A crash loop does not renew its time to boot.
     down_since: Option<Instant>,
+    /// Whether its time to boot has run out.
+    is_overdue: bool,
+    /// Whether the [`Outage`] has extended the wait.
+    is_extended: bool,
     logged: Progress,
 }
 
@@ -119,6 +129,8 @@ impl Wait {
             introduced: None,
             is_booting: false,
             down_since: None,
+            is_overdue: false,
+            is_extended: false,
             logged: Progress::Recent,
         }
     }
@@ -160,6 +172,10 @@ impl Bootstrap {
             Event::Connected { to, .. } => {
                 self.not_running.remove(to);
                 self.without_tiebeam.remove(to);
+                // The check may be deferred until the node is known to be booting again.
+                if let Some(wait) = self.waits.get_mut(to) {
+                    wait.is_booting = false;
+                }
             }
             Event::NoProcess { node } => insert(&mut self.not_running, node.clone()),
             Event::Woke => self.started = true,
@@ -177,12 +193,27 @@ impl Bootstrap {
         self.discovered.contains(node) || listing.contains(node) || membership.is_seed(node)
     }
 
+    /// Whether `node` has not started Tiebeam within its time to boot.
+    pub(super) fn is_overdue(&self, node: &NodeName) -> bool {
+        self.waits.get(node).is_some_and(|wait| wait.is_overdue)
+    }
+
     /// What has been delaying the bootstrap for long enough to be logged.
     pub(super) fn delay(&self) -> Option<Diagnostic> {
         let is_delayed =
             |wait: &&Wait| wait.logged == Progress::Delayed && wait.introduced.is_none();
         let search = self.search.as_ref().filter(is_delayed);
         let waits = || self.waits.iter().filter(|(_, wait)| is_delayed(wait));
+        let is_unreached = |wait: &Wait| !wait.is_extended && wait.timeout == Duration::MAX;
+        let is_down = |wait: &Wait| wait.is_extended && wait.is_booting;
+        if search.is_none()
+            && waits().any(|(_, wait)| is_down(wait))
+            && !waits().any(|(_, wait)| is_unreached(wait))
+        {
+            let down = waits().filter(|(_, wait)| is_down(wait));
+            let down = down.map(|(node, _)| node.clone());
+            return Some(Diagnostic::BootstrapAwaitsData(down.collect()));
+        }
         let timeouts = waits()
             .map(|(_, wait)| wait)
             .chain(search)
@@ -346,12 +377,13 @@ impl Cluster {
         if let Some(group) = self.group.as_mut().filter(|group| !group.may_bootstrap()) {
             // The hold applies if this node ever starts over.
             group.hold_bootstrap(now, Hold::All);
-            let abandoned = bootstrap.waits.iter().filter(|(node, wait)| {
-                wait.logged == Progress::TimedOut && !group.is_empty_peer(node)
-            });
-            let abandoned: Vec<NodeName> = abandoned.map(|(node, _)| node.clone()).collect();
+            let mut abandoned = core::mem::take(&mut bootstrap.outage.overdue);
+            let waits = bootstrap.waits.iter();
+            let timed_out = waits.filter(|(_, wait)| wait.logged == Progress::TimedOut);
+            abandoned.extend(timed_out.map(|(node, _)| node.clone()));
+            abandoned.retain(|node| !group.is_empty_peer(node));
             if group.has_bootstrapped() && !abandoned.is_empty() {
-                self.log(Diagnostic::BootstrappedWithout(abandoned));
+                self.log(Diagnostic::BootstrappedWithout(Vec::from_iter(abandoned)));
             }
             self.bootstrap = None;
             return;
@@ -410,6 +442,12 @@ impl Cluster {
             (_, true) => Hold::Unlisted,
             (false, false) => Hold::None,
         };
+        let cautious_group = group.filter(|_| patience.awaits_outage);
+        if let Some(group) = cautious_group {
+            let not_running = &bootstrap.not_running;
+            (bootstrap.outage).review(&self.listing, &self.membership, group, not_running);
+        }
+        let mut has_other_reason = hold != Hold::None;
         let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut postponed = None;
         for (node, reach) in nodes {
@@ -451,7 +489,22 @@ impl Cluster {
             wait.is_booting = is_booting;
             let is_former_host = reach == Reach::Unconnected
                 && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.host());
+            wait.is_overdue =
+                is_booting && (patience.boot).is_some_and(|boot| now.since(wait.since) >= boot);
+            let cautious_group = cautious_group.filter(|_| self.listing.may_drop(node));
+            // Nodes that wait for the same hosts finish together. If they had given up on each other
+            // by then, each would bootstrap.
+            if missing == Missing::Contacts
+                && cautious_group.is_some()
+                && (bootstrap.holds_peers || wait.is_extended)
+            {
+                wait.since = now;
+            }
+            let outage_hold = cautious_group
+                .and_then(|group| bootstrap.outage.hold(group, node, missing, wait.is_overdue));
+            wait.is_extended = outage_hold.is_some();
             let timeout = match missing {
+                _ if wait.is_extended => patience.listed,
                 Missing::Boot => patience.boot,
                 Missing::Reply if is_former_host => Some(FORMER_HOST_TIMEOUT),
                 Missing::Reply if is_listed || has_log => patience.listed,
@@ -461,7 +514,10 @@ impl Cluster {
             wait.timeout = timeout.unwrap_or(TIMEOUT);
             if now < wait.expires_at() {
                 let shared = configured && !matches!(missing, Missing::Contacts | Missing::Members);
-                hold = hold.max(if shared { Hold::All } else { Hold::Local });
+                let usual_hold = if shared { Hold::All } else { Hold::Local };
+                hold = hold.max(outage_hold.unwrap_or(usual_hold));
+                let is_down = wait.is_overdue || is_booting && reach == Reach::Unconnected;
+                has_other_reason |= !is_down && missing != Missing::Contacts;
                 if many && now < wait.since + PROBE_DELAY {
                     postponed = Some(now + MAX_DEFERRAL);
                 } else if reach == Reach::Silent && !is_booting {
@@ -474,6 +530,9 @@ impl Cluster {
         }
         let passive = hold != Hold::None || !group.is_some_and(Group::may_be_initial_voter);
         bootstrap.deferring = (bootstrap.started && many && passive).then_some(hold);
+        bootstrap.is_held_by_outage =
+            !has_other_reason && waits.values().any(|wait| wait.is_extended);
+        bootstrap.holds_peers = hold == Hold::All;
         bootstrap.waits = waits;
 
         if !silent.is_empty() && now >= bootstrap.next_check {

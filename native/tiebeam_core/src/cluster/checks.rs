@@ -34,6 +34,8 @@ pub(super) struct Checks {
     unavailable_since: Option<Instant>,
     /// Since when this node has been connected to all its peers, without accepting traffic.
     waiting_since: Option<Instant>,
+    /// When this node, without accepting traffic, last saw another Raft group work.
+    rival_seen_at: Option<Instant>,
     /// See [`Observation::is_stalled`].
     is_stalled: bool,
     /// See [`Observation::is_led_elsewhere`].
@@ -65,6 +67,9 @@ impl Cluster {
         checks.unavailable_since = is_unavailable.then(|| checks.unavailable_since.unwrap_or(now));
         checks.waiting_since = is_waiting.then(|| checks.waiting_since.unwrap_or(now));
         checks.is_led_elsewhere = joining_since.is_some() && group.is_led_elsewhere();
+        if !group.accepts_traffic() && group.sees_working_group() {
+            checks.rival_seen_at = Some(now);
+        }
         // Peers may still be starting, or the leader may be about to admit this node.
         let timeout = match group.may_bootstrap() || checks.is_led_elsewhere {
             true => STARTUP_GRACE,
@@ -77,18 +82,31 @@ impl Cluster {
         // The peers may have been rolled back to a release without Tiebeam, and its cookie.
         let timeout = checks.bootstrap_timeout.filter(|_| group.has_resumed());
         let has_timed_out = timeout.is_some_and(|span| has_lasted(checks.unavailable_since, span));
-        // Peers in a crash loop keep interrupting `waiting_since`.
-        let is_overdue = is_waiting && has_lasted(checks.unavailable_since, STARTUP_GRACE);
+        let checks = &self.checks;
+        let peers = || (self.listed_peers(group)).filter(|node| self.shares_rollout(node));
+        let has_down_peer = is_waiting && peers().any(|node| checks.not_running.contains(node));
+        // Peers in a crash loop keep interrupting `waiting_since`. Only the first new node of a
+        // rollback waits for them.
+        let is_overdue = is_waiting && has_lasted(checks.unavailable_since, STARTUP_GRACE)
+            || has_down_peer && peers().any(|node| group.serves_without_data(node));
         let has_waited =
             has_lasted(checks.waiting_since, JOIN_TIMEOUT) || has_timed_out || is_overdue;
         let is_protected = |node: &NodeName| {
-            let is_down_or_empty =
-                self.checks.not_running.contains(node) || group.is_empty_peer(node);
+            let is_down_or_empty = checks.not_running.contains(node)
+                || (self.bootstrap.as_ref()).is_some_and(|it| it.is_overdue(node))
+                || group.is_empty_peer(node);
             self.shares_rollout(node) && !(is_overdue && is_down_or_empty)
         };
+        let ignores_hold =
+            is_overdue && (self.bootstrap.as_ref()).is_some_and(|it| it.is_held_by_outage);
+        // The other group may be in an election. A peer that is down may be one of this node's
+        // voters, which only a rollout that gets past this node brings back.
+        let is_stranded = (checks.rival_seen_at).is_some_and(|at| now.since(at) < JOIN_TIMEOUT)
+            && !(is_overdue && has_down_peer);
         if has_waited
-            && has_lasted(self.checks.unavailable_since, OUTAGE_TIMEOUT)
-            && group.waits_in_vain(self.listed_peers(group), is_protected)
+            && !is_stranded
+            && has_lasted(checks.unavailable_since, OUTAGE_TIMEOUT)
+            && group.waits_in_vain(self.listed_peers(group), is_protected, ignores_hold)
         {
             self.accept_traffic();
         }

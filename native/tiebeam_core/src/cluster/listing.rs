@@ -25,6 +25,10 @@ pub enum Contact {
     /// All nodes that the polled discoveries list now, including this one, and any Erlang node at a
     /// listed address that may belong to the cluster. Replaces the previous list.
     Listed(Vec<NodeName>),
+    /// The nodes that static lists name, and that so stay listed when they are gone. Replaces the
+    /// previous ones.
+    #[doc(hidden)]
+    Static(Vec<NodeName>),
     /// No polled discovery has a result. Withdraws the previous list.
     Unlisted,
     /// The node does not run: its host refuses the connection, its name is not registered with
@@ -47,6 +51,8 @@ pub(super) struct Listing {
     /// The latest that was not empty. An empty one more likely indicates a fault than the loss of
     /// all nodes.
     trusted: Option<BTreeSet<NodeName>>,
+    /// At most [`MAX_PEERS`] nodes of the latest [`Contact::Static`].
+    fixed: BTreeSet<NodeName>,
     /// The disconnected members whose processes are known to have exited.
     pub(super) exited: BTreeSet<NodeName>,
 }
@@ -62,6 +68,11 @@ impl Listing {
     pub(super) fn awaited<'a>(&'a self, me: &'a NodeName) -> impl Iterator<Item = &'a NodeName> {
         let listed = self.latest.iter().flatten();
         listed.filter(|node| !is_other_family(me.host(), node.host()))
+    }
+
+    /// Whether `node` is listed, and discovery will drop it once it is gone.
+    pub(super) fn may_drop(&self, node: &NodeName) -> bool {
+        self.contains(node) && !self.fixed.contains(node)
     }
 
     /// Whether discovery shows that `node` is no longer part of the cluster.
@@ -95,6 +106,9 @@ impl Cluster {
             Contact::Listed(nodes) => {
                 self.listing
                     .replace(Some(nodes.into_iter().take(MAX_PEERS).collect()));
+            }
+            Contact::Static(nodes) => {
+                self.listing.fixed = nodes.into_iter().take(MAX_PEERS).collect()
             }
             Contact::Unlisted => self.listing.replace(None),
             // The failed attempt may be older than a connection.

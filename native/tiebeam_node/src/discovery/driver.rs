@@ -122,7 +122,7 @@ async fn poll_loop<D: Discovery>(
         let is_searching;
         (listed, is_searching) = lookup.listing(listed);
         if !interval.is_zero() {
-            listing.set(listed.clone());
+            listing.set(listed.clone(), discovery.is_static());
         }
         if results.send((found.ok(), is_searching)).await.is_err() {
             return;

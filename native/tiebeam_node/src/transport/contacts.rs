@@ -15,7 +15,13 @@ pub(crate) struct Contacts {
     searches: usize,
     peers: BTreeMap<String, Outcome>,
     /// The latest result of each polled discovery. A [`Listing`] owns one.
-    listings: BTreeMap<u64, Vec<String>>,
+    listings: BTreeMap<u64, Listed>,
+}
+
+#[derive(Debug, Clone)]
+struct Listed {
+    nodes: Vec<String>,
+    is_static: bool,
 }
 
 /// The result of the latest attempt to reach a peer.
@@ -39,8 +45,14 @@ impl Contacts {
 
     /// The nodes that the polled discoveries list now. `None` if none has a result.
     pub(crate) fn listed(&self) -> Option<Vec<&str>> {
-        let names = self.listings.values().flatten().map(String::as_str);
-        (!self.listings.is_empty()).then(|| names.collect())
+        let names = self.listings.values().flat_map(|listed| &listed.nodes);
+        (!self.listings.is_empty()).then(|| names.map(String::as_str).collect())
+    }
+
+    /// The nodes among them that a static list names.
+    pub(crate) fn static_nodes(&self) -> impl Iterator<Item = &str> {
+        let lists = self.listings.values().filter(|listed| listed.is_static);
+        lists.flat_map(|listed| &listed.nodes).map(String::as_str)
     }
 
     /// A failure counts until the next attempt has ended.
@@ -91,10 +103,11 @@ impl Listing {
         }
     }
 
-    pub(crate) fn set(&self, mut nodes: Vec<String>) {
+    pub(crate) fn set(&self, mut nodes: Vec<String>, is_static: bool) {
         nodes.truncate(MAX_PEERS);
+        let listed = Listed { nodes, is_static };
         self.contacts
-            .send_modify(|contacts| drop(contacts.listings.insert(self.key, nodes)));
+            .send_modify(|contacts| drop(contacts.listings.insert(self.key, listed)));
     }
 }
 

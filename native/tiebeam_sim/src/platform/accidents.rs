@@ -181,17 +181,17 @@ impl World {
             })?;
             self.unplug(crashing.remove(0), true);
         }
+        match survivor {
+            Some(id) => self.request_change(id, Command::ForceNewGroup)?,
+            None => self.history.keys.clear(),
+        }
+        self.await_ready()?;
         let errors = self.counters.get("bootstrapped_without");
         self.require(
             Rule::Checks,
             errors == u64::from(survivor.is_none()),
             "an error is logged unless the data has survived",
-        )?;
-        match survivor {
-            Some(id) => self.request_change(id, Command::ForceNewGroup)?,
-            None => self.history.keys.clear(),
-        }
-        self.await_ready()
+        )
     }
 
     /// Restarts these containers, whose VMs accept connections and then die before Tiebeam starts.

@@ -13,6 +13,7 @@ use super::report::Report;
 use super::state::State;
 use super::{Context, Group, Timer};
 use crate::identity::NodeName;
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// Interval at which a member repeats its announcement, in case peers missed it.
@@ -101,6 +102,8 @@ impl Member {
         (details.rank, details.prevails) = (self.conflict.rank, self.conflict.has_defeated(other));
         details.extension.branch = self.leased_term(cx).filter(|_| self.may_serve(cx));
         details.extension.has_children = Some(self.conflict.has_children);
+        let has_mutation = cx.mutations.contains(Mutation::ChildrenOutrankKeys);
+        details.extension.voters = (!has_mutation).then_some(self.conflict.voters);
         details.extension.unreached_voters = self.unreached_voters(cx).collect();
         details.extension.knows_name = self.has_predecessor_of(cx, to);
         let status = self.is_leaving().then_some(LEAVING);

@@ -36,6 +36,7 @@
 //! extension = phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
 //!             nothing, or: awaits_traffic:8  knows_name:8
 //!             nothing, or: has_children:8  count:8  unreached_voter:64*
+//!             nothing, or: voters:8
 //!             the rest is ignored, and reserved for later versions
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
 //!             only from a node with a witness
@@ -220,6 +221,9 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
             let voters = &details.extension.unreached_voters;
             out.put_u8(voters.len() as u8);
             voters.iter().for_each(|voter| out.put_u64(voter.0));
+            if let Some(count) = details.extension.voters {
+                out.put_u8(count);
+            }
         }
     }
 }
@@ -436,6 +440,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
                         .map(|_| input.u64().map(MemberId))
                         .collect::<Result<_, _>>()?,
                 },
+                voters: (!input.is_empty()).then(|| input.u8()).transpose()?,
             },
         },
     };
@@ -667,8 +672,15 @@ mod tests {
         let extension = &mut announce.details.as_mut().unwrap().extension;
         extension.has_children = Some(true);
         extension.unreached_voters.push(MemberId(5));
+        let previous = [&bytes[..], &[1, 1], &5_u64.to_be_bytes()].concat();
+        assert_eq!(bytes_of(Message::Announce(announce.clone())), previous);
+        assert_eq!(
+            decode(&previous).unwrap().message,
+            Message::Announce(announce.clone())
+        );
+        announce.details.as_mut().unwrap().extension.voters = Some(3);
         let latest = bytes_of(Message::Announce(announce.clone()));
-        assert_eq!(latest, [&bytes[..], &[1, 1], &5_u64.to_be_bytes()].concat());
+        assert_eq!(latest, [&previous[..], &[3]].concat());
         let longer = [&latest[..], &[9, 9]].concat();
         assert_eq!(
             decode(&longer).unwrap().message,

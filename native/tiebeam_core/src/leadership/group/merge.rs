@@ -7,7 +7,9 @@
 //!
 //! A group with data, which means keys of the application or stored children, outranks one without.
 //! Otherwise the group that has been in use for longer does. Children count only while their group
-//! has a leader, so that a straggler of a dead group cannot make a working group unready.
+//! has a leader, so that a straggler of a dead group cannot make a working group unready. Nor do
+//! they count against the keys of a working group with more voters. This ranking is frozen: old and
+//! new nodes must agree on it, and any further rule only moves the loss to the other side.
 //!
 //! A group yields only to one that belongs to the same deployment: the discoveries of both sides
 //! must list each other. One listing is not enough, because it may still hold a reused address.
@@ -38,7 +40,7 @@ use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 /// How long a node stays in a leaderless Raft group while another one is working, unless it has
-/// keys, or children on a disk. Covers an election after a restart of all its voters.
+/// data to keep. Covers an election after a restart of all its voters.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long another Raft group may work beside this one before that is reported. Covers a few
@@ -52,12 +54,16 @@ pub(super) struct Conflict {
     pub(super) rank: Rank,
     /// Whether it stored children when it was ranked.
     pub(super) has_children: bool,
+    /// How many voters it had then.
+    pub(super) voters: u8,
     /// The groups that this node, as a leader, has told to yield.
     defeated: BTreeSet<u64>,
     /// Whether a connected node of another group outranks this one, or cannot say.
     pub(super) is_outranked: bool,
     /// Since when this node has had no leader while another group has one.
     leaderless_since: Option<Instant>,
+    /// Whether that has lasted for [`LEADERLESS_TIMEOUT`], and this node has kept its data.
+    is_stranded: bool,
     /// Since when a working node of another group has been connected.
     met_at: Option<Instant>,
     /// Whether that has lasted for [`MERGE_TIMEOUT`].
@@ -101,16 +107,19 @@ impl Conflict {
         })
     }
 
-    /// Compares this group's rank with another's. An older node does not announce its children, so
-    /// then those of neither side count, and both sides reach the same result.
+    /// Compares this group's rank with another's. An older node does not announce its children or
+    /// its voters, so then those of neither side count, and both sides reach the same result.
     fn compare(&self, rank: Rank, other: &Details) -> Ordering {
-        let key = |rank: Rank, has_children| {
-            let has_data = rank.has_keys || has_children && rank.has_leader;
+        let key = |rank: Rank, has_children: bool, rival: Rank, is_smaller: bool| {
+            let is_outvoted = is_smaller && rival.has_keys && rival.has_leader;
+            let has_data = rank.has_keys || has_children && rank.has_leader && !is_outvoted;
             (has_data, rank.has_leader, rank.age)
         };
-        let announced = other.extension.has_children;
-        let own = key(rank, self.has_children && announced.is_some());
-        own.cmp(&key(other.rank, announced == Some(true)))
+        let voters = other.extension.voters.unwrap_or(self.voters);
+        let own_children = self.has_children && other.has_current_format();
+        let other_children = other.extension.has_children == Some(true);
+        let own = key(rank, own_children, other.rank, self.voters < voters);
+        own.cmp(&key(other.rank, other_children, rank, voters < self.voters))
     }
 
     /// Whether this group has children that survive the meeting if it has a leader.
@@ -148,6 +157,17 @@ impl Group {
         self.cx.peers.any_foreign() && self.state.member().is_some_and(|me| me.conflict.is_split)
     }
 
+    /// Whether this node is a member, and a listed node works in another Raft group. That node's
+    /// discovery need not list this one yet.
+    pub(crate) fn sees_working_group(&self) -> bool {
+        let cx = &self.cx;
+        let own = self.state.member().map(Member::group);
+        let mut working = foreign_peers(cx).filter(|(_, peer)| is_working(peer));
+        own.is_some()
+            && working.any(|(node, _)| cx.is_listed_with_group(node, own))
+            && !cx.mutations.contains(Mutation::StrandedNodeServes)
+    }
+
     pub(super) fn join_prevailing_group(&mut self) {
         let cx = &self.cx;
         let State::Yielded(yielded) = &self.state else {
@@ -180,6 +200,7 @@ impl Member {
         self.conflict.check_split(cx);
         if !cx.peers.any_foreign() || cx.mutations.contains(Mutation::NeverYields) {
             (self.conflict.is_outranked, self.conflict.leaderless_since) = (false, None);
+            self.conflict.is_stranded = false;
             return Flow::Continue(());
         }
         let group = self.group();
@@ -193,6 +214,7 @@ impl Member {
         let is_news =
             core::mem::replace(&mut self.conflict.rank, rank).has_leader != rank.has_leader;
         self.conflict.has_children = self.holds_key(cx, is_child_key);
+        self.conflict.voters = self.configuration().voters().count() as u8;
         let outranks = |(_, peer): (&NodeName, &Peer)| self.conflict.is_outranked_by(peer, group);
         let witnessed = self
             .yields_to_witnessed_group(cx)
@@ -207,10 +229,27 @@ impl Member {
             let to = working.map(|(node, _)| node.clone()).collect();
             return self.yield_group(cx, to, rank, None);
         }
+        let is_stranded = (self.conflict.leaderless_since)
+            .is_some_and(|since| cx.now.since(since) >= LEADERLESS_TIMEOUT);
+        if !core::mem::replace(&mut self.conflict.is_stranded, is_stranded)
+            && let Some(stranded) = self.stranded(cx)
+        {
+            cx.log(stranded);
+        }
         if is_news || self.conflict.defeated.len() > defeated {
             self.announce_to_all(cx);
         }
         Flow::Continue(())
+    }
+
+    /// Explains why this node stays out of the working Raft group beside it, if it does.
+    pub(super) fn stranded(&self, cx: &Context) -> Option<Diagnostic> {
+        if !self.conflict.is_stranded {
+            return None;
+        }
+        let working = rivals(cx, self.group()).filter(|(_, peer)| is_working(peer));
+        let nodes: Vec<NodeName> = working.map(|(node, _)| node.clone()).collect();
+        (!nodes.is_empty()).then_some(Diagnostic::GroupStranded(nodes))
     }
 
     /// Stops the engine and all work that depends on it.
@@ -232,11 +271,34 @@ impl Member {
         Flow::Break(Departure::Yielded(yielded))
     }
 
+    /// Decides whether this node yields now. On the leader, also records which groups must yield.
+    ///
+    /// A *rival* is a node of another group, if the two groups list each other. *Data* means keys,
+    /// or children that would not be outranked if this group had a leader. The first row that
+    /// matches applies, and `tests/merge.rs` has a test for each.
+    ///
+    /// | row | this node | the other nodes | outcome |
+    /// |--:|---|---|---|
+    /// | 1 | any | a rival has decided that its group prevails | yields |
+    /// | 2 | has no data | a rival works, and a node of this group has yielded | yields |
+    /// | 3 | has keys | the same, and that node is a member | yields |
+    /// | 4 | has only children as data | the same, and that member had a leader | yields |
+    /// | 5 | has had no leader for 10 s, and has keys | a rival works | is stranded |
+    /// | 6 | the same with children as data on a disk, and has not left its group | a rival works | is stranded |
+    /// | 7 | has had no leader for 10 s | a rival works | yields |
+    /// | 8 | does not lead | any | stays |
+    /// | 9 | leads, and has no data | only the rival runs 0.2.0-a or older, and this group was not forced from its | yields |
+    /// | 10 | leads | no leader of a group with a higher ID has ranked itself | stays |
+    /// | 11 | leads, and is outranked | that leader is a rival, and is not shutting down | yields |
+    /// | 12 | leads, is not outranked, and is not shutting down | that leader | prevails |
+    /// | 13 | leads | any | stays |
     fn must_yield(&mut self, cx: &Context) -> bool {
         let (group, rank) = (self.group(), self.conflict.rank);
         let has_data = rank.has_keys || self.conflict.can_keep_children(cx, group);
-        // Children in memory do not outlast an outage anyway, so they do not prolong it.
-        let awaits_quorum = rank.has_keys || has_data && cx.maintenance.durable;
+        // Children in memory do not outlast an outage anyway, so they do not prolong it. Nor do those
+        // of a node that has left its group, which went on without it.
+        let is_member = self.configuration().contains(cx.member);
+        let awaits_quorum = rank.has_keys || has_data && cx.maintenance.durable && is_member;
         let has_rival = rivals(cx, group).any(|(_, peer)| is_working(peer));
         let since = &mut self.conflict.leaderless_since;
         *since = (has_rival && !rank.has_leader).then(|| since.unwrap_or(cx.now));
@@ -369,13 +431,14 @@ mod tests {
 
     #[test]
     fn both_sides_agree_on_the_order_whatever_their_versions() {
-        let sides = (0..8).map(|bits| Conflict {
+        let sides = (0..16).map(|bits| Conflict {
             rank: Rank {
                 has_keys: bits & 1 != 0,
                 has_leader: true,
-                age: bits >> 2,
+                age: (bits >> 2) & 1,
             },
             has_children: bits & 2 != 0,
+            voters: if bits & 8 == 0 { 1 } else { 3 },
             ..Conflict::default()
         });
         let sides: Vec<Conflict> = sides.collect();
@@ -385,6 +448,7 @@ mod tests {
                 ..Details::default()
             };
             details.extension.has_children = is_current.then_some(side.has_children);
+            details.extension.voters = is_current.then_some(side.voters);
             details
         };
         for a in &sides {
@@ -394,6 +458,11 @@ mod tests {
                     a.compare(a.rank, &announced(b, true)),
                     on_current_node.reverse()
                 );
+                let mut without_voters = announced(b, true);
+                without_voters.extension.voters = None;
+                let key =
+                    |side: &Conflict| (side.rank.has_keys || side.has_children, side.rank.age);
+                assert_eq!(a.compare(a.rank, &without_voters), key(a).cmp(&key(b)));
                 let on_older_node =
                     (b.rank.has_keys, b.rank.age).cmp(&(a.rank.has_keys, a.rank.age));
                 assert_eq!(

@@ -127,6 +127,14 @@ pub(super) struct Details {
     pub(super) extension: Extension,
 }
 
+impl Details {
+    /// Whether the sender runs version 0.2.0-f or later. It then announces its children and the
+    /// voters that it does not reach, and gives up its locks in a merge.
+    pub(super) const fn has_current_format(&self) -> bool {
+        self.extension.has_children.is_some()
+    }
+}
+
 /// The part of the details that is only sent if it differs from the default, which is what older
 /// nodes would have meant.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -146,6 +154,9 @@ pub(super) struct Extension {
     pub(super) has_children: Option<bool>,
     /// The voters that the sender does not reach. Only sent with `has_children`.
     pub(super) unreached_voters: Vec<MemberId>,
+    /// The number of voters in the sender's Raft group, as of its [`Rank`]. `None` from a node that
+    /// is no member, or runs version 0.2.0-f or older. Only sent with `has_children`.
+    pub(super) voters: Option<u8>,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.
@@ -172,7 +183,8 @@ impl Activity {
     }
 }
 
-/// Decides which of two Raft groups yields, together with [`Extension::has_children`].
+/// Decides which of two Raft groups yields, together with [`Extension::has_children`] and
+/// [`Extension::voters`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Rank {
     /// Whether it holds keys of the application.

@@ -116,6 +116,9 @@ impl Group {
         if let State::Yielded(yielded) = &self.state {
             return Some(yielded.diagnostic().to_string());
         }
+        if let Some(stranded) = self.state.member().and_then(|me| me.stranded(cx)) {
+            return Some(stranded.to_string());
+        }
         if let Some(reason) = self.obstacle_reason() {
             return Some(reason);
         }
@@ -190,7 +193,7 @@ impl Member {
         let Some(leader) = self
             .leader(cx)
             .and_then(|(_, node)| cx.peers.details(&node))
-            .filter(|leader| leader.extension.has_children.is_some())
+            .filter(|leader| leader.has_current_format())
         else {
             return false;
         };

@@ -8,6 +8,7 @@ mod disks;
 mod inheritance;
 mod leader;
 mod members;
+mod merge;
 mod names;
 mod net;
 mod ownership;

@@ -17,7 +17,7 @@
 use super::Context;
 use super::client::is_singleton;
 use super::member::Member;
-use super::message::Tokens;
+use super::message::{Details, Tokens};
 use crate::leadership::machine::{Command as Instruction, Kind, MAX_TOKEN};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Index;
@@ -108,7 +108,7 @@ impl Member {
                 .peers
                 .announcements()
                 .filter_map(|(_, peer)| peer.details());
-            details.all(|details| details.extension.has_children.is_some())
+            details.all(Details::has_current_format)
         };
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();

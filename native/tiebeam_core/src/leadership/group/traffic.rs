@@ -8,10 +8,14 @@
 //! In any other case, the wait would only keep it from the requests that need no cluster.
 //!
 //! That wait is unlimited only for a peer that may be running, and may have the data. Otherwise the
-//! rollback of a release that keeps crashing would never end.
+//! rollback of a release that keeps crashing would never end. The node then accepts traffic even if
+//! it may not bootstrap a Raft group yet.
+//!
+//! A node whose own group has no leader also waits while another group works beside it. The other
+//! group's nodes can serve all requests, and this node cannot.
 
 use super::member::Member;
-use super::message::Activity;
+use super::message::{Activity, Details};
 use super::peers::Peer;
 use super::state::State;
 use super::{Context, Group, Hold};
@@ -59,16 +63,30 @@ impl Group {
         (peer.and_then(Peer::details)).is_some_and(|it| !it.has_log && !it.rank.has_keys)
     }
 
+    /// Whether such a node has also announced that it accepts traffic.
+    pub(crate) fn serves_without_data(&self, node: &NodeName) -> bool {
+        let serves = |it: &Details| it.has_current_format() && !it.extension.awaits_traffic;
+        self.is_empty_peer(node) && self.cx.peers.details(node).is_some_and(serves)
+    }
+
+    /// Whether a node had a Raft log on its disk when it last announced itself.
+    pub(crate) fn had_data(&self, node: &NodeName) -> bool {
+        let peer = self.cx.peers.get(node).filter(|peer| peer.carries_group());
+        peer.and_then(Peer::details).is_some_and(|it| it.durable)
+    }
+
     /// Whether a node that cannot get ready protects nobody by waiting. It must have reached the
-    /// `listed` nodes that run. Only the peers for which `is_protected` holds count.
+    /// `listed` nodes that run. Only the peers for which `is_protected` holds count. With
+    /// `ignores_hold`, the node may still be waiting to bootstrap.
     pub(crate) fn waits_in_vain<'a>(
         &'a self,
         listed: impl Iterator<Item = &'a NodeName>,
         is_protected: impl Fn(&NodeName) -> bool,
+        ignores_hold: bool,
     ) -> bool {
         let cx = &self.cx;
         match &self.state {
-            State::Outside(outside) if outside.stage.hold(cx) == Hold::None => {}
+            State::Outside(outside) if ignores_hold || outside.stage.hold(cx) == Hold::None => {}
             State::Member(_) => {}
             _ => return false,
         }

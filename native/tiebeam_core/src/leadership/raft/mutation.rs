@@ -126,6 +126,12 @@ pub enum Mutation {
     BootstrapsUnlisted,
     /// A node bootstraps beside a listed node that is still booting.
     BootstrapsBesideBooting,
+    /// A node bootstraps after a minute, although the listed nodes that are down may hold the data.
+    BootstrapsInOutage,
+    /// A node that cannot join the working Raft group beside it accepts traffic.
+    StrandedNodeServes,
+    /// Children outrank the keys of a Raft group with more voters.
+    ChildrenOutrankKeys,
     /// A node without a Raft group reports that it is ready.
     ReadyWithoutGroup,
     /// A node gets a vote on which the quorum depends, before it has proven itself.

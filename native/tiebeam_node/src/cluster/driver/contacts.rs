@@ -90,6 +90,8 @@ impl ContactFeed {
         let contacts = self.contacts.borrow_and_update().clone();
         let searching = contacts.is_searching() || self.starting.is_some();
         core.contact(now, Contact::Searching(searching));
+        let fixed = (contacts.static_nodes()).filter_map(|name| NodeName::parse(name).ok());
+        core.contact(now, Contact::Static(fixed.collect()));
         let listed = contacts.listed().map(|names| {
             let nodes = names
                 .into_iter()

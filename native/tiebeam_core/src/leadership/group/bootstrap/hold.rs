@@ -61,6 +61,8 @@ pub(crate) struct Patience {
     pub(crate) configured: Option<Duration>,
     /// The wait for a node that does not run Tiebeam yet. `None` if there is none.
     pub(crate) boot: Option<Duration>,
+    /// Whether a listed node that is down, and may hold the data, is awaited for longer than that.
+    pub(crate) awaits_outage: bool,
     pub(crate) evidence: Evidence,
     /// See [`Stage::Resuming`].
     pub(crate) former_name: Option<NodeName>,
@@ -114,13 +116,16 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
     } else {
         Evidence::None
     };
+    let awaits_boot = is_cautious && !has_mutation(Mutation::BootstrapsBesideBooting);
     Patience {
         listed: Some(timeout).filter(|_| !has_mutation(Mutation::BootstrapsUnasked)),
         configured: cx
             .range_start()
             .map_or(cx.policy.bootstrap_timeout, |_| Some(timeout)),
-        boot: (is_cautious && !has_mutation(Mutation::BootstrapsBesideBooting))
-            .then(|| timeout.min(BOOT_TIMEOUT)),
+        boot: awaits_boot.then(|| timeout.min(BOOT_TIMEOUT)),
+        awaits_outage: awaits_boot
+            && timeout > BOOT_TIMEOUT
+            && !has_mutation(Mutation::BootstrapsInOutage),
         evidence,
         former_name: None,
         needs_no_consent,

@@ -1,0 +1,116 @@
+//! Delays a bootstrap beyond the time to boot, while listed nodes that are down may hold the data.
+//!
+//! A first start and a crash loop look alike: discovery lists nodes that do not run. After a first
+//! start most of them come up, so a few that stay down are awaited only for their time to boot.
+//! With a voter range, a listed node that is down is awaited without a timeout if:
+//!
+//! - most listed hosts are down, or at least two and at least half of this application's;
+//! - that was so when its time to boot ran out. Neither added nodes nor a rollout that replaces the
+//!   others end this wait, only one of the awaited nodes that starts without data;
+//! - this node has seen it with a Raft log on its disk; or
+//! - a peer is waiting for such a reason. That peer shows it by accepting traffic while it waits,
+//!   or by being in a Raft group whose log it cannot pass on.
+//!
+//! The wait ends when discovery drops the node. A static list never does, so its nodes are exempt.
+//! The wait keeps traffic from this node for a minute at most: see [`checks`](super::checks).
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::bootstrap::{Missing, insert};
+use super::listing::Listing;
+use crate::discovery::Basename;
+use crate::identity::NodeName;
+use crate::leadership::group::{Announced, Group, Hold};
+use crate::membership::Membership;
+
+/// What a node that looks for its Raft group knows about the listed nodes that are down.
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    down: BTreeSet<NodeName>,
+    /// Whether those are too many for a first start.
+    is_widespread: bool,
+    /// The nodes whose time to boot has run out in a widespread outage.
+    suspects: BTreeSet<NodeName>,
+    /// The peers that may be waiting for the nodes that are down.
+    waiting_peers: BTreeSet<NodeName>,
+    /// The nodes that were awaited beyond their time to boot. A bootstrap may lose their data.
+    pub(super) overdue: BTreeSet<NodeName>,
+}
+
+impl Outage {
+    /// Determines which listed nodes are down now.
+    pub(super) fn review(
+        &mut self,
+        listing: &Listing,
+        membership: &Membership,
+        group: &Group,
+        not_running: &BTreeSet<NodeName>,
+    ) {
+        let me = &membership.me().node;
+        // Discovery guesses names for each address, of which only one may ever run.
+        let peers = membership.reach().map(|(node, _)| node);
+        let connected = peers.filter(|node| membership.is_connected(node));
+        let hosts_in_use: BTreeSet<&str> = connected.chain([me]).map(NodeName::host).collect();
+        let listed: Vec<&NodeName> = (listing.awaited(me))
+            .filter(|node| listing.may_drop(node))
+            .collect();
+        self.down = (listed.iter().copied())
+            .filter(|node| not_running.contains(*node) && !hosts_in_use.contains(node.host()))
+            .cloned()
+            .collect();
+
+        let is_own = |node: &&NodeName| Basename::Own(me.alive()).matches(node.alive());
+        let down = count_hosts(self.down.iter());
+        let own_down = count_hosts(self.down.iter().filter(is_own));
+        self.is_widespread = 2 * down > count_hosts(listed.iter().copied())
+            || own_down >= 2 && 2 * own_down >= count_hosts(listed.iter().copied().filter(is_own));
+
+        if self.suspects.iter().any(|node| group.is_empty_peer(node)) {
+            self.suspects.clear();
+        }
+        let is_waiting = |node: &&NodeName| {
+            !self.down.is_empty()
+                && group.announced(node) == Announced::Waiting
+                && (group.serves_without_data(node) || !group.is_outside(node))
+        };
+        self.waiting_peers = listed.into_iter().filter(is_waiting).cloned().collect();
+    }
+
+    /// Returns the hold that a listed node causes without a timeout, if it does. `is_overdue` says
+    /// whether its time to boot has run out.
+    pub(super) fn hold(
+        &mut self,
+        group: &Group,
+        node: &NodeName,
+        missing: Missing,
+        is_overdue: bool,
+    ) -> Option<Hold> {
+        if missing != Missing::Boot {
+            let is_waiting = missing == Missing::Contacts && self.waiting_peers.contains(node);
+            return is_waiting.then_some(Hold::Local);
+        }
+        let is_down = self.down.contains(node);
+        let follows_peer = is_down && !self.waiting_peers.is_empty();
+        let has_own_reason =
+            group.had_data(node) || is_down && (self.is_widespread || self.suspects.contains(node));
+        if !has_own_reason && !follows_peer {
+            return None;
+        }
+        if is_overdue || follows_peer {
+            insert(&mut self.overdue, node.clone());
+            if is_down && self.is_widespread {
+                insert(&mut self.suspects, node.clone());
+            }
+        }
+        // Two nodes that announced only each other's reason would wait forever.
+        Some(match has_own_reason || !is_overdue {
+            true => Hold::All,
+            false => Hold::Local,
+        })
+    }
+}
+
+fn count_hosts<'a>(nodes: impl Iterator<Item = &'a NodeName>) -> usize {
+    nodes.map(NodeName::host).collect::<BTreeSet<_>>().len()
+}

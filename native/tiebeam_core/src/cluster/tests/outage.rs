@@ -1,0 +1,174 @@
+//! No Raft group is bootstrapped while listed nodes that are down may hold the data.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::name;
+use super::world::World;
+use crate::{Contact, Diagnostic, Duration};
+
+const OLD: [&str; 3] = ["app@old1", "app@old2", "app@old3"];
+const NEW: [&str; 4] = ["app@new1", "app@new2", "app@new3", "app@new4"];
+
+/// Starts the last `added` of the `running` nodes. All of those then list each other, and `down`.
+fn add(world: &mut World, added: usize, running: &[&str], down: &[&str]) {
+    for node in &running[running.len() - added..] {
+        world.start(node, 1, &[]);
+    }
+    for node in running {
+        world.list(node, &[running, down].concat());
+    }
+}
+
+fn has_group(world: &mut World, node: &str) -> bool {
+    !world.cluster(node).wants_contacts()
+}
+
+#[test]
+fn bootstrap_waits_unless_few_listed_hosts_are_down() {
+    for (running, down, waits) in [
+        (&NEW[..1], &OLD[..1], false),
+        (&NEW[..1], &OLD[..2], true),
+        (&NEW[..2], &OLD[..1], false),
+        (&NEW[..2], &OLD[..2], true),
+        (&NEW[..3], &OLD[..2], false),
+        (&NEW[..3], &OLD[..], true),
+        // The nodes of another application do not outvote this one's, and only a majority counts.
+        (&["app@new1", "api@a", "api@b"][..], &OLD[..2], true),
+        (&NEW[..2], &["api@a", "api@b"][..], false),
+        (&NEW[..1], &["api@a", "api@b"][..], true),
+        // Discovery has guessed these names.
+        (&["api@a", "api@b"][..], &["x@a", "x@b", "y@a"][..], false),
+    ] {
+        let mut world = World::with_range();
+        add(&mut world, running.len(), running, down);
+        world.run(150_000);
+        let context = format!("{running:?} beside {down:?}");
+        assert_eq!(has_group(&mut world, running[0]), !waits, "{context}");
+        assert!(world.serves(running[0]), "{context}");
+    }
+}
+
+#[test]
+fn rollback_takes_one_minute_and_ends_with_the_bootstrap() {
+    let mut world = World::with_range();
+    for count in 1..=3 {
+        let new = NEW[count - 1];
+        add(&mut world, 1, &NEW[..count], &OLD[count - 1..]);
+        let elapsed = world.run_until(61_000, |world| world.serves(new));
+        let expected = if count == 1 { 59_000..61_000 } else { 0..6_000 };
+        assert!(expected.contains(&elapsed), "{new} after {elapsed} ms");
+    }
+    world.run(120_000);
+    for node in &NEW[..3] {
+        let reason = world.cluster(node).view().unavailable_reason().unwrap();
+        assert!(reason.contains("may hold the data: app@old3"), "{reason}");
+        let observation = world.cluster(node).view().observation();
+        assert!(observation.check_health().is_err());
+    }
+
+    add(&mut world, 0, &NEW[..3], &[]);
+    world.run_until(2_000, |world| world.is_ready(NEW[0]));
+    let errors: Vec<String> = (NEW[..3].iter())
+        .flat_map(|node| world.node(node).diagnostics.clone())
+        .filter(Diagnostic::is_error)
+        .map(|error| format!("{error}"))
+        .collect();
+    assert!(matches!(&errors[..], [error] if error.contains(OLD[2])));
+}
+
+#[test]
+fn nodes_that_have_waited_together_bootstrap_one_group() {
+    for (down, millis) in [
+        (&OLD[..], 45_000),
+        (&OLD[..], 150_000),
+        (&OLD[..1], 150_000),
+    ] {
+        let mut world = World::with_range();
+        add(&mut world, 3, &NEW[..3], down);
+        world.run(millis);
+        add(&mut world, 0, &NEW[..3], &[]);
+        world.await_ready(&NEW[..3]);
+        for node in &NEW[..3] {
+            let logged = &world.node(node).diagnostics;
+            let has_yielded = |it: &Diagnostic| matches!(it, Diagnostic::GroupYielded { .. });
+            assert!(!logged.iter().any(has_yielded), "{down:?}, {millis} ms");
+        }
+    }
+}
+
+#[test]
+fn added_nodes_do_not_outvote_an_outage_that_has_lasted() {
+    let mut world = World::with_range();
+    add(&mut world, 1, &NEW[..1], &OLD);
+    world.run(61_000);
+    add(&mut world, 3, &NEW, &OLD);
+    world.run(150_000);
+    assert!(NEW.iter().all(|node| !has_group(&mut world, node)));
+}
+
+#[test]
+fn slow_first_start_needs_only_most_nodes() {
+    let mut world = World::with_range();
+    add(&mut world, 1, &NEW[..1], &NEW[1..3]);
+    world.run(100_000);
+    add(&mut world, 1, &NEW[..2], &NEW[2..3]);
+    world.run_until(62_000, |world| world.is_ready(NEW[0]));
+}
+
+#[test]
+fn node_that_was_seen_with_data_on_its_disk_is_awaited() {
+    for is_diskless in [false, true] {
+        let mut world = World::with_range();
+        world.is_diskless = is_diskless;
+        add(&mut world, 1, &OLD[..1], &[]);
+        world.await_ready(&OLD[..1]);
+        world.start(NEW[0], 1, &[]);
+        world.list(NEW[0], &[NEW[0], OLD[0]]);
+        world.run_until(1_000, |world| has_group(world, NEW[0]));
+        world.kill(OLD[0]);
+        // A driver repeats its dials.
+        for round in 0..25 {
+            add(
+                &mut world,
+                2 * usize::from(round == 0),
+                &NEW[..3],
+                &OLD[..1],
+            );
+            world.run(10_000);
+        }
+        for node in &NEW[..3] {
+            assert_eq!(has_group(&mut world, node), is_diskless, "{node}");
+            assert!(world.serves(node), "{node}");
+        }
+    }
+}
+
+#[test]
+fn static_list_and_bootstrap_timeout_limit_the_wait() {
+    for (is_static, timeout, seconds) in [(true, None, 60), (false, Some(90), 90)] {
+        let mut world = World::with_range();
+        world.policy.bootstrap_timeout = timeout.map(Duration::from_secs);
+        add(&mut world, 1, &NEW[..1], &OLD);
+        if is_static {
+            world.contact(NEW[0], Contact::Static(OLD.map(name).into()));
+        }
+        let elapsed = world.run_until(100_000, |world| world.is_ready(NEW[0]));
+        assert_eq!(elapsed / 1_000, seconds);
+    }
+}
+
+#[test]
+fn outage_excuses_neither_an_unreachable_node_nor_a_stale_listing() {
+    let all = [NEW[0], "api@silent", OLD[0], OLD[1], OLD[2]];
+    for listed in [&all[..], &OLD[..]] {
+        let mut world = World::with_range();
+        world.add("api@silent", None);
+        world.isolate("api@silent");
+        world.start(NEW[0], 1, &[]);
+        world.list(NEW[0], listed);
+        world.run(150_000);
+        assert!(!world.serves(NEW[0]), "{listed:?}");
+    }
+}
