@@ -6,6 +6,29 @@
 //! to the leader through [`Group`], which locates the leader, retries lost messages, and replies to
 //! each call exactly once.
 //!
+//! # The path of a write
+//!
+//! [`Group::submit`] passes a `command` to the `client`. There `client/requests` makes it a job
+//! (`client/jobs`), numbers it in this node's session (`client/session`), and sends it to the leader
+//! that `roster` names, as a `message` in the format of `codec`. On that node, `leader` timestamps
+//! the command and appends it to the engine's log. `effects` performs what the engine then asks for:
+//! packets to the `peers`, and disk writes, which `writes` tracks and `disk_monitor` times.
+//!
+//! Once the entry is committed, `effects` on every node applies it to `machine_copy`, whose changes
+//! reach the driver as a `report`, and `snapshots` compacts the log. The first node finds its own
+//! number in the entry, and replies to the call. A read takes `client/reads` instead of the log. A
+//! claim stays in `client/claims`, under the leases of `ownership` and `watchdog`.
+//!
+//! The other files decide which Raft group that is, and who votes in it. All share `context`.
+//!
+//! | stage | files |
+//! |---|---|
+//! | finding a group | `config`, `policy`, `announcement`, `identity`, `bootstrap`, `orphan` |
+//! | joining it | `member`, `voters`, `phase`, `readiness`, `traffic` |
+//! | watching it | `quorum`, `capacity`, `last_reported` |
+//! | replacing it | `merge`, `witness`, `tokens` |
+//! | leaving it | `graceful_leave` |
+//!
 //! # Sessions
 //!
 //! A node has one session (dissertation, 6.3), opened on first use and kept alive while the node
