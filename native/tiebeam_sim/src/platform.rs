@@ -21,6 +21,7 @@
 //! | `transitions` | the scenarios in which the voters change under faults |
 //! | `applications` | the scenario of [`World::mixed`] |
 //! | `accidents` | the scenarios of [`World::accident`] |
+//! | `workload`, `operators` | Kubernetes' controllers, and the scenarios of [`World::kubernetes`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
 
@@ -30,11 +31,13 @@ mod check;
 mod network;
 mod node;
 mod operations;
+mod operators;
 mod plan;
 mod pods;
 mod scenario;
 mod transitions;
 pub(crate) mod witness;
+mod workload;
 mod world;
 
 pub use check::{Rule, Violation};
@@ -64,6 +67,11 @@ pub fn run_mixed_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
 /// Like [`run_seeds`], with an accident.
 pub fn run_accident_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
     run_worlds(World::accident, " --accident", first, count)
+}
+
+/// Like [`run_seeds`], with a StatefulSet or a Deployment.
+pub fn run_kubernetes_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::kubernetes, " --kubernetes", first, count)
 }
 
 fn run_worlds(

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tiebeam_sim::platform::{
-    World, run_accident_seeds, run_mixed_seeds, run_seeds, run_witnessed_seeds,
+    World, run_accident_seeds, run_kubernetes_seeds, run_mixed_seeds, run_seeds,
+    run_witnessed_seeds,
 };
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
@@ -26,6 +27,9 @@ struct Arguments {
     /// Let an accident happen to three voters with volumes.
     #[arg(long, conflicts_with_all = ["witness", "mixed"])]
     accident: bool,
+    /// Let operators scale, deploy and roll back a StatefulSet or a Deployment.
+    #[arg(long, conflicts_with_all = ["witness", "mixed", "accident"])]
+    kubernetes: bool,
 }
 
 fn main() -> ExitCode {
@@ -38,6 +42,8 @@ fn main() -> ExitCode {
                 run_mixed_seeds
             } else if arguments.accident {
                 run_accident_seeds
+            } else if arguments.kubernetes {
+                run_kubernetes_seeds
             } else {
                 run_seeds
             };
@@ -52,6 +58,8 @@ fn main() -> ExitCode {
                 World::mixed
             } else if arguments.accident {
                 World::accident
+            } else if arguments.kubernetes {
+                World::kubernetes
             } else {
                 World::new
             };

@@ -36,6 +36,10 @@ pub enum Rule {
     /// Without a quorum every node is unhealthy, and only new nodes are kept from traffic. Two
     /// connected Raft groups are unhealthy too.
     Checks,
+    /// No Raft group is bootstrapped while the listed nodes may have the data.
+    EmptyStore,
+    /// A node that cannot join the working Raft group gets no traffic, and names the remedy.
+    Stranded,
 }
 
 /// A broken rule.
@@ -122,6 +126,9 @@ impl World {
 
     /// Requires that a witness lets no second Raft group start, even one that does no work.
     pub(super) fn check_bootstrap(&self, id: Id) -> Outcome {
+        if matches!(self.plan.scenario, Scenario::Workload(_)) {
+            return self.check_empty_store(id);
+        }
         let own = self.nodes[id]
             .group
             .filter(|_| self.plan.is_witnessed() && !self.history.may_end);
@@ -198,6 +205,8 @@ impl World {
         self.history.groups.extend(self.nodes[id].group);
         let allowed = match self.plan.scenario {
             Scenario::TwoGroups | Scenario::Neighbour | Scenario::LastCopy => usize::MAX,
+            // Each step checks which group works afterwards.
+            Scenario::Workload(_) => usize::MAX,
             // An operator forces a second group.
             Scenario::Pods if !self.plan.has_volumes => 2,
             Scenario::Accident(Accident::CrashLoop) => 2,

@@ -176,6 +176,7 @@ impl World {
         for name in &names {
             self.dial(id, name);
         }
+        self.nodes[id].listed = names.iter().cloned().collect();
         self.contact(id, [Contact::Listed(names), Contact::Searching(false)])
     }
 

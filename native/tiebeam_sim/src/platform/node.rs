@@ -62,6 +62,12 @@ pub(super) struct Node {
     pub(super) links: BTreeMap<NodeName, Link>,
     /// The view of a split DNS that it is in.
     pub(super) side: usize,
+    /// What its discovery has listed last.
+    pub(super) listed: BTreeSet<NodeName>,
+    /// The nodes that had keys while it was connected to them.
+    pub(super) seen_with_data: BTreeSet<NodeName>,
+    /// The warnings in its log.
+    pub(super) warnings: Vec<String>,
     pub(super) is_stopping: bool,
     pub(super) writes_keys: bool,
     /// Whether those keys are the specifications of children.
@@ -83,6 +89,10 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn is_running(&self) -> bool {
         self.core.is_some()
+    }
+
+    pub(super) fn runs_tiebeam(&self) -> bool {
+        self.is_running() && !self.is_booting
     }
 
     /// Whether it passes the check that gates a rollout.
@@ -169,6 +179,9 @@ impl World {
             backlog: None,
             links: BTreeMap::new(),
             side: 0,
+            listed: BTreeSet::new(),
+            seen_with_data: BTreeSet::new(),
+            warnings: Vec::new(),
             is_stopping: false,
             writes_keys: true,
             stores_children: false,
@@ -335,6 +348,9 @@ impl World {
         for diagnostic in diagnostics {
             self.counters.count(diagnostic.event());
             self.trace(id, format_args!("{diagnostic}"));
+            if diagnostic.is_warning() {
+                self.nodes[id].warnings.push(diagnostic.to_string());
+            }
         }
         for question in ready.questions {
             let event = match question {

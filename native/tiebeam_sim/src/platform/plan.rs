@@ -8,6 +8,7 @@ use tiebeam_core::{Duration, Random};
 
 use super::accidents::{ACCIDENTS, Accident};
 use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
+use super::workload::Controller;
 
 /// Seeds that differ by a multiple of this run the same scenario.
 pub const CYCLE: u64 = SCENARIOS.len() as u64;
@@ -48,6 +49,7 @@ pub(super) enum Scenario {
     Pods,
     TwoApplications,
     Accident(Accident),
+    Workload(Controller),
     Witness(WitnessScenario),
 }
 
@@ -145,6 +147,22 @@ impl Plan {
         }
     }
 
+    pub(super) fn kubernetes(seed: u64, random: &mut Random) -> Self {
+        let controller = [Controller::StatefulSet, Controller::Deployment][(seed % 2) as usize];
+        let plan = Self::new(0, random);
+        Self {
+            scenario: Scenario::Workload(controller),
+            voters: 1..=3,
+            is_range: true,
+            has_volumes: true,
+            renames: false,
+            // Within one region.
+            round_trip: plan.round_trip.min(Duration::from_millis(10)),
+            boot_time: plan.boot_time.min(Duration::from_secs(2)),
+            ..plan
+        }
+    }
+
     pub(super) fn witnessed(seed: u64, random: &mut Random) -> Self {
         let scenario = WITNESS_SCENARIOS[(seed % CYCLE) as usize];
         let voters = match (scenario, random.below(6)) {
@@ -174,7 +192,7 @@ impl Plan {
     /// Whether two Raft groups may count their tokens independently.
     pub(super) const fn has_two_groups(&self) -> bool {
         match self.scenario {
-            Scenario::TwoGroups | Scenario::Neighbour => true,
+            Scenario::TwoGroups | Scenario::Neighbour | Scenario::Workload(_) => true,
             Scenario::Accident(accident) => accident.has_two_groups(),
             _ => false,
         }

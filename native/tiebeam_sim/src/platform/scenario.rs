@@ -36,6 +36,7 @@ impl World {
             Scenario::Pods => self.pods_without_volumes(),
             Scenario::TwoApplications => self.two_applications(),
             Scenario::Accident(accident) => self.run_accident(accident),
+            Scenario::Workload(controller) => self.run_workload(controller),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()

@@ -91,6 +91,11 @@ impl World {
         Self::with_plan(seed, Plan::accident)
     }
 
+    /// Creates the world with a StatefulSet or a Deployment that a seed selects.
+    pub fn kubernetes(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::kubernetes)
+    }
+
     fn with_plan(seed: u64, plan: fn(u64, &mut Random) -> Plan) -> Self {
         let mut random = Random::from_seed(seed);
         Self {

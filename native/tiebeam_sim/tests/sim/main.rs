@@ -3,6 +3,7 @@
 
 mod accidents;
 mod figures;
+mod kubernetes;
 mod leadership;
 mod leadership_exhaustive;
 mod leadership_mutants;
