@@ -50,9 +50,9 @@ defmodule Tiebeam do
       Supervisor.start_link(children, strategy: :rest_for_one)
 
   `Supervisor.restart_child/2` restarts only one child, so restart the others after it. Rings,
-  pools, singletons and the entries of a `Tiebeam.GlobalRegistry` re-register automatically. A
-  process in another tree can monitor the cluster with `Process.monitor(MyApp.Cluster)` and
-  reinitialize when it is back.
+  pools, singletons, dynamic supervisors and the entries of a `Tiebeam.GlobalRegistry` re-register
+  automatically, under any strategy. A process in another tree can monitor the cluster with
+  `Process.monitor(MyApp.Cluster)` and reinitialize when it is back.
 
   ## Failure detection
 
@@ -63,11 +63,84 @@ defmodule Tiebeam do
   `:timing` and `:evict` control how soon a node is declared dead and whether its connection is
   closed.
 
+  ## Bootstrap waits
+
+  A node that starts without data looks for a running Raft group, and bootstraps one only once it
+  has ruled that out. It first waits for a result from each discovery strategy, and one second for
+  gossip. An empty or cached result proves nothing, so some settings need more:
+
+  | setting | the node waits until discovery | timeout |
+  |---|---|---|
+  | a range in `:expect` | lists the node itself, or a connected node without a Raft group | none |
+  | `expect: 1` | lists any node | 30 s |
+  | any other | has returned a result | 30 s |
+
+  The node then waits for each node that is in `:join`, discovered or connected. A range lets a
+  single node bootstrap, so a node with a range waits longer:
+
+  | the other node | with a range, the wait ends | with other settings |
+  |---|---|---|
+  | replies | immediately | immediately |
+  | replies, but has no voters configured | after 0.5 s | after 0.5 s |
+  | is still waiting, or bootstraps without this node | when it has finished, or after 30 s. If discovery lists it, these start once this node waits for nothing else | when it has finished, or after 30 s |
+  | has not started Tiebeam | after 60 s, because it may be booting | immediately |
+  | does not have Tiebeam's code | after 2 s | immediately |
+  | is down, and discovery does not list it | immediately | immediately |
+  | is down, and discovery lists it | after 60 s | immediately |
+  | is down and listed, and may hold the data | when discovery no longer lists it | immediately |
+  | cannot be reached, and was discovered | when discovery no longer lists it | the same |
+  | cannot be reached, and is in `:join` | never | after 30 s |
+  | cannot be reached, after this node has seen it in a Raft group | when discovery no longer lists it, unless it is in `:join` | the same |
+
+  A node *is down* if its host refuses the connection, epmd does not know it, or its host name
+  does not exist. A node *cannot be reached* if it is silent or rejects the handshake, or if a
+  custom `:connect` function fails. Unless `Tiebeam.Discovery.Static` names it, a node that is
+  down *may hold the data* if:
+
+  - most listed hosts are down, or at least two and at least half of those that run this node's
+    application;
+  - that was so after its 60 s, and none of the nodes that were down then has since started
+    without data;
+  - this node has seen it with a Raft log in its data directory; or
+  - a connected node is waiting for such a reason.
+
+  Beside such nodes, a new node gets traffic after a minute without a Raft group, so that a
+  rollback proceeds. The next new nodes get traffic after 5 s.
+
+  `:bootstrap_timeout` limits all of these waits, at the risk of a second Raft group. With
+  `:ready_when_alone`, or on a node that declines to vote, nodes that are down or booting are not
+  awaited. With a witness whose record has expired, a node without a data directory waits only 5 s
+  for other nodes.
+
   ## From other nodes
 
   Any node, with or without the package, can call any BEAM or Rust member with
   `GenServer.call({:tiebeam, node}, request)`. The request is `:members`, `:health`, `:metrics`,
   `{:subscribe, pid}` or `{:unsubscribe, pid}`.
+
+  ## Scripts and short-lived clones
+
+  `bin/my_app eval` runs without a node name, so a script that needs the Raft group belongs in
+  `bin/my_app rpc`.
+
+  A FLAME runner or a one-off job boots the release with its supervision tree. Let such a clone
+  join without children or a vote, which the cluster would lose when the clone is killed:
+
+      clone? = System.get_env("FLAME_PARENT") != nil
+      work = [{Tiebeam.DynamicSupervisor, cluster: MyApp.Cluster, name: "games"}]
+
+      cluster =
+        {Tiebeam,
+         name: MyApp.Cluster,
+         expect: 1..3,
+         voter: not clone?,
+         data_dir: if(not clone?, do: Application.get_env(:my_app, :data_dir))}
+
+      children = [cluster | if(clone?, do: [], else: work)]
+
+  Keep your other options. A clone inherits the data directory's path, but has no volume. The
+  clone can still use keys and locks, and call singletons and children. A clone that needs none of
+  these features should not start Tiebeam.
 
   ## Tests and development
 

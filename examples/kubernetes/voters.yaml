@@ -46,6 +46,18 @@ spec:
             matchLabels:
               app: app
               part: voter
+      # Keep them in separate availability zones too. With a second spread constraint, the scheduler
+      # would ignore both on machines without zone labels.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    app: app
+                    part: voter
       # The preStop timeout, plus 120 seconds for the slowest default shutdown.
       terminationGracePeriodSeconds: 150
       securityContext:

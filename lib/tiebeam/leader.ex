@@ -60,6 +60,13 @@ defmodule Tiebeam.Leader do
   [start from the clock](raft.md#sessions-and-fencing-tokens), and so keep rising. With other
   settings they start from 1 again.
 
+  ## Replacing the only node
+
+  If a Kubernetes Deployment has only one replica and no witness, the old pod must stop before the
+  new pod [gets its vote](raft.md#when-a-node-joins). From then on both pods are voters, and a
+  crash of the new release would leave the old pod without a quorum. So keep `minReadySeconds`
+  below 10, and do not pause such a rollout.
+
   ## From other nodes
 
   Any node, with or without the package, can call any BEAM or Rust member with

@@ -61,7 +61,8 @@ defmodule Tiebeam.Options do
     cluster_id:
       {:string, "default",
        "The cluster identity, which must be the same on all its nodes. Nodes with different " <>
-         "identities reject each other, even when connected. `:cluster` is an alias."},
+         "identities reject each other, even when connected, so two deployments stay apart if " <>
+         "they share a cookie and reuse each other's addresses. `:cluster` is an alias."},
     join:
       {:nodes, [],
        "Seed nodes, retried until they are reached. Nodes that are connected by other means " <>
@@ -124,7 +125,8 @@ defmodule Tiebeam.Options do
        {:profile, "none with a range or for a discovered node, and otherwise 30000"},
        "The maximum wait for discovery, a discovered node or a `:join` node before this node " <>
          "bootstraps a Raft group, or without voters accepts traffic. A limit risks a second " <>
-         "group, so set it only for [the first deploy](deploying.md#the-first-deploy)."},
+         "group, so set it only for [the first deploy](deploying.md#the-first-deploy). " <>
+         "See [the default waits](#module-bootstrap-waits)."},
     ready_when_alone:
       {:boolean, false,
        "For a discovery that lists only ready nodes: a node that finds no peer for 10 seconds " <>

@@ -28,18 +28,18 @@ defmodule Integration.ControlPlaneTest do
     for yaml <- documented ++ examples, do: create(plane, yaml, ~w(--dry-run=server -n dry))
   end
 
-  for kind <- ["StatefulSet", "Deployment"] do
-    test "each deploy of the #{kind} ends with one pod per machine", %{plane: plane} do
-      kind = unquote(String.downcase(kind))
-      files = Platform.files("Kubernetes #{unquote(kind)}")
-      kubectl(plane, ~w(create namespace #{kind}))
-      create(plane, files["my-app.yaml"], ["-n", kind])
-      kubectl = &kubectl(plane, ["-n", kind | &1])
+  for kind <- ["StatefulSet", "Deployment"], domain <- [:machine, :zone] do
+    test "each deploy of the #{kind} ends with one pod per #{domain}", %{plane: plane} do
+      manifest = Platform.files("Kubernetes #{unquote(kind)}")["my-app.yaml"]
+      workload = "#{unquote(String.downcase(kind))}/my-app"
+      assert_spread(plane, manifest, workload, unquote(domain))
+    end
+  end
 
-      for release <- 1..7, image = "my-app:#{release}" do
-        kubectl.(~w(set image #{kind}/my-app my-app=#{image}))
-        assert eventually(fn -> roll_out(kubectl, image) end) == ~w(m1 m2 m3)
-      end
+  for domain <- [:machine, :zone] do
+    test "each deploy of the example ends with one voter per #{domain}", %{plane: plane} do
+      manifest = File.read!("examples/kubernetes/voters.yaml")
+      assert_spread(plane, manifest, "statefulset/app", unquote(domain))
     end
   end
 
@@ -76,6 +76,23 @@ defmodule Integration.ControlPlaneTest do
     Enum.each([:endpoints, :pods], discover)
   end
 
+  # The machines are so large that the pods' requests do not spread them.
+  defp assert_spread(plane, manifest, workload, domain) do
+    zones = if domain == :zone, do: ~w(a a a b b b c c c), else: [nil, nil, nil]
+    zone_of = ControlPlane.put_machines(plane, zones)
+    namespace = "spread-#{System.unique_integer([:positive])}"
+    kubectl(plane, ~w(create namespace #{namespace}))
+    create(plane, manifest, ["-n", namespace])
+    kubectl = &kubectl(plane, ["-n", namespace | &1])
+
+    for release <- 2..6, image = "app:#{release}" do
+      kubectl.(~w(set image #{workload} *=#{image}))
+      machines = eventually(fn -> roll_out(kubectl, image) end)
+      domains = for machine <- machines, do: Map.fetch!(zone_of, machine) || machine
+      assert domains == Enum.uniq(domains)
+    end
+  end
+
   # Acts once as the kubelets. Returns the machines of the pods if the rollout has ended.
   defp roll_out(kubectl, image) do
     columns =
@@ -99,7 +116,7 @@ defmodule Integration.ControlPlaneTest do
     end
 
     machines = for [_name, "<none>", machine, "Running", ^image] <- pods, do: machine
-    if length(machines) == 3 and length(pods) == 3, do: Enum.sort(machines)
+    if length(machines) == 3 and length(pods) == 3, do: machines
   end
 
   defp put_status(kubectl, pod, fields) do

@@ -1,7 +1,7 @@
 defmodule Support.ControlPlane do
   @moduledoc """
-  Runs Kubernetes' API server, scheduler and controllers on a `Support.Namespaces` host, with three
-  machines. No kubelet and no container runs, so the test reports the status of its pods.
+  Runs Kubernetes' API server, scheduler and controllers on a `Support.Namespaces` host. No kubelet
+  and no container runs, so the test reports the status of its pods.
   """
   import ExUnit.Assertions
   import ExUnit.Callbacks
@@ -42,20 +42,36 @@ defmodule Support.ControlPlane do
     client = ~w(--kubeconfig #{dir}/config --leader-elect=false --secure-port 0)
     serve(plane, "kube-scheduler", client)
     serve(plane, "kube-controller-manager", client ++ ["--controllers", @controllers])
-    create(plane, Enum.map_join(1..3, "---\n", &machine/1))
     plane
   end
 
-  defp machine(n) do
+  @doc """
+  Replaces the machines with one for each of the `zones`, where `nil` means no zone label. Returns
+  the zone of each machine by name. Also adds three volumes.
+  """
+  def put_machines(plane, zones) do
+    kubectl(plane, ~w(delete nodes --all))
+    machines = Map.new(zones, &{"m#{System.unique_integer([:positive])}", &1})
+    create(plane, Enum.join(Enum.map(machines, &machine/1) ++ Enum.map(1..3, &volume/1), "---\n"))
+    machines
+  end
+
+  defp machine({name, zone}) do
+    label = if zone, do: ", topology.kubernetes.io/zone: #{zone}"
+
     """
     apiVersion: v1
     kind: Node
-    metadata: {name: m#{n}, labels: {kubernetes.io/hostname: m#{n}}}
-    status: {capacity: {cpu: "4", memory: 16Gi, pods: "110"}}
-    ---
+    metadata: {name: #{name}, labels: {kubernetes.io/hostname: #{name}#{label}}}
+    status: {capacity: {cpu: "64", memory: 256Gi, pods: "110"}}
+    """
+  end
+
+  defp volume(n) do
+    """
     apiVersion: v1
     kind: PersistentVolume
-    metadata: {name: v#{n}}
+    metadata: {generateName: v#{n}-}
     spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /unused}}
     """
   end

@@ -46,6 +46,17 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   `NO_PROXY`, which may be `*`. They trust the CAs in `SSL_CERT_FILE`, and the CAs of the system
   or of `HEX_CACERTS_PATH`.
 
+  ## Tiebeam's NIF
+
+  [Deploying](deploying.md#building-the-nif) has the lines that a Debian-based image needs to
+  build the NIF. On Alpine, copy from `rust:1.91-alpine` instead, and add
+  `RUN apk add --no-cache build-base`. The final image needs `libgcc`. A `path:` dependency must
+  be inside the Docker build context, and copied before `mix deps.get`.
+
+  To use a NIF that was built elsewhere, set `TIEBEAM_NIF` to its path, and run
+  `mix deps.compile tiebeam --force`. One build works on OTP 25 and later. A rebar3 project can
+  depend on the package through the rebar_mix plugin.
+
   ## Command line options
 
   - `--warnings-as-errors` - fails if the project's Rust code has warnings.
