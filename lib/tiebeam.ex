@@ -87,18 +87,19 @@ defmodule Tiebeam do
   | does not have Tiebeam's code | after 2 s | immediately |
   | is down, and discovery does not list it | immediately | immediately |
   | is down, and discovery lists it | after 60 s | immediately |
-  | is down and listed, and may hold the data | when discovery no longer lists it | immediately |
+  | is down or has not started Tiebeam, and may hold the data | when discovery no longer lists it | immediately |
   | cannot be reached, and was discovered | when discovery no longer lists it | the same |
   | cannot be reached, and is in `:join` | never | after 30 s |
   | cannot be reached, after this node has seen it in a Raft group | when discovery no longer lists it, unless it is in `:join` | the same |
 
   A node *is down* if its host refuses the connection, epmd does not know it, or its host name
   does not exist. A node *cannot be reached* if it is silent or rejects the handshake, or if a
-  custom `:connect` function fails. Unless `Tiebeam.Discovery.Static` names it, a node that is
-  down *may hold the data* if:
+  custom `:connect` function fails. A node that DNS, SRV or Kubernetes discovery lists, and that
+  is down or has not started Tiebeam, *may hold the data* if:
 
   - most listed hosts are down, or at least two and at least half of those that run this node's
-    application;
+    application. Another application's hosts do not count if this node has a data directory, and
+    all three or more hosts of its own application are up;
   - that was so after its 60 s, and none of the nodes that were down then has since started
     without data;
   - this node has seen it with a Raft log in its data directory; or

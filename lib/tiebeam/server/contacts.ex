@@ -16,6 +16,9 @@ defmodule Tiebeam.Server.Contacts do
   # only after the VM has its name. Also the timeout of that call. A Rust node uses the same value.
   @code_check_delay 2_000
 
+  # The strategies that drop a node once the platform has removed it.
+  @dynamic [Discovery.DNS, Discovery.SRV, Discovery.Kubernetes, Discovery.KubernetesAPI]
+
   @doc """
   Records the result of the calling discovery: whether it is missing, and the names that a polled
   discovery lists now, or that a listening one has heard.
@@ -77,12 +80,7 @@ defmodule Tiebeam.Server.Contacts do
       if listens?(options),
         do: Process.send_after(self(), {:tiebeam_contacts, []}, @listen_period)
 
-      static =
-        for %{module: Discovery.Static, state: nodes} <- options.discovery,
-            node <- nodes,
-            do: Atom.to_string(node)
-
-      report(core, options, static: static)
+      report(core, options, [])
     end
 
     :ok
@@ -106,8 +104,17 @@ defmodule Tiebeam.Server.Contacts do
 
     found = for {_searching?, {:heard, names}} <- results, name <- names, do: {:found, name}
     listings = for {_searching?, {:listed, names}} <- results, do: names
-    listed = if listings == [], do: [], else: [listed: Enum.concat(listings)]
+    names = Enum.concat(listings)
+    listed = if listings == [], do: [], else: [static: static(options, names), listed: names]
     Native.contacts(core.cluster, now, [{:searching, searching?} | found] ++ listed ++ contacts)
+  end
+
+  # The listed nodes that may stay listed when they are gone. A custom strategy may read a file.
+  defp static(%{discovery: discovery}, listed) do
+    if Enum.any?(discovery, &(&1.module in @dynamic)),
+      do:
+        for(%{module: Discovery.Static, state: nodes} <- discovery, node <- nodes, do: "#{node}"),
+      else: listed
   end
 
   defp listens?(options), do: Enum.any?(options.discovery, &(&1.interval == 0))

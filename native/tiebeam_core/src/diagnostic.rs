@@ -297,7 +297,8 @@ impl fmt::Display for Diagnostic {
                 advise(
                     f,
                     "start them, or roll back a release that keeps crashing. If they are gone for \
-                     good, remove them from discovery",
+                     good, remove them from discovery. If they never had any data, set \
+                     bootstrap_timeout for this first start",
                 )
             }
             Self::BootstrapUnlisted => {
@@ -382,9 +383,9 @@ impl fmt::Display for Diagnostic {
             Self::GroupStranded(nodes) => write!(
                 f,
                 "cannot join the working Raft group of {}: this node holds keys or children of \
-                 another group, which has no leader. If that data is obsolete, restart this node \
-                 with an empty data directory. Otherwise start that group's voters, or follow \
-                 \"Two groups\" in the Operations guide",
+                 another group, which has no leader. If you need that data, start the voters of \
+                 this node's group, or follow \"Two groups\" in the Operations guide. If it is \
+                 obsolete, restart this node with an empty data directory",
                 Awaited(nodes, false)
             ),
             Self::GroupsSplit(nodes) => write!(

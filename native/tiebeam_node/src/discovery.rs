@@ -116,10 +116,10 @@ pub trait Discovery: Send + 'static {
         false
     }
 
-    /// Whether the results name a node even after it is gone for good.
+    /// Whether the results may name a node even after it is gone for good.
     #[doc(hidden)]
     fn is_static(&self) -> bool {
-        false
+        true
     }
 
     /// Looks up the current candidate peers of `node`.

@@ -107,8 +107,6 @@ struct Wait {
     is_booting: bool,
     /// When the node was first known to be down. A crash loop does not renew its time to boot.
     down_since: Option<Instant>,
-    /// Whether its time to boot has run out.
-    is_overdue: bool,
     /// Whether the [`Outage`] has extended the wait.
     is_extended: bool,
     logged: Progress,
@@ -129,7 +127,6 @@ impl Wait {
             introduced: None,
             is_booting: false,
             down_since: None,
-            is_overdue: false,
             is_extended: false,
             logged: Progress::Recent,
         }
@@ -193,9 +190,9 @@ impl Bootstrap {
         self.discovered.contains(node) || listing.contains(node) || membership.is_seed(node)
     }
 
-    /// Whether `node` has not started Tiebeam within its time to boot.
-    pub(super) fn is_overdue(&self, node: &NodeName) -> bool {
-        self.waits.get(node).is_some_and(|wait| wait.is_overdue)
+    /// Whether `node` is listed, and does not run Tiebeam.
+    pub(super) fn is_down(&self, node: &NodeName) -> bool {
+        self.outage.is_down(node)
     }
 
     /// What has been delaying the bootstrap for long enough to be logged.
@@ -444,8 +441,13 @@ impl Cluster {
         };
         let cautious_group = group.filter(|_| patience.awaits_outage);
         if let Some(group) = cautious_group {
-            let not_running = &bootstrap.not_running;
-            (bootstrap.outage).review(&self.listing, &self.membership, group, not_running);
+            bootstrap.outage.review(
+                &self.listing,
+                &self.membership,
+                group,
+                &bootstrap.not_running,
+                &bootstrap.without_tiebeam,
+            );
         }
         let mut has_other_reason = hold != Hold::None;
         let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -489,7 +491,7 @@ impl Cluster {
             wait.is_booting = is_booting;
             let is_former_host = reach == Reach::Unconnected
                 && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.host());
-            wait.is_overdue =
+            let is_overdue =
                 is_booting && (patience.boot).is_some_and(|boot| now.since(wait.since) >= boot);
             let cautious_group = cautious_group.filter(|_| self.listing.may_drop(node));
             // Nodes that wait for the same hosts finish together. If they had given up on each other
@@ -501,7 +503,7 @@ impl Cluster {
                 wait.since = now;
             }
             let outage_hold = cautious_group
-                .and_then(|group| bootstrap.outage.hold(group, node, missing, wait.is_overdue));
+                .and_then(|group| bootstrap.outage.hold(group, node, missing, is_overdue));
             wait.is_extended = outage_hold.is_some();
             let timeout = match missing {
                 _ if wait.is_extended => patience.listed,
@@ -516,7 +518,10 @@ impl Cluster {
                 let shared = configured && !matches!(missing, Missing::Contacts | Missing::Members);
                 let usual_hold = if shared { Hold::All } else { Hold::Local };
                 hold = hold.max(outage_hold.unwrap_or(usual_hold));
-                let is_down = wait.is_overdue || is_booting && reach == Reach::Unconnected;
+                let is_down = is_booting
+                    && (is_overdue
+                        || reach == Reach::Unconnected
+                        || bootstrap.outage.is_down(node));
                 has_other_reason |= !is_down && missing != Missing::Contacts;
                 if many && now < wait.since + PROBE_DELAY {
                     postponed = Some(now + MAX_DEFERRAL);

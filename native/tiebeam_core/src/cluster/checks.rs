@@ -58,6 +58,12 @@ impl Cluster {
         };
         let is_unavailable = group.may_bootstrap() || self.view().unavailable_reason().is_some();
         let is_waiting = !group.accepts_traffic() && self.has_reached_all(group);
+        // A node that knows its peers does not wait beside a stray one.
+        let is_expected = |node: &NodeName| {
+            let mut listed = self.listed_peers(group).peekable();
+            listed.peek().is_none() || listed.any(|peer| peer == node)
+        };
+        let sees_rival = !group.accepts_traffic() && group.working_foreign_nodes().any(is_expected);
         let joining_since = group.waiting_since();
         let has_lasted =
             |since: Option<Instant>, span| since.is_some_and(|at| now.since(at) >= span);
@@ -67,7 +73,7 @@ impl Cluster {
         checks.unavailable_since = is_unavailable.then(|| checks.unavailable_since.unwrap_or(now));
         checks.waiting_since = is_waiting.then(|| checks.waiting_since.unwrap_or(now));
         checks.is_led_elsewhere = joining_since.is_some() && group.is_led_elsewhere();
-        if !group.accepts_traffic() && group.sees_working_group() {
+        if sees_rival {
             checks.rival_seen_at = Some(now);
         }
         // Peers may still be starting, or the leader may be about to admit this node.
@@ -84,7 +90,11 @@ impl Cluster {
         let has_timed_out = timeout.is_some_and(|span| has_lasted(checks.unavailable_since, span));
         let checks = &self.checks;
         let peers = || (self.listed_peers(group)).filter(|node| self.shares_rollout(node));
-        let has_down_peer = is_waiting && peers().any(|node| checks.not_running.contains(node));
+        let is_down = |node: &NodeName| {
+            checks.not_running.contains(node)
+                || (self.bootstrap.as_ref()).is_some_and(|it| it.is_down(node))
+        };
+        let has_down_peer = is_waiting && peers().any(is_down);
         // Peers in a crash loop keep interrupting `waiting_since`. Only the first new node of a
         // rollback waits for them.
         let is_overdue = is_waiting && has_lasted(checks.unavailable_since, STARTUP_GRACE)
@@ -92,9 +102,7 @@ impl Cluster {
         let has_waited =
             has_lasted(checks.waiting_since, JOIN_TIMEOUT) || has_timed_out || is_overdue;
         let is_protected = |node: &NodeName| {
-            let is_down_or_empty = checks.not_running.contains(node)
-                || (self.bootstrap.as_ref()).is_some_and(|it| it.is_overdue(node))
-                || group.is_empty_peer(node);
+            let is_down_or_empty = is_down(node) || group.is_empty_peer(node);
             self.shares_rollout(node) && !(is_overdue && is_down_or_empty)
         };
         let ignores_hold =

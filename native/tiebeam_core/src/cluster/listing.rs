@@ -25,7 +25,7 @@ pub enum Contact {
     /// All nodes that the polled discoveries list now, including this one, and any Erlang node at a
     /// listed address that may belong to the cluster. Replaces the previous list.
     Listed(Vec<NodeName>),
-    /// The nodes that static lists name, and that so stay listed when they are gone. Replaces the
+    /// The listed nodes that may stay listed when they are gone, as in a static list. Replaces the
     /// previous ones.
     #[doc(hidden)]
     Static(Vec<NodeName>),

@@ -4,12 +4,15 @@
 //! start most of them come up, so a few that stay down are awaited only for their time to boot.
 //! With a voter range, a listed node that is down is awaited without a timeout if:
 //!
-//! - most listed hosts are down, or at least two and at least half of this application's;
+//! - most listed hosts are down, or at least two and at least half of this application's. Another
+//!   application's do not count if this one has disks, and all of its three or more hosts are up;
 //! - that was so when its time to boot ran out. Neither added nodes nor a rollout that replaces the
 //!   others end this wait, only one of the awaited nodes that starts without data;
 //! - this node has seen it with a Raft log on its disk; or
 //! - a peer is waiting for such a reason. That peer shows it by accepting traffic while it waits,
 //!   or by being in a Raft group whose log it cannot pass on.
+//!
+//! A VM that has Tiebeam's code, but has not started Tiebeam, counts as down.
 //!
 //! The wait ends when discovery drops the node. A static list never does, so its nodes are exempt.
 //! The wait keeps traffic from this node for a minute at most: see [`checks`](super::checks).
@@ -22,7 +25,11 @@ use super::listing::Listing;
 use crate::discovery::Basename;
 use crate::identity::NodeName;
 use crate::leadership::group::{Announced, Group, Hold};
-use crate::membership::Membership;
+use crate::membership::{Membership, Reach};
+
+/// How many empty disks of this application show that another application has no data either. The
+/// votes follow the disks, so with this many the other one would have had no quorum.
+const ENOUGH_DISKS: usize = 3;
 
 /// What a node that looks for its Raft group knows about the listed nodes that are down.
 #[derive(Debug, Default)]
@@ -46,11 +53,16 @@ impl Outage {
         membership: &Membership,
         group: &Group,
         not_running: &BTreeSet<NodeName>,
+        without_tiebeam: &BTreeSet<NodeName>,
     ) {
         let me = &membership.me().node;
         // Discovery guesses names for each address, of which only one may ever run.
-        let peers = membership.reach().map(|(node, _)| node);
-        let connected = peers.filter(|node| membership.is_connected(node));
+        let connected = membership.reach().filter_map(|(node, reach)| {
+            let is_booting = reach == Reach::Silent
+                && not_running.contains(node)
+                && !without_tiebeam.contains(node);
+            (membership.is_connected(node) && !is_booting).then_some(node)
+        });
         let hosts_in_use: BTreeSet<&str> = connected.chain([me]).map(NodeName::host).collect();
         let listed: Vec<&NodeName> = (listing.awaited(me))
             .filter(|node| listing.may_drop(node))
@@ -63,8 +75,10 @@ impl Outage {
         let is_own = |node: &&NodeName| Basename::Own(me.alive()).matches(node.alive());
         let down = count_hosts(self.down.iter());
         let own_down = count_hosts(self.down.iter().filter(is_own));
-        self.is_widespread = 2 * down > count_hosts(listed.iter().copied())
-            || own_down >= 2 && 2 * own_down >= count_hosts(listed.iter().copied().filter(is_own));
+        let own = count_hosts(listed.iter().copied().filter(is_own));
+        let is_self_sufficient = group.is_durable() && own_down == 0 && own >= ENOUGH_DISKS;
+        self.is_widespread = 2 * down > count_hosts(listed.iter().copied()) && !is_self_sufficient
+            || own_down >= 2 && 2 * own_down >= own;
 
         if self.suspects.iter().any(|node| group.is_empty_peer(node)) {
             self.suspects.clear();
@@ -75,6 +89,10 @@ impl Outage {
                 && (group.serves_without_data(node) || !group.is_outside(node))
         };
         self.waiting_peers = listed.into_iter().filter(is_waiting).cloned().collect();
+    }
+
+    pub(super) fn is_down(&self, node: &NodeName) -> bool {
+        self.down.contains(node)
     }
 
     /// Returns the hold that a listed node causes without a timeout, if it does. `is_overdue` says

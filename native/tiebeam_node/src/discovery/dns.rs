@@ -29,6 +29,10 @@ impl Discovery for Dns {
         format!("dns {}", self.query)
     }
 
+    fn is_static(&self) -> bool {
+        false
+    }
+
     fn guesses_basename(&self) -> bool {
         self.settings.basename.is_none()
     }

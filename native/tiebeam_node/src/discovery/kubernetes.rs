@@ -88,6 +88,10 @@ impl Discovery for Kubernetes {
         format!("kubernetes {}", self.query())
     }
 
+    fn is_static(&self) -> bool {
+        false
+    }
+
     fn guesses_basename(&self) -> bool {
         self.settings.basename.is_none()
     }

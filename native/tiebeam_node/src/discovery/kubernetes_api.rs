@@ -153,6 +153,10 @@ impl Discovery for KubernetesApi {
         format!("kubernetes api {}", self.selector)
     }
 
+    fn is_static(&self) -> bool {
+        false
+    }
+
     fn guesses_basename(&self) -> bool {
         self.basename.is_none()
     }

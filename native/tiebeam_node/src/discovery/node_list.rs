@@ -28,10 +28,6 @@ impl Discovery for NodeList {
         "static".to_owned()
     }
 
-    fn is_static(&self) -> bool {
-        true
-    }
-
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         // A fixed list cannot be stale, which a list shows by including this node. One with a
         // malformed name may hide a running node, so it is no reason to bootstrap a Raft group.

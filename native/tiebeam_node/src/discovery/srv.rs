@@ -30,6 +30,10 @@ impl Discovery for Srv {
         format!("srv {}", self.query)
     }
 
+    fn is_static(&self) -> bool {
+        false
+    }
+
     fn guesses_basename(&self) -> bool {
         self.settings.basename.is_none()
     }

@@ -38,12 +38,13 @@ fn bootstrap_waits_unless_few_listed_hosts_are_down() {
         (&["app@new1", "api@a", "api@b"][..], &OLD[..2], true),
         (&NEW[..2], &["api@a", "api@b"][..], false),
         (&NEW[..1], &["api@a", "api@b"][..], true),
+        (&NEW[..3], &["api@a", "api@b", "api@c", "api@d"][..], false),
         // Discovery has guessed these names.
         (&["api@a", "api@b"][..], &["x@a", "x@b", "y@a"][..], false),
     ] {
         let mut world = World::with_range();
         add(&mut world, running.len(), running, down);
-        world.run(150_000);
+        world.run(100_000);
         let context = format!("{running:?} beside {down:?}");
         assert_eq!(has_group(&mut world, running[0]), !waits, "{context}");
         assert!(world.serves(running[0]), "{context}");
@@ -82,8 +83,8 @@ fn rollback_takes_one_minute_and_ends_with_the_bootstrap() {
 fn nodes_that_have_waited_together_bootstrap_one_group() {
     for (down, millis) in [
         (&OLD[..], 45_000),
-        (&OLD[..], 150_000),
-        (&OLD[..1], 150_000),
+        (&OLD[..], 100_000),
+        (&OLD[..1], 100_000),
     ] {
         let mut world = World::with_range();
         add(&mut world, 3, &NEW[..3], down);
@@ -104,8 +105,24 @@ fn added_nodes_do_not_outvote_an_outage_that_has_lasted() {
     add(&mut world, 1, &NEW[..1], &OLD);
     world.run(61_000);
     add(&mut world, 3, &NEW, &OLD);
-    world.run(150_000);
+    world.run(100_000);
     assert!(NEW.iter().all(|node| !has_group(&mut world, node)));
+}
+
+#[test]
+fn vm_that_hangs_in_its_boot_is_down_unless_it_lacks_tiebeam() {
+    for has_code in [true, false] {
+        let mut world = World::with_range();
+        OLD.iter().for_each(|node| world.add(node, None));
+        add(&mut world, 1, &NEW[..1], &OLD);
+        world.run(2_000);
+        for node in OLD.iter().filter(|_| !has_code) {
+            world.contact(NEW[0], Contact::WithoutTiebeam(name(node)));
+        }
+        world.run(70_000);
+        assert_eq!(has_group(&mut world, NEW[0]), !has_code);
+        assert!(world.serves(NEW[0]));
+    }
 }
 
 #[test]
@@ -168,7 +185,7 @@ fn outage_excuses_neither_an_unreachable_node_nor_a_stale_listing() {
         world.isolate("api@silent");
         world.start(NEW[0], 1, &[]);
         world.list(NEW[0], listed);
-        world.run(150_000);
+        world.run(100_000);
         assert!(!world.serves(NEW[0]), "{listed:?}");
     }
 }

@@ -157,15 +157,12 @@ impl Group {
         self.cx.peers.any_foreign() && self.state.member().is_some_and(|me| me.conflict.is_split)
     }
 
-    /// Whether this node is a member, and a listed node works in another Raft group. That node's
-    /// discovery need not list this one yet.
-    pub(crate) fn sees_working_group(&self) -> bool {
-        let cx = &self.cx;
-        let own = self.state.member().map(Member::group);
-        let mut working = foreign_peers(cx).filter(|(_, peer)| is_working(peer));
-        own.is_some()
-            && working.any(|(node, _)| cx.is_listed_with_group(node, own))
-            && !cx.mutations.contains(Mutation::StrandedNodeServes)
+    /// The connected nodes that work in another Raft group, whether or not they list this one.
+    pub(crate) fn working_foreign_nodes(&self) -> impl Iterator<Item = &NodeName> {
+        let is_ignored = self.cx.mutations.contains(Mutation::StrandedNodeServes);
+        let working =
+            foreign_peers(&self.cx).filter(move |(_, peer)| is_working(peer) && !is_ignored);
+        working.map(|(node, _)| node)
     }
 
     pub(super) fn join_prevailing_group(&mut self) {
