@@ -6,7 +6,7 @@ defmodule Tiebeam.Server.Contacts do
 
   import Tiebeam.Table, only: [members_of: 1, if_running: 2]
 
-  alias Tiebeam.{Native, Options, Table}
+  alias Tiebeam.{Discovery, Native, Options, Table}
 
   # How long a discovery that only listens, such as gossip, counts as searching, in milliseconds.
   # Running nodes connect as soon as they hear this one. A Rust node uses the same value.
@@ -15,6 +15,9 @@ defmodule Tiebeam.Server.Contacts do
   # Delay before a VM is asked for Tiebeam's code, in milliseconds, because Mix sets the code path
   # only after the VM has its name. Also the timeout of that call. A Rust node uses the same value.
   @code_check_delay 2_000
+
+  # The strategies that drop a node once the platform has removed it.
+  @dynamic [Discovery.DNS, Discovery.SRV, Discovery.Kubernetes, Discovery.KubernetesAPI]
 
   @doc """
   Records the result of the calling discovery: whether it is missing, and the names that a polled
@@ -101,8 +104,17 @@ defmodule Tiebeam.Server.Contacts do
 
     found = for {_searching?, {:heard, names}} <- results, name <- names, do: {:found, name}
     listings = for {_searching?, {:listed, names}} <- results, do: names
-    listed = if listings == [], do: [], else: [listed: Enum.concat(listings)]
+    names = Enum.concat(listings)
+    listed = if listings == [], do: [], else: [static: static(options, names), listed: names]
     Native.contacts(core.cluster, now, [{:searching, searching?} | found] ++ listed ++ contacts)
+  end
+
+  # The listed nodes that may stay listed when they are gone. A custom strategy may read a file.
+  defp static(%{discovery: discovery}, listed) do
+    if Enum.any?(discovery, &(&1.module in @dynamic)),
+      do:
+        for(%{module: Discovery.Static, state: nodes} <- discovery, node <- nodes, do: "#{node}"),
+      else: listed
   end
 
   defp listens?(options), do: Enum.any?(options.discovery, &(&1.interval == 0))
