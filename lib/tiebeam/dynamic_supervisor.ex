@@ -116,6 +116,11 @@ defmodule Tiebeam.DynamicSupervisor do
   running. To protect a database, pass it `token/0` with each write, and reject tokens below the
   highest one seen for that child. Each later owner has a higher token.
 
+  A suspension takes about 4 kB of memory per child. A child with many processes has up to 160 ms
+  less to finish its callbacks, with the default `:session_ttl`, which leaves time to kill the
+  processes. If a child with more than 50 processes must be stopped, `terminate/2` does not run.
+  The scan for unlinked processes takes about 0.1 s of CPU time for 100,000 processes.
+
   ## Failures
 
   A child that exits is restarted on its node: immediately the first time, then after a second.
@@ -133,6 +138,19 @@ defmodule Tiebeam.DynamicSupervisor do
     replace the child.
   - A start function that returns `:ignore` deletes the child. After a move or a name conflict it
     is first retried for the grace period, because the previous process may still hold the name.
+
+  [The guide](distributing_work.md#when-something-fails) lists the common failures of nodes. These
+  are the rare ones:
+
+  | failure | result |
+  |---|---|
+  | a child is linked to another child that moves | the linked child exits, and restarts from its specification, even if it is `:transient` |
+  | the store fills during a rebalance | the children run on with their state on the old node, which tries again every 15 to 60 s. Calls may wait for half of `:release_timeout`. A node that stops, or a drained Rust node, drops the states that do not fit |
+  | only the cluster's child is stopped or restarted | this node's children restart from their specifications. To keep their state, stop or drain their supervisor first |
+  | the cluster's server crashes | children and singletons keep running, and calls wait for its restart. Without a data directory, the node loses its copy of the Raft log, as in a restart |
+  | a new node is slow to fetch the Raft log | work stays where it is until that node has caught up |
+  | a node hangs before it has any work | once it is a suspect, the others take its share |
+  | all nodes pause, for any time | children that can be suspended resume with their state |
 
   ## Rust children
 
@@ -223,7 +241,14 @@ defmodule Tiebeam.DynamicSupervisor do
   pause beyond `:unresponsive_timeout`, a second process can run for the same life. The one that
   started first, by the nodes' wall clocks, is the *original*. The other is a *copy*, and its
   changes are dropped afterwards. A life that ends leaves a *tombstone*, which the id's next life
-  inherits. [The guarantees](distributing_work.md#eventual-children) rest on these.
+  inherits. These guarantees hold:
+
+  1. A life that has ended never replaces a later life.
+  2. Within a life, the exit of a copy never ends the original.
+  3. A graceful move starts the child once, with its handoff state.
+  4. With `rebalance: false`, a child whose only process runs on a healthy node is not restarted
+     because another node pauses or wakes. A start may wait for that node instead, within its
+     timeout.
 
   ### Catching up
 

@@ -31,6 +31,9 @@ defmodule Tiebeam.Leader do
   A new leader serves requests immediately. But `leader?/1` succeeds on it only when the old
   leader's lease has expired, which takes 0.7 s even after a crash (`:fast`: 0.2 s; `:wan`: 1 s).
 
+  A Raft group that prevails over another raises its tokens above that group's. Supervised children
+  get new tokens when they next move.
+
   ## How voters are chosen
 
   With `:expect`, the leader follows these rules, besides those in [the guide](raft.md#voters):

@@ -50,6 +50,11 @@ defmodule Tiebeam.Placement do
   supervisor stops it, or when its node restarts. A cordoned node loses its slots in a crash,
   and claims none until it is uncordoned.
 
+  A Rust ring or pool that waits to restart is listed as draining. It still accepts these requests,
+  except `move/3`, and applies them when it restarts. An operator's drain moves work, whereas
+  Rust's `Node::drain` does not: singletons, rings and supervised children serve until the node
+  leaves.
+
   A node that dropped out of the Raft group after a disk failure cannot hold slots, and cordons
   itself. Other nodes take over its share until its cluster is restarted.
 

@@ -11,7 +11,8 @@ defmodule Tiebeam.Server do
   # in tasks, log and telemetry handlers run in `Tiebeam.Server.Reporter`, and large fan-outs in
   # `Tiebeam.Server.Publisher`. State that grows with the application's processes is kept in ETS,
   # because the VM collects a heap of more than 1 MB on a dirty CPU scheduler. No monitor is
-  # removed with `:flush`, which scans the mailbox.
+  # removed with `:flush`, which scans the mailbox. The heap passes that size only with thousands of
+  # service watches, or during a restart with thousands of names.
   #
   # It also serves requests from any node: see `Tiebeam.Server.RemoteRequest`. Only local
   # processes may change the node's metadata or make it leave.

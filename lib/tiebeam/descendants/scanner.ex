@@ -10,9 +10,8 @@ defmodule Tiebeam.Descendants.Scanner do
   #
   # A named process that is not linked to its parent counts as a shared service, not a descendant.
   #
-  # A scan takes about 0.1 s of CPU time for 100,000 processes. A task costs 20 times as much as
-  # another process, and on Elixir 1.14 so does a server. The scan runs at normal priority, and
-  # needs a dirty CPU scheduler beyond about 30,000 processes.
+  # A task costs the scan 20 times as much as another process, and on Elixir 1.14 so does a server.
+  # The scan runs at normal priority, and needs a dirty CPU scheduler beyond about 30,000 processes.
 
   use GenServer
 

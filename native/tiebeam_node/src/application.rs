@@ -15,6 +15,19 @@
 //! ```
 //!
 //! The [guide](crate::guide::rust_application) builds an axum application on this.
+//!
+//! # Logging
+//!
+//! `tracing_subscriber::fmt().init()` prints the level `info` and above. The similar `fmt::init()`
+//! reads `RUST_LOG`, but hides warnings by default if any crate enables the feature `env-filter`.
+//!
+//! Connections and the cluster log through a queue of 4 MiB, so a stalled subscriber does not delay
+//! them. When the queue is full, further entries are dropped and counted.
+//! [`Node::stop`](crate::Node::stop) waits up to 500 ms for that queue.
+//!
+//! A variable that is probably a mistake gets a warning: an unknown `TIEBEAM_*` name, a duration
+//! that looks like milliseconds, a variable that was not expanded, a trailing comment, and quotes or
+//! whitespace around the cookie. Variables that the build or Kubernetes sets get none.
 
 mod environment;
 mod error;

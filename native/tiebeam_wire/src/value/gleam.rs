@@ -13,6 +13,10 @@
 //! A newtype or tuple struct is tagged with its serde name in snake case, and is also read without
 //! the tag. Give a newtype that Gleam does not have `#[serde(transparent)]`.
 //!
+//! Behind serde's `flatten`, `tag` and `untagged`, a field or variant that reads a constructor other
+//! than `None` needs the `with` attribute itself. Without it, the field sees a plain tuple: the read
+//! fails with that advice, unless a `Term` or a flattened `Option` hides the failure.
+//!
 //! ```
 //! use tiebeam_wire::Term;
 //! use tiebeam_wire::value::{from_term, gleam::Gleam, to_term};
