@@ -50,6 +50,8 @@ defmodule Tiebeam.Placement do
   supervisor stops it, or when its node restarts. A cordoned node loses its slots in a crash,
   and claims none until it is uncordoned.
 
+  After a crash, a cordoned node still claims the slots that no other node takes.
+
   A Rust ring or pool that waits to restart is listed as draining. It still accepts these requests,
   except `move/3`, and applies them when it restarts. An operator's drain moves work, whereas
   Rust's `Node::drain` does not: singletons, rings and supervised children serve until the node

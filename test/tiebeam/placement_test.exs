@@ -228,7 +228,9 @@ defmodule Tiebeam.PlacementTest do
       match?([{pid, _}] when pid != manager, Placement.Manager.all(@cluster, :ring, "placed"))
     end)
 
-    assert published.() == changed
+    # No other node takes the partitions, so the cordon lets this one reclaim them.
+    owned?([0, 1, 2, 3])
+    eventually(fn -> published.() == changed end)
     stop_supervised!({Ring, @cluster, "placed"})
     start()
     owned?([0, 1, 2, 3])

@@ -99,6 +99,8 @@ pub struct Keeper {
     next_publish: Instant,
     /// Whether an operator cordoned this node.
     cordoned: bool,
+    /// Whether that cordon was set for an earlier instance, whose slots were lost with it.
+    is_cordon_inherited: bool,
     /// Whether an uncordon waits for the drain to complete, and then undoes it.
     undoes_drain: bool,
     /// The current or most recent backoff after a slot's work failed.
@@ -156,6 +158,7 @@ impl Keeper {
         Self {
             participant: settings.participant.clone(),
             cordoned: settings.participant.cordoned,
+            is_cordon_inherited: settings.participant.cordoned,
             settings,
             undoes_drain: false,
             backoff: None,
@@ -382,7 +385,7 @@ impl Keeper {
             && !self
                 .settings
                 .has_mutation(mutation::Mutation::UnableKeepsShare);
-        self.cordon_reason = if self.cordoned {
+        self.cordon_reason = if self.cordoned && !self.must_reclaim() {
             Some(CordonReason::Operator)
         } else if is_unable {
             Some(CordonReason::Unable)
@@ -390,6 +393,20 @@ impl Keeper {
             self.backs_off(now).then_some(CordonReason::Failing)
         };
         self.participant.cordoned = self.cordon_reason.is_some();
+    }
+
+    /// Whether an inherited cordon must let this node claim slots. A cordoned node keeps its work,
+    /// so a crash must not leave that work without an owner.
+    fn must_reclaim(&self) -> bool {
+        let has_room = !self.participant.draining && self.slots.len() < self.settings.most;
+        if !(self.is_cordon_inherited && has_room) {
+            return false;
+        }
+        if self.settings.sharing == Sharing::Local {
+            return self.slots.is_empty();
+        }
+        let has_free_slot = |seen: &Seen| seen.holders.contains(&None);
+        self.seen.as_ref().is_some_and(has_free_slot) && !self.has_successor()
     }
 
     /// Publishes this node's properties if they have changed.

@@ -129,6 +129,7 @@ impl Keeper {
             request => self.refusal(&request).map_or(Ok(()), Err).map(|()| {
                 if let Order::Cordon(cordoned) = request {
                     self.cordoned = cordoned;
+                    self.is_cordon_inherited &= cordoned;
                     self.undoes_drain |= !cordoned && self.participant.draining;
                     self.undo_drain(now);
                 }

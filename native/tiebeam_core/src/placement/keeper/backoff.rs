@@ -97,7 +97,7 @@ impl Keeper {
     }
 
     /// Whether another node takes new slots.
-    fn has_successor(&self) -> bool {
+    pub(super) fn has_successor(&self) -> bool {
         self.seen.as_ref().is_some_and(|seen| {
             let is_open = |node| seen.participants.get(node).is_some_and(|at| !at.cordoned);
             let mut eligible = self.settings.view(seen).eligible();

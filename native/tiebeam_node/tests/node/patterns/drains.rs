@@ -220,7 +220,12 @@ async fn extended_settings_of_an_operator_outlast_restarts() {
         let failed = member.pid().clone();
         node.send_exit(&failed, Term::atom("kill"));
         node.wait_for_exit(&failed).await;
-        assert_eq!(eventually("the restart", published).await, before);
+        // No other node takes the replica, so the cordon lets this one reclaim it.
+        call(&pool, Route::Any).await;
+        eventually("the same settings", || {
+            published().filter(|now| *now == before)
+        })
+        .await;
     }
     operator.uncordon(NAMES[0]).await.unwrap();
     call(&pool, Route::Any).await;

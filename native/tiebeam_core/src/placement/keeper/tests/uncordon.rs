@@ -1,4 +1,4 @@
-//! An uncordon undoes a drain.
+//! An uncordon undoes a drain, and a cordon that outlasts a crash leaves no slot unowned.
 
 use super::*;
 
@@ -44,4 +44,57 @@ fn exit_is_not_undone() {
         assert_eq!(actions.last(), Some(&Action::End));
         assert!(driver.reconciler.participant.draining);
     }
+}
+
+/// Creates the successor of a cordoned participant.
+fn restarted_with_cordon(mut settings: Settings) -> Driver {
+    settings.participant.cordoned = true;
+    Driver::new(settings)
+}
+
+#[test]
+fn inherited_cordon_reclaims_slots_that_no_other_node_takes() {
+    let mut driver = restarted_with_cordon(settings(2));
+    let mut slots = claimed(&driver.wait(Duration::from_secs(1)));
+    slots.sort_unstable();
+    assert_eq!(slots, [0, 1]);
+    for slot in slots {
+        driver.grant(slot, 1);
+        driver.seen.holders[slot] = Some(node("a@h"));
+    }
+    driver.handle(Event::Changed);
+    driver.wait(Duration::from_secs(1));
+    assert!(driver.reconciler.participant.cordoned);
+}
+
+#[test]
+fn inherited_cordon_holds_beside_an_open_node() {
+    let mut driver = restarted_with_cordon(settings(2));
+    driver
+        .seen
+        .participants
+        .get_mut(&node("a@h"))
+        .unwrap()
+        .cordoned = true;
+    driver
+        .seen
+        .participants
+        .insert(node("b@h"), Participant::default());
+    assert!(claimed(&driver.wait(Duration::from_secs(1))).is_empty());
+    assert!(driver.reconciler.participant.cordoned);
+}
+
+#[test]
+fn inherited_cordon_restarts_the_local_worker() {
+    let mut driver = restarted_with_cordon(Settings {
+        sharing: Sharing::Local,
+        ..settings(1)
+    });
+    let start = Action::Start {
+        slot: 0,
+        token: None,
+    };
+    assert_eq!(driver.wait(Duration::from_secs(1)), [start]);
+    driver.handle(Event::Started(0));
+    assert!(driver.reconciler.participant.cordoned);
 }
