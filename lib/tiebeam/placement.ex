@@ -48,9 +48,7 @@ defmodule Tiebeam.Placement do
   advertises. Nodes act on them once their view has settled, so the call returns before it takes
   effect. Changes outlast a crash of the ring or pool. It reverts to its options when its
   supervisor stops it, or when its node restarts. A cordoned node loses its slots in a crash,
-  and claims none until it is uncordoned.
-
-  After a crash, a cordoned node still claims the slots that no other node takes.
+  and then claims only those that no other node takes.
 
   A Rust ring or pool that waits to restart is listed as draining. It still accepts these requests,
   except `move/3`, and applies them when it restarts. An operator's drain moves work, whereas

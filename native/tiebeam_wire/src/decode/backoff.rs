@@ -4,6 +4,7 @@
 //! Only a read shows what a type does, so each deferred term reports its outcome here. The counters
 //! are hints: a race or a shared counter changes only which path a message takes.
 
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +24,7 @@ const SKIPPED_MESSAGES: u8 = 64;
 
 /// The counters of one connection. Up to [`MAX_TREES`], each counts consecutive trees. Any excess
 /// is the number of messages left to skip.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Backoffs(Arc<[AtomicU8; COUNTERS]>);
 
 impl Backoffs {
@@ -45,21 +46,22 @@ impl Backoffs {
             self.0[index].store(count - 1, Relaxed);
             return None;
         }
-        let counters = self.clone();
+        let counters = Arc::<[AtomicU8; COUNTERS]>::clone(&self.0);
         Some(Backoff { counters, index })
     }
 }
 
 /// The counter of one receiver.
 pub(crate) struct Backoff {
-    counters: Backoffs,
+    /// A trait object, or clippy would warn every application that uses a `Term` as a map's key.
+    counters: Arc<dyn AsRef<[AtomicU8]> + Send + Sync + RefUnwindSafe>,
     index: usize,
 }
 
 impl Backoff {
     /// Records whether most of a deferred term has become a tree.
     pub(crate) fn record(&self, is_tree: bool) {
-        let counter = &self.counters.0[self.index];
+        let counter = &(*self.counters).as_ref()[self.index];
         let count = match counter.load(Relaxed) {
             _ if !is_tree => 0,
             trees if trees + 1 < MAX_TREES => trees + 1,
