@@ -126,12 +126,14 @@ impl Services {
         let mut preferred = HashSet::new();
         let mut found = Vec::new();
         for (name, entry) in rows {
-            let is_last_resort = self.is_last_resort(&entry);
+            let is_draining = is_draining(&entry);
             let service = Service::from_registration(name, entry, members);
             if let Some(service) = service.filter(|service| filter.matches(service)) {
-                if !is_last_resort {
+                if !is_draining {
                     preferred.insert(service.name.clone());
                 }
+                // A draining node's own cleanup may need its providers.
+                let is_last_resort = is_draining && service.pid.node != *self.shared.node.name();
                 found.push((service, is_last_resort));
             }
         }
@@ -142,16 +144,6 @@ impl Services {
             })
             .map(|(service, _)| service)
             .collect()
-    }
-
-    /// Whether a provider is on another node that is draining. It is listed only if no other
-    /// provider of its name matches the filter.
-    fn is_last_resort(&self, entry: &Registration) -> bool {
-        let is_marked = |meta: Term| {
-            meta.as_map()
-                .is_some_and(|it| it.get_atom(DRAINING).is_some())
-        };
-        entry.pid.node != *self.shared.node.name() && entry.meta_term().is_ok_and(is_marked)
     }
 
     /// Watches the services that match a filter. Starts with a [`ServiceChange::Up`] for each
@@ -453,6 +445,16 @@ impl ServiceSource {
             .filter_map(|key| self.known.remove(&key));
         self.changes.extend(removed.map(ServiceChange::Down));
     }
+}
+
+/// Whether a provider's node is draining. Other nodes list it only if all providers of its name that
+/// match their filter are draining.
+fn is_draining(entry: &Registration) -> bool {
+    let is_marked = |meta: Term| {
+        meta.as_map()
+            .is_some_and(|it| it.get_atom(DRAINING).is_some())
+    };
+    entry.meta_term().is_ok_and(is_marked)
 }
 
 #[cfg(test)]

@@ -86,11 +86,6 @@ async fn drain_finishes_running_calls_and_rejects_new() {
         let badrpc = format!("{{badrpc, {{'EXIT', {{{refusal}, []}}}}}}");
         let refused = format!("[{badrpc}, {badrpc}, noproc]");
         assert_eq!(beam.eval(calls).await, term(&refused));
-        let multi_call = r#"GenServer.multi_call([:"other@127.0.0.1"], :slow, nil)"#;
-        assert_eq!(
-            beam.eval(multi_call).await,
-            term("{[], ['other@127.0.0.1']}")
-        );
         let built_in = r#":rpc.call(:"other@127.0.0.1", :erlang, :node, [])"#;
         assert_eq!(beam.eval(built_in).await, term("'other@127.0.0.1'"));
 
@@ -139,6 +134,19 @@ async fn draining_node_serves_a_caller_that_would_not_see_an_exit() {
         send({:slow, rust}, {:"$gen_call", {self(), tag}, nil})
         receive do: ({^tag, reply} -> reply)"#;
     assert_eq!(beam.eval(forwarded).await, term("1"));
+}
+
+/// The tag of a `multi_call` names its monitor only in later releases of OTP.
+#[tokio::test]
+async fn multi_call_is_served_or_lists_the_draining_node_as_bad() {
+    let beam = Beam::start().await;
+    let (slow, _starts) = Slow::new();
+    slow.permits.add_permits(1);
+    beam.node.start_server("slow", slow).await.unwrap();
+    beam.node.drain(DEADLINE).await.unwrap();
+    let result = beam.eval("GenServer.multi_call([rust], :slow, nil)").await;
+    let expected = ["{[{'rust@127.0.0.1', 1}], []}", "{[], ['rust@127.0.0.1']}"];
+    assert!(expected.map(term).contains(&result), "{result}");
 }
 
 #[tokio::test]
