@@ -111,10 +111,11 @@ impl<'de> Deserializer<'de> {
         let null = std::mem::replace(&mut self.null, Null::Offered);
         self.buffers.key = None;
         self.buffers.outer_passes += usize::from(outer.is_some());
+        let had_failed_rows = self.has_failed_rows;
         let mut value = T::deserialize(&mut *self);
         let is_buffered = self.buffers.pass.is_some();
         if is_buffered || self.null == Null::Declined {
-            value = self.repeat(start, value);
+            value = self.repeat(start, had_failed_rows, value);
         }
         if let Err(error) = &mut value {
             self.name_struct(error, start, is_buffered);
@@ -125,24 +126,30 @@ impl<'de> Deserializer<'de> {
         value
     }
 
+    /// Reads a value again. Rows count as failed only in the pass whose result is kept.
     #[cold]
     fn repeat<T: Deserialize<'de>>(
         &mut self,
         start: Checkpoint<'de>,
+        had_failed_rows: bool,
         mut value: Step<T>,
     ) -> Step<T> {
         if self.null == Null::Declined {
             (self.buffers.pass, self.null) = (None, Null::Absent);
+            self.has_failed_rows = had_failed_rows;
             self.input.rewind(start);
             value = T::deserialize(&mut *self);
         }
         let notes = self.buffers.pass.as_ref().map(|pass| &pass.run.notes);
         let may_have_constructor = notes.is_some_and(|it| it.is_gleam && it.needs_search);
         let outcome = self.settle(start, value.is_ok(), &mut |this, is_kept| {
-            let result = T::deserialize(this);
+            let has_failed_rows = std::mem::replace(&mut this.has_failed_rows, had_failed_rows);
+            let result = T::deserialize(&mut *this);
             let is_ok = result.is_ok();
             if is_kept {
                 value = result;
+            } else {
+                this.has_failed_rows = has_failed_rows;
             }
             is_ok
         });

@@ -249,3 +249,30 @@ fn ignored_error_in_a_row_fails_the_read() {
     let line = from_rows::<Lenient<Line>>(&mut row(), Some(&plan)).unwrap();
     assert_eq!(line.0.map(|line| line.count), Some(2));
 }
+
+#[test]
+fn error_of_a_discarded_pass_does_not_fail_a_row() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(untagged)]
+    enum Item {
+        Line(Line),
+        Other(Term),
+    }
+
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(tag = "t", content = "c", rename_all = "snake_case")]
+    enum Event {
+        Added(Item),
+    }
+
+    let plan = RowPlan::new("Event", [("t", None), ("c", None)].into());
+    let parts = ["tea", "[1 | 0]", "#{a => [1 | 0]}", "{1, 2}", "[]", "1.5"];
+    let lines = parts.map(|sku| format!("#{{sku => {sku}, count => 1}}"));
+    for item in lines.iter().map(String::as_str).chain(parts) {
+        let bytes = to_vec(&term(&format!("{{added, {item}}}"))).unwrap();
+        let mut row = Decoder::from_slice(&bytes[1..], &Limits::DEFAULT);
+        let map = term(&format!("#{{t => added, c => {item}}}"));
+        let expected = from_term::<Event>(&map).unwrap();
+        assert_eq!(from_rows(&mut row, Some(&plan)), Ok(expected), "{item}");
+    }
+}
