@@ -408,6 +408,10 @@ defmodule Tiebeam.Native do
         ) :: {:ok, String.t() | nil} | {:error, reason :: String.t()}
   def read_setting(_setting, _text), do: :erlang.nif_error(missing())
 
+  @doc "Returns whether a value ends in a comment, which would be part of it."
+  @spec ends_in_comment(String.t()) :: boolean
+  def ends_in_comment(_text), do: :erlang.nif_error(missing())
+
   @doc "Returns a backup of this node's copy of the keys, or `nil` if it has no copy."
   @spec backup_export(cluster) :: binary | nil
   def backup_export(_cluster), do: :erlang.nif_error(missing())

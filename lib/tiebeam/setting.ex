@@ -28,17 +28,13 @@ defmodule Tiebeam.Setting do
 
     case result do
       {:ok, value} ->
-        if comment?(text), do: warn_of_comment(option, text)
+        if String.valid?(text) and Native.ends_in_comment(text), do: warn_of_comment(option, text)
         value
 
       {:error, reason} ->
         raise ArgumentError, "invalid option #{option}: #{reason}"
     end
   end
-
-  # The same hint as in `native/tiebeam_node/src/application/warnings.rs`.
-  defp comment?("verbatim:" <> _literal), do: false
-  defp comment?(text), do: text =~ ~r/(\A|\s)#/ and not (text =~ ~r/\A\s*(["']).*\1\s*\z/s)
 
   defp warn_of_comment(option, text) do
     Logger.warning(

@@ -98,6 +98,15 @@ impl Setting<'_> {
         }
     }
 
+    /// Whether a value ends in a comment, which Docker and systemd keep as part of it. Quotes and
+    /// `verbatim:` mark a `#` as intended.
+    #[doc(hidden)]
+    pub fn ends_in_comment(text: &str) -> bool {
+        let text = text.trim();
+        let is_literal = Self::trim(text) != text || text.starts_with(VERBATIM);
+        !is_literal && text.split_whitespace().any(|word| word.starts_with('#'))
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::ClusterId => "cluster ID",

@@ -26,3 +26,9 @@ fn read_setting(term: SettingTerm, text: &str) -> Result<Option<String>, String>
     };
     setting.read(text).map_err(|error| error.reason)
 }
+
+/// `ends_in_comment(text) :: boolean`
+#[rustler::nif]
+fn ends_in_comment(text: &str) -> bool {
+    Setting::ends_in_comment(text)
+}

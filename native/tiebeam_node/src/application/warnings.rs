@@ -76,8 +76,6 @@ impl Variables {
         warnings
     }
 
-    /// Docker and systemd keep what follows a value on its line. `Tiebeam.Setting` has the same
-    /// hint.
     fn has_comment(&self, name: &str) -> bool {
         let text = self.literal(name).unwrap_or_default();
         match name {
@@ -86,16 +84,10 @@ impl Variables {
             // A supervisor has checked the ID of its cluster.
             "CLUSTER" if self.text("CHANNEL").is_some() => false,
             // Quotes and `verbatim:` also protect a single item.
-            "CAPABILITY" => contains_comment(text) && text.split(',').any(contains_comment),
-            _ => contains_comment(text),
+            "CAPABILITY" if !text.split(',').any(Setting::ends_in_comment) => false,
+            _ => Setting::ends_in_comment(text),
         }
     }
-}
-
-fn contains_comment(text: &str) -> bool {
-    let text = text.trim();
-    let is_literal = Setting::trim(text) != text || text.starts_with("verbatim:");
-    !is_literal && text.split_whitespace().any(|word| word.starts_with('#'))
 }
 
 fn unknown(name: &str) -> String {
