@@ -26,7 +26,7 @@ const LATE_CALL_GRACE: Duration = Duration::from_millis(100);
 /// How often a draining node checks whether other nodes have begun or ceased to make its offers.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) const DRAINING: &str = "draining";
+const DRAINING: &str = "draining";
 
 /// A scope and a name.
 type Group = (Arc<str>, Name);
@@ -72,6 +72,12 @@ impl View {
             false => State::LastResort,
         }
     }
+}
+
+/// Whether an offer's metadata marks its node as draining.
+pub(super) fn is_draining(meta: &Term) -> bool {
+    meta.as_map()
+        .is_some_and(|it| it.get_atom(DRAINING).is_some())
 }
 
 fn tags(meta: &Term) -> &[Term] {
@@ -214,10 +220,6 @@ impl Offers {
 
     fn view(&self, (scope, name): &Group) -> View {
         let members = self.groups().scope(scope).hide_suspects().members(name);
-        let is_draining = |meta: &Term| {
-            meta.as_map()
-                .is_some_and(|it| it.get_atom(DRAINING).is_some())
-        };
         let alternatives = members
             .iter()
             .filter(|member| member.pid.node != *self.0.node.name())

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::cluster::registry::event::{MAX_REGISTRY_EVENTS, RegistryEvents};
 use crate::cluster::registry::groups::Groups;
-use crate::cluster::registry::offers::{DRAINING, Offers};
+use crate::cluster::registry::offers::{Offers, is_draining};
 use crate::cluster::registry::{Registration, RegistryError, Shared, status, tags};
 use crate::term::name::Name;
 use crate::term::typed;
@@ -126,8 +126,9 @@ impl Services {
         let mut preferred = HashSet::new();
         let mut found = Vec::new();
         for (name, entry) in rows {
-            let is_draining = is_draining(&entry);
-            let service = Service::from_registration(name, entry, members);
+            let metadata = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
+            let is_draining = is_draining(&metadata);
+            let service = Service::from_registration(name, entry, &metadata, members);
             if let Some(service) = service.filter(|service| filter.matches(service)) {
                 if !is_draining {
                     preferred.insert(service.name.clone());
@@ -314,7 +315,12 @@ pub struct Service {
 
 impl Service {
     /// Returns `None` if the node of the process is dead, has left, or is unknown.
-    fn from_registration(name: Name, entry: Registration, members: &[Member]) -> Option<Self> {
+    fn from_registration(
+        name: Name,
+        entry: Registration,
+        metadata: &Term,
+        members: &[Member],
+    ) -> Option<Self> {
         // For a non-member node, use the status of the member that monitors the process.
         let status = status(members, entry.pid.node.as_str())
             .or_else(|| status(members, entry.node.as_str()))?;
@@ -322,13 +328,12 @@ impl Service {
             return None;
         }
         // Any process can join the group with arbitrary metadata. Treat that as no tags and `nil`.
-        let metadata = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
         let meta = metadata.as_map().and_then(|map| map.get_atom("meta"));
         Some(Self {
             name,
             pid: entry.pid,
             status,
-            tags: tags(&metadata),
+            tags: tags(metadata),
             meta: meta.cloned().unwrap_or_else(|| Term::atom("nil")),
         })
     }
@@ -445,16 +450,6 @@ impl ServiceSource {
             .filter_map(|key| self.known.remove(&key));
         self.changes.extend(removed.map(ServiceChange::Down));
     }
-}
-
-/// Whether a provider's node is draining. Other nodes list it only if all providers of its name that
-/// match their filter are draining.
-fn is_draining(entry: &Registration) -> bool {
-    let is_marked = |meta: Term| {
-        meta.as_map()
-            .is_some_and(|it| it.get_atom(DRAINING).is_some())
-    };
-    entry.meta_term().is_ok_and(is_marked)
 }
 
 #[cfg(test)]
