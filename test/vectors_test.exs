@@ -188,7 +188,7 @@ defmodule VectorsTest do
     do: Writer.after_snapshot(%{id: id}, reproduced == "true")
 
   defp writer_step(["batch", key, beam]),
-    do: Writer.after_first_batch(key, String.duplicate("01", 16), beam == "running")
+    do: Writer.after_first_batch(key, fn -> String.duplicate("01", 16) end, beam == "running")
 
   defp writer_step(["delay", priority]),
     do: Writer.delay(String.to_atom(priority), Tiebeam.StateMachine.Replica.__struct__().takeover)

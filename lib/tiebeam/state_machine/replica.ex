@@ -637,7 +637,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp first_priority(replica, batch) do
     running? = not replica.catching_up? and replica.priority == :first
-    initial = Writer.digest(replica.module, replica.state)
+    initial = fn -> Writer.digest(replica.module, replica.state) end
     set_priority(replica, Writer.after_first_batch(batch.key, initial, running?))
   end
 

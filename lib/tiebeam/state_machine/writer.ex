@@ -38,15 +38,14 @@ defmodule Tiebeam.StateMachine.Writer do
   end
 
   @doc """
-  Returns the priority for the first snapshot, given the key of the first batch, the digest of this
-  replica's initial state, and whether this replica was running before that batch.
+  Returns the priority for the first snapshot, given the key of the first batch, a function that
+  digests this replica's initial state, and whether this replica was running before that batch.
   """
-  @spec after_first_batch(key :: binary, initial :: binary, running? :: boolean) :: priority
+  @spec after_first_batch(key :: binary, initial :: (-> binary), running? :: boolean) :: priority
   def after_first_batch(key, initial, running?) do
     case key |> String.split("/") |> List.last() |> String.split("-") do
       _label when running? -> :first
-      [_number, "rust", ^initial] -> :second
-      [_number, "rust", _digest] -> :never
+      [_number, "rust", digest] -> if digest == initial.(), do: :second, else: :never
       _other -> :first
     end
   end
