@@ -286,17 +286,29 @@ impl Site<'_> {
         self.nodes().find(|node| node.leads(self.world.now))?.group
     }
 
+    /// Whether up to three pods are a node's voters. Beside two pods, a voter that has crashed keeps
+    /// the third slot, because no pod can take it.
+    fn has_final_voters(&self, node: &Node) -> bool {
+        let is_pod = |name: &&NodeName| self.nodes().any(|pod| pod.name == **name);
+        let has_crashed = |name: &NodeName| {
+            let latest = self.world.nodes.iter().rfind(|other| other.name == *name);
+            latest.is_some_and(|other| !other.is_stopping)
+        };
+        let (pods, others): (Vec<_>, Vec<_>) = node.voters.iter().partition(is_pod);
+        pods.len() >= self.workload.replicas.min(3)
+            && match others[..] {
+                [] => true,
+                [other] => pods.len() == 2 && has_crashed(other),
+                _ => false,
+            }
+    }
+
     /// Waits until the rollout has ended, and all pods work in one group whose voters are theirs.
     fn await_recovery(&mut self) -> Outcome {
         let works = |site: &Self| {
             let group = site.working_group();
-            let is_pod = |name: &NodeName| site.nodes().any(|node| node.name == *name);
-            let is_settled = |node: &Node| {
-                node.is_ready()
-                    && node.group == group
-                    && node.voters.iter().all(is_pod)
-                    && node.voters.len() >= site.workload.replicas.min(3)
-            };
+            let is_settled =
+                |node: &Node| node.is_ready() && node.group == group && site.has_final_voters(node);
             site.workload.is_rolled_out(site.world)
                 && site.nodes().all(is_settled)
                 && site.nodes().any(|node| node.runs_singleton(site.world.now))
