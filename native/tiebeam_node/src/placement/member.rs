@@ -510,7 +510,7 @@ impl<W: Work> Driver<W> {
     }
 
     fn start(&mut self, slot: usize, token: Token) {
-        let session = self.task.needs_claims().then(|| self.task.claims.lease());
+        let session = self.task.lease();
         let limits = self.task.node().router().limits();
         let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;

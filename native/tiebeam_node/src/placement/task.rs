@@ -19,7 +19,7 @@ use tiebeam_wire::{Atom, Map, Pid, Term};
 use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant};
 use super::singleton::SingletonHolder;
-use crate::cluster::leadership::{Claims, Token};
+use crate::cluster::leadership::{Claims, LeaseReader, Token};
 use crate::cluster::membership::{ClusterHandle, suspects};
 use crate::node::Node;
 use crate::term::name::Name;
@@ -226,6 +226,14 @@ impl Task {
     /// Whether slots are held under Raft claims.
     pub(super) fn needs_claims(&self) -> bool {
         self.sharing != Sharing::Local && !self.is_eventual()
+    }
+
+    /// The reader for the lease of a slot, if slots need claims.
+    pub(super) fn lease(&self) -> Option<LeaseReader> {
+        self.needs_claims().then(|| match self.retains_claims {
+            true => self.claims.lease(),
+            false => self.claims.unretained_lease(),
+        })
     }
 
     fn task_name(&self) -> Name {

@@ -72,10 +72,10 @@ struct State {
 }
 
 impl State {
-    /// The token and the TTL of a lock that is not lost.
-    fn held_lock(&self, key: &Key) -> Option<(u64, Option<Instant>)> {
+    /// The token and the TTL of a lock or slot that is not lost.
+    fn held_claim(&self, key: &Key) -> Option<(u64, Option<Instant>)> {
         let (lease, told) = self.claims.get(key)?;
-        (key.0 == Kind::Lock && *told != Some(Status::Lost)).then_some((lease.token, lease.until))
+        (key.0 != Kind::Name && *told != Some(Status::Lost)).then_some((lease.token, lease.until))
     }
 
     fn update(&mut self, key: Key, lease: Option<ClaimLease>) {
@@ -134,17 +134,17 @@ impl Watchdog {
         let mut state = self.shared.state.lock();
         for update in updates {
             let key = (update.kind, update.name);
-            let before = state.held_lock(&key);
+            let before = state.held_claim(&key);
             state.update(key.clone(), update.lease);
-            let (locks, after) = (&self.shared.replica.held_locks, state.held_lock(&key));
+            let (held, after) = (&self.shared.replica.held_claims, state.held_claim(&key));
             if let Some((token, until)) = after {
-                locks.insert(token, until);
+                held.insert(token, until);
             }
             // A renewed lock stays listed throughout.
             if let Some((old, _)) = before
                 && after.is_none_or(|(token, _)| token != old)
             {
-                locks.remove(&old);
+                held.remove(&old);
             }
         }
         drop(state);
@@ -260,7 +260,7 @@ impl Shared {
 
     fn notify(&self, state: &mut State, key: Key, pid: &[u8], token: u64, status: Status) {
         if status == Status::Lost {
-            self.replica.held_locks.remove(&token);
+            self.replica.held_claims.remove(&token);
             self.replica.forget_claim(key.0, &key.1, token);
         }
         let known = state.claims.get(&key);

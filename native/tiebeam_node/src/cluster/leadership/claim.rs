@@ -133,10 +133,15 @@ impl Claims {
         LeaseReader::new(&self.shared)
     }
 
+    /// Like [`Claims::lease`], for claims that are lost when the lease expires.
+    pub(crate) fn unretained_lease(&self) -> LeaseReader {
+        LeaseReader::unretained(&self.shared)
+    }
+
     /// Whether the local holder of the lock with this token may act now.
     fn holds_lock(&self, token: Token) -> bool {
         let replica = &self.shared.replica;
-        let Some(until) = replica.held_locks.get(&token.0).map(|until| *until) else {
+        let Some(until) = replica.held_claims.get(&token.0).map(|until| *until) else {
             return false;
         };
         // Read the leases before the clock, so that the comparison never uses a stale time.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
@@ -60,6 +61,9 @@ pub(in crate::cluster) struct Composition {
     pub(in crate::cluster) learners: Vec<NodeName>,
 }
 
+/// The tokens of the locks and slots that this node holds, each with the end of its TTL.
+pub(in crate::cluster) type HeldClaims = DashMap<u64, Option<Instant>>;
+
 /// The local copy of the Raft state. Readers block for at most one row write.
 #[derive(Debug)]
 pub(in crate::cluster) struct Replica {
@@ -79,8 +83,7 @@ pub(in crate::cluster) struct Replica {
     /// Whether this node has been a ready member of the Raft group, which ends its boot.
     pub(in crate::cluster) has_booted: AtomicBool,
     pub(in crate::cluster) name_guards: NameGuards,
-    /// The tokens of the locks that this node holds, each with the end of its TTL.
-    pub(in crate::cluster) held_locks: DashMap<u64, Option<Instant>>,
+    pub(in crate::cluster) held_claims: Arc<HeldClaims>,
     /// Notifies the driver that a key watch was dropped. Unlike a request, this cannot fail.
     pub(in crate::cluster) watch_dropped: Notify,
 }
@@ -112,7 +115,7 @@ impl Default for Replica {
             stopped: watch::Sender::new(None),
             has_booted: AtomicBool::new(false),
             name_guards: NameGuards::default(),
-            held_locks: DashMap::new(),
+            held_claims: Arc::default(),
             watch_dropped: Notify::new(),
         }
     }
@@ -255,8 +258,6 @@ pub(in crate::cluster) fn holder(value: &[u8]) -> Option<(Pid, Term)> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tiebeam_core::leadership::machine::SessionId;
 
     use super::*;
