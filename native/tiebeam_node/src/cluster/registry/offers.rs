@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::registry::{Groups, RegistryError, Shared};
+use crate::cluster::registry::{Groups, Registration, RegistryError, Shared};
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
 
@@ -223,7 +223,7 @@ impl Offers {
         let alternatives = members
             .iter()
             .filter(|member| member.pid.node != *self.0.node.name())
-            .map(|member| member.meta_term().unwrap_or_else(|_| Term::atom("nil")))
+            .map(Registration::meta_or_nil)
             .filter(|meta| !is_draining(meta))
             .collect();
         View {

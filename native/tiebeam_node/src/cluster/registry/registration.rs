@@ -131,6 +131,11 @@ impl Registration {
         self.meta_term().map(|meta| tags(&meta)).unwrap_or_default()
     }
 
+    /// Returns the metadata as a term, or `nil` if another node sent bytes that are not a term.
+    pub(crate) fn meta_or_nil(&self) -> Term {
+        self.meta_term().unwrap_or_else(|_| Term::atom("nil"))
+    }
+
     /// Returns the metadata as a term.
     ///
     /// # Errors

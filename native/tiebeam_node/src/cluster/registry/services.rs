@@ -126,7 +126,7 @@ impl Services {
         let mut preferred = HashSet::new();
         let mut found = Vec::new();
         for (name, entry) in rows {
-            let metadata = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
+            let metadata = entry.meta_or_nil();
             let is_draining = is_draining(&metadata);
             let service = Service::from_registration(name, entry, &metadata, members);
             if let Some(service) = service.filter(|service| filter.matches(service)) {

@@ -83,7 +83,7 @@ impl Target {
 
 impl From<Registration> for Target {
     fn from(entry: Registration) -> Self {
-        let meta = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
+        let meta = entry.meta_or_nil();
         Self::new(entry.pid, &meta)
     }
 }

@@ -170,7 +170,7 @@ fn all_names(shared: Shared) -> Term {
     let eventual = shared.application_names().into_iter().map(|(key, row)| {
         let found = Registration::from_row(row);
         let (scope, name) = (scope_term(key.scope()), term_of(key.name()));
-        Term::tuple([scope, name, Term::from(&found.pid), meta_term(&found)])
+        Term::tuple([scope, name, Term::from(&found.pid), found.meta_or_nil()])
     });
     let names = Registry::new(shared).strong();
     let strong = names.names().into_iter().filter_map(|name| {
@@ -188,21 +188,14 @@ fn all_names(shared: Shared) -> Term {
 
 /// Returns `{Pid, Meta}`.
 fn pair(registration: Registration) -> Term {
-    let meta = meta_term(&registration);
+    let meta = registration.meta_or_nil();
     Term::tuple([Term::from(registration.pid), meta])
 }
 
 /// Returns `{Name, Pid, Meta}`.
 fn triple(name: Term, registration: Registration) -> Term {
-    let meta = meta_term(&registration);
+    let meta = registration.meta_or_nil();
     Term::tuple([name, Term::from(registration.pid), meta])
-}
-
-/// Decodes the metadata. Invalid bytes from a peer become `nil`.
-fn meta_term(registration: &Registration) -> Term {
-    registration
-        .meta_term()
-        .unwrap_or_else(|_| Term::atom("nil"))
 }
 
 fn read(scope: &Term, read: Result<Read, Term>) -> Result<RegistryRequest, Term> {
