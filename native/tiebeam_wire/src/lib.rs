@@ -35,6 +35,7 @@ pub mod handshake;
 mod opaque;
 mod oversized;
 pub mod slot;
+mod splice;
 pub mod term;
 pub mod text;
 pub mod value;

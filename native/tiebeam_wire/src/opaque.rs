@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::atom::Atom;
 use crate::decode::{Backoff, scan, tag};
 use crate::encode::AtomWriter;
+use crate::splice::{References, append_prefix};
 
 /// Size in bytes from which a request or a reply stays encoded. Below it, a tree costs next to
 /// nothing.
@@ -61,15 +61,15 @@ impl Opaque {
         let bytes: &[u8] = self.bytes();
         let mut copied = 0;
         if let Form::Outgoing(marks) = self.form() {
+            let mut references = References::default();
             for at in marks.iter().map(|at| *at as usize) {
-                if let [tag::SMALL_ATOM_UTF8, len, rest @ ..] = &bytes[at..]
-                    && let Some(atom) = Atom::from_utf8(&rest[..usize::from(*len)])
-                {
-                    if copied < at {
-                        out.extend_from_slice(&bytes[copied..at]);
-                    }
-                    atoms.write(&atom, out);
-                    copied = at + 2 + usize::from(*len);
+                if let [tag::SMALL_ATOM_UTF8, len, rest @ ..] = &bytes[at..] {
+                    let text = &rest[..usize::from(*len)];
+                    append_prefix(out, &bytes[copied..], at - copied);
+                    copied = match references.write(text, out, atoms) {
+                        true => at + 2 + text.len(),
+                        false => at,
+                    };
                 }
             }
         }

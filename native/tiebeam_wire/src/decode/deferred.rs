@@ -12,8 +12,9 @@ use super::scan::{Outline, scan};
 use super::{Backoff, Decoder, Head, Limits, tag};
 use crate::atom::Atom;
 use crate::control::Control;
-use crate::encode::{AtomWriter, InlineAtoms, header};
+use crate::encode::{InlineAtoms, header};
 use crate::opaque::{Form, MIN_ENCODED_BYTES};
+use crate::splice::{Inliner, append_prefix};
 use crate::term::{Opaque, Term};
 
 /// The tags of Tiebeam's envelopes: tuples of four that end with a request.
@@ -126,15 +127,14 @@ fn normalized(term: &[u8], outline: &Outline, atoms: &[Atom]) -> Option<Vec<u8>>
     if growth > outline.terms * MAX_GROWTH_PER_TERM {
         return None;
     }
+    let inliner = Inliner::new(atoms);
     let mut out = Vec::with_capacity(term.len() + growth);
     let mut copied = 0;
     for at in marks() {
-        if copied < at {
-            out.extend_from_slice(&term[copied..at]);
-        }
+        append_prefix(&mut out, &term[copied..], at - copied);
         copied = match &term[at..] {
             [tag::ATOM_CACHE_REF, index, ..] => {
-                InlineAtoms.write(&atoms[usize::from(*index)], &mut out);
+                inliner.write(*index, &mut out);
                 at + 2
             }
             [tag::STRING, high, low, rest @ ..] => {

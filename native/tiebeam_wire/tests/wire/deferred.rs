@@ -215,6 +215,24 @@ fn large_reply_stays_encoded_and_uses_the_atom_cache() {
 }
 
 #[test]
+fn repeated_atoms_and_gaps_of_any_length_are_copied_whole() {
+    // The atoms share their last bytes, and the longer lists outnumber a header's references.
+    for (count, max_len) in [(70, 70), (255, 40), (600, 40)] {
+        let row = |index: usize| {
+            let text = format!("{index}{}", "a".repeat(index % max_len));
+            Term::tuple([Atom::new(&text).unwrap().into(), Term::binary(text)])
+        };
+        let mut rows: Vec<Term> = (0..3 * count).map(|index| row(index % count)).collect();
+        rows.extend(vec![Term::atom(""); 2]);
+        let value = (Atom::of("ok"), Term::List(rows));
+        let (reply, tree) = (to_outgoing_term(&value).unwrap(), to_term(&value).unwrap());
+        assert!(matches!(reply, Term::Opaque(_)));
+        assert_eq!(packets(&to_server(), &reply), packets(&to_server(), &tree));
+        assert!(is_deferred(&to_server(), &call(tree)));
+    }
+}
+
+#[test]
 fn reply_with_duplicate_keys_is_the_same_error() {
     struct Twice(u32);
 
