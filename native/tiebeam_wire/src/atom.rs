@@ -113,8 +113,9 @@ pub(crate) fn digest(text: &[u8]) -> u64 {
     }
 }
 
+/// Hashes a text's [`digest`] and length to an index below [`CACHE`].
 #[inline]
-fn cache_slot(digest: u64, len: usize) -> usize {
+pub(crate) fn cache_slot(digest: u64, len: usize) -> usize {
     let mixed = (digest ^ (len as u64) << 56).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (mixed >> 54) as usize % CACHE
 }

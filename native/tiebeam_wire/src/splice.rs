@@ -3,7 +3,7 @@
 //! A list of structs repeats a few atoms, with short runs of bytes between them. So each atom is
 //! encoded once, and copies have a fixed size, which needs no call to `memcpy`.
 
-use crate::atom::{Atom, digest};
+use crate::atom::{Atom, cache_slot, digest};
 use crate::decode::tag;
 use crate::encode::{AtomWriter, InlineAtoms};
 
@@ -67,8 +67,8 @@ impl<'a> References<'a> {
         out: &mut Vec<u8>,
         atoms: &mut impl AtomWriter,
     ) -> bool {
-        let hash = digest(text).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let slot = &mut self.0[(hash >> 59) as usize];
+        let index = cache_slot(digest(text), text.len()) % self.0.len();
+        let slot = &mut self.0[index];
         if let Some((_, index)) = slot.filter(|(known, _)| *known == text) {
             out.extend_from_slice(&[tag::ATOM_CACHE_REF, index]);
             return true;
