@@ -42,14 +42,22 @@ defmodule Tiebeam.StateMachine.Snapshot do
 
     expected = if latest == nil, do: :absent, else: latest.at
 
+    own? = fn {key, _revision} -> String.starts_with?(key, parts <> id) end
+
     with :ok <- all(Enum.with_index(chunks), &put(cluster, parts, id, &1)),
-         {:ok, revision} <- KV.cas(cluster, prefix <> "snapshot", expected, value, @timeout) do
-      prune(cluster, {prefix, parts}, revision, id, checkpoint.revision)
+         {:ok, batches} <- keys(cluster, prefix <> "c/"),
+         {:ok, stored} <- keys(cluster, parts),
+         {own_chunks, old_chunks} = Enum.split_with(stored, own?),
+         :ok <- check_stored(batches, checkpoint, length(own_chunks) == length(chunks)),
+         {:ok, _revision} <- KV.cas(cluster, prefix <> "snapshot", expected, value, @timeout) do
+      covered = Enum.filter(batches, fn {_key, revision} -> revision <= checkpoint.revision end)
+      with :ok <- delete(cluster, covered), do: delete(cluster, old_chunks)
     else
       {:error, reason} ->
         # After `:unknown` the snapshot may have been written; the next writer finds out.
-        if reason != :unknown,
-          do: delete(cluster, keys(cluster, parts <> id, 0, fn _ -> true end))
+        with true <- reason != :unknown,
+             {:ok, own_chunks} <- keys(cluster, parts <> id),
+             do: delete(cluster, own_chunks)
 
         {:error, reason}
     end
@@ -58,26 +66,21 @@ defmodule Tiebeam.StateMachine.Snapshot do
   defp put(cluster, parts, id, {chunk, index}),
     do: KV.put(cluster, chunk_key(parts, id, index), chunk, @timeout)
 
-  defp prune(cluster, {prefix, parts}, at, id, revision) do
-    with :ok <- delete(cluster, keys(cluster, prefix <> "c/", at, &(&1 <= revision))) do
-      # Chunks newer than this snapshot may belong to the next one, which is being written.
-      others =
-        for key <- keys(cluster, parts, at, &(&1 < at)),
-            not String.starts_with?(key, parts <> id),
-            do: key
-
-      delete(cluster, others)
-    end
+  # A forced recovery may have undone the last batch or a chunk, or another snapshot has covered
+  # that batch.
+  defp check_stored(batches, checkpoint, all_chunks?) do
+    if all_chunks? and List.keymember?(batches, checkpoint.revision, 1),
+      do: :ok,
+      else: {:error, {:differs, 0}}
   end
 
-  defp keys(cluster, prefix, at, filter) do
-    case KV.list(cluster, prefix, [min_revision: at] ++ @timeout) do
-      {:ok, rows} -> for {key, _value, revision} <- rows, filter.(revision), do: key
-      {:error, _} -> []
-    end
+  # Lists keys and their revisions, including all that this node has written.
+  defp keys(cluster, prefix) do
+    with {:ok, rows} <- KV.list(cluster, prefix, [min_revision: 0] ++ @timeout),
+         do: {:ok, for({key, _value, revision} <- rows, do: {key, revision})}
   end
 
-  defp delete(cluster, keys), do: all(keys, &KV.delete(cluster, &1, @timeout))
+  defp delete(cluster, keys), do: all(keys, &KV.delete(cluster, elem(&1, 0), @timeout))
 
   defp all(items, fun) do
     items

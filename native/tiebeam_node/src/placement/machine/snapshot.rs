@@ -60,51 +60,50 @@ pub(super) async fn write(
         let (kv, key) = (kv.clone(), format!("{parts}{id}/{index:04}"));
         async move { kv.put_term(key, &chunk).await.map(drop) }
     });
-    let written = match all(puts).await {
-        Ok(()) => {
-            kv.cas(format!("{prefix}snapshot"), expected, &snapshot.to_term())
-                .await
+    let own = format!("{parts}{id}/");
+    let commit = async {
+        all(puts).await?;
+        let mut batches = keys(&kv, &format!("{prefix}c/")).await?;
+        batches.retain(|(_, at)| *at <= point.revision);
+        let (own_parts, old_parts): (Vec<_>, Vec<_>) = (keys(&kv, &parts).await?.into_iter())
+            .partition(|(key, _)| key.starts_with(own.as_bytes()));
+        // A forced recovery may have undone either, or another snapshot has covered the batch.
+        if own_parts.len() as u64 != snapshot.parts
+            || batches.iter().all(|(_, at)| *at != point.revision)
+        {
+            return Err(LeadershipError::Differs { revision: 0 });
         }
-        Err(error) => Err(error),
+        kv.cas(format!("{prefix}snapshot"), expected, &snapshot.to_term())
+            .await?;
+        Ok([batches, old_parts])
     };
-    match written {
-        Ok(at) => {
-            let old = keys(&kv, &format!("{prefix}c/"), at).await?;
-            let old = old.into_iter().filter(|(_, at)| *at <= point.revision);
-            delete(&kv, old.map(|(key, _)| key).collect()).await?;
-            // Newer parts may belong to the next snapshot, which is still being written.
-            let own = format!("{parts}{id}/");
-            let others = keys(&kv, &parts, at).await?;
-            let others = others
-                .into_iter()
-                .filter(|(key, revision)| *revision < at && !key.starts_with(own.as_bytes()));
-            delete(&kv, others.map(|(key, _)| key).collect()).await
+    match commit.await {
+        Ok([batches, old_parts]) => {
+            delete(&kv, batches).await?;
+            delete(&kv, old_parts).await
         }
         Err(error) => {
             // After `Unknown`, the snapshot may have been written, so leave its parts for the next
             // writer to check.
             if !matches!(error, LeadershipError::Unknown) {
-                let own = keys(&kv, &format!("{parts}{id}/"), 0).await?;
-                delete(&kv, own.into_iter().map(|(key, _)| key).collect()).await?;
+                delete(&kv, keys(&kv, &own).await?).await?;
             }
             Err(error)
         }
     }
 }
 
-async fn keys(kv: &Kv, prefix: &str, at: u64) -> Result<Vec<(Vec<u8>, u64)>, LeadershipError> {
-    let listed = kv
-        .consistency(Consistency::AtLeast(at))
-        .list(prefix)
-        .await?;
+/// Lists keys and their revisions, including all that this node has written.
+async fn keys(kv: &Kv, prefix: &str) -> Result<Vec<(Vec<u8>, u64)>, LeadershipError> {
+    let listed = kv.consistency(Consistency::AtLeast(0)).list(prefix).await?;
     Ok(listed
         .into_iter()
         .map(|entry| (entry.key, entry.revision))
         .collect())
 }
 
-async fn delete(kv: &Kv, keys: Vec<Vec<u8>>) -> Result<(), LeadershipError> {
-    all(keys.into_iter().map(|key| {
+async fn delete(kv: &Kv, keys: Vec<(Vec<u8>, u64)>) -> Result<(), LeadershipError> {
+    all(keys.into_iter().map(|(key, _)| {
         let kv = kv.clone();
         async move { kv.delete(key).await.map(drop) }
     }))
