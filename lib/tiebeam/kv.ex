@@ -388,10 +388,12 @@ defmodule Tiebeam.KV do
   revision. After a long disconnection, a node may see only the latest change to a key, and may
   see a deletion under a different revision than `delete/3` returned.
 
-  A watch is also cancelled if the cluster server crashes or this node drops out of the Raft
-  group, for example after a disk failure. The process then receives
-  `{:tiebeam, cluster, {:kv, :unwatched, prefix}}` and may watch again. Beyond 4,096 watches per
-  node, returns `{:error, {:busy, limit}}`.
+  A watch is also cancelled if the cluster server crashes, if this node drops out of the Raft
+  group or yields to another, or if a [forced recovery](`Tiebeam.Leader.force_new_cluster/2`) undoes
+  a change to one of its keys that this node had applied. The process then receives
+  `{:tiebeam, cluster, {:kv, :unwatched, prefix}}`, and may watch and list again.
+
+  Beyond 4,096 watches per node, returns `{:error, {:busy, limit}}`.
 
       iex> {:ok, _revision} = Tiebeam.KV.watch(MyApp.Cluster, "watched:")
       iex> {:ok, revision} = Tiebeam.KV.put(MyApp.Cluster, "watched:1", :new)

@@ -194,7 +194,7 @@ defmodule Tiebeam.Native do
           | {:lease, term :: non_neg_integer, deadline :: non_neg_integer | nil}
           | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer}
           | {:lagging, boolean}
-          | :replica_replaced
+          | {:unwatched, ids :: [non_neg_integer]}
           | claim_report
           | {:leases, [lease_update]}
           | {:watched, id :: non_neg_integer, key :: binary, value :: encoded | nil,

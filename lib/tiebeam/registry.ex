@@ -545,6 +545,10 @@ defmodule Tiebeam.Registry do
   @doc """
   Returns the fencing token of a name in the `:strong` scope, or `nil`. The token increases with
   each registration. Reads a local table and never blocks.
+
+  When two Raft groups merge, a name of the prevailing group keeps its holder and its token, which
+  may be lower than that of a holder in the other group. Unregister and register it for a higher
+  one.
   """
   @spec token(Tiebeam.name(), name) :: pos_integer | nil
   def token(cluster, name) do

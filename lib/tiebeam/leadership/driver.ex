@@ -310,7 +310,8 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
-  def perform(state, :replica_replaced), do: %{state | watches: Watches.restart(state.watches)}
+  def perform(state, {:unwatched, ids}),
+    do: %{state | watches: Watches.cancel(state.watches, ids)}
 
   def perform(state, {:readiness, readiness}) do
     # A node that starts over needs its contacts again.

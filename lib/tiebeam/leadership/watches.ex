@@ -62,6 +62,17 @@ defmodule Tiebeam.Leadership.Watches do
     state
   end
 
+  @doc "Cancels the watches that the core has ended, and notifies their processes."
+  @spec cancel(struct, [non_neg_integer]) :: struct
+  def cancel(state, ids) do
+    for id <- ids, {pid, prefix, _monitor} <- [get(state, id)] do
+      send(pid, {:tiebeam, state.cluster, {:kv, :unwatched, prefix}})
+      remove(state, id)
+    end
+
+    state
+  end
+
   @doc """
   Cancels all watches when the core or Raft stops. Those of a crashed server are only in the
   table.

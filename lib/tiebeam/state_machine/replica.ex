@@ -137,9 +137,7 @@ defmodule Tiebeam.StateMachine.Replica do
     found = if snapshot, do: Snapshot.read(parts, replica.name, snapshot), else: {:ok, nil}
 
     changes =
-      for {key, value, at} <- flush(replica.cluster, []),
-          at > since,
-          do: Log.read(replica.prefix, key, value, at)
+      for {at, change} <- flush(replica, []), at > since, do: change
 
     cond do
       # A snapshot's chunks are deleted only after a newer one exists, which is then reported.
@@ -211,13 +209,13 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  defp flush(cluster, changes) do
+  defp flush(%{cluster: cluster, prefix: prefix} = replica, changes) do
     receive do
       {:tiebeam, ^cluster, {:kv, :put, key, value, at}} ->
-        flush(cluster, [{key, value, at} | changes])
+        flush(replica, [{at, Log.read(prefix, key, value, at)} | changes])
 
-      {:tiebeam, ^cluster, {:kv, :delete, _key, _at}} ->
-        flush(cluster, changes)
+      {:tiebeam, ^cluster, {:kv, :delete, key, at}} ->
+        flush(replica, [{at, Log.deleted(prefix, key)} | changes])
     after
       0 -> changes
     end
@@ -282,25 +280,18 @@ defmodule Tiebeam.StateMachine.Replica do
     do: with(:ok <- Table.if_running(:ok, fn -> Standalone.check(cluster) end), do: nil)
 
   @impl true
-  def handle_info({:tiebeam, cluster, {:kv, :put, key, value, at}}, %{cluster: cluster} = replica) do
-    case Log.read(replica.prefix, key, value, at) do
-      :other ->
-        {:noreply, replica}
+  def handle_info(
+        {:tiebeam, cluster, {:kv, :put, key, value, at}},
+        %{cluster: cluster} = replica
+      ),
+      do: {:noreply, add_change(replica, key, Log.read(replica.prefix, key, value, at))}
 
-      change ->
-        replica = %{replica | changes: [change | replica.changes]}
-        # The reply for this node's own batch follows immediately, so no extra request is needed.
-        if in_flight?(replica, key),
-          do: {:noreply, replica},
-          else: {:noreply, request_watch(replica)}
-    end
-  end
+  def handle_info({:tiebeam, cluster, {:kv, :delete, key, _at}}, %{cluster: cluster} = replica),
+    do: {:noreply, add_change(replica, key, Log.deleted(replica.prefix, key))}
 
-  def handle_info({:tiebeam, cluster, {:kv, :delete, _key, _at}}, %{cluster: cluster} = replica),
-    do: {:noreply, replica}
-
-  # The cluster server crashed, or this node dropped out of the Raft group. In the latter case the
-  # server rejects commands, and the replica keeps its state and polls until the node rejoins.
+  # The cluster server crashed, or this node has joined another Raft group or dropped out. In the
+  # last case the server rejects commands, and the replica keeps its state and polls until the
+  # node rejoins.
   def handle_info({:tiebeam, cluster, {:kv, :unwatched, _prefix}}, %{cluster: cluster} = replica) do
     case Table.if_running(:unavailable, fn -> KV.watch(cluster, replica.prefix) end) do
       {:error, :stopped} ->
@@ -350,6 +341,14 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # Late replies and unexpected messages.
   def handle_info(_message, replica), do: {:noreply, replica}
+
+  defp add_change(replica, _key, :other), do: replica
+
+  defp add_change(replica, key, change) do
+    replica = %{replica | changes: [change | replica.changes]}
+    # The reply for this node's own batch follows immediately, so no extra request is needed.
+    if in_flight?(replica, key), do: replica, else: request_watch(replica)
+  end
 
   defp reload(replica),
     do: replica |> drop_pending() |> load() |> check_caught_up() |> send_batches() |> read_next()

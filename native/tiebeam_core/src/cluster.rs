@@ -433,6 +433,15 @@ impl Cluster {
             .map_or_else(Vec::new, Group::claim_events)
     }
 
+    /// Takes the watches that have ended, because this node has moved to another Raft group. Notify
+    /// their owners after the reports of [`Cluster::ready`], and before its replies.
+    #[doc(hidden)]
+    pub fn ended_watches(&mut self) -> Vec<crate::leadership::machine::WatchId> {
+        self.group
+            .as_mut()
+            .map_or_else(Vec::new, Group::ended_watches)
+    }
+
     /// Takes the next call to the [witness](group::Policy::witness_timeout). Perform it after the
     /// effects of [`Cluster::ready`].
     pub fn witness_call(&mut self) -> Option<group::WitnessCall> {

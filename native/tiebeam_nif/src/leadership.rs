@@ -33,7 +33,7 @@ mod atoms {
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
         // Reports.
         row, deleted, claimed, freed, led, lease, lost, watched, foreign, old_copy, fault, disk, left,
-        condition, ok, none, session_lease, lagging, replica_replaced,
+        condition, ok, none, session_lease, lagging, unwatched,
         readiness, founding, alone, joining, ready,
     }
 }
@@ -429,9 +429,10 @@ pub(crate) fn lagging(env: Env<'_>, lagging: bool) -> Term<'_> {
     (atoms::leadership(), (atoms::lagging(), lagging)).encode(env)
 }
 
-/// `{:leadership, :replica_replaced}`
-pub(crate) fn replica_replaced(env: Env<'_>) -> Term<'_> {
-    (atoms::leadership(), atoms::replica_replaced()).encode(env)
+/// `{:leadership, {:unwatched, ids}}`
+pub(crate) fn unwatched<'a>(env: Env<'a>, watches: &[WatchId]) -> Term<'a> {
+    let ids: Vec<u64> = watches.iter().map(|watch| watch.0).collect();
+    (atoms::leadership(), (atoms::unwatched(), ids)).encode(env)
 }
 
 /// `{:leadership, {:suspended | :resumed, pid, kind, name, token}}`

@@ -2,6 +2,7 @@
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
 use tiebeam_core::leadership::group::{LeaseUpdate, SessionLease};
+use tiebeam_core::leadership::machine::WatchId;
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
 use crate::backlog::{self, Backlog, CHUNK};
@@ -24,7 +25,6 @@ mod atoms {
 pub(crate) struct Published {
     lease: SessionLease,
     lagging: bool,
-    replica_generation: u64,
 }
 
 impl Published {
@@ -33,7 +33,6 @@ impl Published {
         Self {
             lease: view.session_lease(),
             lagging: view.is_lagging(),
-            replica_generation: view.replica_generation(),
         }
     }
 }
@@ -72,15 +71,13 @@ fn encode<'a>(
     requested: &Requested<'_>,
 ) -> NifResult<Vec<Term<'a>>> {
     let after = Published::from_cluster(cluster);
-    let mut list = terms(env, ready, &cluster.lease_updates(), requested)?;
+    let ended = cluster.ended_watches();
+    let mut list = terms(env, ready, &ended, &cluster.lease_updates(), requested)?;
     if after.lease != before.lease {
         list.insert(0, leadership::session_lease(env, after.lease));
     }
     if after.lagging != before.lagging {
         list.push(leadership::lagging(env, after.lagging));
-    }
-    if after.replica_generation != before.replica_generation {
-        list.push(leadership::replica_replaced(env));
     }
     for event in cluster.claim_events() {
         list.push(leadership::claim_event(env, &event)?);
@@ -95,6 +92,7 @@ fn encode<'a>(
 fn terms<'a>(
     env: Env<'a>,
     ready: Ready,
+    ended: &[WatchId],
     leases: &[LeaseUpdate],
     requested: &Requested<'_>,
 ) -> NifResult<Vec<Term<'a>>> {
@@ -116,6 +114,9 @@ fn terms<'a>(
     }
     for report in &ready.reports {
         list.push(leadership::report(env, report)?);
+    }
+    if !ended.is_empty() {
+        list.push(leadership::unwatched(env, ended));
     }
     if !leases.is_empty() {
         list.push(watchdog::updates(env, leases));

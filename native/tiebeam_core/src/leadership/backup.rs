@@ -53,6 +53,12 @@ pub(super) fn is_application_key(key: &[u8]) -> bool {
         || key.starts_with(b"tiebeam/snapshot/")
 }
 
+/// The key that makes a state machine's replicas reload, if `prefix` is that of a state machine.
+pub(super) fn reset_key(prefix: &[u8]) -> Option<Vec<u8>> {
+    let name = prefix.strip_prefix(MACHINES)?.strip_suffix(b"/")?;
+    (!name.contains(&b'/')).then(|| [prefix, RESET].concat())
+}
+
 /// Whether a key holds the specification of a supervised child.
 pub(super) fn is_child_key(key: &[u8]) -> bool {
     key.starts_with(b"tiebeam/child/")

@@ -26,7 +26,7 @@
 //! | finding a group | `config`, `policy`, `announcement`, `identity`, `bootstrap`, `orphan` |
 //! | joining it | `member`, `voters`, `phase`, `readiness`, `traffic` |
 //! | watching it | `quorum`, `capacity`, `last_reported` |
-//! | replacing it | `merge`, `witness`, `tokens` |
+//! | replacing it | `merge`, `witness`, `history`, `tokens`, `position` |
 //! | leaving it | `graceful_leave` |
 //!
 //! # Sessions
@@ -68,6 +68,7 @@ mod context;
 mod disk_monitor;
 mod effects;
 mod graceful_leave;
+mod history;
 mod identity;
 mod last_reported;
 mod leader;
@@ -81,6 +82,7 @@ mod ownership;
 mod peers;
 mod phase;
 mod policy;
+mod position;
 mod quorum;
 mod readiness;
 mod report;
@@ -114,7 +116,7 @@ use crate::time::{Duration, Instant};
 use crate::timers::Timers;
 use bootstrap::{Outside, Stage};
 use capacity::CapacityMonitor;
-use client::{Client, JobId};
+use client::{Client, Inherited, JobId};
 use context::Context;
 use disk_monitor::DiskMonitor;
 use last_reported::LastReported;
@@ -123,6 +125,7 @@ use machine_copy::MachineCopy;
 use member::MemberStep;
 use message::{AdminRequest, Message, Tokens};
 use peers::Peers;
+use position::LogIndex;
 use snapshots::Logged;
 use state::State;
 use voters::VoterManager;
@@ -311,9 +314,10 @@ impl Group {
         previous: &mut Self,
         elapsed: Duration,
     ) -> Vec<(Arc<[u8]>, Index)> {
-        let (group, applied) = (previous.state.group(), previous.cx.copy.applied);
-        let previous = (&mut previous.client, group, applied);
-        self.client.inherit(&mut self.cx, previous, elapsed)
+        let copy = &previous.cx.copy;
+        let position = (previous.state.group()).map(|group| Inherited::new(group, copy));
+        self.client
+            .inherit(&mut self.cx, &mut previous.client, position, elapsed)
     }
 
     /// Disables a rule from now on, for mutation testing.
@@ -421,13 +425,13 @@ impl Group {
             Command::Watch { watch, prefix } => {
                 let limit = super::machine::MAX_WATCHES;
                 match cx.copy.watches.insert(watch, prefix) {
-                    true => cx.reply(call, Answer::Done(cx.copy.applied)),
+                    true => cx.reply(call, Answer::Done(cx.copy.revision().0)),
                     false => cx.reply(call, Answer::Busy { limit }),
                 }
             }
             Command::Unwatch { watch } => {
                 cx.copy.watches.remove(watch);
-                cx.reply(call, Answer::Done(cx.copy.applied));
+                cx.reply(call, Answer::Done(cx.copy.revision().0));
             }
             Command::Members => {
                 let members = me.map_or_else(Vec::new, |me| me.member_statuses(cx));
@@ -635,7 +639,7 @@ impl Group {
 
     /// Encodes this node's copy of the keys; `None` if it has no copy.
     pub(crate) fn export(&self) -> Option<Vec<u8>> {
-        let has_copy = self.cx.copy.applied > 0 && !self.state.is_stopped();
+        let has_copy = self.cx.copy.applied > LogIndex(0) && !self.state.is_stopped();
         has_copy.then(|| super::backup::encode(self.cx.copy.machine.store()))
     }
 

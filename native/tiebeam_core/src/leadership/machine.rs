@@ -99,14 +99,14 @@ pub enum Change {
     Put {
         /// The key.
         key: Vec<u8>,
-        /// Log index of the write.
+        /// Revision of the write.
         revision: Index,
     },
     /// A key was deleted.
     Deleted {
         /// The key.
         key: Vec<u8>,
-        /// Log index of the deletion.
+        /// Revision of the deletion.
         revision: Index,
     },
     /// A claim was granted, or its value was updated.
@@ -279,7 +279,7 @@ impl Machine {
         }
     }
 
-    /// Log index of the last applied command.
+    /// Revision of the last applied command.
     pub fn applied(&self) -> Index {
         self.applied
     }

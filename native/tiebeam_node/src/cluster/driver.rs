@@ -213,7 +213,6 @@ impl Driver {
         }
         let mut events: Vec<Event> = events.into_iter().collect();
         while !events.is_empty() {
-            let generation = self.core.view().replica_generation();
             for event in events {
                 match &event {
                     Event::Connected { to, .. } => self.hosts.connected(&self.node, to.clone()),
@@ -245,9 +244,6 @@ impl Driver {
             events = self.execute(now, ready, process);
             self.notify_holders();
             self.witness_calls.start_next(&self.node, &mut self.core);
-            if self.core.view().replica_generation() != generation {
-                self.watches.close_all();
-            }
         }
     }
 
@@ -264,6 +260,9 @@ impl Driver {
         }
         for report in ready.reports {
             events.extend(self.report(report, process));
+        }
+        for watch in self.core.ended_watches() {
+            self.watches.close(watch);
         }
         self.watchdog.update(self.core.lease_updates());
         for disk in ready.writes {

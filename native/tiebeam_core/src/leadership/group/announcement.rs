@@ -233,6 +233,7 @@ impl Group {
             self.on_bound();
         }
         self.as_member(|MemberStep { me, cx, .. }| {
+            me.record_former_tokens(cx.peers.details(from));
             me.check_branch(cx, from)?;
             me.resolve_conflict(cx)?;
             if me.is_leader() && (cx.peers.get(from)).is_some_and(|peer| !cx.can_replicate(peer)) {

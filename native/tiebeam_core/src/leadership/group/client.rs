@@ -23,13 +23,13 @@ use crate::time::Duration;
 use bulk::BulkQueue;
 use claims::{ClaimKey, Claims};
 use expiry::Expired;
-use inheritance::Inherited;
 use jobs::Jobs;
 use reads::Reads;
 use session::Session;
 
 pub(super) use claims::is_singleton;
 pub(crate) use expiry::holder_node;
+pub(super) use inheritance::Inherited;
 pub(super) use jobs::{JobId, MAX_WAITING};
 
 /// Sends requests to the leader, retries them, and replies to each call exactly once.

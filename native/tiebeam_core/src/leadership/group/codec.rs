@@ -57,6 +57,7 @@ use super::message::{
 };
 use super::phase::Phase;
 use super::policy::MAX_ZONE_BYTES;
+use super::position::Revision;
 use super::witness::{Binding, LeaseOffer, Stamp};
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::identity::NodeName;
@@ -120,7 +121,7 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
         }
         Message::ReadAt { id, index } => {
             out.put_u64(*id);
-            out.put_option(*index, Vec::put_u64);
+            out.put_option(index.map(|revision| revision.0), Vec::put_u64);
         }
         Message::AdminRequest {
             group,
@@ -204,7 +205,7 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
     out.put_flag(details.rank.has_leader);
     out.put_u64(details.rank.age);
     out.put_flag(details.prevails);
-    out.put_u64(details.former_tokens.revision);
+    out.put_u64(details.former_tokens.revision.0);
     out.put_u64(details.former_tokens.term);
     let is_extended = details.extension != Extension::default();
     if details.offer.is_some() || is_extended {
@@ -364,7 +365,7 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
         },
         9 => Message::ReadAt {
             id: input.u64()?,
-            index: input.option("index", Reader::u64)?,
+            index: input.option("index", Reader::u64)?.map(Revision),
         },
         10 => Message::AdminRequest {
             group: input.u64()?,
@@ -416,7 +417,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         },
         prevails: input.flag("prevails")?,
         former_tokens: Tokens {
-            revision: input.u64()?,
+            revision: Revision(input.u64()?),
             term: input.u64()?,
         },
         offer: match input.is_empty() {
@@ -533,7 +534,7 @@ mod tests {
             },
             prevails: true,
             former_tokens: Tokens {
-                revision: 4,
+                revision: Revision(4),
                 term: 5,
             },
             offer: None,
@@ -583,7 +584,7 @@ mod tests {
             Message::ReadAt { id: 1, index: None },
             Message::ReadAt {
                 id: 1,
-                index: Some(2),
+                index: Some(Revision(2)),
             },
             request(AdminRequest::StepDown { to: None }),
             request(AdminRequest::StepDown {

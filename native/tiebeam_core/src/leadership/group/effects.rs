@@ -1,10 +1,11 @@
 //! Performs the Raft engine's effects.
 
-use super::Message;
 use super::life_cycle::{Departure, Flow};
 use super::member::MemberStep;
+use super::position::LogIndex;
 use super::report::{Disk, Led, Report, Stopped};
 use super::writes::Purpose;
+use super::{Message, history};
 use crate::leadership::machine::{ADVANCE, Command as Instruction};
 use crate::leadership::raft::consensus::{Consensus, Effect};
 use crate::leadership::raft::entry::{Index, Payload};
@@ -68,7 +69,11 @@ impl MemberStep<'_> {
                 }
             }
             Effect::Apply { entry, request } => {
-                cx.copy.applied = entry.index;
+                // The log of this group begins without a snapshot, and so from an empty replica.
+                if cx.logged.is_of_other_group(me.group()) {
+                    history::clear_replica(cx, self.client);
+                }
+                cx.copy.applied = LogIndex(entry.index);
                 match &entry.payload {
                     Payload::Command(command) => self.apply(entry.index, command),
                     Payload::Configuration(configuration) => {

@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::command::{Answer, Command, Holding, MAX_LIST};
+use super::position::{LogIndex, Revision};
 use super::report::{Report, Row};
 use crate::leadership::machine::{Change, Machine, Reply, Store, Stored, Watches};
 use crate::leadership::raft::entry::Index;
@@ -16,7 +17,7 @@ const MAX_LIST_BYTES: usize = 4 * 1024 * 1024;
 pub(super) struct MachineCopy {
     pub(super) machine: Machine,
     /// Index of the last applied entry, whether or not it was a command.
-    pub(super) applied: Index,
+    pub(super) applied: LogIndex,
     pub(super) watches: Watches,
     /// How often this node has discarded its replica to join another Raft group.
     pub(super) generation: u64,
@@ -26,7 +27,7 @@ impl MachineCopy {
     pub(super) fn new() -> Self {
         Self {
             machine: Machine::new(),
-            applied: 0,
+            applied: LogIndex(0),
             watches: Watches::default(),
             generation: 0,
         }
@@ -34,8 +35,8 @@ impl MachineCopy {
 
     /// The revision that this replica has reached. It exceeds the log index only if a leader has
     /// advanced the revisions.
-    pub(super) fn revision(&self) -> Index {
-        self.applied.max(self.machine.applied())
+    pub(super) fn revision(&self) -> Revision {
+        Revision(self.machine.applied()).max(self.applied.min_revision())
     }
 
     /// Applies a command. Returns its reply and the resulting changes.
@@ -49,12 +50,12 @@ impl MachineCopy {
     /// Keys are in strictly increasing revision order, which watches guarantee.
     ///
     /// A snapshot does not record when a key was deleted. Each deletion was one of the skipped
-    /// entries, so deletions get the highest skipped indexes that no put uses.
-    pub(super) fn replace(&mut self, machine: Machine, index: Index) -> Vec<Change> {
-        let first_skipped = self.revision().saturating_add(1);
+    /// entries, so deletions get the highest skipped revisions that no put uses.
+    pub(super) fn replace(&mut self, machine: Machine, index: LogIndex) -> Vec<Change> {
+        let first_skipped = self.revision().0.saturating_add(1);
         let before = core::mem::replace(&mut self.machine, machine);
         self.applied = self.applied.max(index);
-        let skipped = first_skipped..=self.revision();
+        let skipped = first_skipped..=self.revision().0;
         let mut keys: Vec<(Index, &[u8])> = self
             .machine
             .store()
@@ -67,7 +68,7 @@ impl MachineCopy {
         let exists = |key: &[u8]| self.machine.store().get(key).is_some();
         for (key, _) in before.store().list(&[]).filter(|(key, _)| !exists(key)) {
             // Only the snapshot of another Raft group can skip too few entries.
-            keys.push((unused.next().unwrap_or(self.revision()), key));
+            keys.push((unused.next().unwrap_or(self.revision().0), key));
         }
         keys.sort_unstable();
         let change = |(revision, key): (Index, &[u8])| match (exists(key), key.to_vec()) {

@@ -27,15 +27,16 @@ use super::bootstrap::{self, succeeds};
 use super::config::Founding;
 use super::life_cycle::{Departure, Flow};
 use super::member::Member;
-use super::message::{Activity, Details, Rank};
+use super::message::{Activity, Details, Rank, Tokens};
 use super::peers::{MAX_NODES, Peer};
+use super::position::Revision;
 use super::state::State;
-use super::{Context, Group};
+use super::{Context, Group, history};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::backup::{is_application_key, is_child_key};
 use crate::leadership::machine::{Command as Instruction, Operation};
-use crate::leadership::raft::entry::{Index, Payload, RaftTerm};
+use crate::leadership::raft::entry::{Payload, RaftTerm};
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
@@ -69,7 +70,10 @@ pub(super) struct Conflict {
     /// Whether that has lasted for [`MERGE_TIMEOUT`].
     is_split: bool,
     /// The term in which this leader last advanced the revisions, and to what.
-    pub(super) advanced: (RaftTerm, Index),
+    pub(super) advanced: (RaftTerm, Revision),
+    /// The highest tokens that peers have announced for the groups that they left. An operator may
+    /// reset those nodes before this group has advanced its own.
+    pub(super) former_tokens: Tokens,
 }
 
 /// A node whose Raft group has yielded.
@@ -184,7 +188,7 @@ impl Group {
             .filter(|(_, peer)| peer.is_old() || is_working(peer))
             .find_map(|(_, peer)| peer.record().cloned());
         if let Some(record) = record {
-            self.clear_replica();
+            history::clear_replica(&mut self.cx, &mut self.client);
             bootstrap::start_over(&mut self.cx);
             self.join(record);
         }

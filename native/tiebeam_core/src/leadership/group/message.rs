@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::config::Founding;
 use super::phase::Phase;
+use super::position::Revision;
 use super::witness::LeaseOffer;
 use crate::identity::NodeName;
 use crate::leadership::machine::SessionId;
@@ -57,7 +58,7 @@ pub(super) enum Message {
     /// Requests the log index that a linearizable read must wait for (6.4).
     ReadIndex { group: u64, id: u64 },
     /// Reply to [`Message::ReadIndex`]. `None` means that the sender is not the leader; retry.
-    ReadAt { id: u64, index: Option<Index> },
+    ReadAt { id: u64, index: Option<Revision> },
     /// An admin request for the leader of this term.
     AdminRequest {
         group: u64,
@@ -198,7 +199,7 @@ pub(super) struct Rank {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Tokens {
     /// The token of a claim.
-    pub(super) revision: Index,
+    pub(super) revision: Revision,
     /// The token of a leader.
     pub(super) term: RaftTerm,
 }

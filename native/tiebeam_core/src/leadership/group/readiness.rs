@@ -18,6 +18,7 @@ use alloc::string::{String, ToString};
 use super::client::Client;
 use super::config::Voters;
 use super::member::Member;
+use super::position::LogIndex;
 use super::report::{Condition, Report};
 use super::state::State;
 use super::voters::{VoterManager, is_replying};
@@ -147,7 +148,7 @@ impl Member {
     /// Whether this node has applied what its leader is known to have committed.
     pub(super) fn has_applied_commits(&self, cx: &Context) -> bool {
         let commit = self.engine.leader_commit;
-        self.is_settled || self.is_leader() || commit > 0 && cx.copy.applied >= commit
+        self.is_settled || self.is_leader() || commit > 0 && cx.copy.applied >= LogIndex(commit)
     }
 
     /// Starts a linearizable read, once this node is a voter or need not be one.

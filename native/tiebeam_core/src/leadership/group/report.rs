@@ -41,7 +41,7 @@ pub enum Report {
         key: Vec<u8>,
         /// Its value; `None` if it was removed.
         stored: Option<Stored>,
-        /// Log index of the change.
+        /// Revision of the change.
         revision: Index,
     },
     /// The Raft group's membership changed.

@@ -68,7 +68,7 @@ impl Context {
     /// Whether a node would apply the log as the others do. An older version cannot once the
     /// revisions have been advanced.
     pub(super) fn can_replicate(&self, peer: &Peer) -> bool {
-        !peer.is_old() || self.copy.revision() == self.copy.applied
+        !peer.is_old() || self.copy.revision() == self.copy.applied.min_revision()
     }
 }
 

@@ -4,9 +4,10 @@ use super::bootstrap::Stage;
 use super::client::Client;
 use super::life_cycle::{Departure, Flow};
 use super::member::MemberStep;
+use super::position::LogIndex;
 use super::report::Stopped;
-use super::{Context, Group, Timer};
-use crate::leadership::machine::{Machine, Watches};
+use super::{Context, Group};
+use crate::leadership::machine::Machine;
 use crate::leadership::raft::entry::{Entry, Index, Payload};
 use crate::leadership::raft::replica::{Fault, Replica};
 use crate::leadership::raft::snapshot::Snapshot;
@@ -46,6 +47,18 @@ pub(super) struct Logged {
 }
 
 impl Logged {
+    /// Whether the current state comes from the log of a Raft group other than `group`.
+    pub(super) fn is_of_other_group(&self, group: u64) -> bool {
+        self.group.is_some_and(|own| own != group)
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self {
+            min_bytes: self.min_bytes,
+            ..Self::default()
+        };
+    }
+
     /// Log size that triggers the next snapshot, in bytes.
     fn next_snapshot(&self) -> usize {
         let min_bytes = self.min_bytes.unwrap_or(MIN_LOG_BYTES);
@@ -103,20 +116,6 @@ impl Group {
         self.cx.copy.machine.set_store_capacity(store_bytes);
         self.cx.logged.min_bytes = Some(log_bytes);
     }
-
-    /// Empties the state machine and ends its watches, before this node joins another Raft group.
-    pub(super) fn clear_replica(&mut self) {
-        self.cx.logged = Logged {
-            min_bytes: self.cx.logged.min_bytes,
-            ..Logged::default()
-        };
-        self.cx.copy.watches = Watches::default();
-        self.cx.copy.applied = 0;
-        self.cx.copy.generation += 1;
-        install(&mut self.cx, &mut self.client, Machine::new(), 0);
-        self.cx.timers.cancel(&Timer::Tick);
-        self.client.serve_reads(&mut self.cx);
-    }
 }
 
 impl MemberStep<'_> {
@@ -148,13 +147,18 @@ impl MemberStep<'_> {
             let fault = Fault::Diverged { index, leader };
             return Flow::Break(Departure::Stopped(Stopped::Fault(fault)));
         }
+        let index = LogIndex(snapshot.index);
+        if self.cx.logged.is_of_other_group(self.me.group()) {
+            let reports = &mut self.cx.ready.reports;
+            self.cx.copy.leave_history(&machine, index, reports);
+        }
         self.cx.logged = Logged {
             bytes: 0,
             snapshot: snapshot.state.len(),
             group: Some(self.me.group()),
             ..self.cx.logged
         };
-        install(self.cx, self.client, machine, snapshot.index);
+        install(self.cx, self.client, machine, index);
         self.me.schedule_tick(self.cx);
         self.serve_reads();
         Flow::Continue(())
@@ -180,7 +184,12 @@ fn lost(before: &Machine, after: &Machine) -> Option<Index> {
     keys.chain(claims).min()
 }
 
-fn install(cx: &mut Context, client: &mut Client, mut machine: Machine, index: Index) {
+pub(super) fn install(
+    cx: &mut Context,
+    client: &mut Client,
+    mut machine: Machine,
+    index: LogIndex,
+) {
     machine.switch(cx.mutations);
     machine.set_store_capacity(cx.copy.machine.store().capacity());
     let changes = cx.copy.replace(machine, index);

@@ -5,6 +5,7 @@ mod chaos;
 mod claims;
 mod deploys;
 mod disks;
+mod history;
 mod inheritance;
 mod leader;
 mod members;

@@ -18,6 +18,7 @@ use super::Context;
 use super::client::is_singleton;
 use super::member::Member;
 use super::message::{Details, Tokens};
+use super::position::{LogIndex, Revision};
 use crate::leadership::machine::{Command as Instruction, Kind, MAX_TOKEN};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Index;
@@ -53,7 +54,7 @@ pub(super) fn are_timed(cx: &Context) -> bool {
 
 /// The revision to which this node advances its group, as the leader, because of a former one.
 pub(super) fn advance_target(cx: &Context) -> Index {
-    match cx.former_tokens.revision {
+    match cx.former_tokens.revision.0 {
         0 => 0,
         revision => revision.saturating_add(ADVANCE_MARGIN),
     }
@@ -78,9 +79,16 @@ impl Member {
     pub(super) fn highest_tokens(&self, cx: &Context) -> Tokens {
         let status = self.engine.status();
         Tokens {
-            revision: status.last.max(cx.copy.revision()),
+            revision: cx.copy.revision().max(LogIndex(status.last).min_revision()),
             term: status.term,
         }
+    }
+
+    /// Remembers the tokens of the Raft groups that a peer has left.
+    pub(super) fn record_former_tokens(&mut self, peer: Option<&Details>) {
+        let announced = peer.map(|details| details.former_tokens);
+        let known = &mut self.conflict.former_tokens;
+        *known = known.max(announced.unwrap_or_default());
     }
 
     /// On the leader, advances the tokens beyond those of the groups that this one has replaced.
@@ -92,10 +100,12 @@ impl Member {
         if cx.mutations.contains(Mutation::MergeKeepsTokens) {
             return;
         }
-        let announced = cx.peers.announcements();
-        let announced = announced.filter_map(|(_, peer)| Some(peer.details()?.former_tokens));
-        let former = announced.fold(cx.former_tokens, Tokens::max);
-        let revision = former.revision.min(MAX_TOKEN - ADVANCE_MARGIN);
+        // Some announcements may be older than this node's membership.
+        for (_, peer) in cx.peers.announcements() {
+            self.record_former_tokens(peer.details());
+        }
+        let former = cx.former_tokens.max(self.conflict.former_tokens);
+        let revision = former.revision.min(Revision(MAX_TOKEN - ADVANCE_MARGIN));
         // An older node would count revisions differently.
         let has_old_member = || {
             cx.peers
@@ -113,19 +123,19 @@ impl Member {
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();
             claims.any(|(kind, name, claim)| {
-                claim.token <= revision
+                Revision(claim.token) <= revision
                     && (is_singleton(kind, name) || kind == Kind::Lock && all_give_up_locks())
             })
         };
-        if revision > 0
+        if revision > Revision(0)
             && (revision > cx.copy.revision() || has_lower_token())
             && !has_old_member()
             && self.may_serve(cx)
         {
-            let target = revision + ADVANCE_MARGIN;
+            let target = Revision(revision.0 + ADVANCE_MARGIN);
             let is_pending = |(advanced_in, to)| advanced_in == term && to >= revision;
             if !is_pending(self.conflict.advanced)
-                && self.append(cx, Instruction::advance(target)).is_some()
+                && self.append(cx, Instruction::advance(target.0)).is_some()
             {
                 self.conflict.advanced = (term, target);
             }

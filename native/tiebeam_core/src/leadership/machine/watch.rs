@@ -17,6 +17,8 @@ pub struct WatchId(pub u64);
 #[derive(Debug, Default)]
 pub struct Watches {
     prefixes: BTreeMap<WatchId, Vec<u8>>,
+    /// The watches that this node has ended, until the driver takes them.
+    ended: Vec<WatchId>,
 }
 
 impl Watches {
@@ -33,6 +35,23 @@ impl Watches {
     /// Cancels the watch `id`.
     pub fn remove(&mut self, id: WatchId) {
         self.prefixes.remove(&id);
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (WatchId, &[u8])> {
+        self.prefixes.iter().map(|(&id, prefix)| (id, &prefix[..]))
+    }
+
+    /// Ends the watches whose prefix matches.
+    pub(crate) fn end_if(&mut self, is_match: impl Fn(&[u8]) -> bool) {
+        let ended = self.prefixes.extract_if(.., |_, prefix| is_match(prefix));
+        self.ended.extend(ended.map(|(id, _)| id));
+    }
+
+    /// Takes the ended watches. The driver may have repeated one meanwhile, which ends too.
+    pub(crate) fn take_ended(&mut self) -> Vec<WatchId> {
+        let ended = core::mem::take(&mut self.ended);
+        ended.iter().for_each(|&id| self.remove(id));
+        ended
     }
 
     /// Returns the watches that match `change`. Only keys can be watched, not claims or sessions.

@@ -35,6 +35,11 @@ impl Watches {
         is_open
     }
 
+    /// Closes a watch that the core has ended.
+    pub(super) fn close(&mut self, watch: WatchId) {
+        self.0.remove(&watch);
+    }
+
     /// Closes the watches, because this node receives no more changes. Strict watches stay open:
     /// they belong to state machines, which would mistake the close for a gap, and which keep
     /// serving their current state.

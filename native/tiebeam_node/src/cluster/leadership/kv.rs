@@ -600,6 +600,9 @@ impl KvChanges {
     /// failed, or the cluster server has exited. Calling [`Kv::watch`] again returns the cause as
     /// an error.
     ///
+    /// Also returns `None` once the node has yielded to another Raft group, or a forced recovery has
+    /// undone a change to a watched key that the node had applied. Then watch and list again.
+    ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<KvChange> {

@@ -105,6 +105,10 @@ impl StrongNames {
     /// Until this node has joined the Raft group, this waits for the other voters, unless the
     /// handle has a [timeout](StrongNames::timeout). Start discovery first.
     ///
+    /// When two Raft groups merge, a name of the prevailing group keeps its holder and its token,
+    /// which may be lower than that of a holder in the other group. Unregister and register it for
+    /// a higher one.
+    ///
     /// # Cancel safety
     /// Once polled, the process may be registered even if the future is dropped.
     pub async fn register(

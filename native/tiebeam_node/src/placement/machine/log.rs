@@ -97,7 +97,7 @@ pub(super) enum Record {
         revision: u64,
     },
     Snapshot(Snapshot),
-    /// A restored backup has replaced the earlier commands.
+    /// A restored backup or a forced recovery has replaced the earlier commands.
     Reset,
 }
 
@@ -125,8 +125,13 @@ impl Record {
                 bytes: bytes.clone(),
                 revision,
             }),
-            _ => (rest == b"reset").then_some(Self::Reset),
+            _ => Self::deleted(prefix, key),
         })
+    }
+
+    /// Reads the deletion of a key. Only `reset` matters, for which any change is the signal.
+    pub(super) fn deleted(prefix: &str, key: &[u8]) -> Option<Self> {
+        (key.strip_prefix(prefix.as_bytes())? == b"reset").then_some(Self::Reset)
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) struct Replica<M: StateMachine> {
     barrier_pending: bool,
     queries: HashMap<u64, Query<M>>,
     next_query: u64,
-    /// Whether the replica may still lack commands acknowledged before this node restarted.
+    /// Whether the replica may lack commands acknowledged before this node restarted or yielded.
     fresh: bool,
     work: Jobs<JobResult>,
     point: Option<Point>,
@@ -131,7 +131,7 @@ impl<M: StateMachine> Replica<M> {
             tokio::select! {
                 change = changes.recv() => match change {
                     Some(change) => self.handle_change(change)?,
-                    // The watch closed because this process lagged.
+                    // This process lagged, or its node has joined another Raft group.
                     None => changes = self.begin().await?,
                 },
                 Some(done) = self.work.join_next() => {
@@ -169,14 +169,16 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Restores the latest snapshot and applies the batches after it. Keys are listed after the
-    /// watch starts, so the list covers earlier changes. Starts over if a newer snapshot arrives
-    /// meanwhile.
+    /// watch starts, so the list covers earlier changes. Starts over if a newer snapshot or a reset
+    /// arrives meanwhile.
     async fn begin(&mut self) -> Result<KvChanges, Term> {
         let local = self.kv.consistency(Consistency::Local);
         let to_reason = |error: LeadershipError| error.reason();
         loop {
             let watch = self.kv.watch_from(self.prefix.as_bytes(), true).await;
             let (mut changes, since) = watch.map_err(to_reason)?;
+            // The node has emptied its copy, and has yet to catch up with another Raft group.
+            self.fresh |= since <= self.log.revision;
             let mut records = Vec::new();
             for entry in local.list(&self.prefix).await.map_err(to_reason)? {
                 if entry.revision <= since {
@@ -199,7 +201,7 @@ impl<M: StateMachine> Replica<M> {
             let complete = self.drain(&mut changes)?;
             let newer = self.received[known..]
                 .iter()
-                .any(|record| matches!(record, Record::Snapshot(_)));
+                .any(|record| matches!(record, Record::Snapshot(_) | Record::Reset));
             if !complete || newer {
                 continue;
             }
@@ -302,11 +304,12 @@ impl<M: StateMachine> Replica<M> {
                 Ok(value) => self.parse(&entry.key, &value, entry.revision),
                 Err(_) => Ok(None),
             },
-            KvChange::Deleted { .. } | KvChange::Missed(_) => Ok(None),
+            KvChange::Deleted { key, .. } => Ok(Record::deleted(&self.prefix, &key)),
+            KvChange::Missed(_) => Ok(None),
         }
     }
 
-    /// Drains the queued changes. Returns false if the watch closed because this process lagged.
+    /// Drains the queued changes. Returns false if the watch has closed.
     fn drain(&mut self, changes: &mut KvChanges) -> Result<bool, Term> {
         loop {
             match changes.try_recv() {

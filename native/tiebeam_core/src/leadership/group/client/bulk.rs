@@ -4,9 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::jobs::JobId;
+use crate::leadership::group::position::LogIndex;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::Store;
-use crate::leadership::raft::entry::Index;
 use crate::time::{Duration, Instant};
 
 /// Maximum size of the bulk writes in flight, in bytes. A heartbeat waits behind no more than this.
@@ -30,7 +30,7 @@ pub(super) struct BulkQueue {
     /// Since when the store has had no capacity for the first write.
     full_since: Option<Instant>,
     /// The applied index at which that was last checked.
-    checked: Option<Index>,
+    checked: Option<LogIndex>,
 }
 
 impl BulkQueue {

@@ -9,6 +9,8 @@ use alloc::vec::Vec;
 use super::Client;
 use super::claims::{ClaimKey, Held, State};
 use super::deadlines::Deadlines;
+use crate::leadership::group::machine_copy::MachineCopy;
+use crate::leadership::group::position::{LogIndex, Revision};
 use crate::leadership::group::{Context, Lost, Timer};
 use crate::leadership::machine::Kind;
 use crate::leadership::raft::entry::Index;
@@ -16,9 +18,22 @@ use crate::time::{Duration, Instant};
 
 /// How far the previous core had followed which Raft group.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Inherited {
+pub(in crate::leadership::group) struct Inherited {
     group: u64,
-    applied: Index,
+    /// Where the replay ends.
+    applied: LogIndex,
+    /// What its callers may have seen.
+    revision: Revision,
+}
+
+impl Inherited {
+    pub(in crate::leadership::group) fn new(group: u64, copy: &MachineCopy) -> Self {
+        Self {
+            group,
+            applied: copy.applied,
+            revision: copy.revision(),
+        }
+    }
 }
 
 impl Held {
@@ -49,16 +64,15 @@ impl Client {
     }
 
     /// Takes the session of `previous`, whose clock started `elapsed` earlier, if it still has a
-    /// claim. `group` and `applied` are its position in the log. Returns the holder and token of
-    /// each claim that continues.
+    /// claim. Returns the holder and token of each claim that continues.
     pub(crate) fn inherit(
         &mut self,
         cx: &mut Context,
-        (previous, group, applied): (&mut Self, Option<u64>, Index),
+        previous: &mut Self,
+        position: Option<Inherited>,
         elapsed: Duration,
     ) -> Vec<(Arc<[u8]>, Index)> {
         let has_claim = previous.claims.held.values().any(Held::is_owned);
-        let position = group.map(|group| Inherited { group, applied });
         // The previous core may have crashed before it caught up itself.
         self.inherited = previous.inherited.or(position).filter(|_| has_claim);
         if self.inherited.is_none() {
@@ -84,10 +98,11 @@ impl Client {
         continued
     }
 
-    /// The log index that reads must wait for. The holders of inherited claims rely on seeing their
+    /// The revision that reads must wait for. The holders of inherited claims rely on seeing their
     /// own earlier writes.
-    pub(super) fn inherited_index(&self) -> Index {
-        self.inherited.map_or(0, |inherited| inherited.applied)
+    pub(super) fn inherited_revision(&self) -> Revision {
+        self.inherited
+            .map_or(Revision(0), |inherited| inherited.revision)
     }
 
     /// Whether the previous core has handled the log up to the last applied entry.

@@ -16,10 +16,10 @@ use crate::identity::NodeName;
 use crate::leadership::group::command::{Answer, Command, Read};
 use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Message;
+use crate::leadership::group::position::Revision;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::MAX_KEY_BYTES;
 use crate::leadership::raft::consensus::{Consensus, RequestId};
-use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Instant;
 
@@ -38,8 +38,8 @@ struct Pending {
     command: Command,
     /// ID of its request, echoed in the leader's reply. Unique even across restarts of this node.
     number: u64,
-    /// The log index that must be applied first. `None` until the leader replies.
-    index: Option<Index>,
+    /// The revision that must be applied first. `None` until the leader replies.
+    index: Option<Revision>,
 }
 
 /// Origin of a read index request, with the request's ID.
@@ -58,7 +58,7 @@ pub(super) struct Reads {
     /// The request that new reads join, until there is room to send it.
     unsent: Option<u64>,
     /// Reads whose index is known but not yet applied.
-    due: BTreeSet<(Index, u64)>,
+    due: BTreeSet<(Revision, u64)>,
     /// Whether one of the reads is the readiness check.
     has_check: bool,
     next: u64,
@@ -94,11 +94,12 @@ impl Client {
             return cx.reply(call, Answer::TooLong { part, bytes, limit });
         }
         let index = match read {
-            Read::Local => Some(0),
-            Read::AtLeast(index) => Some(self.inherited_index().max(*index)),
-            Read::Linear if cx.mutations.contains(Mutation::LeaderReadsLocally) => {
-                me.as_ref().is_some_and(|me| me.is_leader()).then_some(0)
-            }
+            Read::Local => Some(Revision(0)),
+            Read::AtLeast(revision) => Some(self.inherited_revision().max(Revision(*revision))),
+            Read::Linear if cx.mutations.contains(Mutation::LeaderReadsLocally) => me
+                .as_ref()
+                .is_some_and(|me| me.is_leader())
+                .then_some(Revision(0)),
             Read::Linear => None,
         };
         if index.is_some_and(|index| index <= cx.copy.revision()) {
@@ -136,7 +137,7 @@ impl Client {
         call: Option<CallId>,
         until: Instant,
         command: Command,
-        index: Option<Index>,
+        index: Option<Revision>,
     ) {
         self.reads.next += 1;
         let id = self.reads.next;
@@ -208,7 +209,7 @@ impl Client {
         }
     }
 
-    /// Handles a confirmed read: the current applied index serves as its read index.
+    /// Handles a confirmed read: the current revision serves as its read index.
     pub(crate) fn on_read(&mut self, cx: &mut Context, request: RequestId) {
         let index = cx.copy.revision();
         match self.reads.in_engine.remove(&request) {
@@ -227,13 +228,13 @@ impl Client {
         }
     }
 
-    pub(crate) fn on_read_at(&mut self, number: u64, index: Option<Index>) {
+    pub(crate) fn on_read_at(&mut self, number: u64, index: Option<Revision>) {
         if let Some(index) = index {
             self.set_read_index(number, index);
         }
     }
 
-    fn set_read_index(&mut self, number: u64, index: Index) {
+    fn set_read_index(&mut self, number: u64, index: Revision) {
         for id in self.reads.by_number.remove(&number).unwrap_or_default() {
             if let Some(pending) = self.reads.pending.get_mut(&id) {
                 pending.index = Some(index);

@@ -266,7 +266,7 @@ impl VoterManager {
     /// Replies to the admin requests that are complete or impossible.
     fn complete_changes(&mut self, cx: &mut Context, me: &Member, present: &Present) {
         let current = me.configuration();
-        let done = Outcome::Done(cx.copy.applied);
+        let done = Outcome::Done(cx.copy.revision().0);
         // Nodes that are about to join the Raft group.
         let joining: BTreeSet<NodeName> = cx
             .peers

@@ -13,6 +13,7 @@ use crate::leadership::group::client::Client;
 use crate::leadership::group::life_cycle::Flow;
 use crate::leadership::group::member::{Member, MemberStep};
 use crate::leadership::group::message::Tokens;
+use crate::leadership::group::position::Revision;
 use crate::leadership::group::state::State;
 use crate::leadership::group::{Context, Group, tokens};
 use crate::leadership::machine::MAX_TOKEN;
@@ -65,7 +66,7 @@ impl Context {
         let own = before.filter(|record| record.group == group);
         let elapsed = before.map_or(Duration::ZERO, |record| record.ttl.min(seen.age));
         let tokens = before.map_or(0, |record| record.tokens) + elapsed.as_micros();
-        let issued = self.copy.revision().max(tokens::advance_target(self));
+        let issued = self.copy.revision().0.max(tokens::advance_target(self));
         Record {
             group,
             epoch: own.map_or(0, |record| record.epoch),
@@ -145,7 +146,7 @@ impl Group {
     fn on_foreign_record(&mut self) {
         let cx = &mut self.cx;
         let is_bound = cx.needs_witness(self.state.group());
-        let highest = (self.state.member()).map_or(cx.copy.revision(), |me| me.highest_token(cx));
+        let highest = (self.state.member()).map_or(cx.copy.revision().0, |me| me.highest_token(cx));
         let (Some(group), Some(witness)) = (self.state.group(), &mut cx.witness) else {
             return;
         };
@@ -163,7 +164,7 @@ impl Group {
             && !cx.mutations.contains(Mutation::ForeignRecordPersists)
         {
             cx.former_tokens = cx.former_tokens.max(Tokens {
-                revision: next,
+                revision: Revision(next),
                 term: next,
             });
         }
@@ -229,7 +230,7 @@ impl Member {
     /// The highest token that this node knows of.
     pub(super) fn highest_token(&self, cx: &Context) -> Index {
         let highest = self.highest_tokens(cx);
-        highest.revision.max(highest.term)
+        highest.revision.0.max(highest.term)
     }
 
     /// What a member writes: a takeover, a renewal, or as the leader the first record of its group.
@@ -294,6 +295,7 @@ impl Member {
             self.on_other_branch(cx, &node, epoch)?;
             // If this branch prevails, the other may never be able to announce its tokens.
             if self.is_contesting(cx) {
+                let revision = Revision(revision);
                 let tokens = Tokens { revision, term: 0 };
                 cx.former_tokens = cx.former_tokens.max(tokens);
             }

@@ -1,0 +1,90 @@
+//! Moves the local replica from the history of one Raft group to that of another.
+//!
+//! | event | the replica | watches | state machines |
+//! |---|---|---|---|
+//! | its group yields or ends | is emptied | all end | start over with their watch |
+//! | a forced group supersedes it | stays until that group's snapshot arrives | end if one of their keys is undone | reload from the snapshot's keys |
+//!
+//! A forced group starts from the replica of one node, so another node may have applied changes
+//! that it lacks. A watch cannot report their reversal, because its revisions only rise.
+
+use alloc::vec::Vec;
+
+use super::Context;
+use super::client::Client;
+use super::machine_copy::MachineCopy;
+use super::position::{LogIndex, Revision};
+use super::report::Report;
+use super::snapshots::install;
+use super::{Group, Timer};
+use crate::leadership::backup::reset_key;
+use crate::leadership::machine::{Machine, WatchId};
+
+impl Group {
+    /// See [`Cluster::ended_watches`](crate::Cluster::ended_watches).
+    #[doc(hidden)]
+    pub fn ended_watches(&mut self) -> Vec<WatchId> {
+        self.cx.copy.watches.take_ended()
+    }
+}
+
+/// Empties the replica and ends its watches, before it follows an unrelated log from the start.
+pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {
+    cx.logged.clear();
+    cx.copy.watches.end_if(|_prefix| true);
+    cx.copy.applied = LogIndex(0);
+    cx.copy.generation += 1;
+    install(cx, client, Machine::new(), LogIndex(0));
+    cx.timers.cancel(&Timer::Tick);
+    client.serve_reads(cx);
+}
+
+impl MachineCopy {
+    /// Prepares the watches for `next`, which is another Raft group's snapshot at `index`.
+    ///
+    /// A state machine gets the deletion of its `reset` key, and reloads. It could not tell an
+    /// undone command from one that a snapshot of its own covers, as both are deleted keys.
+    pub(super) fn leave_history(
+        &mut self,
+        next: &Machine,
+        index: LogIndex,
+        reports: &mut Vec<Report>,
+    ) {
+        let revision = index.min_revision().max(Revision(next.applied()));
+        let is_rewound = revision <= self.revision();
+        let undone = self.undone_keys(next);
+        let has_undone_key = |prefix: &[u8]| {
+            let first = undone.partition_point(|key| key.as_slice() < prefix);
+            undone.get(first).is_some_and(|key| key.starts_with(prefix))
+        };
+        self.watches
+            .end_if(|prefix| is_rewound || reset_key(prefix).is_none() && has_undone_key(prefix));
+        self.applied = self.applied.min(index);
+        reports.extend(self.watches.iter().filter_map(|(watch, prefix)| {
+            Some(Report::Watched {
+                watch,
+                key: reset_key(prefix)?,
+                stored: None,
+                revision: revision.0,
+            })
+        }));
+    }
+
+    /// The keys whose latest change here is missing from `next`, in ascending order.
+    ///
+    /// Once `next` has later commands, a missing key may have been deleted by one of them. Its
+    /// watches then get that deletion, as they get a later put.
+    fn undone_keys(&self, next: &Machine) -> Vec<Vec<u8>> {
+        let (before, after) = (self.machine.store(), next.store());
+        let reverted = after.list(&[]).filter(|&(key, stored)| {
+            Revision(stored.revision) <= self.revision() && before.get(key) != Some(stored)
+        });
+        let has_later_commands = next.applied() > self.machine.applied();
+        let removed = before
+            .list(&[])
+            .filter(|(key, _)| !has_later_commands && after.get(key).is_none());
+        let mut keys: Vec<Vec<u8>> = reverted.chain(removed).map(|it| it.0.to_vec()).collect();
+        keys.sort_unstable();
+        keys
+    }
+}
