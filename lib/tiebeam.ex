@@ -121,8 +121,17 @@ defmodule Tiebeam do
 
   ## Scripts and short-lived clones
 
-  `bin/my_app eval` runs without a node name, so a script that needs the Raft group belongs in
+  `bin/my_app eval` runs without a node name, so it cannot reach the cluster. A task can start the
+  application there, as migrations and seeds do, but its keys, locks, names and children are its
+  own. It runs no singletons, and logs a warning. Run a script that needs the cluster with
   `bin/my_app rpc`.
+
+  A task runs singletons once it has a node name, or if the release has
+  `RELEASE_DISTRIBUTION=none`. To run second copies of them anyway, set `standalone: true` in the
+  task, and not in the configuration that the servers share:
+
+      Application.put_all_env(tiebeam: [standalone: true])
+      {:ok, _started} = Application.ensure_all_started(:my_app)
 
   A FLAME runner or a one-off job boots the release with its supervision tree. Let such a clone
   join without children or a vote, which the cluster would lose when the clone is killed:

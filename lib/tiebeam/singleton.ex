@@ -233,7 +233,8 @@ defmodule Tiebeam.Singleton do
   Why a call failed.
 
   - `:unavailable` - no child was running within the timeout. The request was not handled.
-  - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters.
+  - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters, or the
+    child [from a release task](Tiebeam.html#module-scripts-and-short-lived-clones).
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
     request.
   - `{:down, :replaced}` - the child's node is unresponsive, and another node has taken over. The
@@ -284,8 +285,9 @@ defmodule Tiebeam.Singleton do
   # Only a singleton with `consistency: :eventual` is in the table, and it needs no quorum.
   defp no_quorum(cluster, name) do
     with true <-
-           Table.Managers.get(cluster, :singleton, name) == nil or Standalone.excluded?(cluster),
-         {:error, _reason} = error <- Standalone.check(cluster),
+           Table.Managers.get(cluster, :singleton, name) == nil or
+             Standalone.without_singletons?(cluster),
+         {:error, _reason} = error <- Standalone.check_singleton(cluster),
          do: error,
          else: (_waits -> nil)
   end

@@ -65,6 +65,20 @@ defmodule Tiebeam.Standalone do
   @spec excluded?(Tiebeam.name()) :: boolean
   def excluded?(cluster), do: node() == :nonode@nohost and Table.Config.needs_name?(cluster)
 
+  @doc """
+  Returns whether this VM is a release task: `bin/my_app eval`, without the node name that the
+  release's servers have. Its Raft group is private, so it would run each singleton a second time.
+  """
+  @spec release_task?() :: boolean
+  def release_task? do
+    node() == :nonode@nohost and System.get_env("RELEASE_COMMAND") == "eval" and
+      System.get_env("RELEASE_DISTRIBUTION") != "none" and not configured?()
+  end
+
+  @doc "Returns whether this node must not run the cluster's singletons until it has a name."
+  @spec without_singletons?(Tiebeam.name()) :: boolean
+  def without_singletons?(cluster), do: release_task?() or excluded?(cluster)
+
   @doc "Says that this node has no name, and how to give it one."
   @spec unnamed() :: String.t()
   def unnamed, do: "this node has no name; #{Naming.advice()}"
@@ -94,10 +108,26 @@ defmodule Tiebeam.Standalone do
         "add `config :tiebeam, standalone: true` to config/test.exs or config/dev.exs"}}
   end
 
-  @doc "Logs the error of `check/1`, for callers that only see that a singleton is missing."
+  @doc "Like `check/1`, but also returns an error in a release task."
+  @spec check_singleton(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
+  def check_singleton(cluster) do
+    if release_task?() do
+      {:error,
+       {:no_group,
+        "#{inspect(cluster)} runs no singletons under eval, and its keys and locks are not the " <>
+          "cluster's. To use the cluster, run the task with `bin/my_app rpc`. To run singletons " <>
+          "in this VM too, let the task call " <>
+          "`Application.put_all_env(tiebeam: [standalone: true])` before it starts the " <>
+          "application"}}
+    else
+      check(cluster)
+    end
+  end
+
+  @doc "Logs the error of `check_singleton/1`, for callers that only miss a singleton."
   @spec warn(Tiebeam.name()) :: :ok
   def warn(cluster) do
-    with {:error, {:no_group, text}} <- check(cluster), do: Logger.warning(text)
+    with {:error, {:no_group, text}} <- check_singleton(cluster), do: Logger.warning(text)
   end
 
   @doc """

@@ -112,7 +112,7 @@ defmodule Tiebeam.Placement.Manager do
   # Whether a node without peers runs all the work that it can get.
   defp ready?(%{kind: :singleton, cluster: cluster} = manager, pid) do
     (manager.claims == Strong and Standalone.check(cluster) != :ok) or
-      Standalone.excluded?(cluster) or GenServer.call(pid, :started?) or
+      Standalone.without_singletons?(cluster) or GenServer.call(pid, :started?) or
       match?({other, _token} when other != pid, holder(cluster, :singleton, manager.name, 0))
   end
 

@@ -3,7 +3,7 @@ defmodule Tiebeam.Placement.Strong do
   # Slot claims granted by the Raft group (`Tiebeam.Leader`). `Tiebeam.Placement.Eventual` has the
   # same functions.
 
-  alias Tiebeam.{Codec, Leader, Leadership, Native, Registry, Table}
+  alias Tiebeam.{Codec, Leader, Leadership, Native, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Manager, Reconciler}
   alias Tiebeam.Registry.{Key, Name}
 
@@ -65,6 +65,9 @@ defmodule Tiebeam.Placement.Strong do
     name = encode(manager, slot)
     command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), queue?}
     command = if manager.retain, do: {:with, command, %{retention: :reacquire}}, else: command
+
+    # A standby claims without waiting for a leader, and a release task's own group would grant it.
+    server = if manager.kind == :singleton and Standalone.release_task?(), do: nil, else: server
     {raft_request(server, command, timeout, self()), {:claim, slot}}
   end
 

@@ -109,7 +109,8 @@ defmodule Tiebeam.Placement.Manager.Groups do
       {state.manager.claims.has_leader?(cluster), state.manager.claims.available?(cluster)}
 
     # Even a singleton that needs no quorum must not run beside the cluster's own.
-    has_leader? = has_leader? and not (kind == :singleton and Standalone.excluded?(cluster))
+    has_leader? =
+      has_leader? and not (kind == :singleton and Standalone.without_singletons?(cluster))
 
     # Peers of earlier releases rely on the resulting cordon.
     available? = available? and not state.excluded?
