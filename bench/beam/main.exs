@@ -43,6 +43,7 @@ defmodule Bench.Beam do
         entries_per_scope: 1024,
         timing: Native.timing(:lan),
         bootstrap_timeout: nil,
+        down_node_timeout: nil,
         ready_when_alone: false,
         leadership: nil
       })

@@ -22,6 +22,7 @@ defmodule Tiebeam.Native do
           entries_per_scope: pos_integer,
           timing: timing,
           bootstrap_timeout: pos_integer | nil,
+          down_node_timeout: pos_integer | nil,
           ready_when_alone: boolean,
           leadership: raft_settings | nil
         }

@@ -127,6 +127,12 @@ defmodule Tiebeam.Options do
          "bootstraps a Raft group, or without voters accepts traffic. A limit risks a second " <>
          "group, so set it only for [the first deploy](deploying.md#the-first-deploy). " <>
          "See [the default waits](#module-bootstrap-waits)."},
+    down_node_timeout:
+      {:milliseconds, {:profile, "none for nodes that may hold the data, and otherwise 60000"},
+       "With a range in `:expect`, the maximum wait for nodes that are down or have not " <>
+         "started Tiebeam before this node bootstraps a Raft group. A limit risks an empty " <>
+         "group, as when a node is added during a crash loop. Unlike `:bootstrap_timeout`, it " <>
+         "does not end the wait of a node with a wrong cookie."},
     ready_when_alone:
       {:boolean, false,
        "For a discovery that lists only ready nodes: a node that finds no peer for 10 seconds " <>
@@ -191,6 +197,7 @@ defmodule Tiebeam.Options do
           zone: String.t() | nil,
           voter: boolean,
           bootstrap_timeout: pos_integer | nil,
+          down_node_timeout: pos_integer | nil,
           ready_when_alone: boolean,
           replace_after: pos_integer,
           data_dir: :memory | Path.t(),
@@ -251,6 +258,7 @@ defmodule Tiebeam.Options do
       entries_per_scope: options.entries_per_scope,
       timing: rename_keys(options.timing, for({old, new} <- @renamed_timing, do: {new, old})),
       bootstrap_timeout: options.bootstrap_timeout,
+      down_node_timeout: options.down_node_timeout,
       ready_when_alone: options.ready_when_alone,
       leadership: leadership(options)
     }

@@ -60,6 +60,7 @@ defmodule Tiebeam.Supervisor do
 
     for {option, default} <- [
           data_dir: :memory,
+          down_node_timeout: nil,
           session_ttl: nil,
           replace_after: 60_000,
           zone: nil,

@@ -23,6 +23,7 @@ defmodule Support.SimulatedCore do
       entries_per_scope: 1024,
       timing: Native.timing(:lan),
       bootstrap_timeout: nil,
+      down_node_timeout: nil,
       ready_when_alone: false,
       leadership: nil
     }

@@ -48,13 +48,13 @@ defmodule Tiebeam.OptionsTest do
       {[name: A, names: B],
        "unknown or repeated option :names; the options are " <>
          ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
-         ":voters, :expect, :zone, :voter, :bootstrap_timeout, :ready_when_alone, " <>
+         ":voters, :expect, :zone, :voter, :bootstrap_timeout, :down_node_timeout, :ready_when_alone, " <>
          ":replace_after, :data_dir, " <>
          ":session_ttl, :witness, :witness_timeout, :on_conflict, :resolve"},
       {[name: A, name: B],
        "unknown or repeated option :name; the options are " <>
          ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
-         ":voters, :expect, :zone, :voter, :bootstrap_timeout, :ready_when_alone, " <>
+         ":voters, :expect, :zone, :voter, :bootstrap_timeout, :down_node_timeout, :ready_when_alone, " <>
          ":replace_after, :data_dir, " <>
          ":session_ttl, :witness, :witness_timeout, :on_conflict, :resolve"},
       {[name: A, profile: :slow],

@@ -45,6 +45,8 @@ pub(crate) struct Settings<'a> {
     timing: Times,
     /// Milliseconds; `nil` means no limit.
     bootstrap_timeout: Option<u64>,
+    /// Likewise.
+    down_node_timeout: Option<u64>,
     ready_when_alone: bool,
     leadership: Option<leadership::RaftSettings<'a>>,
 }
@@ -119,6 +121,7 @@ impl Settings<'_> {
         let raft = self.leadership.as_ref();
         let mut policy = raft.map_or_else(Policy::default, leadership::RaftSettings::policy);
         policy.bootstrap_timeout = self.bootstrap_timeout.map(Duration::from_millis);
+        policy.down_node_timeout = self.down_node_timeout.map(Duration::from_millis);
         policy.ready_when_alone = self.ready_when_alone;
         policy
     }

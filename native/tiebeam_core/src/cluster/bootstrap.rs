@@ -439,8 +439,8 @@ impl Cluster {
             (_, true) => Hold::Unlisted,
             (false, false) => Hold::None,
         };
-        let cautious_group = group.filter(|_| patience.awaits_outage);
-        if let Some(group) = cautious_group {
+        let cautious_group = group.filter(|_| patience.outage.is_some());
+        if let Some((group, timeout)) = group.zip(patience.outage) {
             bootstrap.outage.review(
                 &self.listing,
                 &self.membership,
@@ -448,6 +448,10 @@ impl Cluster {
                 &bootstrap.not_running,
                 &bootstrap.without_tiebeam,
             );
+            let has_timed_out =
+                |wait: &Wait| now.since(wait.down_since.unwrap_or(wait.since)) >= timeout;
+            (bootstrap.outage)
+                .stop_following_peers(|node| bootstrap.waits.get(node).is_some_and(has_timed_out));
         }
         let mut has_other_reason = hold != Hold::None;
         let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -493,20 +497,21 @@ impl Cluster {
                 && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.host());
             let is_overdue =
                 is_booting && (patience.boot).is_some_and(|boot| now.since(wait.since) >= boot);
-            let cautious_group = cautious_group.filter(|_| self.listing.may_drop(node));
+            let may_drop = self.listing.may_drop(node);
             // Nodes that wait for the same hosts finish together. If they had given up on each other
             // by then, each would bootstrap.
             if missing == Missing::Contacts
-                && cautious_group.is_some()
+                && patience.stays_with_peers
+                && may_drop
                 && (bootstrap.holds_peers || wait.is_extended)
             {
                 wait.since = now;
             }
-            let outage_hold = cautious_group
+            let outage_hold = (cautious_group.filter(|_| may_drop))
                 .and_then(|group| bootstrap.outage.hold(group, node, missing, is_overdue));
             wait.is_extended = outage_hold.is_some();
             let timeout = match missing {
-                _ if wait.is_extended => patience.listed,
+                _ if wait.is_extended => patience.listed.min(patience.outage),
                 Missing::Boot => patience.boot,
                 Missing::Reply if is_former_host => Some(FORMER_HOST_TIMEOUT),
                 Missing::Reply if is_listed || has_log => patience.listed,

@@ -15,6 +15,7 @@
 //! A VM that has Tiebeam's code, but has not started Tiebeam, counts as down.
 //!
 //! The wait ends when discovery drops the node. A static list never does, so its nodes are exempt.
+//! `down_node_timeout` and `bootstrap_timeout` limit it.
 //! The wait keeps traffic from this node for a minute at most: see [`checks`](super::checks).
 
 use alloc::collections::BTreeSet;
@@ -89,6 +90,14 @@ impl Outage {
                 && (group.serves_without_data(node) || !group.is_outside(node))
         };
         self.waiting_peers = listed.into_iter().filter(is_waiting).cloned().collect();
+    }
+
+    /// Stops waiting with the peers, if the wait for every node that is down has timed out. A peer
+    /// may have a longer timeout, or none.
+    pub(super) fn stop_following_peers(&mut self, has_timed_out: impl Fn(&NodeName) -> bool) {
+        if self.down.iter().all(has_timed_out) {
+            self.waiting_peers.clear();
+        }
     }
 
     pub(super) fn is_down(&self, node: &NodeName) -> bool {

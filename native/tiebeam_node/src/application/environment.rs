@@ -159,6 +159,9 @@ impl Variables {
         if let Some(timeout) = self.read("BOOTSTRAP_TIMEOUT", seconds)? {
             config = config.bootstrap_timeout(timeout);
         }
+        if let Some(timeout) = self.read("DOWN_NODE_TIMEOUT", seconds)? {
+            config = config.down_node_timeout(timeout);
+        }
         if let Some(ttl) = self.read("SESSION_TTL", seconds)? {
             config = config.session(ttl);
         }
@@ -262,6 +265,15 @@ mod tests {
         assert_eq!((node.port, node.hidden), (0, true));
         assert_eq!(settings.cluster.unwrap().voters, Voters::Expect(3));
         assert_eq!(settings.drain_timeout, Duration::from_millis(500));
+    }
+
+    #[test]
+    fn down_node_timeout_sets_no_other_limit() {
+        let settings = settings(&[("DOWN_NODE_TIMEOUT", "60")]).unwrap();
+        let policy = settings.cluster.unwrap().policy;
+        let expected = tiebeam_core::Duration::from_secs(60);
+        assert_eq!(policy.down_node_timeout, Some(expected));
+        assert_eq!(policy.bootstrap_timeout, None);
     }
 
     #[test]

@@ -8,8 +8,9 @@ use super::variables::Variables;
 use crate::util::log::warn;
 use crate::util::time::milliseconds_warning;
 
-const DURATIONS: [&str; 8] = [
+const DURATIONS: [&str; 9] = [
     "BOOTSTRAP_TIMEOUT",
+    "DOWN_NODE_TIMEOUT",
     "DRAIN_TIMEOUT",
     "NET_SETUPTIME",
     "NET_TICKTIME",

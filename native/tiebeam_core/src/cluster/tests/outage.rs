@@ -189,3 +189,83 @@ fn outage_excuses_neither_an_unreachable_node_nor_a_stale_listing() {
         assert!(!world.serves(NEW[0]), "{listed:?}");
     }
 }
+
+fn with_down_node_timeout(seconds: u64) -> World {
+    let mut world = World::with_range();
+    world.policy.down_node_timeout = Some(Duration::from_secs(seconds));
+    world
+}
+
+#[test]
+fn down_node_timeout_limits_the_wait_for_nodes_without_tiebeam_running() {
+    for seconds in [5, 60, 90] {
+        // Pods in a crash loop, or web nodes that never start Tiebeam.
+        for has_vms in [false, true] {
+            let context = format!("{seconds} s, VMs: {has_vms}");
+            let mut world = with_down_node_timeout(seconds);
+            for node in OLD.iter().filter(|_| has_vms) {
+                world.add(node, None);
+            }
+            add(&mut world, 2, &NEW[..2], &OLD);
+            let elapsed = world.run_until(100_000, |world| has_group(world, NEW[0]));
+            assert_eq!(elapsed / 1_000, seconds, "{context}");
+            world.await_ready(&NEW[..2]);
+
+            // One node bootstraps, and says that data may be missing.
+            let errors: Vec<String> = (NEW[..2].iter())
+                .flat_map(|node| world.node(node).diagnostics.clone())
+                .filter(Diagnostic::is_error)
+                .map(|error| format!("{error}"))
+                .collect();
+            let names_them = matches!(&errors[..], [error] if error.contains(OLD[0]));
+            assert!(names_them, "{context}: {errors:?}");
+        }
+    }
+}
+
+#[test]
+fn down_node_timeout_applies_beside_a_peer_that_has_none() {
+    for seconds in [60, 90] {
+        let mut world = World::with_range();
+        add(&mut world, 1, &NEW[..1], &OLD);
+        world.run(70_000);
+        world.policy.down_node_timeout = Some(Duration::from_secs(seconds));
+        add(&mut world, 1, &NEW[..2], &OLD);
+        // The peer gets 30 s to finish its own wait.
+        let elapsed = world.run_until(130_000, |world| has_group(world, NEW[1]));
+        assert!((seconds..=seconds + 30).contains(&(elapsed / 1_000)));
+        world.await_ready(&NEW[..2]);
+    }
+}
+
+#[test]
+fn down_node_timeout_excuses_neither_a_wrong_cookie_nor_a_stale_listing() {
+    for listed in [&[NEW[0], OLD[0], OLD[1], OLD[2]][..], &OLD[1..]] {
+        let mut world = with_down_node_timeout(1);
+        add(&mut world, 1, &OLD[..1], &[]);
+        world.other_cookie.insert(name(NEW[0]));
+        world.start(NEW[0], 1, &[]);
+        world.list(NEW[0], listed);
+        world.run(100_000);
+        assert!(!has_group(&mut world, NEW[0]), "{listed:?}");
+        assert!(!world.serves(NEW[0]), "{listed:?}");
+    }
+}
+
+#[test]
+fn waiting_node_names_the_remedies_and_a_narrower_listing_ends_the_wait() {
+    let mut world = World::with_range();
+    OLD.iter().for_each(|node| world.add(node, None));
+    add(&mut world, 2, &NEW[..2], &OLD);
+    world.run(65_000);
+    let logged = world.node(NEW[0]).diagnostics.iter();
+    let warnings: String = (logged.filter(|it| it.is_warning()))
+        .map(|warning| format!("{warning}"))
+        .collect();
+    for remedy in ["endpoint first", "DNS name", "down_node_timeout", "risk"] {
+        assert!(warnings.contains(remedy), "{warnings}");
+    }
+
+    add(&mut world, 0, &NEW[..2], &[]);
+    world.await_ready(&NEW[..2]);
+}

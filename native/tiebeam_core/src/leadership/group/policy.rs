@@ -31,6 +31,10 @@ pub struct Policy {
     /// By default there is none with a range; otherwise only discovered nodes are awaited for more
     /// than 30 seconds. Without voters, it limits the wait before this node accepts traffic.
     pub bootstrap_timeout: Option<Duration>,
+    /// With a range, the maximum wait for a node that is down or has not started Tiebeam. Unlike
+    /// `bootstrap_timeout`, it ends no wait for discovery, or for a node that cannot be reached.
+    #[doc(hidden)]
+    pub down_node_timeout: Option<Duration>,
     /// For a discovery that lists only ready nodes. A node that finds no peer then reports
     /// [`Readiness::Alone`](super::Readiness::Alone), and with a range it bootstraps as soon as
     /// discovery lists anyone and no listed node runs. An empty or stale listing can then cause a

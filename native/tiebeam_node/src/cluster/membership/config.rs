@@ -274,6 +274,17 @@ impl ClusterConfig {
         self
     }
 
+    /// With [a range of voters](Self::expect_range), limits the wait for nodes that are down or
+    /// have not started Tiebeam before this node bootstraps a Raft group. By default they get 60
+    /// seconds, or as long as discovery lists them if they may hold the data.
+    ///
+    /// A limit risks an empty Raft group, as when a node is added during a crash loop. Unlike
+    /// [`Self::bootstrap_timeout`], it does not end the wait of a node with a wrong cookie.
+    pub fn down_node_timeout(mut self, timeout: Duration) -> Self {
+        self.policy.down_node_timeout = Some(core_duration(timeout));
+        self
+    }
+
     /// For a discovery that lists only ready nodes: a node that finds no peer reports that it is
     /// ready, so that it gets listed. An empty or stale listing can then cause a second Raft group,
     /// or let a rollout stop the last node of the first. Without voters, the node accepts traffic

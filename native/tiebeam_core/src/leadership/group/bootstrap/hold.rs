@@ -61,8 +61,11 @@ pub(crate) struct Patience {
     pub(crate) configured: Option<Duration>,
     /// The wait for a node that does not run Tiebeam yet. `None` if there is none.
     pub(crate) boot: Option<Duration>,
-    /// Whether a listed node that is down, and may hold the data, is awaited for longer than that.
-    pub(crate) awaits_outage: bool,
+    /// The wait for such a node if it is listed, and may hold the data. `None` if it is no longer.
+    pub(crate) outage: Option<Duration>,
+    /// Whether the wait for a listed peer that is also waiting starts only once this node has no
+    /// other.
+    pub(crate) stays_with_peers: bool,
     pub(crate) evidence: Evidence,
     /// See [`Stage::Resuming`].
     pub(crate) former_name: Option<NodeName>,
@@ -117,15 +120,17 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
         Evidence::None
     };
     let awaits_boot = is_cautious && !has_mutation(Mutation::BootstrapsBesideBooting);
+    let is_patient =
+        awaits_boot && timeout > BOOT_TIMEOUT && !has_mutation(Mutation::BootstrapsInOutage);
+    let down_timeout = timeout.min(cx.policy.down_node_timeout.unwrap_or(Duration::MAX));
     Patience {
         listed: Some(timeout).filter(|_| !has_mutation(Mutation::BootstrapsUnasked)),
         configured: cx
             .range_start()
             .map_or(cx.policy.bootstrap_timeout, |_| Some(timeout)),
-        boot: awaits_boot.then(|| timeout.min(BOOT_TIMEOUT)),
-        awaits_outage: awaits_boot
-            && timeout > BOOT_TIMEOUT
-            && !has_mutation(Mutation::BootstrapsInOutage),
+        boot: awaits_boot.then(|| down_timeout.min(BOOT_TIMEOUT)),
+        outage: (is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),
+        stays_with_peers: is_patient,
         evidence,
         former_name: None,
         needs_no_consent,
