@@ -181,6 +181,10 @@ pub(crate) struct NodeArguments {
     /// group. A limit risks a second group.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     bootstrap_timeout: Option<u32>,
+    /// With a range in --expect: maximum wait for nodes that are down or have not started Tiebeam,
+    /// before bootstrapping a Raft group. A limit risks an empty group without their data.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    down_node_timeout: Option<u32>,
     /// For a discovery that lists only ready nodes: report ready after finding no peer for 10
     /// seconds. An empty or stale listing can then cause a second Raft group.
     #[arg(long)]
@@ -197,7 +201,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.
-    #[arg(long, conflicts_with_all = ["cluster_id", "cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "ready_when_alone", "replace_after", "session_ttl", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["cluster_id", "cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "down_node_timeout", "ready_when_alone", "replace_after", "session_ttl", "data_dir"])]
     no_cluster: bool,
     /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]
