@@ -296,9 +296,11 @@ impl fmt::Display for Diagnostic {
                 )?;
                 advise(
                     f,
-                    "start them, or roll back a release that keeps crashing. If they are gone for \
-                     good, remove them from discovery. If they never had any data, set \
-                     bootstrap_timeout for this first start",
+                    "start them, or roll back a release that keeps crashing. For a rollback to \
+                     end, start the endpoint first, and take strong names and locks only after \
+                     the boot. If they are gone for good or never start Tiebeam, use a DNS name \
+                     that lists only the nodes that run Tiebeam. Or set down_node_timeout, at the \
+                     risk of an empty Raft group without their data",
                 )
             }
             Self::BootstrapUnlisted => {
