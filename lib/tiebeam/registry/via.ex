@@ -16,6 +16,12 @@ defmodule Tiebeam.Registry.Via do
   # Maximum backoff between attempts, in milliseconds.
   @max_backoff 250
 
+  # The bootstrap may wait for a rollback, and the rollback for the boot that this start blocks.
+  @remedies "For a rollback to end, start the endpoint first, and take strong names and locks " <>
+              "only after the boot. If discovery lists nodes that never start Tiebeam, use a " <>
+              "DNS name that lists only the nodes that run it. Or set :down_node_timeout, at " <>
+              "the risk of an empty Raft group"
+
   @spec register_name(Registry.via(), pid) :: :yes | :no
   def register_name(name, pid) do
     AmbiguousVia.check!(name)
@@ -60,7 +66,7 @@ defmodule Tiebeam.Registry.Via do
       if result != logged do
         Logger.warning(
           "#{inspect(cluster)}: waiting to register the strong name #{inspect(name)}: " <>
-            Reason.describe(elem(result, 1))
+            Reason.describe(elem(result, 1)) <> ". " <> @remedies
         )
       end
 

@@ -30,6 +30,12 @@ use crate::util::time::deadline_in;
 /// Delay between the attempts of a registration that waits for the boot.
 const BOOT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// The bootstrap may wait for a rollback, and the rollback for the boot that a strong name blocks.
+const BOOT_REMEDIES: &str = "\
+    For a rollback to end, start the endpoint first, and take strong names and locks only after \
+    the boot. If discovery lists nodes that never start Tiebeam, use a DNS name that lists only \
+    the nodes that run it. Or set down_node_timeout, at the risk of an empty Raft group";
+
 /// Strongly consistent names, granted through Raft. Unlike a [`Registry`](crate::Registry) name, a
 /// strong name never has more than one holder, even during a netsplit. Registration requires a
 /// quorum. Clones share the same names.
@@ -177,7 +183,7 @@ impl StrongNames {
             match self.acquire(name, pid, Arc::clone(&value)).await {
                 Err(error @ (NoQuorum | NotFounded(_) | Unknown)) if may_wait => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        warn!(%name, "waiting to register a strong name: {error}");
+                        warn!(%name, "waiting to register a strong name: {error}. {BOOT_REMEDIES}");
                     }
                 }
                 result => return result,
