@@ -19,13 +19,36 @@ const BUILD: &str = "\
     TEST_VM";
 
 /// Likely guesses whose spelling would suggest the wrong variable.
-const SYNONYMS: [(&str, &str); 6] = [
+const SYNONYMS: &[(&str, &str)] = &[
     ("SEED SEEDS SEED_NODES PEERS NODES HOSTS", "JOIN"),
-    ("NODE NODE_NAME NODENAME", "NAME"),
-    ("PORT", "LISTEN_PORT"),
+    ("NODE NODE_NAME NODENAME LONGNAME SHORTNAME", "NAME"),
+    ("PORT BIND_PORT NODE_PORT", "LISTEN_PORT"),
     ("HTTP_PORT HTTPPORT", "HTTP"),
-    ("TLS_CACERT TLS_CACERTFILE TLS_CA_CERT", "TLS_CA"),
-    ("VOTER", "NO_VOTE"),
+    ("TLS_CACERT TLS_CACERTFILE TLS_CA_CERT SSL_CA", "TLS_CA"),
+    ("TLS_CLIENT_CERT SSL_CERT", "TLS_CERT"),
+    ("TLS_PRIVATE_KEY SSL_KEY", "TLS_KEY"),
+    ("VOTER NON_VOTING", "NO_VOTE"),
+    ("BOOTSTRAP_EXPECT EXPECTED_VOTERS", "EXPECT"),
+    ("SESSION_TIMEOUT", "SESSION_TTL"),
+    ("DB_DIR RAFT_DIR", "DATA_DIR"),
+];
+
+/// Words that point to one setting, in a name that resembles none.
+const KEYWORDS: &[(&str, &str)] = &[
+    ("DATA DATAPATH STORAGE STORE", "DATA_DIR"),
+    ("DNS", "DISCOVERY"),
+    ("EXPECTED", "EXPECT"),
+    ("BOOTSTRAP", "BOOTSTRAP_TIMEOUT"),
+    ("DRAIN", "DRAIN_TIMEOUT"),
+    ("SESSION LEASE", "SESSION_TTL"),
+    ("REPLACE", "REPLACE_AFTER"),
+    ("TICK", "NET_TICKTIME"),
+    ("SETUP", "NET_SETUPTIME"),
+    ("THREAD", "THREADS"),
+    ("VOTER", "VOTERS"),
+    ("CAP CAPS", "CAPABILITY"),
+    ("AUTOJOIN", "JOIN"),
+    ("ERLANGCOOKIE", "COOKIE"),
 ];
 
 fn lists(names: &str, name: &str) -> bool {
@@ -51,8 +74,8 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
     })
 }
 
-/// Returns the setting that an unknown name most likely means: a synonym, a typo, or a longer or
-/// shorter form. Returns `None` if no setting resembles it.
+/// Returns the setting that an unknown name most likely means: a synonym, a typo, a longer or
+/// shorter form, or else the setting of a keyword. Returns `None` for an unrelated name.
 pub(super) fn nearest(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_uppercase();
     if let Some((_, setting)) = SYNONYMS.iter().find(|(names, _)| lists(names, &name)) {
@@ -62,7 +85,12 @@ pub(super) fn nearest(name: &str) -> Option<&'static str> {
         is_typo(&name, setting) || is_part(&name, setting) || is_part(setting, &name)
     };
     let similar = SETTINGS.split(' ').filter(resembles);
-    similar.min_by_key(|setting| edit_distance(&name, setting))
+    let most_similar = similar.min_by_key(|setting| edit_distance(&name, setting));
+    most_similar.or_else(|| {
+        let has_any = |words| name.split('_').any(|word| lists(words, word));
+        let (_, setting) = KEYWORDS.iter().find(|(words, _)| has_any(words))?;
+        Some(*setting)
+    })
 }
 
 /// Whether at most a third of the letters differ, or two have changed places.

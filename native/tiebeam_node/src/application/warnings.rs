@@ -144,6 +144,18 @@ mod tests {
             ("NODENAME", "NAME"),
             ("ADDR", "ADDRESS"),
             ("DATA_DIRECTORY", "DATA_DIR"),
+            ("DATA_PATH", "DATA_DIR"),
+            ("STORAGE_DIR", "DATA_DIR"),
+            ("META_DATA", "METADATA"),
+            ("DNS_QUERY", "DISCOVERY"),
+            ("BOOTSTRAP_EXPECT", "EXPECT"),
+            ("EXPECTED_NODES", "EXPECT"),
+            ("BOOTSTRAP_WAIT", "BOOTSTRAP_TIMEOUT"),
+            ("DRAIN_SECONDS", "DRAIN_TIMEOUT"),
+            ("LEASE_TTL", "SESSION_TTL"),
+            ("TICK_TIME", "NET_TICKTIME"),
+            ("THREAD_COUNT", "THREADS"),
+            ("SSL_KEY", "TLS_KEY"),
         ] {
             let warning = warnings(name, "hunter2");
             assert!(warning.ends_with(&format!("TIEBEAM_{meant}?")), "{warning}");
@@ -154,7 +166,8 @@ mod tests {
     #[test]
     fn unrelated_variable_gets_no_suggestion() {
         let names = "VERSION HOME PATH TAG MODE ROLE ENV USER USERNAME NAMESPACE DEBUG IMAGE URL \
-                     REF ROOT ENABLED LOG_LEVEL DATABASE_URL A";
+                     REF ROOT ENABLED LOG_LEVEL DATABASE_URL A CONFIG_DIR TMP_DIR API_KEY DB_HOST \
+                     MAX_MEMORY NO_COLOR BUILD_ID";
         for name in names.split(' ').chain([""]) {
             let expected = format!("ignoring the unknown variable TIEBEAM_{name}");
             assert_eq!(warnings(name, "hunter2"), expected);
