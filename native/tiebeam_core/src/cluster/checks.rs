@@ -53,7 +53,18 @@ impl Cluster {
     }
 
     pub(super) fn review_availability(&mut self, now: Instant) {
-        let Some(group) = (self.group.as_ref()).filter(|_| now >= self.checks.next_review) else {
+        if now < self.checks.next_review {
+            return;
+        }
+        self.update_timers(now);
+        if (self.group.as_ref()).is_some_and(|group| self.may_serve_unready(group, now)) {
+            self.accept_traffic();
+        }
+    }
+
+    /// Records since when each condition has held, and whether `/health` reports a stall.
+    fn update_timers(&mut self, now: Instant) {
+        let Some(group) = &self.group else {
             return;
         };
         let is_unavailable = group.may_bootstrap() || self.view().unavailable_reason().is_some();
@@ -65,8 +76,6 @@ impl Cluster {
         };
         let sees_rival = !group.accepts_traffic() && group.working_foreign_nodes().any(is_expected);
         let joining_since = group.waiting_since();
-        let has_lasted =
-            |since: Option<Instant>, span| since.is_some_and(|at| now.since(at) >= span);
 
         let checks = &mut self.checks;
         checks.next_review = now + REVIEW_INTERVAL;
@@ -83,42 +92,69 @@ impl Cluster {
         };
         // The wait for a bootstrap does not count against the election that follows it.
         let outage_since = checks.unavailable_since.max(joining_since);
-        checks.is_stalled = is_unavailable && has_lasted(outage_since, timeout);
+        checks.is_stalled = is_unavailable && has_lasted(now, outage_since, timeout);
+    }
 
-        // The peers may have been rolled back to a release without Tiebeam, and its cookie.
-        let timeout = checks.bootstrap_timeout.filter(|_| group.has_resumed());
-        let has_timed_out = timeout.is_some_and(|span| has_lasted(checks.unavailable_since, span));
+    /// Whether this node accepts traffic although it is not ready. The first row that applies
+    /// decides. Rows 4 to 8 are [`Group::waits_in_vain`].
+    ///
+    /// A node that has reached its peers is *overdue* after a minute without Raft, or as soon as
+    /// one peer is down and another serves without data.
+    ///
+    /// | row | this node | outcome |
+    /// |---|---|---|
+    /// | 1 | has not been without Raft for 5 s | waits |
+    /// | 2 | has not been connected to its peers for 10 s, is not overdue, and has not resumed and outlasted `bootstrap_timeout` | waits |
+    /// | 3 | has seen another group work within 10 s, unless it is overdue and a peer is down | waits |
+    /// | 4 | is no member and may not bootstrap yet, unless it is overdue and held only by an [outage](super::outage) | waits |
+    /// | 5 | can expect a running group to admit it | waits |
+    /// | 6 | has resumed from its disk, or has a name that the group knew | serves |
+    /// | 7 | has a peer in its rollout that may serve. Once it is overdue, peers that are down or empty do not count | waits |
+    /// | 8 | any | serves |
+    fn may_serve_unready(&self, group: &Group, now: Instant) -> bool {
         let checks = &self.checks;
+        let is_unavailable_for = |span| has_lasted(now, checks.unavailable_since, span);
+        if !is_unavailable_for(OUTAGE_TIMEOUT) {
+            return false;
+        }
+
         let peers = || (self.listed_peers(group)).filter(|node| self.shares_rollout(node));
         let is_down = |node: &NodeName| {
             checks.not_running.contains(node)
                 || (self.bootstrap.as_ref()).is_some_and(|it| it.is_down(node))
         };
+        let is_waiting = checks.waiting_since.is_some();
         let has_down_peer = is_waiting && peers().any(is_down);
         // Peers in a crash loop keep interrupting `waiting_since`. Only the first new node of a
         // rollback waits for them.
-        let is_overdue = is_waiting && has_lasted(checks.unavailable_since, STARTUP_GRACE)
+        let is_overdue = is_waiting && is_unavailable_for(STARTUP_GRACE)
             || has_down_peer && peers().any(|node| group.serves_without_data(node));
-        let has_waited =
-            has_lasted(checks.waiting_since, JOIN_TIMEOUT) || has_timed_out || is_overdue;
+        // The peers may have been rolled back to a release without Tiebeam, and its cookie.
+        let has_timed_out =
+            group.has_resumed() && checks.bootstrap_timeout.is_some_and(is_unavailable_for);
+        if !(has_lasted(now, checks.waiting_since, JOIN_TIMEOUT) || is_overdue || has_timed_out) {
+            return false;
+        }
+
+        // The other group may be in an election. A peer that is down may be one of this node's
+        // voters, which only a rollout that gets past this node brings back.
+        let has_rival = (checks.rival_seen_at).is_some_and(|at| now.since(at) < JOIN_TIMEOUT);
+        if has_rival && !(is_overdue && has_down_peer) {
+            return false;
+        }
+
         let is_protected = |node: &NodeName| {
             let is_down_or_empty = is_down(node) || group.is_empty_peer(node);
             self.shares_rollout(node) && !(is_overdue && is_down_or_empty)
         };
         let ignores_hold =
             is_overdue && (self.bootstrap.as_ref()).is_some_and(|it| it.is_held_by_outage);
-        // The other group may be in an election. A peer that is down may be one of this node's
-        // voters, which only a rollout that gets past this node brings back.
-        let is_stranded = (checks.rival_seen_at).is_some_and(|at| now.since(at) < JOIN_TIMEOUT)
-            && !(is_overdue && has_down_peer);
-        if has_waited
-            && !is_stranded
-            && has_lasted(checks.unavailable_since, OUTAGE_TIMEOUT)
-            && group.waits_in_vain(self.listed_peers(group), is_protected, ignores_hold)
-        {
-            self.accept_traffic();
-        }
+        group.waits_in_vain(self.listed_peers(group), is_protected, ignores_hold)
     }
+}
+
+fn has_lasted(now: Instant, since: Option<Instant>, span: Duration) -> bool {
+    since.is_some_and(|at| now.since(at) >= span)
 }
 
 impl View<'_> {
