@@ -1,13 +1,26 @@
 //! Delays a bootstrap beyond the time to boot, while listed nodes that are down may hold the data.
 //!
-//! A first start and a crash loop look alike: discovery lists nodes that do not run. After a first
-//! start most of them come up, so a few that stay down are awaited only for their time to boot.
-//! With a voter range, a listed node that is down is awaited without a timeout if:
+//! A first start and a crash loop look alike: discovery lists nodes that do not run. In a first
+//! start most of them come up, so a few that stay down get only their time to boot. If too many are
+//! down, the outage is *widespread*, and a node with a voter range awaits them without a timeout:
 //!
-//! - most listed hosts are down, or at least two and at least half of this application's. Another
-//!   application's do not count if this one has disks, and all of its three or more hosts are up;
-//! - that was so when its time to boot ran out. Neither added nodes nor a rollout that replaces the
-//!   others end this wait, only one of the awaited nodes that starts without data;
+//! | hosts up, with this node's | hosts down | outcome |
+//! |---|---|---|
+//! | 1 or 2 | 1 | bootstraps |
+//! | 1 | 2 | waits: most are down |
+//! | 2 | 2 | waits: half of this application's are down |
+//! | 3 | 2 | bootstraps |
+//! | 3 | 3 | waits: half of this application's are down |
+//! | 1, and 2 of another application | 2 | waits: half of this application's are down |
+//! | 1 | 2 of another application | waits: most are down |
+//! | 2 | 2 of another application | bootstraps |
+//! | 3, with disks | 4 of another application | bootstraps: see [`ENOUGH_DISKS`] |
+//!
+//! Outside a widespread outage, a listed node that is down is still awaited if:
+//!
+//! - an outage was widespread at some point after the node's time to boot had run out. Otherwise a
+//!   scale-up, or a rollout that replaces the crashing nodes one by one, would outnumber the nodes
+//!   with the data. If one of these nodes starts without data, it was a slow first start after all;
 //! - this node has seen it with a Raft log on its disk; or
 //! - a peer is waiting for such a reason. That peer shows it by accepting traffic while it waits,
 //!   or by being in a Raft group whose log it cannot pass on.
@@ -38,8 +51,9 @@ pub(super) struct Outage {
     down: BTreeSet<NodeName>,
     /// Whether those are too many for a first start.
     is_widespread: bool,
-    /// The nodes whose time to boot has run out in a widespread outage.
-    suspects: BTreeSet<NodeName>,
+    /// The nodes that were down beyond their time to boot in a widespread outage. They are presumed
+    /// to hold the data even when it is no longer widespread.
+    presumed_holders: BTreeSet<NodeName>,
     /// The peers that may be waiting for the nodes that are down.
     waiting_peers: BTreeSet<NodeName>,
     /// The nodes that were awaited beyond their time to boot. A bootstrap may lose their data.
@@ -78,11 +92,16 @@ impl Outage {
         let own_down = count_hosts(self.down.iter().filter(is_own));
         let own = count_hosts(listed.iter().copied().filter(is_own));
         let is_self_sufficient = group.is_durable() && own_down == 0 && own >= ENOUGH_DISKS;
-        self.is_widespread = 2 * down > count_hosts(listed.iter().copied()) && !is_self_sufficient
-            || own_down >= 2 && 2 * own_down >= own;
+        let are_most_down = 2 * down > count_hosts(listed.iter().copied()) && !is_self_sufficient;
+        let is_half_of_own_down = own_down >= 2 && 2 * own_down >= own;
+        self.is_widespread = are_most_down || is_half_of_own_down;
 
-        if self.suspects.iter().any(|node| group.is_empty_peer(node)) {
-            self.suspects.clear();
+        if self
+            .presumed_holders
+            .iter()
+            .any(|node| group.is_empty_peer(node))
+        {
+            self.presumed_holders.clear();
         }
         let is_waiting = |node: &&NodeName| {
             !self.down.is_empty()
@@ -119,15 +138,15 @@ impl Outage {
         }
         let is_down = self.down.contains(node);
         let follows_peer = is_down && !self.waiting_peers.is_empty();
-        let has_own_reason =
-            group.had_data(node) || is_down && (self.is_widespread || self.suspects.contains(node));
+        let has_own_reason = group.had_data(node)
+            || is_down && (self.is_widespread || self.presumed_holders.contains(node));
         if !has_own_reason && !follows_peer {
             return None;
         }
         if is_overdue || follows_peer {
             insert(&mut self.overdue, node.clone());
             if is_down && self.is_widespread {
-                insert(&mut self.suspects, node.clone());
+                insert(&mut self.presumed_holders, node.clone());
             }
         }
         // Two nodes that announced only each other's reason would wait forever.
