@@ -90,7 +90,7 @@ defmodule Tiebeam.MixProject do
           ~w(deploying mixed_cluster witness operations networking storage monitoring) ++
             ~w(troubleshooting upgrading)
         ),
-      Reference: pages(~w(configuration command_line limits benchmarks)),
+      Reference: pages(~w(configuration command_line bootstrap_waits limits benchmarks)),
       Internals: pages(~w(architecture design protocol)),
       Archive: pages(~w(upgrading_from_0_1))
     ]

@@ -66,52 +66,7 @@ defmodule Tiebeam do
   ## Bootstrap waits
 
   A node that starts without data looks for a running Raft group, and bootstraps one only once it
-  has ruled that out. It first waits for a result from each discovery strategy, and one second for
-  gossip. An empty or cached result proves nothing, so some settings need more:
-
-  | setting | the node waits until discovery | timeout |
-  |---|---|---|
-  | a range in `:expect` | lists the node itself, or a connected node without a Raft group | none |
-  | `expect: 1` | lists any node | 30 s |
-  | any other | has returned a result | 30 s |
-
-  The node then waits for each node that is in `:join`, discovered or connected. A range lets a
-  single node bootstrap, so a node with a range waits longer:
-
-  | the other node | with a range, the wait ends | with other settings |
-  |---|---|---|
-  | replies | immediately | immediately |
-  | replies, but has no voters configured | after 0.5 s | after 0.5 s |
-  | is still waiting, or bootstraps without this node | when it has finished, or after 30 s. If discovery lists it, these start once this node waits for nothing else | when it has finished, or after 30 s |
-  | has not started Tiebeam | after 60 s, because it may be booting | immediately |
-  | does not have Tiebeam's code | after 2 s | immediately |
-  | is down, and discovery does not list it | immediately | immediately |
-  | is down, and discovery lists it | after 60 s | immediately |
-  | is down or has not started Tiebeam, and may hold the data | when discovery no longer lists it | immediately |
-  | cannot be reached, and was discovered | when discovery no longer lists it | the same |
-  | cannot be reached, and is in `:join` | never | after 30 s |
-  | cannot be reached, after this node has seen it in a Raft group | when discovery no longer lists it, unless it is in `:join` | the same |
-
-  A node *is down* if its host refuses the connection, epmd does not know it, or its host name
-  does not exist. A node *cannot be reached* if it is silent or rejects the handshake, or if a
-  custom `:connect` function fails. A node that DNS, SRV or Kubernetes discovery lists, and that
-  is down or has not started Tiebeam, *may hold the data* if:
-
-  - most listed hosts are down, or at least two and at least half of those that run this node's
-    application. Another application's hosts do not count if this node has a data directory, and
-    all three or more hosts of its own application are up;
-  - that was so after its 60 s, and none of the nodes that were down then has since started
-    without data;
-  - this node has seen it with a Raft log in its data directory; or
-  - a connected node is waiting for such a reason.
-
-  Beside such nodes, a new node gets traffic after a minute without a Raft group, so that a
-  rollback proceeds. The next new nodes get traffic after 5 s.
-
-  `:bootstrap_timeout` limits all of these waits, at the risk of a second Raft group. With
-  `:ready_when_alone`, or on a node that declines to vote, nodes that are down or booting are not
-  awaited. With a witness whose record has expired, a node without a data directory waits only 5 s
-  for other nodes.
+  has ruled that out. [Bootstrap waits](bootstrap_waits.md) lists each wait and its limit.
 
   ## From other nodes
 

@@ -6,7 +6,7 @@
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
 //! | Guides | [`rust_application`], [`porting`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
 //! | Production | [`deploying`], [`mixed_cluster`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
-//! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
+//! | Reference | [`configuration`], [`command_line`], [`bootstrap_waits`], [`limits`], [`benchmarks`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
 
 // The pages link to each other by file name, which works in a repository and in ExDoc. The first
@@ -43,6 +43,7 @@ macro_rules! guide {
         #[doc = "[upgrading]: crate::guide::upgrading"]
         #[doc = "[configuration]: crate::guide::configuration"]
         #[doc = "[command_line]: crate::guide::command_line"]
+        #[doc = "[bootstrap_waits]: crate::guide::bootstrap_waits"]
         #[doc = "[limits]: crate::guide::limits"]
         #[doc = "[benchmarks]: crate::guide::benchmarks"]
         #[doc = "[upgrading_from_0_1]: crate::guide::upgrading_from_0_1"]
@@ -77,6 +78,7 @@ macro_rules! guide {
         #[doc = "[reset]: crate::guide::operations#resetting-a-node"]
         #[doc = "[restore_state]: crate::guide::services#restore-state-after-a-restart"]
         #[doc = "[rings]: crate::guide::distributing_work#rings"]
+        #[doc = "[rollbacks]: crate::guide::deploying#rollbacks"]
         #[doc = "[second_voter]: crate::guide::raft#when-a-node-joins"]
         #[doc = "[shutdown]: crate::guide::operations#shutdown-time"]
         #[doc = "[stateful_set]: crate::guide::deploying#kubernetes-statefulset"]
@@ -126,6 +128,7 @@ guide!(troubleshooting, "guide/troubleshooting.md");
 guide!(upgrading, "guide/upgrading.md");
 guide!(configuration, "guide/configuration.md");
 guide!(command_line, "guide/command_line.md");
+guide!(bootstrap_waits, "guide/bootstrap_waits.md");
 guide!(limits, "guide/limits.md");
 guide!(benchmarks, "guide/benchmarks.md");
 guide!(upgrading_from_0_1, "guide/upgrading_from_0_1.md");

@@ -220,55 +220,7 @@ impl ClusterConfig {
     /// Limits the wait for discovery, discovered nodes and seed nodes before this node bootstraps a
     /// Raft group, or without voters accepts traffic. A limit risks a second group.
     ///
-    /// # Bootstrap waits
-    ///
-    /// A node that starts without data looks for a running Raft group, and bootstraps one only once
-    /// it has ruled that out. It first waits for a result from each discovery strategy, and one
-    /// second for gossip. An empty or cached result proves nothing, so some settings need more:
-    ///
-    /// | setting | the node waits until discovery | timeout |
-    /// |---|---|---|
-    /// | a range of voters | lists the node itself, or a connected node without a Raft group | none |
-    /// | one expected voter | lists any node | 30 s |
-    /// | any other | has returned a result | 30 s |
-    ///
-    /// The node then waits for each node that is a seed, discovered or connected. A range lets a
-    /// single node bootstrap, so a node with a range waits longer:
-    ///
-    /// | the other node | with a range, the wait ends | with other settings |
-    /// |---|---|---|
-    /// | replies | immediately | immediately |
-    /// | replies, but has no voters configured | after 0.5 s | after 0.5 s |
-    /// | is still waiting, or bootstraps without this node | when it has finished, or after 30 s. If discovery lists it, these start once this node waits for nothing else | when it has finished, or after 30 s |
-    /// | has not started Tiebeam | after 60 s, because it may be booting | immediately |
-    /// | does not have Tiebeam's code | after 2 s | immediately |
-    /// | is down, and discovery does not list it | immediately | immediately |
-    /// | is down, and discovery lists it | after 60 s | immediately |
-    /// | is down or has not started Tiebeam, and may hold the data | when discovery no longer lists it | immediately |
-    /// | cannot be reached, and was discovered | when discovery no longer lists it | the same |
-    /// | cannot be reached, and is a seed | never | after 30 s |
-    /// | cannot be reached, after this node has seen it in a Raft group | when discovery no longer lists it, unless it is a seed | the same |
-    ///
-    /// A node *is down* if its host refuses the connection, epmd does not know it, or its host name
-    /// does not exist. A node *cannot be reached* if it is silent or rejects the handshake. A node
-    /// that DNS, SRV or Kubernetes discovery lists, and that is down or has not started Tiebeam,
-    /// *may hold the data* if:
-    ///
-    /// - most listed hosts are down, or at least two and at least half of those that run this
-    ///   node's application. Another application's hosts do not count if this node has a data
-    ///   directory, and all three or more hosts of its own application are up;
-    /// - that was so after its 60 s, and none of the nodes that were down then has since started
-    ///   without data;
-    /// - this node has seen it with a Raft log in its data directory; or
-    /// - a connected node is waiting for such a reason.
-    ///
-    /// Beside such nodes, a new node gets traffic after a minute without a Raft group, so that a
-    /// rollback proceeds. The next new nodes get traffic after 5 s.
-    ///
-    /// This setting limits all of these waits, at the risk of a second Raft group. With
-    /// [`Self::ready_when_alone`], or on a node that declines to vote, nodes that are down or
-    /// booting are not awaited. With a witness whose record has expired, a node without a data
-    /// directory waits only 5 s for other nodes.
+    /// [Bootstrap waits](crate::guide::bootstrap_waits) lists each wait and its default limit.
     pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
         self.policy.bootstrap_timeout = Some(core_duration(timeout));
         self
@@ -276,7 +228,8 @@ impl ClusterConfig {
 
     /// With [a range of voters](Self::expect_range), limits the wait for nodes that are down or
     /// have not started Tiebeam before this node bootstraps a Raft group. By default they get 60
-    /// seconds, or as long as discovery lists them if they may hold the data.
+    /// seconds, or as long as discovery lists them if they
+    /// [may hold the data](crate::guide::bootstrap_waits#nodes-that-may-hold-the-data).
     ///
     /// A limit risks an empty Raft group, as when a node is added during a crash loop. Unlike
     /// [`Self::bootstrap_timeout`], it does not end the wait of a node with a wrong cookie.
