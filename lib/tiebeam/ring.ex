@@ -68,6 +68,8 @@ defmodule Tiebeam.Ring do
   should reject tokens lower than the highest that it has seen. A partition's state does not move
   with it, so store durable data elsewhere.
 
+  A [hot upgrade](Tiebeam.Placement.html#module-hot-upgrades) does not migrate a handler's state.
+
   ## Options
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
