@@ -19,6 +19,7 @@ use crate::ports::free_port;
 use crate::skip::{can_bind, skip};
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
+#[cfg(target_os = "linux")]
 const DEADLINE: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

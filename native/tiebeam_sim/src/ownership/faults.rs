@@ -106,7 +106,8 @@ impl World {
     pub(super) fn crash(&mut self, node: usize) {
         self.counters.count("node crashes");
         self.excuse_partitions(&self.runners(node));
-        let fault = pick(&mut self.random, &[Fault::Crash, Fault::Vanish]);
+        let faults = [Fault::Crash, Fault::Vanish];
+        let fault = pick(&mut self.random, &faults);
         self.halt(node, fault(name(node)));
     }
 
@@ -181,8 +182,9 @@ impl World {
             .children()
             .map(|child| child.pid)
             .filter(|pid| pid.node == node);
+        let messages = [Message::Exit, Message::Interrupt];
         for pid in local.collect::<Vec<_>>() {
-            let message = pick(&mut self.random, &[Message::Exit, Message::Interrupt]);
+            let message = pick(&mut self.random, &messages);
             self.send(pid, message(Exit::Interrupted));
         }
     }

@@ -521,10 +521,9 @@ impl Net {
         let Some(member) = self.members.get_mut(&at) else {
             return;
         };
-        while let Some(disk) = member
-            .unwritten
-            .pop_front_if(|disk| disk.write.token <= token)
-        {
+        let is_due = |disk: &&Disk| disk.write.token <= token;
+        let count = member.unwritten.iter().take_while(is_due).count();
+        for disk in member.unwritten.drain(..count) {
             if let Some((_, stored)) = self.disks.get_mut(&at) {
                 write(stored, disk);
             }
