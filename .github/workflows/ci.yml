@@ -98,7 +98,7 @@ jobs:
         run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
-          cargo "+$version" check --locked --workspace --all-features
+          cargo "+$version" check --locked --workspace --all-features --all-targets
           cargo "+$version" check --locked --manifest-path native/tiebeam_nif/Cargo.toml
 
   deny:
