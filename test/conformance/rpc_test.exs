@@ -344,6 +344,9 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "tools (#{kind})" do
+      no_terminal = Support.Terminal.skip()
+
+      @tag skip: no_terminal
       test "check 51: erl -remsh opens a shell or explains the failure", %{u: u} do
         shell =
           shell("erl -name #{Net.name("shell")} -setcookie #{Net.cookie()} -remsh #{u.node}")
@@ -357,6 +360,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
+      @tag skip: no_terminal
       test "check 51: iex --remsh reports that IEx is missing", %{u: u} do
         shell = shell("iex --name #{Net.name("iex")} --cookie #{Net.cookie()} --remsh #{u.node}")
 
@@ -372,17 +376,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
-      # Shells need a terminal, which `script` provides. Stdin stays open and empty.
-      defp shell(command) do
-        fifo = Support.Scratch.path()
-        {_, 0} = System.cmd("mkfifo", [fifo])
-        # Without a known terminal type, OTP 25 starts a local shell instead.
-        script = ~s(exec env TERM=xterm timeout -k 1 60 script -qec "$1" /dev/null <>"$2")
-
-        start_supervised!(
-          {OsProcess, {"/bin/sh", ["-c", script, "shell", command, fifo], label: command}}
-        )
-      end
+      defp shell(command), do: start_supervised!(Support.Terminal.spec(command))
 
       # The shell may have exited already.
       defp leave(shell) do

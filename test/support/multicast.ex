@@ -30,9 +30,14 @@ defmodule Support.Multicast do
 
   @doc "Opens a socket that receives the group's packets on this port, and can send to the group."
   def open(port) do
-    {:ok, socket} = :gen_udp.open(port, options())
+    {:ok, socket} = :gen_udp.open(port, reuse_port() ++ options())
     socket
   end
+
+  # On macOS, all sockets that share a port need SO_REUSEPORT (of SOL_SOCKET).
+  defp reuse_port,
+    do:
+      if(:os.type() == {:unix, :darwin}, do: [{:raw, 0xFFFF, 0x0200, <<1::native-32>>}], else: [])
 
   defp options do
     [:binary, active: false, reuseaddr: true, multicast_if: @interface, multicast_loop: true] ++

@@ -157,7 +157,8 @@ defmodule Tiebeam.CommandTest do
       shell
     end
 
-    defp terminate(shell), do: assert({_, 0} = System.cmd("kill", ["-TERM", "--", "-#{shell}"]))
+    # The executables named `kill` disagree on how a process group is written.
+    defp terminate(shell), do: assert({_, 0} = System.cmd("sh", ["-c", "kill -TERM -#{shell}"]))
 
     test ":stop still runs", context do
       command = start([start: "true", stop: "echo 1 >stopped"], context)
@@ -262,6 +263,7 @@ defmodule Tiebeam.CommandTest do
     assert_receive {:EXIT, ^signalled, {:exited, 137}}
   end
 
+  @tag skip: !System.find_executable("setsid") && "needs setsid"
   test "an exit is detected despite an open output pipe" do
     Process.flag(:trap_exit, true)
     parent = self()

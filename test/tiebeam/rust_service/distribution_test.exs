@@ -17,6 +17,7 @@ defmodule Tiebeam.RustService.DistributionTest do
     %{dir: dir}
   end
 
+  @tag skip: :os.type() == {:unix, :darwin} && "OTP ignores XDG_CONFIG_HOME on macOS"
   test "starting needs no home directory, and leaves no file", %{dir: dir} do
     for home <- [Path.join(dir, "missing"), dir] do
       assert start(dir, home) =~ ~s({[ok: :ok], true, "/nonexistent"})

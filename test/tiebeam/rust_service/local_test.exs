@@ -209,11 +209,11 @@ defmodule Tiebeam.RustService.LocalTest do
   end
 
   test "a subprocess starts with default signal handling" do
-    for signal <- ~w(HUP INT QUIT FPE PIPE TERM),
-        do:
-          assert(
-            {signal, Service.shell("ulimit -c 0; kill -#{signal} $$")} == {signal, {:ok, nil}}
-          )
+    # bash and busybox ignore QUIT themselves, and restore it for the program that replaces them.
+    for signal <- ~w(HUP INT QUIT FPE PIPE TERM) do
+      result = Service.shell("ulimit -c 0; exec kill -#{signal} $$")
+      assert {signal, result} == {signal, {:ok, nil}}
+    end
   end
 
   describe "large requests" do
