@@ -473,8 +473,8 @@ pub(crate) struct KvArguments {
     /// The key. For list, an optional key prefix. For export and import, the file, or - for
     /// standard output or input.
     pub(crate) key: Option<String>,
-    /// The value to put, or - to read it from standard input, if that is a file or a pipe. A pipe
-    /// has until --timeout to send its first byte. Otherwise, or after --, a dash is the value.
+    /// The value to put, or - to read it from standard input, if that is a file or a pipe. Fails if
+    /// a pipe into this command sends nothing within --timeout. After --, a dash is the value.
     pub(crate) value: Option<String>,
     /// Read the member's local copy, which may be stale. Does not need a leader.
     #[arg(long)]

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use tiebeam_node::MAX_VALUE_BYTES;
 
@@ -53,6 +53,27 @@ impl Store {
         child.wait_with_output().unwrap()
     }
 
+    /// Prepares a shell script, in which `PUT` stands for a put of standard input.
+    fn shell(&self, script: &str) -> Command {
+        let put = format!(r#""$0" kv {NODE} --cookie secret put k -"#);
+        let script = script.replace("PUT", &put);
+        let mut command = self.host.command("sh");
+        command.args(["-c", &script, env!("CARGO_BIN_EXE_tiebeam")]);
+        command
+    }
+
+    fn script(&self, script: &str) -> Output {
+        self.shell(script).output().unwrap()
+    }
+
+    /// Asserts that a put failed with these words, and kept the key.
+    #[track_caller]
+    fn assert_refused(&self, put: &Output, words: &[&str]) {
+        assert_usage_error(put, words);
+        let get = succeeds(&self.host, &["kv", NODE, "get", "k"]);
+        assert_eq!(stdout(&get), "old\n");
+    }
+
     /// Asserts that a put stored this term, and whether it warned. Then resets the key.
     #[track_caller]
     fn assert_stored(&self, put: &Output, term: &str, warns: bool) {
@@ -85,7 +106,7 @@ fn dash_stays_a_value_without_input() {
     let dash = r#"<<"-">>"#;
     store.assert_stored(&store.put(&["-"], Stdio::null()), dash, false);
     store.assert_stored(&store.put(&["--", "-"], store.file(b"x")), dash, false);
-    store.assert_stored(&store.put_piped(&["-"], b""), dash, true);
+    store.assert_stored(&store.put_piped(&["--", "-"], b""), dash, false);
 
     let write_only = File::create(store.directory.0.join("output")).unwrap();
     store.assert_stored(&store.put(&["-"], write_only), dash, true);
@@ -125,36 +146,60 @@ fn extended_non_blocking_input_is_read_to_its_end() {
 #[cfg(target_os = "linux")]
 fn reading_the_pipe_of_a_loop_gets_a_warning() {
     let store = Store::start();
-    let put = format!(r#""$0" kv {NODE} --cookie secret put k -"#);
-    for (reader, warns) in [
-        (format!("while read x; do {put}; done"), true),
-        (put, false),
-    ] {
-        let script = format!(r"printf 'a\nb\n' | {reader}");
-        let mut command = store.host.command("sh");
-        command.args(["-c", &script, env!("CARGO_BIN_EXE_tiebeam")]);
-        let output = command.output().unwrap();
+    for (reader, warns) in [("while read x; do PUT; done", true), ("PUT", false)] {
+        let output = store.script(&format!(r"printf 'a\nb\n' | {reader}"));
         assert!(output.status.success(), "{output:?}");
         let log = String::from_utf8_lossy(&output.stderr);
         assert_eq!(log.contains("bytes of standard input"), warns, "{log}");
     }
 }
 
+/// Like `timeout` and `sudo`, it runs its arguments as a child, and keeps standard input open.
+const WRAPPER: &str = r#"sh -c '"$@"; exit' wrapper"#;
+
 #[test]
-fn extended_silent_pipe_does_not_block_a_dash() {
+fn empty_pipe_keeps_the_key() {
     let store = Store::start();
-    let mut child = store.spawn(&["-"], Stdio::piped());
+    for script in ["false | PUT", &format!("false | {WRAPPER} PUT")] {
+        store.assert_refused(&store.script(script), &["is empty", "put KEY -- -"]);
+    }
+    let (_, socket) = UnixStream::pair().unwrap();
+    store.assert_refused(&store.put(&["-"], OwnedFd::from(socket)), &["is empty"]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn script_stores_a_dash_under_an_inherited_empty_pipe() {
+    let store = Store::start();
+    for wrapper in ["", WRAPPER] {
+        let put = store.script(&format!("true | {{ {wrapper} PUT; exit; }}"));
+        store.assert_stored(&put, r#"<<"-">>"#, true);
+    }
+}
+
+#[test]
+fn extended_silent_pipe_keeps_the_key() {
+    let store = Store::start();
+    let mut child = store.spawn(&["-", "--timeout", "1"], Stdio::piped());
     let _open = child.stdin.take();
-    store.assert_stored(&child.wait_with_output().unwrap(), r#"<<"-">>"#, true);
+    let put = child.wait_with_output().unwrap();
+    store.assert_refused(&put, &["raise --timeout", "put KEY -- -"]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn extended_inherited_silent_pipe_does_not_block_a_dash() {
+    let store = Store::start();
+    let (reader, _open) = std::io::pipe().unwrap();
+    let put = store.shell("PUT; exit").stdin(reader).output().unwrap();
+    store.assert_stored(&put, r#"<<"-">>"#, true);
 }
 
 #[test]
 fn invalid_input_stores_nothing() {
     let store = Store::start();
     let large = store.file(&vec![0; MAX_VALUE_BYTES + 1]);
-    assert_usage_error(&store.put(&["-"], large), &["exceeds the limit"]);
+    store.assert_refused(&store.put(&["-"], large), &["exceeds the limit"]);
     let binary = store.put_piped(&["-", "--term"], &[255]);
-    assert_usage_error(&binary, &["as an Erlang term"]);
-    let get = succeeds(&store.host, &["kv", NODE, "get", "k"]);
-    assert_eq!(stdout(&get), "old\n");
+    store.assert_refused(&binary, &["as an Erlang term"]);
 }

@@ -1,8 +1,10 @@
 //! Reads a value from standard input.
 //!
 //! A dash is also a valid value, and a script that stores one may have inherited any input. So a
-//! dash stands for standard input only if that has something for this command.
+//! dash stands for standard input only if that has something for this command, or is a pipe that
+//! was made for it.
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek as _};
 use std::time::Duration;
@@ -11,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::warn;
 
-const ESCAPE: &str = "put -- before a dash that is meant as the value";
+const ESCAPE: &str = "to store a dash, write `put KEY -- -`";
 
 /// The paths by which an option such as `--cookie-file` reads standard input.
 const PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
@@ -20,7 +22,7 @@ const PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns up to `limit` bytes of standard input, or `None` if it has nothing for this command.
-/// A pipe has until `wait` to send its first byte.
+/// A pipe has until `wait` to send its first byte. Fails if this command's own pipe sends none.
 pub(super) async fn read(limit: usize, wait: Duration) -> io::Result<Option<Vec<u8>>> {
     let Ok(mut stdin) = stdin() else {
         return Ok(None);
@@ -36,21 +38,18 @@ pub(super) async fn read(limit: usize, wait: Duration) -> io::Result<Option<Vec<
     let mut input = Blocking(stdin).take(1);
     let first = spawn_blocking(move || {
         let mut bytes = Vec::new();
-        input.read_to_end(&mut bytes).map(|_| (input, bytes))
+        match input.read_to_end(&mut bytes)? {
+            0 if is_pipe(kind) => Err(io::Error::other("the pipe is empty")),
+            _ => Ok((input, bytes)),
+        }
     });
-    // An inherited pipe may stay open and silent forever.
-    let Ok(first) = timeout(wait, first).await else {
-        return Ok(keep_dash(
-            "nothing arrived in time; raise --timeout for a slow program",
-        ));
-    };
-    let (mut input, mut bytes) = match first? {
+    // A pipe may stay open and silent forever.
+    let late = |_| io::Error::other("nothing arrived in time; raise --timeout for a slow program");
+    let (mut input, mut bytes) = match timeout(wait, first).await.map_err(late).and_then(|r| r?) {
         Ok(first) => first,
-        Err(error) => return Ok(keep_dash(&format!("reading it failed: {error}"))),
+        Err(error) if kind.is_file() || is_inherited_pipe() => return Ok(keep_dash(error)),
+        Err(error) => return Err(io::Error::other(format!("{error}; {ESCAPE}"))),
     };
-    if bytes.is_empty() && !kind.is_file() {
-        return Ok(keep_dash("the pipe is empty"));
-    }
     input.set_limit(limit.saturating_sub(bytes.len()) as u64);
     let mut rest = spawn_blocking(move || input.read_to_end(&mut bytes).map(|_| bytes));
     let bytes = match timeout(wait, &mut rest).await {
@@ -69,8 +68,8 @@ pub(super) async fn read(limit: usize, wait: Duration) -> io::Result<Option<Vec<
     Ok(Some(bytes))
 }
 
-fn keep_dash(reason: &str) -> Option<Vec<u8>> {
-    warn!("the value is a dash, and not standard input, because {reason}; {ESCAPE}");
+fn keep_dash(reason: impl Display) -> Option<Vec<u8>> {
+    warn!("the value is a dash, and not standard input: {reason}; {ESCAPE}");
     None
 }
 
@@ -86,18 +85,25 @@ fn is_read_by_option() -> bool {
     })
 }
 
-/// Whether the parent has the same pipe, which may then hold its script or the lines of its loop.
+/// Whether the caller has the same pipe, which may then hold its script or the lines of its loop.
 /// Only Linux shows that.
 fn is_inherited_pipe() -> bool {
-    #[cfg(unix)]
-    let parent = std::os::unix::process::parent_id();
-    #[cfg(not(unix))]
-    let parent = 0;
+    let input = |pid: &str| fs::read_link(format!("/proc/{pid}/fd/0")).ok();
     // The link of a file is its absolute path, and that of a pipe is `pipe:[inode]`.
-    fs::read_link("/proc/self/fd/0").is_ok_and(|own| {
-        own.is_relative()
-            && fs::read_link(format!("/proc/{parent}/fd/0")).is_ok_and(|other| other == own)
-    })
+    input("self")
+        .is_some_and(|own| own.is_relative() && caller().and_then(|pid| input(&pid)) == Some(own))
+}
+
+/// Returns the pid of the nearest ancestor that is not a wrapper such as `timeout`. A wrapper's
+/// command line ends with this one.
+fn caller() -> Option<String> {
+    let read = |pid: &str, name: &str| fs::read(format!("/proc/{pid}/{name}")).ok();
+    let (mut pid, command) = ("self".to_owned(), read("self", "cmdline")?);
+    while read(&pid, "cmdline")?.ends_with(&command) {
+        let status = String::from_utf8(read(&pid, "status")?).ok()?;
+        pid = status.split_once("\nPPid:\t")?.1.lines().next()?.to_owned();
+    }
+    Some(pid)
 }
 
 /// Waits for data even in non-blocking mode, which all readers of a pipe share.
