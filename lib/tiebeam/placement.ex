@@ -78,6 +78,24 @@ defmodule Tiebeam.Placement do
       iex> Tiebeam.Placement.cordon(MyApp.Cluster, :nobody@nowhere)
       {:error, :not_started}
 
+  ## Hot upgrades
+
+  A hot upgrade of your application calls `c:GenServer.code_change/3` in the local children of
+  singletons, pools and dynamic supervisors, which it finds with `Supervisor.which_children/1`.
+  That call waits up to 30 seconds for children that are starting. If the node's lease runs out
+  meanwhile, it also waits until the suspended work is resumed or stopped.
+
+  The upgrade reports success, but these run the new code with their old state:
+
+  - a ring's handler, on owners and followers, and a `Tiebeam.StateMachine`;
+  - a child that is suspended without a quorum, with its descendants;
+  - a child that is still starting after the wait, which is logged, or that begins to start
+    during the upgrade.
+
+  Use a [rolling restart](operations.md#rolling-restarts) to change such a state. Upgrade only a
+  node that has a quorum, because OTP resumes the suspended holder of a strong name if it is the
+  child of an ordinary supervisor.
+
   ## How nodes decide
 
   Each node computes placement locally: `partition/2` maps a key to a partition, and rendezvous

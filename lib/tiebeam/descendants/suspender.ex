@@ -66,6 +66,15 @@ defmodule Tiebeam.Descendants.Suspender do
     end)
   end
 
+  @doc "Returns whether any process is held with a deadline after this monotonic time."
+  @spec holds_since?(milliseconds :: integer) :: boolean
+  def holds_since?(time) do
+    later = [{{:_, :_, {:_, :"$1"}}, [{:>, :"$1", time}], [true]}]
+    :ets.select(__MODULE__, later, 1) != :"$end_of_table"
+  rescue
+    ArgumentError -> false
+  end
+
   defp holds(pid) do
     case :ets.whereis(__MODULE__) do
       :undefined -> []

@@ -64,22 +64,113 @@ defmodule Tiebeam.Placement.TreeTest do
     end
   end
 
-  test "a child is listed only while it runs", %{name: name} do
+  # Its start reports to the test, and waits for `:go` or `:fail`.
+  defp slow_child(id) do
     test = self()
 
     init = fn ->
       send(test, {:starting, self()})
-      receive do: (:go -> :ok)
+      receive do: (message when message in [:go, :fail] -> :go = message)
     end
 
-    manager = start(Singleton, name, child: {Agent, init}, cooldown: 600_000)
+    %{id: id, start: {Agent, :start_link, [init]}, restart: :temporary}
+  end
+
+  # Returns a request for the children, once it waits for this child's start.
+  defp list_during_start(manager, child) do
+    request = :gen_server.send_request(manager, :which_children)
+
+    eventually(fn ->
+      {:messages, messages} = Process.info(parent(child), :messages)
+      Enum.any?(messages, &match?({:"$gen_call", _from, :which_children}, &1))
+    end)
+
+    request
+  end
+
+  defp response(request) do
+    assert {:reply, children} = :gen_server.receive_response(request, 30_000)
+    children
+  end
+
+  defp start_slowly(DynamicSupervisor, name, options) do
+    start(DynamicSupervisor, name, options)
+    child = slow_child(:slow)
+    spawn_link(fn -> DynamicSupervisor.start_child({@cluster, name}, child, 30_000) end)
     assert_receive {:starting, child}
-    assert walk(manager) == []
-    send(child, :go)
+    {Manager.whereis(@cluster, :ring, name), child}
+  end
+
+  defp start_slowly(module, name, options) do
+    manager = start(module, name, [child: slow_child(:slow)] ++ options)
+    assert_receive {:starting, child}
+    {manager, child}
+  end
+
+  for {module, options} <- [
+        {Singleton, []},
+        {Pool, []},
+        {Pool, replicas: 1},
+        {DynamicSupervisor, []},
+        {DynamicSupervisor, consistency: :eventual}
+      ] do
+    test "#{inspect(module)} #{inspect(options)} lists a child that was starting", %{name: name} do
+      {manager, child} = start_slowly(unquote(module), name, unquote(options))
+      request = list_during_start(manager, child)
+      assert Supervisor.count_children(manager).active == 0
+      send(child, :go)
+      assert response(request) == [{:slow, child, :worker, [Agent]}]
+    end
+  end
+
+  test "a child is not listed after a failed start", %{name: name} do
+    {manager, child} = start_slowly(Singleton, name, cooldown: 600_000)
+    request = list_during_start(manager, child)
+    send(child, :fail)
+    assert response(request) == []
+  end
+
+  test "a child is not listed after a step-down", %{name: name} do
+    manager = start(Singleton, name, child: @tree, cooldown: 600_000)
     await_children(manager, 1)
-    assert walk(manager) == [{Agent, child, :worker, [Agent]}]
     assert Singleton.step_down(@cluster, name) == :ok
     assert walk(manager) == []
+  end
+
+  test "a start that never finishes is logged", %{name: name} do
+    {_manager, child} = start_slowly(Singleton, name, [])
+
+    log =
+      ExUnit.CaptureLog.capture_log(fn -> Manager.Starts.await([parent(child)], self(), 1) end)
+
+    assert log =~ "omits children that are still starting"
+    send(child, :go)
+  end
+
+  test "a starting child can list its own supervisor", %{name: name} do
+    test = self()
+    list = fn -> self() |> parent() |> parent() |> GenServer.call(:which_children, 20_000) end
+    start(Singleton, name, child: {Agent, fn -> send(test, {:listed, list.()}) end})
+    assert_receive {:listed, []}
+  end
+
+  test "a wait for a start does not end while work that was listed earlier is suspended", %{
+    name: name
+  } do
+    singleton = start(Singleton, name, child: Counter.spec(:leaf))
+    await_children(singleton, 1)
+    [{:leaf, leaf, :worker, [Counter]}] = walk(singleton)
+    {:active, token} = Singleton.status(singleton)
+    {pool, child} = start_slowly(Pool, name, [])
+    request = list_during_start(pool, child)
+
+    send(parent(leaf), {:suspend, System.monotonic_time(:millisecond) + 60_000})
+    eventually(fn -> Support.Runner.status(leaf) == :suspended end)
+    send(child, :go)
+    await_children(pool, 1)
+    assert :gen_server.wait_response(request, 200) == :timeout
+    send(parent(leaf), {:resume, token})
+    assert response(request) == [{:slow, child, :worker, [Agent]}]
   end
 
   test "a ring lists its partitions, even if they are busy", %{name: name} do

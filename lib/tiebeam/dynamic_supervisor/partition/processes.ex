@@ -28,11 +28,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   def started(state, id, pid, hands_off?, kind),
     do: update_in(state.processes[id], &%{&1 | pid: pid, kind: kind, hands_off?: hands_off?})
 
-  @doc "Returns the children that have started."
-  @spec list(State.t()) :: [Tree.child()]
+  @doc "Returns the children that have started, and the runners of the others."
+  @spec list(State.t()) :: [Tree.entry()]
   def list(state) do
-    for {id, %{pid: pid, kind: {type, modules}}} <- state.processes,
-        do: Tree.child({Child.decode_id(id), pid, type, modules}, state.suspended != nil)
+    Enum.map(state.processes, fn
+      {_id, %{kind: nil, runner: runner}} ->
+        {:starting, runner}
+
+      {id, %{pid: pid, kind: {type, modules}}} ->
+        Tree.child({Child.decode_id(id), pid, type, modules}, state.suspended != nil)
+    end)
   end
 
   @doc "Returns the running children that have a handoff state."

@@ -57,7 +57,8 @@ defmodule Tiebeam.Placement.Manager.Server do
     {:noreply, %{state | requests: requests}}
   end
 
-  def handle_call(request, from, state) when request in [:which_children, :count_children] do
+  def handle_call(request, from, state)
+      when request in [:which_children, :started_children, :count_children] do
     Tree.reply(state, request, from)
     {:noreply, state}
   end

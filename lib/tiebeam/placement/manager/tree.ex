@@ -9,20 +9,36 @@ defmodule Tiebeam.Placement.Manager.Tree do
   # | dynamic supervisor | the children of its partitions that have started |
   #
   # A separate process collects them, because the manager may have to stop work at any moment. It
-  # calls no runner and no child, since those may be busy with the application's code.
+  # calls no child, since that may be busy with the application's code. Only `:which_children` waits
+  # for those that are starting: see `Tiebeam.Placement.Manager.Starts`.
 
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
-  alias Tiebeam.Placement.Manager.State
+  alias Tiebeam.Placement.Manager.{Starts, State}
   alias Tiebeam.Ring.{Follower, Partition}
 
   @type child :: {id :: term, pid, :worker | :supervisor, [module] | :dynamic}
 
-  @doc "Replies asynchronously to `:which_children` or `:count_children`."
-  @spec reply(State.t(), :which_children | :count_children, GenServer.from()) :: pid
+  @type entry :: child | {:starting, runner :: pid}
+
+  @typedoc "`:started_children` is `:which_children` without the wait."
+  @type request :: :which_children | :started_children | :count_children
+
+  @doc "Replies asynchronously."
+  @spec reply(State.t(), request, GenServer.from()) :: pid
   def reply(state, request, from) do
-    children = collector(state)
-    spawn(fn -> GenServer.reply(from, format(request, children.())) end)
+    {manager, collect} = {self(), collector(state)}
+
+    spawn(fn ->
+      {starting, children} = Enum.split_with(collect.(), &match?({:starting, _runner}, &1))
+
+      if request == :which_children and starting != [] do
+        Starts.await(Keyword.values(starting), elem(from, 0))
+        GenServer.reply(from, ask(manager, :started_children))
+      else
+        GenServer.reply(from, format(request, children))
+      end
+    end)
   end
 
   @doc """
@@ -34,8 +50,9 @@ defmodule Tiebeam.Placement.Manager.Tree do
   def child(child, false), do: child
 
   defp collector(%{manager: manager, runners: runners, detached: detached})
-       when is_dynamic_supervisor(manager),
-       do: fn -> Enum.flat_map(Map.keys(runners) ++ Map.keys(detached), &ask_partition/1) end
+       when is_dynamic_supervisor(manager) do
+    fn -> Enum.flat_map(Map.keys(runners) ++ Map.keys(detached), &ask(&1, :which_children)) end
+  end
 
   defp collector(%{manager: %{kind: :ring}, runners: runners, follower: follower}) do
     fn ->
@@ -45,20 +62,24 @@ defmodule Tiebeam.Placement.Manager.Tree do
     end
   end
 
-  defp collector(%{listed: listed, suspended: deadline}),
-    do: fn -> for {_runner, child} <- listed, do: child(child, deadline != nil) end
+  defp collector(%{runners: runners, children: started, listed: listed, suspended: deadline}) do
+    fn ->
+      starting = for {pid, _slot} <- runners, not is_map_key(started, pid), do: {:starting, pid}
+      starting ++ for {_runner, child} <- listed, do: child(child, deadline != nil)
+    end
+  end
 
-  defp ask_partition(partition) do
-    GenServer.call(partition, :which_children, :infinity)
+  defp ask(server, request) do
+    GenServer.call(server, request, :infinity)
   catch
     :exit, _reason -> []
   end
-
-  defp format(:which_children, children), do: children
 
   defp format(:count_children, children) do
     count = length(children)
     supervisors = Enum.count(children, &match?({_id, _pid, :supervisor, _modules}, &1))
     [specs: count, active: count, supervisors: supervisors, workers: count - supervisors]
   end
+
+  defp format(_request, children), do: children
 end
