@@ -114,11 +114,16 @@ defmodule Mix.Tiebeam.Cargo do
   end
 
   defp run(service, arguments, env \\ []) do
-    if System.find_executable("cargo") do
-      {status, text} = reduce_lines(service, arguments, env, "", &(&2 <> &1 <> "\n"))
-      {text, status}
-    else
-      {"cargo is not in PATH; install Rust from https://rustup.rs", 127}
+    cond do
+      match?({:win32, _name}, :os.type()) ->
+        {"Rust services need Linux or macOS; on Windows, use WSL", 127}
+
+      System.find_executable("cargo") == nil ->
+        {"cargo is not in PATH; install Rust from https://rustup.rs", 127}
+
+      true ->
+        {status, text} = reduce_lines(service, arguments, env, "", &(&2 <> &1 <> "\n"))
+        {text, status}
     end
   end
 
