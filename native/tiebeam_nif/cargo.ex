@@ -44,8 +44,11 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     :ok
   end
 
-  @doc "Builds the NIF, shows Cargo's progress, and returns the library path."
-  def build(env \\ []) do
+  @doc """
+  Builds the NIF, shows Cargo's progress, and returns the library path. The announcement precedes
+  that progress, of which a cached build has none.
+  """
+  def build(env \\ [], announcement \\ nil) do
     cargo =
       System.find_executable("cargo") ||
         Mix.raise("tiebeam: cargo not found in PATH. #{remedy()}")
@@ -68,7 +71,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
     try do
       with {:os_pid, pid} <- Port.info(port, :os_pid), do: notify(watchdog, pid)
-      {status, library} = read_output(port, System.monotonic_time(:second), "", nil)
+
+      output = %{
+        started: System.monotonic_time(:second),
+        announcement: announcement,
+        library: nil
+      }
+
+      {status, library} = read_output(port, "", output)
       notify(watchdog, "done")
       library!(status, library)
     after
@@ -104,37 +114,46 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   # Cargo's JSON lines name the built files, whose location depends on its configuration. All
   # other lines are shown to the user.
-  defp read_output(port, started, partial, library) do
+  defp read_output(port, partial, output) do
     receive do
       {^port, {:data, {:noeol, part}}} ->
-        read_output(port, started, partial <> part, library)
+        read_output(port, partial <> part, output)
 
       {^port, {:data, {:eol, rest}}} ->
-        read_output(port, started, "", handle_line(partial <> rest) || library)
+        read_output(port, "", handle_line(partial <> rest, output))
 
       {^port, {:exit_status, status}} ->
-        {status, library}
+        {status, output.library}
     after
       @silence ->
-        Mix.shell().info("    Building the NIF (#{System.monotonic_time(:second) - started} s)")
-        read_output(port, started, partial, library)
+        line = "    Building the NIF (#{System.monotonic_time(:second) - output.started} s)"
+        read_output(port, partial, show(line, output))
     end
   end
 
-  defp handle_line("{" <> _ = message) do
+  defp handle_line("{" <> _ = message, output) do
     with true <- message =~ ~s("reason":"compiler-artifact"),
          true <- message =~ ~s("crate_types":["cdylib"]),
          [_, file] <- Regex.run(~r/"filenames":\["([^"]+)"/, message) do
-      String.replace(file, "\\\\", "\\")
+      %{output | library: String.replace(file, "\\\\", "\\")}
     else
-      _ -> nil
+      _ -> output
     end
   end
 
-  defp handle_line(line) do
-    # Cargo prints "Finished" even if it had nothing to do.
-    if not (line =~ ~r/^[^a-z]*Finished/), do: Mix.shell().info(line)
-    nil
+  # Even if it has nothing to do, Cargo repeats old warnings, and prints "Finished".
+  defp handle_line(line, output) do
+    case line |> String.replace(~r/\e\[[\d;]*m/, "") |> String.trim_leading() do
+      "Finished" <> _rest -> output
+      "warning" <> _rest -> show(line, %{output | announcement: nil})
+      _progress -> show(line, output)
+    end
+  end
+
+  defp show(line, output) do
+    if output.announcement, do: Mix.shell().info(output.announcement)
+    Mix.shell().info(line)
+    %{output | announcement: nil}
   end
 
   defp version(program) do

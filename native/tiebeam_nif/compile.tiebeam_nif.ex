@@ -1,3 +1,8 @@
+Code.require_file("receipt.ex", __DIR__)
+
+# Runs when Mix loads `mix.exs`, because it may never run the compiler below.
+Mix.Tasks.Compile.TiebeamNif.Receipt.invalidate_incomplete_builds(Path.expand("../..", __DIR__))
+
 defmodule Mix.Tasks.Compile.TiebeamNif do
   @moduledoc false
   # Installs the NIF for `Tiebeam.Native` into `priv`, from the file in `TIEBEAM_NIF`, a prebuilt
@@ -6,15 +11,19 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   use Mix.Task.Compiler
 
-  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Demand, Prebuilt, Target}
+  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Demand, Prebuilt, Receipt, Target}
 
   @list Path.join(__DIR__, "prebuilt.config")
 
   @impl true
   def run(_args) do
     link_priv()
-    library = library()
+    result = update(library())
+    Receipt.update(Mix.Project.app_path(), library())
+    result
+  end
 
+  defp update(library) do
     cond do
       file = Prebuilt.location("TIEBEAM_NIF") -> install(custom_library(file), library)
       Demand.needed?() -> obtain(library)
@@ -65,15 +74,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   defp build(library, cause) do
-    first? = not File.exists?(library)
+    announcement =
+      if not File.exists?(library) do
+        Cargo.check()
+        reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
+        "tiebeam: #{reason} with cargo, which takes a few minutes"
+      end
 
-    if first? do
-      Cargo.check()
-      reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
-      Mix.shell().info("tiebeam: #{reason} with cargo, which takes a few minutes")
-    end
-
-    install(read(Cargo.build(Target.cargo_env())), library)
+    install(read(Cargo.build(Target.cargo_env(), announcement)), library)
   end
 
   defp install(bytes, library) do

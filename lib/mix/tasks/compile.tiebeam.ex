@@ -53,6 +53,9 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   `RUN apk add --no-cache build-base`. The final image needs `libgcc`. A `path:` dependency must
   be inside the Docker build context, and copied before `mix deps.get`.
 
+  `mix compile` restores a NIF that was deleted from `_build`. A Hex dependency, or a git dependency
+  with another build path, needs `mix deps.compile tiebeam --force` for that.
+
   To use a NIF that was built elsewhere, set `TIEBEAM_NIF` to its path, and run
   `mix deps.compile tiebeam --force`. One build works on OTP 25 and later. A rebar3 project can
   depend on the package through the rebar_mix plugin.
