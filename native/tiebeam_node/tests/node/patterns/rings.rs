@@ -17,6 +17,15 @@ struct Counter {
     history: History<Moved>,
 }
 
+/// Records an event when it is dropped.
+struct Record<'a>(&'a History<Moved>, Moved);
+
+impl Drop for Record<'_> {
+    fn drop(&mut self) {
+        self.0.lock().unwrap().push(self.1.clone());
+    }
+}
+
 impl RingHandler for Counter {
     type Call = i64;
     type Reply = (usize, i64);
@@ -28,10 +37,12 @@ impl RingHandler for Counter {
     }
 
     async fn on_release(&self, partition: u32, reason: ReleaseReason) {
+        let record = || Record(&self.history, Moved::Released(self.at, partition, reason));
+        // After a loss, this ends by cancellation if the machine stalls for 50 ms.
+        let lost = (reason == ReleaseReason::Lost).then(record);
         // Yield to expose a successor that starts too early.
         tokio::task::yield_now().await;
-        let moved = Moved::Released(self.at, partition, reason);
-        self.history.lock().unwrap().push(moved);
+        drop(lost.unwrap_or_else(record));
     }
 
     async fn handle_call(&self, _partition: u32, _key: Term, add: i64) -> (usize, i64) {

@@ -1,6 +1,6 @@
 //! Singletons that run a server.
 
-use tiebeam_node::{Answer, CallError, GenServer, Pid, Process, ReplyTo, SingletonError};
+use tiebeam_node::{Answer, CallError, GenServer, Pid, Process, ReplyTo, SingletonError, Standby};
 
 use super::*;
 
@@ -26,11 +26,10 @@ async fn calls_survive_failover(is_eventual: bool) {
     let (caller, history) = (cluster.handle(0).singleton("db"), History::default());
     let early = caller.call::<_, Pid>(&9, Duration::from_millis(20)).await;
     assert!(matches!(early, Err(SingletonError::Unavailable)));
-    let standbys = [1, 2].map(|index| {
-        let mut singleton = cluster
-            .handle(index)
-            .singleton("db")
-            .cooldown(Duration::ZERO);
+    // An eventual singleton briefly runs twice if two nodes find it free. So a standby joins only
+    // once it sees the active node, and a node whose server has crashed stays in its cooldown.
+    let start = |index: usize| {
+        let mut singleton = cluster.handle(index).singleton("db").cooldown(DEADLINE * 2);
         if is_eventual {
             singleton = singleton.eventual().settle(Duration::ZERO);
         }
@@ -38,7 +37,20 @@ async fn calls_survive_failover(is_eventual: bool) {
         singleton
             .start_server(move |_| Recorder(Arc::clone(&history)))
             .unwrap()
-    });
+    };
+    let join = async |index: usize, active: &Standby| {
+        let singleton = cluster.handle(index).singleton("db");
+        let singleton = if is_eventual {
+            singleton.eventual()
+        } else {
+            singleton
+        };
+        let holder = || singleton.active().filter(|it| it.pid == *active.pid());
+        eventually("the active node", holder).await;
+        start(index)
+    };
+    let crashing = start(1);
+    let active = join(2, &crashing).await;
     let call = async |request: u32| caller.call::<_, Pid>(&request, DEADLINE).await;
 
     let crash = call(0).await;
@@ -47,8 +59,10 @@ async fn calls_survive_failover(is_eventual: bool) {
         Err(SingletonError::Call(CallError::Exit(_)))
     ));
     let first = call(1).await.unwrap();
-    let active = usize::from(first.node == NAMES[2]);
-    cluster.node(active + 1).drain(DEADLINE).await.unwrap();
+    assert_eq!(first.node, NAMES[2]);
+    crashing.stop().await;
+    let standby = join(1, &active).await;
+    cluster.node(2).drain(DEADLINE).await.unwrap();
     assert_eq!(call(2).await.unwrap(), first);
     let calls = async {
         let mut request = 3;
@@ -57,10 +71,10 @@ async fn calls_survive_failover(is_eventual: bool) {
         }
         request
     };
-    let (last, ()) = tokio::join!(calls, standbys[active].stop());
+    let (last, ()) = tokio::join!(calls, active.stop());
     assert_eq!(*history.lock().unwrap(), Vec::from_iter(0..=last));
-    assert_eq!(standbys[active].is_active(), None);
-    eventually("the other is active", || standbys[1 - active].is_active()).await;
+    assert_eq!(active.is_active(), None);
+    eventually("the other is active", || standby.is_active()).await;
     cluster.kill_node(0).await;
     assert!(matches!(
         call(1).await,
