@@ -94,6 +94,9 @@ impl ClusterHandle {
 
 impl Singleton {
     /// Sets how long a node stays ineligible after stepping down. Defaults to five seconds.
+    ///
+    /// If an [eventual](Self::eventual) singleton's cooldown ends before the node has seen its
+    /// successor, both may briefly be active.
     #[must_use]
     pub fn cooldown(mut self, cooldown: Duration) -> Self {
         self.task.set_cooldown(cooldown);
