@@ -63,6 +63,7 @@ defmodule Tiebeam.Singleton do
   - while the cluster is stopped on the active node: its singleton keeps running, so stop that too
     if it should move;
   - while the active node is stopping the child after `Tiebeam.leave/1`;
+  - briefly, if a node's `:cooldown` ends before it has seen its successor;
   - briefly, when nodes start simultaneously, or when a node takes longer than `:settle` to
     discover its peers.
 
