@@ -6,6 +6,10 @@
 //!
 //! In a burst, reads share a request. A read may only join one that has not been sent, because an
 //! earlier read index can miss a write that the caller has seen.
+//!
+//! One turn serves only a slice of the reads that are due; see `due`.
+
+mod due;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -21,7 +25,8 @@ use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::MAX_KEY_BYTES;
 use crate::leadership::raft::consensus::{Consensus, RequestId};
 use crate::leadership::raft::mutation::Mutation;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
+use due::{DueReads, Lane};
 
 /// Maximum number of pending reads on this node. Each has a waiting caller.
 const MAX_READS: usize = 262_144;
@@ -29,6 +34,13 @@ const MAX_READS: usize = 262_144;
 /// Maximum number of read index requests in flight. Each costs a message to the leader and a reply,
 /// so further reads wait, and share the next one.
 const MAX_REQUESTS: usize = 64;
+
+/// How long a read that is due may wait for its slice beyond its timeout. A timeout of zero is
+/// valid for a local read. Callers on the BEAM wait for 5 s more than their timeout.
+const GRACE_PERIOD: Duration = Duration::from_secs(4);
+
+/// The ID of the timer that starts the next slice. Reads are numbered from 1.
+const NEXT_SLICE: u64 = 0;
 
 /// A pending read.
 #[derive(Debug)]
@@ -40,6 +52,14 @@ struct Pending {
     number: u64,
     /// The revision that must be applied first. `None` until the leader replies.
     index: Option<Revision>,
+    /// Whether its timeout has passed while it waited for a slice.
+    is_overdue: bool,
+}
+
+impl Pending {
+    fn lane(&self) -> Lane {
+        self.call.map_or(Lane::Check, |_| Lane::of(&self.command))
+    }
 }
 
 /// Origin of a read index request, with the request's ID.
@@ -57,8 +77,8 @@ pub(super) struct Reads {
     by_number: BTreeMap<u64, BTreeSet<u64>>,
     /// The request that new reads join, until there is room to send it.
     unsent: Option<u64>,
-    /// Reads whose index is known but not yet applied.
-    due: BTreeSet<(Revision, u64)>,
+    /// Reads whose index is known.
+    due: DueReads,
     /// Whether one of the reads is the readiness check.
     has_check: bool,
     next: u64,
@@ -102,13 +122,18 @@ impl Client {
                 .then_some(Revision(0)),
             Read::Linear => None,
         };
-        if index.is_some_and(|index| index <= cx.copy.revision()) {
-            let reply = cx.copy.lookup(&command);
-            return cx.reply(call, reply);
+        let (lane, revision) = (Lane::of(&command), cx.copy.revision());
+        if index.is_some_and(|index| index <= revision) && self.reads.due.admit(lane, cx.now) {
+            return self.serve_read(cx, call, &command);
+        }
+        if let Some(at) = self.reads.due.next_slice_after_request(cx.now) {
+            cx.timers.set(Timer::Read(NEXT_SLICE), at);
         }
         if self.reads.pending.len() >= MAX_READS {
             return cx.reply(call, Answer::Busy { limit: MAX_READS });
         }
+        // A deferred read queues behind those that are already due.
+        let index = index.map(|index| index.max(revision));
         self.add_read(cx, me, Some(call), until, command, index);
     }
 
@@ -142,18 +167,18 @@ impl Client {
         self.reads.next += 1;
         let id = self.reads.next;
         let number = self.reads.unsent.unwrap_or_else(|| cx.random.bits());
-        self.reads.pending.insert(
-            id,
-            Pending {
-                call,
-                command,
-                number,
-                index,
-            },
-        );
+        let pending = Pending {
+            call,
+            command,
+            number,
+            index,
+            is_overdue: false,
+        };
+        let lane = pending.lane();
+        self.reads.pending.insert(id, pending);
         cx.timers.set(Timer::Read(id), until);
         if let Some(index) = index {
-            self.reads.due.insert((index, id));
+            self.reads.due.insert(lane, index, id);
         } else {
             self.reads.by_number.entry(number).or_default().insert(id);
             self.reads.unsent = Some(number);
@@ -238,39 +263,51 @@ impl Client {
         for id in self.reads.by_number.remove(&number).unwrap_or_default() {
             if let Some(pending) = self.reads.pending.get_mut(&id) {
                 pending.index = Some(index);
-                self.reads.due.insert((index, id));
+                self.reads.due.insert(pending.lane(), index, id);
             }
         }
     }
 
-    /// Serves the reads whose index has been applied. Returns whether the readiness check was among
-    /// them.
+    /// Serves the reads whose index has been applied, up to this turn's slice. Returns whether the
+    /// readiness check was among them.
     pub(crate) fn serve_reads(&mut self, cx: &mut Context) -> bool {
+        self.serve_callers(cx);
         let mut checked = false;
-        while let Some(&(index, id)) = self.reads.due.first()
-            && index <= cx.copy.revision()
-        {
-            match self.remove_read(cx, id) {
-                Some(Pending {
-                    call: Some(call),
-                    command,
-                    ..
-                }) => {
-                    let reply = cx.copy.lookup(&command);
-                    cx.reply(call, reply);
-                }
-                Some(_) => checked = true,
-                None => {}
-            }
+        while let Some(id) = self.reads.due.first(Lane::Check, cx.copy.revision()) {
+            self.remove_read(cx, id);
+            checked = true;
         }
         checked
+    }
+
+    fn serve_callers(&mut self, cx: &mut Context) {
+        for lane in [Lane::Single, Lane::List] {
+            while let Some(id) = self.reads.due.first(lane, cx.copy.revision()) {
+                if !self.reads.due.admit(lane, cx.now) {
+                    let at = DueReads::next_turn(cx.now);
+                    cx.timers.set_if_earlier(Timer::Read(NEXT_SLICE), at);
+                    break;
+                }
+                if let Some(pending) = self.remove_read(cx, id)
+                    && let Some(call) = pending.call
+                {
+                    self.serve_read(cx, call, &pending.command);
+                }
+            }
+        }
+    }
+
+    fn serve_read(&mut self, cx: &mut Context, call: CallId, command: &Command) {
+        let reply = cx.copy.lookup(command);
+        self.reads.due.charge(Lane::of(command), &reply);
+        cx.reply(call, reply);
     }
 
     fn remove_read(&mut self, cx: &mut Context, id: u64) -> Option<Pending> {
         let pending = self.reads.pending.remove(&id)?;
         self.reads.has_check &= pending.call.is_some();
         if let Some(index) = pending.index {
-            self.reads.due.remove(&(index, id));
+            self.reads.due.remove(pending.lane(), index, id);
         } else if let Some(sharing) = self.reads.by_number.get_mut(&pending.number) {
             sharing.remove(&id);
             if sharing.is_empty() {
@@ -284,9 +321,22 @@ impl Client {
         Some(pending)
     }
 
+    /// Handles a read's timeout, or the timer of the next slice.
     pub(crate) fn time_out_read(&mut self, cx: &mut Context, id: u64, no_leader: Answer) {
+        if id == NEXT_SLICE {
+            self.reads.due.resume();
+            return self.serve_callers(cx);
+        }
+        let Some(pending) = self.reads.pending.get_mut(&id) else {
+            return;
+        };
+        let is_due = (pending.index).is_some_and(|index| index <= cx.copy.revision());
+        if is_due && !core::mem::replace(&mut pending.is_overdue, true) {
+            return cx.timers.set(Timer::Read(id), cx.now + GRACE_PERIOD);
+        }
         if let Some(call) = self.remove_read(cx, id).and_then(|pending| pending.call) {
-            cx.reply(call, no_leader);
+            let busy = Answer::Busy { limit: MAX_READS };
+            cx.reply(call, if is_due { busy } else { no_leader });
         }
     }
 

@@ -4,7 +4,9 @@ use alloc::vec::Vec;
 
 use super::net::{Net, done, followers, get, put, text};
 use super::ownership::reply;
-use crate::leadership::group::{Answer, Read};
+use crate::call_id::CallId;
+use crate::leadership::group::{Answer, Command, MAX_LIST, Read};
+use crate::time::Duration;
 
 #[test]
 fn burst_of_reads_is_served_on_any_member() {
@@ -50,4 +52,69 @@ fn reads_recover_after_a_burst_has_timed_out() {
     net.heal();
     let value = text(net.call(name, get("key", Read::Linear)));
     assert_eq!(value.as_deref(), Some("value"));
+}
+
+fn list(read: Read) -> Command {
+    Command::List {
+        prefix: Vec::new(),
+        after: None,
+        limit: MAX_LIST,
+        read,
+    }
+}
+
+/// A single voter whose keys fill a slice of reads with one list.
+fn with_large_keys() -> (Net, char) {
+    let (mut net, leader) = Net::with_leader("a");
+    let value = "x".repeat(100_000);
+    for number in 0..42 {
+        done(net.call(leader, put(&alloc::format!("{number}"), &value)));
+    }
+    (net, leader)
+}
+
+fn count_replies(net: &Net, calls: &[CallId]) -> usize {
+    let replies = calls.iter().filter_map(|&call| net.reply_to(call));
+    replies.count()
+}
+
+#[test]
+fn burst_of_lists_is_served_in_slices_even_without_a_timeout() {
+    let (mut net, name) = with_large_keys();
+    let mut request = |command| net.request_with_timeout(name, command, Duration::ZERO);
+    let lists: Vec<_> = (0..50).map(|_| request(list(Read::AtLeast(0)))).collect();
+    let single = request(get("0", Read::AtLeast(0)));
+    assert_eq!(count_replies(&net, &lists), 1);
+    assert_eq!(count_replies(&net, &[single]), 1);
+    for call in lists {
+        let Answer::Values { rows, .. } = reply(&mut net, call) else {
+            panic!("a list failed");
+        };
+        assert_eq!(rows.len(), 42);
+    }
+}
+
+#[test]
+fn reads_that_become_due_together_are_served_in_slices() {
+    let (mut net, name) = with_large_keys();
+    let next = done(net.call(name, put("key", "old"))) + 1;
+    let lists: Vec<_> = (0..50)
+        .map(|_| net.request(name, list(Read::AtLeast(next))))
+        .collect();
+    done(net.call(name, put("key", "new")));
+    assert!(count_replies(&net, &lists) < 5);
+    net.pass(100);
+    assert_eq!(count_replies(&net, &lists), 50);
+}
+
+#[test]
+fn read_that_gets_no_slice_in_time_is_busy() {
+    let (mut net, name) = with_large_keys();
+    let lists: Vec<_> = (0..50)
+        .map(|_| net.request_with_timeout(name, list(Read::AtLeast(0)), Duration::ZERO))
+        .collect();
+    // The driver stalls beyond the grace period.
+    net.with_group(name, |group, now| group.wake(now));
+    net.with_group(name, |group, now| group.wake(now + Duration::from_secs(5)));
+    assert!(matches!(net.reply_to(lists[49]), Some(Answer::Busy { .. })));
 }
