@@ -31,6 +31,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tiebeam_core::{Answer, Cluster, Command, Event, Instant, NodeName, Question, Ready, Status};
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::{Atoms, pid_of};
@@ -124,6 +125,7 @@ impl Driver {
                     let events = self.cancel_dropped_watches();
                     self.step(events, &process);
                 }
+                () = yield_now(), if self.watches.has_sleepers() => self.watches.wake_slice(),
                 () = self.dials.join_next(&self.node) => {}
                 () = self.contacts.changed(clock, self.core.wants_contacts()) => {
                     // The core must see new connections before it acts on the contacts.
@@ -277,17 +279,20 @@ impl Driver {
         for notice in ready.notices {
             self.notify(notice, process);
         }
-        for (call, reply) in ready.answers {
-            if reply == Answer::Left {
-                // This node receives no more updates from peers.
-                self.registry.table.clear();
-                // A Raft replica that already stopped on a disk failure does not report the leave.
-                if self.leadership.replica.stopped.borrow().is_some() {
-                    self.leadership.replica.clear();
-                }
+        self.watches.wake_slice();
+        if ready
+            .answers
+            .iter()
+            .any(|(_, reply)| *reply == Answer::Left)
+        {
+            // This node receives no more updates from peers.
+            self.registry.table.clear();
+            // A Raft replica that already stopped on a disk failure does not report the leave.
+            if self.leadership.replica.stopped.borrow().is_some() {
+                self.leadership.replica.clear();
             }
-            self.calls.reply(call, reply, &self.core);
         }
+        self.calls.reply_all(ready.answers, &self.core);
         events
     }
 

@@ -8,6 +8,7 @@ mod failures;
 mod frozen;
 mod handler_state;
 mod leases;
+mod load;
 mod machines;
 mod moves;
 mod operators;

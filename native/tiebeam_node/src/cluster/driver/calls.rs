@@ -1,6 +1,8 @@
 //! Requests awaiting a reply from the core.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use tiebeam_core::leadership::group::RequestOptions;
 use tiebeam_core::{Answer, CallId, Cluster};
@@ -39,13 +41,17 @@ impl Calls {
         }
     }
 
-    pub(super) fn reply(&mut self, call: CallId, response: Answer, core: &Cluster) {
-        match self.waiting.remove(&call) {
-            Some(Requester::Export(waiting)) => {
-                drop(waiting.send((response, core.view().export())))
+    /// Sends the replies of one step. Its exports share one backup, which is slow to encode.
+    pub(super) fn reply_all(&mut self, answers: Vec<(CallId, Answer)>, core: &Cluster) {
+        let backup = LazyCell::new(|| core.view().export().map(Arc::new));
+        for (call, response) in answers {
+            match self.waiting.remove(&call) {
+                Some(Requester::Export(waiting)) => {
+                    drop(waiting.send((response, Option::clone(&backup))))
+                }
+                Some(requester) => reply(requester, response),
+                None => {}
             }
-            Some(requester) => reply(requester, response),
-            None => {}
         }
     }
 }

@@ -2,23 +2,32 @@
 
 use std::sync::Arc;
 
+use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Binary, Term};
 use tokio::sync::Semaphore;
 
 use crate::cluster::driver::remote::leadership_codec;
 use crate::cluster::driver::remote::registry_codec::Read;
 use crate::cluster::leadership::kv::Kv;
+use crate::cluster::leadership::replica::Replica;
 use crate::cluster::registry::Shared;
 use crate::cluster::term;
 use crate::node::process::Call;
 use crate::util::log::debug;
 
-/// Builds one list at a time, since each can use as much memory as the table.
-pub(in crate::cluster) struct Lists(Arc<Semaphore>);
+/// Builds one list of each class at a time, since each can use as much memory as the table.
+pub(in crate::cluster) struct Lists {
+    any: Arc<Semaphore>,
+    /// Lists of claims are local, and must not wait behind an import or a read without a quorum.
+    claims: Arc<Semaphore>,
+}
 
 impl Default for Lists {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(1)))
+        Self {
+            any: Arc::new(Semaphore::new(1)),
+            claims: Arc::new(Semaphore::new(1)),
+        }
     }
 }
 
@@ -26,6 +35,12 @@ impl Lists {
     /// Replies with a list of names or groups.
     pub(super) fn names(&self, registry: Shared, scope: String, read: Read, call: Call) {
         self.reply(call, async move { read.serve(&scope, registry) });
+    }
+
+    /// Replies with the held locks, or the active singletons.
+    pub(super) fn claims(&self, replica: Arc<Replica>, kind: Kind, call: Call) {
+        let claims = async move { leadership_codec::claims(&replica, kind) };
+        reply_in_turn(Arc::clone(&self.claims), call, claims);
     }
 
     /// Replies with a list of keys, read in pages.
@@ -66,16 +81,23 @@ impl Lists {
         });
     }
 
-    /// Builds the reply in a separate task, so that it does not block the driver.
     fn reply(&self, call: Call, reply: impl Future<Output = Term> + Send + 'static) {
-        let listing = Arc::clone(&self.0);
-        let (_, reply_to) = call.into_parts();
-        tokio::spawn(async move {
-            // The semaphore is never closed, so this cannot fail.
-            let _turn = listing.acquire().await;
-            if let Err(error) = reply_to.reply_term_paced(reply.await).await {
-                debug!("failed to send list reply: {error}");
-            }
-        });
+        reply_in_turn(Arc::clone(&self.any), call, reply);
     }
+}
+
+/// Builds the reply in a separate task, so that it does not block the driver.
+fn reply_in_turn(
+    listing: Arc<Semaphore>,
+    call: Call,
+    reply: impl Future<Output = Term> + Send + 'static,
+) {
+    let (_, reply_to) = call.into_parts();
+    tokio::spawn(async move {
+        // The semaphore is never closed, so this cannot fail.
+        let _turn = listing.acquire().await;
+        if let Err(error) = reply_to.reply_term_paced(reply.await).await {
+            debug!("failed to send list reply: {error}");
+        }
+    });
 }

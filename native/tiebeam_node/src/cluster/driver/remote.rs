@@ -3,6 +3,8 @@
 pub(super) mod leadership_codec;
 pub(super) mod registry_codec;
 
+use std::sync::Arc;
+
 use tiebeam_core::{Command, Event, registry};
 use tiebeam_wire::{Atom, Pid, Term};
 
@@ -75,7 +77,9 @@ impl Driver {
                         leadership_codec::leader(&self.leadership.replica.leadership())
                     }
                     Some(Ok(LeadershipRequest::Claims(kind))) => {
-                        leadership_codec::claims(&self.leadership.replica, kind)
+                        let replica = Arc::clone(&self.leadership.replica);
+                        self.lists.claims(replica, kind, call);
+                        return None;
                     }
                     Some(Ok(LeadershipRequest::List(prefix, read))) => {
                         let kv = Kv::new(self.leadership.clone()).consistency(read);

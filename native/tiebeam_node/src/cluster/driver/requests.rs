@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tiebeam_core::leadership::group;
+use tiebeam_core::leadership::machine::MAX_WATCHES;
 use tiebeam_core::{Answer, Command, Event, registry};
 use tokio::sync::mpsc;
 
@@ -11,6 +12,7 @@ use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::calls::reply;
 use crate::cluster::driver::watched::MAX_REMOTE;
+use crate::cluster::leadership::kv::KvChanges;
 use crate::cluster::membership::handle::{DriverRequest, MAX_REQUESTS, Requester};
 use crate::node::process::Process;
 
@@ -51,16 +53,26 @@ impl Driver {
     /// Converts a request to a core event. Returns `None` if it needs no further reply.
     pub(super) fn request_event(
         &mut self,
-        DriverRequest { command, requester }: DriverRequest,
+        DriverRequest {
+            mut command,
+            requester,
+        }: DriverRequest,
         process: &Process,
     ) -> Option<Event> {
-        let requester = match (requester, &command) {
-            (Requester::Watch(_, changes), _) if changes.is_closed() => return None,
-            (Requester::Watch(reply, changes), Command::Leadership(request)) => {
-                if let group::Command::Watch { watch, .. } = request.command {
-                    self.watches.add(watch, changes);
+        let requester = match (requester, &mut command) {
+            (Requester::Watch(_, changes, _), _) if changes.is_closed() => return None,
+            (Requester::Watch(waiting, changes, overflow), Command::Leadership(request)) => {
+                if let group::Command::Watch { watch, prefix } = &mut request.command {
+                    let Some((shared, receiver)) = self.watches.add(*watch, prefix, overflow)
+                    else {
+                        let busy = group::Answer::Busy { limit: MAX_WATCHES };
+                        reply(Requester::Handle(waiting), Answer::Leadership(busy));
+                        return None;
+                    };
+                    *watch = shared;
+                    drop(changes.send(KvChanges::new(self.leadership.clone(), receiver)));
                 }
-                Requester::Handle(reply)
+                Requester::Handle(waiting)
             }
             (requester, _) => requester,
         };

@@ -13,10 +13,11 @@ use tiebeam_core::leadership::group::{
 };
 use tiebeam_core::leadership::machine::{Expect, Stored, WatchId};
 use tiebeam_wire::{DecodeError, Term, decode};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::cluster::leadership::{LeadershipError, Shared, unexpected, watch_channel};
+use crate::cluster::leadership::watch_channel::{Overflow, Receiver};
+use crate::cluster::leadership::{LeadershipError, Shared, unexpected};
 use crate::cluster::membership::handle::{self, Requester};
 use crate::term::name::term_of;
 use crate::term::typed;
@@ -441,8 +442,9 @@ impl Kv {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<KvChanges, LeadershipError> {
-        let (changes, _) = self.watch_from(prefix.as_ref(), false).await?;
-        Ok(changes)
+        let watch = WatchId(self.next_watch());
+        let opened = self.open_watch(watch, prefix.as_ref(), Overflow::Skip);
+        Ok(opened.await?.0)
     }
 
     /// Returns the first entries with this prefix in the local copy.
@@ -452,17 +454,36 @@ impl Kv {
             .collect()
     }
 
-    /// Like [`Kv::watch`], but also returns the revision after which changes are reported. The
-    /// driver sends the changes that it knows of before replying to any later request. If the
-    /// receiver lags, a `strict` watch closes instead of dropping changes.
+    /// Like [`Kv::watch`], for Tiebeam's own watches, which do not count toward the limit. Also
+    /// returns the revision after which changes are reported. The driver sends the changes that it
+    /// knows of before replying to any later request. If the receiver lags, a `strict` watch closes
+    /// instead of dropping changes.
     pub(crate) async fn watch_from(
         &self,
         prefix: &[u8],
         strict: bool,
     ) -> Result<(KvChanges, u64), LeadershipError> {
-        let watch = WatchId(self.shared.next_watch.fetch_add(1, Ordering::Relaxed));
-        let (sender, receiver) = watch_channel::channel(strict);
-        let (reply, reply_rx) = tokio::sync::oneshot::channel();
+        let watch = WatchId::internal(self.next_watch());
+        let overflow = match strict {
+            true => Overflow::Close,
+            false => Overflow::Skip,
+        };
+        self.open_watch(watch, prefix, overflow).await
+    }
+
+    fn next_watch(&self) -> u64 {
+        self.shared.next_watch.fetch_add(1, Ordering::Relaxed)
+    }
+
+    async fn open_watch(
+        &self,
+        watch: WatchId,
+        prefix: &[u8],
+        overflow: Overflow,
+    ) -> Result<(KvChanges, u64), LeadershipError> {
+        let (reply, reply_rx) = oneshot::channel();
+        // Dropping this future drops the receiver, which cancels the watch.
+        let (changes, changes_rx) = oneshot::channel();
         let request = handle::DriverRequest {
             command: tiebeam_core::Command::Leadership(Request {
                 command: Command::Watch {
@@ -471,12 +492,7 @@ impl Kv {
                 },
                 timeout: core_duration(self.shared.timeout),
             }),
-            requester: Requester::Watch(reply, sender),
-        };
-        // Create the guard first, so that dropping this future cancels the watch.
-        let changes = KvChanges {
-            shared: self.shared.clone(),
-            receiver,
+            requester: Requester::Watch(reply, changes, overflow),
         };
         self.shared
             .requests
@@ -485,7 +501,11 @@ impl Kv {
             .map_err(|_| LeadershipError::Ended)?;
         let reply = reply_rx.await.map_err(|_| LeadershipError::Ended)?;
         match super::granted(reply)? {
-            Answer::Done(revision) => Ok((changes, revision)),
+            Answer::Done(revision) => {
+                let mut changes = changes_rx.await.map_err(|_| LeadershipError::Ended)?;
+                changes.receiver.skip_through(revision);
+                Ok((changes, revision))
+            }
             other => Err(unexpected(&other)),
         }
     }
@@ -584,18 +604,38 @@ impl KvChange {
             None => Self::Deleted { key, revision },
         }
     }
+
+    pub(super) fn revision(&self) -> Option<u64> {
+        match self {
+            Self::Put(KvEntry { revision, .. }) | Self::Deleted { revision, .. } => Some(*revision),
+            Self::Missed(_) => None,
+        }
+    }
+
+    /// The size of the key and the value, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Put(entry) => entry.key.len() + entry.value.len(),
+            Self::Deleted { key, .. } => key.len(),
+            Self::Missed(_) => 0,
+        }
+    }
 }
 
 /// A key watch created by [`Kv::watch`]. Dropping it cancels the watch.
 #[must_use = "dropping a watch cancels it"]
 pub struct KvChanges {
     shared: Shared,
-    receiver: watch_channel::Receiver,
+    receiver: Receiver,
 }
 
 impl_stream!(KvChanges.receiver => KvChange);
 
 impl KvChanges {
+    pub(in crate::cluster) fn new(shared: Shared, receiver: Receiver) -> Self {
+        Self { shared, receiver }
+    }
+
     /// Receives the next change. Returns `None` once the node has left the cluster, its disk has
     /// failed, or the cluster server has exited. Calling [`Kv::watch`] again returns the cause as
     /// an error.

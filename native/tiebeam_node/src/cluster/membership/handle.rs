@@ -13,11 +13,12 @@ use tiebeam_wire::Atom;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::cluster::leadership::claim::Claims;
-use crate::cluster::leadership::kv::Kv;
+use crate::cluster::leadership::kv::{Kv, KvChanges};
 use crate::cluster::leadership::leader::Leader;
 use crate::cluster::leadership::lock::Locks;
 use crate::cluster::leadership::replica::LeaderUpdate;
-use crate::cluster::leadership::{self, LeadershipError, watch_channel};
+use crate::cluster::leadership::watch_channel::Overflow;
+use crate::cluster::leadership::{self, LeadershipError};
 use crate::cluster::membership::event::{ClusterEvent, ClusterEvents};
 use crate::cluster::registry::{Groups, Registry, Services, Shared};
 use crate::node::Node;
@@ -93,16 +94,23 @@ pub(in crate::cluster) struct DriverRequest {
     pub(in crate::cluster) requester: Requester,
 }
 
+/// An export of the keys, which concurrent callers share.
+pub(in crate::cluster) type Backup = Arc<Vec<u8>>;
+
 /// Where to send the reply.
 pub(in crate::cluster) enum Requester {
     /// A local handle.
     Handle(oneshot::Sender<Answer>),
     /// A handle whose Raft write has options.
     Write(oneshot::Sender<Answer>, Box<RequestOptions>),
-    /// A handle that starts a watch, with the channel for its changes.
-    Watch(oneshot::Sender<Answer>, watch_channel::Sender),
+    /// A handle that starts a watch, and gets its changes before the reply.
+    Watch(
+        oneshot::Sender<Answer>,
+        oneshot::Sender<KvChanges>,
+        Overflow,
+    ),
     /// A handle that also wants a backup of the keys, taken when its read completes.
-    Export(oneshot::Sender<(Answer, Option<Vec<u8>>)>),
+    Export(oneshot::Sender<(Answer, Option<Backup>)>),
     /// A process on any node.
     Process(ReplyTo),
 }

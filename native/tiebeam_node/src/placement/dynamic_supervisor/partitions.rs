@@ -131,7 +131,8 @@ impl Work for Partitions {
 
     async fn background(&self) -> Infallible {
         loop {
-            if let Ok(mut changes) = self.settings.task.cluster.kv().watch(IMPORTED).await {
+            let kv = self.settings.task.cluster.kv();
+            if let Ok((mut changes, _)) = kv.watch_from(IMPORTED.as_bytes(), false).await {
                 // An import may have finished before the watch began.
                 self.imports.send_replace(());
                 while changes.recv().await.is_some() {

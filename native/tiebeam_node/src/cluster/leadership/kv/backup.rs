@@ -1,5 +1,7 @@
 //! Exports and imports the keys. The format and the rules are in [`backup`].
 
+use std::sync::Arc;
+
 use tiebeam_core::leadership::backup::{self, Plan};
 use tiebeam_core::leadership::group::{self, Command};
 use tiebeam_core::leadership::machine::Expect;
@@ -83,7 +85,8 @@ impl Kv {
         sent.map_err(|_| LeadershipError::Ended)?;
         let (reply, backup) = receiver.await.map_err(|_| LeadershipError::Ended)?;
         granted(reply)?;
-        backup.ok_or(LeadershipError::NoQuorum)
+        let backup = backup.ok_or(LeadershipError::NoQuorum)?;
+        Ok(Arc::unwrap_or_clone(backup))
     }
 
     /// Imports a backup from [`Kv::export`] or `tiebeam kv export`, and returns the number of keys
