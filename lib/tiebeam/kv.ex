@@ -37,6 +37,7 @@ defmodule Tiebeam.KV do
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Table, Telemetry}
   alias Tiebeam.KV.Backup
+  alias Tiebeam.Leadership.Fanout
 
   @typedoc "A binary of at most 1,024 bytes."
   @type key :: binary
@@ -388,6 +389,10 @@ defmodule Tiebeam.KV do
   revision. After a long disconnection, a node may see only the latest change to a key, and may
   see a deletion under a different revision than `delete/3` returned.
 
+  With many watchers, changes may be queued on this node. A watcher still has each change in its
+  mailbox before any of its later requests to the Raft group returns. If the queue reaches 128 MiB,
+  the watches of further changes are cancelled.
+
   A watch is also cancelled if the cluster server crashes, if this node drops out of the Raft
   group or yields to another, or if a [forced recovery](`Tiebeam.Leader.force_new_cluster/2`) undoes
   a change to one of its keys that this node had applied. The process then receives
@@ -409,8 +414,9 @@ defmodule Tiebeam.KV do
   @doc "Cancels the caller's watch. Earlier messages may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), prefix :: binary) :: :ok | {:error, Leader.error()}
   def unwatch(cluster, prefix) do
-    with {:ok, _revision} <-
-           Leadership.submit(cluster, {:unwatch, key!(prefix)}, Leadership.timeout()),
-         do: :ok
+    command = {:unwatch, key!(prefix)}
+    # Changes that are still queued would be dropped.
+    Fanout.await(cluster)
+    with {:ok, _revision} <- Leadership.submit(cluster, command, Leadership.timeout()), do: :ok
   end
 end

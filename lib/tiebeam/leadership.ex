@@ -9,7 +9,7 @@ defmodule Tiebeam.Leadership do
 
   alias Tiebeam.{Codec, Standalone, Table}
   alias Tiebeam.Descendants.FencedCall
-  alias Tiebeam.Leadership.TimedCall
+  alias Tiebeam.Leadership.{Fanout, TimedCall}
 
   @timeout 5_000
 
@@ -37,9 +37,13 @@ defmodule Tiebeam.Leadership do
     request = {:leadership, command, timeout, pid}
 
     FencedCall.run(timeout, fn ->
-      if outlasts_timeout?(command),
-        do: GenServer.call(Table.process(cluster), request, :infinity),
-        else: TimedCall.call(Table.process(cluster), request, timeout)
+      reply =
+        if outlasts_timeout?(command),
+          do: GenServer.call(Table.process(cluster), request, :infinity),
+          else: TimedCall.call(Table.process(cluster), request, timeout)
+
+      Fanout.await(cluster)
+      reply
     end)
   end
 
@@ -61,6 +65,10 @@ defmodule Tiebeam.Leadership do
       other -> error(other)
     end
   end
+
+  @doc "Like `Tiebeam.KV.watch/2`, for Tiebeam's own processes. It does not count toward the limit."
+  @spec watch_internal(atom, prefix :: binary) :: {:ok, non_neg_integer} | {:error, term}
+  def watch_internal(cluster, prefix), do: submit(cluster, {:watch_internal, prefix}, @timeout)
 
   @doc """
   Sends a request asynchronously. The reply is `{reference, reply}`, and never arrives if the

@@ -9,7 +9,9 @@ defmodule Tiebeam.Server do
   # Failure detection and the lease depend on how quickly this process replies, so it waits for
   # nothing that the application can use up: sends neither connect nor suspend, blocking calls run
   # in tasks, log and telemetry handlers run in `Tiebeam.Server.Reporter`, and large fan-outs in
-  # `Tiebeam.Server.Publisher`. State that grows with the application's processes is kept in ETS,
+  # `Tiebeam.Server.Publisher` or in the time slices of `Tiebeam.Leadership.Fanout`.
+  #
+  # State that grows with the application's processes is kept in ETS,
   # because the VM collects a heap of more than 1 MB on a dirty CPU scheduler. No monitor is
   # removed with `:flush`, which scans the mailbox. The heap passes that size only with thousands of
   # service watches, or during a restart with thousands of names.
@@ -22,7 +24,7 @@ defmodule Tiebeam.Server do
   import Tiebeam.OTP, only: :macros
 
   alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Standalone, Table, Witness}
-  alias Tiebeam.Leadership.{Subscribers, Watchdog, Watches}
+  alias Tiebeam.Leadership.{Fanout, Subscribers, Watchdog, Watches}
   alias Tiebeam.Net.Connection
   alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers, Waiters}
   alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Phase}
@@ -31,6 +33,9 @@ defmodule Tiebeam.Server do
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
   # up to 20 s, and the supervisor waits longer.
   @shutdown_timeout 21_000_000
+
+  # Maximum time that it then spends on queued key events, in milliseconds.
+  @flush_timeout 1_500
 
   # Refresh interval of the round-trip times, health and metrics in the table, in microseconds.
   # All other values are written when they change.
@@ -47,10 +52,10 @@ defmodule Tiebeam.Server do
 
   # `membership`, `names` and `group` are the states of the three driver modules. `follow_ups`
   # holds the events produced by the core's effects, and `batched` the key writes batched for the
-  # next turn, newest first.
+  # next turn, newest first. `exports` are the callers that wait for the next backup.
   @enforce_keys [:options, :phase, :membership, :names, :group, :calls]
   defstruct @enforce_keys ++
-              [:core, refreshed_at: 0, follow_ups: [], batched: []]
+              [:core, refreshed_at: 0, follow_ups: [], batched: [], exports: []]
 
   @spec start_link({Options.t(), struct}) :: {:ok, pid} | {:error, Error.t() | term}
   def start_link({options, _reporter} = argument) do
@@ -110,9 +115,15 @@ defmodule Tiebeam.Server do
     {:reply, apply(Native, query, [state.core.cluster]), state}
   end
 
-  defp call(:export, {caller, _tag}, state) when node(caller) == node() do
-    backup = current?(state.core) && Native.backup_export(state.core.cluster)
-    {:reply, if(backup, do: {:ok, backup}, else: {:error, :no_quorum}), state}
+  # A backup is slow to encode, so all callers in the mailbox share one.
+  defp call(:export, {caller, _tag} = from, state) when node(caller) == node() do
+    if state.exports == [], do: send(self(), :export)
+    {:noreply, %{state | exports: [from | state.exports]}}
+  end
+
+  defp call(:await_key_events, {caller, _tag} = from, state) when node(caller) == node() do
+    Fanout.add_caller(state.group.watches.fanout, from)
+    {:noreply, state}
   end
 
   defp call(:leave, {caller, _tag} = from, state) when node(caller) == node() do
@@ -231,6 +242,19 @@ defmodule Tiebeam.Server do
 
   def handle_info(:purge, state), do: {:noreply, update_in(state.names, &Driver.continue_purge/1)}
 
+  def handle_info(:send_key_events, state),
+    do: {:noreply, update_in(state.group.watches.fanout, &Fanout.continue/1)}
+
+  def handle_info({:cancel_watch, id}, state) when is_integer(id) and id in 0..0xFFFFFFFFFFFFFFFF,
+    do: submit(state, nil, {:leadership, {:unwatch, id}, 0})
+
+  def handle_info(:export, %{exports: [_ | _]} = state) do
+    backup = current?(state.core) && Native.backup_export(state.core.cluster)
+    reply = if backup, do: {:ok, backup}, else: {:error, :no_quorum}
+    Enum.each(state.exports, &GenServer.reply(&1, reply))
+    {:noreply, %{state | exports: []}}
+  end
+
   def handle_info({:notify_leader, pid}, state),
     do: {:noreply, update_in(state.group.subscribers, &Subscribers.retry_notify(&1, pid))}
 
@@ -265,6 +289,7 @@ defmodule Tiebeam.Server do
 
   defp close(state) do
     Leadership.Driver.abandon_claims(state.group)
+    Table.if_running(:ok, fn -> Fanout.flush(state.group.watches.fanout, @flush_timeout) end)
     Core.stop(state.core)
   end
 
@@ -286,6 +311,12 @@ defmodule Tiebeam.Server do
       receive do
         {:timeout, ^wake, :wake} ->
           step(%{state | core: Core.clear_timer(state.core)}, [])
+
+        message when message in [:send_key_events, :export] ->
+          elem(handle_info(message, state), 1)
+
+        gen_call(from, :await_key_events) ->
+          elem(handle_call(:await_key_events, from, state), 1)
 
         message ->
           # With a turn for each message, a busy leader would fall behind and be deposed.
@@ -416,9 +447,12 @@ defmodule Tiebeam.Server do
 
   defp turn(state, events) do
     {core, state} = Core.turn(state.core, events, state, &perform_all/2)
-    state = %{state | core: core}
+    state = end_fanout_turn(%{state | core: core})
     if Native.now() - state.refreshed_at >= @refresh_interval, do: refresh(state), else: state
   end
+
+  defp end_fanout_turn(state) when state.group.watches.fanout.deadline == nil, do: state
+  defp end_fanout_turn(state), do: update_in(state.group.watches.fanout, &Fanout.end_turn/1)
 
   defp wall_clock, do: max(System.os_time(:microsecond), 0)
 
@@ -479,15 +513,14 @@ defmodule Tiebeam.Server do
          _preceding
        ) do
     # Claim holders are monitored, like name holders.
-    case Holders.add(state.names.holders, pid) do
-      {:ok, holders} ->
-        exits = Leadership.Driver.preceding_events(state.group, command)
-        {command, watches} = Watches.handle_request(state.group.watches, command, caller)
-        command = {:leadership, command, timeout}
-        state = put_in(put_in(state.names.holders, holders).group.watches, watches)
-        {events, state} = track_call(state, {from, command}, command)
-        {exits ++ events, state}
-
+    with {:ok, holders} <- Holders.add(state.names.holders, pid),
+         {:ok, command, watches} <- Watches.handle_request(state.group.watches, command, caller) do
+      exits = Leadership.Driver.preceding_events(state.group, command)
+      command = {:leadership, command, timeout}
+      state = put_in(put_in(state.names.holders, holders).group.watches, watches)
+      {events, state} = track_call(state, {from, command}, command)
+      {exits ++ events, state}
+    else
       error ->
         Calls.send_reply(from, error)
         {[], state}
@@ -608,6 +641,12 @@ defmodule Tiebeam.Server do
 
   defp handle_reply(nil, _reply, state), do: state
 
+  defp handle_reply({from, {:leadership, {:watch, id, _prefix}, _} = command}, reply, state) do
+    {reply, watches} = Watches.handle_reply(state.group.watches, id, elem(from, 0), reply)
+    Calls.send_reply(from, Calls.reply(command, reply))
+    put_in(state.group.watches, watches)
+  end
+
   defp handle_reply({from, command}, reply, state) when from == nil or is_tuple(from) do
     state = apply_result(command, reply, state)
 
@@ -622,9 +661,6 @@ defmodule Tiebeam.Server do
     Driver.handle_reply(state.names, pending, reply)
     state
   end
-
-  defp apply_result({:leadership, command, _timeout}, reply, state),
-    do: update_in(state.group.watches, &Watches.handle_reply(&1, command, reply))
 
   # After a crash, the restarted server uses this metadata.
   defp apply_result({:set_metadata, metadata}, :done, state) do

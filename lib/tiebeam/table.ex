@@ -14,6 +14,7 @@ defmodule Tiebeam.Table do
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
+  # | | `:key_events_queued` | `Leadership.Fanout` |
   # | | `:readiness` | `Table.Readiness` |
   # | | `:observed`, `:name_mismatch` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
@@ -35,7 +36,7 @@ defmodule Tiebeam.Table do
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:service_watch, _}` | `Services.Watches` |
   # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
-  # | | `{:key_watcher, _, _}` | `Leadership.Watches` |
+  # | | `{:key_watcher, _, _}` | `Leadership.Watchers` |
 
   require Logger
 

@@ -54,7 +54,7 @@ defmodule Tiebeam.Leadership.Driver do
       in_flight: RemoteRequest.new_counter(),
       enabled?: Options.leadership?(options),
       subscribers: Server.Subscribers.new(options, :leader_subscriber),
-      watches: Watches.new(options.name)
+      watches: Watches.new(options.name, reporter)
     }
   end
 
@@ -167,7 +167,7 @@ defmodule Tiebeam.Leadership.Driver do
   """
   @spec handle_down(struct, monitor :: reference, pid) :: {command :: term, struct} | nil
   def handle_down(%{subscribers: subscribers, guards: guards} = state, monitor, pid) do
-    case {Watches.handle_down(state.watches, monitor), subscribers.remote, guards} do
+    case {Watches.handle_down(state.watches, monitor, pid), subscribers.remote, guards} do
       {{command, watches}, _, _} ->
         {command, %{state | watches: watches}}
 
@@ -300,10 +300,8 @@ defmodule Tiebeam.Leadership.Driver do
     if status == :lost, do: perform(state, {:row, {:freed, kind, name, token}}), else: state
   end
 
-  def perform(state, {:watched, id, key, value, revision}) do
-    Watches.notify(state.watches, id, key, value, revision)
-    state
-  end
+  def perform(state, {:watched, id, key, value, revision}),
+    do: %{state | watches: Watches.notify(state.watches, id, key, value, revision)}
 
   def perform(state, {:members, voters, learners}) do
     :ets.insert(state.cluster, {:raft_members, voters, learners})

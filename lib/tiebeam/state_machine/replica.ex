@@ -87,7 +87,7 @@ defmodule Tiebeam.StateMachine.Replica do
       every: options.snapshot_every
     }
 
-    case KV.watch(cluster, prefix) do
+    case Leadership.watch_internal(cluster, prefix) do
       {:ok, _revision} ->
         {:ok, replica |> load() |> check_caught_up()}
 
@@ -121,10 +121,10 @@ defmodule Tiebeam.StateMachine.Replica do
   defp read_keys(%{cluster: cluster, prefix: prefix, name: name}) do
     {_prefix, parts} = Log.prefixes(name)
 
-    with {:ok, since} <- KV.watch(cluster, prefix),
+    with {:ok, since} <- Leadership.watch_internal(cluster, prefix),
          {:ok, rows} <- KV.list(cluster, prefix, min_revision: 0, timeout: @timeout),
          {:ok, parts} <- KV.list(cluster, parts, min_revision: 0, timeout: @timeout),
-         {:ok, _revision} <- KV.watch(cluster, prefix),
+         {:ok, _revision} <- Leadership.watch_internal(cluster, prefix),
          do: {:ok, since, rows, parts}
   end
 
@@ -293,7 +293,9 @@ defmodule Tiebeam.StateMachine.Replica do
   # last case the server rejects commands, and the replica keeps its state and polls until the
   # node rejoins.
   def handle_info({:tiebeam, cluster, {:kv, :unwatched, _prefix}}, %{cluster: cluster} = replica) do
-    case Table.if_running(:unavailable, fn -> KV.watch(cluster, replica.prefix) end) do
+    case Table.if_running(:unavailable, fn ->
+           Leadership.watch_internal(cluster, replica.prefix)
+         end) do
       {:error, :stopped} ->
         Process.send_after(
           self(),
@@ -386,7 +388,9 @@ defmodule Tiebeam.StateMachine.Replica do
     if Enum.any?(replica.pending, &match?({_reference, :watch}, &1)) do
       replica
     else
-      {_reference, replica} = request(replica, :watch, {:watch, replica.prefix}, @timeout)
+      {_reference, replica} =
+        request(replica, :watch, {:watch_internal, replica.prefix}, @timeout)
+
       replica
     end
   end

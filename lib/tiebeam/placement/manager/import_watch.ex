@@ -1,7 +1,7 @@
 defmodule Tiebeam.Placement.Manager.ImportWatch do
   @moduledoc false
   # Watches the key that signals a finished import, and tells the runners of a strong supervisor
-  # to reload. One watch serves all of them, because watches are limited per node.
+  # to reload. One watch serves all of them.
 
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
@@ -17,7 +17,7 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   @spec start(State.t()) :: State.t()
   def start(%{manager: %{claims: Strong} = manager, server: {server, _monitor}} = state)
       when is_dynamic_supervisor(manager) do
-    request = Leadership.request_async(server, {:watch, @key}, Leadership.timeout())
+    request = Leadership.request_async(server, {:watch_internal, @key}, Leadership.timeout())
     %{state | import_watch: request}
   end
 
