@@ -46,6 +46,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::{MAX_SLOTS, Moves, Participant};
+use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
 use backoff::Backoff;
 use decline::Declined;
@@ -405,8 +406,21 @@ impl Keeper {
         if self.settings.sharing == Sharing::Local {
             return self.slots.is_empty();
         }
-        let has_free_slot = |seen: &Seen| seen.holders.contains(&None);
-        self.seen.as_ref().is_some_and(has_free_slot) && !self.has_successor()
+        self.seen.as_ref().is_some_and(|seen| {
+            let free = seen.holders.iter().filter(|holder| holder.is_none());
+            let free = free.count();
+            free > 0 && free > self.room_elsewhere(seen)
+        })
+    }
+
+    /// The number of further slots that the other nodes can hold.
+    fn room_elsewhere(&self, seen: &Seen) -> usize {
+        let room = |node: &NodeName| {
+            let held = seen.holders.iter().flatten().filter(|at| *at == node);
+            self.settings.most.saturating_sub(held.count())
+        };
+        let rooms = self.open_peers(seen).map(room);
+        rooms.fold(0, usize::saturating_add)
     }
 
     /// Publishes this node's properties if they have changed.

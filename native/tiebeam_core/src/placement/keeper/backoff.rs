@@ -5,7 +5,8 @@
 
 use alloc::vec::Vec;
 
-use super::{Action, Keeper, Reason};
+use super::{Action, Keeper, Reason, Seen};
+use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
 
 const FIRST: Duration = Duration::from_secs(10);
@@ -98,10 +99,14 @@ impl Keeper {
 
     /// Whether another node takes new slots.
     pub(super) fn has_successor(&self) -> bool {
-        self.seen.as_ref().is_some_and(|seen| {
-            let is_open = |node| seen.participants.get(node).is_some_and(|at| !at.cordoned);
-            let mut eligible = self.settings.view(seen).eligible();
-            eligible.any(|node| *node != self.settings.me && is_open(node))
-        })
+        let seen = self.seen.as_ref();
+        seen.is_some_and(|seen| self.open_peers(seen).next().is_some())
+    }
+
+    /// The other nodes that are eligible and not cordoned.
+    pub(super) fn open_peers<'a>(&'a self, seen: &'a Seen) -> impl Iterator<Item = &'a NodeName> {
+        let is_open = |node: &NodeName| seen.participants.get(node).is_some_and(|at| !at.cordoned);
+        let eligible = self.settings.view(seen).eligible();
+        eligible.filter(move |node| **node != self.settings.me && is_open(node))
     }
 }

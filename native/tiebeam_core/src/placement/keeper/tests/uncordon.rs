@@ -84,6 +84,41 @@ fn inherited_cordon_holds_beside_an_open_node() {
     assert!(driver.reconciler.participant.cordoned);
 }
 
+/// Returns how many replicas a restarted node claims, beside peers that hold this many each.
+fn reclaimed(replicas: usize, most: usize, peers: &[usize]) -> usize {
+    let mut driver = restarted_with_cordon(Settings {
+        most,
+        ..settings(replicas)
+    });
+    let mut holders = driver.seen.holders.iter_mut();
+    for (name, held) in ["b@h", "c@h"].into_iter().zip(peers) {
+        let participants = &mut driver.seen.participants;
+        participants.insert(node(name), Participant::default());
+        for holder in holders.by_ref().take(*held) {
+            *holder = Some(node(name));
+        }
+    }
+    let slots = claimed(&driver.wait(Duration::from_secs(1)));
+    for slot in &slots {
+        driver.grant(*slot, 1);
+    }
+    driver.handle(Event::Changed);
+    assert!(claimed(&driver.wait(Duration::from_secs(1))).is_empty());
+    assert!(driver.reconciler.participant.cordoned);
+    slots.len()
+}
+
+#[test]
+fn inherited_cordon_reclaims_replicas_that_no_other_node_has_room_for() {
+    assert_eq!(reclaimed(2, 1, &[1]), 1);
+    assert_eq!(reclaimed(2, 1, &[0]), 1);
+    assert_eq!(reclaimed(3, 1, &[1, 0]), 1);
+    assert_eq!(reclaimed(4, 2, &[2]), 2);
+    assert_eq!(reclaimed(2, 1, &[1, 0]), 0);
+    assert_eq!(reclaimed(2, 1, &[1, 1]), 0);
+    assert_eq!(reclaimed(2, 2, &[1]), 0);
+}
+
 #[test]
 fn inherited_cordon_restarts_the_local_worker() {
     let mut driver = restarted_with_cordon(Settings {
