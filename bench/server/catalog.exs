@@ -4,6 +4,9 @@
   defmodule Bench.Product do
     defstruct [:id, :name, :cents]
   end,
+  defmodule Bench.Offer do
+    defstruct [:id, :name, :cents, :shipping, :tax, :sold_out]
+  end,
   defmodule Bench.Catalog do
     use GenServer
 
@@ -18,6 +21,12 @@
 
     def handle_call({:rank, query, products}, _from, nil),
       do: {:reply, Enum.sort_by(products, &distance(query, &1.name)), nil}
+
+    def handle_call({:cheapest, offers}, _from, nil) do
+      available = Enum.reject(offers, & &1.sold_out)
+      offer = Enum.min_by(available, &(&1.cents + (&1.shipping || 0) + (&1.tax || 0)))
+      {:reply, [struct(Bench.Product, id: offer.id, name: offer.name, cents: offer.cents)], nil}
+    end
 
     # The Levenshtein distance between the bytes of two strings.
     defp distance(query, name), do: rows(query, name, Enum.to_list(0..byte_size(name)))

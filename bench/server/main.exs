@@ -25,7 +25,7 @@ defmodule Bench.Server do
     IO.puts("CPU time per call in µs (ratio to Elixir), and calls per second")
     row("work, structs, route, callers", Enum.map(subjects, & &1.name) ++ comparison(subjects))
 
-    for work <- [:discount, :rank], size <- [1, 30, 1_000], route <- @routes do
+    for work <- [:discount, :rank, :cheapest], size <- [1, 30, 1_000], route <- @routes do
       compare(subjects, work, size, route)
     end
 
@@ -56,11 +56,12 @@ defmodule Bench.Server do
     row("#{work}, #{size}, #{function}, #{callers}", cells ++ change)
   end
 
-  defp request(:discount, size), do: {:discount, products(size)}
-  defp request(:rank, size), do: {:rank, @query, products(size)}
+  defp request(:discount, size), do: {:discount, structs(Bench.Product, size)}
+  defp request(:rank, size), do: {:rank, @query, structs(Bench.Product, size)}
+  defp request(:cheapest, size), do: {:cheapest, structs(Bench.Offer, size)}
 
-  defp products(size) do
-    for id <- 1..size, do: struct(Bench.Product, id: id, name: "product #{id}", cents: id * 10)
+  defp structs(module, size) do
+    for id <- 1..size, do: struct(module, id: id, name: "product #{id}", cents: id * 10)
   end
 
   defp measure(subject, {function, callers}, request) do

@@ -12,6 +12,21 @@ struct Product {
     cents: u32,
 }
 
+/// A product with optional fields, which the callers leave `nil`.
+#[derive(Deserialize)]
+#[serde(rename = "Elixir.Bench.Offer")]
+struct Offer {
+    id: u32,
+    name: String,
+    cents: u32,
+    #[serde(default)]
+    shipping: u32,
+    #[serde(default)]
+    tax: u32,
+    #[serde(default)]
+    sold_out: bool,
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Request {
@@ -19,6 +34,8 @@ enum Request {
     Discount(Vec<Product>),
     /// Sorts the products by the edit distance between their names and a query.
     Rank(String, Vec<Product>),
+    /// Next to no work, on structs whose `nil` fields have defaults.
+    Cheapest(Vec<Offer>),
 }
 
 struct Catalog;
@@ -44,6 +61,15 @@ impl GenServer for Catalog {
             Request::Rank(query, mut products) => {
                 products.sort_by_cached_key(|product| distance(&query, &product.name));
                 products
+            }
+            Request::Cheapest(offers) => {
+                let available = offers.into_iter().filter(|offer| !offer.sold_out);
+                let offer = available.min_by_key(|offer| offer.cents + offer.shipping + offer.tax);
+                Vec::from_iter(offer.map(|offer| Product {
+                    id: offer.id,
+                    name: offer.name,
+                    cents: offer.cents,
+                }))
             }
         })
     }

@@ -324,6 +324,7 @@ fn read<'de, T: Deserialize<'de>>(
     let _guard = buffer::trace::Guard::suspend();
     let scope = buffer::budget::Scope::enter();
     let mut rejected: Vec<Error> = Vec::new();
+    let mut may_abandon = true;
     loop {
         let mut deserializer = Deserializer::with(input());
         deserializer.depth = scope.depth;
@@ -334,7 +335,13 @@ fn read<'de, T: Deserialize<'de>>(
             .filter_map(Error::fallback)
             .cloned()
             .collect();
-        let result = deserializer.value().and_then(|value| {
+        deserializer.may_abandon = may_abandon;
+        let result = deserializer.value();
+        if deserializer.has_lost_its_place(result.as_ref().err()) {
+            may_abandon = false;
+            continue;
+        }
+        let result = result.and_then(|value| {
             deserializer.check_rows()?;
             finish(deserializer).map(|()| value)
         });

@@ -2,6 +2,11 @@
 //!
 //! A type may ignore an error and go on, as with `T::deserialize(input).ok()`, or not read its term
 //! at all. The next field, element or argument must still start at its own term.
+//!
+//! An error with a [fallback](super::read) is the exception. It is common, and makes the whole read
+//! start again, so every container around it would be skipped in vain. Such an error *abandons* its
+//! term instead. If a type ignores it, the result is discarded, and the read is repeated without
+//! this shortcut.
 
 use serde::de::{self, Visitor};
 
@@ -36,9 +41,19 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// Moves past the term at `start`, whose read has failed.
+    /// Whether a type has ignored the error that abandoned a term, given the error of the whole
+    /// read.
+    pub(super) fn has_lost_its_place(&self, error: Option<&Error>) -> bool {
+        self.abandoned.is_some() && self.abandoned.as_ref() != error.and_then(Error::fallback)
+    }
+
+    /// Moves past the term at `start`, whose read has failed, or abandons it.
     #[cold]
-    fn recover(&mut self, start: Checkpoint<'de>) {
+    fn recover(&mut self, start: Checkpoint<'de>, error: &Error) {
+        if let Some(field) = error.fallback().filter(|_| self.may_abandon) {
+            self.abandoned.get_or_insert_with(|| field.clone());
+            return;
+        }
         self.input.rewind(start);
         self.has_failed_rows |= self.refuse_rows().is_err()
             && matches!(self.input.peek(), Ok(Head::Tuple(_) | Head::List(_)));
@@ -57,8 +72,8 @@ macro_rules! consuming {
         ) -> Result<V::Value, Error> {
             let start = self.input.checkpoint();
             let value = self.$read($($name,)* visitor);
-            if value.is_err() {
-                self.recover(start);
+            if let Err(error) = &value {
+                self.recover(start, error);
             }
             value
         }

@@ -12,6 +12,7 @@ use super::buffer::trace::Guard;
 use super::buffer::{FIELDS_MAX, is_named_after};
 use super::containers::{Item, Kind, STRUCT, Source};
 use super::deserializer::{Deserializer, unexpected};
+use super::error::Field;
 use super::input::{Input, Position};
 use crate::decode::Head;
 
@@ -201,13 +202,14 @@ impl<'s, 'de> Pairs<'s, 'de> {
     }
 
     /// Skips the next pair if it is a `nil` that stands for an absent field.
-    fn skip_absent(&mut self, name: &'static str) -> Result<bool, Error> {
+    fn skip_absent(&mut self, name: &'static str, key: &Head<'de>) -> Result<bool, Error> {
         let fallbacks = &self.deserializer.fallbacks;
-        if fallbacks.is_empty() || !fallbacks.contains(&(name, self.deserializer.key_at(self.key)))
-        {
-            return Ok(false);
-        }
-        self.skip_nil()
+        let may_be_absent = match key {
+            _ if fallbacks.is_empty() => false,
+            Head::Atom(key) => has_fallback(fallbacks, name, key),
+            _ => has_fallback(fallbacks, name, &self.deserializer.key_at(self.key)),
+        };
+        Ok(may_be_absent && self.skip_nil()?)
     }
 
     /// Skips the next pair if its value is `nil`.
@@ -235,25 +237,32 @@ impl<'s, 'de> Pairs<'s, 'de> {
             ..
         } = self.deserializer;
         let is_plain = self.source.kind == Kind::Map && self.first.is_none() && !*is_key;
-        if !is_plain || !fallbacks.is_empty() || self.source.remaining == 0 {
-            return None;
-        }
-        if !fields.contains(&STRUCT) && input.pair(STRUCT, name).is_some() {
-            self.source.remaining -= 1;
-            self.is_claimed = true;
-            if self.source.remaining == 0 {
+        while is_plain && self.source.remaining > 0 {
+            if !fields.contains(&STRUCT) && input.pair(STRUCT, name).is_some() {
+                self.source.remaining -= 1;
+                self.is_claimed = true;
+                continue;
+            }
+            let (start, key) = (input.checkpoint(), input.position());
+            let field = input.name(fields)?;
+            let end = input.position().address();
+            let is_absent = field != STRUCT
+                && !fallbacks.is_empty()
+                && has_fallback(fallbacks, name, field)
+                && take_nil(input);
+            if !is_absent {
+                input.rewind(start);
+            }
+            if field == STRUCT {
                 return None;
             }
-        }
-        let (start, key) = (input.checkpoint(), input.position());
-        let field = input.name(fields)?;
-        let end = input.position().address();
-        input.rewind(start);
-        (field != STRUCT).then(|| {
             self.source.remaining -= 1;
             (self.key, self.is_claimed) = (key, true);
-            (field, end)
-        })
+            if !is_absent {
+                return Some((field, end));
+            }
+        }
+        None
     }
 
     /// Moves to the next key that the visitor must see, and returns its head.
@@ -309,7 +318,7 @@ impl<'s, 'de> Pairs<'s, 'de> {
                 Head::Atom(key) if key == STRUCT => {
                     self.skip_struct(name, fields.contains(&STRUCT))?
                 }
-                _ => self.skip_absent(name)?,
+                key => self.skip_absent(name, key)?,
             };
             if !is_skipped {
                 return Ok(Some(key));
@@ -369,6 +378,17 @@ impl<'s, 'de> Pairs<'s, 'de> {
             }
         })
     }
+}
+
+/// Whether this field of this struct gets its fallback reading.
+fn has_fallback(fallbacks: &[Field], name: &str, field: &str) -> bool {
+    fallbacks.iter().any(|it| it.1 == field && it.0 == name)
+}
+
+/// Consumes the next term if it is `nil`, in any encoding.
+fn take_nil(input: &mut Input<'_>) -> bool {
+    input.name(&["nil"]).is_some()
+        || matches!(input.peek(), Ok(Head::Atom(value)) if value == "nil") && input.skip().is_ok()
 }
 
 /// Whether the next `pairs` of a map include `__struct__`.
