@@ -1,5 +1,6 @@
 //! Names and groups on real Rust nodes, with static addresses instead of epmd.
 
+mod reopening;
 mod standby;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -15,7 +15,7 @@ use super::handle::{
 };
 use super::machine::{
     Action, CallId, ChildRequest, Event, ExitCause, Key, Machine, Reply, Rules, Settings, State,
-    is_expected,
+    is_expected, is_taken,
 };
 use super::spec::{ChildKind, ChildSpec, Restart};
 use crate::node::error::SpawnError;
@@ -64,6 +64,8 @@ pub(super) struct Driver {
     starting: Option<(Key, Started)>,
     /// Exited children whose state has not been dropped yet.
     dropping: JoinSet<(Key, Term)>,
+    /// Registrations of running children that have lost their names. Each replies to a caller.
+    registering: JoinSet<()>,
     startup: Option<Startup>,
     parent: Option<Pid>,
     name: Option<Atom>,
@@ -109,6 +111,7 @@ impl Driver {
             next_call: 0,
             starting: None,
             dropping: JoinSet::new(),
+            registering: JoinSet::new(),
             parent: startup.parent.clone(),
             name: startup.name.clone(),
             startup: Some(startup),
@@ -137,15 +140,15 @@ impl Driver {
                 .machine
                 .deadline()
                 .and_then(|at| self.origin.checked_add(at));
+            let waiting = self.machine.waiting() + self.registering.len();
             tokio::select! {
                 signal = self.process.recv() => match signal {
                     Some(signal) => self.signal(signal).await,
                     // The supervisor was killed, and the node has signalled its children.
                     None => return Term::atom("killed"),
                 },
-                Some(command) = commands.recv(), if self.machine.waiting() < MAX_WAITING => {
-                    self.command(command);
-                }
+                Some(command) = commands.recv(), if waiting < MAX_WAITING => self.command(command),
+                Some(_) = self.registering.join_next() => {}
                 (key, ready) = ready(&mut self.starting) => {
                     self.starting = None;
                     // Not ready means that the child exited, which arrives as a signal.
@@ -290,17 +293,19 @@ impl Driver {
     }
 
     fn add(&mut self, spec: ChildSpec, requester: Requester) {
-        if let Some(child) = self
-            .ids
-            .get(&spec.id)
-            .and_then(|key| self.children.get(key))
+        if let Some(&key) = self.ids.get(&spec.id)
+            && self.machine.remove_displaced(key)
+        {
+            self.children.remove(&key);
+        }
+        if let Some(&key) = self.ids.get(&spec.id)
+            && let Some(child) = self.children.get(&key)
         {
             if !self.has_exited_permanently(child) {
-                let error = match child.running() {
-                    Some(pid) => ChildError::AlreadyStarted(pid),
-                    None => ChildError::AlreadyPresent,
+                return match child.running() {
+                    Some(pid) => self.already_started(key, pid, &spec, requester),
+                    None => respond(requester, Err(ChildError::AlreadyPresent)),
                 };
-                return respond(requester, Err(error));
             }
             // Start the replacement only after the old child has been dropped and removed.
             let (unused_tx, _) = oneshot::channel();
@@ -317,6 +322,29 @@ impl Driver {
         let request = ChildRequest::Add(key, child.rules());
         self.children.insert(key, child);
         self.handle_request(request, requester);
+    }
+
+    /// Replies to a request to start a running child. If that has lost its name, it is registered
+    /// again first, without blocking the supervisor.
+    fn already_started(&mut self, key: Key, pid: Pid, request: &ChildSpec, requester: Requester) {
+        let is_up = self.machine.state(key) == Some(State::Up);
+        let child = self.children.get(&key).filter(|_| is_up);
+        let registration = child.and_then(|child| child.spec.register_again(&pid, request));
+        let outcome = Err(ChildError::AlreadyStarted(pid));
+        let Some(registration) = registration else {
+            return respond(requester, outcome);
+        };
+        let id = request.id.clone();
+        let registering = async move {
+            if let Err(reason) = registration.await
+                && !is_taken(&reason)
+            {
+                warn!(child = %id, "failed to register a running child again: {reason}");
+            }
+            respond(requester, outcome);
+        };
+        let relays = self.process.node().runtime().relays();
+        self.registering.spawn_on(registering, relays);
     }
 
     /// Whether this is a temporary child that has exited, even if its exit signal is still pending.

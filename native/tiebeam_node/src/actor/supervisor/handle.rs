@@ -102,6 +102,9 @@ impl SupervisorRef {
     /// Appends a child, starts it and returns its pid. As in OTP, dynamically added children are
     /// lost when the supervisor exits.
     ///
+    /// If an earlier child with this id has lost its [cluster-wide name](ChildSpec::registered),
+    /// this registers it again if it is running, and replaces it if the conflict has ended it.
+    ///
     /// # Errors
     /// A child with this id exists, or the child exited during startup and was not added.
     ///

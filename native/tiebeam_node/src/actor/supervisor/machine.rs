@@ -137,6 +137,8 @@ struct Child {
     due: Duration,
     /// When the child is started again after the loss of its name.
     retry_at: Option<Duration>,
+    /// Whether the child stays down only because another process had its name.
+    is_displaced: bool,
 }
 
 #[derive(Debug)]
@@ -241,6 +243,7 @@ impl Machine {
             delay: Duration::ZERO,
             due: Duration::ZERO,
             retry_at: None,
+            is_displaced: false,
         };
         self.children.insert(key, child);
     }
@@ -248,6 +251,14 @@ impl Machine {
     /// The state of a child; `None` if there is no such child.
     pub(super) fn state(&self, key: Key) -> Option<State> {
         self.children.get(&key).map(|child| child.state)
+    }
+
+    /// Removes a replaceable child if a name conflict has ended it, and returns whether it did.
+    pub(super) fn remove_displaced(&mut self, key: Key) -> bool {
+        let is_displaced = |child: &Child| {
+            child.rules.is_replaceable && child.is_displaced && child.state == State::Down
+        };
+        self.children.get(&key).is_some_and(is_displaced) && self.children.remove(&key).is_some()
     }
 
     /// Number of queued requests and exits.
@@ -337,8 +348,11 @@ impl Machine {
         now: Duration,
         actions: &mut Vec<Action>,
     ) {
-        let child = self.children.get(&key);
-        let is_replaced = child.is_some_and(|it| it.rules.is_replaceable) && is_taken(&reason);
+        let mut is_replaced = false;
+        if let Some(child) = self.children.get_mut(&key) {
+            child.is_displaced = is_taken(&reason);
+            is_replaced = child.is_displaced && child.rules.is_replaceable;
+        }
         match cause {
             StartCause::First => {
                 self.set(key, State::Down);
@@ -440,12 +454,14 @@ impl Machine {
     }
 
     fn work(&mut self, step: Step, now: Duration, actions: &mut Vec<Action>) {
-        // Whatever else happens to a child supersedes its retry.
+        // Whatever else happens to a child supersedes its name conflict.
         if let Step::Start(key, _) | Step::Stop(key) | Step::Forget(key) = step
             && let Some(child) = self.children.get_mut(&key)
-            && let Some(at) = child.retry_at.take()
         {
-            self.retries.remove(&(at, key));
+            child.is_displaced = false;
+            if let Some(at) = child.retry_at.take() {
+                self.retries.remove(&(at, key));
+            }
         }
         match step {
             Step::Start(key, cause) => {
@@ -568,7 +584,7 @@ impl Machine {
                     }
                     Restart::Permanent => self.restart(key, now, actions),
                     Restart::Transient if !is_expected(&reason) => self.restart(key, now, actions),
-                    Restart::Transient => {}
+                    Restart::Transient => child.is_displaced = is_conflict(&reason),
                     Restart::Temporary => self.plan.push_back(Step::Forget(key)),
                 }
             }
@@ -720,7 +736,7 @@ fn restarts_after_conflict(restart: Restart, reason: &Term) -> bool {
 }
 
 /// Whether a start failed because another process has the name: `{already_started, _}`.
-fn is_taken(reason: &Term) -> bool {
+pub(super) fn is_taken(reason: &Term) -> bool {
     matches!(reason.as_tuple(), Some([tag, _]) if tag.is_atom("already_started"))
 }
 

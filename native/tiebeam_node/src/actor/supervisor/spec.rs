@@ -75,6 +75,16 @@ type StartHook = Arc<dyn Fn(Pid) -> Running + Send + Sync>;
 
 type Running = Pin<Box<dyn Future<Output = Result<(), Term>> + Send>>;
 
+/// How a child gets its cluster-wide name.
+#[derive(Clone)]
+struct Registered {
+    name: Arc<dyn ClusterName>,
+    /// Runs before the other hooks.
+    register: Register,
+    /// Whether a running child that has lost the name may be registered again.
+    is_repeatable: bool,
+}
+
 /// A child specification: how to start, restart and terminate a supervised process. Cheap to clone.
 #[derive(Clone)]
 #[must_use]
@@ -84,8 +94,7 @@ pub struct ChildSpec {
     pub(super) shutdown: Shutdown,
     pub(super) kind: ChildKind,
     name: Option<Atom>,
-    /// The child's cluster-wide name and the hook that registers it, which runs before `hooks`.
-    registered: Option<(Arc<dyn ClusterName>, Register)>,
+    registered: Option<Registered>,
     /// Whether the child was added with `start_child`.
     pub(super) on_demand: bool,
     hooks: Vec<StartHook>,
@@ -200,17 +209,35 @@ impl ChildSpec {
         self.on_demand && self.registered.is_some()
     }
 
-    /// Sets the child's cluster-wide name, and the function that registers a process under it.
+    /// Returns the registration of this running child, if `request` asks for the name that it has
+    /// lost.
+    pub(super) fn register_again(&self, pid: &Pid, request: &Self) -> Option<Running> {
+        let registered = self.registered.as_ref()?;
+        let is_wanted = self.on_demand
+            && registered.is_repeatable
+            && registered.name.name() == request.cluster_name()?.name()
+            // Another holder may have exited without this node knowing yet.
+            && registered.name.whereis().as_ref() != Some(pid);
+        is_wanted.then(|| (registered.register)(pid.clone(), self.on_demand))
+    }
+
+    /// Sets the child's cluster-wide name, and the function that registers a process under it. If
+    /// that `is_repeatable`, `start_child` uses it to return a lost name to a running child.
     pub(crate) fn with_cluster_name<F>(
         mut self,
         name: Arc<dyn ClusterName>,
+        is_repeatable: bool,
         register: impl Fn(Pid, bool) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<(), Term>> + Send + 'static,
     {
         let register: Register = Arc::new(move |pid, on_demand| Box::pin(register(pid, on_demand)));
-        self.registered = Some((name, register));
+        self.registered = Some(Registered {
+            name,
+            register,
+            is_repeatable,
+        });
         self
     }
 
@@ -231,7 +258,7 @@ impl ChildSpec {
 
     /// The child's cluster-wide name, if any.
     pub(crate) fn cluster_name(&self) -> Option<&Arc<dyn ClusterName>> {
-        self.registered.as_ref().map(|(name, _)| name)
+        self.registered.as_ref().map(|registered| &registered.name)
     }
 
     /// Runs the child process: registration, hooks, then the body.
@@ -244,7 +271,7 @@ impl ChildSpec {
         let hooks = self.hooks.clone();
         let body = Arc::clone(&self.body);
         async move {
-            if let Some((_, register)) = registered {
+            if let Some(Registered { register, .. }) = registered {
                 register(process.pid().clone(), on_demand).await?;
             }
             for hook in hooks {

@@ -127,6 +127,11 @@ impl ChildSpec {
     /// that the caller can use that one instead. If it [loses the name](OnConflict::Notify) later,
     /// it runs on without it, and keeps its child id: to stop a duplicate session instead, use
     /// [`OnConflict::Exit`]. If the name is taken when it restarts, it stays down.
+    ///
+    /// A later `start_child` with the same id makes the name available again once it is free. It
+    /// registers a running child, which gets no message about that, and returns
+    /// [`AlreadyStarted`](crate::ChildError::AlreadyStarted). It replaces a child that a conflict
+    /// has ended.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }
@@ -141,7 +146,9 @@ impl ChildSpec {
         options: RegisterOptions,
     ) -> Self {
         let name = RegisteredName::new(registry, name);
-        self.with_cluster_name(name.clone(), move |pid, on_demand| {
+        // A standby regains its name by itself.
+        let is_repeatable = options.on_conflict != Some(OnConflict::Standby);
+        self.with_cluster_name(name.clone(), is_repeatable, move |pid, on_demand| {
             let registered = Arc::clone(&name);
             let mut options = options.clone();
             if !on_demand {
@@ -157,7 +164,7 @@ impl ChildSpec {
 
     /// Like [`ChildSpec::registered`], with a strong name. The start waits during a boot, as
     /// [`StrongNames::register`] does, and the handle's [`on_conflict`](StrongNames::on_conflict)
-    /// applies.
+    /// applies. A running child never regains a name that another process has held meanwhile.
     ///
     /// ```no_run
     /// # use tiebeam_node::{OnConflict, prelude::*};
@@ -172,7 +179,7 @@ impl ChildSpec {
     /// ```
     pub fn registered_strong(self, names: &StrongNames, name: impl Into<Name>) -> Self {
         let name = StrongName::new(names, name);
-        self.with_cluster_name(name.clone(), move |pid, _| {
+        self.with_cluster_name(name.clone(), false, move |pid, _| {
             let strong = Arc::clone(&name);
             async move {
                 match strong.names.register(&strong.name, &pid).await {

@@ -1,0 +1,122 @@
+//! `start_child` for a child that has lost its name, as after racing starts on two nodes.
+
+use tiebeam_node::testing::eventually;
+use tiebeam_node::{ChildError, ChildStatus, Restart, SupervisorRef};
+
+use super::*;
+
+struct Room;
+
+impl GenServer for Room {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+}
+
+/// A node whose rooms have all lost their names to a process on another.
+struct Loser {
+    nodes: [Node; 2],
+    names: Registry,
+    supervisor: SupervisorRef,
+    winner: Process,
+}
+
+impl Loser {
+    /// Returns the rooms' pids too.
+    async fn start(ids: &[&str], room: impl Fn(&Registry, &str) -> ChildSpec) -> (Self, Vec<Pid>) {
+        let a = start("a", &[]).await;
+        let b = start("b", &[&a]).await;
+        let other_names = a.cluster(tolerant_config()).await.unwrap().registry();
+        let names = b.cluster(tolerant_config()).await.unwrap().registry();
+        let winner = a.spawn_anonymous().unwrap();
+        for id in ids {
+            other_names.register(*id, winner.pid()).await.unwrap();
+        }
+        // Advances the logical clock, so that the registrations on b are the younger ones.
+        let other = b.spawn_anonymous().unwrap();
+        for name in 0..10 {
+            names.register(name, other.pid()).await.unwrap();
+        }
+        let supervisor = Supervisor::new(Strategy::OneForOne);
+        let supervisor = supervisor.start(&b).await.unwrap();
+        let mut pids = Vec::new();
+        for id in ids {
+            pids.push(supervisor.start_child(room(&names, id)).await.unwrap());
+        }
+        b.connect(A).await.unwrap();
+        for id in ids {
+            await_registered(&names, *id, winner.pid()).await;
+        }
+        let loser = Self {
+            nodes: [a, b],
+            names,
+            supervisor,
+            winner,
+        };
+        (loser, pids)
+    }
+}
+
+fn room(id: &str) -> ChildSpec {
+    ChildSpec::server(id, || Room)
+}
+
+#[tokio::test]
+async fn running_child_is_registered_again_once_its_name_is_free() {
+    let meta = RegisterOptions::new().meta(&7).unwrap();
+    let spec = |names: &Registry, id: &str| room(id).registered_with(names, id, meta.clone());
+    let (loser, pids) = Loser::start(&["lobby"], spec).await;
+    let (names, supervisor) = (&loser.names, &loser.supervisor);
+    let running = Err(ChildError::AlreadyStarted(pids[0].clone()));
+    assert_eq!(supervisor.start_child(spec(names, "lobby")).await, running);
+    assert_eq!(names.whereis("lobby").as_ref(), Some(loser.winner.pid()));
+
+    drop(loser.winner);
+    free(names, "lobby").await;
+    for other in [room("lobby"), room("lobby").registered(names, "hall")] {
+        assert_eq!(supervisor.start_child(other).await, running);
+        assert!(names.whereis("lobby").or(names.whereis("hall")).is_none());
+    }
+    assert_eq!(supervisor.start_child(spec(names, "lobby")).await, running);
+    let found = names.lookup("lobby").unwrap();
+    assert_eq!((&found.pid, found.meta()), (&pids[0], Ok(7)));
+    stop(loser.nodes).await;
+}
+
+#[tokio::test]
+async fn only_a_child_that_a_conflict_has_ended_is_replaced() {
+    let spec = |names: &Registry, id: &str| {
+        let (on_conflict, restart) = match id {
+            "transient" => (OnConflict::Exit, Restart::Transient),
+            "crashed" => (OnConflict::Notify, Restart::Permanent),
+            _ => (OnConflict::Exit, Restart::Permanent),
+        };
+        let options = RegisterOptions::new().on_conflict(on_conflict);
+        let room = room(id).restart(restart);
+        room.registered_with(names, id, options)
+    };
+    let ids = ["crashed", "permanent", "transient", "early", "terminated"];
+    let (loser, pids) = Loser::start(&ids, spec).await;
+    let (names, supervisor) = (&loser.names, &loser.supervisor);
+    loser.nodes[1].send_exit(&pids[0], Term::atom("kill"));
+    eventually("all are down", async || {
+        let children = supervisor.which_children().await.unwrap();
+        children.iter().all(|it| it.status == ChildStatus::Down)
+    })
+    .await;
+    supervisor.terminate_child("terminated").await.unwrap();
+    let taken = Term::tuple([Term::atom("already_started"), loser.winner.pid().into()]);
+    let early = supervisor.start_child(spec(names, "early")).await;
+    assert_eq!(early, Err(ChildError::Start(taken)));
+
+    drop(loser.winner);
+    for id in &ids[..4] {
+        free(names, *id).await;
+        let pid = supervisor.start_child(spec(names, id)).await.unwrap();
+        assert_eq!(names.whereis(*id), Some(pid));
+    }
+    let terminated = supervisor.start_child(spec(names, "terminated")).await;
+    assert_eq!(terminated, Err(ChildError::AlreadyPresent));
+    assert_eq!(supervisor.count_children().await.unwrap().specs, ids.len());
+    stop(loser.nodes).await;
+}
