@@ -31,5 +31,6 @@ pub(crate) async fn leave_and_stop(node: &Node, cluster: Option<&ClusterHandle>)
     if let Some(cluster) = cluster {
         cluster.leave().await;
     }
+    node.finish_forwarded_calls().await;
     node.stop().await;
 }

@@ -8,14 +8,20 @@ use std::time::Duration;
 use tiebeam_core::leadership::group::Phase;
 use tiebeam_wire::Term;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::node::Node;
 use crate::util::log::warn;
+use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 
 /// Maximum time that a drain gives the cluster to redirect callers. Its server may have stalled.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a drain waits for a gap between forwarded calls before it refuses them. It is shorter
+/// if little time is left, so that the accepted calls can finish.
+const MAX_GAP_WAIT: Duration = Duration::from_secs(1);
+const MIN_GAP_WAIT: Duration = Duration::from_millis(10);
 
 /// Calls were still running when the timeout of [`Node::drain`] expired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,9 +47,12 @@ impl Node {
     /// queued calls and deferred replies. A refused function raises `{:draining, text}`. A refused
     /// server call exits with `noproc`, as if the server had stopped, which is
     /// [`CallError::NoProcess`](crate::CallError::NoProcess) in Rust. Both are safe to retry on
-    /// another node, and calls to pools do so. A server call without a monitor, such as a forwarded
-    /// one, cannot exit, and is served. See also
+    /// another node, and calls to pools do so. See also
     /// [`Config::draining_reply`](crate::Config::draining_reply).
+    ///
+    /// A server call without a monitor, such as a forwarded one, cannot exit. It is served, and the
+    /// drain waits for it. If such calls are still running a second after the earlier calls have
+    /// finished, further ones get the reply `{:error, {:draining, text}}`.
     ///
     /// Calls within this node are still accepted, because running calls may depend on them. Casts
     /// to servers, plain messages, singletons, children of dynamic supervisors and the cluster are
@@ -62,12 +71,30 @@ impl Node {
         let withdrawn = deadline_in(WITHDRAWAL_TIMEOUT.min(timeout / 2));
         let _ = timeout_at(withdrawn, gate.draining.closed()).await;
         drop(closing);
-        timeout_at(deadline, gate.idle()).await.map_err(|_| {
+        *gate.deadline.lock() = Some(deadline);
+        let finished = async {
+            gate.until_zero(&gate.early).await;
+            gate.settle(&gate.running, deadline).await;
+        };
+        timeout_at(deadline, finished).await.map_err(|_| {
             let running = gate.running.load(SeqCst);
             let error = DrainError { running, timeout };
             warn!(node = %self.name(), "{error}");
             error
         })
+    }
+
+    /// Waits for the forwarded calls that have arrived since a drain, for the rest of its timeout.
+    pub(crate) async fn finish_forwarded_calls(&self) {
+        let gate = self.router().gate();
+        let deadline = *gate.deadline.lock();
+        let Some(deadline) = deadline else { return };
+        let _pace = self.runtime().pace_if_networked();
+        let finished = gate.settle(&gate.forwarded, deadline);
+        if timeout_at(deadline, finished).await.is_err() {
+            let running = gate.forwarded.load(SeqCst);
+            warn!(node = %self.name(), "stopping with unfinished forwarded calls: {running}");
+        }
     }
 
     /// Whether [`Node::drain`] has been called.
@@ -122,11 +149,19 @@ pub(crate) fn is_refusal(reply: &Term) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     running: AtomicUsize,
+    /// Of those, the ones that were admitted before the gate closed.
+    early: AtomicUsize,
+    /// Of those, the ones that were admitted only because they could not be refused.
+    forwarded: AtomicUsize,
     is_starting: AtomicBool,
     draining: watch::Sender<bool>,
     is_closed: AtomicBool,
+    /// Whether the gate is closed to forwarded calls too.
+    is_sealed: AtomicBool,
+    /// When the latest drain times out.
+    deadline: Mutex<Option<Instant>>,
     refuses_with_reply: AtomicBool,
-    on_idle: Notify,
+    on_zero: Notify,
 }
 
 /// Closes the gate when dropped.
@@ -155,19 +190,57 @@ impl Gate {
 
     /// Admits a call, unless it comes from another node while this one is draining.
     pub(crate) fn admit(self: &Arc<Self>, is_remote: bool) -> Option<Permit> {
+        let is_closed = || self.is_closed.load(SeqCst);
         // Counting first means that a concurrent drain either sees this call or refuses it.
-        self.running.fetch_add(1, SeqCst);
-        let permit = Permit {
-            gate: Arc::clone(self),
-            is_released: AtomicBool::new(false),
-        };
-        (!is_remote || !self.is_closed.load(SeqCst)).then_some(permit)
+        let permit = self.permit(match is_closed() {
+            true => Admitted::Local,
+            false => Admitted::Early,
+        });
+        (!is_remote || !is_closed()).then_some(permit)
     }
 
-    async fn idle(&self) {
+    /// Admits a call whose caller would not notice a refusal, unless such calls hold up the drain.
+    pub(crate) fn admit_forwarded(self: &Arc<Self>) -> Option<Permit> {
+        let permit = self.permit(Admitted::Forwarded);
+        (!self.is_sealed.load(SeqCst)).then_some(permit)
+    }
+
+    fn permit(self: &Arc<Self>, admitted: Admitted) -> Permit {
+        for count in self.counts(admitted) {
+            count.fetch_add(1, SeqCst);
+        }
+        Permit {
+            gate: Arc::clone(self),
+            admitted,
+            is_released: AtomicBool::new(false),
+        }
+    }
+
+    /// The counts that include such a call.
+    fn counts(&self, admitted: Admitted) -> impl Iterator<Item = &AtomicUsize> {
+        let own = match admitted {
+            Admitted::Early => Some(&self.early),
+            Admitted::Local => None,
+            Admitted::Forwarded => Some(&self.forwarded),
+        };
+        own.into_iter().chain([&self.running])
+    }
+
+    /// Waits until a count is zero, and seals the gate if forwarded calls keep it above that.
+    async fn settle(&self, count: &AtomicUsize, deadline: Instant) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let gap_wait = (remaining / 4).clamp(MIN_GAP_WAIT, MAX_GAP_WAIT);
+        while timeout(gap_wait, self.until_zero(count)).await.is_err() {
+            if self.forwarded.load(SeqCst) > 0 {
+                self.is_sealed.store(true, SeqCst);
+            }
+        }
+    }
+
+    async fn until_zero(&self, count: &AtomicUsize) {
         loop {
-            let notified = self.on_idle.notified();
-            if self.running.load(SeqCst) == 0 {
+            let notified = self.on_zero.notified();
+            if count.load(SeqCst) == 0 {
                 return;
             }
             notified.await;
@@ -175,20 +248,32 @@ impl Gate {
     }
 }
 
+/// Why a call was admitted.
+#[derive(Clone, Copy, Debug)]
+enum Admitted {
+    /// The gate was open.
+    Early,
+    Local,
+    Forwarded,
+}
+
 /// Holds up a drain until it is released or dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     gate: Arc<Gate>,
+    admitted: Admitted,
     is_released: AtomicBool,
 }
 
 impl Permit {
     pub(crate) fn release(&self) {
-        if !self.is_released.swap(true, SeqCst)
-            && self.gate.running.fetch_sub(1, SeqCst) == 1
-            && self.gate.is_closed.load(SeqCst)
-        {
-            self.gate.on_idle.notify_waiters();
+        if self.is_released.swap(true, SeqCst) {
+            return;
+        }
+        for count in self.gate.counts(self.admitted) {
+            if count.fetch_sub(1, SeqCst) == 1 && self.gate.is_closed.load(SeqCst) {
+                self.gate.on_zero.notify_waiters();
+            }
         }
     }
 }

@@ -101,6 +101,46 @@ async fn shutdown_drains_then_cleans_up_then_leaves() {
 }
 
 #[tokio::test]
+async fn call_that_is_forwarded_after_the_drain_finishes_before_the_stop() {
+    use tiebeam_node::{Answer, GenServer, Process, ReplyTo, Signal, Term};
+
+    /// Lets the test reply.
+    struct Deferring(tokio::sync::mpsc::UnboundedSender<ReplyTo>);
+
+    impl GenServer for Deferring {
+        type Call = ();
+        type Cast = ();
+        type Reply = bool;
+
+        async fn handle_call(&mut self, (): (), from: &ReplyTo, _: &Process) -> Answer<bool> {
+            self.0.send(from.clone()).unwrap();
+            Answer::Later
+        }
+    }
+
+    let (a, b) = pair("600").await;
+    let (sender, mut calls) = tokio::sync::mpsc::unbounded_channel();
+    let server = b.node().start_server("shop", Deferring(sender));
+    let (server, mut caller) = (server.await.unwrap(), a.node().spawn_anonymous().unwrap());
+    let from = Term::tuple([caller.pid().into(), Term::atom("tag")]);
+    let call = Term::tuple([Term::atom("$gen_call"), from, Term::atom("nil")]);
+    let (accepted, reply_to) = tokio::sync::oneshot::channel();
+    let shutdown = b.shutdown_with(async {
+        caller.send(&server, call).unwrap();
+        accepted.send(calls.recv().await.unwrap()).unwrap();
+    });
+    let reply = async {
+        let reply_to = reply_to.await.unwrap();
+        await_left(&a).await;
+        reply_to.reply(&true).unwrap();
+    };
+    tokio::join!(shutdown, reply);
+    let reply = tokio::time::timeout(Duration::from_secs(60), caller.recv()).await;
+    let expected = Term::parse("{tag, true}").unwrap();
+    assert!(matches!(reply, Ok(Some(Signal::Message(reply))) if reply == expected));
+}
+
+#[tokio::test]
 async fn stuck_call_does_not_prevent_the_leave() {
     let (a, b) = pair("0.01").await;
     let call = running_call(&a, &b, std::future::pending::<()>).await;

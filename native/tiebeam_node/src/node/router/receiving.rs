@@ -9,7 +9,7 @@ use tiebeam_wire::frame::Oversized;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 
 use crate::node::connection::{Connection, Urgency, held};
-use crate::node::drain;
+use crate::node::drain::{self, Permit};
 use crate::node::process::entry::{Entry, ExitCleanup, OVERSIZED, State};
 use crate::node::process::mailbox::{Full, Item};
 use crate::node::process::{Target, alias_of, reply_destination};
@@ -335,13 +335,9 @@ impl Router {
             _ => None,
         }?;
         let permit = match caller_of(&message) {
-            Some((from, tag)) if entry.is_server.load(Ordering::Acquire) => {
-                let permit = self.gate.admit(peer.is_some());
-                if permit.is_none() && self.refuse_call(&entry, from, tag) {
-                    return None;
-                }
-                permit.map(Arc::new)
-            }
+            Some((from, tag)) if entry.is_server.load(Ordering::Acquire) => Some(Arc::new(
+                self.admit_call(&entry, from, tag, peer.is_some())?,
+            )),
             _ => None,
         };
         // The caller's monitor precedes its request, and may be removed while the request is
@@ -359,19 +355,37 @@ impl Router {
         self.overflows(&entry, pushed).then_some(entry)
     }
 
-    /// Refuses a call that arrives while the node is draining: the caller's monitor fires with
-    /// `noproc`, as if the server had stopped. Returns false if the caller has no such monitor, as
-    /// with a forwarded call. The call must then be served, or the caller would wait in vain.
-    fn refuse_call(&self, server: &Arc<Entry>, from: &Pid, tag: &Term) -> bool {
-        if self.gate.refuses_with_reply() {
-            let to = reply_destination(tag, from.clone());
-            let refusal = Term::tuple([Term::atom("error"), drain::refusal()]);
-            let reply = Term::tuple([tag.clone(), refusal]);
-            if let Err(error) = self.send_as(server, &server.pid, to, reply, Urgency::Ordinary) {
-                debug!("failed to refuse a call while draining: {error}");
-            }
-            return true;
+    /// Admits a call to a server, or refuses it because the node is draining.
+    fn admit_call(
+        &self,
+        server: &Arc<Entry>,
+        from: &Pid,
+        tag: &Term,
+        is_remote: bool,
+    ) -> Option<Permit> {
+        if let Some(permit) = self.gate.admit(is_remote) {
+            return Some(permit);
         }
+        if !self.gate.refuses_with_reply() {
+            if self.refuse_with_exit(server, tag) {
+                return None;
+            }
+            if let Some(permit) = self.gate.admit_forwarded() {
+                return Some(permit);
+            }
+        }
+        let to = reply_destination(tag, from.clone());
+        let refusal = Term::tuple([Term::atom("error"), drain::refusal()]);
+        let reply = Term::tuple([tag.clone(), refusal]);
+        if let Err(error) = self.send_as(server, &server.pid, to, reply, Urgency::Ordinary) {
+            debug!("failed to refuse a call while draining: {error}");
+        }
+        None
+    }
+
+    /// Fires the caller's monitor with `noproc`, as if the server had stopped. Returns false if the
+    /// caller has no such monitor, as with a forwarded call.
+    fn refuse_with_exit(&self, server: &Arc<Entry>, tag: &Term) -> bool {
         let Some(monitor) = reference_of(tag) else {
             return false;
         };

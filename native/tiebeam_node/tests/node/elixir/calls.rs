@@ -3,12 +3,14 @@
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use tiebeam_node::{Answer, CallError, Failure, GenServer, Node, Process, ReplyTo, RpcError};
+use tiebeam_node::{
+    Answer, CallError, Failure, GenServer, Node, Pid, Process, ReplyTo, RpcError, Term,
+};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use super::beam::Beam;
-use super::{DEADLINE, config, free_port, pair, start, term, with_deadline};
+use super::{DEADLINE, config, free_port, message, pair, start, term, with_deadline};
 
 /// Reports that it has started, then waits for a permit.
 #[derive(Clone)]
@@ -134,6 +136,45 @@ async fn draining_node_serves_a_caller_that_would_not_see_an_exit() {
         send({:slow, rust}, {:"$gen_call", {self(), tag}, nil})
         receive do: ({^tag, reply} -> reply)"#;
     assert_eq!(beam.eval(forwarded).await, term("1"));
+}
+
+/// Calls a server without a monitor, as a process does that forwards a call.
+fn forward(caller: &Process, server: &Pid) {
+    let from = Term::tuple([caller.pid().into(), Term::atom("tag")]);
+    let call = Term::tuple([Term::atom("$gen_call"), from, Term::atom("nil")]);
+    caller.send(server, call).unwrap();
+}
+
+#[tokio::test]
+async fn drain_waits_for_forwarded_calls_and_then_refuses_a_steady_stream() {
+    let (a, b) = pair().await;
+    let (slow, mut starts) = Slow::new();
+    let server = b.start_server("slow", slow.clone()).await.unwrap();
+    let mut caller = a.spawn_anonymous().unwrap();
+    forward(&caller, &server);
+    with_deadline(starts.recv()).await;
+    assert_eq!(b.drain(Duration::ZERO).await.unwrap_err().running, 1);
+    let stream = async {
+        // Each call starts before the previous one finishes, so one is always running.
+        loop {
+            forward(&caller, &server);
+            tokio::select! {
+                _ = starts.recv() => slow.permits.add_permits(1),
+                refusal = message(&mut caller) => break refusal,
+            }
+            assert_eq!(message(&mut caller).await, term("{tag, 1}"));
+        }
+    };
+    let drain = b.drain(DEADLINE);
+    tokio::pin!(drain);
+    let refusal = tokio::select! {
+        result = &mut drain => panic!("the drain left a call running: {result:?}"),
+        refusal = stream => refusal,
+    };
+    assert!(refusal.to_string().contains("draining"), "{refusal}");
+    slow.permits.add_permits(1);
+    drain.await.unwrap();
+    assert_eq!(message(&mut caller).await, term("{tag, 1}"));
 }
 
 /// The tag of a `multi_call` names its monitor only in later releases of OTP.
