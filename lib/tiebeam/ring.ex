@@ -388,6 +388,10 @@ defmodule Tiebeam.Ring do
   Elixir partition keeps that order across all its keys: as with a `GenServer`, a slow cast delays
   them all, and two partitions that call each other wait until a call times out. The owner drops
   the casts that arrive while the partition moves or restarts, and logs their number.
+
+  A Rust owner breaks such a deadlock instead, so a call can overtake a cast that waits for a ring.
+  The owner then logs a warning, unless another cast made that call. See `RingHandler::handle_cast`
+  for the timings.
   """
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}

@@ -45,7 +45,8 @@ pub(crate) fn with_caller(
 }
 
 /// Reads the caller from `{'$gen_call', {Pid, Reference}, ..}` or, since OTP 24,
-/// `{'$gen_call', {Pid, [alias | Reference]}, ..}`.
+/// `{'$gen_call', {Pid, [alias | Reference]}, ..}`. The latter tag may have an atom as a mark:
+/// `[[alias | Reference] | Mark]`.
 fn caller(decoder: &mut Decoder<'_>) -> Option<(Pid, Reference)> {
     if decoder.peek() == Some(crate::decode::tag::VERSION) {
         decoder.version().ok()?;
@@ -57,12 +58,22 @@ fn caller(decoder: &mut Decoder<'_>) -> Option<(Pid, Reference)> {
         return None;
     }
     let pid = decoder.pid().ok()?;
-    let at = decoder.position();
-    match decoder.head().ok()? {
-        Head::List(1) => {
-            decoder.atom().ok()?;
+    let mut enter_pair = || {
+        let at = decoder.position();
+        let is_pair = matches!(decoder.head(), Ok(Head::List(1)));
+        if !is_pair {
+            decoder.rewind(at);
         }
-        _ => decoder.rewind(at),
+        is_pair
+    };
+    let has_alias = enter_pair();
+    let has_mark = has_alias && enter_pair();
+    if has_alias {
+        decoder.atom().ok()?;
     }
-    Some((pid, decoder.reference().ok()?))
+    let reference = decoder.reference().ok()?;
+    if has_mark {
+        decoder.atom().ok()?;
+    }
+    Some((pid, reference))
 }

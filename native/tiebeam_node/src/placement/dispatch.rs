@@ -75,6 +75,7 @@ pub(super) async fn serve<W: Callbacks>(
             let mut schedule = partition.schedule.lock();
             let due: Vec<_> = std::iter::from_fn(|| schedule.next_job()).collect();
             let has_new_backlog = schedule.take_new_backlog();
+            let overtaking = schedule.take_overtaking();
             let is_full = schedule.is_full();
             drop(schedule);
             for job in due {
@@ -82,6 +83,9 @@ pub(super) async fn serve<W: Callbacks>(
             }
             if has_new_backlog {
                 requests.warn_of_backlog(number);
+            }
+            if let Some(callee) = overtaking {
+                requests.warn_of_overtaking(number, &callee);
             }
             is_full
         };
@@ -111,7 +115,8 @@ pub(super) async fn serve<W: Callbacks>(
 fn spawn<W: Callbacks>(jobs: &mut Jobs<()>, job: Job, work: Arc<W>, partition: Arc<Partition>) {
     match job {
         Job::Concurrent(request) => jobs.spawn(async move {
-            partition.handle(&*work, request).await;
+            let is_marked = request.request.is_marked();
+            reentry::call_scope(is_marked, partition.handle(&*work, request)).await;
             // The end of the job wakes the runner.
             partition.schedule.lock().concurrent_finished();
         }),
@@ -123,7 +128,7 @@ async fn run_worker<W: Callbacks>(work: Arc<W>, partition: Arc<Partition>, reser
     let mut next = partition.update(|schedule| schedule.first_cast(reserved));
     let mut yielded = Instant::now();
     while let Some((key, cast)) = next {
-        reentry::scope(&partition, key.clone(), partition.handle(&*work, cast)).await;
+        reentry::cast_scope(&partition, key.clone(), partition.handle(&*work, cast)).await;
         next = partition.update(|schedule| schedule.next_cast(&key));
         if next.is_some() && yielded.elapsed() >= TIME_SLICE {
             yield_now().await;

@@ -35,7 +35,7 @@ pub(super) struct DroppedCasts {
     ring: Name,
     counts: Mutex<BTreeMap<Cause, usize>>,
     added: Notify,
-    backlog_warnings: Mutex<LogThrottle>,
+    warnings: Mutex<LogThrottle>,
 }
 
 impl DroppedCasts {
@@ -44,7 +44,7 @@ impl DroppedCasts {
             ring,
             counts: Mutex::default(),
             added: Notify::new(),
-            backlog_warnings: Mutex::default(),
+            warnings: Mutex::default(),
         })
     }
 
@@ -227,7 +227,7 @@ impl Receiver {
     /// Warns, at a limited rate for the whole ring, that a key's casts are falling behind.
     pub(super) fn warn_of_backlog(&self, partition: u32) {
         let ring = &self.dropped.ring;
-        if self.dropped.backlog_warnings.lock().is_due("backlog") {
+        if self.dropped.warnings.lock().is_due("backlog") {
             deferred_log::sync_scope(|| {
                 warn!(
                     partition,
@@ -235,6 +235,21 @@ impl Receiver {
                      handled, so its calls wait, and a move or stop may drop casts; set \
                      Ring::concurrent_casts if their order does not matter, or use calls for \
                      backpressure"
+                );
+            });
+        }
+    }
+
+    /// Warns, at a limited rate for the whole ring, that a call may have missed its caller's casts.
+    pub(super) fn warn_of_overtaking(&self, partition: u32, callee: &Name) {
+        let ring = &self.dropped.ring;
+        if self.dropped.warnings.lock().is_due("overtaking") {
+            deferred_log::sync_scope(|| {
+                warn!(
+                    partition,
+                    "calls to the ring {ring} overtake the casts of their key, because a cast \
+                     waits for the ring {callee}, and may be deadlocked; see \
+                     RingHandler::handle_cast"
                 );
             });
         }

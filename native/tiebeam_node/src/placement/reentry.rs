@@ -3,39 +3,43 @@
 //! A call waits for the casts of its key, so two casts that call each other's keys wait for each
 //! other. The cycle can span rings and nodes, so it is detected by a timeout, after which calls
 //! overtake the cast. Later casts still wait: no handler waits for a cast except through a call.
+//!
+//! Only a call that a cast waits for can be part of a cycle. Such calls are *marked*, and overtake
+//! first. The others follow after [`DEADLOCK_TIMEOUT`], because a spawned task or another server
+//! does not pass the mark on. Nor does a participant in Elixir or of an earlier release, so in its
+//! ring all calls overtake together.
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::Term;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::dispatch::Partition;
+use super::request::CAST_WAITS;
+use super::schedule::Calls;
+use super::task::Task;
 use crate::term::name::Name;
-use crate::util::deferred_log;
-use crate::util::log::warn;
-use crate::util::log_throttle::LogThrottle;
-use crate::util::sync::Mutex;
 
-/// How long a cast's call to another ring may hold up the calls for the cast's key: longer than a
-/// slow handler or a move usually takes, and well within a caller's default timeout.
+/// How long a cast's call to a ring may hold up the calls for the cast's key: longer than a slow
+/// handler or a move usually takes, and well within a caller's default timeout.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for a call to another key of the cast's own ring, where cycles are common.
+/// The same for marked calls, if the cast calls another key of its own ring, where cycles are
+/// common.
 const OWN_RING_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// The rings that have recently warned of overtaking calls.
-static WARNED: LazyLock<Mutex<LogThrottle>> = LazyLock::new(Mutex::default);
 
 tokio::task_local! {
     /// The partition and the key of the running cast.
     static CAST: (Arc<Partition>, Term);
+    /// Whether the running call is marked.
+    static IS_MARKED: bool;
 }
 
 /// Runs a cast's handler.
-pub(super) fn scope<F: Future>(
+pub(super) fn cast_scope<F: Future>(
     partition: &Arc<Partition>,
     key: Term,
     handler: F,
@@ -43,34 +47,50 @@ pub(super) fn scope<F: Future>(
     CAST.scope((Arc::clone(partition), key), handler)
 }
 
+/// Runs a call's handler, whose own calls inherit its mark.
+pub(super) fn call_scope<F: Future>(
+    is_marked: bool,
+    handler: F,
+) -> impl Future<Output = F::Output> {
+    IS_MARKED.scope(is_marked, handler)
+}
+
+/// The mark for a call that the current task makes.
+pub(super) fn mark() -> Option<&'static str> {
+    let is_marked = CAST.try_with(|_| ()).is_ok() || IS_MARKED.try_with(|it| *it).unwrap_or(false);
+    is_marked.then_some(CAST_WAITS)
+}
+
 /// Must be polled for as long as a call to this key of this ring is pending.
-pub(super) async fn break_deadlock(ring: &Name, callee: &Name) -> Infallible {
+pub(super) async fn break_deadlock(ring: &Task, callee: &Name) -> Infallible {
     if let Ok((partition, key)) = CAST.try_with(Clone::clone) {
-        let is_own_ring = partition.ring == *ring;
-        let is_one_order = partition.update(|schedule| schedule.has_shared_key());
-        if is_one_order && !is_own_ring {
-            return pending().await;
-        }
-        let calls_itself = is_own_ring && (is_one_order || callee.to_term() == key);
-        // Two busy keys that call each other would otherwise wait again for every cast.
-        if !calls_itself && !partition.update(|schedule| schedule.was_overtaken(&key)) {
-            let timeout = match is_own_ring {
-                true => OWN_RING_TIMEOUT,
-                false => DEADLOCK_TIMEOUT,
-            };
-            sleep(timeout).await;
-        }
-        partition.update(|schedule| schedule.open(&key));
-        let was_overtaken = partition.update(|schedule| schedule.was_overtaken(&key));
-        let own = &partition.ring;
-        if was_overtaken && !is_own_ring && WARNED.lock().is_due(&own.to_string()) {
-            deferred_log::sync_scope(|| {
-                warn!(
-                    "calls to the ring {own} overtake the casts of their key, because a cast's \
-                     call to the ring {ring} is slow or deadlocked"
-                );
-            });
-        }
+        open_key(&partition, &key, ring, callee).await;
     }
     pending().await
+}
+
+/// Opens the key of a waiting cast to marked calls, and then to all.
+async fn open_key(partition: &Partition, key: &Term, ring: &Task, callee: &Name) {
+    let is_own_ring = partition.ring == ring.name;
+    let is_one_order = partition.update(|schedule| schedule.has_shared_key());
+    if is_one_order && !is_own_ring {
+        return;
+    }
+    let deadline = Instant::now() + DEADLOCK_TIMEOUT;
+    let open = |to| partition.update(|schedule| schedule.open(key, to, &ring.name));
+    // Two busy keys that call each other would otherwise wait again for every cast.
+    let overtaken_by = partition.update(|schedule| schedule.overtaken_by(key));
+    let calls_itself = is_own_ring && (is_one_order || callee.to_term() == *key);
+    if overtaken_by.is_none() && !calls_itself {
+        let timeout = match is_own_ring {
+            true => OWN_RING_TIMEOUT,
+            false => DEADLOCK_TIMEOUT,
+        };
+        sleep(timeout).await;
+    }
+    if overtaken_by < Some(Calls::All) && ring.all_support(CAST_WAITS) {
+        open(Calls::Marked);
+        sleep_until(deadline).await;
+    }
+    open(Calls::All);
 }

@@ -6,6 +6,9 @@ use tiebeam_wire::Term;
 use crate::node::process::ReplyTo;
 use crate::term::typed;
 
+/// The mark of a call that a cast waits for, and the metadata key of a participant that sets it.
+pub(super) const CAST_WAITS: &str = "cast_waits";
+
 /// A call or a cast.
 pub(super) struct SlotRequest {
     pub(super) key: Term,
@@ -13,6 +16,14 @@ pub(super) struct SlotRequest {
     pub(super) request: Term,
     /// `None` for a cast.
     pub(super) from: Option<Caller>,
+}
+
+impl SlotRequest {
+    /// Whether this is a call that a cast waits for, directly or through other calls.
+    pub(super) fn is_marked(&self) -> bool {
+        let from = self.from.as_ref().and_then(|caller| caller.from.as_ref());
+        from.is_some_and(|from| from.has_mark(CAST_WAITS))
+    }
 }
 
 /// A caller awaiting a reply. Dropping it sends the caller to the current owner, unless its request

@@ -21,8 +21,9 @@ use super::lease::Lease;
 use super::member::TaskMember;
 use super::poison::Poisoned;
 use super::reentry;
-use super::request::{SlotRequest, failed};
+use super::request::{CAST_WAITS, SlotRequest, failed};
 use super::runner::{ReleaseReason, Slot, Work};
+use super::running_casts::RunningCasts;
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{SlotHolder, Task};
 use crate::cluster::leadership::{LeadershipError, Token};
@@ -84,13 +85,29 @@ pub trait RingHandler: Send + Sync + 'static {
     /// Handles a cast for a key in the partition. The default does nothing.
     ///
     /// A key's casts run one at a time, in order, and a call waits for the earlier casts of its
-    /// key. Other keys do not wait. If a cast has waited for two seconds, the node logs a warning;
-    /// see [`Ring::concurrent_casts`].
+    /// key. Other keys do not wait, so a burst over many keys runs as many handlers at once. To
+    /// limit them, [acquire a semaphore](crate::guide::porting#the-state-of-a-ring) here, or set
+    /// [`Ring::order_by_partition`]. The node logs a warning if a ring runs more than 1,024 casts
+    /// at once, or if a cast has waited for two seconds; see [`Ring::concurrent_casts`].
     ///
-    /// Casts that call each other's keys would deadlock. So calls for this key overtake a cast that
-    /// has waited 250 ms for its own ring, or two seconds for another, which is logged. They do so
-    /// immediately if it calls its own key, or if the key has been busy ever since they last did.
-    /// Casts stay in order. A call from a task that this spawns is not detected.
+    /// # Calling a ring
+    ///
+    /// Casts that call each other's keys would deadlock, so calls can overtake a cast that waits
+    /// for a ring, and the casts behind it. The casts themselves stay in order.
+    ///
+    /// | the cast calls | a call that a cast waits for overtakes | any other call overtakes |
+    /// |---|---|---|
+    /// | its own key | immediately | after 2 s |
+    /// | another key of its ring | after 250 ms | after 2 s |
+    /// | another ring | after 2 s | after 2 s |
+    ///
+    /// A cast waits for its own calls, and for those that their [`handle_call`](Self::handle_call)
+    /// makes, but not for the calls of a spawned task. If any other call overtakes, the node logs a
+    /// warning. Once one kind of call has overtaken, it does so immediately for as long as the key
+    /// stays busy.
+    ///
+    /// While the called ring has a participant in Elixir or of an earlier release, which cannot
+    /// tell the kinds apart, all calls count as the first kind.
     fn handle_cast(
         &self,
         partition: u32,
@@ -218,7 +235,8 @@ impl Ring {
     /// One busy key then delays the casts and calls of all keys in its partition. It has no effect
     /// with [`concurrent_casts`](Self::concurrent_casts). Defaults to false.
     ///
-    /// Calls then never overtake a cast that calls another ring, so such casts can deadlock.
+    /// All keys of the ring then count as [a cast's own key](RingHandler::handle_cast). Calls never
+    /// overtake a cast that calls another ring, so such casts can deadlock.
     #[must_use]
     pub fn order_by_partition(mut self, by_partition: bool) -> Self {
         self.task.orders_by_partition = by_partition;
@@ -255,9 +273,12 @@ impl Ring {
     pub fn start<H: RingHandler>(&self, handler: H) -> Result<RingMember, LeadershipError> {
         let handler = Arc::new(handler);
         let poisoned = Arc::new(Poisoned::new(&self.task));
-        self.task.start(move |task| Partitions {
+        let mut task = self.task.clone();
+        task.meta.push((CAST_WAITS, Term::atom("true")));
+        task.start(move |task| Partitions {
             handler: Arc::clone(&handler),
             poisoned: Arc::clone(&poisoned),
+            running_casts: RunningCasts::new(task.name.clone()),
             name: task.name.clone(),
             partitions: task.slots,
         })
@@ -362,7 +383,7 @@ impl Ring {
         timeout: Duration,
     ) -> Result<Term, RingError> {
         let _pace = pace();
-        let mut attempts = Attempts::new(self, &key, timeout)?;
+        let mut attempts = Attempts::new(self, &key, timeout)?.marked(reentry::mark());
         let span = CallSpan::new("ring", &self.task.name);
         let call = async {
             loop {
@@ -379,7 +400,7 @@ impl Ring {
         tokio::select! {
             biased;
             result = call => result.inspect_err(|error| span.failed(error)),
-            never = reentry::break_deadlock(&self.task.name, &key) => match never {},
+            never = reentry::break_deadlock(&self.task, &key) => match never {},
         }
     }
 
@@ -461,6 +482,7 @@ impl From<CallError> for RingError {
 struct Partitions<H> {
     handler: Arc<H>,
     poisoned: Arc<Poisoned>,
+    running_casts: RunningCasts,
     name: Name,
     partitions: u32,
 }
@@ -545,10 +567,13 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
                 Ok(reply) => from.encode(&reply),
                 Err(reason) => self.panicked(slot, &reason),
             },
-            (Ok(cast), None) => match caught(self.handler.handle_cast(slot, key, cast)).await {
-                Ok(()) => return,
-                Err(reason) => self.panicked(slot, &reason),
-            },
+            (Ok(cast), None) => {
+                let _running = self.running_casts.enter();
+                match caught(self.handler.handle_cast(slot, key, cast)).await {
+                    Ok(()) => return,
+                    Err(reason) => self.panicked(slot, &reason),
+                }
+            }
             (Err(reason), Some(_)) => reason,
             (Err(reason), None) => return debug!("ignored an invalid cast: {reason}"),
         };

@@ -4,6 +4,12 @@
 //! Everything else is concurrent. The partition's runner adds requests and spawns [`Job`]s. A
 //! worker is a job that handles the casts of one key after another, which spares a burst of quick
 //! casts a task for each.
+//!
+//! The one exception to this order is a key that [`reentry`](super::reentry) has *opened*: calls
+//! then overtake its casts. `schedule/simulation.rs` checks these rules against a model.
+
+#[cfg(test)]
+mod simulation;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,9 +18,11 @@ use tiebeam_wire::Term;
 
 use super::queue::Queued;
 use super::runner::MAX_CALLS;
+use crate::term::name::Name;
 
 /// Maximum number of calls that wait for casts. A key gets [`MAX_CALLS`] of these, so that the
-/// callers of one busy key cannot crowd out the others. Further callers retry.
+/// callers of one busy key cannot crowd out the others. Further callers retry. Marked calls, which
+/// may end a deadlock, have as much room again.
 const MAX_WAITING_CALLS: usize = 16 * MAX_CALLS;
 
 /// Maximum number of workers. Those beyond [`MAX_CALLS`] start only for a key that a call waits
@@ -32,19 +40,40 @@ pub(super) enum Job {
     Worker(Option<Term>),
 }
 
+/// The calls that overtake a key's casts. Each set includes the one before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Calls {
+    /// Those that a cast waits for.
+    Marked,
+    All,
+}
+
+impl Calls {
+    /// The smallest set that includes this call.
+    fn of(call: &Queued) -> Self {
+        match call.request.is_marked() {
+            true => Self::Marked,
+            false => Self::All,
+        }
+    }
+}
+
+/// Waiting calls, each with the number of casts that must finish first.
+type WaitingCalls = VecDeque<(u64, Queued)>;
+
 /// The requests of a key that has unfinished casts.
 #[derive(Default)]
 struct Key {
     casts: VecDeque<Queued>,
-    /// The waiting calls, each with the number of casts that must finish first.
-    calls: VecDeque<(u64, Queued)>,
+    marked_calls: WaitingCalls,
+    other_calls: WaitingCalls,
     added: u64,
     finished: u64,
     /// The key's position in [`Schedule::ready`], until a worker takes it.
     position: Option<u64>,
-    /// Whether calls overtake the running cast.
-    is_open: bool,
-    was_overtaken: bool,
+    /// The calls that overtake the running cast, and the ring that it waits for.
+    opening: Option<(Calls, Name)>,
+    overtaken_by: Option<Calls>,
     has_backlog: bool,
 }
 
@@ -76,6 +105,8 @@ pub(super) struct Schedule {
     /// Whether a worker has been spawned for `ready`, and has not taken a key yet.
     has_spare: bool,
     has_new_backlog: bool,
+    /// If an unmarked call has overtaken a cast, the ring that this cast waits for.
+    overtaking: Option<Name>,
 }
 
 /// A cast that may start, with the key under which it is ordered.
@@ -118,14 +149,25 @@ impl Schedule {
     /// Adds a call, or drops it if too many are waiting. Its caller then retries.
     pub(super) fn add_call(&mut self, mut call: Queued) {
         let name = self.shared_key.as_ref().unwrap_or(&call.request.key);
-        let Some(key) = self.keys.get_mut(name).filter(|key| !key.is_open) else {
+        let Some(key) = self.keys.get_mut(name) else {
             return self.add_concurrent(call);
         };
-        if key.calls.len() >= MAX_CALLS || self.waiting_calls >= MAX_WAITING_CALLS {
+        let kind = Calls::of(&call);
+        if let Some((_, callee)) = key.opening.as_ref().filter(|(to, _)| *to >= kind) {
+            if kind == Calls::All {
+                self.overtaking = Some(callee.clone());
+            }
+            return self.add_concurrent(call);
+        }
+        let (calls, max_waiting) = match kind {
+            Calls::Marked => (&mut key.marked_calls, 2 * MAX_WAITING_CALLS),
+            Calls::All => (&mut key.other_calls, MAX_WAITING_CALLS),
+        };
+        if calls.len() >= MAX_CALLS || self.waiting_calls >= max_waiting {
             return;
         }
         call.leave_queue();
-        key.calls.push_back((key.added, call));
+        calls.push_back((key.added, call));
         self.waiting_calls += 1;
         if self.workers + self.reserved.len() < MAX_WORKERS
             && let Some(position) = key.position.take()
@@ -134,9 +176,10 @@ impl Schedule {
         }
     }
 
-    /// Whether the runner has a job to spawn, or a backlog to report.
+    /// Whether the runner has a job to spawn, or something to report.
     pub(super) fn needs_runner(&self) -> bool {
-        self.can_start_request() || self.needs_spare() || self.has_new_backlog
+        let has_report = self.has_new_backlog || self.overtaking.is_some();
+        self.can_start_request() || self.needs_spare() || has_report
     }
 
     fn can_start_request(&self) -> bool {
@@ -167,6 +210,12 @@ impl Schedule {
         std::mem::take(&mut self.has_new_backlog)
     }
 
+    /// If an unmarked call has overtaken a cast since the last call of this method, returns the
+    /// ring that the cast waits for.
+    pub(super) fn take_overtaking(&mut self) -> Option<Name> {
+        self.overtaking.take()
+    }
+
     pub(super) fn concurrent_finished(&mut self) {
         self.running -= 1;
     }
@@ -183,13 +232,13 @@ impl Schedule {
     pub(super) fn next_cast(&mut self, name: &Term) -> Option<Cast> {
         if let Some(key) = self.keys.get_mut(name) {
             key.finished += 1;
-            key.is_open = false;
-            let due = key
-                .calls
-                .partition_point(|(casts, _)| *casts <= key.finished);
-            self.waiting_calls -= due;
-            let calls = key.calls.drain(..due).map(|(_, call)| call);
-            self.startable.extend(calls);
+            key.opening = None;
+            for calls in [&mut key.marked_calls, &mut key.other_calls] {
+                let due = calls.partition_point(|(casts, _)| *casts <= key.finished);
+                self.waiting_calls -= due;
+                self.startable
+                    .extend(calls.drain(..due).map(|(_, call)| call));
+            }
         }
         self.pop_cast(name).or_else(|| {
             self.keys.remove(name);
@@ -213,14 +262,28 @@ impl Schedule {
         key.casts.pop_front().map(|cast| (name.clone(), cast))
     }
 
-    /// Lets a key's calls overtake its casts, until the running one has finished.
-    pub(super) fn open(&mut self, name: &Term) {
-        if let Some(key) = self.keys.get_mut(name) {
-            key.is_open = true;
-            key.was_overtaken |= !key.calls.is_empty();
-            self.waiting_calls -= key.calls.len();
-            let calls = key.calls.drain(..).map(|(_, call)| call);
-            self.startable.extend(calls);
+    /// Lets these calls overtake a key's casts, until the running one has finished. That cast waits
+    /// for the ring `callee`.
+    pub(super) fn open(&mut self, name: &Term, to: Calls, callee: &Name) {
+        let Some(key) = self.keys.get_mut(name) else {
+            return;
+        };
+        // A cast may make several calls.
+        if key.opening.as_ref().is_none_or(|(open, _)| *open < to) {
+            key.opening = Some((to, callee.clone()));
+        }
+        if to == Calls::All && !key.other_calls.is_empty() {
+            self.overtaking = Some(callee.clone());
+        }
+        for (kind, calls) in [
+            (Calls::Marked, &mut key.marked_calls),
+            (Calls::All, &mut key.other_calls),
+        ] {
+            if kind <= to && !calls.is_empty() {
+                key.overtaken_by = key.overtaken_by.max(Some(kind));
+                self.waiting_calls -= calls.len();
+                self.startable.extend(calls.drain(..).map(|(_, call)| call));
+            }
         }
     }
 
@@ -229,8 +292,8 @@ impl Schedule {
         self.shared_key.is_some()
     }
 
-    /// Whether [opening](Self::open) a key has released a call since the key was last idle.
-    pub(super) fn was_overtaken(&self, name: &Term) -> bool {
-        self.keys.get(name).is_some_and(|key| key.was_overtaken)
+    /// The calls that [opening](Self::open) a key has released since the key was last idle.
+    pub(super) fn overtaken_by(&self, name: &Term) -> Option<Calls> {
+        self.keys.get(name)?.overtaken_by
     }
 }

@@ -1306,11 +1306,10 @@ fn oversized_packet_reports_its_caller() {
         elements: vec![Term::atom("alias")],
         tail: Term::Reference(reference.clone()),
     }));
-    let from = Term::tuple([Term::Pid(me.clone()), tag]);
-    let call = |bytes: usize| {
-        let request = Term::binary(vec![7; bytes]);
-        Term::tuple([Term::atom("$gen_call"), from.clone(), request])
-    };
+    let marked = Term::Improper(Box::new(Improper {
+        elements: vec![tag.clone()],
+        tail: Term::atom("mark"),
+    }));
     let control = Control::Send {
         from: Some(me.clone()),
         to,
@@ -1319,7 +1318,12 @@ fn oversized_packet_reports_its_caller() {
         frame: 100_000,
         ..FrameLimits::default()
     };
-    for flags in [Flags::DIST_HDR_ATOM_CACHE, Flags::NONE] {
+    let all_flags = [Flags::DIST_HDR_ATOM_CACHE, Flags::NONE].into_iter();
+    for (flags, tag) in all_flags.flat_map(|flags| [(flags, &tag), (flags, &marked)]) {
+        let call = |bytes: usize| {
+            let from = Term::tuple([Term::Pid(me.clone()), tag.clone()]);
+            Term::tuple([Term::atom("$gen_call"), from, Term::binary(vec![7; bytes])])
+        };
         let flags = flags | Flags::SEND_SENDER;
         let mut encoder = FrameEncoder::new(flags);
         let mut bytes = encode(&mut encoder, &control, Some(&call(300_000)));

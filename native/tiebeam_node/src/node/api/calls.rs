@@ -50,8 +50,8 @@ impl Node {
         T: FromTerm,
     {
         let request = encoded(request)?;
-        let reply = self.call_term_of(process, to, request, timeout).await?;
-        Self::read_reply(reply)
+        let reply = self.call_term_of(process, to, request, timeout, None);
+        Self::read_reply(reply.await?)
     }
 
     /// Like [`Node::call`], with the request and reply as terms.
@@ -74,7 +74,19 @@ impl Node {
         request: Term,
         timeout: Duration,
     ) -> Result<Term, CallError> {
-        self.call_term_of(self.router().caller_entry(), to, request, timeout)
+        self.call_marked(to, request, timeout, None).await
+    }
+
+    /// Like [`Node::call_deferred`], with an atom for the callee beside the request. It travels in
+    /// the reply tag, `[[alias|Ref]|Mark]`, which OTP and all releases return unread.
+    pub(crate) async fn call_marked(
+        &self,
+        to: Destination,
+        request: Term,
+        timeout: Duration,
+        mark: Option<&'static str>,
+    ) -> Result<Term, CallError> {
+        self.call_term_of(self.router().caller_entry(), to, request, timeout, mark)
             .await
     }
 
@@ -84,6 +96,7 @@ impl Node {
         to: Destination,
         request: Term,
         timeout: Duration,
+        mark: Option<&'static str>,
     ) -> Result<Term, CallError> {
         let to = self.resolve_local(to)?;
         if matches!(&to, Destination::Pid(pid) if gen_server::is_serving(pid)) {
@@ -92,7 +105,7 @@ impl Node {
         let _pace = self.pace_call(&to);
         let deadline = deadline_in(timeout);
         self.reach(&to, deadline, timeout).await?;
-        let pending = self.send_request(process, &process.pid, to, request)?;
+        let pending = self.send_marked(process, &process.pid, to, request, mark)?;
         pending.deferred_reply(deadline, timeout).await
     }
 
@@ -138,6 +151,17 @@ impl Node {
         to: Destination,
         request: Term,
     ) -> Result<PendingRequest, CallError> {
+        self.send_marked(process, caller, to, request, None)
+    }
+
+    fn send_marked(
+        &self,
+        process: &Arc<Entry>,
+        caller: &Pid,
+        to: Destination,
+        request: Term,
+        mark: Option<&'static str>,
+    ) -> Result<PendingRequest, CallError> {
         let router = self.router();
         if !router.caller_entry().is_alive() {
             return Err(SendError::Stopping.into());
@@ -145,10 +169,10 @@ impl Node {
         let pending = PendingRequest::new(router, &process.pid, self.node_of(&to));
         pending.monitor(to.clone(), Urgency::Deferred);
         // The tag is an alias, so that a late reply is dropped.
-        let tag = Term::Improper(Box::new(tiebeam_wire::Improper {
-            elements: vec![Term::atom("alias")],
-            tail: Term::from(&pending.reference),
-        }));
+        let mut tag = cons(Term::atom("alias"), Term::from(&pending.reference));
+        if let Some(mark) = mark {
+            tag = cons(tag, Term::atom(mark));
+        }
         let from = Term::tuple([Term::from(caller), tag]);
         let message = Term::tuple([Term::atom("$gen_call"), from, request]);
         router.send_as(process, router.caller(), to, message, Urgency::Ordinary)?;
@@ -204,4 +228,10 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Builds `[Head|Tail]`, for a tail that is not a list.
+fn cons(head: Term, tail: Term) -> Term {
+    let elements = vec![head];
+    Term::Improper(Box::new(tiebeam_wire::Improper { elements, tail }))
 }

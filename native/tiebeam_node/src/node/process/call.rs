@@ -146,6 +146,11 @@ impl ReplyTo {
         &self.from
     }
 
+    /// Whether the call has this [mark](crate::node::Node::call_marked).
+    pub(crate) fn has_mark(&self, mark: &str) -> bool {
+        matches!(&self.tag, Term::Improper(tag) if tag.tail.is_atom(mark))
+    }
+
     /// Returns the `{Pid, Tag}` that `gen_server:reply/2` takes. Another process may then reply,
     /// so dropping this address no longer fails the call.
     pub fn to_term(&self) -> Term {

@@ -22,6 +22,7 @@ pub(in crate::placement) struct Attempts<'a> {
     partition: u32,
     timeout: Duration,
     deadline: Instant,
+    mark: Option<&'static str>,
     /// `None` before the first lookup.
     delays: Option<Delays>,
 }
@@ -39,8 +40,14 @@ impl<'a> Attempts<'a> {
             partition: ring.partition_for(key),
             timeout,
             deadline: deadline_in(timeout),
+            mark: None,
             delays: None,
         })
+    }
+
+    /// Sets the [mark](crate::node::Node::call_marked) of all attempts.
+    pub(super) fn marked(self, mark: Option<&'static str>) -> Self {
+        Self { mark, ..self }
     }
 
     pub(in crate::placement) fn remaining(&self) -> Duration {
@@ -89,9 +96,10 @@ impl<'a> Attempts<'a> {
             task.holder(partition)
                 .is_some_and(|next| next.pid != *owner)
         };
+        let (node, mark) = (task.node(), self.mark);
         let result = tokio::select! {
             biased;
-            result = task.node().call_deferred(owner.into(), message, self.remaining()) => result,
+            result = node.call_marked(owner.into(), message, self.remaining(), mark) => result,
             error = failover::replaced(&task.cluster, owner, abandon_at, has_successor) => {
                 Err(error)
             }

@@ -1,5 +1,7 @@
 //! The order and the limits of a ring's casts.
 
+mod overtaking;
+
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{ReleaseReason, Ring, RingHandler, RingMember};
 use tokio::sync::{Barrier, Semaphore};
@@ -204,6 +206,34 @@ async fn extended_backlog_is_logged_once() {
         let _: usize = ring.call(key, &Request::Count, DEADLINE).await.unwrap();
     }
     assert!(matches!(&warnings()[..], [only] if only.contains("concurrent_casts")));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn burst_over_many_keys_runs_at_once_with_one_warning() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    for (name, is_concurrent) in [("flooded", false), ("swamped", true)] {
+        let ring = cluster.ring(name, 4).concurrent_casts(is_concurrent);
+        let (_, list) = start_list(&ring).await;
+        // Casts that have finished do not count.
+        for key in 0..100_u32 {
+            let _: usize = ring.call(key, &Request::Count, DEADLINE).await.unwrap();
+            assert!(ring.cast(key, &Request::Push(0)).unwrap());
+        }
+        until("the casts", || list.items.lock().unwrap().len() == 100).await;
+        let text = format!("{name}\">> runs more than 1024 casts");
+        let warnings = || logs::containing(Level::WARN, &text);
+        (0..1000_u32).for_each(|key| assert!(ring.cast(key, &Request::Block).unwrap()));
+        list.await_blocked(1000).await;
+        assert!(warnings().is_empty());
+        (1000..1500_u32).for_each(|key| assert!(ring.cast(key, &Request::Block).unwrap()));
+        list.await_blocked(1500).await;
+        until("the warning", || !warnings().is_empty()).await;
+        let remedies = ["semaphore", "order_by_partition"];
+        assert!(matches!(&warnings()[..], [only] if remedies.iter().all(|it| only.contains(it))));
+        list.barrier.close();
+    }
     node.stop().await;
 }
 
