@@ -1,23 +1,27 @@
 //! The quota of the guide's section "The state of a ring".
 
 use std::collections::HashMap;
-use tiebeam_node::{ReleaseReason, RingHandler, Term, Token};
+use tiebeam_node::{ClusterHandle, LeadershipError, ReleaseReason, Ring, RingHandler, Term, Token};
+use tokio::sync::{Mutex, Semaphore};
 
-pub(crate) struct Quota(pub(crate) Vec<tokio::sync::Mutex<HashMap<Term, u32>>>);
+struct Quota {
+    counts: Vec<Mutex<HashMap<Term, u32>>>,
+    casts: Semaphore,
+}
 
 impl RingHandler for Quota {
     type Call = u32;
     type Reply = bool;
 
     async fn on_own(&self, partition: u32, _: Token) -> Result<(), Term> {
-        self.0[partition as usize].lock().await.clear();
+        self.counts[partition as usize].lock().await.clear();
         Ok(())
     }
 
     async fn on_release(&self, _: u32, _: ReleaseReason) {}
 
     async fn handle_call(&self, partition: u32, user: Term, limit: u32) -> bool {
-        let mut counts = self.0[partition as usize].lock().await;
+        let mut counts = self.counts[partition as usize].lock().await;
         let count = counts.entry(user).or_default();
         if *count >= limit {
             return false;
@@ -26,4 +30,18 @@ impl RingHandler for Quota {
         *count += 1;
         true
     }
+
+    async fn handle_cast(&self, partition: u32, user: Term, limit: u32) {
+        let _permit = self.casts.acquire().await;
+        self.handle_call(partition, user, limit).await;
+    }
+}
+
+pub(crate) fn start(cluster: &ClusterHandle) -> Result<Ring, LeadershipError> {
+    let ring = cluster.ring("quota", 64);
+    ring.start(Quota {
+        counts: (0..ring.partitions()).map(|_| Mutex::default()).collect(),
+        casts: Semaphore::new(10), // the size of your connection pool
+    })?;
+    Ok(ring)
 }

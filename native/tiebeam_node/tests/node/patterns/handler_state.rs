@@ -14,8 +14,7 @@ use crate::logs;
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_of_the_guide_holds_for_concurrent_calls() {
     let (node, cluster) = single_node().await;
-    let ring = cluster.ring("quota", 1).settle(Duration::ZERO);
-    ring.start(quota::Quota(vec![Default::default()])).unwrap();
+    let ring = quota::start(&cluster).unwrap();
     let mut calls = JoinSet::new();
     for _ in 0..100 {
         let ring = ring.clone();
@@ -23,6 +22,14 @@ async fn quota_of_the_guide_holds_for_concurrent_calls() {
     }
     let replies = calls.join_all().await;
     assert_eq!(replies.iter().filter(|is_allowed| **is_allowed).count(), 10);
+    // The casts count before the next call, and there are more of them than permits.
+    for user in 0..100_u32 {
+        assert!(ring.call::<_, bool>(user, &2, DEADLINE).await.unwrap());
+    }
+    (0..100_u32).for_each(|user| assert!(ring.cast(user, &2).unwrap()));
+    for user in 0..100_u32 {
+        assert!(!ring.call::<_, bool>(user, &2, DEADLINE).await.unwrap());
+    }
     node.stop().await;
 }
 
