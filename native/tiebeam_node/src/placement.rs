@@ -3,34 +3,32 @@
 //! These build on claims, which the Raft group grants to one holder at a time, and on process
 //! groups, through which participants discover each other. BEAM nodes running Tiebeam participate
 //! like Rust nodes.
-//!
-//! # For contributors
-//!
-//! The modules named here are in `placement/`. `ring`, `pool`, `singleton` and `dynamic_supervisor`
-//! are the patterns. Each describes itself as a `task`, with `settings`, and starts a `member`: the
-//! process that claims slots as the core's slot reconciler decides. Every slot that it holds gets a
-//! `runner`, which acts only under its `lease`. `callbacks` is the usual runner: acquire, serve,
-//! release.
-//!
-//! The path of a cast to a ring:
-//!
-//! 1. `ring` hashes the key, and sends the cast to the member that holds its partition.
-//! 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`.
-//! 3. `dispatch`, which the runner calls, moves it to the `schedule`, behind its key's other casts.
-//! 4. A worker takes it from there. `ring` decodes it and runs the handler, which `running_casts`
-//!    counts. A panic on a poisoned lock goes to `poison`.
-//!
-//! The path of a call:
-//!
-//! 1. `ring/attempts` sends it within a `call_span`, and retries while the partition moves.
-//!    `failover` ends it if the owner freezes and is replaced.
-//! 2. It reaches the `schedule` like a cast, and waits there for the earlier casts of its key.
-//! 3. If such a cast calls a ring itself, `reentry` lets calls overtake it, so that none deadlocks.
-//! 4. `dispatch` spawns a job for it. `ring` runs the handler, and replies through the `request`.
-//!
-//! Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
-//! holds a singleton without Raft, `links` warns children of a stop, and `restart` restarts a
-//! failed member or a replica of a state `machine`.
+
+// The modules named here are in `placement/`. `ring`, `pool`, `singleton` and `dynamic_supervisor`
+// are the patterns. Each describes itself as a `task`, with `settings`, and starts a `member`: the
+// process that claims slots as the core's slot reconciler decides. Every slot that it holds gets a
+// `runner`, which acts only under its `lease`. `callbacks` is the usual runner: acquire, serve,
+// release.
+//
+// The path of a cast to a ring:
+//
+// 1. `ring` hashes the key, and sends the cast to the member that holds its partition.
+// 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`.
+// 3. `dispatch`, which the runner calls, moves it to the `schedule`, behind its key's other casts.
+// 4. A worker takes it from there. `ring` decodes it and runs the handler, which `running_casts`
+//    counts. A panic on a poisoned lock goes to `poison`.
+//
+// The path of a call:
+//
+// 1. `ring/attempts` sends it within a `call_span`, and retries while the partition moves.
+//    `failover` ends it if the owner freezes and is replaced.
+// 2. It reaches the `schedule` like a cast, and waits there for the earlier casts of its key.
+// 3. If such a cast calls a ring itself, `reentry` lets calls overtake it, so that none deadlocks.
+// 4. `dispatch` spawns a job for it. `ring` runs the handler, and replies through the `request`.
+//
+// Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
+// holds a singleton without Raft, `links` warns children of a stop, and `restart` restarts a
+// failed member or a replica of a state `machine`.
 
 mod call_span;
 mod callbacks;
