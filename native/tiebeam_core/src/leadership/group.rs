@@ -17,7 +17,8 @@
 //! Once the entry is committed, `effects` on every node applies it to `machine_copy`, whose changes
 //! reach the driver as a `report`, and `snapshots` compacts the log. The first node finds its own
 //! number in the entry, and replies to the call. A read takes `client/reads` instead of the log. A
-//! claim stays in `client/claims`, under the leases of `ownership` and `watchdog`.
+//! claim stays in `client/claims`, under the leases of `ownership` and `watchdog`. Its next
+//! holder comes from `client/waiters`, unless `client/turns` leaves it to another node.
 //!
 //! The other files decide which Raft group that is, and who votes in it. All share `context`.
 //!
@@ -167,6 +168,10 @@ enum Timer {
     KeepAlive,
     /// Expire claims by the local clock.
     Expiry,
+    /// Stop yielding the lock with this name.
+    Yield(Vec<u8>),
+    /// Allow the lock with this name to be yielded again.
+    YieldBackoff(Vec<u8>),
     /// Count the grace period of suspended claims.
     Grace,
     /// Advance the state machine's clock to its next deadline.
@@ -540,6 +545,8 @@ impl Group {
             }
             (Timer::KeepAlive, me) => client.keep_alive(cx, me),
             (Timer::Expiry, _) => client.expire(cx),
+            (Timer::Yield(name), _) => client.time_out_yield(cx, name),
+            (Timer::YieldBackoff(_), _) => {}
             (Timer::Grace, _) => client.tick_grace(cx),
             (Timer::Witness, _) => self.tick_witness(),
             (Timer::Leave, _) => self.as_member(|step| step.continue_leave()),

@@ -12,6 +12,9 @@ mod reads;
 mod requests;
 mod retention;
 mod session;
+mod ttl;
+mod turns;
+mod waiters;
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -26,6 +29,9 @@ use expiry::Expired;
 use jobs::Jobs;
 use reads::Reads;
 use session::Session;
+use ttl::Ttls;
+use turns::Turns;
+use waiters::Waiters;
 
 pub(super) use claims::is_singleton;
 pub(crate) use expiry::holder_node;
@@ -38,6 +44,9 @@ pub(super) struct Client {
     session: Session,
     jobs: Jobs,
     claims: Claims,
+    waiters: Waiters,
+    turns: Turns,
+    ttls: Ttls,
     reads: Reads,
     bulk: BulkQueue,
     expired: Expired,
@@ -59,6 +68,9 @@ impl Client {
             session: Session::new(session_ttl),
             jobs: Jobs::default(),
             claims: Claims::default(),
+            waiters: Waiters::default(),
+            turns: Turns::default(),
+            ttls: Ttls::default(),
             reads: Reads::default(),
             bulk: BulkQueue::default(),
             expired: Expired::default(),

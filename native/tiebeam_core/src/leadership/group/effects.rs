@@ -6,7 +6,7 @@ use super::position::LogIndex;
 use super::report::{Disk, Led, Report, Stopped};
 use super::writes::Purpose;
 use super::{Message, history};
-use crate::leadership::machine::{ADVANCE, Command as Instruction};
+use crate::leadership::machine::{ADVANCE, Command as Instruction, Reply};
 use crate::leadership::raft::consensus::{Consensus, Effect};
 use crate::leadership::raft::entry::{Index, Payload};
 
@@ -134,6 +134,9 @@ impl MemberStep<'_> {
         }
         for change in changes {
             self.client.on_change(self.cx, change);
+        }
+        if let Reply::Held { by, token } = reply {
+            self.client.on_rejected(command, by, token);
         }
         self.me.schedule_tick(self.cx);
     }

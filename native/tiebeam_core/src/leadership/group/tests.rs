@@ -3,6 +3,7 @@
 mod bootstrap;
 mod chaos;
 mod claims;
+mod contention;
 mod deploys;
 mod disks;
 mod history;

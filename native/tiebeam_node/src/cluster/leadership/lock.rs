@@ -75,12 +75,15 @@ impl Locks {
     }
 
     /// Acquires a lock, waiting up to the handle's [`timeout`](Self::timeout) until it is free: five
-    /// seconds by default. The lock is held until the guard is dropped, or until `ttl` (500 ms to
-    /// 18 hours) expires without renewal. Waiters are not guaranteed FIFO order.
+    /// seconds by default. The lock is held until the guard is dropped, or until `ttl` expires
+    /// without renewal. A TTL below 500 ms or above 18 hours becomes that limit, with a warning.
+    ///
+    /// Waiters are not guaranteed FIFO order, but nodes take turns: after a release, a node's
+    /// waiters leave the lock for up to 50 ms (250 ms on a WAN) to the nodes that have asked for it.
     ///
     /// # Errors
-    /// [`LeadershipError::Held`] if the lock is still held after the timeout. To wait longer, use
-    /// `locks.timeout(limit).acquire(..)`.
+    /// [`LeadershipError::Held`] if others have held the lock until the timeout. To wait longer,
+    /// use `locks.timeout(limit).acquire(..)`.
     ///
     /// # Cancel safety
     /// Dropping the future releases the lock if it was granted meanwhile.

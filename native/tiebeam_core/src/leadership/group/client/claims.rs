@@ -4,13 +4,13 @@
 //! both from the time the renewal was *sent*. The state machine measures from the later time of the
 //! proposal, and other nodes see the claim as free later still. Holders stop their work in between.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Client;
 use super::deadlines::Deadlines;
-use super::jobs::{Job, JobId, JobState};
+use super::jobs::{Job, JobId};
 use super::session::minus_drift;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::report::{Lost, Report};
@@ -139,8 +139,6 @@ pub(super) struct Claims {
     pub(super) deadlines: Deadlines,
     /// Pending jobs, by requesting process.
     pending: BTreeSet<(Arc<[u8]>, JobId)>,
-    /// FIFO queue of waiting jobs per claim. Only the head is submitted to the Raft group.
-    queues: BTreeMap<ClaimKey, VecDeque<JobId>>,
 }
 
 impl Claims {
@@ -205,18 +203,6 @@ impl Claims {
 
     pub(super) fn remove_pending(&mut self, pid: &Arc<[u8]>, job: JobId) {
         self.pending.remove(&(pid.clone(), job));
-    }
-
-    /// Enqueues a job for a claim. Returns whether another job is ahead of it.
-    pub(super) fn enqueue_waiter(&mut self, key: ClaimKey, job: JobId) -> bool {
-        let queue = self.queues.entry(key).or_default();
-        queue.push_back(job);
-        queue.len() > 1
-    }
-
-    pub(super) fn clear_waiters(&mut self) {
-        self.queues.clear();
-        self.pending.clear();
     }
 
     pub(super) fn insert(&mut self, key: ClaimKey, held: Held) {
@@ -314,6 +300,7 @@ impl Client {
                 let key = ClaimKey { kind, name };
                 self.record_claimed(cx, &key, &claim);
                 self.on_other_owner(cx, &key);
+                self.end_yield(cx, &key);
                 let is_local = self.session.id() == Some(claim.owner);
                 let held = self.claims.held.get(&key);
                 // The requester is gone, or the grant arrived too late, so no local process would
@@ -325,6 +312,8 @@ impl Client {
             Change::Freed { kind, name, claim } => {
                 let key = ClaimKey { kind, name };
                 self.record_freed(cx, &key, &claim);
+                self.waiters.record_freed(&key, claim.token);
+                self.begin_yield(cx, &key, &claim);
                 self.call_next(&key);
                 self.on_freed(cx, &key, claim);
             }
@@ -497,31 +486,6 @@ impl Client {
             if let Some(call) = job.call {
                 cx.reply(call, Answer::Unknown);
             }
-        }
-    }
-
-    /// Removes a job from a claim's queue, after it was granted or cancelled.
-    pub(super) fn remove_waiter(&mut self, key: &ClaimKey, id: JobId, granted: bool) {
-        let Some(queue) = self.claims.queues.get_mut(key) else {
-            return;
-        };
-        let first = queue.front() == Some(&id);
-        queue.retain(|waiting| *waiting != id);
-        if queue.is_empty() {
-            self.claims.queues.remove(key);
-        } else if first && !granted {
-            self.call_next(key);
-        }
-    }
-
-    /// Submits the head of a claim's queue, unless it is already submitted.
-    fn call_next(&mut self, key: &ClaimKey) {
-        let Some(&first) = self.claims.queues.get(key).and_then(VecDeque::front) else {
-            return;
-        };
-        let is_waiting = |job: &Job| job.state == JobState::AwaitingClaim;
-        if self.jobs.get(first).is_some_and(is_waiting) {
-            self.jobs.queue_first(first);
         }
     }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::call_id::CallId;
 use crate::leadership::group::Retention;
-use crate::leadership::machine::{MAX_OUTSTANDING, Operation};
+use crate::leadership::machine::{MAX_CLAIMS, MAX_OUTSTANDING, Operation};
 use crate::leadership::raft::entry::{Index, RaftTerm};
 use crate::time::{Duration, Instant};
 
@@ -107,6 +107,14 @@ impl Job {
         self.retention.is_some() && matches!(self.operation, Operation::Release { .. })
     }
 
+    /// Whether the job releases or renews a claim. Its waiters must not crowd that out.
+    fn is_upkeep(&self) -> bool {
+        matches!(
+            self.operation,
+            Operation::Renew { .. } | Operation::Release { .. }
+        )
+    }
+
     /// Whether the job refers to a claim of the current session.
     pub(super) fn is_of_session(&self) -> bool {
         matches!(
@@ -129,6 +137,8 @@ pub(super) struct Jobs {
     /// Blocked releases, by token.
     blocked: BTreeSet<(Index, JobId)>,
     bytes: usize,
+    /// Number of releases and renewals.
+    upkeep: usize,
     next_attempt: u64,
     /// Whether to resend all jobs, because the leader may have changed.
     pub(super) needs_resend: bool,
@@ -192,7 +202,11 @@ impl Jobs {
     }
 
     /// Whether there is room for another call. Bulk writes leave half of it to the others.
+    /// Releases and renewals have their own limit, which allows one for every claim.
     pub(super) fn has_capacity_for(&self, job: &Job) -> bool {
+        if job.is_upkeep() {
+            return self.upkeep < MAX_CLAIMS;
+        }
         let share = if job.bulk { 2 } else { 1 };
         self.all.len() < MAX_WAITING / share + WINDOW as usize
             && self.bytes + weight(&job.operation) <= MAX_WAITING_BYTES / share
@@ -201,6 +215,7 @@ impl Jobs {
     /// Adds a job without enqueuing it.
     pub(super) fn add(&mut self, id: JobId, job: Job) {
         self.bytes += weight(&job.operation);
+        self.upkeep += usize::from(job.is_upkeep());
         self.fenced.extend(job.fence.map(|token| (token, id)));
         self.all.insert(id, job);
     }
@@ -208,6 +223,7 @@ impl Jobs {
     pub(super) fn remove(&mut self, id: JobId) -> Option<Job> {
         let job = self.all.remove(&id)?;
         self.bytes -= weight(&job.operation);
+        self.upkeep -= usize::from(job.is_upkeep());
         match job.state {
             JobState::Sent(number) => {
                 self.sent.remove(&number);

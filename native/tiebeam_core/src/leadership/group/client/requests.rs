@@ -9,14 +9,13 @@ use super::Client;
 use super::bulk::BulkWrite;
 use super::claims::{ClaimKey, Held};
 use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
-use super::session::with_margin;
 use crate::call_id::CallId;
 use crate::leadership::group::command::{Answer, Command};
 use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Message;
 use crate::leadership::group::{Context, RequestOptions, Timer};
 use crate::leadership::machine::{
-    Command as Instruction, CommandError, Limit, MIN_TTL, Operation, Reply, SessionId,
+    Command as Instruction, CommandError, Limit, Operation, Reply, SessionId,
 };
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::RaftTerm;
@@ -49,7 +48,7 @@ impl Client {
                     kind,
                     name,
                     value,
-                    ttl: ttl.map(|ttl| with_margin(ttl.max(MIN_TTL))),
+                    ttl: ttl.map(|ttl| self.ttls.adjust(cx, ttl)),
                 }
             }
             Command::Renew {
@@ -61,7 +60,7 @@ impl Client {
                 kind,
                 name,
                 token,
-                ttl: with_margin(ttl.max(MIN_TTL)),
+                ttl: self.ttls.adjust(cx, ttl),
             },
             Command::Release { kind, name, token } => Operation::Release { kind, name, token },
             Command::Update {
@@ -127,12 +126,18 @@ impl Client {
         if !job.releases_retained() && !self.jobs.has_capacity_for(&job) {
             return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
         }
-        let id = self.add_job(cx, job, bulk);
+        let id = self.add_job(cx, job, bulk, until);
         cx.timers.set(Timer::Job(id), until);
     }
 
     /// Enqueues the job for a call.
-    fn add_job(&mut self, cx: &mut Context, mut job: Job, bulk: Option<BulkWrite>) -> JobId {
+    fn add_job(
+        &mut self,
+        cx: &mut Context,
+        mut job: Job,
+        bulk: Option<BulkWrite>,
+        until: Instant,
+    ) -> JobId {
         let line = job
             .wait
             .then(|| ClaimKey::from_operation(&job.operation))
@@ -147,7 +152,7 @@ impl Client {
         self.jobs.add(id, job);
         if let Some(write) = bulk {
             self.bulk.push(id, write);
-        } else if line.is_some_and(|key| self.claims.enqueue_waiter(key, id)) {
+        } else if line.is_some_and(|key| self.enqueue_waiter(cx, key, id, until)) {
             self.jobs.park(id);
         } else {
             self.jobs.queue_last(id);
@@ -209,7 +214,8 @@ impl Client {
         let Some(job) = self.jobs.get(id).filter(|_| !self.is_fenced_in_flight(id)) else {
             return;
         };
-        let reply = abandoned_reply(cx, me, job, no_leader);
+        let held = me.and_then(|me| self.held_reply(cx, me, job));
+        let reply = held.unwrap_or_else(|| abandoned_reply(cx, job, no_leader));
         let can_send = me.is_some_and(|me| self.can_send(cx, me));
         match self.bulk.deadline(cx, id).filter(|_| can_send) {
             Some(deadline) if deadline > cx.now => cx.timers.set(Timer::Job(id), deadline),
@@ -221,7 +227,7 @@ impl Client {
 
     /// Whether commands can be sent. Each renews the session, so a node whose disk has stalled
     /// sends them only to hand off its work, and only while it sees them applied.
-    fn can_send(&self, cx: &Context, me: &Member) -> bool {
+    pub(super) fn can_send(&self, cx: &Context, me: &Member) -> bool {
         me.reachable_leader(cx).is_some()
             && (!cx.disk.is_bypassed() || cx.now < self.session.until() && !cx.disk.is_overdue())
     }
@@ -240,7 +246,7 @@ impl Client {
                 cx.reply(call, reply);
             }
         }
-        self.claims.clear_waiters();
+        self.waiters.clear();
         self.fail_all_reads(cx);
     }
 
@@ -411,6 +417,7 @@ impl Client {
         if self.session.id() != Some(session) || reply == Reply::NoSession {
             return; // The end of the session is reported as a change.
         }
+        self.session.record_answer();
         if let Some(sent) = self.session.on_keepalive_ack(number) {
             cx.timers
                 .set(Timer::KeepAlive, (sent + self.session.period()).max(cx.now));
@@ -531,6 +538,7 @@ impl Client {
     /// node applied every entry itself: after a snapshot, a command's outcome may be unknown.
     pub(super) fn on_session_closed(&mut self, cx: &mut Context, seen: bool) {
         self.session.close();
+        self.turns.forget_rivals();
         cx.timers.cancel(&Timer::KeepAlive);
         for id in self.jobs.free_all_numbers() {
             let Some(job) = self.jobs.get(id) else {
@@ -558,19 +566,7 @@ impl Client {
     }
 }
 
-fn abandoned_reply(cx: &Context, me: Option<&Member>, job: &Job, no_leader: Answer) -> Answer {
-    // Without a leader, the local replica may be stale: the other process may have lost the
-    // claim.
-    if job.state == JobState::AwaitingClaim
-        && me.is_some_and(|me| me.reachable_leader(cx).is_some())
-        && let Some(key) = ClaimKey::from_operation(&job.operation)
-        && let Some(claim) = cx.copy.machine.claims().get(key.kind, &key.name)
-    {
-        return Answer::Held {
-            value: Some(claim.value.clone()),
-            token: claim.token,
-        };
-    }
+fn abandoned_reply(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
     if job.may_have_had_effect() && !cx.mutations.contains(Mutation::DoubtForgotten) {
         Answer::Unknown
     } else {

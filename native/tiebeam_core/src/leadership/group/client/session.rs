@@ -30,6 +30,8 @@ struct Open {
     next: u64,
     /// When a job last used the session.
     last_used: Instant,
+    /// When the first job since the last applied command was sent.
+    unanswered_since: Option<Instant>,
     /// Keepalives in flight, with their send times.
     keepalives: BTreeMap<u64, Instant>,
 }
@@ -82,7 +84,9 @@ impl Session {
 
     pub(super) fn next_job_number(&mut self, now: Instant) -> Option<u64> {
         let (_, number) = self.number()?;
-        self.open.as_mut()?.last_used = now;
+        let open = self.open.as_mut()?;
+        open.last_used = now;
+        open.unanswered_since.get_or_insert(now);
         Some(number)
     }
 
@@ -106,6 +110,21 @@ impl Session {
     /// Send time of the latest open request, if any.
     pub(super) fn requested_at(&self) -> Option<Instant> {
         self.pending_opens.back().map(|&(_, at)| at)
+    }
+
+    /// Since when this node has been sending jobs or open requests, and has seen none applied.
+    pub(super) fn unanswered_since(&self) -> Option<Instant> {
+        match &self.open {
+            Some(open) => open.unanswered_since,
+            None => self.pending_opens.front().map(|&(_, at)| at),
+        }
+    }
+
+    /// Records that a command of the session was applied.
+    pub(super) fn record_answer(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.unanswered_since = None;
+        }
     }
 
     /// Creates an open request, identified in the log by `number`.
@@ -133,6 +152,7 @@ impl Session {
             until: sent + minus_drift(self.ttl),
             next: 1,
             last_used: now,
+            unanswered_since: None,
             keepalives: BTreeMap::new(),
         });
     }
@@ -159,6 +179,7 @@ impl Session {
         self.open = previous.open.take().map(|open| Open {
             until: Instant::from_micros(open.until.as_micros().saturating_sub(elapsed.as_micros())),
             last_used: Instant::ZERO,
+            unanswered_since: None,
             keepalives: BTreeMap::new(),
             ..open
         });
