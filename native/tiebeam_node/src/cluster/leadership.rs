@@ -41,7 +41,7 @@ pub use kv::{
     OnFollower, Restored,
 };
 pub use leader::{Leader, LeaderChange, LeaderChanges};
-pub(crate) use lease::LeaseReader;
+pub(crate) use lease::{Cover, LeaseReader};
 pub use lock::{LockGuard, LockHolder, Locks};
 pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
 #[doc(hidden)]
@@ -228,7 +228,8 @@ pub enum LeadershipError {
     Held {
         /// The holder, if already known locally.
         by: Option<Pid>,
-        /// The holder's fencing token.
+        /// The holder's fencing token. If a lock was between two holders, that of the previous one,
+        /// or 0.
         token: Token,
     },
     /// The token does not belong to the current holder.

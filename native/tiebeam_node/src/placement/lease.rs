@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::cluster::leadership::{LeaseReader, Token};
+use crate::cluster::leadership::{Cover, LeaseReader, Token};
 use crate::node::process::{ProcessLease, while_valid};
 
 /// Validity is read from the clock, so it is correct immediately after a pause of the node, before
@@ -22,6 +22,7 @@ pub(super) struct Lease {
 #[derive(Debug, Clone, Copy)]
 struct Claim {
     token: Token,
+    cover: Cover,
     is_revoked: bool,
 }
 
@@ -29,6 +30,7 @@ impl Lease {
     pub(super) fn new(session: Option<LeaseReader>, token: Token) -> Arc<Self> {
         let claim = watch::Sender::new(Claim {
             token,
+            cover: Cover::Claim,
             is_revoked: false,
         });
         Arc::new(Self { session, claim })
@@ -41,14 +43,23 @@ impl Lease {
 
     /// Returns the token if the lease is valid.
     pub(super) fn current(&self) -> Option<Token> {
-        let Claim { token, is_revoked } = *self.claim.borrow();
-        let covers = |session: &LeaseReader| !is_revoked && session.covers(token);
+        let Claim {
+            token,
+            cover,
+            is_revoked,
+        } = *self.claim.borrow();
+        let covers = |session: &LeaseReader| !is_revoked && session.has_cover(token, cover);
         self.session.as_ref().is_none_or(covers).then_some(token)
     }
 
     /// Reports that the claim was suspended or resumed, possibly under a new token.
     pub(super) fn update(&self, token: Token) {
         self.claim.send_modify(|claim| claim.token = token);
+    }
+
+    /// Lets the work outlast the slot's claim, because a reservation protects it from now on.
+    pub(super) fn detach(&self) {
+        self.claim.send_modify(|claim| claim.cover = Cover::Session);
     }
 
     /// Invalidates the lease permanently.
@@ -79,7 +90,7 @@ impl Lease {
             let claim = *changes.borrow_and_update();
             let may_recover = !claim.is_revoked
                 && tokio::select! {
-                    is_covered = session.covered(claim.token) => is_covered,
+                    is_covered = session.covered(claim.token, claim.cover) => is_covered,
                     _ = changes.changed() => true,
                 };
             if !may_recover {

@@ -230,10 +230,7 @@ impl Task {
 
     /// The reader for the lease of a slot, if slots need claims.
     pub(super) fn lease(&self) -> Option<LeaseReader> {
-        self.needs_claims().then(|| match self.retains_claims {
-            true => self.claims.lease(),
-            false => self.claims.unretained_lease(),
-        })
+        self.needs_claims().then(|| self.claims.lease())
     }
 
     fn task_name(&self) -> Name {

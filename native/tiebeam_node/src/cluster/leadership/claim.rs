@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership::kv::encoded;
 use crate::cluster::leadership::replica::{self, ClaimChange};
-use crate::cluster::leadership::{LeadershipError, LeaseReader, Shared, Token};
+use crate::cluster::leadership::{Cover, LeadershipError, LeaseReader, Shared, Token};
 use crate::node::process::{Process, Signal, while_valid};
 use crate::term::name::Name;
 use crate::util::time::{core_duration, deadline_in};
@@ -36,6 +36,10 @@ pub(in crate::cluster) async fn acquire(
     name: &Name,
     command: Command,
 ) -> Result<u64, LeadershipError> {
+    // The core refuses a lock's waiter only at its timeout.
+    if kind == Kind::Lock && matches!(command, Command::Acquire { wait: true, .. }) {
+        return shared.done_unpaced(command).await;
+    }
     let deadline = deadline_in(shared.timeout);
     loop {
         let reply = until(shared, deadline).done_unpaced(command.clone()).await;
@@ -131,22 +135,6 @@ impl Claims {
 
     pub(crate) fn lease(&self) -> LeaseReader {
         LeaseReader::new(&self.shared)
-    }
-
-    /// Like [`Claims::lease`], for claims that are lost when the lease expires.
-    pub(crate) fn unretained_lease(&self) -> LeaseReader {
-        LeaseReader::unretained(&self.shared)
-    }
-
-    /// Whether the local holder of the lock with this token may act now.
-    fn holds_lock(&self, token: Token) -> bool {
-        let replica = &self.shared.replica;
-        let Some(until) = replica.held_claims.get(&token.0).map(|until| *until) else {
-            return false;
-        };
-        // Read the leases before the clock, so that the comparison never uses a stale time.
-        let (session, now) = (replica.session_lease(), self.shared.clock.now());
-        session.covers(token.0, now) && until.is_none_or(|until| now < until)
     }
 
     /// Whether this node should leave its work to others, because its log is behind.
@@ -395,6 +383,7 @@ fn claim_message<'a>(signal: &'a Signal, expected: &str) -> Option<(&'a Term, To
 /// A lock's claim, with a dedicated claimant process. Released on drop.
 pub(crate) struct ClaimGuard {
     claims: Claims,
+    lease: LeaseReader,
     claimant: Process,
     name: Name,
     token: Token,
@@ -426,6 +415,7 @@ impl ClaimGuard {
         };
         let token = claims.acquire(request, claimant.pid(), timeout).await?;
         Ok(Self {
+            lease: claims.lease(),
             claims,
             claimant,
             name,
@@ -460,13 +450,19 @@ impl ClaimGuard {
                 () = claims.closed() => {}
             }
         }));
-        while_valid(|| self.held && claims.holds_lock(token), ended).await;
+        while_valid(
+            || self.held && self.lease.has_cover(token, Cover::Claim),
+            ended,
+        )
+        .await;
         self.held = false;
     }
 
     /// Whether the holder may act now. Does not block.
     pub(crate) fn is_held(&self) -> bool {
-        self.held && self.claimant.exit_reason().is_none() && self.claims.holds_lock(self.token)
+        self.held
+            && self.claimant.exit_reason().is_none()
+            && self.lease.has_cover(self.token, Cover::Claim)
     }
 
     pub(crate) async fn renew(&self, ttl: Duration) -> Result<(), LeadershipError> {

@@ -16,9 +16,17 @@ use crate::util::time::std_duration;
 pub(crate) struct LeaseReader {
     lease: watch::Receiver<Option<SessionLease>>,
     clock: Clock,
-    /// Set for claims that are not retained. The session may be renewed after such a claim is lost,
-    /// and before its holder has read the notification.
-    held: Option<Arc<HeldClaims>>,
+    held: Arc<HeldClaims>,
+}
+
+/// What a token must have for its holder to act.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cover {
+    /// The session lease; see [`SessionLease::covers`].
+    Session,
+    /// Also the watchdog's record of the lock or slot, with time left in its TTL. The session may be
+    /// renewed after a claim is lost, and before its holder has read the notification.
+    Claim,
 }
 
 impl LeaseReader {
@@ -26,26 +34,29 @@ impl LeaseReader {
         Self {
             lease: shared.replica.session.subscribe(),
             clock: shared.clock,
-            held: None,
+            held: Arc::clone(&shared.replica.held_claims),
         }
     }
 
-    pub(super) fn unretained(shared: &Shared) -> Self {
-        Self {
-            held: Some(Arc::clone(&shared.replica.held_claims)),
-            ..Self::new(shared)
-        }
-    }
-
-    /// Whether the lease covers `token` now; see [`SessionLease::covers`].
+    /// Whether the session lease covers `token` now.
     pub(crate) fn covers(&self, token: Token) -> bool {
-        let lease = *self.lease.borrow();
-        lease.is_some_and(|lease| self.is_covered(lease, token))
+        self.has_cover(token, Cover::Session)
     }
 
-    fn is_covered(&self, lease: SessionLease, Token(token): Token) -> bool {
-        let held = self.held.as_ref();
-        held.is_none_or(|held| held.contains_key(&token)) && lease.covers(token, self.clock.now())
+    /// Whether `token` has this cover now.
+    pub(crate) fn has_cover(&self, token: Token, cover: Cover) -> bool {
+        let lease = *self.lease.borrow();
+        lease.is_some_and(|lease| self.is_covered(lease, token, cover))
+    }
+
+    fn is_covered(&self, lease: SessionLease, Token(token): Token, cover: Cover) -> bool {
+        let ttl = match cover {
+            Cover::Session => Some(None),
+            Cover::Claim => self.held.get(&token).map(|until| *until),
+        };
+        // The clock is read last, so that the comparison never uses a stale time.
+        let now = self.clock.now();
+        lease.covers(token, now) && ttl.is_some_and(|until| until.is_none_or(|until| now < until))
     }
 
     /// How long the lease still lasts.
@@ -54,16 +65,16 @@ impl LeaseReader {
         std_duration(until.since(self.clock.now()))
     }
 
-    /// Waits until the lease covers `token`. Returns false once the node has left or its cluster
+    /// Waits until `token` has this cover. Returns false once the node has left or its cluster
     /// server has exited. The token of an ended session is never covered again, nor is that of a
-    /// lost claim that is not retained.
+    /// lost claim.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(crate) async fn covered(&self, token: Token) -> bool {
+    pub(crate) async fn covered(&self, token: Token, cover: Cover) -> bool {
         let mut changes = self.lease.clone();
-        let decided =
-            changes.wait_for(|lease| lease.is_none_or(|lease| self.is_covered(lease, token)));
+        let decided = changes
+            .wait_for(|lease| lease.is_none_or(|lease| self.is_covered(lease, token, cover)));
         decided.await.is_ok_and(|lease| lease.is_some())
     }
 }
@@ -123,17 +134,36 @@ mod tests {
                 .acquire(request, holder.pid(), TIMEOUT)
                 .await
                 .unwrap();
-            let (session, claim) = (claims.lease(), claims.unretained_lease());
-            assert!(claim.covers(token));
+            let lease = claims.lease();
+            assert!(lease.has_cover(token, Cover::Claim));
 
             cluster.leadership.clock.suspend(SESSION);
             let renewed = async {
                 assert!(lost_claim(&holder.recv().await.unwrap()).is_some());
-                session.covered(token).await
+                lease.covered(token, Cover::Session).await
             };
             assert_eq!(tokio::time::timeout(TIMEOUT, renewed).await, Ok(true));
-            assert!(!claim.covers(token));
+            assert!(!lease.has_cover(token, Cover::Claim));
         }
+    }
+
+    #[tokio::test]
+    async fn extreme_arguments_leave_other_locks_alone() {
+        let cluster = leader().await;
+        let bystander = cluster.locks().acquire("bystander", None).await.unwrap();
+        let extremes = [Duration::ZERO, Duration::from_nanos(1), Duration::MAX];
+        for (n, timeout) in extremes.into_iter().enumerate() {
+            for (m, ttl) in extremes.into_iter().enumerate() {
+                let (locks, name) = (cluster.locks().timeout(timeout), format!("{n} {m}"));
+                if let Ok(lock) = locks.acquire(name.as_str(), Some(ttl)).await {
+                    let _ = lock.renew(Duration::MAX).await;
+                    let _ = lock.renew(ttl).await;
+                    let _ = lock.release().await;
+                }
+            }
+        }
+        bystander.renew(TIMEOUT).await.unwrap();
+        assert!(bystander.is_held());
     }
 
     /// Reports whether a cast went on after a pause, or its partition was released first.

@@ -12,7 +12,7 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 
 use crate::cluster::codec::pid_bytes;
-use crate::cluster::leadership::{LeaseReader, Shared, Token};
+use crate::cluster::leadership::{Cover, LeaseReader, Shared, Token};
 use crate::node::Node;
 use crate::node::process::ProcessLease;
 use crate::node::process::entry::Entry;
@@ -108,7 +108,7 @@ impl ProcessLease for NameLease {
             while let Some(token) = self.lowest_token() {
                 let session = self.session.lock().clone();
                 tokio::select! {
-                    true = session.covered(token) => break,
+                    true = session.covered(token, Cover::Session) => break,
                     _ = changes.changed() => {}
                 }
             }

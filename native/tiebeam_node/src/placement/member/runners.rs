@@ -109,9 +109,10 @@ impl Runners {
     }
 
     pub(super) fn detach(&mut self, slot: usize) {
-        let runner = self.attached.remove(&slot);
-        self.detached
-            .extend(runner.map(|runner| (runner.id, runner)));
+        if let Some(runner) = self.attached.remove(&slot) {
+            runner.lease.detach();
+            self.detached.insert(runner.id, runner);
+        }
     }
 
     /// Removes a runner that has exited. Returns whether it still had its slot.
