@@ -31,6 +31,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     Process.flag(:trap_exit, true)
     store = Store.new({config.cluster, config.name, partition}, token)
     if config.consistency == :eventual, do: Replica.subscribe(store.partition_id)
+    # The partition itself must stay until the manager has stopped forwarding requests to it.
+    Lease.notify_on_loss(store.lease, {:suspend, nil})
     send(manager, {:started, self()})
     send(self(), :timer)
     {:ok, %State{config: config, manager: manager, store: store, core: Core.new(config)}}

@@ -9,6 +9,7 @@ defmodule Tiebeam.Leadership.Leases do
   # | `{{:claim, kind, name}, lease, told}` | `told` is `nil` while the holder may act |
   # | `{{:armed, token}, key}` | an index of the claims whose holders may act |
   # | `{{:ttl, until, token}}` | those of them that have a TTL |
+  # | `{{:held, token}, observer}` | the locks and slots that are not lost; see `observe/3` |
   # | `{:lock_version, integer}` | see `lock_version/1` |
 
   alias Tiebeam.{Codec, Native, Table}
@@ -22,6 +23,9 @@ defmodule Tiebeam.Leadership.Leases do
 
   @typedoc "The end of the session lease, by `Tiebeam.Native.now/0`, or of one claim's TTL."
   @type expiry :: {:session, until :: integer} | {:claim, token :: pos_integer}
+
+  @typedoc "A process that works under a claim, and the message that it gets at the loss."
+  @type observer :: {pid, message :: term} | nil
 
   @spec new(Tiebeam.name(), watchdog :: pid | atom) :: t
   def new(cluster, watchdog) do
@@ -42,10 +46,27 @@ defmodule Tiebeam.Leadership.Leases do
         lease = %{pid: pid, token: token, until: until && until + origin, on_expiry: on_expiry}
         told = List.first(for {_key, %{token: ^token}, told} <- previous, do: told)
         insert(table, {key, lease, told})
+        if kind != :name and told != :lost, do: index_held(table, previous, token)
       else
-        _ended -> :ets.delete(table, key)
+        _ended ->
+          :ets.delete(table, key)
+          take_held(table, previous)
       end
     end)
+  end
+
+  # A claim stays in the index while it is renewed, and keeps its observer when it is reacquired.
+  defp index_held(table, [{_key, %{token: token}, _told}], token),
+    do: :ets.insert_new(table, {{:held, token}, nil})
+
+  defp index_held(table, previous, token),
+    do: :ets.insert(table, {{:held, token}, take_held(table, previous)})
+
+  defp take_held(table, rows) do
+    with [{_key, %{token: token}, _told}] <- rows,
+         [{_key, observer}] <- :ets.take(table, {:held, token}),
+         do: observer,
+         else: ([] -> nil)
   end
 
   @doc "Returns whether the holder already has this notification from the core."
@@ -130,6 +151,21 @@ defmodule Tiebeam.Leadership.Leases do
     match?([{_key, %{token: ^token}, nil}], Table.if_running([], read))
   end
 
+  @doc "Returns whether a lock or slot is neither lost nor released. It may be suspended."
+  @spec kept?(Tiebeam.name(), token :: non_neg_integer) :: boolean
+  def kept?(cluster, token) do
+    :ets.member(Table.leases_of(cluster), {:held, token})
+  rescue
+    ArgumentError -> false
+  end
+
+  @doc "Replaces the observer of a slot. It is notified of a loss after the holder."
+  @spec observe(Tiebeam.name(), token :: non_neg_integer, observer) :: boolean
+  def observe(cluster, token, observer) do
+    write = fn -> :ets.update_element(Table.leases_of(cluster), {:held, token}, {2, observer}) end
+    Table.if_running(false, write)
+  end
+
   @doc "Returns a term that changes before any lock holder is notified, and with the cluster."
   @spec lock_version(Tiebeam.name()) :: term
   def lock_version(cluster) do
@@ -154,7 +190,9 @@ defmodule Tiebeam.Leadership.Leases do
 
   # The message precedes the row, so `told?/2` never runs ahead of it.
   defp tell(leases, {{:claim, kind, name} = key, lease, _told} = row, status) do
+    observer = if status == :lost, do: take_held(leases.table, [row])
     deliver(leases, lease.pid, status, kind, name, lease.token)
+    with {pid, message} <- observer, do: send(pid, message)
     disarm(leases.table, row)
     insert(leases.table, {key, lease, if(status != :resumed, do: status)})
   end

@@ -46,10 +46,13 @@ defmodule Tiebeam.Placement.Worker do
 
   @impl true
   def start(runner, {worker, slot, token}) do
+    lease = Lease.new(worker.cluster, token)
+    Lease.notify_on_loss(lease, {:release, :lost})
+    await_lease(%{runner | context: {nil, token}}, lease, 0)
     if worker.on_active, do: worker.on_active.(token)
     runner = %{runner | context: {worker.on_passive, token}, timeouts: {0, 0}}
-    {pid, spec} = start_child(runner, worker, token, 0)
-    gate = pid && Gate.new(pid, Lease.new(worker.cluster, token))
+    {pid, spec} = start_child(runner, worker, lease, 0)
+    gate = pid && Gate.new(pid, lease)
 
     # Without a lease to check or a mailbox to observe, callers need no gate.
     metadata = if gate && (token || gate.observable?), do: %{gate: self()}, else: %{}
@@ -61,8 +64,8 @@ defmodule Tiebeam.Placement.Worker do
     %{runner | pid: pid, gate: gate, spec: %{spec | shutdown: shutdown}, timeouts: {drain, drain}}
   end
 
-  defp start_child(runner, worker, token, retries) do
-    spec = spec(runner, worker.child, token)
+  defp start_child(runner, worker, lease, retries) do
+    spec = spec(runner, worker.child, Lease.token(lease))
 
     case Runner.start_child(fn -> start_function(spec) end) do
       :ignore ->
@@ -71,16 +74,32 @@ defmodule Tiebeam.Placement.Worker do
       {:error, reason} ->
         {max, delay} = retry_policy(worker, reason)
         if retries >= max, do: abort(runner, reason, {:shutdown, {:child_not_started, reason}})
-
-        receive do
-          {:release, _reason} = cause -> abort(%{runner | cause: cause}, :shutdown, :shutdown)
-          {:EXIT, owner, reason} when owner == runner.owner -> abort(runner, reason, reason)
-        after
-          delay -> start_child(runner, worker, token, retries + 1)
-        end
+        await_lease(runner, lease, delay)
+        start_child(runner, worker, lease, retries + 1)
 
       started ->
         {elem(started, 1), spec}
+    end
+  end
+
+  # Waits for `delay`, and then until the lease is valid. The node may have stalled since the grant.
+  defp await_lease(runner, lease, delay) do
+    token = Lease.token(lease)
+
+    unless delay == 0 and Lease.valid?(lease) do
+      receive do
+        {:release, _reason} = cause ->
+          abort(%{runner | cause: cause}, :shutdown, :shutdown)
+
+        {:EXIT, owner, reason} when owner == runner.owner ->
+          abort(runner, reason, reason)
+
+        # The manager starts another runner with the new token.
+        {:resume, new} when new != token ->
+          abort(%{runner | cause: :lease_expired}, :shutdown, :shutdown)
+      after
+        max(delay, Lease.poll_interval()) -> await_lease(runner, lease, 0)
+      end
     end
   end
 

@@ -36,7 +36,10 @@ defmodule Tiebeam.Ring.Partition do
   @impl true
   def handle_continue(:own, runner) do
     Process.flag(:priority, :normal)
+    if await_lease(runner), do: own(runner), else: {:stop, :shutdown, runner}
+  end
 
+  defp own(runner) do
     case runner.module.on_own(runner.partition, Lease.token(runner.lease), runner.state) do
       {:ok, state} ->
         send(runner.manager, {:started, self()})
@@ -100,8 +103,12 @@ defmodule Tiebeam.Ring.Partition do
   def handle_info({:release, reason}, runner), do: release(runner, reason)
 
   def handle_info(message, runner) do
-    {:noreply, state} = runner.module.handle_info(runner.partition, message, runner.state)
-    {:noreply, %{runner | state: state}}
+    if await_lease(runner) do
+      {:noreply, state} = runner.module.handle_info(runner.partition, message, runner.state)
+      {:noreply, %{runner | state: state}}
+    else
+      release(runner, :lost)
+    end
   end
 
   defp release(runner, reason) do

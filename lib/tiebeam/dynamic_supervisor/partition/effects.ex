@@ -5,6 +5,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
   alias Tiebeam.DynamicSupervisor.Replica.Reservation
+  alias Tiebeam.Placement.Lease
 
   # How often a suspended partition reads the lease, in milliseconds.
   @lease_interval 100
@@ -77,6 +78,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   end
 
   def perform(state, effect, _cause) when effect in [:hand_on, :decline, :movable, :detach] do
+    if effect == :detach, do: Lease.detach(state.store.lease)
     send(state.manager, {effect, self()})
     state
   end
