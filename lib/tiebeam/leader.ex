@@ -348,7 +348,7 @@ defmodule Tiebeam.Leader do
           {:ok, term :: token} | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def step_down(cluster, to \\ nil, options \\ []) do
     Arguments.refuse_options!(to, "node", nil)
-    to = to && Leadership.node!(to)
+    to = if to != nil, do: Leadership.node!(to)
     submit(cluster, {:step_down, to}, options)
   end
 

@@ -24,7 +24,7 @@ defmodule Tiebeam.Lock do
   the lock was granted, it is released automatically.
   """
 
-  alias Tiebeam.{Arguments, Codec, Leader, Leadership, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Codec, Leader, Leadership, OptionType, Registry, Table, Telemetry}
   alias Tiebeam.Leadership.{Guard, Leases}
   alias Tiebeam.Lock.Transaction
   alias Tiebeam.Registry.{Key, Name}
@@ -53,15 +53,19 @@ defmodule Tiebeam.Lock do
   @doc """
   Acquires a lock for the calling process, waiting while it is held.
 
-  Returns `{:error, :held}` if it is still held at the timeout. Waiters are served in no
-  particular order. Locks are not reentrant: a process that already holds the lock waits like any
-  other.
+  Returns `{:error, :held}` if others have held it until the timeout. Locks are not reentrant: a
+  process that already holds the lock waits like any other.
+
+  Waiters are served in no particular order, but nodes take turns: after a release, a node's
+  waiters leave the lock for up to 50 ms (250 ms with the `:wan` profile) to the nodes that have
+  asked for it.
 
   ## Options
 
   - `:timeout` - how long to wait, in milliseconds or `:infinity`. Default: 5,000.
-  - `:ttl` - the lifetime of the lock in milliseconds, from 500 to 64,800,000 (18 hours). By
-    default it is held until it is released or the process exits.
+  - `:ttl` - the lifetime of the lock in milliseconds, from 500 to 64,800,000 (18 hours). A
+    shorter one, or a longer one of up to a day, becomes that limit, with a warning. By default
+    the lock is held until it is released or the process exits.
   - `:metadata` - a term that `list/1` reports.
 
   ## Examples
@@ -89,7 +93,7 @@ defmodule Tiebeam.Lock do
   def try_acquire(cluster, name, options \\ []), do: request_lock(cluster, name, false, options)
 
   defp request_lock(cluster, name, wait?, options) do
-    options = Arguments.request_options!(options, [ttl: nil, metadata: nil], ttl: :duration)
+    options = Arguments.request_options!(options, [ttl: nil, metadata: nil], ttl: :ttl)
     pid = self()
     value = Leadership.holder(pid, options.metadata)
 
@@ -172,7 +176,9 @@ defmodule Tiebeam.Lock do
           :ok | {:error, :not_held | error}
   def renew(cluster, name, token, ttl, options \\ []) do
     %{ttl: ttl, timeout: timeout} =
-      Arguments.request_options!([{:ttl, ttl} | options], [ttl: nil], ttl: :duration)
+      [{:ttl, ttl} | options]
+      |> Arguments.request_options!([ttl: nil], ttl: :ttl)
+      |> Arguments.check!(:ttl, OptionType.describe(:ttl), &is_integer/1)
 
     with {:ok, bytes} <- Name.encode(name) do
       command = {:renew, :lock, bytes, token!(token), ttl}
@@ -226,8 +232,8 @@ defmodule Tiebeam.Lock do
   The function runs in a separate process, which has the `$callers` of a `Task`, so Ecto's sandbox
   and Mox work in it. If the lock is lost, at the latest when its `:ttl` expires, the process is
   killed and the result is `{:error, :lost}`. If the function crashes, the caller exits with the
-  same reason. If the caller exits, the function is killed. Accepts the same options as
-  `acquire/3`.
+  same reason. If the caller exits, the function is killed, or never starts. Accepts the same
+  options as `acquire/3`.
 
       iex> Tiebeam.Lock.with(MyApp.Cluster, "report", [timeout: 1_000], fn _token -> :written end)
       {:ok, :written}

@@ -25,8 +25,9 @@ defmodule Tiebeam.OptionType do
   def valid?(:revision, value), do: value in 0..0xFFFFFFFFFFFFFFFF
   def valid?(:milliseconds, value), do: value in 1..@max_timeout
   def valid?(:timeout, value), do: value == :infinity or value in 0..@max_timeout
-  def valid?(:duration, value), do: value in 1..@day
-  def valid?(:request_timeout, value), do: value == :infinity or valid?(:duration, value)
+  def valid?(:request_timeout, value), do: value == :infinity or value in 1..@day
+  # The core moves a TTL into its range, with a warning.
+  def valid?(:ttl, value), do: value in 1..@day
   def valid?(:read, value), do: value in [:linear, :local]
   def valid?(:on_conflict, value), do: value in [:exit, :notify, :standby]
 
@@ -72,7 +73,7 @@ defmodule Tiebeam.OptionType do
   def describe(:limit), do: "a number or :infinity"
   def describe(:revision), do: "a revision"
   def describe(:timeout), do: "milliseconds or :infinity"
-  def describe(:duration), do: "from 1 to #{@day} milliseconds"
-  def describe(:request_timeout), do: describe(:duration) <> ", or :infinity"
+  def describe(:request_timeout), do: "from 1 to #{@day} milliseconds, or :infinity"
+  def describe(:ttl), do: "from 500 to 64800000 milliseconds (18 hours)"
   def describe(:read), do: ":linear or :local"
 end

@@ -200,7 +200,7 @@ defmodule Tiebeam.Registry do
 
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
-  alias Tiebeam.{Retry, Table}
+  alias Tiebeam.{Arguments, Retry, Table}
 
   alias Tiebeam.Registry.{
     Backoff,
@@ -399,8 +399,8 @@ defmodule Tiebeam.Registry do
 
   @doc """
   Like `register/5`, but retries while another process holds the name: periodically, and when the
-  holder exits. Returns the last result after `:timeout` milliseconds (default 5,000). With
-  `on_conflict: :standby` too, it succeeds only once the process has the name.
+  holder exits. Returns the last result after `:timeout` milliseconds (default 5,000), unless that
+  is `:infinity`. With `on_conflict: :standby` too, it succeeds only once the process has the name.
 
   Instead of `:timeout`, pass a `Tiebeam.Retry` policy as `:retry` to set the backoff and the
   number of attempts.
@@ -419,6 +419,7 @@ defmodule Tiebeam.Registry do
   def register_with_retry(cluster, name, pid, metadata, options) when is_pid(pid) do
     {policy, options} = Keyword.pop(options, :retry)
     {timeout, options} = Keyword.pop(options, :timeout)
+    timeout = with :infinity <- timeout, do: Arguments.call_options!(:infinity).timeout
 
     attempt = fn release_timeout ->
       register(cluster, name, pid, metadata, options, release_timeout, &Eventual.acquire/5)

@@ -35,7 +35,12 @@ defmodule Tiebeam.Leadership.Guard do
     reference = make_ref()
     {caller, server} = {{self(), reference}, Table.process(cluster)}
     work = {fun, Descendants.detached_callers()}
-    :erlang.spawn_opt(fn -> guard(caller, server, guard, work) end, monitor: [tag: reference])
+
+    :erlang.spawn_opt(fn -> guard(caller, server, guard, work) end, [
+      :link,
+      monitor: [tag: reference]
+    ])
+
     receive_result(reference)
   end
 
@@ -64,14 +69,17 @@ defmodule Tiebeam.Leadership.Guard do
   defp guard(caller, server, guard, work) do
     # The guard must run before the processes that it may have to kill.
     Process.flag(:priority, :high)
-    Process.flag(:trap_exit, true)
-    monitors = %{caller: Process.monitor(elem(caller, 0)), server: Process.monitor(server)}
+    caller_monitor = Process.monitor(elem(caller, 0))
+    monitors = %{caller: caller_monitor, server: Process.monitor(server)}
 
-    case call(guard.acquire, []) do
+    case acquire(caller, guard) do
       {:ok, token} ->
+        Process.flag(:trap_exit, true)
+
         # A slow telemetry handler can delay the grant beyond its loss.
         receive do
           {:tiebeam, _cluster, {:lost, _kind, _name, ^token}} -> reply(caller, {:error, :lost})
+          {:DOWN, ^caller_monitor, :process, _pid, _reason} -> :ok
         after
           # The task does not inherit the guard's priority.
           0 -> watch(caller, Task.async(__MODULE__, :work, [work, token]), token, guard, monitors)
@@ -80,6 +88,14 @@ defmodule Tiebeam.Leadership.Guard do
       error ->
         reply(caller, error)
     end
+  end
+
+  # A waiting guard reads no messages, so it is linked to the caller. Its exit withdraws the
+  # request. Its own failure must reach the caller only through the monitor.
+  defp acquire({pid, _reference}, guard) do
+    call(guard.acquire, [])
+  after
+    Process.unlink(pid)
   end
 
   defp reply({pid, reference}, result), do: send(pid, {reference, result})
