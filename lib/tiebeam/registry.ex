@@ -400,7 +400,8 @@ defmodule Tiebeam.Registry do
   @doc """
   Like `register/5`, but retries while another process holds the name: periodically, and when the
   holder exits. Returns the last result after `:timeout` milliseconds (default 5,000), unless that
-  is `:infinity`. With `on_conflict: :standby` too, it succeeds only once the process has the name.
+  is `:infinity`. With `on_conflict: :standby` too, it succeeds only once the process has the
+  name.
 
   Instead of `:timeout`, pass a `Tiebeam.Retry` policy as `:retry` to set the backoff and the
   number of attempts.

@@ -82,7 +82,7 @@ defmodule Tiebeam.Placement.Worker do
     end
   end
 
-  # Waits for `delay`, and then until the lease is valid. The node may have stalled since the grant.
+  # Waits for `delay`, and until the lease is valid. The node may have stalled since the grant.
   defp await_lease(runner, lease, delay) do
     token = Lease.token(lease)
 

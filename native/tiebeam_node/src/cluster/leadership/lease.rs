@@ -24,8 +24,8 @@ pub(crate) struct LeaseReader {
 pub(crate) enum Cover {
     /// The session lease; see [`SessionLease::covers`].
     Session,
-    /// Also the watchdog's record of the lock or slot, with time left in its TTL. The session may be
-    /// renewed after a claim is lost, and before its holder has read the notification.
+    /// Also the watchdog's record of the lock or slot, with time left in its TTL. The session may
+    /// be renewed after a claim is lost, and before its holder has read the notification.
     Claim,
 }
 

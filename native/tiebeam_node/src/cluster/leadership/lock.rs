@@ -79,7 +79,7 @@ impl Locks {
     /// without renewal. A TTL below 500 ms or above 18 hours becomes that limit, with a warning.
     ///
     /// Waiters are not guaranteed FIFO order, but nodes take turns: after a release, a node's
-    /// waiters leave the lock for up to 50 ms (250 ms on a WAN) to the nodes that have asked for it.
+    /// waiters leave the lock for up to 50 ms (250 ms on a WAN) to nodes that have asked for it.
     ///
     /// # Errors
     /// [`LeadershipError::Held`] if others have held the lock until the timeout. To wait longer,

@@ -20,8 +20,8 @@ pub(super) struct Waiters(BTreeMap<ClaimKey, Queue>);
 struct Queue {
     /// In FIFO order. Only the head is submitted to the Raft group.
     jobs: VecDeque<JobId>,
-    /// The token of the last holder that the queue has waited for, or 0 if its jobs have waited only
-    /// for one another. `None` if none has had to wait.
+    /// The token of the last holder that the queue has waited for, or 0 if its jobs have waited
+    /// only for one another. `None` if none has had to wait.
     awaited: Option<Index>,
 }
 
