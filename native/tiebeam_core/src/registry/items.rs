@@ -187,6 +187,11 @@ impl Items {
         self.records(range).nth(count).is_some()
     }
 
+    /// The hashes of the items in a range, in order.
+    pub(crate) fn hashes(&self, range: (u64, u64)) -> impl Iterator<Item = u64> {
+        self.records(range).map(|record| record.hash)
+    }
+
     fn records(&self, range: (u64, u64)) -> impl Iterator<Item = Record<'_>> {
         let records = self.map.iter_from(range.0);
         records.take_while(move |record| record.hash <= range.1)

@@ -17,6 +17,10 @@ use crate::registry::{ACKNOWLEDGE_AFTER, MAX_BACKOFF, RETRY_DELAY, Registry, Tim
 /// Number of unacknowledged operations that triggers an immediate acknowledgement.
 const ACKNOWLEDGE_EVERY: usize = 4096;
 
+/// Maximum number of items that one reply drops, in multiples of `Limits::work_per_step`. By default
+/// that is about as many as a message of operations drops, so the two are equally fast.
+const DROP_FACTOR: usize = 8;
+
 impl Registry {
     /// Returns the replica of a peer's registry instance, creating it if needed. `None` if that
     /// instance is stale or rejected.
@@ -367,6 +371,7 @@ impl Registry {
             deferred.extend(rest.iter().rev());
         }
         let mut fills = Vec::new();
+        let mut budget = self.limits.work_per_step.saturating_mul(DROP_FACTOR);
         for (&range, part) in ranges.iter().zip(parts).rev() {
             match part {
                 RangeReply::Same => {}
@@ -374,7 +379,16 @@ impl Registry {
                 // An `up_to` outside the range is invalid. The full-table digest will reveal any
                 // items that are missed by ignoring this part.
                 RangeReply::Fill { up_to, .. } if !(range.0..=range.1).contains(&up_to) => {}
-                RangeReply::Fill { up_to, items } => {
+                RangeReply::Fill { mut up_to, items } => {
+                    // A few bytes can empty a range of any size. Beyond the budget, the rest of the
+                    // range is requested again.
+                    for hash in replica.items.hashes((range.0, up_to)).skip(items.len()) {
+                        if budget == 0 {
+                            up_to = hash;
+                            break;
+                        }
+                        budget -= 1;
+                    }
                     if up_to < range.1 {
                         deferred.push((up_to + 1, range.1));
                     }

@@ -130,3 +130,53 @@ fn announcements_exclude_unflushed_operations() {
         assert!(announced, "{messages:?}");
     }
 }
+
+/// The peer misses more exits than the log retains, and learns of them from a comparison.
+#[test]
+fn comparison_drops_names_in_bounded_steps() {
+    const NAMES: usize = 20_000;
+    for kept in [0, 40, 5_000] {
+        let limits = Limits {
+            log: 64,
+            ..Limits::default()
+        };
+        let mut owner = Node::new("a@h", limits);
+        let mut peer = Node::new("b@h", Limits::default());
+        for number in 0..NAMES {
+            owner.register(
+                &format!("{number}"),
+                if number < kept { "kept" } else { "gone" },
+            );
+        }
+        let (hello, request) = (owner.up("b@h"), peer.up("a@h"));
+        let served = deliver(&mut owner, "b@h", request);
+        exchange(&mut owner, &mut peer, hello);
+        exchange(&mut owner, &mut peer, served);
+        assert_eq!(peer.registry.entries_of(&name("a@h")), NAMES);
+
+        let mut lost = Ready::default();
+        owner
+            .registry
+            .exited(owner.now, &b"gone"[..].into(), &mut lost);
+        while owner.registry.items.len() > kept {
+            owner.wake();
+        }
+        let mut request = Ready::default();
+        peer.registry
+            .connected(peer.now, &name("a@h"), &mut request);
+        let mut removed = 0;
+        while !request.messages.is_empty() {
+            let replies = deliver(&mut owner, "b@h", core::mem::take(&mut request));
+            for (_, bytes) in replies.messages {
+                let step = peer.receive("a@h", &bytes);
+                assert!(step.names.len() < 2_000, "{}", step.names.len());
+                removed += step.names.len();
+                request.messages.extend(step.messages);
+            }
+        }
+        assert_eq!(removed, NAMES - kept);
+        assert!(peer.registry.rows().all(|row| *row.pid == *b"kept"));
+        assert!(peer.registry.is_quiet());
+        peer.registry.check();
+    }
+}
