@@ -5,6 +5,7 @@ mod error;
 pub(super) mod event;
 mod groups;
 mod offers;
+mod owners;
 mod registration;
 pub(super) mod resolvers;
 mod services;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tiebeam_core::registry::{Command, Key, What};
 use tiebeam_core::{Member, Status};
 use tiebeam_wire::Pid;
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership;
@@ -32,7 +33,7 @@ use crate::cluster::status::is_internal;
 use crate::node::Node;
 use crate::resilience::Backoff;
 use crate::util::paused_clock::pace;
-use crate::util::publisher::Subscriptions;
+use crate::util::publisher::{Subscription, Subscriptions};
 use crate::util::time::deadline_in;
 
 pub use crate::term::name::Name;
@@ -120,7 +121,7 @@ impl Shared {
         writable(&self.scope)
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<KeyedEvent> {
+    pub(super) fn subscribe(&self) -> Subscription<KeyedEvent> {
         self.events.subscribe()
     }
 

@@ -2,10 +2,25 @@
 //!
 //! Tokio allocates a broadcast channel's buffer up front, and most applications subscribe to only a
 //! few event types, so each channel is created on first subscription.
+//!
+//! Tokio also wakes every waiting receiver for every event, on the sender's thread. A
+//! [`Subscription`] therefore waits outside the channel. Its events are buffered immediately, but
+//! if there are many subscribers, another thread wakes them.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::broadcast::{Receiver, Sender, channel};
+use tokio::task::coop::consume_budget;
+
+use crate::util::stream::Source;
+
+/// Maximum number of subscribers that the publisher wakes itself, at about a microsecond each.
+const MAX_DIRECT: usize = 32;
 
 /// Publishes events. Dropping it closes all subscriptions.
 #[derive(Debug)]
@@ -15,19 +30,37 @@ pub(crate) struct Publisher<T>(Arc<Channel<T>>);
 #[derive(Debug)]
 pub(crate) struct Subscriptions<T>(Weak<Channel<T>>);
 
+/// Receives the events of a [`Publisher`], like a broadcast receiver.
+#[derive(Debug)]
+pub(crate) struct Subscription<T> {
+    receiver: Receiver<T>,
+    wakeups: Arc<Wakeups>,
+}
+
 #[derive(Debug)]
 struct Channel<T> {
     /// Maximum number of events buffered for a slow subscriber.
     capacity: usize,
     sender: OnceLock<Sender<T>>,
+    wakeups: Arc<Wakeups>,
+}
+
+#[derive(Debug, Default)]
+struct Wakeups {
+    waiting: Notify,
+    /// Number of events for which the other thread has yet to wake the subscribers.
+    pending: AtomicUsize,
 }
 
 impl<T: Clone> Publisher<T> {
     /// Creates a publisher that buffers up to `capacity` events. A lagging subscriber receives the
     /// number of events that it missed.
     pub(crate) fn new(capacity: usize) -> Self {
-        let sender = OnceLock::new();
-        Self(Arc::new(Channel { capacity, sender }))
+        Self(Arc::new(Channel {
+            capacity,
+            sender: OnceLock::new(),
+            wakeups: Arc::default(),
+        }))
     }
 
     pub(crate) fn has_subscribers(&self) -> bool {
@@ -36,9 +69,11 @@ impl<T: Clone> Publisher<T> {
     }
 
     pub(crate) fn publish(&self, event: T) {
-        if let Some(sender) = self.0.sender.get() {
-            // An error means that all subscribers are gone.
-            let _ = sender.send(event);
+        // An error means that all subscribers are gone.
+        if let Some(sender) = self.0.sender.get()
+            && let Ok(subscribers) = sender.send(event)
+        {
+            self.0.wakeups.wake(subscribers);
         }
     }
 
@@ -46,18 +81,20 @@ impl<T: Clone> Publisher<T> {
         Subscriptions(Arc::downgrade(&self.0))
     }
 
+    /// Returns a plain receiver, which the publisher always wakes itself.
     pub(crate) fn subscribe(&self) -> Receiver<T> {
         self.0.subscribe()
     }
 }
 
 impl<T: Clone> Subscriptions<T> {
-    /// Subscribes. If the publisher was dropped, the receiver is already closed.
-    pub(crate) fn subscribe(&self) -> Receiver<T> {
-        match self.0.upgrade() {
-            Some(channel) => channel.subscribe(),
-            None => channel(1).1,
-        }
+    /// Subscribes. If the publisher was dropped, the subscription is already closed.
+    pub(crate) fn subscribe(&self) -> Subscription<T> {
+        let (receiver, wakeups) = match self.0.upgrade() {
+            Some(channel) => (channel.subscribe(), Arc::clone(&channel.wakeups)),
+            None => (channel(1).1, Arc::default()),
+        };
+        Subscription { receiver, wakeups }
     }
 }
 
@@ -67,9 +104,114 @@ impl<T> Clone for Subscriptions<T> {
     }
 }
 
+impl<T: Clone> Subscription<T> {
+    pub(crate) fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        self.receiver.try_recv()
+    }
+
+    /// Receives the next event. This is cancel safe.
+    pub(crate) async fn recv(&mut self) -> Result<T, RecvError> {
+        consume_budget().await;
+        loop {
+            // The future is notified of all wake-ups after its creation.
+            let woken = pin!(self.wakeups.waiting.notified());
+            match self.receiver.try_recv() {
+                Ok(event) => return Ok(event),
+                Err(TryRecvError::Lagged(count)) => return Err(RecvError::Lagged(count)),
+                Err(TryRecvError::Closed) => return Err(RecvError::Closed),
+                Err(TryRecvError::Empty) => woken.await,
+            }
+        }
+    }
+}
+
+/// Yields each event, or the number of events that the subscriber has missed.
+impl<T: Clone + Send + 'static> Source for Subscription<T> {
+    type Item = Result<T, u64>;
+
+    async fn recv(&mut self) -> Option<Self::Item> {
+        match Self::recv(self).await {
+            Ok(event) => Some(Ok(event)),
+            Err(RecvError::Lagged(count)) => Some(Err(count)),
+            Err(RecvError::Closed) => None,
+        }
+    }
+}
+
 impl<T: Clone> Channel<T> {
     fn subscribe(&self) -> Receiver<T> {
         let sender = self.sender.get_or_init(|| Sender::new(self.capacity));
         sender.subscribe()
+    }
+}
+
+impl<T> Drop for Channel<T> {
+    fn drop(&mut self) {
+        drop(self.sender.take());
+        self.wakeups.waiting.notify_waiters();
+    }
+}
+
+impl Wakeups {
+    fn wake(self: &Arc<Self>, subscribers: usize) {
+        let runtime = (subscribers > MAX_DIRECT).then(Handle::try_current);
+        let Some(Ok(runtime)) = runtime else {
+            return self.waiting.notify_waiters();
+        };
+        if self.pending.fetch_add(1, Ordering::SeqCst) == 0 {
+            let wakeups = Arc::clone(self);
+            runtime.spawn_blocking(move || wakeups.wake_pending());
+        }
+    }
+
+    /// Wakes the subscribers until no event is pending. One round covers all events so far.
+    fn wake_pending(&self) {
+        let mut pending = self.pending.load(Ordering::SeqCst);
+        while pending > 0 {
+            self.waiting.notify_waiters();
+            pending = self.pending.fetch_sub(pending, Ordering::SeqCst) - pending;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Wake, Waker};
+    use std::thread::{self, ThreadId};
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Reports the thread that wakes it.
+    struct Reporter(mpsc::UnboundedSender<ThreadId>);
+
+    impl Wake for Reporter {
+        fn wake(self: Arc<Self>) {
+            self.0.send(thread::current().id()).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn publisher_wakes_only_few_subscribers_itself() {
+        for count in [MAX_DIRECT, MAX_DIRECT + 1] {
+            let publisher = Publisher::new(4);
+            let subscribe = |_| publisher.subscriptions().subscribe();
+            let mut subscriptions: Vec<_> = (0..count).map(subscribe).collect();
+            let (sender, mut threads) = mpsc::unbounded_channel();
+            let waker = Waker::from(Arc::new(Reporter(sender)));
+            for event in 0..3 {
+                let mut receiving = pin!(tokio::task::unconstrained(subscriptions[0].recv()));
+                let polled = receiving.as_mut().poll(&mut Context::from_waker(&waker));
+                assert!(polled.is_pending());
+                publisher.publish(event);
+                let is_direct = threads.recv().await == Some(thread::current().id());
+                assert_eq!(is_direct, count == MAX_DIRECT);
+                assert_eq!(receiving.await, Ok(event));
+            }
+            assert_eq!(subscriptions[1].try_recv(), Ok(0));
+            let (closed, ()) = tokio::join!(subscriptions[0].recv(), async { drop(publisher) });
+            assert_eq!(closed, Err(RecvError::Closed));
+        }
     }
 }

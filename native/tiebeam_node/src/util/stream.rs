@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use tokio::sync::broadcast::{self, error::RecvError};
 
 use crate::util::sync::Mutex;
 
@@ -15,19 +14,6 @@ pub(crate) trait Source: Send + 'static {
     type Item;
 
     fn recv(&mut self) -> impl Future<Output = Option<Self::Item>> + Send;
-}
-
-/// Yields each event, or the number of events that the receiver has missed.
-impl<T: Clone + Send + 'static> Source for broadcast::Receiver<T> {
-    type Item = Result<T, u64>;
-
-    async fn recv(&mut self) -> Option<Self::Item> {
-        match Self::recv(self).await {
-            Ok(event) => Some(Ok(event)),
-            Err(RecvError::Lagged(count)) => Some(Err(count)),
-            Err(RecvError::Closed) => None,
-        }
-    }
 }
 
 type Receiving<S> = Pin<Box<dyn Future<Output = (Option<<S as Source>::Item>, S)> + Send>>;

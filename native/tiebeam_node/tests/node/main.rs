@@ -29,6 +29,7 @@ mod pg;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod registry;
+mod registry_load;
 mod service_rows;
 #[path = "../skip/mod.rs"]
 mod skip;

@@ -12,6 +12,7 @@ use tokio::sync::broadcast;
 use crate::cluster::leadership::replica::{LeaderUpdate, Lease};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
 use crate::node::process::while_valid;
+use crate::util::publisher::Subscription;
 use crate::util::stream::{Source, SourceStream, impl_stream};
 
 /// A handle to the cluster's Raft leadership. Use it to find the leader (always a voter), run
@@ -253,7 +254,7 @@ impl_stream!(LeaderChanges.0 => LeaderChange);
 
 struct LeaderSource {
     shared: Shared,
-    receiver: broadcast::Receiver<LeaderUpdate>,
+    receiver: Subscription<LeaderUpdate>,
     /// Sequence number of the last delivered change.
     last_delivered: Option<u64>,
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use crate::util::publisher::Subscription;
 use crate::util::stream::{SourceStream, impl_stream};
 use crate::util::time::std_duration;
 use tiebeam_core::leadership::group::Condition;
 use tiebeam_core::{Contest, Member, NodeName, Notice};
-use tokio::sync::broadcast;
 
 /// Maximum number of events buffered for a slow subscriber. Beyond that, it gets a count of missed
 /// events.
@@ -114,7 +114,7 @@ impl ClusterEvent {
 /// A subscription to cluster events, created by
 /// [`ClusterHandle::subscribe`](crate::ClusterHandle::subscribe).
 #[derive(Debug)]
-pub struct ClusterEvents(pub(in crate::cluster) SourceStream<broadcast::Receiver<ClusterEvent>>);
+pub struct ClusterEvents(pub(in crate::cluster) SourceStream<Subscription<ClusterEvent>>);
 
 impl ClusterEvents {
     /// Receives the next event, or `None` once the local cluster server has exited.

@@ -11,6 +11,7 @@ use tokio::sync::broadcast;
 
 use crate::cluster::codec::{Atoms, pid_of};
 use crate::term::name::Name;
+use crate::util::publisher::Subscription;
 use crate::util::stream::{SourceStream, impl_stream};
 
 /// Maximum number of events buffered for a slow subscriber: enough for several driver steps while a
@@ -201,7 +202,7 @@ impl KeyedEvent {
 /// [`Groups::subscribe`](crate::Groups::subscribe).
 #[derive(Debug)]
 pub struct RegistryEvents {
-    receiver: SourceStream<broadcast::Receiver<KeyedEvent>>,
+    receiver: SourceStream<Subscription<KeyedEvent>>,
     scope: Arc<str>,
     kind: What,
     filter: Filter,
@@ -227,7 +228,7 @@ impl Filter {
 
 impl RegistryEvents {
     pub(in crate::cluster) fn new(
-        receiver: broadcast::Receiver<KeyedEvent>,
+        receiver: Subscription<KeyedEvent>,
         scope: Arc<str>,
         kind: What,
     ) -> Self {
@@ -258,10 +259,7 @@ impl RegistryEvents {
     /// Discards the next queued event, from any scope. Returns whether it did.
     pub(in crate::cluster) fn skip(&mut self) -> bool {
         use broadcast::error::TryRecvError;
-        let event = self
-            .receiver
-            .idle_source()
-            .map(broadcast::Receiver::try_recv);
+        let event = self.receiver.idle_source().map(Subscription::try_recv);
         matches!(event, Some(Ok(_) | Err(TryRecvError::Lagged(_))))
     }
 

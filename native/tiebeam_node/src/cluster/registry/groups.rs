@@ -179,8 +179,8 @@ impl Groups {
             .table
             .each_group(&self.shared.scope, |group, members| {
                 if !members
-                    .keys()
-                    .all(|pid| self.shared.leadership.has_exited(pid))
+                    .values()
+                    .all(|row| self.shared.leadership.has_exited(&row.pid))
                 {
                     groups.push(Name::from_bytes_unchecked(group));
                 }

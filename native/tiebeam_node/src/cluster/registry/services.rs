@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Serialize, de::DeserializeOwned};
-use tiebeam_core::{Member, Status};
+use tiebeam_core::{Member, NodeName, Status};
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::sync::watch;
 
-use crate::cluster::registry::event::{MAX_REGISTRY_EVENTS, RegistryEvents};
+use crate::cluster::registry::event::{MAX_REGISTRY_EVENTS, RegistryEvent, RegistryEvents};
 use crate::cluster::registry::groups::Groups;
 use crate::cluster::registry::offers::{Offers, is_draining};
 use crate::cluster::registry::{Registration, RegistryError, Shared, status, tags};
@@ -112,10 +112,11 @@ impl Services {
     /// Returns the matching services on all nodes, in no particular order. Reads a local table
     /// without blocking. Scans all services unless the filter has a name.
     pub fn list(&self, filter: &ServiceFilter) -> Vec<Service> {
-        self.read(&self.shared.members.borrow().clone(), filter)
+        let members = self.shared.members.borrow().clone();
+        self.read(&members, filter).services
     }
 
-    fn read(&self, members: &[Member], filter: &ServiceFilter) -> Vec<Service> {
+    fn read(&self, members: &[Member], filter: &ServiceFilter) -> Listing {
         let rows: Vec<(Name, Registration)> = match &filter.name {
             Some(name) => {
                 let members = self.groups().members(name).into_iter();
@@ -125,11 +126,13 @@ impl Services {
         };
         let mut preferred = HashSet::new();
         let mut found = Vec::new();
+        let mut has_draining = false;
         for (name, entry) in rows {
             let metadata = entry.meta_or_nil();
             let is_draining = is_draining(&metadata);
             let service = Service::from_registration(name, entry, &metadata, members);
             if let Some(service) = service.filter(|service| filter.matches(service)) {
+                has_draining |= is_draining;
                 if !is_draining {
                     preferred.insert(service.name.clone());
                 }
@@ -138,13 +141,17 @@ impl Services {
                 found.push((service, is_last_resort));
             }
         }
-        found
+        let services = found
             .into_iter()
             .filter(|(service, is_last_resort)| {
                 !*is_last_resort || !preferred.contains(&service.name)
             })
             .map(|(service, _)| service)
-            .collect()
+            .collect();
+        Listing {
+            services,
+            has_draining,
+        }
     }
 
     /// Watches the services that match a filter. Starts with a [`ServiceChange::Up`] for each
@@ -156,13 +163,21 @@ impl Services {
             // Subscribe before the first read to avoid missing a change.
             rows: self.groups().subscribe(),
             members,
-            statuses: Vec::new(),
+            last_members: Arc::default(),
+            has_draining: false,
             services: self.clone(),
             filter,
             known: HashMap::new(),
             changes: VecDeque::new(),
         }))
     }
+}
+
+/// The services that match a filter.
+struct Listing {
+    services: Vec<Service>,
+    /// Whether a draining provider matches, which is listed only if no other of its name does.
+    has_draining: bool,
 }
 
 impl fmt::Debug for Services {
@@ -389,8 +404,10 @@ struct ServiceSource {
     filter: ServiceFilter,
     rows: RegistryEvents,
     members: watch::Receiver<Arc<[Member]>>,
-    /// Member statuses at the last table read.
-    statuses: Vec<Status>,
+    /// The members at the last table read.
+    last_members: Arc<[Member]>,
+    /// See [`Listing`].
+    has_draining: bool,
     /// Services already reported to the subscriber.
     known: HashMap<(Name, Pid), Service>,
     /// Changes that the subscriber has not read yet.
@@ -406,8 +423,10 @@ impl Source for ServiceSource {
                 return Some(change);
             }
             let row = tokio::select! {
-                row = self.rows.recv() => {
-                    row?;
+                event = self.rows.recv() => {
+                    if self.refresh_one(event?) {
+                        continue;
+                    }
                     true
                 }
                 members = self.members.changed() => {
@@ -424,32 +443,78 @@ impl Source for ServiceSource {
 }
 
 impl ServiceSource {
+    /// Rereads the one service that an event concerns. Returns false if it may affect others.
+    fn refresh_one(&mut self, event: RegistryEvent) -> bool {
+        let (RegistryEvent::Joined { group, pid }
+        | RegistryEvent::Rejoined { group, pid }
+        | RegistryEvent::Left { group, pid, .. }) = event
+        else {
+            return false;
+        };
+        if self.filter.name.as_ref().is_some_and(|name| *name != group) {
+            return true;
+        }
+        let shared = &self.services.shared;
+        let row = shared.table.member(&shared.scope, &group, &pid);
+        let entry = row
+            .filter(|_| shared.is_visible(&pid))
+            .map(Registration::from_row);
+        let found = entry.map(|entry| (entry.meta_or_nil(), entry));
+        if self.has_draining
+            || found
+                .as_ref()
+                .is_some_and(|(metadata, _)| is_draining(metadata))
+        {
+            return false;
+        }
+        let service = found.and_then(|(metadata, entry)| {
+            Service::from_registration(group.clone(), entry, &metadata, &self.last_members)
+        });
+        match service.filter(|service| self.filter.matches(service)) {
+            Some(service) => self.record(service),
+            None => self.forget(&(group, pid)),
+        }
+        true
+    }
+
     /// Diffs the table against the services already reported.
     fn refresh(&mut self, row: bool) {
         let members = Arc::clone(&self.members.borrow_and_update());
-        let statuses: Vec<_> = members.iter().map(|member| member.status).collect();
         // Round-trip times change the member list every second, but only statuses matter here.
-        let same = self.statuses == statuses;
-        self.statuses = statuses;
+        let same = statuses(&members).eq(statuses(&self.last_members));
+        self.last_members = members;
         if same && !row {
             return;
         }
+        let listing = self.services.read(&self.last_members, &self.filter);
+        self.has_draining = listing.has_draining;
         let mut removed: HashSet<_> = self.known.keys().cloned().collect();
-        for service in self.services.read(&members, &self.filter) {
-            let key = (service.name.clone(), service.pid.clone());
-            removed.remove(&key);
-            let change = match self.known.insert(key, service.clone()) {
-                Some(known) if known == service => continue,
-                Some(_) => ServiceChange::Changed(service),
-                None => ServiceChange::Up(service),
-            };
-            self.changes.push_back(change);
+        for service in listing.services {
+            removed.remove(&(service.name.clone(), service.pid.clone()));
+            self.record(service);
         }
-        let removed = removed
-            .into_iter()
-            .filter_map(|key| self.known.remove(&key));
-        self.changes.extend(removed.map(ServiceChange::Down));
+        for key in &removed {
+            self.forget(key);
+        }
     }
+
+    fn record(&mut self, service: Service) {
+        let key = (service.name.clone(), service.pid.clone());
+        match self.known.insert(key, service.clone()) {
+            Some(known) if known == service => {}
+            Some(_) => self.changes.push_back(ServiceChange::Changed(service)),
+            None => self.changes.push_back(ServiceChange::Up(service)),
+        }
+    }
+
+    fn forget(&mut self, key: &(Name, Pid)) {
+        let known = self.known.remove(key);
+        self.changes.extend(known.map(ServiceChange::Down));
+    }
+}
+
+fn statuses(members: &[Member]) -> impl Iterator<Item = (&NodeName, Status)> {
+    members.iter().map(|member| (&member.node, member.status))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! The lookup table for names and groups. The driver is its only writer, and updates it before
-//! replying.
+//! replying. Only the hidden rows of a departed node are deleted by another thread.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -11,11 +11,16 @@ use dashmap::DashMap;
 use tiebeam_core::NodeName;
 use tiebeam_core::registry::{Change, Entry, Key};
 use tiebeam_wire::{Atom, Pid};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::codec::{Atoms, pid_of};
+use crate::cluster::registry::owners::{Owner, Owners};
 use crate::term::name::Name;
-use crate::util::sync::{Mutex, MutexGuard, RwLock};
+use crate::util::sync::{Mutex, MutexGuard};
+
+/// Maximum number of purged rows that the driver deletes itself, in about a millisecond.
+const MAX_DIRECT_PURGE: usize = 1024;
 
 /// A name holder or group member.
 #[derive(Clone, Debug)]
@@ -24,7 +29,33 @@ pub(in crate::cluster) struct Row {
     pub(in crate::cluster) meta: Arc<[u8]>,
     /// The node that owns the registration.
     pub(in crate::cluster) node: NodeName,
-    creation: u32,
+}
+
+/// A row in the table, which may be hidden.
+#[derive(Debug)]
+struct Stored {
+    row: Row,
+    owner: Arc<Owner>,
+}
+
+impl Stored {
+    fn visible(&self) -> Option<&Row> {
+        (!self.owner.is_purged()).then_some(&self.row)
+    }
+}
+
+/// The members of a group.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Members(HashMap<Pid, Stored>);
+
+impl Members {
+    pub(in crate::cluster) fn values(&self) -> impl Iterator<Item = &Row> {
+        self.0.values().filter_map(Stored::visible)
+    }
+
+    fn is_visible(&self) -> bool {
+        self.values().next().is_some()
+    }
 }
 
 /// A scoped name or group name. Shares the bytes of the core's key, ignoring the pid in a
@@ -115,10 +146,9 @@ impl Tables {
 /// The cluster's names and groups. Readers block for at most one row write.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Table {
-    names: Map<Row>,
-    /// Name count per scope.
-    counts: RwLock<HashMap<String, usize>>,
-    groups: Map<HashMap<Pid, Row>>,
+    names: Map<Stored>,
+    groups: Map<Members>,
+    owners: Owners,
     /// Notified on every group change.
     pub(in crate::cluster) grouped: watch::Sender<()>,
     /// Waiter count and notifier for each watched scope and name.
@@ -132,7 +162,7 @@ impl Table {
         let lookup_key = (scope, &**name.bytes());
         self.names
             .get(&lookup_key as &dyn LookupKey)
-            .map(|row| row.value().clone())
+            .and_then(|stored| stored.visible().cloned())
     }
 
     /// Returns a name's holder, without its metadata.
@@ -140,43 +170,39 @@ impl Table {
         let lookup_key = (scope, &**name.bytes());
         self.names
             .get(&lookup_key as &dyn LookupKey)
-            .map(|row| row.pid.clone())
+            .and_then(|stored| Some(stored.visible()?.pid.clone()))
     }
 
     /// Returns the number of names in a scope.
     pub(super) fn count(&self, scope: &str) -> usize {
-        let counts = self.counts.read();
-        counts.get(scope).copied().unwrap_or(0)
-    }
-
-    fn counted(&self, change: impl FnOnce(&mut HashMap<String, usize>)) {
-        change(&mut self.counts.write());
+        self.owners.count(scope)
     }
 
     /// Calls `visit` with each name of a scope, in no particular order. `visit` must not use the
     /// table, which is locked meanwhile.
     pub(in crate::cluster) fn each_name(&self, scope: &str, mut visit: impl FnMut(&[u8], &Row)) {
-        for row in &self.names {
-            if row.key().0.scope() == scope {
-                visit(row.key().0.name(), row.value());
+        self.each_key(|key, row| {
+            if key.scope() == scope {
+                visit(key.name(), row);
             }
-        }
+        });
     }
 
     /// Like [`each_name`](Self::each_name), for all scopes.
     pub(in crate::cluster) fn each_key(&self, mut visit: impl FnMut(&Key, &Row)) {
-        for row in &self.names {
-            visit(&row.key().0, row.value());
+        for stored in &self.names {
+            if let Some(row) = stored.visible() {
+                visit(&stored.key().0, row);
+            }
         }
     }
 
     /// Like [`each_group`](Self::each_group), for all scopes.
-    pub(in crate::cluster) fn each_group_key(
-        &self,
-        mut visit: impl FnMut(&Key, &HashMap<Pid, Row>),
-    ) {
+    pub(in crate::cluster) fn each_group_key(&self, mut visit: impl FnMut(&Key, &Members)) {
         for group in &self.groups {
-            visit(&group.key().0, group.value());
+            if group.is_visible() {
+                visit(&group.key().0, group.value());
+            }
         }
     }
 
@@ -189,33 +215,40 @@ impl Table {
             .unwrap_or_default()
     }
 
+    pub(super) fn member(&self, scope: &str, group: &Name, pid: &Pid) -> Option<Row> {
+        let lookup_key = (scope, &**group.bytes());
+        let members = self.groups.get(&lookup_key as &dyn LookupKey)?;
+        members.0.get(pid)?.visible().cloned()
+    }
+
     /// Calls `visit` with each group of a scope, in no particular order. `visit` must not use the
     /// table, which is locked meanwhile.
     pub(in crate::cluster) fn each_group(
         &self,
         scope: &str,
-        mut visit: impl FnMut(&[u8], &HashMap<Pid, Row>),
+        mut visit: impl FnMut(&[u8], &Members),
     ) {
         for group in &self.groups {
-            if group.key().0.scope() == scope {
+            if group.key().0.scope() == scope && group.is_visible() {
                 visit(group.key().0.name(), group.value());
             }
         }
     }
 
     /// Applies a change to the table.
-    pub(in crate::cluster) fn apply(&self, change: &Change, atoms: &mut Atoms) {
+    pub(in crate::cluster) fn apply(self: &Arc<Self>, change: &Change, atoms: &mut Atoms) {
         match change {
             Change::Registered(entry) | Change::Updated(entry) | Change::Replaced { entry, .. } => {
                 match Row::from_entry(entry, atoms) {
                     Some(row) => {
-                        let known = self.names.insert(Address(entry.key.clone()), row);
-                        if known.is_none() {
-                            self.counted(|counts| match counts.get_mut(entry.key.scope()) {
-                                Some(count) => *count += 1,
-                                None => drop(counts.insert(entry.key.scope().to_owned(), 1)),
-                            });
-                        }
+                        let owner = self.owners.get(&entry.node, entry.creation);
+                        let stored = Stored {
+                            row,
+                            owner: Arc::clone(&owner),
+                        };
+                        let old = self.names.insert(Address(entry.key.clone()), stored);
+                        let old = old.as_ref().map(|old| &*old.owner);
+                        self.owners.recount(entry.key.scope(), old, Some(&owner));
                     }
                     // The owning node sent an invalid pid, so treat the name as unregistered.
                     None => self.remove(&entry.key),
@@ -228,10 +261,12 @@ impl Table {
             }
             Change::Joined(entry) | Change::Rejoined(entry) => {
                 if let Some(row) = Row::from_entry(entry, atoms) {
+                    let owner = self.owners.get(&entry.node, entry.creation);
                     self.groups
                         .entry(Address(entry.key.clone()))
                         .or_default()
-                        .insert(row.pid.clone(), row);
+                        .0
+                        .insert(row.pid.clone(), Stored { row, owner });
                     self.grouped.send_replace(());
                 }
             }
@@ -241,10 +276,10 @@ impl Table {
                     return;
                 };
                 if let Some(mut members) = self.groups.get_mut(&address) {
-                    members.remove(&pid);
+                    members.0.remove(&pid);
                 }
                 self.groups
-                    .remove_if(&address, |_, members| members.is_empty());
+                    .remove_if(&address, |_, members| members.0.is_empty());
                 self.grouped.send_replace(());
             }
             Change::Purged {
@@ -253,28 +288,15 @@ impl Table {
                 keys,
                 ..
             } => {
-                let is_purged = |row: &Row| row.node == *node && row.creation == *creation;
-                for key in keys {
-                    let address = Address(key.clone());
-                    match key.member().map(|pid| pid_of(pid, atoms)) {
-                        None if self
-                            .names
-                            .remove_if(&address, |_, row| is_purged(row))
-                            .is_some() =>
-                        {
-                            self.counted(|counts| uncount(counts, key.scope()));
-                        }
-                        Some(Some(pid)) => {
-                            if let Some(mut members) = self.groups.get_mut(&address)
-                                && members.get(&pid).is_some_and(is_purged)
-                            {
-                                members.remove(&pid);
-                            }
-                            self.groups
-                                .remove_if(&address, |_, members| members.is_empty());
-                        }
-                        None | Some(None) => {}
+                self.owners.purge(node, *creation);
+                match Handle::try_current() {
+                    Ok(runtime) if keys.len() > MAX_DIRECT_PURGE => {
+                        let (table, keys) = (Arc::clone(self), keys.clone());
+                        runtime.spawn_blocking(move || {
+                            table.delete_hidden(&keys, &mut Atoms::default())
+                        });
                     }
+                    _ => self.delete_hidden(keys, atoms),
                 }
                 self.grouped.send_replace(());
                 self.notify_all();
@@ -285,7 +307,7 @@ impl Table {
     /// Clears the table once this node is no longer a member, since its data would go stale.
     pub(in crate::cluster) fn clear(&self) {
         self.names.clear();
-        self.counted(HashMap::clear);
+        self.owners.clear();
         self.groups.clear();
         self.grouped.send_replace(());
         self.notify_all();
@@ -293,8 +315,31 @@ impl Table {
 
     fn remove(&self, key: &Key) {
         let lookup_key = (key.scope(), key.name());
-        if self.names.remove(&lookup_key as &dyn LookupKey).is_some() {
-            self.counted(|counts| uncount(counts, key.scope()));
+        if let Some((_, old)) = self.names.remove(&lookup_key as &dyn LookupKey) {
+            self.owners.recount(key.scope(), Some(&old.owner), None);
+        }
+    }
+
+    /// Deletes those of the rows with these keys that are hidden.
+    fn delete_hidden(&self, keys: &[Key], atoms: &mut Atoms) {
+        for key in keys {
+            let address = Address(key.clone());
+            let Some(pid) = key.member() else {
+                self.names
+                    .remove_if(&address, |_, stored| stored.owner.is_purged());
+                continue;
+            };
+            if let Some(pid) = pid_of(pid, atoms)
+                && let Some(mut members) = self.groups.get_mut(&address)
+                && members
+                    .0
+                    .get(&pid)
+                    .is_some_and(|stored| stored.owner.is_purged())
+            {
+                members.0.remove(&pid);
+            }
+            self.groups
+                .remove_if(&address, |_, members| members.0.is_empty());
         }
     }
 
@@ -334,15 +379,6 @@ impl Table {
             table: self,
             key,
             notify,
-        }
-    }
-}
-
-fn uncount(counts: &mut HashMap<String, usize>, scope: &str) {
-    if let Some(count) = counts.get_mut(scope) {
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(scope);
         }
     }
 }
@@ -393,7 +429,6 @@ impl Row {
             pid: pid_of(&entry.pid, atoms)?,
             meta: atoms.shared(&entry.meta),
             node: entry.node.clone(),
-            creation: entry.creation,
         })
     }
 }
@@ -454,7 +489,7 @@ mod tests {
         }
     }
 
-    fn apply(table: &Table, changes: &[Change]) {
+    fn apply(table: &Arc<Table>, changes: &[Change]) {
         let mut atoms = Atoms::default();
         for change in changes {
             table.apply(change, &mut atoms);
@@ -463,7 +498,7 @@ mod tests {
 
     #[test]
     fn names_are_scoped_and_removed_only_by_owner() {
-        let table = Table::default();
+        let table = Arc::new(Table::default());
         let encoded_pid = |id| pid_bytes(&pid(id));
         let on_a = changes(
             "a@h",
@@ -513,11 +548,49 @@ mod tests {
         assert!(table.members("s", &"g".into()).is_empty());
     }
 
+    #[tokio::test]
+    async fn large_purge_hides_rows_and_spares_later_ones() {
+        let table = Arc::new(Table::default());
+        let names =
+            (0..MAX_DIRECT_PURGE).map(|n| register("s", &n.to_string(), pid_bytes(&pid(1))));
+        let joins = [join("g", &pid(1)), join("h", &pid(1))];
+        let rows = changes("a@h", names.chain(joins));
+        apply(&table, &rows);
+        let keys = rows.iter().filter_map(|change| match change {
+            Change::Registered(entry) | Change::Joined(entry) => Some(entry.key.clone()),
+            _ => None,
+        });
+        let purged = Change::Purged {
+            node: NodeName::parse("a@h").unwrap(),
+            creation: 1,
+            departure: Departure::Down,
+            keys: keys.collect(),
+        };
+        apply(&table, &[purged]);
+        assert_eq!((table.count("s"), table.pid("s", &"7".into())), (0, None));
+        assert!(table.members("s", &"g".into()).is_empty());
+        table.each_key(|key, _| panic!("{key:?} is listed"));
+        table.each_group_key(|key, _| panic!("{key:?} is listed"));
+
+        // The node returns with some of its rows.
+        let back = [register("s", "7", pid_bytes(&pid(1))), join("g", &pid(1))];
+        apply(&table, &changes("a@h", back));
+        while Arc::strong_count(&table) > 1 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!((table.names.len(), table.groups.len()), (1, 1));
+        assert_eq!(
+            (table.count("s"), table.pid("s", &"7".into())),
+            (1, Some(pid(1)))
+        );
+        assert_eq!(table.members("s", &"g".into()).len(), 1);
+    }
+
     /// Without sharing, poor memory locality makes listing a large group 42 times slower than
     /// listing one a tenth of its size.
     #[test]
     fn equal_member_metadata_is_shared() {
-        let table = Table::default();
+        let table = Arc::new(Table::default());
         let joins = (1..4).map(|id| join("g", &pid(id)));
         apply(&table, &changes("a@h", joins));
         let members = table.members("s", &"g".into());
@@ -532,7 +605,7 @@ mod tests {
     /// A peer can send arbitrary bytes as a pid.
     #[test]
     fn invalid_pid_adds_no_row() {
-        let table = Table::default();
+        let table = Arc::new(Table::default());
         let name = Name::from("one");
         let good = register("s", "one", pid_bytes(&pid(1)));
         apply(&table, &changes("a@h", [good]));
