@@ -65,6 +65,10 @@ defmodule Tiebeam.StateMachine do
   numbers, processes or `node/0`. Have the caller put such values into the command. The state must
   be plain data, without functions or ports.
 
+  A replica runs one callback at a time, so a slow one delays all requests on its node. About 150 ms
+  after its `:timeout`, a delayed command returns `{:error, :unknown}`, and a delayed query
+  `{:error, {:busy, 1}}`, which `Tiebeam.Retry` retries.
+
   If `c:handle_command/2` raises, the replicas on all nodes crash, because they all apply the
   command. They fail on it again after each restart, until their supervisors give up. The
   command's revision is logged. To recover, deploy code that can apply it. Return errors as
@@ -131,7 +135,7 @@ defmodule Tiebeam.StateMachine do
 
   alias Tiebeam.{Arguments, Leader, Leadership, Telemetry}
   alias Tiebeam.Descendants.FencedCall
-  alias Tiebeam.StateMachine.Replica
+  alias Tiebeam.StateMachine.{Call, Replica}
 
   @typedoc """
   A replica: its module, or its `:process` name. Paired with a node, the replica on another BEAM
@@ -230,9 +234,8 @@ defmodule Tiebeam.StateMachine do
   # A batch with one command of this size still fits into a value.
   @max_command_bytes 110 * 1024
 
-  # The replica replies within the timeout. After this many more milliseconds, it is considered
-  # hung.
-  @timeout_margin 5_000
+  # In milliseconds.
+  @info_timeout 10_000
 
   @defaults [cluster: nil, name: nil, argument: nil, snapshot_every: 1_000, process: nil]
 
@@ -282,7 +285,7 @@ defmodule Tiebeam.StateMachine do
     Telemetry.span([:state_machine, :command], %{machine: server}, fn ->
       if byte_size(bytes) > @max_command_bytes,
         do: {:error, {:too_long, :command, byte_size(bytes), @max_command_bytes}},
-        else: call(server, {:command, bytes, timeout}, timeout, :unknown)
+        else: call(server, {:command, bytes, timeout}, timeout)
     end)
   end
 
@@ -310,17 +313,14 @@ defmodule Tiebeam.StateMachine do
     request = {:query, query, options.consistency, options.timeout}
 
     Telemetry.span([:state_machine, :query], %{machine: server}, fn ->
-      call(server, request, options.timeout, :no_quorum)
+      call(server, request, options.timeout)
     end)
   end
 
   @doc "Returns the local replica's progress. Serializes the whole state to compute the digest."
   @spec info(server) :: info
-  def info(server), do: GenServer.call(server, :info, Leadership.timeout() + @timeout_margin)
+  def info(server), do: GenServer.call(server, :info, @info_timeout)
 
-  defp call(server, request, timeout, timeout_reason) do
-    FencedCall.run(timeout, fn -> GenServer.call(server, request, timeout + @timeout_margin) end)
-  catch
-    :exit, {:timeout, _call} -> {:error, timeout_reason}
-  end
+  defp call(server, request, timeout),
+    do: FencedCall.run(timeout, fn -> Call.run(server, request, timeout) end)
 end

@@ -9,7 +9,7 @@ defmodule Tiebeam.StateMachine.Replica do
   require Logger
 
   alias Tiebeam.{KV, Leader, Leadership, Standalone, Table}
-  alias Tiebeam.StateMachine.{Encoding, Log, Size, Snapshot, Writer}
+  alias Tiebeam.StateMachine.{Call, Encoding, Log, Size, Snapshot, Writer}
 
   # Maximum number of in-flight batches from this node. Commands that arrive in the meantime form
   # the next batch.
@@ -253,6 +253,10 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
+  def handle_call({:cancellable, flag, query}, from, replica) do
+    if Call.cancelled?(flag), do: {:noreply, replica}, else: handle_call(query, from, replica)
+  end
+
   def handle_call(:info, _from, replica) do
     %{revision: revision, count: count, snapshot: snapshot} = replica.log
     digest = replica.state |> replica.module.snapshot() |> Encoding.encode() |> :erlang.md5()
@@ -320,7 +324,7 @@ defmodule Tiebeam.StateMachine.Replica do
   def handle_info({reference, reply}, %{pending: pending} = replica)
       when is_map_key(pending, reference) do
     {kind, pending} = Map.pop!(pending, reference)
-    replica = catch_up(%{replica | pending: pending})
+    replica = Call.measure(fn -> catch_up(%{replica | pending: pending}) end)
     # Without a server, this reply is discarded like all others.
     {:noreply, if(replica.monitor, do: handle_reply(replica, kind, reply), else: replica)}
   end
@@ -438,7 +442,7 @@ defmodule Tiebeam.StateMachine.Replica do
     {next_readers, expired} =
       Enum.split_with(replica.next_readers, fn {_from, _query, deadline} -> deadline > now end)
 
-    for {from, _query, _deadline} <- expired, do: reply(from, {:error, :no_quorum})
+    for {from, _query, deadline} <- expired, do: reply(from, Call.expired(:query, deadline))
 
     if next_readers == [],
       do: %{replica | next_readers: []},
@@ -467,7 +471,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # An exception in a query must not crash the replica. Only its caller gets the error.
   defp query(replica, query) do
-    {:ok, replica.module.handle_query(query, replica.state)}
+    {:ok, Call.measure(fn -> replica.module.handle_query(query, replica.state) end)}
   catch
     kind, reason -> {:error, {:failed, Exception.format_banner(kind, reason, __STACKTRACE__)}}
   end
@@ -495,7 +499,7 @@ defmodule Tiebeam.StateMachine.Replica do
       {expired, commands} =
         Enum.split_while(commands, fn {_from, _bytes, deadline} -> deadline <= now end)
 
-      for {from, _bytes, _deadline} <- expired, do: reply(from, {:error, :no_quorum})
+      for {from, _bytes, deadline} <- expired, do: reply(from, Call.expired(:command, deadline))
       {batch, rest} = take(commands, @max_batch_bytes, @max_batch, [])
 
       replica = %{

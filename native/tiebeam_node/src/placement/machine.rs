@@ -44,6 +44,9 @@ const BAD_PROCESS_NAME: LeadershipError =
 /// with a more specific error.
 const MARGIN: Duration = Duration::from_millis(100);
 
+/// The error of a query that timed out behind a callback. A replica runs one at a time.
+const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
+
 /// A replicated state machine. Implement it to give all nodes of a cluster, BEAM or Rust, the same
 /// state: each applies the same commands in the same order.
 ///
@@ -284,6 +287,8 @@ impl<M: StateMachine> Clone for MachineHandle<M> {
 impl<M: StateMachine> MachineHandle<M> {
     /// Returns a handle to the same replica with this call timeout. Defaults to five seconds. Calls
     /// that time out fail with [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`].
+    /// Behind a slow callback, a command fails with the latter, and a query with
+    /// [`LeadershipError::Busy`].
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -306,7 +311,8 @@ impl<M: StateMachine> MachineHandle<M> {
         let bytes = tiebeam_wire::value::to_vec(command).map_err(LeadershipError::Value)?;
         let (reply, replied) = oneshot::channel();
         let request = ReplicaRequest::command(bytes, self.timeout, Caller::Handle(reply))?;
-        self.request(request, replied).await
+        self.request(request, replied, LeadershipError::Unknown)
+            .await
     }
 
     /// Reads the local state, which includes at least the commands acknowledged on this node. After
@@ -335,15 +341,17 @@ impl<M: StateMachine> MachineHandle<M> {
     ) -> Result<R, LeadershipError> {
         let (reply, reply_rx) = oneshot::channel();
         let query = Box::new(move |state: Result<&M, LeadershipError>| {
-            // The caller may be gone.
-            let _ = reply.send(state.map(query));
+            // Callers that retry must not queue up queries whose results nobody awaits.
+            if !reply.is_closed() {
+                let _ = reply.send(state.map(query));
+            }
         });
         let request = ReplicaRequest::Query {
             query,
             consistency,
             timeout: self.timeout,
         };
-        self.request(request, reply_rx).await
+        self.request(request, reply_rx, BUSY).await
     }
 
     /// Returns the replica's progress and state digest. Encodes the whole state.
@@ -354,7 +362,8 @@ impl<M: StateMachine> MachineHandle<M> {
         let (reply, reply_rx) = oneshot::channel();
         // The caller may be gone.
         let callback = Box::new(move |info| drop(reply.send(info)));
-        self.request(ReplicaRequest::Info(callback), reply_rx).await
+        self.request(ReplicaRequest::Info(callback), reply_rx, BUSY)
+            .await
     }
 
     /// Stops this node's replica; the others keep running. A restarted replica resumes from the
@@ -375,6 +384,7 @@ impl<M: StateMachine> MachineHandle<M> {
         &self,
         request: ReplicaRequest<M>,
         reply_rx: oneshot::Receiver<Result<T, LeadershipError>>,
+        on_timeout: LeadershipError,
     ) -> Result<T, LeadershipError> {
         let _pace = pace();
         let reply = async {
@@ -382,10 +392,11 @@ impl<M: StateMachine> MachineHandle<M> {
             sent.map_err(|_| LeadershipError::Ended)?;
             reply_rx.await.map_err(|_| LeadershipError::Ended)?
         };
-        // The replica may be busy with commands whose callers have longer timeouts.
+        // The replica may be in a callback, or busy with commands whose callers have longer
+        // timeouts.
         let deadline = deadline_in(self.timeout.saturating_add(MARGIN));
         let reply = timeout_at(deadline, reply).await;
-        reply.unwrap_or(Err(LeadershipError::Unknown))
+        reply.unwrap_or(Err(on_timeout))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Batches the commands submitted on this node, and tracks their callers until the reply.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tiebeam_wire::Term;
@@ -25,6 +26,9 @@ const MAX_BATCH: usize = 1024;
 /// Maximum total size of queued commands, in bytes.
 const MAX_WAITING_BYTES: usize = 16 * 1024 * 1024;
 
+/// Work that takes this long counts as the cause of a missed deadline.
+const SLOW: Duration = Duration::from_millis(10);
+
 /// A batch to be written to the cluster's store.
 pub(super) struct Outgoing {
     pub(super) key: Vec<u8>,
@@ -41,6 +45,8 @@ pub(super) struct Batches<M: StateMachine> {
     /// Callers of in-flight batches, by batch key.
     sent: HashMap<Vec<u8>, Vec<Caller<M>>>,
     in_flight: usize,
+    /// When the latest slow callback returned.
+    slow_until: Option<Instant>,
 }
 
 impl<M: StateMachine> Batches<M> {
@@ -53,6 +59,7 @@ impl<M: StateMachine> Batches<M> {
             waiting_bytes: 0,
             sent: HashMap::new(),
             in_flight: 0,
+            slow_until: None,
         }
     }
 
@@ -65,6 +72,14 @@ impl<M: StateMachine> Batches<M> {
                 self.waiting_bytes += command.bytes.len();
                 self.waiting.push(command);
             }
+        }
+    }
+
+    /// Records that the replica has run callbacks since `started`.
+    pub(super) fn measure(&mut self, started: Instant) {
+        let now = Instant::now();
+        if now - started >= SLOW {
+            self.slow_until = Some(now);
         }
     }
 
@@ -87,7 +102,11 @@ impl<M: StateMachine> Batches<M> {
                 .sum::<usize>();
             let expired = batch.extract_if(.., |command| command.until <= now);
             for command in expired {
-                command.caller.reply(Err(LeadershipError::NoQuorum));
+                let error = match self.slow_until >= Some(command.until) {
+                    true => LeadershipError::Unknown,
+                    false => LeadershipError::NoQuorum,
+                };
+                command.caller.reply(Err(error));
             }
             let Some(until) = batch.iter().map(|command| command.until).max() else {
                 continue;

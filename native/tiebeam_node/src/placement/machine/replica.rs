@@ -28,7 +28,8 @@ use super::writer::{self, Priority};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
 use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
-use crate::node::process::{Process, Signal};
+use crate::node::gen_server::system_request;
+use crate::node::process::{Process, Signal, reply_to_of};
 use crate::node::runtime::{Jobs, Runtime};
 use crate::util::log::{error, warn};
 use crate::util::sync::Mutex;
@@ -135,6 +136,7 @@ impl<M: StateMachine> Replica<M> {
                     None => changes = self.begin().await?,
                 },
                 Some(done) = self.work.join_next() => {
+                    let started = Instant::now();
                     let complete = self.drain(&mut changes)?;
                     if !complete || !self.catch_up()? {
                         changes = self.begin().await?;
@@ -143,6 +145,7 @@ impl<M: StateMachine> Replica<M> {
                         Ok(done) => self.job_finished(done),
                         Err(panic) => return Err(Term::from(panic.to_string())),
                     }
+                    self.batches.measure(started);
                 }
                 request = requests.recv(), if open => match request {
                     Some(request) => self.handle_request(request),
@@ -155,7 +158,7 @@ impl<M: StateMachine> Replica<M> {
                             self.handle_request(request);
                         }
                     }
-                    Some(_) => {}
+                    Some(signal) => answer_ping(&signal, &process),
                     None => return Ok(()),
                 },
                 () = due => {
@@ -567,6 +570,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn handle_request(&mut self, request: ReplicaRequest<M>) {
+        let started = Instant::now();
         match request {
             ReplicaRequest::Command(command) => {
                 let limit = self.log.full().filter(|_| !self.shrinks(&command));
@@ -591,6 +595,7 @@ impl<M: StateMachine> Replica<M> {
             }
             ReplicaRequest::Info(callback) => callback(self.info()),
         }
+        self.batches.measure(started);
     }
 
     /// Starts a read barrier, and returns the id for the query that waits on it.
@@ -629,6 +634,17 @@ impl<M: StateMachine> Replica<M> {
                 JobResult::Batch(key, reply)
             });
         }
+    }
+}
+
+/// Answers `:sys.statistics/3`, by which a BEAM caller checks that the replica is not in a callback.
+fn answer_ping(signal: &Signal, process: &Process) {
+    if let Some((from, request)) = system_request(signal)
+        && matches!(request.as_tuple(), Some([tag, _]) if tag.is_atom("debug"))
+        && let Some(from) = reply_to_of(process, from)
+    {
+        // The caller may be gone.
+        let _ = from.reply_term(Term::tuple([Term::atom("ok"), Term::atom("no_statistics")]));
     }
 }
 

@@ -347,3 +347,25 @@ async fn oversized_machine_shrinks_in_steps_and_recovers() {
         assert_eq!(pages.unwrap(), 2);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timeout_holds_behind_a_slow_query() {
+    let nodes = TestCluster::start(1).await;
+    let machine = counters(nodes.handle(0));
+    let (blocked, is_blocked) = tokio::sync::oneshot::channel();
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let slow = machine.query(move |_| (blocked.send(()), resumed.recv()));
+    let (report, reports) = std::sync::mpsc::channel();
+    let hurried = async {
+        is_blocked.await.unwrap();
+        let machine = machine.timeout(Duration::from_millis(10));
+        let command = machine.command(&Count::Add("a".into(), 1)).await;
+        assert!(matches!(command, Err(LeadershipError::Unknown)));
+        let query = machine.query(move |_| report.send(())).await;
+        assert!(matches!(query, Err(LeadershipError::Busy { limit: 1 })));
+        drop(resume);
+    };
+    assert!(tokio::join!(slow, hurried).0.is_ok());
+    machine.info().await.unwrap();
+    assert!(reports.try_recv().is_err(), "an abandoned query ran");
+}
