@@ -59,7 +59,7 @@ defmodule Tiebeam.Services do
 
   alias Tiebeam.{Arguments, Group, Registry, Service, Table}
   alias Tiebeam.Registry.Name
-  alias Tiebeam.Services.Filter
+  alias Tiebeam.Services.{Filter, Watches}
 
   # Shutdown timeout for a child that failed to register and specifies no `:shutdown`, in
   # milliseconds: OTP's default for workers.
@@ -177,8 +177,7 @@ defmodule Tiebeam.Services do
   """
   @spec watch(Tiebeam.name(), filter) ::
           {:ok, watch :: reference, [Service.t()]} | {:error, {:busy, limit :: pos_integer}}
-  def watch(cluster, filter \\ []),
-    do: GenServer.call(Table.process(cluster), {:watch_services, Filter.new!(filter)})
+  def watch(cluster, filter \\ []), do: Watches.request(cluster, Filter.new!(filter))
 
   @doc "Cancels one of the caller's watches. Earlier messages may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), watch :: reference) :: :ok

@@ -11,7 +11,7 @@ defmodule Tiebeam.Table do
   # | | `{{scope}, count, table}`, `:scope_tables` | `Registry.Scopes` |
   # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Claim`, `Registry.Backpressure` |
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
-  # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher` | this one |
+  # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher`, `:services` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `:key_events_queued` | `Leadership.Fanout` |
@@ -24,7 +24,8 @@ defmodule Tiebeam.Table do
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | | `{{:unlisted, _}, token, pid, meta}` | `Table.Raft` |
   # | leases | all | `Leadership.Leases` |
-  # | subscriptions | all | `Server.Publisher` |
+  # | subscriptions, events | all | `Server.Publisher` |
+  # | services | all | `Services.Watches`, `Services.Cache` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
   # | | `{:manager, _, _}`, `{:manager, :peer_check}`, `{:admin, _}` | `Table.Managers` |
@@ -34,7 +35,6 @@ defmodule Tiebeam.Table do
   # | | `{:scope, _}` | `Registry.AmbiguousVia` |
   # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
-  # | | `{:service_watch, _}` | `Services.Watches` |
   # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Leadership.Watchers` |
 
@@ -62,6 +62,8 @@ defmodule Tiebeam.Table do
     raft = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
     leases = :ets.new(Tiebeam.Leases, [:ordered_set, :public])
     subscriptions = :ets.new(Tiebeam.Subscriptions, [:ordered_set, :public])
+    events = :ets.new(Tiebeam.Events, [:ordered_set, :public])
+    services = :ets.new(Tiebeam.Services, [:ordered_set, :public])
 
     :ets.insert(cluster, [
       {:process, process, :atomics.new(3, []), false},
@@ -75,7 +77,8 @@ defmodule Tiebeam.Table do
       {:index, index},
       {:agreed, raft},
       {:leases, leases},
-      {:publisher, :"#{cluster}.Publisher", subscriptions, :atomics.new(1, [])}
+      {:services, services},
+      {:publisher, :"#{cluster}.Publisher", subscriptions, events, :atomics.new(1, [])}
     ])
 
     :ok

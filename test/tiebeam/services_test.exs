@@ -181,14 +181,13 @@ defmodule Tiebeam.ServicesTest do
     end
 
     test "a watch is removed when its process exits" do
+      :ok = Services.register(@cluster, "api", scope: :one)
       task = Task.async(fn -> Services.watch(@cluster, scope: :one) end)
-      {:ok, watch, []} = Task.await(task)
-      eventually(fn -> :sys.get_state(:tiebeam).names.notifier.services.watches == %{} end)
-      assert :sys.get_state(:tiebeam).names.notifier.services.known == %{}
+      {:ok, watch, [_api]} = Task.await(task)
+      table = Services.Cache.new(@cluster).table
+      eventually(fn -> :ets.tab2list(table) == [] end)
       # The watch belongs to another process.
       assert Services.unwatch(@cluster, watch) == :ok
-      members = Tiebeam.Table.members_of(@cluster)
-      assert :ets.match(members, {{:service_watch, :_}, :_, :_}) == []
     end
 
     test "a watch survives a server crash" do

@@ -335,7 +335,10 @@ defmodule Tiebeam.Registry.Driver do
       when is_integer(id) and winner in [:older, :younger, :neither],
       do: {[{:resolved, id, winner}], state}
 
-  def event(_message, _state, _preceding), do: nil
+  def event(message, state, _preceding) do
+    with %{} = notifier <- Notifier.continue(state.notifier, message),
+         do: {[], %{state | notifier: notifier}}
+  end
 
   # Returns the claim on this name that has not reached the core yet, if any.
   defp in_flight(_state, nil, _preceding), do: nil

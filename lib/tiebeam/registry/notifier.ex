@@ -36,10 +36,8 @@ defmodule Tiebeam.Registry.Notifier do
   def call(notifier, {:unsubscribe_names, topic}, {caller, _tag}),
     do: {:reply, Subscriptions.unsubscribe(notifier.subscriptions, caller, topic), notifier}
 
-  def call(notifier, {:add_view, view}, {caller, _tag}) when node(caller) == node() do
-    {reply, views} = Views.add(notifier.views, view)
-    {:reply, reply, %{notifier | views: views}}
-  end
+  def call(notifier, {:add_view, view}, {caller, _tag} = from) when node(caller) == node(),
+    do: {:noreply, %{notifier | views: Views.add(notifier.views, view, from)}}
 
   def call(notifier, {:view_restored, view}, {caller, _tag}) when node(caller) == node(),
     do: {:reply, :ok, %{notifier | views: Views.restored(notifier.views, view)}}
@@ -61,8 +59,8 @@ defmodule Tiebeam.Registry.Notifier do
       Waiters.monitors?(notifier.waiters, monitor) ->
         %{notifier | waiters: Waiters.expire(notifier.waiters, monitor)}
 
-      is_map_key(notifier.services.watches, monitor) ->
-        services(notifier, &Watches.handle_down(&1, monitor))
+      services = Watches.handle_down(notifier.services, monitor) ->
+        %{notifier | services: services}
 
       views = Views.exited(notifier.views, monitor) ->
         %{notifier | views: views}
@@ -71,6 +69,18 @@ defmodule Tiebeam.Registry.Notifier do
         nil
     end
   end
+
+  @doc "Continues deferred notifications. Returns `nil` for any other message."
+  @spec continue(struct, message :: term) :: struct | nil
+  def continue(notifier, :continue_services), do: services(notifier, &Watches.continue/1)
+
+  def continue(notifier, {:continue_waiters, wakeup}),
+    do: %{notifier | waiters: Waiters.continue(notifier.waiters, wakeup)}
+
+  def continue(notifier, {:continue_view, id}),
+    do: %{notifier | views: Views.continue(notifier.views, id)}
+
+  def continue(_notifier, _message), do: nil
 
   # ---- callers waiting for a name
 

@@ -3,12 +3,14 @@ defmodule Tiebeam.Registry.Views do
   # The server's part of each `Tiebeam.Registry.View`: it indexes the keys by process, counts the
   # entries, and notifies listeners. Scopes without a view pay nothing for this.
 
-  alias Tiebeam.Registry.{Index, Scopes, View}
+  alias Tiebeam.Registry.{Index, Scopes, View, ViewScan}
+  alias Tiebeam.Server.Calls
   alias Tiebeam.{Group, Table}
 
-  # `views` holds each view and its owner's monitor, by scope and kind.
+  # `views` holds each view and its owner's monitor, by scope and kind. `scans` has the scan and
+  # the waiting caller of each view that is still being indexed.
   @enforce_keys [:members, :index]
-  defstruct @enforce_keys ++ [views: %{}]
+  defstruct @enforce_keys ++ [views: %{}, scans: %{}]
 
   @doc "Restores the views that the table kept across a restart of the server."
   @spec new(Tiebeam.name()) :: struct
@@ -42,11 +44,11 @@ defmodule Tiebeam.Registry.Views do
   end
 
   @doc """
-  Adds a view, and indexes the entries that its scope already has. An offline view notifies no
-  listener until `restored/2`.
+  Adds a view, and indexes the entries that its scope already has. Then replies with `:ok` or
+  `{:error, {:scope_taken, registry}}`. An offline view notifies no listener until `restored/2`.
   """
-  @spec add(struct, View.t()) :: {:ok | {:error, {:scope_taken, registry :: atom}}, struct}
-  def add(state, %View{scope: scope, kind: kind, owner: owner} = view) do
+  @spec add(struct, View.t(), GenServer.from()) :: struct
+  def add(state, %View{scope: scope, kind: kind, owner: owner} = view, from) do
     case state.views[{scope, kind}] do
       nil ->
         view =
@@ -56,18 +58,47 @@ defmodule Tiebeam.Registry.Views do
 
         Index.clear(state.index, view)
         Index.init(state.index, view)
-        for {key, pid, values} <- entries(view), do: put(state, view, key, pid, values)
-        :ets.insert(state.members, {{:view, scope, kind}, view})
-        {:ok, watch(state, view)}
+        scans = Map.put(state.scans, {scope, kind}, {ViewScan.start(view), from})
+        continue(watch(%{state | scans: scans}, view), {scope, kind})
 
       {%{owner: ^owner}, _monitor} ->
-        {:ok, state}
+        reply(state, from, :ok)
 
       {other, monitor} ->
         if Process.alive?(other.owner),
-          do: {{:error, {:scope_taken, other.name}}, state},
-          else: state |> exited(monitor) |> add(view)
+          do: reply(state, from, {:error, {:scope_taken, other.name}}),
+          else: state |> exited(monitor) |> add(view, from)
     end
+  end
+
+  @doc "Indexes the next entries of a new view, after the server received `{:continue_view, id}`."
+  @spec continue(struct, id :: term) :: struct
+  def continue(state, {scope, kind} = id) when is_map_key(state.scans, id) do
+    {view, _monitor} = state.views[id]
+    {scan, from} = state.scans[id]
+    {entries, scan} = ViewScan.next(scan)
+    for {key, pid, values} <- entries, do: put(state, view, key, pid, values)
+
+    if ViewScan.done?(scan) do
+      :ets.insert(state.members, {{:view, scope, kind}, view})
+      state |> stop_scan(id) |> reply(from, :ok)
+    else
+      send(self(), {:continue_view, id})
+      put_in(state.scans[id], {scan, from})
+    end
+  end
+
+  def continue(state, _removed), do: state
+
+  defp stop_scan(state, id) do
+    {stopped, scans} = Map.pop(state.scans, id)
+    with {scan, _from} <- stopped, do: ViewScan.stop(scan)
+    %{state | scans: scans}
+  end
+
+  defp reply(state, from, reply) do
+    Calls.send_reply(from, reply)
+    state
   end
 
   @doc "Completes a restore, and tells the listeners how the scope differs from the offline table."
@@ -119,7 +150,7 @@ defmodule Tiebeam.Registry.Views do
       Process.demonitor(monitor)
       :ets.delete(state.members, {:view, scope, kind})
       Index.clear(state.index, view)
-      %{state | views: Map.delete(state.views, id)}
+      stop_scan(%{state | views: Map.delete(state.views, id)}, id)
     end
   end
 
@@ -161,7 +192,8 @@ defmodule Tiebeam.Registry.Views do
 
   # As with Elixir's `Registry`, listeners learn of an exit from their own monitors.
   defp delete(state, view, key, pid, reason) do
-    Index.put(state.index, view, key, pid, [])
-    if reason != :exited, do: View.notify(view, {:unregister, view.name, key, pid})
+    indexed = Index.put(state.index, view, key, pid, [])
+    announced? = indexed > 0 or not is_map_key(state.scans, {view.scope, view.kind})
+    if reason != :exited and announced?, do: View.notify(view, {:unregister, view.name, key, pid})
   end
 end

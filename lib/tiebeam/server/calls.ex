@@ -99,11 +99,29 @@ defmodule Tiebeam.Server.Calls do
   not block the server.
   """
   @spec send_reply(GenServer.from(), term) :: :ok
-  def send_reply({caller, _tag} = from, reply) when node(caller) == node(),
-    do: GenServer.reply(from, reply)
+  def send_reply({caller, _tag} = from, reply) when node(caller) == node() do
+    with {intercept, argument} <- Process.get(__MODULE__),
+         true <- intercept.(from, reply, argument) do
+      :ok
+    else
+      _not_intercepted -> GenServer.reply(from, reply)
+    end
+  end
 
   def send_reply(from, reply) do
     spawn(GenServer, :reply, [from, reply])
+    :ok
+  end
+
+  @doc """
+  Passes the server's replies to local callers to a function, until this is called with `nil`. If
+  the function returns `true`, it is responsible for the reply, which can thus wait for deferred
+  notifications.
+  """
+  @spec intercept_replies({(GenServer.from(), term, argument -> boolean), argument} | nil) :: :ok
+        when argument: term
+  def intercept_replies(interceptor) do
+    Process.put(__MODULE__, interceptor)
     :ok
   end
 

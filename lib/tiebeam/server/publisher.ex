@@ -4,11 +4,16 @@ defmodule Tiebeam.Server.Publisher do
   # processes, so this process monitors them, and delivers the events that have many. The server
   # delivers the others itself, as long as that keeps the order.
   #
+  # Each process gets its events in order. Leader and member events are urgent: they overtake the
+  # queue for each process that has no other event in it.
+  #
   # | row | meaning |
   # |---|---|
   # | `{{:topic, topic, pid}, since}` | a subscription, to the events after `since` |
   # | `{{:process, pid, topic}}` | the same, by process |
   # | `{{:count, pid}, count}` | a monitored process, and its number of topics |
+  # | `{at, topics, message, bytes}` | in the queue: an event |
+  # | `{{topic, at}}` | in the queue: the same, by topic |
 
   use GenServer
 
@@ -17,28 +22,36 @@ defmodule Tiebeam.Server.Publisher do
   # Maximum number of recipients that the server sends an event to.
   @max_direct 64
 
-  # Maximum number of queued events. Beyond it, the server waits, because none may be lost.
-  @max_queued 1_000_000
+  # Maximum size of the queued events, about a million small ones. Beyond it, the server waits,
+  # because none may be lost. Each counts as its encoded size plus an overhead.
+  @max_queued_bytes 256 * 1024 * 1024
+  @event_overhead 128
 
-  @enforce_keys [:process, :table, :queued]
+  # The topics of `Tiebeam.Server.Subscribers`.
+  @urgent [:subscriber, :leader_subscriber]
+
+  @enforce_keys [:process, :table, :queue, :bytes]
   defstruct @enforce_keys
 
-  @type t :: %__MODULE__{process: atom, table: :ets.table(), queued: :atomics.atomics_ref()}
+  @type t :: %__MODULE__{
+          process: atom,
+          table: :ets.table(),
+          queue: :ets.table(),
+          bytes: :atomics.atomics_ref()
+        }
 
   @typedoc "Any term that is its own `Tiebeam.Registry.Key`."
   @type topic :: term
 
   @spec new(Tiebeam.name()) :: t
   def new(cluster) do
-    [{:publisher, process, table, queued}] = :ets.lookup(cluster, :publisher)
-    %__MODULE__{process: process, table: table, queued: queued}
+    [{:publisher, process, table, queue, bytes}] = :ets.lookup(cluster, :publisher)
+    %__MODULE__{process: process, table: table, queue: queue, bytes: bytes}
   end
 
   @spec start_link(Tiebeam.name()) :: GenServer.on_start()
   def start_link(cluster) do
     publisher = new(cluster)
-    # A crashed process's mailbox is lost.
-    :atomics.put(publisher.queued, 1, 0)
     options = [name: publisher.process, spawn_opt: [message_queue_data: :off_heap]]
     GenServer.start_link(__MODULE__, publisher, options)
   end
@@ -85,17 +98,20 @@ defmodule Tiebeam.Server.Publisher do
   @doc "Sends a message to the subscribers of these topics, once to each."
   @spec publish(t, [topic], message :: term) :: :ok
   def publish(publisher, topics, message) do
-    idle? = :atomics.get(publisher.queued, 1) == 0
+    found =
+      for topic <- topics,
+          [_ | _] = pids <- [first(publisher.table, {:topic, topic, 0}, @max_direct + 1)],
+          do: {topic, pids}
 
-    case Enum.flat_map(topics, &first(publisher.table, {:topic, &1, 0}, @max_direct + 1)) do
-      [] ->
-        :ok
+    {topics, pids} = Enum.unzip(found)
+    pids = Enum.concat(pids)
 
-      pids when idle? and length(pids) <= @max_direct ->
-        Enum.each(:lists.usort(pids), &send(&1, message))
-
-      _many ->
-        enqueue(publisher, {topics, message, now()})
+    cond do
+      pids == [] -> :ok
+      oldest(publisher) != nil -> enqueue(publisher, topics, message)
+      length(pids) <= @max_direct -> Enum.each(:lists.usort(pids), &send(&1, message))
+      Process.whereis(publisher.process) -> enqueue(publisher, topics, message)
+      true -> Enum.each(recipients(publisher, topics, now()), &send(&1, message))
     end
   end
 
@@ -108,54 +124,119 @@ defmodule Tiebeam.Server.Publisher do
     end
   end
 
-  defp enqueue(publisher, event) do
-    case Process.whereis(publisher.process) do
-      nil ->
-        deliver(publisher.table, event)
+  defp enqueue(publisher, topics, message) do
+    at = now()
+    bytes = @event_overhead + :erlang.external_size(message)
+    :ets.insert(publisher.queue, [{at, topics, message, bytes} | Enum.map(topics, &{{&1, at}})])
+    full? = :atomics.add_get(publisher.bytes, 1, bytes) > @max_queued_bytes
+    GenServer.cast(publisher.process, :deliver)
 
-      pid ->
-        full? = :atomics.add_get(publisher.queued, 1, 1) > @max_queued
-        GenServer.cast(pid, {:publish, event})
-        if full?, do: Table.if_running(:ok, fn -> GenServer.call(pid, :flush, :infinity) end)
-        :ok
+    if full?,
+      do:
+        Table.if_running(:ok, fn -> GenServer.call(publisher.process, :make_room, :infinity) end),
+      else: :ok
+  end
+
+  # Numbers sort before tuples.
+  defp oldest(publisher) do
+    at = :ets.first(publisher.queue)
+    if is_integer(at), do: at
+  end
+
+  # Returns the time of a topic's first queued event after `at`.
+  defp next(publisher, topic, at) do
+    case :ets.next(publisher.queue, {topic, at}) do
+      {^topic, next} -> next
+      _other -> nil
     end
   end
 
-  defp deliver(table, {topics, message, at}) do
+  defp recipients(%{table: table}, topics, at) do
     select = &:ets.select(table, [{{{:topic, &1, :"$1"}, :"$2"}, [{:<, :"$2", at}], [:"$1"]}])
     # Each list is sorted.
-    topics |> Enum.map(select) |> :lists.umerge() |> Enum.each(&send(&1, message))
+    topics |> Enum.map(select) |> :lists.umerge()
   end
 
   defp now, do: System.unique_integer([:monotonic])
 
+  # `expedited` has the time of the latest event of each urgent topic that was sent ahead.
   @impl true
   def init(publisher) do
     # A stopping server's last events precede the shutdown.
     Process.flag(:trap_exit, true)
     pids = List.flatten(:ets.match(publisher.table, {{:count, :"$1"}, :_}))
-    {:ok, {publisher, Map.new(pids, &{&1, Process.monitor(&1)})}}
+    monitors = Map.new(pids, &{&1, Process.monitor(&1)})
+    {:ok, %{publisher: publisher, monitors: monitors, expedited: %{}}, 0}
+  end
+
+  # The timeout delivers the events whose message a crash has lost.
+  defp continue(state),
+    do: {:noreply, state, if(oldest(state.publisher), do: 0, else: :infinity)}
+
+  @impl true
+  def handle_call(:make_room, from, %{publisher: publisher} = state) do
+    if oldest(publisher) && :atomics.get(publisher.bytes, 1) > @max_queued_bytes do
+      handle_call(:make_room, from, deliver(state))
+    else
+      GenServer.reply(from, :ok)
+      continue(state)
+    end
   end
 
   @impl true
-  def handle_call(:flush, _from, state), do: {:reply, :ok, state}
+  def handle_cast(:deliver, state), do: continue(deliver(state))
 
-  @impl true
-  def handle_cast({:publish, event}, {publisher, _monitors} = state) do
-    deliver(publisher.table, event)
-    :atomics.sub(publisher.queued, 1, 1)
-    {:noreply, state}
+  def handle_cast({:monitor, pid}, state) do
+    monitors = Map.put_new_lazy(state.monitors, pid, fn -> Process.monitor(pid) end)
+    continue(%{state | monitors: monitors})
   end
 
-  def handle_cast({:monitor, pid}, {publisher, monitors}),
-    do: {:noreply, {publisher, Map.put_new_lazy(monitors, pid, fn -> Process.monitor(pid) end)}}
-
   @impl true
-  def handle_info({:DOWN, _monitor, :process, pid, _reason}, {publisher, monitors}) do
+  def handle_info(:timeout, state), do: continue(deliver(state))
+
+  def handle_info({:DOWN, _monitor, :process, pid, _reason}, %{publisher: publisher} = state) do
     :ets.delete(publisher.table, {:count, pid})
     Enum.each(topics(publisher, pid, :_), &unsubscribe(publisher, pid, &1))
-    {:noreply, {publisher, Map.delete(monitors, pid)}}
+    continue(%{state | monitors: Map.delete(state.monitors, pid)})
   end
 
-  def handle_info(_message, state), do: {:noreply, state}
+  def handle_info(_message, state), do: continue(state)
+
+  # Delivers the oldest event, and sends the next one of each other urgent topic ahead.
+  defp deliver(%{publisher: publisher} = state) do
+    if at = oldest(publisher) do
+      [{^at, topics, message, bytes}] = :ets.lookup(publisher.queue, at)
+      Enum.each(recipients(publisher, topics, at), &send(&1, message))
+      for topic <- topics, do: :ets.delete(publisher.queue, {topic, at})
+      :ets.delete(publisher.queue, at)
+      :atomics.sub(publisher.bytes, 1, bytes)
+      Enum.reduce(@urgent -- topics, state, &expedite(&2, &1, at))
+    else
+      state
+    end
+  end
+
+  defp expedite(%{publisher: publisher} = state, topic, delivered) do
+    if at = next(publisher, topic, Map.get(state.expedited, topic, delivered)) do
+      Enum.each(recipients(publisher, [topic], at), &send_ahead(publisher, &1, at))
+      %{state | expedited: Map.put(state.expedited, topic, at)}
+    else
+      state
+    end
+  end
+
+  # Sends a process its queued events up to `last`, until it reaches one that is not urgent.
+  defp send_ahead(%{table: table} = publisher, pid, last) do
+    queued =
+      for topic <- topics(publisher, pid, :_),
+          {_key, since} <- :ets.lookup(table, {:topic, topic, pid}),
+          at = next(publisher, topic, since),
+          do: {at, topic}
+
+    with {at, topic} when at <= last and topic in @urgent <- Enum.min(queued, fn -> nil end) do
+      send(pid, :ets.lookup_element(publisher.queue, at, 3))
+      :ets.update_element(table, {:topic, topic, pid}, {2, at})
+      if at < last, do: send_ahead(publisher, pid, last)
+    end
+  end
 end

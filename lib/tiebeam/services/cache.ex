@@ -1,0 +1,145 @@
+defmodule Tiebeam.Services.Cache do
+  @moduledoc false
+  # The services of the watched scopes, and the log of changes that some watch has yet to get.
+  # `Tiebeam.Services.Watches` writes both. They are in a table that survives a crash of the server.
+  #
+  # | row | meaning |
+  # |---|---|
+  # | `{{:service, scope, group, pid}, service}` | a service, as of the latest change |
+  # | `{{:change, index}, {scope, previous, service}, bytes}` | a change; `nil` is no service |
+  # | `{:head, index}` | the index of the latest change |
+
+  alias Tiebeam.Registry.Key
+  alias Tiebeam.Services.Filter
+  alias Tiebeam.{Service, Table}
+
+  # The log has the changes after `tail`, up to `head`. `bytes` is their size.
+  @enforce_keys [:cluster, :table, :groups, :head, :tail, :bytes]
+  defstruct @enforce_keys
+
+  @type t :: %__MODULE__{}
+
+  @typedoc "A key of the group table."
+  @type key :: {scope :: atom, group :: term, pid}
+
+  @type change :: {scope :: atom, previous :: Service.t() | nil, Service.t() | nil}
+
+  @spec new(Tiebeam.name()) :: t
+  def new(cluster) do
+    table = table(cluster)
+    head = head(table)
+    sizes = :ets.select(table, [{{{:change, :_}, :_, :"$1"}, [], [:"$1"]}])
+
+    %__MODULE__{
+      cluster: cluster,
+      table: table,
+      groups: Table.groups_of(cluster),
+      head: head,
+      tail: head - length(sizes),
+      bytes: Enum.sum(sizes)
+    }
+  end
+
+  defp table(cluster), do: :ets.lookup_element(cluster, :services, 2)
+  defp head(table), do: :ets.lookup(table, :head)[:head] || 0
+
+  @doc """
+  Returns the services that match a filter, and the index of the latest change that they may
+  reflect. Runs in any process.
+  """
+  @spec list(Tiebeam.name(), Filter.t()) :: {[Service.t()], index :: non_neg_integer}
+  def list(cluster, filter) do
+    group = with {:name, name} <- filter.name, do: Key.from_name(name), else: (:any -> :_)
+
+    Table.read(cluster, fn ->
+      table = table(cluster)
+      found = :ets.select(table, [{{{:service, filter.scope, group, :_}, :"$1"}, [], [:"$1"]}])
+      {Enum.filter(found, &Filter.matches?(filter, &1)), head(table)}
+    end)
+  end
+
+  @doc "Rereads a service from the tables, and logs the change, if any."
+  @spec update(t, key) :: t
+  def update(cache, key) do
+    case {cached(cache, key), current(cache, key)} do
+      {same, same} ->
+        cache
+
+      {previous, service} ->
+        head = cache.head + 1
+        change = {elem(key, 0), previous, service}
+        bytes = :erlang.external_size(change)
+        # The log comes first, so a crash in between loses no change.
+        :ets.insert(cache.table, [{{:change, head}, change, bytes}, {:head, head}])
+        put(cache, key, service)
+        %{cache | head: head, bytes: cache.bytes + bytes}
+    end
+  end
+
+  @doc "Rereads a service without logging a change."
+  @spec load(t, key) :: t
+  def load(cache, key), do: put(cache, key, current(cache, key))
+
+  @spec delete(t, key) :: t
+  def delete(cache, key), do: put(cache, key, nil)
+
+  defp put(cache, key, service) do
+    if service,
+      do: :ets.insert(cache.table, {row_key(key), service}),
+      else: :ets.delete(cache.table, row_key(key))
+
+    cache
+  end
+
+  defp row_key({scope, group, pid}), do: {:service, scope, group, pid}
+
+  defp cached(cache, key),
+    do: Enum.find_value(:ets.lookup(cache.table, row_key(key)), &elem(&1, 1))
+
+  defp current(cache, {_scope, group, pid} = key) do
+    case :ets.lookup(cache.groups, key) do
+      [{_key, meta, owner}] ->
+        Service.from_row(cache.cluster, {Key.to_name(group), pid, meta, owner})
+
+      [] ->
+        nil
+    end
+  end
+
+  @doc "Returns a scope's first key, or the one after a key, in the group table or in the cache."
+  @spec next(t, scope :: atom, key | nil) :: key | nil
+  def next(cache, scope, nil) do
+    lowest(
+      scope,
+      first(cache.groups, {{scope, :_, :_}, :_, :_}),
+      first(cache.table, {{:service, scope, :_, :_}, :_})
+    )
+  end
+
+  def next(cache, scope, key),
+    do: lowest(scope, :ets.next(cache.groups, key), :ets.next(cache.table, row_key(key)))
+
+  defp first(table, pattern),
+    do: with({[row], _more} <- :ets.match_object(table, pattern, 1), do: elem(row, 0))
+
+  defp lowest(scope, in_groups, in_cache) do
+    case {in_groups, in_cache} do
+      {{^scope, _, _}, {:service, ^scope, group, pid}} -> min(in_groups, {scope, group, pid})
+      {{^scope, _, _}, _other} -> in_groups
+      {_other, {:service, ^scope, group, pid}} -> {scope, group, pid}
+      _neither -> nil
+    end
+  end
+
+  @spec change(t, index :: pos_integer) :: change
+  def change(cache, index), do: :ets.lookup_element(cache.table, {:change, index}, 2)
+
+  @doc "Deletes the changes up to an index."
+  @spec truncate(t, index :: non_neg_integer) :: t
+  def truncate(%{tail: tail} = cache, index) when tail >= index, do: cache
+
+  def truncate(cache, index) do
+    [{_key, _change, bytes}] = :ets.take(cache.table, {:change, cache.tail + 1})
+    truncate(%{cache | tail: cache.tail + 1, bytes: cache.bytes - bytes}, index)
+  end
+end
