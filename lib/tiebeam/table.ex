@@ -63,7 +63,7 @@ defmodule Tiebeam.Table do
     leases = :ets.new(Tiebeam.Leases, [:ordered_set, :public])
     subscriptions = :ets.new(Tiebeam.Subscriptions, [:ordered_set, :public])
     events = :ets.new(Tiebeam.Events, [:ordered_set, :public])
-    services = :ets.new(Tiebeam.Services, [:ordered_set, :public])
+    services = :ets.new(Tiebeam.ServiceWatches, [:ordered_set, :public])
 
     :ets.insert(cluster, [
       {:process, process, :atomics.new(3, []), false},
