@@ -6,19 +6,20 @@
 //! | a forced group supersedes it | stays until that group's snapshot arrives | end if one of their keys is undone | reload from the snapshot's keys |
 //!
 //! A forced group starts from the replica of one node, so another node may have applied changes
-//! that it lacks. A watch cannot report their reversal, because its revisions only rise.
+//! that it lacks. A watch cannot report their reversal, because its revisions only rise. Nor
+//! does a dynamic supervisor reload its children while it holds their partitions.
 
 use alloc::vec::Vec;
 
 use super::Context;
-use super::client::Client;
+use super::client::{Client, holder_node, is_singleton};
 use super::machine_copy::MachineCopy;
 use super::position::{LogIndex, Revision};
 use super::report::Report;
 use super::snapshots::install;
 use super::{Group, Timer};
-use crate::leadership::backup::reset_key;
-use crate::leadership::machine::{Machine, WatchId};
+use crate::leadership::backup::{is_child_key, reset_key};
+use crate::leadership::machine::{Kind, Machine, WatchId};
 
 impl Group {
     /// See [`Cluster::ended_watches`](crate::Cluster::ended_watches).
@@ -37,6 +38,25 @@ pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {
     install(cx, client, Machine::new(), LogIndex(0));
     cx.timers.cancel(&Timer::Tick);
     client.serve_reads(cx);
+}
+
+/// Gives up the session, as if it had expired, if this node holds a partition and `next` may lack a
+/// change that it has seen to a supervised child. `next` is another Raft group's snapshot.
+pub(super) fn abandon_undone_children(cx: &mut Context, client: &mut Client, next: &Machine) {
+    let before = &cx.copy.machine;
+    let holds_partition = before.claims().iter().any(|(kind, name, claim)| {
+        kind == Kind::Singleton
+            && !is_singleton(kind, name)
+            && holder_node(&claim.value).is_some_and(|(node, _)| node == cx.node)
+    });
+    // A missing child may also have been terminated later, but its owner would run it forever.
+    let is_missing = |key: &[u8]| is_child_key(key) && next.store().get(key).is_none();
+    if holds_partition
+        && (before.store().list(&[]).any(|(key, _)| is_missing(key))
+            || (cx.copy.undone_keys(next).iter()).any(|key| is_child_key(key)))
+    {
+        client.abandon_session(cx);
+    }
 }
 
 impl MachineCopy {

@@ -2,6 +2,7 @@
 
 use super::bootstrap::Stage;
 use super::client::Client;
+use super::history::abandon_undone_children;
 use super::life_cycle::{Departure, Flow};
 use super::member::MemberStep;
 use super::position::LogIndex;
@@ -149,6 +150,7 @@ impl MemberStep<'_> {
         }
         let index = LogIndex(snapshot.index);
         if self.cx.logged.is_of_other_group(self.me.group()) {
+            abandon_undone_children(self.cx, self.client, &machine);
             let reports = &mut self.cx.ready.reports;
             self.cx.copy.leave_history(&machine, index, reports);
         }

@@ -7,8 +7,8 @@ use super::super::message::{Activity, Announce, Details, Envelope, Message, Toke
 use super::super::position::Revision;
 use super::super::{Command, Founding, Read, Report, Retention, Voters, number_of};
 use super::net::{Net, Recorded, done, followers, get, node, put, text};
-use super::ownership::retain;
-use crate::leadership::machine::{Expect, WatchId};
+use super::ownership::{events, retain};
+use crate::leadership::machine::{Expect, Kind, WatchId};
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::entry::MemberId;
 
@@ -211,5 +211,42 @@ fn every_state_machine_reloads_after_a_forced_recovery() {
         let mut resets = changes(&net, name, 1);
         resets.retain(|(key, ..)| key.ends_with("/reset"));
         assert!(matches!(resets[..], [(_, false, at)] if at > lost));
+    }
+}
+
+#[test]
+fn partition_is_lost_only_if_a_forced_recovery_undoes_a_child() {
+    let writes = [
+        (put("tiebeam/child/new", ""), true),
+        (put("tiebeam/child/old", "replaced"), true),
+        (delete("tiebeam/child/old"), true),
+        (put("key", ""), false),
+    ];
+    for (write, is_lost) in writes {
+        let (mut net, leader) = group_with_learner();
+        let [survivor, other] = followers(leader);
+        let partition = Command::Acquire {
+            kind: Kind::Singleton,
+            name: b"\x83h\x03w\x04ringa\0a\0".to_vec(),
+            value: [&b"\x83h\x02Xw\x03d@h"[..], &[0; 12], b"j"].concat().into(),
+            ttl: None,
+            pid: b"p"[..].into(),
+            wait: false,
+        };
+        done(net.call('d', partition));
+        let token = retain(&mut net, 'd', "x", Retention::Session);
+        done(net.call('d', put("tiebeam/child/old", "")));
+        net.pass(200);
+        net.isolate(survivor);
+        done(net.call('d', write));
+        // The learner's lease outlasts this recovery.
+        net.pass(2_000);
+        net.crash(leader);
+        net.crash(other);
+        done(net.call(survivor, Command::ForceNewGroup));
+        net.heal();
+        net.pass(8_000);
+        let has_lost = events(&net, 'd', "x").contains(&("lost", token));
+        assert_eq!(has_lost, is_lost);
     }
 }
