@@ -2,8 +2,8 @@ defmodule Support.Witness do
   @moduledoc """
   A witness in the tests' VM, and the `Tiebeam.Witness` with which nodes reach it.
 
-  The protocol is one line of tab-separated fields per connection, so that the Rust example
-  `test_witness` can speak it too.
+  The protocol is one line of tab-separated fields per connection, so that the Rust examples can
+  speak it too.
   """
   @behaviour Tiebeam.Witness
 
@@ -13,7 +13,7 @@ defmodule Support.Witness do
   def start do
     {:ok, listener} = :gen_tcp.listen(0, [ip: {127, 0, 0, 1}] ++ @socket)
     {:ok, port} = :inet.port(listener)
-    state = fn -> %{record: nil, at: 0, available?: true} end
+    state = fn -> %{record: nil, at: 0, available?: true, primary: nil} end
     store = ExUnit.Callbacks.start_supervised!({Agent, state}, id: make_ref())
     ExUnit.Callbacks.start_supervised!({Task, fn -> serve(listener, store) end}, id: make_ref())
     %{store: store, port: port, option: {__MODULE__, port: port}}
@@ -22,6 +22,13 @@ defmodule Support.Witness do
   @doc "Makes all calls fail, or succeed again."
   def set_available(witness, available?),
     do: Agent.update(witness.store, &%{&1 | available?: available?})
+
+  @doc "Forwards all calls to another witness, as to a primary database."
+  def follow(witness, primary), do: Agent.update(witness.store, &%{&1 | primary: primary.store})
+
+  @doc "Continues with a copy of the primary's record. Neither sees the other's later swaps."
+  def promote(witness),
+    do: Agent.update(witness.store, &Agent.get(&1.primary, fn copy -> copy end))
 
   defp serve(listener, store) do
     with {:ok, socket} <- :gen_tcp.accept(listener) do
@@ -33,6 +40,7 @@ defmodule Support.Witness do
 
   defp reply(socket, store) do
     with {:ok, line} <- :gen_tcp.recv(socket, 0) do
+      store = Agent.get(store, & &1.primary) || store
       reply = Agent.get_and_update(store, &handle(fields(line), &1))
       :gen_tcp.send(socket, [Enum.join(reply, "\t"), ?\n])
     end
