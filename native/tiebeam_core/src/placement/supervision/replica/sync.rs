@@ -13,6 +13,21 @@
 //!
 //! A repair leaves out older tombstones. Where a peer needs one of them, its own repair contains
 //! the ended child, and is [answered](super::merge) with the tombstone.
+//!
+//! # A join
+//!
+//! A new replica N meets an established replica A. N also repairs A in the same way, with nothing
+//! to send. The receiver acknowledges each `Merge` and each signal.
+//!
+//! | step | message | what the receiver does |
+//! |--:|---|---|
+//! | 1 | N to A: `SyncRequest` with tombstones | replies, and queues the partitions that N lacks |
+//! | 2 | A to N: `Merge`, repeatedly | stores the children |
+//! | 3 | A to N: `SyncRequest` without tombstones | replies with its digests of the live children |
+//! | 4 | N to A: `SyncReply` | queues what still differs, and sends it as in step 2 |
+//! | 5 | A to N: `ChildrenSent` | has caught up with A, and shows its digests to the other peers |
+//! | 6 | N to A: `SendHistory`, if A is its [source](super::download) | queues all its tombstones |
+//! | 7 | A to N: `Merge`, repeatedly, then `HistorySent` | stores the tombstones |
 
 use alloc::vec::Vec;
 

@@ -74,28 +74,39 @@ impl Peer {
     }
 
     pub(in super::super) fn on_digests(&mut self, table: &Table, theirs: &Digests) {
+        match theirs.with_tombstones {
+            true => self.start_handshake(table, theirs),
+            false => self.repair_children(table, theirs),
+        }
+    }
+
+    /// Repairs the partitions for which digests with tombstones are conclusive, and requests digests
+    /// without tombstones for the rest.
+    fn start_handshake(&mut self, table: &Table, theirs: &Digests) {
         let mut differences = table.differences(theirs);
-        if theirs.with_tombstones {
-            let is_missing = |partition: &u32| !theirs.partitions.contains_key(partition);
-            let with_history = differences.iter().filter(|at| table.has_history(**at));
-            let (missing, outdated): (Vec<u32>, Vec<u32>) =
-                with_history.partition(|at| is_missing(at));
-            // A new replica has no tombstones that an established peer lacks.
-            self.may_lack_history |= !missing.is_empty() || !(outdated.is_empty() || self.is_first);
-            self.differing_tombstones.extend(outdated);
-            differences.retain(|at| is_missing(at) || !table.has_history(*at));
-            self.handshake = Handshake::Comparing;
-            // This also replaces a pending request with tombstones, whose answer is known now.
-            self.comparison = None;
-            self.request_digests(false);
-        } else {
-            self.expedited = None;
-            for partition in &differences {
-                self.differing_tombstones.remove(partition);
-            }
-            if self.handshake == Handshake::Comparing {
-                self.handshake = Handshake::Repairing;
-            }
+        let is_missing = |partition: &u32| !theirs.partitions.contains_key(partition);
+        let with_history = differences.iter().filter(|at| table.has_history(**at));
+        let (missing, outdated): (Vec<u32>, Vec<u32>) = with_history.partition(|at| is_missing(at));
+        // A new replica has no tombstones that an established peer lacks.
+        self.may_lack_history |= !missing.is_empty() || !(outdated.is_empty() || self.is_first);
+        self.differing_tombstones.extend(outdated);
+        differences.retain(|at| is_missing(at) || !table.has_history(*at));
+        self.handshake = Handshake::Comparing;
+        // This also replaces a pending request with tombstones, whose answer is known now.
+        self.comparison = None;
+        self.request_digests(false);
+        self.repair.add(differences);
+    }
+
+    /// Repairs the partitions whose live children differ.
+    fn repair_children(&mut self, table: &Table, theirs: &Digests) {
+        let differences = table.differences(theirs);
+        self.expedited = None;
+        for partition in &differences {
+            self.differing_tombstones.remove(partition);
+        }
+        if self.handshake == Handshake::Comparing {
+            self.handshake = Handshake::Repairing;
         }
         self.repair.add(differences);
     }
