@@ -120,7 +120,7 @@ impl Conflict {
             (has_data, rank.has_leader, rank.age)
         };
         let voters = other.extension.voters.unwrap_or(self.voters);
-        let own_children = self.has_children && other.has_current_format();
+        let own_children = self.has_children && other.announces_children();
         let other_children = other.extension.has_children == Some(true);
         let own = key(rank, own_children, other.rank, self.voters < voters);
         own.cmp(&key(other.rank, other_children, rank, voters < self.voters))

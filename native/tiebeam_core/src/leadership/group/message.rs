@@ -131,7 +131,7 @@ pub(super) struct Details {
 impl Details {
     /// Whether the sender runs version 0.2.0-f or later. It then announces its children and the
     /// voters that it does not reach, and gives up its locks in a merge.
-    pub(super) const fn has_current_format(&self) -> bool {
+    pub(super) const fn announces_children(&self) -> bool {
         self.extension.has_children.is_some()
     }
 }

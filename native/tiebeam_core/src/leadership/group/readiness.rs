@@ -194,7 +194,7 @@ impl Member {
         let Some(leader) = self
             .leader(cx)
             .and_then(|(_, node)| cx.peers.details(&node))
-            .filter(|leader| leader.has_current_format())
+            .filter(|leader| leader.announces_children())
         else {
             return false;
         };

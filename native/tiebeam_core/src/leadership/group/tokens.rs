@@ -118,7 +118,7 @@ impl Member {
                 .peers
                 .announcements()
                 .filter_map(|(_, peer)| peer.details());
-            details.all(Details::has_current_format)
+            details.all(Details::announces_children)
         };
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();

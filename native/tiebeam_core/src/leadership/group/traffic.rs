@@ -70,7 +70,7 @@ impl Group {
 
     /// Whether such a node has also announced that it accepts traffic.
     pub(crate) fn serves_without_data(&self, node: &NodeName) -> bool {
-        let serves = |it: &Details| it.has_current_format() && !it.extension.awaits_traffic;
+        let serves = |it: &Details| it.announces_children() && !it.extension.awaits_traffic;
         self.is_empty_peer(node) && self.cx.peers.details(node).is_some_and(serves)
     }
 

@@ -57,10 +57,10 @@ pub struct Entry {
     /// state that has been used.
     pub max_age: Duration,
     /// When the copy that left this entry's state, or whose exit left this tombstone, started from
-    /// its specification: the wall clock in milliseconds. Earlier releases drop it.
+    /// its specification: the wall clock in milliseconds. Version 0.2.0-d and older drop it.
     pub origin: Option<u64>,
     /// The generation and the origin of the latest copies that exited by themselves before this
-    /// generation started, oldest first. Earlier releases drop them.
+    /// generation started, oldest first. Version 0.2.0-e and older drop them.
     pub exits: Vec<(u64, u64)>,
 }
 

@@ -86,7 +86,7 @@ pub(super) struct Peer {
     may_lack_history: bool,
     /// Whether this replica was new when it met the peer.
     is_first: bool,
-    /// Whether the peer is known not to be of an earlier release.
+    /// Whether the peer is known to run version 0.2.0-g or later.
     sends_signals: bool,
 }
 

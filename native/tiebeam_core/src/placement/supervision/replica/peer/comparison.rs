@@ -132,7 +132,7 @@ impl Peer {
     }
 
     pub(in super::super) fn on_signal(&mut self, signal: Signal) {
-        // The peer was taken for an earlier release, but can ask for what it needs.
+        // The peer was taken for version 0.2.0-f or older, but can ask for what it needs.
         if !core::mem::replace(&mut self.sends_signals, true)
             && self.history.take_if(|history| history.is_whole()).is_some()
         {
@@ -150,7 +150,7 @@ impl Peer {
     }
 
     /// Children that started and ended in a peer's absence leave only tombstones. The latest of
-    /// them show the peer whether to ask for the history, which an earlier release cannot do.
+    /// them show the peer whether to ask for the history, which version 0.2.0-f and older cannot do.
     pub(super) fn on_handshake_acknowledged(&mut self) {
         if core::mem::take(&mut self.may_lack_history) && !self.sends_signals {
             self.send_history();
