@@ -332,9 +332,7 @@ pub struct FrameDecoder {
     received: u64,
     /// Bytes of a rejected packet that remain to be discarded.
     skipped: usize,
-    /// Dropped messages not yet reported to the caller.
-    oversized: VecDeque<Oversized>,
-    backoffs: Backoffs,
+    payloads: Payloads,
     broken: Option<FrameError>,
 }
 
@@ -354,8 +352,10 @@ impl FrameDecoder {
             position: 0,
             received: 0,
             skipped: 0,
-            oversized: VecDeque::new(),
-            backoffs: Backoffs::new(),
+            payloads: Payloads {
+                oversized: VecDeque::new(),
+                backoffs: Backoffs::new(),
+            },
             broken: None,
         }
     }
@@ -363,7 +363,7 @@ impl FrameDecoder {
     /// Returns the next message dropped for exceeding a limit. Call it whenever
     /// [`next`](Self::next) returns `None`. Later messages are unaffected.
     pub fn oversized(&mut self) -> Option<Oversized> {
-        self.oversized.pop_front()
+        self.payloads.oversized.pop_front()
     }
 
     /// Returns the receive buffer, with capacity for a read. After each read, call
@@ -479,7 +479,7 @@ impl FrameDecoder {
         let mut start = self.buffer.split_to(4 + inspected).freeze();
         start.advance(4);
         match self.decode_prefix(&start) {
-            Ok(message) => self.oversized.push_back(message),
+            Ok(message) => self.payloads.oversized.push_back(message),
             Err(fault) => return Err(self.broken(fault, length, &start)),
         }
         self.position += 4 + length as u64;
@@ -554,14 +554,7 @@ impl FrameDecoder {
         if payload == Payload::Follows && decoder.remaining() > 0 {
             decoder.version()?;
         }
-        message(
-            control,
-            payload,
-            &mut decoder,
-            &mut self.oversized,
-            &self.backoffs,
-            defers,
-        )
+        self.payloads.decode(control, payload, &mut decoder, defers)
     }
 
     fn decode_unfragmented(
@@ -571,14 +564,9 @@ impl FrameDecoder {
     ) -> Result<Option<Frame>, Fault> {
         if let Some((at, control)) = self.run.payload_offset(packet) {
             let mut decoder = Decoder::new(packet, at, &self.limits.terms).with_atoms(&self.atoms);
-            return message(
-                control,
-                Payload::Follows,
-                &mut decoder,
-                &mut self.oversized,
-                &self.backoffs,
-                defers,
-            );
+            return self
+                .payloads
+                .decode(control, Payload::Follows, &mut decoder, defers);
         }
         let at = self.header(packet, 2)?;
         let mut decoder = Decoder::new(packet, at, &self.limits.terms).with_atoms(&self.atoms);
@@ -586,14 +574,7 @@ impl FrameDecoder {
         if payload == Payload::Follows {
             self.run.begin(&packet[..decoder.position()], &control);
         }
-        message(
-            control,
-            payload,
-            &mut decoder,
-            &mut self.oversized,
-            &self.backoffs,
-            defers,
-        )
+        self.payloads.decode(control, payload, &mut decoder, defers)
     }
 
     fn header(&mut self, packet: &Bytes, at: usize) -> Result<usize, Fault> {
@@ -621,14 +602,7 @@ impl FrameDecoder {
         // message is complete.
         let (control, payload) = control::read(&mut decoder)?;
         if fragments == 1 {
-            return message(
-                control,
-                payload,
-                &mut decoder,
-                &mut self.oversized,
-                &self.backoffs,
-                defers,
-            );
+            return self.payloads.decode(control, payload, &mut decoder, defers);
         }
         let atoms = take(&mut self.atoms);
         let progress =
@@ -663,21 +637,14 @@ impl FrameDecoder {
                 let mut decoder =
                     Decoder::from_slice(&message.terms, limits).with_atoms(&message.atoms);
                 let refused = oversized::read(&mut decoder, quantity, limit)?;
-                self.oversized.push_back(refused);
+                self.payloads.oversized.push_back(refused);
                 return Ok(None);
             }
         };
         let terms = Bytes::from(terms);
         let mut decoder = Decoder::new(&terms, 0, &self.limits.terms).with_atoms(&atoms);
         let (control, payload) = control::read(&mut decoder)?;
-        message(
-            control,
-            payload,
-            &mut decoder,
-            &mut self.oversized,
-            &self.backoffs,
-            defers,
-        )
+        self.payloads.decode(control, payload, &mut decoder, defers)
     }
 }
 
@@ -729,51 +696,61 @@ fn fragment_of(packet: &Bytes) -> Result<(u64, u64), Fault> {
 /// The filter of [`FrameDecoder::next_deferring`].
 type Defers<'a> = &'a dyn Fn(&Control) -> bool;
 
-/// Decodes the payload, if any, and ignores trailing bytes as OTP does. A payload that exceeds a
-/// limit is reported through `oversized`, because the stream is still valid.
-fn message(
-    control: Control,
-    payload: Payload,
-    decoder: &mut Decoder<'_>,
-    oversized: &mut VecDeque<Oversized>,
-    backoffs: &Backoffs,
-    defers: Defers<'_>,
-) -> Result<Option<Frame>, Fault> {
-    if payload == Payload::Follows
-        && decoder.is_large()
-        && defers(&control)
-        && let Some(backoff) = backoffs.admit(&control)
-        && let payload @ Some(_) = decoder.deferring(&control, backoff)
-    {
-        return Ok(Some(Frame::Message { control, payload }));
-    }
-    let payload = match payload {
-        Payload::None => None,
-        Payload::Inline(reason) => Some(reason),
-        Payload::Follows if decoder.remaining() == 0 => {
-            let message = control.name();
-            return Err(Fault::new(
-                FrameErrorKind::PayloadMissing { message },
-                decoder.position(),
-            ));
+/// The state that decoding a payload needs, whichever way its packet was framed.
+#[derive(Debug)]
+struct Payloads {
+    /// Dropped messages not yet reported to the caller.
+    oversized: VecDeque<Oversized>,
+    backoffs: Backoffs,
+}
+
+impl Payloads {
+    /// Decodes the payload, if any, and ignores trailing bytes as OTP does. A payload that exceeds
+    /// a limit is reported through `oversized`, because the stream is still valid.
+    fn decode(
+        &mut self,
+        control: Control,
+        payload: Payload,
+        decoder: &mut Decoder<'_>,
+        defers: Defers<'_>,
+    ) -> Result<Option<Frame>, Fault> {
+        if payload == Payload::Follows
+            && decoder.is_large()
+            && defers(&control)
+            && let Some(backoff) = self.backoffs.admit(&control)
+            && let payload @ Some(_) = decoder.deferring(&control, backoff)
+        {
+            return Ok(Some(Frame::Message { control, payload }));
         }
-        Payload::Follows => {
-            let start = decoder.position();
-            match decoder.term() {
-                Ok(payload) => Some(payload),
-                Err(DecodeError {
-                    kind: DecodeErrorKind::Limit { what, limit },
-                    ..
-                }) => {
-                    decoder.rewind(start);
-                    oversized.push_back(oversized::with_caller(control, decoder, what, limit));
-                    return Ok(None);
-                }
-                Err(error) => return Err(error.into()),
+        let payload = match payload {
+            Payload::None => None,
+            Payload::Inline(reason) => Some(reason),
+            Payload::Follows if decoder.remaining() == 0 => {
+                let message = control.name();
+                return Err(Fault::new(
+                    FrameErrorKind::PayloadMissing { message },
+                    decoder.position(),
+                ));
             }
-        }
-    };
-    Ok(Some(Frame::Message { control, payload }))
+            Payload::Follows => {
+                let start = decoder.position();
+                match decoder.term() {
+                    Ok(payload) => Some(payload),
+                    Err(DecodeError {
+                        kind: DecodeErrorKind::Limit { what, limit },
+                        ..
+                    }) => {
+                        decoder.rewind(start);
+                        let message = oversized::with_caller(control, decoder, what, limit);
+                        self.oversized.push_back(message);
+                        return Ok(None);
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        };
+        Ok(Some(Frame::Message { control, payload }))
+    }
 }
 
 /// The outcome of [`FrameEncoder::encode`].

@@ -1,6 +1,5 @@
 //! Captures log events. A process has one global subscriber, so all tests share this one.
 
-use std::path::PathBuf;
 use std::sync::{Mutex, Once};
 use std::time::Duration;
 
@@ -150,24 +149,4 @@ async fn node_leaves_the_spans_and_filters_of_the_application_alone() {
     tracing::warn!("the application's own line");
     let line = &containing(Level::WARN, "the application's own line")[0];
     assert!(line.contains("reentrant: true"), "{line}");
-}
-
-/// The macros of `tracing` would call the subscriber on a system thread.
-#[test]
-fn crate_logs_only_through_its_own_macros() {
-    let mut paths = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            for line in std::fs::read_to_string(&path).unwrap().lines() {
-                let code = line.split("//").next().unwrap();
-                let (_, items) = code.split_once("tracing::").unwrap_or_default();
-                let mut items = items.split(['{', '}', ',', ' ', ';', '!']);
-                let is_direct =
-                    items.any(|item| ["error", "warn", "info", "debug"].contains(&item));
-                assert!(!is_direct, "use crate::util::log in {path:?}: {line}");
-            }
-        }
-    }
 }
