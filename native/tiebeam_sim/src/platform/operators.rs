@@ -186,6 +186,7 @@ impl Site<'_> {
     /// All containers keep crashing, and pods may be added. The fault ends, or is rolled back.
     fn crash_loop(&mut self) -> Outcome {
         self.world.counters.count("crash loops");
+        // One replica, or more added pods than crashing ones, can start an empty group.
         let replicas = self.world.pick(2..=3);
         self.scale(replicas)?;
         let group = self.working_group();

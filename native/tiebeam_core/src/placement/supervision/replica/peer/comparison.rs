@@ -80,8 +80,8 @@ impl Peer {
         }
     }
 
-    /// Repairs the partitions for which digests with tombstones are conclusive, and requests digests
-    /// without tombstones for the rest.
+    /// Repairs the partitions for which digests with tombstones are conclusive, and requests
+    /// digests without tombstones for the rest.
     fn start_handshake(&mut self, table: &Table, theirs: &Digests) {
         let mut differences = table.differences(theirs);
         let is_missing = |partition: &u32| !theirs.partitions.contains_key(partition);
@@ -150,7 +150,8 @@ impl Peer {
     }
 
     /// Children that started and ended in a peer's absence leave only tombstones. The latest of
-    /// them show the peer whether to ask for the history, which version 0.2.0-f and older cannot do.
+    /// them show the peer whether to ask for the history, which version 0.2.0-f and older
+    /// cannot do.
     pub(super) fn on_handshake_acknowledged(&mut self) {
         if core::mem::take(&mut self.may_lack_history) && !self.sends_signals {
             self.send_history();
