@@ -82,12 +82,20 @@ defmodule Tiebeam.StateMachine.Snapshot do
 
   defp delete(cluster, keys), do: all(keys, &KV.delete(cluster, elem(&1, 0), @timeout))
 
+  # Gives up without a quorum. Later deletions could reach a forced Raft group that lacks the
+  # snapshot.
   defp all(items, fun) do
     items
-    |> Task.async_stream(fun, max_concurrency: @max_in_flight, timeout: :infinity)
-    |> Enum.reduce(:ok, fn
-      {:ok, {:error, reason}}, :ok -> {:error, reason}
-      {:ok, _}, result -> result
+    |> Task.async_stream(fun, max_concurrency: @max_in_flight, ordered: false, timeout: :infinity)
+    |> Enum.reduce_while(:ok, fn
+      {:ok, {:error, reason} = error}, _result when reason in [:no_quorum, :unknown] ->
+        {:halt, error}
+
+      {:ok, {:error, reason}}, :ok ->
+        {:cont, {:error, reason}}
+
+      {:ok, _}, result ->
+        {:cont, result}
     end)
   end
 

@@ -18,7 +18,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::machine::{MAX_KEY_BYTES, MAX_VALUE_BYTES, Store};
+use super::machine::{MAX_KEY_BYTES, MAX_VALUE_BYTES, Operation, Store};
 use super::raft::entry::Index;
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::hash::siphash;
@@ -28,6 +28,9 @@ const FORMAT: u8 = 1;
 
 /// Key prefix under which state machines store their commands and latest snapshot.
 const MACHINES: &[u8] = b"tiebeam/machine/";
+
+/// Key prefix of the chunks of their snapshots.
+const CHUNKS: &[u8] = b"tiebeam/snapshot/";
 
 /// The keys of a state machine beside its commands. Writing `reset` makes its replicas reload.
 const SNAPSHOT: &[u8] = b"snapshot";
@@ -48,9 +51,16 @@ const SMALL_BIG: u8 = 110;
 /// Whether a key holds data of the application, directly or for a state machine. Tiebeam's other
 /// keys describe supervised children.
 pub(super) fn is_application_key(key: &[u8]) -> bool {
-    !key.starts_with(b"tiebeam/")
-        || key.starts_with(MACHINES)
-        || key.starts_with(b"tiebeam/snapshot/")
+    !key.starts_with(b"tiebeam/") || key.starts_with(MACHINES) || key.starts_with(CHUNKS)
+}
+
+/// Whether an operation commits a state machine's snapshot, or deletes what that covers.
+pub(super) fn is_compaction(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put { key, .. } => key.starts_with(MACHINES) && key.ends_with(b"/snapshot"),
+        Operation::Delete { key, .. } => key.starts_with(MACHINES) || key.starts_with(CHUNKS),
+        _ => false,
+    }
 }
 
 /// The key that makes a state machine's replicas reload, if `prefix` is that of a state machine.

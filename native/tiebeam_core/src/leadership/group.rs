@@ -160,7 +160,7 @@ enum Timer {
     Announce,
     /// Time out a call.
     Job(JobId),
-    /// Time out a read.
+    /// Time out a read, or with ID 0, serve the next slice of reads.
     Read(u64),
     /// Retransmit messages to the leader.
     Repeat,

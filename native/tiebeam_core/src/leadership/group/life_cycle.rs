@@ -130,7 +130,10 @@ impl Group {
             Departure::SigningOff(sign_off) => self.state = State::SigningOff(sign_off),
             // Nothing is left to hand over.
             _ if self.state.is_leaving() => self.stop(Stopped::Left),
-            Departure::Superseded(record) => self.join(record),
+            Departure::Superseded(record) => {
+                self.client.abandon_compactions(&mut self.cx);
+                self.join(record);
+            }
             Departure::Forced(entered) => {
                 let mut outside = Outside::after(&self.state, self.cx.now);
                 bootstrap::persist_entry(&mut self.cx, &mut outside, *entered);

@@ -10,6 +10,7 @@ use super::bulk::BulkWrite;
 use super::claims::{ClaimKey, Held};
 use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
 use crate::call_id::CallId;
+use crate::leadership::backup::is_compaction;
 use crate::leadership::group::command::{Answer, Command};
 use crate::leadership::group::member::Member;
 use crate::leadership::group::message::Message;
@@ -230,6 +231,19 @@ impl Client {
     pub(super) fn can_send(&self, cx: &Context, me: &Member) -> bool {
         me.reachable_leader(cx).is_some()
             && (!cx.disk.is_bypassed() || cx.now < self.session.until() && !cx.disk.is_overdue())
+    }
+
+    /// Fails the writes of the state machines' snapshot writers, before this node follows a forced
+    /// Raft group. That group may lack the snapshot for which they delete commands.
+    pub(crate) fn abandon_compactions(&mut self, cx: &mut Context) {
+        for id in self.jobs.ids() {
+            if let Some(job) = self.jobs.get(id)
+                && is_compaction(&job.operation)
+            {
+                let reply = abandoned_reply(cx, job, Answer::NoLeader);
+                self.finish(cx, id, reply);
+            }
+        }
     }
 
     /// Fails all pending calls, because this node stops participating.

@@ -1,16 +1,18 @@
 //! Watches, reads and tokens in a Raft group that has absorbed another, or was forced.
 
+use alloc::format;
 use alloc::vec::Vec;
 
 use super::super::codec::encode;
 use super::super::message::{Activity, Announce, Details, Envelope, Message, Tokens};
 use super::super::position::Revision;
-use super::super::{Command, Founding, Read, Report, Retention, Voters, number_of};
+use super::super::{Answer, Command, Founding, Read, Report, Retention, Voters, number_of};
 use super::net::{Net, Recorded, done, followers, get, node, put, text};
 use super::ownership::{events, retain};
 use crate::leadership::machine::{Expect, Kind, WatchId};
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::entry::MemberId;
+use crate::time::Duration;
 
 /// The tokens of the group that yields.
 const STRAY_TOKEN: u64 = 1 << 50;
@@ -249,4 +251,27 @@ fn partition_is_lost_only_if_a_forced_recovery_undoes_a_child() {
         let has_lost = events(&net, 'd', "x").contains(&("lost", token));
         assert_eq!(has_lost, is_lost);
     }
+}
+
+#[test]
+fn compaction_does_not_carry_over_into_a_forced_group() {
+    let (mut net, leader) = group_with_learner();
+    let [survivor, other] = followers(leader);
+    let [batch, snapshot] = ["c/1", "snapshot"].map(|key| format!("tiebeam/machine/seats/{key}"));
+    done(net.call('d', put(&batch, "command")));
+    net.pass(200);
+    net.crash(leader);
+    net.crash(other);
+    net.pass(5_000);
+    let writes = [delete(&batch), put(&snapshot, ""), put("key", "")];
+    let calls = writes.map(|write| net.request_with_timeout('d', write, Duration::from_secs(60)));
+    force(&mut net, survivor);
+
+    let replies = calls.map(|call| net.reply_to(call).unwrap());
+    assert!(matches!(
+        replies,
+        [Answer::NoLeader, Answer::NoLeader, Answer::Done(_)]
+    ));
+    let stored = text(net.call(survivor, get(&batch, Read::Linear)));
+    assert_eq!(stored.as_deref(), Some("command"));
 }
