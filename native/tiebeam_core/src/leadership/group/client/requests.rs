@@ -153,8 +153,8 @@ impl Client {
         self.jobs.add(id, job);
         if let Some(write) = bulk {
             self.bulk.push(id, write);
-        } else if line.is_some_and(|key| self.enqueue_waiter(cx, key, id, until)) {
-            self.jobs.park(id);
+        } else if let Some(key) = line {
+            self.enqueue_waiter(cx, key, id, until);
         } else {
             self.jobs.queue_last(id);
         }

@@ -67,6 +67,8 @@ impl Client {
         let is_local = self.session.id() == Some(holder);
         if (is_local || !self.turns.0.is_empty())
             && let Ok(command) = Instruction::decode(command)
+            // A node that asks while it holds the lock has had its turn.
+            && command.session != holder
             && self.session.id() != Some(command.session)
             && let Some(key) = ClaimKey::from_operation(&command.operation)
             && key.kind == Kind::Lock
@@ -124,13 +126,6 @@ impl Client {
         self.end_yield(cx, &key);
         self.turns.0.remove(&key.name);
         self.call_next(&key);
-    }
-
-    /// Whether a new waiter must wait for the end of a yield. One that would then have too little
-    /// time left competes for the free lock.
-    pub(super) fn must_yield(&self, cx: &Context, key: &ClaimKey, deadline: Instant) -> bool {
-        let yielding = self.turns.yielding(key);
-        yielding.is_some_and(|(since, _)| since + cx.timing.heartbeat.times(2) <= deadline)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The local queue of each claim that processes wait for.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Client;
 use super::claims::ClaimKey;
@@ -20,6 +20,8 @@ pub(super) struct Waiters(BTreeMap<ClaimKey, Queue>);
 struct Queue {
     /// In FIFO order. Only the head is submitted to the Raft group.
     jobs: VecDeque<JobId>,
+    /// The jobs whose timeout is too short for a yield. The queue does not yield while it has one.
+    hurried: BTreeSet<JobId>,
     /// The token of the last holder that the queue has waited for, or 0 if its jobs have waited
     /// only for one another. `None` if none has had to wait.
     awaited: Option<Index>,
@@ -39,32 +41,39 @@ impl Waiters {
 }
 
 impl Client {
-    /// Enqueues a job for a claim. Returns whether it must wait before it is submitted.
+    /// Enqueues a job for a claim, and submits it unless it must wait.
     pub(super) fn enqueue_waiter(
         &mut self,
         cx: &Context,
         key: ClaimKey,
         id: JobId,
         deadline: Instant,
-    ) -> bool {
-        let must_yield = self.must_yield(cx, &key, deadline);
-        let last_holder = self.turns.yielding(&key).map_or(0, |(_, token)| token);
-        let queue = self.waiters.0.entry(key).or_default();
+    ) {
+        let yielding = self.turns.yielding(&key);
+        let queue = self.waiters.0.entry(key.clone()).or_default();
         queue.jobs.push_back(id);
-        let must_wait = must_yield || queue.jobs.len() > 1;
-        if must_wait {
-            queue.awaited.get_or_insert(last_holder);
+        if deadline < cx.now + cx.timing.heartbeat.times(2) {
+            queue.hurried.insert(id);
         }
-        must_wait
+        if yielding.is_none() && queue.jobs.len() == 1 {
+            return self.jobs.queue_last(id);
+        }
+        let last_holder = yielding.map_or(0, |(_, token)| token);
+        queue.awaited.get_or_insert(last_holder);
+        self.jobs.park(id);
+        if yielding.is_some() {
+            self.call_next(&key);
+        }
     }
 
     /// Removes a job from a claim's queue, after it was granted or cancelled.
     pub(super) fn remove_waiter(&mut self, key: &ClaimKey, id: JobId, granted: bool) {
-        let Some(Queue { jobs, .. }) = self.waiters.0.get_mut(key) else {
+        let Some(Queue { jobs, hurried, .. }) = self.waiters.0.get_mut(key) else {
             return;
         };
         let first = jobs.front() == Some(&id);
         jobs.retain(|waiting| *waiting != id);
+        hurried.remove(&id);
         if jobs.is_empty() {
             self.waiters.0.remove(key);
         } else if first && !granted {
@@ -75,9 +84,10 @@ impl Client {
     /// Submits the head of a claim's queue, unless it is already submitted or this node yields.
     pub(super) fn call_next(&mut self, key: &ClaimKey) {
         let is_waiting = |job: &Job| job.state == JobState::AwaitingClaim;
-        if let Some(&first) = self.waiters.0.get(key).and_then(|queue| queue.jobs.front())
+        if let Some(queue) = self.waiters.0.get(key)
+            && let Some(&first) = queue.jobs.front()
             && self.jobs.get(first).is_some_and(is_waiting)
-            && self.turns.yielding(key).is_none()
+            && (self.turns.yielding(key).is_none() || !queue.hurried.is_empty())
         {
             self.jobs.queue_first(first);
         }

@@ -159,6 +159,42 @@ fn caller_that_cannot_wait_does_not_yield() {
 }
 
 #[test]
+fn queue_with_a_short_timeout_does_not_yield() {
+    for arrives_during_yield in [false, true] {
+        let (mut net, leader, [a, _]) = group();
+        let token = done(net.call(leader, acquire("l", "p")));
+        net.call(a, acquire("l", "tries once"));
+        let wait = |net: &mut Net, name, millis| {
+            net.request_with_timeout(leader, wait_for("l", name), Duration::from_millis(millis))
+        };
+        let first = wait(&mut net, "q", if arrives_during_yield { 5_000 } else { 40 });
+        net.pass(5);
+        done(net.call(leader, release("l", token)));
+        if arrives_during_yield {
+            wait(&mut net, "r", 40);
+        }
+        net.pass(20);
+        assert!(matches!(net.reply_to(first), Some(Answer::Done(_))));
+    }
+}
+
+#[test]
+fn rival_that_asks_while_it_holds_the_lock_has_had_its_turn() {
+    let (mut net, leader, [a, _]) = group();
+    let token = done(net.call(leader, acquire("l", "p")));
+    let rival = net.request(a, wait_for("l", "first worker"));
+    net.pass(10);
+    done(net.call(leader, release("l", token)));
+    let own = net.request(leader, wait_for("l", "p"));
+    let token = done(net.until("the rival has the lock", |net| net.reply_to(rival)));
+    net.request(a, wait_for("l", "second worker"));
+    net.pass(10);
+    done(net.call(a, release("l", token)));
+    net.pass(20);
+    assert!(matches!(net.reply_to(own), Some(Answer::Done(_))));
+}
+
+#[test]
 fn polling_node_costs_a_batch_little() {
     let grants = |interval: u64| {
         let (mut net, leader, [a, _]) = group();
