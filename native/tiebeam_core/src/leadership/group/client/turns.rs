@@ -19,10 +19,6 @@ use crate::leadership::machine::{Claim, Command as Instruction, Kind, SessionId}
 use crate::leadership::raft::entry::Index;
 use crate::time::{Duration, Instant};
 
-/// Maximum number of consecutive grants that a node leaves to others. A node of 0.2.0-g or older
-/// never yields, and could otherwise keep the lock from a rival, and so from this node too.
-const MAX_YIELDS: u32 = 16;
-
 /// The fraction of a heartbeat interval within which a waiter normally takes a free lock.
 const PROMPT_DIVISOR: u64 = 5;
 
@@ -38,8 +34,6 @@ pub(super) struct Turns(BTreeMap<Vec<u8>, Contention>);
 struct Contention {
     /// Each rival, with the token of the holder that it last found.
     rivals: BTreeMap<SessionId, Index>,
-    /// Number of yields since this node held the lock.
-    yields: u32,
     /// When the current yield began, and the token that was released then.
     yielding: Option<(Instant, Index)>,
 }
@@ -67,8 +61,6 @@ impl Client {
         let is_local = self.session.id() == Some(holder);
         if (is_local || !self.turns.0.is_empty())
             && let Ok(command) = Instruction::decode(command)
-            // A node that asks while it holds the lock has had its turn.
-            && command.session != holder
             && self.session.id() != Some(command.session)
             && let Some(key) = ClaimKey::from_operation(&command.operation)
             && key.kind == Kind::Lock
@@ -91,15 +83,15 @@ impl Client {
         let Some(contention) = self.turns.get_mut(key) else {
             return;
         };
+        // Each rival gets one turn, even a node of version 0.2.0-g or older, which never yields.
+        let was_rival = contention.rivals.remove(&freed.owner).is_some();
         contention.rivals.retain(|_, found| *found == freed.token);
         let may_yield = if self.session.id() == Some(freed.owner) {
-            contention.yields = 0;
             !cx.timers.is_set(&Timer::YieldBackoff(key.name.clone()))
         } else {
-            contention.yields < MAX_YIELDS
+            was_rival
         };
         if may_yield && !contention.rivals.is_empty() {
-            contention.yields += 1;
             contention.yielding = Some((cx.now, freed.token));
             let until = cx.now + cx.timing.heartbeat;
             cx.timers.set(Timer::Yield(key.name.clone()), until);
