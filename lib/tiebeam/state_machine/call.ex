@@ -3,10 +3,13 @@ defmodule Tiebeam.StateMachine.Call do
   # A request to a replica, whose timeout holds while the replica is in a callback.
   #
   # In an outage, only the replica knows whether a command was applied, and it may reply after the
-  # timeout. The caller therefore waits longer, but only while the replica answers pings. A ping is
-  # a system message, which replicas of earlier releases understand too.
+  # timeout. The caller therefore waits longer, if its own node's replica has no leader, or else
+  # while the replica answers pings. A ping is a system message, which the Elixir replicas of
+  # version 0.2.0-g and older understand too.
 
   import Tiebeam.OTP, only: :macros
+
+  alias Tiebeam.Table
 
   # In milliseconds: how long after the timeout a replica that answers pings counts as hung, the
   # interval between pings, and the time for an answer.
@@ -72,6 +75,9 @@ defmodule Tiebeam.StateMachine.Call do
       (result = await(monitor, @ping_timeout)) != :timeout ->
         result
 
+      leaderless?(replica) ->
+        with :timeout <- await(monitor, max(deadline - now(), 0)), do: {:given_up, :hung}
+
       busy?(replica) ->
         {:given_up, :busy}
 
@@ -80,6 +86,17 @@ defmodule Tiebeam.StateMachine.Call do
              do: await_late(monitor, replica, deadline)
     end
   end
+
+  defp leaderless?(replica) when node(replica) == node() do
+    with {:dictionary, dictionary} <- Process.info(replica, :dictionary),
+         {_key, cluster} <- List.keyfind(dictionary, {__MODULE__, :cluster}, 0) do
+      Table.if_running(false, fn -> match?({nil, _term}, Table.Raft.leader(cluster)) end)
+    else
+      nil -> false
+    end
+  end
+
+  defp leaderless?(_remote), do: false
 
   # A replica is busy if it answers no ping, although it is reachable and gets CPU time.
   defp busy?(replica) do
@@ -131,6 +148,10 @@ defmodule Tiebeam.StateMachine.Call do
 
   # ---- in the replica
 
+  @doc "Lets late callers find the replica's cluster, even while it is in a callback."
+  @spec put_cluster(Tiebeam.name()) :: term
+  def put_cluster(cluster), do: Process.put({__MODULE__, :cluster}, cluster)
+
   @doc "Returns whether the caller of a `{:cancellable, flag, query}` request has given up."
   @spec cancelled?(:atomics.atomics_ref()) :: boolean
   def cancelled?(flag), do: :atomics.get(flag, 1) == 1
@@ -147,6 +168,10 @@ defmodule Tiebeam.StateMachine.Call do
       if ended - started >= @slow, do: Process.put(__MODULE__, ended)
     end
   end
+
+  @doc "Records that the Raft group has failed a request. That, not a callback, held up the next."
+  @spec group_failed :: term
+  def group_failed, do: Process.delete(__MODULE__)
 
   @doc "Returns the error for a request whose deadline passed before the replica submitted it."
   @spec expired(kind, deadline :: integer) :: {:error, term}

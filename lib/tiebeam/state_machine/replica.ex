@@ -76,6 +76,7 @@ defmodule Tiebeam.StateMachine.Replica do
   @impl true
   def init(%{cluster: cluster, module: module, name: name} = options) do
     {prefix, _parts} = Log.prefixes(name)
+    Call.put_cluster(cluster)
 
     replica = %__MODULE__{
       cluster: cluster,
@@ -325,6 +326,7 @@ defmodule Tiebeam.StateMachine.Replica do
       when is_map_key(pending, reference) do
     {kind, pending} = Map.pop!(pending, reference)
     replica = Call.measure(fn -> catch_up(%{replica | pending: pending}) end)
+    if reply in [:no_leader, :unknown], do: Call.group_failed()
     # Without a server, this reply is discarded like all others.
     {:noreply, if(replica.monitor, do: handle_reply(replica, kind, reply), else: replica)}
   end

@@ -83,6 +83,11 @@ impl<M: StateMachine> Batches<M> {
         }
     }
 
+    /// Records that the Raft group has failed a batch. That, not a callback, held up the next.
+    pub(super) fn group_failed(&mut self) {
+        self.slow_until = None;
+    }
+
     /// Takes the next batch, unless too many are in flight. Its key ends in `label`.
     pub(super) fn next(&mut self, now: Instant, label: &str) -> Option<Outgoing> {
         while self.in_flight < IN_FLIGHT && !self.waiting.is_empty() {

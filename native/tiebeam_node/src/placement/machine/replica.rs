@@ -530,6 +530,9 @@ impl<M: StateMachine> Replica<M> {
             // A written batch arrives before this reply. It was either applied and its callers
             // replied to, or absorbed through a snapshot, without replies.
             JobResult::Batch(key, reply) => {
+                if reply.is_err() {
+                    self.batches.group_failed();
+                }
                 let reason = reply.err().unwrap_or(LeadershipError::Unknown);
                 self.batches.complete(&key, &reason);
             }
