@@ -23,7 +23,10 @@ impl ClusterHandle {
 pub(super) async fn drain(node: &Node, timeout: Duration) {
     if !timeout.is_zero() {
         // A timeout is logged, and must not keep the node from leaving.
-        let _ = node.drain(timeout).await;
+        if node.drain(timeout).await.is_ok() {
+            // The cleanup and the handoffs may take long, while the node keeps its names.
+            node.resume_forwarded_calls();
+        }
     }
 }
 

@@ -84,6 +84,11 @@ impl Node {
         })
     }
 
+    /// Accepts forwarded calls again after a drain, until [`Node::finish_forwarded_calls`].
+    pub(crate) fn resume_forwarded_calls(&self) {
+        self.router().gate().is_sealed.store(false, SeqCst);
+    }
+
     /// Waits for the forwarded calls that have arrived since a drain, for the rest of its timeout.
     pub(crate) async fn finish_forwarded_calls(&self) {
         let gate = self.router().gate();
