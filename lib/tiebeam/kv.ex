@@ -144,7 +144,9 @@ defmodule Tiebeam.KV do
 
     span(cluster, operation, key, fn ->
       with :ok <- check_leader(cluster, options.on_follower),
-           do: commit(cluster, key, command, expect, expect, deadline)
+           {:ok, revision} <- commit(cluster, key, command, expect, expect, deadline),
+           :ok <- Fanout.await_change(cluster, revision),
+           do: {:ok, revision}
     end)
   end
 
@@ -389,9 +391,10 @@ defmodule Tiebeam.KV do
   revision. After a long disconnection, a node may see only the latest change to a key, and may
   see a deletion under a different revision than `delete/3` returned.
 
-  With many watchers, changes may be queued on this node. A watcher still has each change in its
-  mailbox before any of its later requests to the Raft group returns. If the queue reaches 128 MiB,
-  the watches of further changes are cancelled.
+  With many watchers, large values or a burst of writes, changes may be queued on this node. A
+  write still returns only once the local watchers have its change, and a watcher has each change
+  before any of its later requests to the Raft group returns. If the queue reaches 128 MiB, the
+  watches of further changes are cancelled.
 
   A watch is also cancelled if the cluster server crashes, if this node drops out of the Raft
   group or yields to another, or if a [forced recovery](`Tiebeam.Leader.force_new_cluster/2`) undoes

@@ -11,10 +11,9 @@ defmodule Tiebeam.Server do
   # in tasks, log and telemetry handlers run in `Tiebeam.Server.Reporter`, and large fan-outs in
   # `Tiebeam.Server.Publisher` or in the time slices of `Tiebeam.Leadership.Fanout`.
   #
-  # State that grows with the application's processes is kept in ETS,
-  # because the VM collects a heap of more than 1 MB on a dirty CPU scheduler. No monitor is
-  # removed with `:flush`, which scans the mailbox. The heap passes that size only with thousands of
-  # service watches, or during a restart with thousands of names.
+  # State that grows with the application's processes is kept in ETS, because the VM collects a
+  # heap of more than 1 MB on a dirty CPU scheduler. The heap passes that size only during a
+  # restart with thousands of names. No monitor is removed with `:flush`, which scans the mailbox.
   #
   # It also serves requests from any node: see `Tiebeam.Server.RemoteRequest`. Only local
   # processes may change the node's metadata or make it leave.
@@ -123,6 +122,12 @@ defmodule Tiebeam.Server do
 
   defp call(:await_key_events, {caller, _tag} = from, state) when node(caller) == node() do
     Fanout.add_caller(state.group.watches.fanout, from)
+    {:noreply, state}
+  end
+
+  defp call({:await_key_change, revision}, {caller, _tag} = from, state)
+       when node(caller) == node() do
+    Fanout.add_writer(state.group.watches.fanout, from, revision)
     {:noreply, state}
   end
 
@@ -318,6 +323,9 @@ defmodule Tiebeam.Server do
         gen_call(from, :await_key_events) ->
           elem(handle_call(:await_key_events, from, state), 1)
 
+        gen_call(from, {:await_key_change, _revision} = request) ->
+          elem(handle_call(request, from, state), 1)
+
         message ->
           # With a turn for each message, a busy leader would fall behind and be deposed.
           {:noreply, state} = batch(state, [message], Mailbox.short?())
@@ -447,12 +455,17 @@ defmodule Tiebeam.Server do
 
   defp turn(state, events) do
     {core, state} = Core.turn(state.core, events, state, &perform_all/2)
-    state = end_fanout_turn(%{state | core: core})
+    state = %{state | core: core} |> end_fanout_turn() |> end_services_turn()
     if Native.now() - state.refreshed_at >= @refresh_interval, do: refresh(state), else: state
   end
 
   defp end_fanout_turn(state) when state.group.watches.fanout.deadline == nil, do: state
   defp end_fanout_turn(state), do: update_in(state.group.watches.fanout, &Fanout.end_turn/1)
+
+  defp end_services_turn(state) when state.names.notifier.services.count == 0, do: state
+
+  defp end_services_turn(state),
+    do: update_in(state.names.notifier.services, &Tiebeam.Services.Watches.end_turn/1)
 
   defp wall_clock, do: max(System.os_time(:microsecond), 0)
 

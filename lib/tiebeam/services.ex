@@ -161,6 +161,9 @@ defmodule Tiebeam.Services do
   the watch receives the differences after the restart. Beyond 4,096 watches per node, returns
   `{:error, {:busy, limit}}`.
 
+  With a thousand watchers, or many in a burst of changes, a change may be queued. It then reaches
+  a watcher before the replies to that watcher's own calls, but not before those to other processes.
+
       iex> {:ok, watch, []} = Tiebeam.Services.watch(MyApp.Cluster, tag: "mail")
       iex> Tiebeam.Services.register(MyApp.Cluster, "smtp", tags: ["mail"])
       iex> receive do

@@ -15,6 +15,8 @@ defmodule Tiebeam.Leadership.Fanout do
   # |---|---|---|
   # | `queue` | `{number, id, event}` | an event of the watch `id` |
   # | `queue` | `{{:last, id}, number}` | the watch's last queued event |
+  # | `queue` | `{{:change, revision}, number}` | the change's last queued event |
+  # | `queue` | `{{:writers, number}, [from]}` | the writers that wait for an event |
   # | `callers` | `{{until, from}, next}` | a caller that waits for the events `next..until` |
   # | the cluster's | `{:key_events_queued, true}` | the queue is not empty |
 
@@ -80,6 +82,31 @@ defmodule Tiebeam.Leadership.Fanout do
     :ok
   end
 
+  @doc "Waits until all local watchers have a change, so that its writer can rely on them."
+  @spec await_change(Tiebeam.name(), revision :: non_neg_integer) :: :ok
+  def await_change(cluster, revision) do
+    Table.if_running(:ok, fn ->
+      if :ets.member(cluster, :key_events_queued),
+        do: GenServer.call(Table.process(cluster), {:await_key_change, revision}, :infinity),
+        else: :ok
+    end)
+  end
+
+  @doc "Handles the call of `await_change/2`."
+  @spec add_writer(struct, GenServer.from(), revision :: non_neg_integer) :: term
+  def add_writer(%{queue: queue}, from, revision) do
+    case :ets.lookup(queue, {:change, revision}) do
+      [{_key, number}] ->
+        :ets.insert(queue, {{:writers, number}, [from | writers(queue, number)]})
+
+      [] ->
+        GenServer.reply(from, :ok)
+    end
+  end
+
+  defp writers(queue, number),
+    do: Enum.flat_map(:ets.take(queue, {:writers, number}), &elem(&1, 1))
+
   @doc "Starts to send a watch's later events to a process that has joined it."
   @spec start(struct, Watchers.id(), pid) :: boolean
   def start(fanout, id, pid), do: Watchers.mark_sent(fanout.watchers, id, pid, fanout.last)
@@ -133,6 +160,7 @@ defmodule Tiebeam.Leadership.Fanout do
   defp enqueue(fanout, id, event) do
     number = fanout.last + 1
     :ets.insert(fanout.queue, [{number, id, event}, {{:last, id}, number}])
+    with {_key, _value, at} <- event, do: :ets.insert(fanout.queue, {{:change, at}, number})
     if is_empty(fanout), do: :ets.insert(fanout.watchers.cluster, {:key_events_queued, true})
     since = if is_empty(fanout), do: now(), else: fanout.queued_since
     schedule(%{fanout | last: number, bytes: fanout.bytes + bytes(event), queued_since: since}, 0)
@@ -208,6 +236,8 @@ defmodule Tiebeam.Leadership.Fanout do
       :done ->
         :ets.delete(fanout.queue, number)
         :ets.delete_object(fanout.queue, {{:last, id}, number})
+        with {_, _, at} <- event, do: :ets.delete_object(fanout.queue, {{:change, at}, number})
+        Enum.each(writers(fanout.queue, number), &GenServer.reply(&1, :ok))
         fanout = %{fanout | first: number + 1, sent_to: nil, bytes: fanout.bytes - bytes(event)}
         if is_empty(fanout) or now() < deadline, do: drain(fanout, deadline), else: fanout
     end

@@ -31,6 +31,9 @@ defmodule Tiebeam.Services.Watches do
   @slice_interval 20
   @slice_delay 1
 
+  # Maximum number of the server's messages that may each have to wait for a slice.
+  @max_backlog 4
+
   # Maximum number of changes that one process gets before the next has its turn.
   @max_per_pass 64
 
@@ -44,10 +47,11 @@ defmodule Tiebeam.Services.Watches do
   # - `pass`: `{pid, index}` while all processes from `pid` on are to be served up to `index`.
   # - `reply_index`: the last change that precedes the oldest held reply.
   # - `budget`: the work left in the slice that began at `slice_at`.
+  # - `read`: the changes that this slice has copied from the log, by index.
   @enforce_keys [:cluster, :table, :cache, :slice_at]
   defstruct @enforce_keys ++
               [:pass, :reply_index, count: 0, counts: %{}, scans: %{}, loading: %{}] ++
-              [budget: @slice, deferred?: false]
+              [budget: @slice, deferred?: false, read: %{}]
 
   @doc "Implements `Tiebeam.Services.watch/2` in the caller, which lists the services itself."
   @spec request(Tiebeam.name(), Filter.t()) ::
@@ -185,6 +189,15 @@ defmodule Tiebeam.Services.Watches do
   @spec continue(struct) :: struct
   def continue(state), do: state |> start_slice() |> work()
 
+  @doc "Gives the next turn a slice of its own, unless the server's mailbox has a backlog."
+  @spec end_turn(struct) :: struct
+  def end_turn(state) when state.budget == @slice or state.deferred?, do: state
+
+  def end_turn(state) do
+    {:message_queue_len, messages} = Process.info(self(), :message_queue_len)
+    if messages <= @max_backlog, do: start_slice(state), else: state
+  end
+
   defp run(%{deferred?: true} = state), do: state
 
   defp run(state),
@@ -198,7 +211,7 @@ defmodule Tiebeam.Services.Watches do
     case next_task(state) do
       nil ->
         if state.deferred?, do: Calls.intercept_replies(nil)
-        %{state | deferred?: false}
+        %{state | deferred?: false, read: %{}}
 
       _task when state.budget <= 0 ->
         defer(state)
@@ -227,7 +240,7 @@ defmodule Tiebeam.Services.Watches do
   defp defer(state) do
     Process.send_after(self(), :continue_services, @slice_delay)
     Calls.intercept_replies({&__MODULE__.hold_reply/3, state.table})
-    %{state | deferred?: true}
+    %{state | deferred?: true, read: %{}}
   end
 
   @doc "Holds a reply if its caller has a watch. Returns whether it did."
@@ -285,7 +298,7 @@ defmodule Tiebeam.Services.Watches do
     # A tuple sorts after all references.
     case :ets.next(state.table, {:watch, previous, {}}) do
       {:watch, pid, _reference} -> %{state | pass: {pid, index}}
-      _other -> %{state | pass: nil, cache: Cache.truncate(state.cache, index)}
+      _other -> %{state | pass: nil, read: %{}, cache: Cache.truncate(state.cache, index)}
     end
   end
 
@@ -297,7 +310,7 @@ defmodule Tiebeam.Services.Watches do
     count = max(length(watches), 1)
     served = watches |> Enum.reduce(index, &min(elem(&1, 1), &2)) |> max(state.cache.tail)
     last = min(index, served + max(div(state.budget, count), 1))
-    deliver(state, watches, served + 1, last)
+    state = deliver(state, watches, served + 1, last)
     cost = @lookup_cost + count * max(last - served, 1)
     {if(last == index, do: :done, else: :more), spend(state, cost)}
   end
@@ -309,10 +322,13 @@ defmodule Tiebeam.Services.Watches do
     end
   end
 
-  defp deliver(_state, _watches, index, last) when index > last, do: :ok
+  defp deliver(state, _watches, index, last) when index > last, do: state
+
+  defp deliver(state, watches, index, last) when not is_map_key(state.read, index),
+    do: deliver(put_in(state.read[index], Cache.change(state.cache, index)), watches, index, last)
 
   defp deliver(state, watches, index, last) do
-    change = Cache.change(state.cache, index)
+    change = Map.fetch!(state.read, index)
 
     # Progress is stored after each message, so a crash repeats at most one.
     for {key, served, filter, _monitor} <- watches,

@@ -134,6 +134,18 @@ defmodule Tiebeam.Leadership.LoadTest do
     assert_lock_kept(lock)
   end
 
+  test "a write returns once the local watchers have its change" do
+    watchers = start_watchers()
+    {:ok, _revision} = KV.watch(@cluster, "flags/")
+    queue_changes()
+    writer = Task.async(KV, :put, [@cluster, "flags/last", @changes + 1, [timeout: 60_000]])
+    :sys.resume(:tiebeam)
+    assert {:ok, _revision} = Task.await(writer, 60_000)
+    assert changes() == Enum.to_list(1..(@changes + 1))
+    {:ok, _revision} = KV.delete(@cluster, "flags/1")
+    assert results(watchers) == [delete: @changes + 1]
+  end
+
   test "a new watcher gets exactly the changes after its revision" do
     {:ok, _revision} = Task.await(Task.async(KV, :watch, [@cluster, "other"]))
     put = &{:put, "flags/all", Codec.encode(&1), :anything}

@@ -81,6 +81,15 @@ defmodule Tiebeam.Server.FanOutTest do
     assert Enum.sort(order) == for(name <- 1..100, do: {:down, name})
   end
 
+  test "a sequential caller's change has reached the watchers when it returns" do
+    pids = crowd(200, fn -> {:ok, _watch, _services} = Services.watch(@cluster) end)
+
+    for name <- 1..100 do
+      :ok = Services.register(@cluster, name)
+      assert queued(pids) == 200 * name
+    end
+  end
+
   test "a watcher has its changes before a reply, and none after unwatch" do
     watchers()
 
