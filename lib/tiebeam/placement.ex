@@ -89,8 +89,9 @@ defmodule Tiebeam.Placement do
 
   - a ring's handler, on owners and followers, and a `Tiebeam.StateMachine`;
   - a child that is suspended without a quorum, with its descendants;
-  - a child that is still starting after the wait, which is logged, or that begins to start
-    during the upgrade.
+  - a child that is still starting after the wait, which is logged;
+  - a process that starts during the wait, under any supervisor that OTP has already listed, even an
+    ordinary one. Keep `init/1` short, and do slow work in `handle_continue/2`.
 
   Use a [rolling restart](operations.md#rolling-restarts) to change such a state. Upgrade only a
   node that has a quorum, because OTP resumes the suspended holder of a strong name if it is the
