@@ -3,7 +3,7 @@
 //! | event | the replica | watches | state machines |
 //! |---|---|---|---|
 //! | its group yields or ends | is emptied | all end | start over with their watch |
-//! | a forced group supersedes it | stays until that group's snapshot arrives | end if one of their keys is undone | reload from the snapshot's keys |
+//! | a forced group supersedes it | stays until that group's snapshot arrives | end if one of their keys is undone | reload, unless the snapshot only adds to their keys |
 //!
 //! A forced group starts from the replica of one node, so another node may have applied changes
 //! that it lacks. A watch cannot report their reversal, because its revisions only rise. Nor
@@ -63,7 +63,8 @@ impl MachineCopy {
     /// Prepares the watches for `next`, which is another Raft group's snapshot at `index`.
     ///
     /// A state machine gets the deletion of its `reset` key, and reloads. It could not tell an
-    /// undone command from one that a snapshot of its own covers, as both are deleted keys.
+    /// undone command from one that a snapshot of its own covers, as both are deleted keys. It is
+    /// spared the replay, which delays its queries, if `next` only adds to its keys.
     pub(super) fn leave_history(
         &mut self,
         next: &Machine,
@@ -80,10 +81,14 @@ impl MachineCopy {
         self.watches
             .end_if(|prefix| is_rewound || reset_key(prefix).is_none() && has_undone_key(prefix));
         self.applied = self.applied.min(index);
+        let is_extended = |prefix: &[u8]| {
+            let mut known = self.machine.store().list(prefix);
+            !has_undone_key(prefix) && known.all(|(key, it)| next.store().get(key) == Some(it))
+        };
         reports.extend(self.watches.iter().filter_map(|(watch, prefix)| {
             Some(Report::Watched {
                 watch,
-                key: reset_key(prefix)?,
+                key: reset_key(prefix).filter(|_| !is_extended(prefix))?,
                 stored: None,
                 revision: revision.0,
             })

@@ -198,10 +198,11 @@ fn learner_that_was_behind_keeps_its_watches_in_a_forced_group() {
 }
 
 #[test]
-fn every_state_machine_reloads_after_a_forced_recovery() {
+fn state_machine_reloads_if_a_forced_recovery_undoes_a_command() {
     let (mut net, leader) = group_with_learner();
     let [survivor, _] = followers(leader);
     let machine = "tiebeam/machine/seats/";
+    done(net.call(survivor, put("tiebeam/machine/seats/c/0", "")));
     watch(&mut net, 'd', 1, machine);
     watch(&mut net, survivor, 1, machine);
     net.isolate(survivor);
@@ -210,10 +211,11 @@ fn every_state_machine_reloads_after_a_forced_recovery() {
 
     for name in [survivor, 'd'] {
         assert_eq!(ended(&mut net, name), []);
-        let mut resets = changes(&net, name, 1);
-        resets.retain(|(key, ..)| key.ends_with("/reset"));
-        assert!(matches!(resets[..], [(_, false, at)] if at > lost));
     }
+    assert_eq!(changes(&net, survivor, 1), []);
+    let mut resets = changes(&net, 'd', 1);
+    resets.retain(|(key, ..)| key.ends_with("/reset"));
+    assert!(matches!(resets[..], [(_, false, at)] if at > lost));
 }
 
 #[test]
