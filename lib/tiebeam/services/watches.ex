@@ -26,6 +26,9 @@ defmodule Tiebeam.Services.Watches do
   @slice 4096
   @lookup_cost 3
 
+  # How many changes can be matched against a filter for one such unit.
+  @matches_per_unit 16
+
   # In milliseconds: the minimum interval between slices that are not deferred, and the delay of a
   # deferred one. The server has a high priority, so watchers may run only during that delay.
   @slice_interval 20
@@ -44,7 +47,7 @@ defmodule Tiebeam.Services.Watches do
   # - `counts`: the number of watches per scope, and `count` in total.
   # - `scans`: the scopes that are being reread, each with the last key read. `loading` holds those
   #   whose watchers have yet to get their first list.
-  # - `pass`: `{pid, index}` while all processes from `pid` on are to be served up to `index`.
+  # - `pass`: `{pids, index}` while these processes have yet to be served up to `index`.
   # - `reply_index`: the last change that precedes the oldest held reply.
   # - `budget`: the work left in the slice that began at `slice_at`.
   # - `read`: the changes that this slice has copied from the log, by index.
@@ -283,23 +286,36 @@ defmodule Tiebeam.Services.Watches do
     end
   end
 
-  # A pass sends the oldest changes to each process in turn, and then deletes them.
-  defp continue_pass(%{pass: nil, cache: cache} = state),
-    do: advance_pass(state, 0, min(cache.head, cache.tail + @max_per_pass))
+  # A pass sends the oldest changes to each process that they concern, and then deletes them.
+  defp continue_pass(%{pass: nil, cache: cache} = state) do
+    index = min(cache.head, cache.tail + @max_per_pass)
+    changes = for index <- (cache.tail + 1)..index, do: Cache.change(cache, index)
 
-  defp continue_pass(%{pass: {pid, index}} = state) do
+    pids =
+      for [pid, filter] <- :ets.match(state.table, {{:watch, :"$1", :_}, :_, :"$2", :_}),
+          concerns?(changes, filter),
+          do: pid
+
+    cost = div(state.count * length(changes), @matches_per_unit)
+    spend(%{state | pass: {Enum.dedup(pids), index}}, cost)
+  end
+
+  defp continue_pass(%{pass: {[], index}} = state),
+    do: %{state | pass: nil, read: %{}, cache: Cache.truncate(state.cache, index)}
+
+  defp continue_pass(%{pass: {[pid | pids], index}} = state) do
     case serve(state, pid, index) do
-      {:done, state} -> advance_pass(state, pid, index)
+      {:done, state} -> %{state | pass: {pids, index}}
       {:more, state} -> state
     end
   end
 
-  defp advance_pass(state, previous, index) do
-    # A tuple sorts after all references.
-    case :ets.next(state.table, {:watch, previous, {}}) do
-      {:watch, pid, _reference} -> %{state | pass: {pid, index}}
-      _other -> %{state | pass: nil, read: %{}, cache: Cache.truncate(state.cache, index)}
-    end
+  defp concerns?([], _filter), do: false
+
+  defp concerns?([{scope, previous, service} | changes], filter) do
+    (scope == filter.scope and
+       (Filter.matches?(filter, previous) or Filter.matches?(filter, service))) or
+      concerns?(changes, filter)
   end
 
   # ---- delivery
