@@ -10,7 +10,7 @@ use crate::leadership::group::command::Answer;
 use crate::leadership::group::member::Member;
 use crate::leadership::machine::Kind;
 use crate::leadership::raft::entry::Index;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// The queues that are not empty.
 #[derive(Debug, Default)]
@@ -107,15 +107,24 @@ impl Client {
                 let (value, token) = (Some(claim.value.clone()), claim.token);
                 Some(Answer::Held { value, token })
             }
-            None if is_served => (queue.awaited).map(|token| Answer::Held { value: None, token }),
+            None if is_served => {
+                // Without any holder, only the first waiter's round trip explains the wait.
+                let is_explained =
+                    |&token: &Index| token > 0 || self.is_answered_within(cx, cx.timing.heartbeat);
+                let token = queue.awaited.filter(is_explained)?;
+                Some(Answer::Held { value: None, token })
+            }
             _ => None,
         }
     }
 
+    fn is_answered_within(&self, cx: &Context, limit: Duration) -> bool {
+        (self.session.unanswered_since()).is_none_or(|sent| cx.now.since(sent) < limit)
+    }
+
     /// Whether nothing suggests that the Raft group has stopped applying this node's commands.
     fn is_served(&self, cx: &Context, me: &Member) -> bool {
-        let is_recent = |sent: Instant| cx.now.since(sent) < cx.timing.election;
-        self.session.unanswered_since().is_none_or(is_recent)
+        self.is_answered_within(cx, cx.timing.election)
             && (!self.has_session() || cx.now < self.session.until())
             && self.can_send(cx, me)
             && me.hears_leader(cx)

@@ -244,20 +244,21 @@ fn waiters_for_a_free_lock_learn_of_real_trouble() {
             net.slow.extend(['a', 'b', 'c'].map(stalled));
         },
     ];
-    for (number, fault) in faults.into_iter().enumerate() {
+    let faults = faults.into_iter().enumerate();
+    for ((number, fault), millis) in faults.flat_map(|fault| [(fault, 200), (fault, 1_000)]) {
         let (mut net, leader, others) = group();
         let node = if number == 1 { others[0] } else { leader };
         if number == 1 {
             net.pause(others[1]);
         }
         fault(&mut net, leader, others);
-        let timeout = Duration::from_secs(1);
+        let timeout = Duration::from_millis(millis);
         let calls =
             ["p", "q", "r"].map(|pid| net.request_with_timeout(node, wait_for("l", pid), timeout));
         for call in calls {
             let reply = net.until("it is answered", |net| net.reply_to(call));
             let is_trouble = matches!(reply, Answer::Unknown | Answer::NoLeader);
-            assert!(is_trouble, "fault {number}: {reply:?}");
+            assert!(is_trouble, "fault {number}, {millis} ms: {reply:?}");
         }
     }
 }
