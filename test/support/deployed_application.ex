@@ -12,9 +12,9 @@ defmodule Support.DeployedApplication do
   """
   def start(files, {port, file} = _probe) do
     load(files, &{&1, []})
-    for id <- :logger.get_handler_ids(), do: :logger.set_handler_config(id, :level, :none)
-    :ok = :logger.add_handler(:warnings, __MODULE__, %{config: warnings(file)})
     Logger.configure(level: :warning)
+    for id <- :logger.get_handler_ids(), do: :logger.remove_handler(id)
+    :ok = :logger.add_handler(:warnings, __MODULE__, %{config: warnings(file)})
     {:ok, _started} = Application.ensure_all_started(:my_app)
 
     singleton = [cluster: MyApp.Cluster, name: "probe", child: ExclusiveChild.spec(0, port, file)]
