@@ -72,6 +72,8 @@ pub(super) struct History {
     pub(super) may_end: bool,
     /// Whether the witness forgets acknowledged swaps, so that two nodes may own the work.
     pub(super) may_fork: bool,
+    /// Whether a stray node, an old volume or a double bootstrap has added a second Raft group.
+    pub(super) has_second_group: bool,
 }
 
 impl World {
@@ -125,8 +127,9 @@ impl World {
     }
 
     /// Requires that a witness lets no second Raft group start, even one that does no work.
-    pub(super) fn check_bootstrap(&self, id: Id) -> Outcome {
-        if matches!(self.plan.scenario, Scenario::Workload(_)) {
+    pub(super) fn check_bootstrap(&mut self, id: Id) -> Outcome {
+        if matches!(self.plan.scenario, Scenario::Workload(_)) && self.has_bootstrapped(id) {
+            self.record_double_bootstrap(id);
             return self.check_empty_store(id);
         }
         let own = self.nodes[id]
@@ -174,14 +177,16 @@ impl World {
         )
     }
 
+    /// Until two Raft groups or the branches of a fork meet, each counts its own tokens.
+    const fn may_tokens_fall(&self) -> bool {
+        self.plan.has_two_groups() || self.history.has_second_group || self.history.may_fork
+    }
+
     pub(super) fn granted(&mut self, id: Id, token: Index) -> Outcome {
         self.trace(id, format_args!("runs the singleton with token {token}"));
         let is_alone = !self.peers(id).any(|node| node.runs_singleton(self.now));
         self.require(Rule::Exclusion, is_alone, "two singletons run")?;
-        // Until two groups meet, each counts its own tokens.
-        let rises = token > self.history.highest_token
-            || self.plan.has_two_groups()
-            || self.history.may_fork;
+        let rises = token > self.history.highest_token || self.may_tokens_fall();
         self.require(
             Rule::Fencing,
             rises && token < 1 << 53,
@@ -218,9 +223,7 @@ impl World {
             self.history.groups.len() <= allowed,
             "a second group was bootstrapped",
         )?;
-        let rises = term >= self.history.highest_term
-            || self.plan.has_two_groups()
-            || self.history.may_fork;
+        let rises = term >= self.history.highest_term || self.may_tokens_fall();
         self.require(Rule::Fencing, rises, "the leader's token fell")?;
         (self.history.term, self.history.highest_term) =
             (term, self.history.highest_term.max(term));

@@ -7,6 +7,8 @@
 //! 3. Once the faults end, all pods work without an operator, unless two groups hold data or the
 //!    data is gone with the quorum ([`Rule::Availability`]). [`Site::await_rollback`] has the one
 //!    exception.
+//! 4. Tokens rise, until a stray node or an old volume appears ([`Rule::Fencing`]).
+//!    [`World::record_double_bootstrap`] has the one exception.
 
 use std::collections::BTreeSet;
 
@@ -59,13 +61,29 @@ impl World {
         Ok(())
     }
 
+    /// Whether a node is the first member of an empty Raft group.
+    pub(super) fn has_bootstrapped(&self, id: Id) -> bool {
+        let node = &self.nodes[id];
+        let members = self.nodes.iter().filter(|other| other.group == node.group);
+        node.group.is_some() && members.count() == 1 && node.keys.is_empty()
+    }
+
+    /// Records a bootstrap beside a connected node whose own new Raft group has had no leader yet.
+    ///
+    /// The core's wait for a peer that bootstraps can count from an earlier wait for that peer. Pods
+    /// that have waited together for 30 s can therefore each bootstrap, and their groups then merge.
+    pub(super) fn record_double_bootstrap(&mut self, id: Id) {
+        let links = self.nodes[id].links.values();
+        let mut groups = links.filter_map(|link| self.nodes[link.to].group);
+        if groups.any(|group| !self.history.groups.contains(&group)) {
+            self.counters.count("double bootstraps");
+            self.history.has_second_group = true;
+        }
+    }
+
     /// Requires that a node which has just bootstrapped had no reason to expect data elsewhere.
     pub(super) fn check_empty_store(&self, id: Id) -> Outcome {
         let node = &self.nodes[id];
-        let members = self.nodes.iter().filter(|other| other.group == node.group);
-        if node.group.is_none() || members.count() > 1 || !node.keys.is_empty() {
-            return Ok(());
-        }
         let is_up = |name: &&NodeName| {
             (self.nodes.iter()).any(|other| other.name == **name && other.runs_tiebeam())
         };
@@ -114,6 +132,7 @@ impl Site<'_> {
 
     /// Starts a node that DNS hides from the pods, and lets it work alone.
     fn start_stray(&mut self, stores_children: bool) -> Result<Id, Violation> {
+        self.world.history.has_second_group = true;
         self.world.network.is_split = true;
         let stray = self.world.start_new(1)[0];
         self.world.nodes[stray].side = 1;
@@ -156,6 +175,7 @@ impl Site<'_> {
         (self.workload.claims).retain(|ordinal, _| (reset..3).contains(ordinal));
         self.world.history.keys.clear();
         self.scale(reset)?;
+        self.world.history.has_second_group = true;
         self.keeping_group(|site| {
             site.workload.replicas = 3;
             site.pass(40)?;

@@ -192,7 +192,7 @@ impl Plan {
     /// Whether two Raft groups may count their tokens independently.
     pub(super) const fn has_two_groups(&self) -> bool {
         match self.scenario {
-            Scenario::TwoGroups | Scenario::Neighbour | Scenario::Workload(_) => true,
+            Scenario::TwoGroups | Scenario::Neighbour => true,
             Scenario::Accident(accident) => accident.has_two_groups(),
             _ => false,
         }

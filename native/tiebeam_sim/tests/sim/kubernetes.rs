@@ -2,6 +2,7 @@
 
 use tiebeam_core::Cluster;
 use tiebeam_core::leadership::Mutation;
+use tiebeam_sim::ownership::Counters;
 use tiebeam_sim::platform::{Rule, World, run_kubernetes_seeds};
 
 /// The events without which the runs would be vacuous.
@@ -16,12 +17,13 @@ const EVENTS: &[&str] = &[
     "stray nodes",
 ];
 
-fn check_seeds(count: u64) {
+fn check_seeds(count: u64) -> Counters {
     let (violations, counters) = run_kubernetes_seeds(crate::seed::first(), count);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     for event in crate::seed::required(EVENTS) {
         assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
     }
+    counters
 }
 
 #[test]
@@ -32,7 +34,16 @@ fn rules_hold_for_few_seeds() {
 #[test]
 #[ignore = "full tier"]
 fn rules_hold_for_many_seeds() {
-    check_seeds(500);
+    let counters = check_seeds(500);
+    // The rules exempt these outcomes, so they must stay rare.
+    assert!(
+        counters.get("blocked rollbacks") <= counters.get("rollbacks") / 6,
+        "too many blocked rollbacks in:\n{counters}"
+    );
+    assert!(
+        counters.get("double bootstraps") <= counters.get("crash loops") / 100,
+        "too many double bootstraps in:\n{counters}"
+    );
 }
 
 fn is_caught(mutant: fn(&mut Cluster), rule: Rule) -> bool {
@@ -46,6 +57,12 @@ fn is_caught(mutant: fn(&mut Cluster), rule: Rule) -> bool {
 fn bootstrap_in_a_crash_loop_is_caught() {
     let mutant = |core: &mut Cluster| core.switch_off(Mutation::BootstrapsInOutage);
     assert!(is_caught(mutant, Rule::EmptyStore));
+}
+
+#[test]
+fn tokens_that_restart_in_a_new_group_are_caught() {
+    let mutant = |core: &mut Cluster| core.switch_off(Mutation::TokensRestart);
+    assert!(is_caught(mutant, Rule::Fencing));
 }
 
 #[test]

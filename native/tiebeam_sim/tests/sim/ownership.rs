@@ -154,7 +154,13 @@ type NewWorld = fn(Pattern, u64) -> World;
 type RunSeeds = fn(Pattern, u64, u64) -> (Vec<String>, Counters);
 
 /// Runs `count` seeds of each pattern, in which each event must occur at least `min` times.
-fn check_seeds(run: RunSeeds, patterns: &[Pattern], count: u64, events: &[&str], min: u64) {
+fn check_seeds(
+    run: RunSeeds,
+    patterns: &[Pattern],
+    count: u64,
+    events: &[&str],
+    min: u64,
+) -> Counters {
     let mut sum = Counters::default();
     for pattern in patterns {
         let (violations, counters) = run(*pattern, crate::seed::first(), count);
@@ -164,6 +170,7 @@ fn check_seeds(run: RunSeeds, patterns: &[Pattern], count: u64, events: &[&str],
     for event in crate::seed::required(events) {
         assert!(sum.get(event) >= min, "too few {event} in:\n{sum}");
     }
+    sum
 }
 
 fn violated_rule(mutant: Mutant, world: World) -> Option<Rule> {
@@ -218,7 +225,12 @@ fn lives_hold_for_few_seeds() {
 #[test]
 #[ignore = "full tier"]
 fn lives_hold_for_many_seeds() {
-    check_seeds(run_lives_seeds, &[Supervisor], 2_000, LIVES_EVENTS, 100);
+    let counters = check_seeds(run_lives_seeds, &[Supervisor], 2_000, LIVES_EVENTS, 100);
+    // The rule exempts these copies, so they must stay rare.
+    assert!(
+        counters.get("copies behind a late link") <= counters.get("netsplits") / 20,
+        "too many copies behind a late link in:\n{counters}"
+    );
 }
 
 #[test]
