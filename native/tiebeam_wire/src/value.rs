@@ -77,7 +77,7 @@
 //! `Term` takes such data, the other types get to convert it, as from a charlist. Only a list of
 //! strings goes to the `Term` before a `String` would join it. Serde's own rules apply to such
 //! data: a struct also reads a list of its fields, and one whose fields are all optional reads any
-//! map.
+//! map. An enum with both `tag` and `content` instead follows the rules of a plain field.
 //!
 //! In a value with any other term, such as a tuple, a pid or an Elixir struct, and in one that
 //! `serde_json` would refuse, such as a charlist for a `String`, a type reads what it reads as a
