@@ -2,8 +2,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   @moduledoc false
   # Builds the NIF from source.
   #
-  # Cargo runs on every compilation, because only it knows whether a crate is stale, and the check
-  # takes a tenth of a second. The NIF is always optimised, because it runs in production.
+  # A usable Cargo runs on every compilation, because only it knows about the toolchain and its
+  # flags, and the check takes a tenth of a second. The NIF is always optimised, because it runs
+  # in production.
 
   @crate __DIR__
   # Maximum line length that the port delivers in one message.
@@ -12,10 +13,17 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   # milliseconds of silence.
   @silence 10_000
 
+  @doc "Returns whether cargo is in `PATH`, runs, and is recent enough."
+  def usable? do
+    case version("cargo") do
+      {:ok, version} -> not too_old?(version)
+      _unavailable -> false
+    end
+  end
+
   @doc "Raises if cargo or rustc is missing or too old, with a clearer message than Cargo's."
   def check do
-    [_, needed] =
-      Regex.run(~r/^rust-version = "([^"]+)"/m, File.read!(Path.join(@crate, "Cargo.toml")))
+    needed = minimum_version()
 
     for program <- ["cargo", System.get_env("RUSTC") || "rustc"] do
       case version(program) do
@@ -32,7 +40,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
           )
 
         {:ok, version} ->
-          if Version.compare(version, needed <> ".0") == :lt do
+          if too_old?(version) do
             Mix.raise(
               "tiebeam: Rust is too old: #{System.find_executable(program)} is #{version}, " <>
                 "and building the NIF requires Rust #{needed}. #{remedy()}"
@@ -165,6 +173,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         _ -> {:error, path, String.trim(text)}
       end
     end
+  end
+
+  defp too_old?(version), do: Version.compare(version, minimum_version() <> ".0") == :lt
+
+  defp minimum_version do
+    manifest = File.read!(Path.join(@crate, "Cargo.toml"))
+    [_, version] = Regex.run(~r/^rust-version = "([^"]+)"/m, manifest)
+    version
   end
 
   defp remedy do

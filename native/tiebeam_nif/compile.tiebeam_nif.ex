@@ -1,3 +1,4 @@
+Code.require_file("fingerprint.ex", __DIR__)
 Code.require_file("receipt.ex", __DIR__)
 
 # Runs when Mix loads `mix.exs`, because it may never run the compiler below.
@@ -11,7 +12,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   use Mix.Task.Compiler
 
-  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Demand, Prebuilt, Receipt, Target}
+  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Demand, Fingerprint, Prebuilt, Receipt, Target}
 
   @list Path.join(__DIR__, "prebuilt.config")
 
@@ -53,10 +54,12 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   defp obtain(library) do
-    case Prebuilt.find(@list, Target.system(), "NIF") do
+    system = Target.system()
+
+    case Prebuilt.find(@list, system, "NIF") do
       {:ok, prebuilt} -> prebuilt(prebuilt, library)
-      {:none, reason} -> build(library, reason)
-      :source -> build(library, nil)
+      {:none, reason} -> update_build(library, system.target, reason)
+      :source -> update_build(library, system.target, nil)
     end
   end
 
@@ -70,6 +73,19 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
           {:ok, bytes} -> install(bytes, library)
           {:error, message} -> Mix.raise(message)
         end
+    end
+  end
+
+  # Later Docker stages, cron and sudo often have no Rust, or only the system's old one.
+  defp update_build(library, target, cause) do
+    inputs = Fingerprint.inputs(target)
+
+    if Cargo.usable?() or not Fingerprint.current?(inputs, library) do
+      result = build(library, cause)
+      Fingerprint.save(inputs, library)
+      result
+    else
+      {:noop, []}
     end
   end
 

@@ -53,6 +53,8 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   `RUN apk add --no-cache build-base`. The final image needs `libgcc`. A `path:` dependency must
   be inside the Docker build context, and copied before `mix deps.get`.
 
+  Once the NIF is built, Mix tasks need no Rust until Tiebeam's Rust sources or the platform change.
+
   `mix compile` restores a NIF that was deleted from `_build`. A Hex dependency, or a git dependency
   with another build path, needs `mix deps.compile tiebeam --force` for that.
 

@@ -11,6 +11,11 @@ defmodule Mix.Tasks.NifBuildTest do
   @library "shop/_build/dev/lib/tiebeam/priv/native/tiebeam_nif.so"
   @announcement "building the NIF with cargo, which takes a few minutes\n"
 
+  @sources ~w(Cargo.toml native/tiebeam_nif/Cargo.lock native/tiebeam_nif/build.rs
+              native/tiebeam_nif/.cargo/config.toml native/tiebeam_nif/src/lib.rs
+              native/tiebeam_core/Cargo.toml native/tiebeam_core/src/raft/log.rs
+              native/tiebeam_store/src/lib.rs)
+
   # The package has only the NIF's compiler. The mock compiles only if its output is missing.
   setup do
     dir = Scratch.dir()
@@ -27,6 +32,8 @@ defmodule Mix.Tasks.NifBuildTest do
       def project, do: [app: :tiebeam, version: "0.1.0", compilers: [:tiebeam_nif, :elixir, :app]]
     end
     """)
+
+    for file <- @sources, do: write(dir, "tiebeam/#{file}", "")
 
     UserShell.rust(Path.join(dir, "rust"), "1.999.0")
 
@@ -64,6 +71,81 @@ defmodule Mix.Tasks.NifBuildTest do
     assert mix(dir, "compile") == ""
   end
 
+  test "a current NIF needs no usable cargo, even in a copy of the project", %{dir: dir} do
+    project(dir, :path, deps: [tiebeam: [path: "../tiebeam"]])
+    mix(dir, "compile")
+
+    copy = Scratch.dir()
+    for name <- ~w(shop tiebeam), do: File.cp_r!(Path.join(dir, name), Path.join(copy, name))
+    for file <- @sources, do: File.touch!("#{copy}/tiebeam/#{file}", System.os_time(:second) + 60)
+    assert {_output, 0} = without_cargo(copy, "do run + release")
+    assert [_library] = Path.wildcard("#{copy}/shop/_build/dev/rel/**/tiebeam_nif.so")
+
+    UserShell.program(Path.join(dir, "rust"), "cargo", "echo no default toolchain; exit 1")
+    assert mix(dir, "run") == ""
+    UserShell.rust(Path.join(dir, "rust"), "1.63.0")
+    assert mix(dir, "run") == ""
+  end
+
+  @tag :full
+  test "a NIF that differs from its sources or its platform needs cargo", %{dir: dir} do
+    project(dir, :path, [])
+    mix(dir, "compile")
+
+    for file <- [@library | Enum.map(@sources, &"tiebeam/#{&1}")] do
+      path = Path.join(dir, file)
+      content = File.read!(path)
+      File.write!(path, "changed")
+      File.touch!(path, {{2000, 1, 1}, {0, 0, 0}})
+      assert_needs_cargo(dir)
+      File.write!(path, content)
+    end
+
+    assert_needs_cargo(dir, [{"CARGO_BUILD_TARGET", "riscv64gc-unknown-linux-gnu"}])
+    assert {_output, 0} = without_cargo(dir, "compile")
+  end
+
+  @tag :full
+  test "a new source needs cargo once, even if the NIF stays the same", %{dir: dir} do
+    project(dir, :path, [])
+    mix(dir, "compile")
+    write(dir, "tiebeam/native/tiebeam_core/src/new.rs", "")
+    assert_needs_cargo(dir)
+    mix(dir, "compile")
+    assert {_output, 0} = without_cargo(dir, "compile")
+  end
+
+  test "the sources above cover the NIF's own crates" do
+    lock = File.read!("native/tiebeam_nif/Cargo.lock")
+
+    for [_, crate] <- Regex.scan(~r/^name = "(tiebeam\w*)"/m, lock),
+        do: assert(Enum.any?(@sources, &String.starts_with?(&1, "native/#{crate}/src/")), crate)
+  end
+
+  defp assert_needs_cargo(dir, env \\ []) do
+    assert {output, 1} = without_cargo(dir, "compile", env)
+    assert output =~ "cargo not found in PATH"
+  end
+
+  # Cargo may share its directory with programs that Mix needs, so those are linked.
+  defp without_cargo(dir, task, env \\ []) do
+    {with_cargo, others} =
+      System.get_env("PATH")
+      |> String.split(":")
+      |> Enum.split_with(&File.exists?(Path.join(&1, "cargo")))
+
+    links = Path.join(dir, "programs")
+
+    if File.mkdir(links) == :ok do
+      for directory <- with_cargo,
+          name <- File.ls!(directory) -- ["cargo"],
+          do: File.ln_s(Path.join(directory, name), Path.join(links, name))
+    end
+
+    path = {"PATH", Enum.join(others ++ [links], ":")}
+    UserShell.run("mix #{task}", Path.join(dir, "shop"), env: [path | env])
+  end
+
   defp project(dir, source, config) do
     package = Path.join(dir, "tiebeam")
     author = "-c user.name=tiebeam -c user.email=tiebeam@localhost -c commit.gpgsign=false"
@@ -71,7 +153,8 @@ defmodule Mix.Tasks.NifBuildTest do
     for command <- ["init", "add --all", "#{author} commit --allow-empty --message=all"],
         do: UserShell.run!("git #{command}", package)
 
-    config = [app: :shop, version: "0.1.0", deps: [tiebeam: [{source, package}]]] ++ config
+    defaults = [app: :shop, version: "0.1.0", deps: [tiebeam: [{source, package}]]]
+    config = Keyword.merge(defaults, config)
 
     write(dir, "shop/mix.exs", """
     defmodule Shop.MixProject do
