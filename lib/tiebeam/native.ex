@@ -7,6 +7,8 @@ defmodule Tiebeam.Native do
   # The compiler must not load the NIF, which may be built for another platform.
   @compile {:autoload, false}
 
+  alias Tiebeam.Native.Loader
+
   @opaque cluster :: reference
 
   @typedoc "The core's configuration."
@@ -280,22 +282,19 @@ defmodule Tiebeam.Native do
 
   @doc false
   def load do
-    path = Application.app_dir(:tiebeam, "priv/native/tiebeam_nif")
+    case Loader.find() do
+      {:ok, path} ->
+        with {:error, {_reason, text}} <- :erlang.load_nif(path, 0),
+             do: Loader.failed(__MODULE__, text)
 
-    # Without the NIF, the functions below raise. A release loads every module, so an error here
-    # would keep it from booting.
-    if Enum.any?(~w(.so .dll), &File.exists?(path <> &1, [:raw])),
-      do: :erlang.load_nif(String.to_charlist(path), 0),
-      else: :ok
+      # Without the NIF, the functions below raise. A release loads every module, so an error here
+      # would keep it from booting.
+      :error ->
+        :ok
+    end
   end
 
-  defp missing do
-    RuntimeError.exception(
-      "Tiebeam was compiled without its NIF, which clusters and collected handles need; " <>
-        "set `tiebeam_nif: true` in project/0 of mix.exs, and run " <>
-        "`mix deps.compile tiebeam --force`. In a script, list :tiebeam in Mix.install/2"
-    )
-  end
+  defp missing, do: Loader.exception()
 
   @spec new(settings) :: {:ok, cluster} | {:error, message :: String.t()}
   def new(_settings), do: :erlang.nif_error(missing())

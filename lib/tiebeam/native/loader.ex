@@ -1,0 +1,72 @@
+defmodule Tiebeam.Native.Loader do
+  @moduledoc false
+  # Finds the NIF for `Tiebeam.Native`, and explains why it is not loaded.
+
+  @failure {__MODULE__, :failure}
+  @rebuild "run `mix deps.compile tiebeam --force`"
+
+  @doc """
+  Returns the path for `:erlang.load_nif/2`, unless the file is missing. The path stays a charlist,
+  because without a UTF-8 locale a conversion to a string changes its non-ASCII bytes.
+  """
+  @spec find :: {:ok, charlist} | :error
+  def find do
+    suffix = if match?({:win32, _name}, :os.type()), do: ~c".dll", else: ~c".so"
+
+    case :code.lib_dir(:tiebeam) do
+      {:error, :bad_name} ->
+        missing("the directory of the application :tiebeam is not in the code path")
+
+      directory ->
+        path = :filename.join(directory, ~c"priv/native/tiebeam_nif")
+
+        case :file.read_file_info(path ++ suffix, [:raw]) do
+          {:ok, _info} -> {:ok, path}
+          {:error, reason} -> missing("#{text(path ++ suffix)}: #{:file.format_error(reason)}")
+        end
+    end
+  end
+
+  defp missing(cause) do
+    :persistent_term.put(
+      @failure,
+      "failed to find Tiebeam's NIF, which clusters and collected handles need (#{cause}). If " <>
+        "the project was compiled without it, set `tiebeam_nif: true` in project/0 of mix.exs, " <>
+        "and #{@rebuild}. In a script, list :tiebeam in Mix.install/2"
+    )
+
+    :error
+  end
+
+  @doc """
+  Returns the result of `@on_load` for a NIF that the VM has refused.
+
+  After an error, callers would only see an `UndefinedFunctionError`, so the module loads and its
+  functions raise. But a release must not boot with a broken NIF, and a reload must keep the
+  running one.
+  """
+  @spec failed(module, charlist) :: :ok | {:error, String.t()}
+  def failed(module, reason) do
+    message =
+      "failed to load Tiebeam's NIF: #{text(reason)}. If it was built for another platform, " <>
+        "#{@rebuild} on this one, with TIEBEAM_NIF unset, and then build any release again"
+
+    if :code.get_mode() == :embedded or :erlang.module_loaded(module) do
+      # OTP truncates the result when it reports it.
+      :logger.error("~ts", [message])
+      {:error, message}
+    else
+      :persistent_term.put(@failure, message)
+    end
+  end
+
+  @doc "Returns the exception for a call of a NIF that is not loaded."
+  @spec exception :: Exception.t()
+  def exception, do: RuntimeError.exception(:persistent_term.get(@failure))
+
+  # The system's messages are lists of bytes, and so are paths without a UTF-8 locale.
+  defp text(characters) do
+    bytes = :unicode.characters_to_binary(characters, :unicode, :latin1)
+    if is_binary(bytes) and String.valid?(bytes), do: bytes, else: List.to_string(characters)
+  end
+end
