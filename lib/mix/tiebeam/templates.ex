@@ -54,9 +54,15 @@ defmodule Mix.Tiebeam.Templates do
     [profile.dev.package."*"]
     debug = false
     incremental = false
+    # Before Rust 1.98, macOS 27 can refuse to load a stripped procedural macro.
+    strip = false
 
     [profile.release]
     strip = true
+
+    # For procedural macros, as above.
+    [profile.release.build-override]
+    strip = false
     """
   end
 
