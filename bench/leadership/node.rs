@@ -6,12 +6,11 @@
 //! requests as `subject.erl` on BEAM nodes.
 
 use std::error::Error;
-use std::net::Ipv4Addr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use tiebeam_bench::voter::Voter;
 use tiebeam_node::{
-    Atom, Call, ClusterConfig, ClusterHandle, Config, Cookie, LeadershipError, Node, Pid, Signal,
-    Singleton, Term,
+    Atom, Call, ClusterConfig, ClusterHandle, LeadershipError, Node, Pid, Signal, Singleton, Term,
 };
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -27,29 +26,16 @@ async fn main() -> Result<(), Failure> {
     let [name, cookie, voters, disk] = arguments.as_slice() else {
         return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER DIRECTORY|memory".into());
     };
-    let config = Config::new(name, Cookie::new(cookie)).listen(Ipv4Addr::LOCALHOST.into());
-    let node = Node::start(config).await?;
-    let voters = || voters.split(',');
-    let mut settings = ClusterConfig::lan()
-        .voters(voters())
-        .join(voters())
-        .session(SESSION);
+    let mut settings = ClusterConfig::lan().session(SESSION);
     if disk != "memory" {
         settings = settings.data_dir(disk);
     }
+    let mut voter = Voter::start(name, cookie, voters, settings).await?;
     let subject = Subject {
-        cluster: node.cluster(settings).await?,
-        node: node.clone(),
+        node: voter.node,
+        cluster: voter.cluster,
     };
-    let mut bench = node.spawn("bench")?;
-    println!("ready");
-
-    // Exit when the parent process does.
-    std::thread::spawn(|| {
-        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        std::process::exit(0);
-    });
-    while let Some(signal) = bench.recv().await {
+    while let Some(signal) = voter.bench.recv().await {
         // One task per call, so that a slow one does not block the others.
         if let Signal::Call(call) = signal {
             tokio::spawn(subject.clone().answer(call));

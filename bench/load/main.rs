@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tiebeam_bench::voter::Voter;
 use tiebeam_node::{
-    Atom, ClusterConfig, ClusterHandle, Config, Consistency, Cookie, LockGuard, Node, Process,
-    ServiceFilter, ServiceOptions, Signal, Term,
+    Atom, ClusterConfig, ClusterHandle, Consistency, LockGuard, Node, Process, ServiceFilter,
+    ServiceOptions, Signal, Term,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -31,25 +31,14 @@ async fn main() -> Result<(), Failure> {
     let [name, cookie, voters] = arguments.as_slice() else {
         return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER".into());
     };
-    let config = Config::new(name, Cookie::new(cookie)).listen(Ipv4Addr::LOCALHOST.into());
-    let node = Node::start(config).await?;
-    let voters = || voters.split(',');
-    let settings = ClusterConfig::lan().voters(voters()).join(voters());
+    let mut voter = Voter::start(name, cookie, voters, ClusterConfig::lan()).await?;
     let mut subject = Subject {
-        cluster: node.cluster(settings).await?,
-        node: node.clone(),
+        node: voter.node,
+        cluster: voter.cluster,
         lock: None,
         workers: Vec::new(),
     };
-    let mut bench = node.spawn("bench")?;
-    println!("ready");
-
-    // Exit when the parent process does.
-    std::thread::spawn(|| {
-        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        std::process::exit(0);
-    });
-    while let Some(signal) = bench.recv().await {
+    while let Some(signal) = voter.bench.recv().await {
         if let Signal::Call(call) = signal {
             let reply = subject.handle(call.request()).await?;
             call.reply_term(reply)?;
