@@ -1,31 +1,53 @@
 defmodule Tiebeam.Leadership.TimedCall do
   @moduledoc false
-  # A call to a local server that enforces the request's timeout itself, by replying with an error.
-  # The caller exits, as from `GenServer.call/3`, only if the server is down or hung.
+  # A call whose wait can be extended, for a server that may have a reason to reply late.
+  #
+  # Every `receive` for the reply must be in this module, which creates the monitor. Otherwise it
+  # would scan the caller's mailbox, as `:gen_server.wait_response/2` does.
 
   import Tiebeam.OTP, only: :macros
 
   # A server that takes this many milliseconds longer than the timeout is hung.
   @margin 5_000
 
+  @typedoc "Runs when a wait ends without a reply. Decides whether to wait again, and how long."
+  @type on_timeout :: (-> {:wait, non_neg_integer, on_timeout} | {:give_up, cause :: term})
+
+  @doc """
+  Calls a local server that enforces the request's timeout itself, by replying with an error. The
+  caller exits, as from `GenServer.call/3`, only if the server is down or hung.
+  """
   @spec call(pid | atom, request :: term, timeout :: non_neg_integer) :: term
-  @dialyzer {:no_improper_lists, call: 3}
   def call(server, request, timeout) do
     pid = GenServer.whereis(server) || fail(:noproc, server, request, timeout)
 
-    # `:gen_server.wait_response/2` would scan the caller's mailbox.
-    monitor = :erlang.monitor(:process, pid, alias: :reply_demonitor)
-    send(pid, gen_call({self(), alias_tag(monitor)}, request))
-
     # A pause of the VM would use up a single timer before the server could reply.
-    with :timeout <- await(monitor, timeout),
-         :timeout <- await(monitor, @margin),
-         Process.demonitor(monitor),
-         :timeout <- await(monitor, 0) do
-      fail(:timeout, server, request, timeout)
-    else
+    case run(pid, request, timeout, fn -> {:wait, @margin, fn -> {:give_up, :timeout} end} end) do
       {:reply, reply} -> reply
-      {:down, reason} -> fail(reason, server, request, timeout)
+      {_down_or_given_up, reason} -> fail(reason, server, request, timeout)
+    end
+  end
+
+  @doc "Sends a `GenServer` request, and waits for the reply. No reply arrives after it returns."
+  @spec run(pid | {atom, node}, request :: term, timeout :: non_neg_integer, on_timeout) ::
+          {:reply, term} | {:down, reason :: term} | {:given_up, cause :: term}
+  @dialyzer {:no_improper_lists, run: 4}
+  def run(server, request, timeout, on_timeout) do
+    monitor = :erlang.monitor(:process, server, alias: :reply_demonitor)
+    send(server, gen_call({self(), alias_tag(monitor)}, request))
+    wait(monitor, timeout, on_timeout)
+  end
+
+  defp wait(monitor, timeout, on_timeout) do
+    with :timeout <- await(monitor, timeout) do
+      case on_timeout.() do
+        {:wait, timeout, on_timeout} ->
+          wait(monitor, timeout, on_timeout)
+
+        {:give_up, cause} ->
+          Process.demonitor(monitor)
+          with :timeout <- await(monitor, 0), do: {:given_up, cause}
+      end
     end
   end
 

@@ -7,8 +7,7 @@ defmodule Tiebeam.Registry.Mutex do
 
   use GenServer
 
-  import Tiebeam.OTP, only: :macros
-
+  alias Tiebeam.Leadership.TimedCall
   alias Tiebeam.Server.{Calls, Monitor}
   alias Tiebeam.Table
 
@@ -66,29 +65,16 @@ defmodule Tiebeam.Registry.Mutex do
     end
   end
 
-  @dialyzer {:no_improper_lists, lock: 3}
   defp lock(_cluster, {name, node}, request) when node == node(),
     do: Table.if_running(:ok, fn -> GenServer.call(name, request, :infinity) end)
 
-  # `:gen_server.wait_response/2` would scan the caller's mailbox.
-  defp lock(cluster, {_name, node} = server, request) do
-    monitor = :erlang.monitor(:process, server, alias: :reply_demonitor)
-    send(server, gen_call({self(), alias_tag(monitor)}, request))
-    await(monitor, cluster, node, @check_interval)
-  end
+  defp lock(cluster, {_name, node} = server, request),
+    do: TimedCall.run(server, request, @check_interval, fn -> check(cluster, node) end)
 
-  defp await(monitor, cluster, node, timeout) do
-    receive do
-      {alias_tag(^monitor), :ok} -> :ok
-      {:DOWN, ^monitor, :process, _server, _reason} -> :ok
-    after
-      timeout ->
-        cond do
-          timeout == 0 -> :ok
-          node in peers(cluster) -> await(monitor, cluster, node, timeout)
-          Process.demonitor(monitor) -> await(monitor, cluster, node, 0)
-        end
-    end
+  defp check(cluster, node) do
+    if node in peers(cluster),
+      do: {:wait, @check_interval, fn -> check(cluster, node) end},
+      else: {:give_up, :unresponsive}
   end
 
   defp peers(cluster) do

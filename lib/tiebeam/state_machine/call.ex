@@ -7,8 +7,7 @@ defmodule Tiebeam.StateMachine.Call do
   # while the replica answers pings. A ping is a system message, which the Elixir replicas of
   # version 0.2.0-g and older understand too.
 
-  import Tiebeam.OTP, only: :macros
-
+  alias Tiebeam.Leadership.TimedCall
   alias Tiebeam.Table
 
   # In milliseconds: how long after the timeout a replica that answers pings counts as hung, the
@@ -27,7 +26,6 @@ defmodule Tiebeam.StateMachine.Call do
 
   @doc "Sends a request and returns the reply. Exits like `GenServer.call/3` without a replica."
   @spec run(GenServer.server(), request :: tuple, timeout :: non_neg_integer) :: term
-  @dialyzer {:no_improper_lists, run: 3}
   def run(server, request, timeout) do
     call = {GenServer, :call, [server, request, timeout + @margin]}
     replica = GenServer.whereis(server) || exit({:noproc, call})
@@ -38,52 +36,37 @@ defmodule Tiebeam.StateMachine.Call do
     flag = if kind == :query and node_of(replica) == node(), do: :atomics.new(1, [])
     request = if flag, do: {:cancellable, flag, request}, else: request
 
-    monitor = :erlang.monitor(:process, replica, alias: :reply_demonitor)
-    send(replica, gen_call({self(), alias_tag(monitor)}, request))
+    case TimedCall.run(replica, request, timeout, fn -> late(replica, now() + @margin) end) do
+      {:reply, reply} ->
+        reply
 
-    with :timeout <- await(monitor, timeout),
-         {:given_up, cause} <- await_late(monitor, replica, now() + @margin),
-         Process.demonitor(monitor),
-         :timeout <- await(monitor, 0) do
-      if flag, do: :atomics.put(flag, 1, 1)
-      error(kind, cause)
-    else
-      {:reply, reply} -> reply
-      {:down, :noconnection} -> exit({{:nodedown, node_of(replica)}, call})
-      {:down, reason} -> exit({reason, call})
+      {:given_up, cause} ->
+        if flag, do: :atomics.put(flag, 1, 1)
+        error(kind, cause)
+
+      {:down, :noconnection} ->
+        exit({{:nodedown, node_of(replica)}, call})
+
+      {:down, reason} ->
+        exit({reason, call})
     end
   end
 
   defp node_of({_name, node}), do: node
   defp node_of(pid), do: node(pid)
 
-  defp await(monitor, timeout) do
-    receive do
-      {alias_tag(^monitor), reply} -> {:reply, reply}
-      {:DOWN, ^monitor, :process, _replica, reason} -> {:down, reason}
-    after
-      timeout -> :timeout
-    end
+  # Most late replies are only just late, so a wait precedes each check.
+  defp late(replica, deadline) do
+    if now() >= deadline,
+      do: {:give_up, :hung},
+      else: {:wait, @ping_timeout, fn -> check(replica, deadline) end}
   end
 
-  defp await_late(monitor, replica, deadline) do
+  defp check(replica, deadline) do
     cond do
-      now() >= deadline ->
-        {:given_up, :hung}
-
-      # Most late replies are only just late.
-      (result = await(monitor, @ping_timeout)) != :timeout ->
-        result
-
-      leaderless?(replica) ->
-        with :timeout <- await(monitor, max(deadline - now(), 0)), do: {:given_up, :hung}
-
-      busy?(replica) ->
-        {:given_up, :busy}
-
-      true ->
-        with :timeout <- await(monitor, @ping_interval - @ping_timeout),
-             do: await_late(monitor, replica, deadline)
+      leaderless?(replica) -> {:wait, max(deadline - now(), 0), fn -> {:give_up, :hung} end}
+      busy?(replica) -> {:give_up, :busy}
+      true -> {:wait, @ping_interval - @ping_timeout, fn -> late(replica, deadline) end}
     end
   end
 
