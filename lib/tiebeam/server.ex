@@ -454,18 +454,18 @@ defmodule Tiebeam.Server do
   end
 
   defp turn(state, events) do
-    {core, state} = Core.turn(state.core, events, state, &perform_all/2)
-    state = %{state | core: core} |> end_fanout_turn() |> end_services_turn()
+    {core, state} = Core.turn(state.core, events, begin_services_turn(state), &perform_all/2)
+    state = end_fanout_turn(%{state | core: core})
     if Native.now() - state.refreshed_at >= @refresh_interval, do: refresh(state), else: state
   end
 
   defp end_fanout_turn(state) when state.group.watches.fanout.deadline == nil, do: state
   defp end_fanout_turn(state), do: update_in(state.group.watches.fanout, &Fanout.end_turn/1)
 
-  defp end_services_turn(state) when state.names.notifier.services.count == 0, do: state
+  defp begin_services_turn(state) when state.names.notifier.services.count == 0, do: state
 
-  defp end_services_turn(state),
-    do: update_in(state.names.notifier.services, &Tiebeam.Services.Watches.end_turn/1)
+  defp begin_services_turn(state),
+    do: update_in(state.names.notifier.services, &Tiebeam.Services.Watches.begin_turn/1)
 
   defp wall_clock, do: max(System.os_time(:microsecond), 0)
 

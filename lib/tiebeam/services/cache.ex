@@ -1,6 +1,6 @@
 defmodule Tiebeam.Services.Cache do
   @moduledoc false
-  # The services of the watched scopes, and the log of changes that some watch has yet to get.
+  # The services of the watched topics, and the log of changes that some watch has yet to get.
   # `Tiebeam.Services.Watches` writes both. They are in a table that survives a crash of the server.
   #
   # | row | meaning |
@@ -22,7 +22,23 @@ defmodule Tiebeam.Services.Cache do
   @typedoc "A key of the group table."
   @type key :: {scope :: atom, group :: term, pid}
 
+  @typedoc "The services of a scope: all of them, or those of one group."
+  @type topic :: {scope :: atom, :any | {:name, group :: term}}
+
   @type change :: {scope :: atom, previous :: Service.t() | nil, Service.t() | nil}
+  @type entry :: {index :: pos_integer, change}
+
+  @doc "Returns the narrowest topic that has all services that match a filter."
+  @spec topic(Filter.t()) :: topic
+  def topic(%Filter{scope: scope, name: :any}), do: {scope, :any}
+  def topic(%Filter{scope: scope, name: {:name, name}}), do: {scope, {:name, Key.from_name(name)}}
+
+  @doc "Returns the topics that have the services of a group."
+  @spec topics(scope :: atom, group :: term) :: [topic]
+  def topics(scope, group), do: [{scope, :any}, {scope, {:name, group}}]
+
+  defp group_pattern({_scope, :any}), do: :_
+  defp group_pattern({_scope, {:name, group}}), do: group
 
   @spec new(Tiebeam.name()) :: t
   def new(cluster) do
@@ -49,7 +65,7 @@ defmodule Tiebeam.Services.Cache do
   """
   @spec list(Tiebeam.name(), Filter.t()) :: {[Service.t()], index :: non_neg_integer}
   def list(cluster, filter) do
-    group = with {:name, name} <- filter.name, do: Key.from_name(name), else: (:any -> :_)
+    group = group_pattern(topic(filter))
 
     Table.read(cluster, fn ->
       table = table(cluster)
@@ -106,18 +122,22 @@ defmodule Tiebeam.Services.Cache do
     end
   end
 
-  @doc "Returns a scope's first key, or the one after a key, in the group table or in the cache."
-  @spec next(t, scope :: atom, key | nil) :: key | nil
-  def next(cache, scope, nil) do
+  @doc "Returns a topic's first key, or the one after a key, in the group table or in the cache."
+  @spec next(t, topic, key | nil) :: key | nil
+  def next(cache, {scope, _name} = topic, nil) do
+    group = group_pattern(topic)
+
     lowest(
       scope,
-      first(cache.groups, {{scope, :_, :_}, :_, :_}),
-      first(cache.table, {{:service, scope, :_, :_}, :_})
+      first(cache.groups, {{scope, group, :_}, :_, :_}),
+      first(cache.table, {{:service, scope, group, :_}, :_})
     )
   end
 
-  def next(cache, scope, key),
-    do: lowest(scope, :ets.next(cache.groups, key), :ets.next(cache.table, row_key(key)))
+  def next(cache, {scope, name}, key) do
+    next = lowest(scope, :ets.next(cache.groups, key), :ets.next(cache.table, row_key(key)))
+    if next && name in [:any, {:name, elem(next, 1)}], do: next
+  end
 
   defp first(table, pattern),
     do: with({[row], _more} <- :ets.match_object(table, pattern, 1), do: elem(row, 0))
@@ -131,8 +151,10 @@ defmodule Tiebeam.Services.Cache do
     end
   end
 
-  @spec change(t, index :: pos_integer) :: change
-  def change(cache, index), do: :ets.lookup_element(cache.table, {:change, index}, 2)
+  @doc "Returns the logged changes with a range of indexes."
+  @spec entries(t, Range.t()) :: [entry]
+  def entries(cache, indexes),
+    do: for(index <- indexes, do: {index, :ets.lookup_element(cache.table, {:change, index}, 2)})
 
   @doc "Deletes the changes up to an index."
   @spec truncate(t, index :: non_neg_integer) :: t

@@ -1,33 +1,27 @@
 defmodule Tiebeam.Services.Watches do
   @moduledoc false
   # The local service watches, as part of the server's state. `Tiebeam.Services.Cache` logs the
-  # changes of the watched scopes, and each watch has a position in that log.
+  # changes of the watched topics, and each watch in `Tiebeam.Services.WatchTable` has a position in
+  # that log.
   #
   # Changes are sent immediately until a time slice is used up. The rest is deferred to later
   # slices, between which the server handles its other messages. Meanwhile, a reply to a watching
-  # process is held until that process has its changes, and such processes are served first.
-  #
-  # | row, in the cache's table | meaning |
-  # |---|---|
-  # | `{{:watch, pid, reference}, index, filter, monitor}` | a watch, served up to `index` |
-  # | `{{:monitor, monitor}, pid, reference}` | the same, by monitor |
-  # | `{{:reply, number}, from, reply}` | a held reply |
+  # process is held until that process has its changes, and such processes are served first. A held
+  # reply is a row `{{:reply, number}, from, reply}` in the cache's table.
 
   alias Tiebeam.Registry.Key
   alias Tiebeam.Server.Calls
-  alias Tiebeam.Services.{Cache, Filter}
+  alias Tiebeam.Services.{Cache, Filter, WatchTable}
   alias Tiebeam.{Service, Table}
 
-  # Maximum number of watches, because each change is matched against every watch.
+  # Maximum number of watches, because a change may concern all of them.
   @max_watches 4096
 
-  # The work in a time slice, about 10 ms, in units of one change for one watch. Finding a process's
-  # watches, or rereading a service, costs `@lookup_cost`.
-  @slice 4096
-  @lookup_cost 3
-
-  # How many changes can be matched against a filter for one such unit.
-  @matches_per_unit 16
+  # The work in a time slice, about 10 ms, in units of matching one change against one filter, and
+  # the cost of sending a message, and of reading a watch, a change or a service.
+  @slice 65_536
+  @send_cost 16
+  @read_cost 40
 
   # In milliseconds: the minimum interval between slices that are not deferred, and the delay of a
   # deferred one. The server has a high priority, so watchers may run only during that delay.
@@ -45,16 +39,16 @@ defmodule Tiebeam.Services.Watches do
   @max_log_bytes 64 * 1024 * 1024
 
   # - `counts`: the number of watches per scope, and `count` in total.
-  # - `scans`: the scopes that are being reread, each with the last key read. `loading` holds those
+  # - `scans`: the topics that are being reread, each with the last key read. `loading` holds those
   #   whose watchers have yet to get their first list.
-  # - `pass`: `{pids, index}` while these processes have yet to be served up to `index`.
+  # - `pass`: `{ids, served, index}` while these watches have yet to be served up to `index`. Those
+  #   of the first process are served up to `served`.
   # - `reply_index`: the last change that precedes the oldest held reply.
   # - `budget`: the work left in the slice that began at `slice_at`.
-  # - `read`: the changes that this slice has copied from the log, by index.
   @enforce_keys [:cluster, :table, :cache, :slice_at]
   defstruct @enforce_keys ++
               [:pass, :reply_index, count: 0, counts: %{}, scans: %{}, loading: %{}] ++
-              [budget: @slice, deferred?: false, read: %{}]
+              [budget: @slice, deferred?: false]
 
   @doc "Implements `Tiebeam.Services.watch/2` in the caller, which lists the services itself."
   @spec request(Tiebeam.name(), Filter.t()) ::
@@ -62,7 +56,10 @@ defmodule Tiebeam.Services.Watches do
   def request(cluster, filter) do
     server = Table.process(cluster)
 
-    with {:ok, reference, index} <- GenServer.call(server, {:watch_services, filter}) do
+    # With a reference that is created here, `merge/2` skips the older messages in the mailbox.
+    reference = make_ref()
+
+    with {:ok, index} <- GenServer.call(server, {:watch_services, {reference, filter}}) do
       case Cache.list(cluster, filter) do
         {services, ^index} ->
           {:ok, reference, services}
@@ -91,72 +88,62 @@ defmodule Tiebeam.Services.Watches do
   @spec new(Tiebeam.name()) :: struct
   def new(cluster) do
     %{table: table} = cache = Cache.new(cluster)
-    for tag <- [:monitor, :reply], do: :ets.match_delete(table, {{tag, :_}, :_, :_})
-
-    state =
-      for {key, index, filter, _monitor} <-
-            :ets.match_object(table, {{:watch, :_, :_}, :_, :_, :_}),
-          reduce: %__MODULE__{cluster: cluster, table: table, cache: cache, slice_at: now()},
-          do: (state -> add(state, key, index, filter))
-
+    :ets.match_delete(table, {{:reply, :_}, :_, :_})
+    state = %__MODULE__{cluster: cluster, table: table, cache: cache, slice_at: now()}
+    state = Enum.reduce(WatchTable.restore(table), state, &count(&2, &1.scope, 1))
     if state.count == 0, do: state, else: state |> defer() |> refresh()
   end
 
   @doc "Adds a watch for a process. Returns the reply for `request/2`."
-  @spec watch(struct, pid, Filter.t()) :: {term, struct}
-  def watch(%{count: count} = state, _pid, _filter) when count >= @max_watches,
+  @spec watch(struct, pid, {reference, Filter.t()}) :: {term, struct}
+  def watch(%{count: count} = state, _pid, _watch) when count >= @max_watches,
     do: {{:error, {:busy, @max_watches}}, state}
 
-  def watch(state, pid, %Filter{scope: scope} = filter) do
-    reference = make_ref()
+  def watch(state, pid, {reference, filter}) do
+    topic = Cache.topic(filter)
 
     state =
-      if is_map_key(state.counts, scope),
+      if cached?(state, topic),
         do: state,
-        else: scan(%{state | loading: Map.put(state.loading, scope, true)}, scope)
+        else: scan(%{state | loading: Map.put(state.loading, topic, true)}, topic)
 
-    state = add(state, {:watch, pid, reference}, state.cache.head, filter)
-    {{:ok, reference, state.cache.head}, run(state)}
-  end
-
-  defp add(state, {:watch, pid, reference} = key, index, filter) do
-    monitor = Process.monitor(pid)
-
-    :ets.insert(state.table, [
-      {key, index, filter, monitor},
-      {{:monitor, monitor}, pid, reference}
-    ])
-
-    counts = Map.update(state.counts, filter.scope, 1, &(&1 + 1))
-    %{state | count: state.count + 1, counts: counts}
+    WatchTable.add(state.table, {{pid, reference}, state.cache.head, filter})
+    {{:ok, state.cache.head}, state |> count(filter.scope, 1) |> begin_turn() |> run()}
   end
 
   @doc "Cancels a process's watch."
   @spec unwatch(struct, pid, reference) :: struct
   def unwatch(state, pid, reference) do
-    case :ets.take(state.table, {:watch, pid, reference}) do
-      [{_key, _index, %Filter{scope: scope}, monitor}] ->
-        Process.demonitor(monitor)
-        :ets.delete(state.table, {:monitor, monitor})
-        state = %{state | count: state.count - 1}
-
-        case Map.pop!(state.counts, scope) do
-          {1, counts} -> %{state | counts: counts} |> scan(scope) |> run()
-          {count, counts} -> %{state | counts: Map.put(counts, scope, count - 1)}
-        end
-
-      [] ->
-        state
+    if filter = WatchTable.remove(state.table, {pid, reference}) do
+      topic = Cache.topic(filter)
+      state = count(state, filter.scope, -1)
+      if cached?(state, topic), do: state, else: state |> scan(topic) |> begin_turn() |> run()
+    else
+      state
     end
   end
+
+  defp count(state, scope, by) do
+    counts =
+      case Map.get(state.counts, scope, 0) + by do
+        0 -> Map.delete(state.counts, scope)
+        count -> Map.put(state.counts, scope, count)
+      end
+
+    %{state | count: state.count + by, counts: counts}
+  end
+
+  defp cached?(state, {scope, _name} = topic),
+    do: watched?(state, topic) or watched?(state, {scope, :any})
+
+  defp watched?(state, {scope, _name} = topic),
+    do: is_map_key(state.counts, scope) and WatchTable.count(state.table, topic) > 0
 
   @doc "Removes a watch whose process has exited. Returns `nil` for any other monitor."
   @spec handle_down(struct, monitor :: reference) :: struct | nil
   def handle_down(state, monitor) do
-    case :ets.lookup(state.table, {:monitor, monitor}) do
-      [{_key, pid, reference}] -> unwatch(state, pid, reference)
-      [] -> nil
-    end
+    with {pid, reference} <- WatchTable.by_monitor(state.table, monitor),
+         do: unwatch(state, pid, reference)
   end
 
   @doc "Handles a written or deleted row of the group table."
@@ -169,20 +156,29 @@ defmodule Tiebeam.Services.Watches do
   @doc "Rereads all services, because a member's status, or any row, may have changed."
   @spec refresh(struct) :: struct
   def refresh(%{count: 0} = state), do: state
-  def refresh(state), do: state.counts |> Map.keys() |> Enum.reduce(state, &scan(&2, &1)) |> run()
 
-  defp scan(state, scope), do: %{state | scans: Map.put(state.scans, scope, nil)}
+  def refresh(state),
+    do: state.counts |> Map.keys() |> Enum.reduce(state, &scan(&2, {&1, :any})) |> run()
 
-  defp reread(%{cache: cache} = state, {scope, _group, _pid} = key) do
+  defp scan(state, topic), do: %{state | scans: Map.put(state.scans, topic, nil)}
+
+  defp reread(%{cache: cache} = state, {scope, group, _pid} = key) do
+    topics = Enum.filter(Cache.topics(scope, group), &watched?(state, &1))
+
     cond do
-      not is_map_key(state.counts, scope) -> %{state | cache: Cache.delete(cache, key)}
-      is_map_key(state.loading, scope) -> %{state | cache: Cache.load(cache, key)}
-      true -> limit_log(%{state | cache: Cache.update(cache, key)})
+      topics == [] ->
+        %{state | cache: Cache.delete(cache, key)}
+
+      Enum.all?(topics, &is_map_key(state.loading, &1)) ->
+        %{state | cache: Cache.load(cache, key)}
+
+      true ->
+        limit_log(%{state | cache: Cache.update(cache, key)})
     end
   end
 
   defp limit_log(state) when state.cache.bytes > @max_log_bytes,
-    do: state |> continue_pass() |> limit_log()
+    do: state |> start_slice() |> continue_pass() |> limit_log()
 
   defp limit_log(state), do: state
 
@@ -192,19 +188,23 @@ defmodule Tiebeam.Services.Watches do
   @spec continue(struct) :: struct
   def continue(state), do: state |> start_slice() |> work()
 
-  @doc "Gives the next turn a slice of its own, unless the server's mailbox has a backlog."
-  @spec end_turn(struct) :: struct
-  def end_turn(state) when state.budget == @slice or state.deferred?, do: state
+  @doc """
+  Gives the server's turn a slice of its own. While the mailbox has a backlog, turns share a slice.
+  No slice starts within a turn, which could then last as long as its changes take.
+  """
+  @spec begin_turn(struct) :: struct
+  def begin_turn(state) when state.budget == @slice or state.deferred?, do: state
 
-  def end_turn(state) do
+  def begin_turn(state) do
     {:message_queue_len, messages} = Process.info(self(), :message_queue_len)
-    if messages <= @max_backlog, do: start_slice(state), else: state
+
+    if messages <= @max_backlog or now() - state.slice_at >= @slice_interval,
+      do: start_slice(state),
+      else: state
   end
 
   defp run(%{deferred?: true} = state), do: state
-
-  defp run(state),
-    do: work(if now() - state.slice_at >= @slice_interval, do: start_slice(state), else: state)
+  defp run(state), do: work(state)
 
   defp start_slice(state), do: %{state | budget: @slice, slice_at: now()}
   defp spend(state, cost), do: %{state | budget: state.budget - cost}
@@ -214,7 +214,7 @@ defmodule Tiebeam.Services.Watches do
     case next_task(state) do
       nil ->
         if state.deferred?, do: Calls.intercept_replies(nil)
-        %{state | deferred?: false, read: %{}}
+        %{state | deferred?: false}
 
       _task when state.budget <= 0 ->
         defer(state)
@@ -233,6 +233,11 @@ defmodule Tiebeam.Services.Watches do
   # Scans come first, because a held reply must follow the changes that they find.
   defp next_task(state) when map_size(state.scans) > 0, do: :scan
 
+  # Passes get half of each slice. They serve many watchers with less work than one at a time takes.
+  defp next_task(state)
+       when state.cache.tail < state.cache.head and state.budget < div(@slice, 2),
+       do: :pass
+
   defp next_task(state) do
     case state.deferred? and :ets.next(state.table, {:reply, 0}) do
       {:reply, _number} = key -> key
@@ -243,130 +248,121 @@ defmodule Tiebeam.Services.Watches do
   defp defer(state) do
     Process.send_after(self(), :continue_services, @slice_delay)
     Calls.intercept_replies({&__MODULE__.hold_reply/3, state.table})
-    %{state | deferred?: true, read: %{}}
+    %{state | deferred?: true}
   end
 
   @doc "Holds a reply if its caller has a watch. Returns whether it did."
   @spec hold_reply(GenServer.from(), reply :: term, :ets.table()) :: boolean
   def hold_reply({caller, _tag} = from, reply, table) do
-    # A number sorts before all references.
-    match?({:watch, ^caller, _reference}, :ets.next(table, {:watch, caller, 0})) and
+    WatchTable.served(table, caller) != nil and
       :ets.insert(table, {{:reply, System.unique_integer([:positive, :monotonic])}, from, reply})
   end
 
   defp continue_scan(state) do
-    {scope, previous, _others} = :maps.next(:maps.iterator(state.scans))
-    state = spend(state, @lookup_cost)
+    {topic, previous, _others} = :maps.next(:maps.iterator(state.scans))
+    state = spend(state, @read_cost)
 
-    case Cache.next(state.cache, scope, previous) do
+    case Cache.next(state.cache, topic, previous) do
       nil ->
         %{
           state
-          | scans: Map.delete(state.scans, scope),
-            loading: Map.delete(state.loading, scope)
+          | scans: Map.delete(state.scans, topic),
+            loading: Map.delete(state.loading, topic)
         }
 
       key ->
-        reread(%{state | scans: %{state.scans | scope => key}}, key)
+        reread(%{state | scans: %{state.scans | topic => key}}, key)
     end
   end
 
-  defp continue_reply(state, key) do
-    {caller, _tag} = from = :ets.lookup_element(state.table, key, 2)
+  defp continue_reply(%{table: table} = state, key) do
+    {caller, _tag} = from = :ets.lookup_element(table, key, 2)
     index = state.reply_index || state.cache.head
+    served = max(WatchTable.served(table, caller) || index, state.cache.tail)
 
-    case serve(state, caller, index) do
-      {:done, state} ->
-        [{_key, _from, reply}] = :ets.take(state.table, key)
-        GenServer.reply(from, reply)
-        %{state | reply_index: nil}
-
-      {:more, state} ->
-        %{state | reply_index: index}
+    if served >= index do
+      [{_key, _from, reply}] = :ets.take(table, key)
+      GenServer.reply(from, reply)
+      spend(%{state | reply_index: nil}, @read_cost)
+    else
+      {entries, ids, cost} = next_changes(state, served, index, caller)
+      {served, state} = serve(state, ids, entries)
+      WatchTable.put_served(table, caller, served)
+      spend(%{state | reply_index: index}, cost)
     end
   end
 
   # A pass sends the oldest changes to each process that they concern, and then deletes them.
   defp continue_pass(%{pass: nil, cache: cache} = state) do
-    index = min(cache.head, cache.tail + @max_per_pass)
-    changes = for index <- (cache.tail + 1)..index, do: Cache.change(cache, index)
-
-    pids =
-      for [pid, filter] <- :ets.match(state.table, {{:watch, :"$1", :_}, :_, :"$2", :_}),
-          concerns?(changes, filter),
-          do: pid
-
-    cost = div(state.count * length(changes), @matches_per_unit)
-    spend(%{state | pass: {Enum.dedup(pids), index}}, cost)
+    {entries, ids, cost} = next_changes(state, cache.tail, cache.head, :all)
+    pass(spend(state, cost), {ids, cache.tail, cache.tail + length(entries)}, entries)
   end
 
-  defp continue_pass(%{pass: {[], index}} = state),
-    do: %{state | pass: nil, read: %{}, cache: Cache.truncate(state.cache, index)}
+  defp continue_pass(%{pass: {_ids, _served, index} = pass, cache: cache} = state),
+    do: pass(state, pass, Cache.entries(cache, (cache.tail + 1)..index))
 
-  defp continue_pass(%{pass: {[pid | pids], index}} = state) do
-    case serve(state, pid, index) do
-      {:done, state} -> %{state | pass: {pids, index}}
-      {:more, state} -> state
+  defp pass(state, {[], _served, index}, _entries),
+    do: %{state | pass: nil, cache: Cache.truncate(state.cache, index)}
+
+  defp pass(state, pass, _entries) when state.budget <= 0, do: %{state | pass: pass}
+
+  defp pass(%{cache: %{tail: tail}} = state, {[{pid, _} | _] = ids, served, index}, entries) do
+    {own, others} = Enum.split_while(ids, &(elem(&1, 0) == pid))
+
+    case serve(state, own, Enum.drop(entries, served - tail)) do
+      {^index, state} -> pass(state, {others, tail, index}, entries)
+      {served, state} -> pass(state, {ids, served, index}, entries)
     end
   end
 
-  defp concerns?([], _filter), do: false
-
-  defp concerns?([{scope, previous, service} | changes], filter) do
-    (scope == filter.scope and
-       (Filter.matches?(filter, previous) or Filter.matches?(filter, service))) or
-      concerns?(changes, filter)
+  # Returns the next changes after `served`, up to `index`, their watches, and the search's cost.
+  defp next_changes(state, served, index, pid) do
+    entries = Cache.entries(state.cache, (served + 1)..min(index, served + @max_per_pass))
+    {ids, matches} = WatchTable.concerned(state.table, entries, pid)
+    {entries, ids, @read_cost * length(entries) + matches}
   end
 
   # ---- delivery
 
-  # Sends a process its changes up to `index`: at least one, and as many as the budget allows.
-  defp serve(state, pid, index) do
-    watches = watches(state.table, {:watch, pid, 0})
-    count = max(length(watches), 1)
-    served = watches |> Enum.reduce(index, &min(elem(&1, 1), &2)) |> max(state.cache.tail)
-    last = min(index, served + max(div(state.budget, count), 1))
-    state = deliver(state, watches, served + 1, last)
-    cost = @lookup_cost + count * max(last - served, 1)
-    {if(last == index, do: :done, else: :more), spend(state, cost)}
+  # Sends changes to watches of one process: at least one change, and as many as the budget allows.
+  # Returns the index of the last one.
+  defp serve(state, ids, entries) do
+    {index, state} = deliver(state, WatchTable.lookup(state.table, ids), entries, state.budget)
+    {index, spend(state, @read_cost * length(ids))}
   end
 
-  defp watches(table, {:watch, pid, _reference} = previous) do
-    case :ets.next(table, previous) do
-      {:watch, ^pid, _reference} = key -> :ets.lookup(table, key) ++ watches(table, key)
-      _other -> []
+  defp deliver(state, watches, [{index, _change} = entry | later], budget) do
+    budget = deliver_one(state, watches, entry, budget)
+
+    if later == [] or budget <= 0,
+      do: {index, %{state | budget: budget}},
+      else: deliver(state, watches, later, budget)
+  end
+
+  defp deliver_one(_state, [], _entry, budget), do: budget
+
+  defp deliver_one(state, [{id, served, filter} | watches], {index, change} = entry, budget) do
+    if served < index and notify(state.cluster, id, filter, change) do
+      # Progress is stored after each message, so a crash repeats at most one.
+      WatchTable.put_served(state.table, id, index)
+      deliver_one(state, watches, entry, budget - @send_cost)
+    else
+      deliver_one(state, watches, entry, budget - 1)
     end
   end
 
-  defp deliver(state, _watches, index, last) when index > last, do: state
-
-  defp deliver(state, watches, index, last) when not is_map_key(state.read, index),
-    do: deliver(put_in(state.read[index], Cache.change(state.cache, index)), watches, index, last)
-
-  defp deliver(state, watches, index, last) do
-    change = Map.fetch!(state.read, index)
-
-    # Progress is stored after each message, so a crash repeats at most one.
-    for {key, served, filter, _monitor} <- watches,
-        served < index,
-        notify(state.cluster, key, filter, change) or index == last,
-        do: :ets.update_element(state.table, key, {2, index})
-
-    deliver(state, watches, index + 1, last)
-  end
-
-  defp notify(cluster, key, %Filter{scope: scope} = filter, {scope, previous, service}) do
+  defp notify(cluster, id, %Filter{scope: scope} = filter, {scope, previous, service}) do
     case {Filter.matches?(filter, previous), Filter.matches?(filter, service)} do
-      {false, true} -> send_change(cluster, key, :up, service)
-      {true, true} -> send_change(cluster, key, :changed, service)
-      {true, false} -> send_change(cluster, key, :down, previous)
+      {false, true} -> send_change(cluster, id, :up, service)
+      {true, true} -> send_change(cluster, id, :changed, service)
+      {true, false} -> send_change(cluster, id, :down, previous)
       {false, false} -> false
     end
   end
 
-  defp notify(_cluster, _key, _filter, _other_scope), do: false
+  defp notify(_cluster, _id, _filter, _other_scope), do: false
 
-  defp send_change(cluster, {:watch, pid, reference}, change, service) do
+  defp send_change(cluster, {pid, reference}, change, service) do
     send(pid, {:tiebeam, cluster, {:service, reference, change, service}})
     true
   end
