@@ -58,7 +58,7 @@ defmodule Tiebeam.ServicesWatchesTest do
     table = server_state().table
 
     Enum.sort(
-      for [service] <- :ets.match(table, {{:service, :_, :_, :_}, :"$1"}), do: service.name
+      for [service] <- :ets.match(table, {{:service, :_, :_, :_}, :"$1", :_}), do: service.name
     )
   end
 

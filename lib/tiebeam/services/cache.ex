@@ -5,13 +5,16 @@ defmodule Tiebeam.Services.Cache do
   #
   # | row | meaning |
   # |---|---|
-  # | `{{:service, scope, group, pid}, service}` | a service, as of the latest change |
+  # | `{{:service, scope, group, pid}, service, mask}` | a service, as of the latest change |
   # | `{{:change, index}, {scope, previous, service}, bytes}` | a change; `nil` is no service |
   # | `{:head, index}` | the index of the latest change |
 
   alias Tiebeam.Registry.Key
-  alias Tiebeam.Services.Filter
+  alias Tiebeam.Services.{Filter, Mask}
   alias Tiebeam.{Service, Table}
+
+  # Maximum number of keys per step of a scan.
+  @chunk 64
 
   # The log has the changes after `tail`, up to `head`. `bytes` is their size.
   @enforce_keys [:cluster, :table, :groups, :head, :tail, :bytes]
@@ -24,6 +27,9 @@ defmodule Tiebeam.Services.Cache do
 
   @typedoc "The services of a scope: all of them, or those of one group."
   @type topic :: {scope :: atom, :any | {:name, group :: term}}
+
+  @typedoc "The position of a scan, or `nil` at its start."
+  @type cursor :: {:cached | :missing | :all, continuation :: term} | nil
 
   @type change :: {scope :: atom, previous :: Service.t() | nil, Service.t() | nil}
   @type entry :: {index :: pos_integer, change}
@@ -65,11 +71,12 @@ defmodule Tiebeam.Services.Cache do
   """
   @spec list(Tiebeam.name(), Filter.t()) :: {[Service.t()], index :: non_neg_integer}
   def list(cluster, filter) do
-    group = group_pattern(topic(filter))
+    row = {{:service, filter.scope, group_pattern(topic(filter)), :_}, :"$1", :"$2"}
+    guard = Mask.guard(:"$2", Mask.new(filter))
 
     Table.read(cluster, fn ->
       table = table(cluster)
-      found = :ets.select(table, [{{{:service, filter.scope, group, :_}, :"$1"}, [], [:"$1"]}])
+      found = :ets.select(table, [{row, [guard], [:"$1"]}])
       {Enum.filter(found, &Filter.matches?(filter, &1)), head(table)}
     end)
   end
@@ -101,7 +108,7 @@ defmodule Tiebeam.Services.Cache do
 
   defp put(cache, key, service) do
     if service,
-      do: :ets.insert(cache.table, {row_key(key), service}),
+      do: :ets.insert(cache.table, {row_key(key), service, Mask.new(service)}),
       else: :ets.delete(cache.table, row_key(key))
 
     cache
@@ -122,34 +129,42 @@ defmodule Tiebeam.Services.Cache do
     end
   end
 
-  @doc "Returns a topic's first key, or the one after a key, in the group table or in the cache."
-  @spec next(t, topic, key | nil) :: key | nil
+  @doc """
+  Returns the next keys of a scan: first a topic's cached keys, and then those that only the group
+  table has. Also returns how many rows it has read. Returns `nil` at the end.
+  """
+  @spec next(t, topic, cursor) :: {[key], read :: pos_integer, cursor} | nil
   def next(cache, {scope, _name} = topic, nil) do
-    group = group_pattern(topic)
-
-    lowest(
-      scope,
-      first(cache.groups, {{scope, group, :_}, :_, :_}),
-      first(cache.table, {{:service, scope, group, :_}, :_})
-    )
-  end
-
-  def next(cache, {scope, name}, key) do
-    next = lowest(scope, :ets.next(cache.groups, key), :ets.next(cache.table, row_key(key)))
-    if next && name in [:any, {:name, elem(next, 1)}], do: next
-  end
-
-  defp first(table, pattern),
-    do: with({[row], _more} <- :ets.match_object(table, pattern, 1), do: elem(row, 0))
-
-  defp lowest(scope, in_groups, in_cache) do
-    case {in_groups, in_cache} do
-      {{^scope, _, _}, {:service, ^scope, group, pid}} -> min(in_groups, {scope, group, pid})
-      {{^scope, _, _}, _other} -> in_groups
-      {_other, {:service, ^scope, group, pid}} -> {scope, group, pid}
-      _neither -> nil
+    case select_keys(cache.table, {{:service, scope, group_pattern(topic), :_}, :_, :_}) do
+      :"$end_of_table" -> chunk(cache, topic, :all, group_keys(cache, topic))
+      found -> chunk(cache, topic, :cached, found)
     end
   end
+
+  def next(cache, topic, {source, continuation}),
+    do: chunk(cache, topic, source, :ets.select(continuation))
+
+  defp chunk(cache, topic, :cached, :"$end_of_table"),
+    do: chunk(cache, topic, :missing, group_keys(cache, topic))
+
+  defp chunk(_cache, _topic, _source, :"$end_of_table"), do: nil
+
+  defp chunk(cache, _topic, source, {read, continuation}) do
+    keys =
+      case source do
+        :cached -> Enum.map(read, &Tuple.delete_at(&1, 0))
+        :missing -> Enum.reject(read, &:ets.member(cache.table, row_key(&1)))
+        :all -> read
+      end
+
+    {keys, length(read), {source, continuation}}
+  end
+
+  defp group_keys(cache, {scope, _name} = topic),
+    do: select_keys(cache.groups, {{scope, group_pattern(topic), :_}, :_, :_})
+
+  defp select_keys(table, pattern),
+    do: :ets.select(table, [{pattern, [], [{:element, 1, :"$_"}]}], @chunk)
 
   @doc "Returns the logged changes with a range of indexes."
   @spec entries(t, Range.t()) :: [entry]

@@ -39,8 +39,8 @@ defmodule Tiebeam.Services.Watches do
   @max_log_bytes 64 * 1024 * 1024
 
   # - `counts`: the number of watches per scope, and `count` in total.
-  # - `scans`: the topics that are being reread, each with the last key read. `loading` holds those
-  #   whose watchers have yet to get their first list.
+  # - `scans`: the topics that are being reread, each with its cursor. `loading` holds those whose
+  #   watchers have yet to get their first list.
   # - `pass`: `{ids, served, index}` while these watches have yet to be served up to `index`. Those
   #   of the first process are served up to `served`.
   # - `reply_index`: the last change that precedes the oldest held reply.
@@ -107,7 +107,7 @@ defmodule Tiebeam.Services.Watches do
         do: state,
         else: scan(%{state | loading: Map.put(state.loading, topic, true)}, topic)
 
-    WatchTable.add(state.table, {{pid, reference}, state.cache.head, filter})
+    WatchTable.add(state.table, {pid, reference}, filter, state.cache.head)
     {{:ok, state.cache.head}, state |> count(filter.scope, 1) |> begin_turn() |> run()}
   end
 
@@ -136,8 +136,7 @@ defmodule Tiebeam.Services.Watches do
   defp cached?(state, {scope, _name} = topic),
     do: watched?(state, topic) or watched?(state, {scope, :any})
 
-  defp watched?(state, {scope, _name} = topic),
-    do: is_map_key(state.counts, scope) and WatchTable.count(state.table, topic) > 0
+  defp watched?(state, topic), do: WatchTable.count(state.table, topic) > 0
 
   @doc "Removes a watch whose process has exited. Returns `nil` for any other monitor."
   @spec handle_down(struct, monitor :: reference) :: struct | nil
@@ -149,7 +148,7 @@ defmodule Tiebeam.Services.Watches do
   @doc "Handles a written or deleted row of the group table."
   @spec changed(struct, {scope :: atom, group :: term, pid}) :: struct
   def changed(state, {scope, name, pid}) when is_map_key(state.counts, scope),
-    do: state |> reread({scope, Key.from_name(name), pid}) |> run()
+    do: state |> reread(scope, [{scope, Key.from_name(name), pid}]) |> run()
 
   def changed(state, _key), do: state
 
@@ -162,20 +161,25 @@ defmodule Tiebeam.Services.Watches do
 
   defp scan(state, topic), do: %{state | scans: Map.put(state.scans, topic, nil)}
 
-  defp reread(%{cache: cache} = state, {scope, group, _pid} = key) do
-    topics = Enum.filter(Cache.topics(scope, group), &watched?(state, &1))
+  defp reread(state, scope, keys) do
+    nameless = WatchTable.count(state.table, {scope, :any})
+    named? = Map.get(state.counts, scope, 0) > nameless
+    broad = if nameless > 0, do: [{scope, :any}], else: []
 
-    cond do
-      topics == [] ->
-        %{state | cache: Cache.delete(cache, key)}
+    for {_scope, group, _pid} = key <- keys, reduce: state do
+      %{cache: cache} = state ->
+        name = {scope, {:name, group}}
+        topics = if named? and watched?(state, name), do: [name | broad], else: broad
 
-      Enum.all?(topics, &is_map_key(state.loading, &1)) ->
-        %{state | cache: Cache.load(cache, key)}
-
-      true ->
-        limit_log(%{state | cache: Cache.update(cache, key)})
+        cond do
+          topics == [] -> %{state | cache: Cache.delete(cache, key)}
+          loading?(state, topics) -> %{state | cache: Cache.load(cache, key)}
+          true -> limit_log(%{state | cache: Cache.update(cache, key)})
+        end
     end
   end
+
+  defp loading?(state, topics), do: Enum.all?(topics, &is_map_key(state.loading, &1))
 
   defp limit_log(state) when state.cache.bytes > @max_log_bytes,
     do: state |> start_slice() |> continue_pass() |> limit_log()
@@ -233,7 +237,7 @@ defmodule Tiebeam.Services.Watches do
   # Scans come first, because a held reply must follow the changes that they find.
   defp next_task(state) when map_size(state.scans) > 0, do: :scan
 
-  # Passes get half of each slice. They serve many watchers with less work than one at a time takes.
+  # Passes get half of each slice, because each held reply has to search the whole log.
   defp next_task(state)
        when state.cache.tail < state.cache.head and state.budget < div(@slice, 2),
        do: :pass
@@ -259,20 +263,26 @@ defmodule Tiebeam.Services.Watches do
   end
 
   defp continue_scan(state) do
-    {topic, previous, _others} = :maps.next(:maps.iterator(state.scans))
-    state = spend(state, @read_cost)
+    {{scope, _name} = topic, cursor, _others} = :maps.next(:maps.iterator(state.scans))
 
-    case Cache.next(state.cache, topic, previous) do
+    case Cache.next(state.cache, topic, cursor) do
       nil ->
-        %{
-          state
-          | scans: Map.delete(state.scans, topic),
-            loading: Map.delete(state.loading, topic)
-        }
+        end_scan(state, topic)
 
-      key ->
-        reread(%{state | scans: %{state.scans | topic => key}}, key)
+      # A scope without watches only needs its cached services deleted.
+      {_keys, _read, {source, _}} when source != :cached and not is_map_key(state.counts, scope) ->
+        end_scan(state, topic)
+
+      {keys, read, cursor} ->
+        %{state | scans: %{state.scans | topic => cursor}}
+        |> spend(@read_cost * read)
+        |> reread(scope, keys)
     end
+  end
+
+  defp end_scan(state, topic) do
+    scans = Map.delete(state.scans, topic)
+    spend(%{state | scans: scans, loading: Map.delete(state.loading, topic)}, @read_cost)
   end
 
   defp continue_reply(%{table: table} = state, key) do
@@ -292,7 +302,15 @@ defmodule Tiebeam.Services.Watches do
     end
   end
 
-  # A pass sends the oldest changes to each process that they concern, and then deletes them.
+  # A pass sends the oldest changes to each process that they concern, and then deletes them. A
+  # single change needs no order, and takes about a slice at most.
+  defp continue_pass(%{pass: nil, cache: cache} = state) when cache.head == cache.tail + 1 do
+    [entry] = Cache.entries(cache, cache.head..cache.head)
+    deliver = &(&2 + deliver_one(state.cluster, &1, entry))
+    {cost, matches} = WatchTable.reduce(state.table, [entry], :all, @read_cost, deliver)
+    spend(%{state | cache: Cache.truncate(cache, cache.head)}, cost + matches)
+  end
+
   defp continue_pass(%{pass: nil, cache: cache} = state) do
     {entries, ids, cost} = next_changes(state, cache.tail, cache.head, :all)
     pass(spend(state, cost), {ids, cache.tail, cache.tail + length(entries)}, entries)
@@ -318,8 +336,8 @@ defmodule Tiebeam.Services.Watches do
   # Returns the next changes after `served`, up to `index`, their watches, and the search's cost.
   defp next_changes(state, served, index, pid) do
     entries = Cache.entries(state.cache, (served + 1)..min(index, served + @max_per_pass))
-    {ids, matches} = WatchTable.concerned(state.table, entries, pid)
-    {entries, ids, @read_cost * length(entries) + matches}
+    {ids, matches} = WatchTable.reduce(state.table, entries, pid, [], &[elem(&1, 0) | &2])
+    {entries, Enum.sort(ids), @read_cost * length(entries) + matches}
   end
 
   # ---- delivery
@@ -332,22 +350,20 @@ defmodule Tiebeam.Services.Watches do
   end
 
   defp deliver(state, watches, [{index, _change} = entry | later], budget) do
-    budget = deliver_one(state, watches, entry, budget)
+    budget = Enum.reduce(watches, budget, &(&2 - deliver_one(state.cluster, &1, entry)))
 
     if later == [] or budget <= 0,
       do: {index, %{state | budget: budget}},
       else: deliver(state, watches, later, budget)
   end
 
-  defp deliver_one(_state, [], _entry, budget), do: budget
-
-  defp deliver_one(state, [{id, served, filter} | watches], {index, change} = entry, budget) do
-    if served < index and notify(state.cluster, id, filter, change) do
-      # Progress is stored after each message, so a crash repeats at most one.
-      WatchTable.put_served(state.table, id, index)
-      deliver_one(state, watches, entry, budget - @send_cost)
+  # Returns the cost. Progress is stored after each message, so a crash repeats at most one.
+  defp deliver_one(cluster, {id, progress, filter}, {index, change}) do
+    if :atomics.get(progress, 1) < index and notify(cluster, id, filter, change) do
+      :atomics.put(progress, 1, index)
+      @send_cost
     else
-      deliver_one(state, watches, entry, budget - 1)
+      1
     end
   end
 
