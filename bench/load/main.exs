@@ -51,10 +51,27 @@ defmodule Bench.Load do
 
     churn = &[other: {:start, &1, events}, quiet: :subject, other: {:stop, &1, events}]
 
+    # Half of the watched services start, and exit together.
+    devices = fn feed ->
+      run = [
+        other: {:start, :devices, div(count, 2)},
+        quiet: :subject,
+        other: {:stop, :devices, 0}
+      ]
+
+      [size: count, prepare: [subject: {:subscribe, feed, count}], run: run]
+    end
+
+    # Ten memberships per process, in up to a thousand groups.
+    sockets = div(names, 10)
+
     [
       large_value: fan_out.(:keys, other: {:put, :large, 1}),
       keys: fan_out.(:keys, other: {:put, :small, events}),
       services: fan_out.(:services, churn.(:services)),
+      by_name: devices.(:by_name),
+      by_tag: devices.(:by_tag),
+      one_watcher: devices.(:one_watcher),
       groups: fan_out.(:groups, churn.(:groups)),
       members: fan_out.(:members, other: {:broadcast, :small, div(events, 4)}),
       lists: [
@@ -86,6 +103,11 @@ defmodule Bench.Load do
         size: names,
         prepare: [other: {:start, :names, div(names, 5)}, names: names],
         run: [kill: :other, names: 0]
+      ],
+      peer_groups: [
+        size: names,
+        prepare: [other: {:start, :sockets, sockets}, groups: 10 * min(sockets, 100)],
+        run: [kill: :other, groups: 0]
       ]
     ]
   end
@@ -118,8 +140,8 @@ defmodule Bench.Load do
 
   defp perform(roles, {:quiet, role}, _mode), do: await_quiet(roles[role], nil)
 
-  defp perform(roles, {:names, count}, _mode),
-    do: await(fn -> call(roles.subject, {:query, :names, 0}) == count end)
+  defp perform(roles, {kind, count}, _mode) when kind in [:names, :groups],
+    do: await(fn -> call(roles.subject, {:query, kind, 0}) == count end)
 
   defp perform(roles, {role, {:subscribe, feed, count}}, :relay),
     do: :ok = call(roles[role], {:relay, feed, count})

@@ -98,6 +98,9 @@ impl Subject {
                 return Ok(Atom::new(leader)?.into());
             }
             ("query", "names") => return Ok(Term::from(self.cluster.registry().count() as u64)),
+            ("query", "groups") => {
+                return Ok(Term::from(self.cluster.groups().groups().len() as u64));
+            }
             ("query", "delivered") => return Ok(Term::from(DELIVERED.load(Ordering::Relaxed))),
             ("lock", "held") => {
                 return Ok(Term::from(
@@ -131,6 +134,16 @@ impl Subject {
             "services" => fan_out!(cluster.services().watch(filter()), count, is_relayed),
             "groups" => fan_out!(cluster.groups().subscribe().name("room"), count, is_relayed),
             "members" => fan_out!(cluster.subscribe(), count, is_relayed),
+            // A Rust watch belongs to no process, so `one_watcher` is the same as `by_name`.
+            "by_name" | "by_tag" | "one_watcher" => {
+                for number in 1..=count as i64 {
+                    let mut changes = cluster.services().watch(match feed {
+                        "by_tag" => ServiceFilter::alive().tag(number),
+                        _ => ServiceFilter::alive().name(number),
+                    });
+                    tokio::spawn(async move { while delivered(changes.recv().await.is_some()) {} });
+                }
+            }
             "name" => {
                 for _ in 0..count {
                     let registry = cluster.registry();
@@ -215,7 +228,16 @@ async fn register(
             let options = ServiceOptions::new().tag("http");
             cluster.services().register("worker", pid, options).await?;
         }
+        "devices" => {
+            let options = ServiceOptions::new().tag(number);
+            cluster.services().register(number, pid, options).await?;
+        }
         "groups" => cluster.groups().join("room", pid).await?,
+        "sockets" => {
+            for group in 1..=10 {
+                cluster.groups().join((group, number % 100), pid).await?;
+            }
+        }
         _ => {
             for name in 1..=5 {
                 cluster.registry().register((number, name), pid).await?;

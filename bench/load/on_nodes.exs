@@ -59,6 +59,9 @@
     def handle_call({:query, :names, _}, _from, state),
       do: {:reply, Registry.count(@cluster), state}
 
+    def handle_call({:query, :groups, _}, _from, state),
+      do: {:reply, length(Group.groups(@cluster)), state}
+
     def handle_call({:query, :delivered, _}, _from, state),
       do: {:reply, :counters.get(state.delivered, 1), state}
 
@@ -76,14 +79,19 @@
       {:reply, :ok, state}
     end
 
+    def handle_call({:subscribe, :one_watcher, count}, _from, state) do
+      start_subscriber(:by_name, 1..count, fn -> receive_all(state.delivered) end)
+      {:reply, :ok, state}
+    end
+
     def handle_call({:subscribe, feed, count}, _from, state) do
-      for _ <- 1..count, do: start_subscriber(feed, fn -> receive_all(state.delivered) end)
+      for n <- 1..count, do: start_subscriber(feed, [n], fn -> receive_all(state.delivered) end)
       {:reply, :ok, state}
     end
 
     def handle_call({:relay, feed, count}, _from, state) do
       pids = for _ <- 1..count, do: spawn(fn -> receive_all(state.delivered) end)
-      start_subscriber(feed, fn -> relay(pids) end)
+      start_subscriber(feed, [1], fn -> relay(pids) end)
       {:reply, :ok, state}
     end
 
@@ -130,7 +138,9 @@
     defp register(kind, number, pid) do
       case kind do
         :services -> :ok = Services.register(@cluster, "worker", pid: pid, tags: ["http"])
+        :devices -> :ok = Services.register(@cluster, number, pid: pid, tags: [number])
         :groups -> :ok = Group.join(@cluster, "room", pid)
+        :sockets -> for n <- 1..10, do: :ok = Group.join(@cluster, {n, rem(number, 100)}, pid)
         :names -> for name <- 1..5, do: :ok = Registry.register(@cluster, {number, name}, pid)
       end
 
@@ -143,22 +153,27 @@
       |> Enum.concat()
     end
 
-    defp start_subscriber(feed, loop) do
+    defp start_subscriber(feed, numbers, loop) do
       server = self()
 
       spawn_link(fn ->
-        case feed do
-          :keys -> {:ok, _} = KV.watch(@cluster, "flags/")
-          :services -> {:ok, _, _} = Services.watch(@cluster, tag: "http")
-          :groups -> :ok = Registry.subscribe(@cluster, name: "room")
-          :members -> :ok = Tiebeam.subscribe(@cluster)
-        end
-
+        Enum.each(numbers, &subscribe(feed, &1))
         send(server, :subscribed)
         loop.()
       end)
 
       receive do: (:subscribed -> :ok)
+    end
+
+    defp subscribe(feed, number) do
+      case feed do
+        :keys -> {:ok, _} = KV.watch(@cluster, "flags/")
+        :services -> {:ok, _, _} = Services.watch(@cluster, tag: "http")
+        :by_name -> {:ok, _, _} = Services.watch(@cluster, name: number)
+        :by_tag -> {:ok, _, _} = Services.watch(@cluster, tag: number)
+        :groups -> :ok = Registry.subscribe(@cluster, name: "room")
+        :members -> :ok = Tiebeam.subscribe(@cluster)
+      end
     end
 
     defp receive_all(delivered) do
