@@ -161,6 +161,9 @@ defmodule Tiebeam.Services do
   the watch receives the differences after the restart. Beyond 4,096 watches per node, returns
   `{:error, {:busy, limit}}`.
 
+  A watch with `:name` reads only that service, and costs nothing when others change. The first
+  watch without `:name` reads all services of its scope, so keep such a watch open.
+
   With a thousand watchers, or many in a burst of changes, a change may be queued. It then reaches
   a watcher before the replies to that watcher's own calls, but not before those to other processes.
 
