@@ -56,6 +56,16 @@ pub(crate) trait ClusterName: Send + Sync {
 
     /// The process that is currently registered under the name.
     fn whereis(&self) -> Option<Pid>;
+
+    /// Enables [`is_lost`](Self::is_lost) for a local process, until the result is dropped.
+    fn track_losses(&self, _pid: &Pid) -> Option<Box<dyn Send>> {
+        None
+    }
+
+    /// Whether a tracked process is without the name because of a conflict, not by choice.
+    fn is_lost(&self, _pid: &Pid) -> bool {
+        false
+    }
 }
 
 impl Node {

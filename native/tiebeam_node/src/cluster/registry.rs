@@ -1,6 +1,7 @@
 //! The cluster-wide registry of names, process groups and services.
 
 mod actors;
+mod child_names;
 mod error;
 pub(super) mod event;
 mod groups;
@@ -344,7 +345,9 @@ impl Registry {
     }
 
     /// Unregisters a name registered on this node. Also cancels a
-    /// [`Standby`](crate::OnConflict::Standby) registration for it.
+    /// [`Standby`](crate::OnConflict::Standby) registration for it. A [supervised
+    /// child](crate::ChildSpec::registered) does not get the name back, even if this fails because
+    /// the child had already lost it.
     ///
     /// # Cancel safety
     /// See [`Registry::register`].

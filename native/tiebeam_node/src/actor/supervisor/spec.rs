@@ -210,14 +210,11 @@ impl ChildSpec {
     }
 
     /// Returns the registration of this running child, if `request` asks for the name that it has
-    /// lost.
+    /// lost in a conflict.
     pub(super) fn register_again(&self, pid: &Pid, request: &Self) -> Option<Running> {
         let registered = self.registered.as_ref()?;
-        let is_wanted = self.on_demand
-            && registered.is_repeatable
-            && registered.name.name() == request.cluster_name()?.name()
-            // Another holder may have exited without this node knowing yet.
-            && registered.name.whereis().as_ref() != Some(pid);
+        let name = &registered.name;
+        let is_wanted = name.name() == request.cluster_name()?.name() && name.is_lost(pid);
         is_wanted.then(|| (registered.register)(pid.clone(), self.on_demand))
     }
 
@@ -271,6 +268,10 @@ impl ChildSpec {
         let hooks = self.hooks.clone();
         let body = Arc::clone(&self.body);
         async move {
+            let _tracking = registered
+                .as_ref()
+                .filter(|registered| on_demand && registered.is_repeatable)
+                .and_then(|registered| registered.name.track_losses(process.pid()));
             if let Some(Registered { register, .. }) = registered {
                 register(process.pid().clone(), on_demand).await?;
             }

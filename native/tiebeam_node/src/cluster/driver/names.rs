@@ -10,7 +10,7 @@ use crate::cluster::driver::remote::registry_codec;
 use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::status::is_internal;
 use crate::node::process::Process;
-use crate::term::name::term_of;
+use crate::term::name::{Name, term_of};
 use crate::util::log::{info, warn};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
@@ -31,6 +31,9 @@ impl Driver {
         let Some(pid) = pid_of(&loss.pid, &mut self.atoms) else {
             return;
         };
+        let name = Name::from_bytes_unchecked(loss.key.name());
+        let children = &self.registry.table.child_names;
+        children.lost(loss.key.scope(), name, &pid);
         let winner = loss.kept.as_ref();
         let winner = winner.and_then(|winner| pid_of(winner, &mut self.atoms));
         log_loss(loss, winner.as_ref(), process);
@@ -50,6 +53,21 @@ impl Driver {
         if let Some(event) = KeyedEvent::lost(loss, &mut self.atoms) {
             self.registry_events.publish(event);
         }
+    }
+
+    /// Records a request to unregister a name, for `pid` or else for its local holder. Without
+    /// either, it applies to the children that have lost the name, although the core refuses it.
+    pub(super) fn unregistering(&mut self, scope: &str, name: &[u8], pid: Option<&[u8]>) {
+        let table = &self.registry.table;
+        let name = Name::from_bytes_unchecked(name);
+        let pid = match pid {
+            Some(pid) => pid_of(pid, &mut self.atoms),
+            None => table
+                .name(scope, &name)
+                .filter(|row| row.node.as_str() == self.node.name().as_str())
+                .map(|row| row.pid),
+        };
+        table.child_names.given_up(scope, name, pid.as_ref());
     }
 
     pub(super) fn promoted(&mut self, key: &Key, pid: &[u8], process: &Process) {

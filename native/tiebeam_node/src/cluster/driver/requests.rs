@@ -94,6 +94,9 @@ impl Driver {
                 return None;
             }
         }
+        if let Command::Registry(registry::Command::Unregister { scope, name, pid }) = &command {
+            self.unregistering(scope, name, pid.as_deref());
+        }
         let call = self.calls.add(requester);
         Some(Event::Asked { call, command })
     }

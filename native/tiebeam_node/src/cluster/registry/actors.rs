@@ -9,7 +9,7 @@ use crate::actor::actor_ref::ClusterName;
 use crate::actor::{ActorRef, ChildSpec};
 use crate::cluster::leadership::{LeadershipError, StrongNames};
 use crate::cluster::registry::{
-    OnConflict, RegisterOptions, Registry, RegistryError, ServiceOptions, Services,
+    OnConflict, RegisterOptions, Registry, RegistryError, ServiceOptions, Services, Shared,
 };
 use crate::node::Node;
 use crate::node::error::SpawnError;
@@ -39,6 +39,17 @@ impl ClusterName for RegisteredName {
 
     fn whereis(&self) -> Option<Pid> {
         self.registry.whereis(&self.name)
+    }
+
+    fn track_losses(&self, pid: &Pid) -> Option<Box<dyn Send>> {
+        let Shared { table, scope, .. } = &self.registry.shared;
+        Some(Box::new(table.child_names.track(scope, &self.name, pid)))
+    }
+
+    fn is_lost(&self, pid: &Pid) -> bool {
+        let Shared { table, scope, .. } = &self.registry.shared;
+        // Another holder may have exited without this node knowing yet.
+        table.child_names.has_lost(scope, &self.name, pid) && self.whereis().as_ref() != Some(pid)
     }
 }
 
@@ -129,9 +140,10 @@ impl ChildSpec {
     /// [`OnConflict::Exit`]. If the name is taken when it restarts, it stays down.
     ///
     /// A later `start_child` with the same id makes the name available again once it is free. It
-    /// registers a running child, which gets no message about that, and returns
-    /// [`AlreadyStarted`](crate::ChildError::AlreadyStarted). It replaces a child that a conflict
-    /// has ended.
+    /// registers a running child that has lost the name, which gets no message about that, and
+    /// returns [`AlreadyStarted`](crate::ChildError::AlreadyStarted). It replaces a child that a
+    /// conflict has ended. A child whose name was [unregistered](Registry::unregister) does not get
+    /// it back, so it can finish its work and stop without receiving new messages.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }

@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::codec::{Atoms, pid_of};
+use crate::cluster::registry::child_names::ChildNames;
 use crate::cluster::registry::owners::{Owner, Owners};
 use crate::term::name::Name;
 use crate::util::sync::{Mutex, MutexGuard};
@@ -155,6 +156,7 @@ pub(in crate::cluster) struct Table {
     waiting: Mutex<Waiting>,
     /// The length of `waiting`, so that the driver need not lock an empty map.
     waiter_count: AtomicUsize,
+    pub(in crate::cluster) child_names: ChildNames,
 }
 
 impl Table {

@@ -1,4 +1,5 @@
-//! `start_child` for a child that has lost its name, as after racing starts on two nodes.
+//! `start_child` for a child that has lost its name, as after racing starts on two nodes, or has
+//! given it up.
 
 use tiebeam_node::testing::eventually;
 use tiebeam_node::{ChildError, ChildStatus, Restart, SupervisorRef};
@@ -80,6 +81,41 @@ async fn running_child_is_registered_again_once_its_name_is_free() {
     assert_eq!(supervisor.start_child(spec(names, "lobby")).await, running);
     let found = names.lookup("lobby").unwrap();
     assert_eq!((&found.pid, found.meta()), (&pids[0], Ok(7)));
+    stop(loser.nodes).await;
+}
+
+#[tokio::test]
+async fn child_that_gave_up_its_name_is_not_registered_again() {
+    let spec = |names: &Registry, id: &str| room(id).registered(names, id);
+    let ids = ["refused", "regained", "bystander"];
+    let (loser, pids) = Loser::start(&ids, spec).await;
+    let (names, supervisor) = (&loser.names, &loser.supervisor);
+    let reopen = async |id: &str| {
+        let started = supervisor.start_child(spec(names, id)).await;
+        assert!(matches!(started, Err(ChildError::AlreadyStarted(_))));
+        names.whereis(id)
+    };
+
+    supervisor.start_child(spec(names, "held")).await.unwrap();
+    names.unregister("held").await.unwrap();
+    assert_eq!(reopen("held").await, None);
+
+    names.unregister("refused").await.unwrap_err();
+    drop(loser.winner);
+    for id in ids {
+        free(names, id).await;
+    }
+    assert_eq!(reopen("refused").await, None);
+
+    assert_eq!(reopen("regained").await.as_ref(), Some(&pids[1]));
+    names.unregister("regained").await.unwrap();
+    assert_eq!(reopen("regained").await, None);
+
+    // Another process gives up the name, not the child.
+    let other = loser.nodes[1].spawn_anonymous().unwrap();
+    names.register("bystander", other.pid()).await.unwrap();
+    names.unregister("bystander").await.unwrap();
+    assert_eq!(reopen("bystander").await.as_ref(), Some(&pids[2]));
     stop(loser.nodes).await;
 }
 
