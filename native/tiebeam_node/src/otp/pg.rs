@@ -20,12 +20,12 @@ use std::sync::Arc;
 use tiebeam_wire::decode::{Limits, decode_with};
 use tiebeam_wire::encode::encode;
 use tiebeam_wire::{Atom, Pid, Term};
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
 use crate::otp::name_hint::warn_if_confused;
+use crate::util::publisher::Receiver;
 use crate::util::stream::{Source, SourceStream, impl_stream};
 use crate::util::sync::Mutex;
 pub(super) use functions::export;
@@ -72,6 +72,9 @@ pub enum PgEvent {
     },
     /// The subscriber lagged, and missed this many of the scope's events. Use [`Pg::members`] to
     /// resynchronize.
+    ///
+    /// The buffered events follow. If the subscriber lags again before it reads one, some or all of
+    /// them are dropped and counted too, so that it catches up.
     #[doc(alias = "Lagged")]
     Missed(u64),
 }
@@ -93,7 +96,7 @@ impl PgEvents {
 impl_stream!(PgEvents.0 => PgEvent);
 
 struct PgSource {
-    changes: broadcast::Receiver<Change>,
+    changes: Receiver<Change>,
     /// The group whose events are reported; `None` for all groups.
     group: Option<Term>,
 }

@@ -6,6 +6,9 @@
 //! Tokio also wakes every waiting receiver for every event, on the sender's thread. A
 //! [`Subscription`] therefore waits outside the channel. Its events are buffered immediately, but
 //! if there are many subscribers, another thread wakes them.
+//!
+//! Tokio leaves a lagging receiver at the oldest event of a full buffer, so it lags again if one
+//! more event arrives while it rereads the state. A [`Receiver`] then skips ahead.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,13 +17,17 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tokio::sync::broadcast::{Receiver, Sender, channel};
+use tokio::sync::broadcast::{self, Sender};
 use tokio::task::coop::consume_budget;
 
 use crate::util::stream::Source;
 
 /// Maximum number of subscribers that the publisher wakes itself, at about a microsecond each.
 const MAX_DIRECT: usize = 32;
+
+/// Buffer space that a receiver frees when it lags again, as a multiple of the events since its
+/// last lag. Few rereads then suffice, and a subscriber that needs every event still loses few.
+const HEADROOM_FACTOR: u64 = 4;
 
 /// Publishes events. Dropping it closes all subscriptions.
 #[derive(Debug)]
@@ -35,6 +42,14 @@ pub(crate) struct Subscriptions<T>(Weak<Channel<T>>);
 pub(crate) struct Subscription<T> {
     receiver: Receiver<T>,
     wakeups: Arc<Wakeups>,
+}
+
+/// A broadcast receiver that catches up after lagging.
+#[derive(Debug)]
+pub(crate) struct Receiver<T> {
+    events: broadcast::Receiver<T>,
+    /// If the last result was a lag, the number of buffered events that were skipped with it.
+    headroom: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -92,7 +107,7 @@ impl<T: Clone> Subscriptions<T> {
     pub(crate) fn subscribe(&self) -> Subscription<T> {
         let (receiver, wakeups) = match self.0.upgrade() {
             Some(channel) => (channel.subscribe(), Arc::clone(&channel.wakeups)),
-            None => (channel(1).1, Arc::default()),
+            None => (Receiver::closed(), Arc::default()),
         };
         Subscription { receiver, wakeups }
     }
@@ -101,6 +116,60 @@ impl<T: Clone> Subscriptions<T> {
 impl<T> Clone for Subscriptions<T> {
     fn clone(&self) -> Self {
         Self(Weak::clone(&self.0))
+    }
+}
+
+impl<T: Clone> Receiver<T> {
+    fn new(events: broadcast::Receiver<T>) -> Self {
+        Self {
+            events,
+            headroom: None,
+        }
+    }
+
+    /// Returns a receiver without a publisher.
+    pub(crate) fn closed() -> Self {
+        Self::new(broadcast::channel(1).1)
+    }
+
+    pub(crate) fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        match self.events.try_recv() {
+            Err(TryRecvError::Lagged(count)) => Err(TryRecvError::Lagged(self.lagged(count))),
+            result => {
+                self.headroom = None;
+                result
+            }
+        }
+    }
+
+    /// Receives the next event. This is cancel safe.
+    pub(crate) async fn recv(&mut self) -> Result<T, RecvError> {
+        match self.events.recv().await {
+            Err(RecvError::Lagged(count)) => Err(RecvError::Lagged(self.lagged(count))),
+            result => {
+                self.headroom = None;
+                result
+            }
+        }
+    }
+
+    /// Handles a lag of `count` events, and returns the total missed. The first lag keeps the whole
+    /// buffer. Each further one in a row skips enough of it to make room for the events that arrive
+    /// while the subscriber handles a lag.
+    fn lagged(&mut self, count: u64) -> u64 {
+        let arrived = self.headroom.map_or(0, |headroom| headroom + count);
+        let wanted = arrived.saturating_mul(HEADROOM_FACTOR);
+        let wanted = wanted.min(self.events.len() as u64);
+        let mut skipped = 0;
+        while skipped < wanted {
+            match self.events.try_recv() {
+                Ok(_) => skipped += 1,
+                Err(TryRecvError::Lagged(more)) => skipped += more,
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
+        }
+        self.headroom = Some(skipped);
+        count + skipped
     }
 }
 
@@ -141,7 +210,7 @@ impl<T: Clone + Send + 'static> Source for Subscription<T> {
 impl<T: Clone> Channel<T> {
     fn subscribe(&self) -> Receiver<T> {
         let sender = self.sender.get_or_init(|| Sender::new(self.capacity));
-        sender.subscribe()
+        Receiver::new(sender.subscribe())
     }
 }
 
@@ -189,6 +258,56 @@ mod tests {
     impl Wake for Reporter {
         fn wake(self: Arc<Self>) {
             self.0.send(thread::current().id()).unwrap();
+        }
+    }
+
+    const CAPACITY: u64 = 1024;
+
+    /// Overflows the buffer by three events, and publishes `churn` more after each lag. Returns the
+    /// lags before the first event, and checks that all other events arrive.
+    async fn lags(
+        publisher: &Publisher<u64>,
+        churn: u64,
+        mut recv: impl AsyncFnMut() -> Result<u64, RecvError>,
+    ) -> Vec<u64> {
+        let mut published = CAPACITY + 3;
+        (0..published).for_each(|event| publisher.publish(event));
+        let mut lags = Vec::new();
+        let first = loop {
+            match recv().await {
+                Err(RecvError::Lagged(count)) => lags.push(count),
+                event => break event.unwrap(),
+            }
+            assert!(lags.len() < 10, "never catches up: {lags:?}");
+            (published..published + churn).for_each(|event| publisher.publish(event));
+            published += churn;
+        };
+        assert_eq!(first, lags.iter().sum::<u64>());
+        for event in first + 1..published {
+            assert_eq!(recv().await, Ok(event));
+        }
+        lags
+    }
+
+    #[tokio::test]
+    async fn lagging_subscriber_catches_up_and_keeps_most_events() {
+        let publisher = Publisher::new(CAPACITY as usize);
+        let mut subscription = publisher.subscriptions().subscribe();
+        let expected = [
+            (0, vec![3]),
+            (1, vec![3, 5]),
+            (20, vec![3, 100]),
+            (CAPACITY, vec![3, 2 * CAPACITY]),
+            (0, vec![3]),
+        ];
+        for (churn, expected) in &expected {
+            let recv = async || subscription.recv().await;
+            assert_eq!(lags(&publisher, *churn, recv).await, *expected);
+        }
+        let mut receiver = publisher.subscribe();
+        for (churn, expected) in &expected {
+            let recv = async || receiver.recv().await;
+            assert_eq!(lags(&publisher, *churn, recv).await, *expected);
         }
     }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use tiebeam_core::leadership::group::{ClaimStatus, Command, RequestOptions};
 use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Pid, Term};
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -18,6 +17,7 @@ use crate::cluster::leadership::replica::{self, ClaimChange};
 use crate::cluster::leadership::{Cover, LeadershipError, LeaseReader, Shared, Token};
 use crate::node::process::{Process, Signal, while_valid};
 use crate::term::name::Name;
+use crate::util::publisher::Receiver;
 use crate::util::time::{core_duration, deadline_in};
 
 /// Retry delay for a claim that appears free locally.
@@ -297,7 +297,7 @@ impl Claims {
 pub(crate) struct ClaimChanges {
     shared: Shared,
     kind: Kind,
-    receiver: broadcast::Receiver<ClaimChange>,
+    receiver: Receiver<ClaimChange>,
 }
 
 /// A claim subscription event.

@@ -84,6 +84,9 @@ pub enum ClusterEvent {
     Group(Condition),
     /// The subscriber lagged, and this many events were dropped. Call
     /// [`ClusterHandle::members`](crate::ClusterHandle::members) for the current state.
+    ///
+    /// The buffered events follow. If the subscriber lags again before it reads one, some or all of
+    /// them are dropped and counted too, so that it catches up.
     Missed(u64),
 }
 

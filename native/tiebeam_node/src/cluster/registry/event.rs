@@ -105,6 +105,9 @@ pub enum RegistryEvent {
     },
     /// The subscriber lagged, and this many events (across all scopes) were dropped. Lookups return
     /// the current state.
+    ///
+    /// The buffered events follow. If the subscriber lags again before it reads one, some or all of
+    /// them are dropped and counted too, so that it catches up.
     Missed(u64),
 }
 

@@ -3,11 +3,10 @@
 use std::collections::HashMap;
 
 use tiebeam_wire::{Pid, Term};
-use tokio::sync::broadcast;
 
 use super::members::Members;
 use super::scope::Change;
-use crate::util::publisher::Publisher;
+use crate::util::publisher::{Publisher, Receiver};
 
 /// Maximum number of changes buffered for a slow subscriber. One that lags further receives the
 /// number of changes that it missed.
@@ -60,11 +59,10 @@ impl Table {
         self.groups.iter()
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<Change> {
+    pub(super) fn subscribe(&self) -> Receiver<Change> {
         match &self.events {
             Some(events) => events.subscribe(),
-            // An already closed subscription.
-            None => broadcast::channel(1).1,
+            None => Receiver::closed(),
         }
     }
 
