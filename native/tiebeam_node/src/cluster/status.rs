@@ -56,8 +56,13 @@ impl<T> FromIterator<T> for Rows<T> {
 
 /// Whether a name or group belongs to Tiebeam: `{tiebeam, ..}` in the default scope.
 pub(super) fn is_internal(scope: &str, name: &[u8]) -> bool {
-    let tagged = matches!(name, [131, b'h', _, first @ ..] if first.starts_with(b"w\x07tiebeam"));
-    INTERNAL_SCOPES.contains(&scope) || (tagged && scope == super::registry::DEFAULT_SCOPE)
+    INTERNAL_SCOPES.contains(&scope)
+        || (is_reserved(name) && scope == super::registry::DEFAULT_SCOPE)
+}
+
+/// Whether an encoded name is a tuple that starts with the atom `tiebeam`.
+pub(super) fn is_reserved(name: &[u8]) -> bool {
+    matches!(name, [131, b'h', _, first @ ..] if first.starts_with(b"w\x07tiebeam"))
 }
 
 fn text(name: &Term) -> String {

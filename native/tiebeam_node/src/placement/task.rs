@@ -355,23 +355,88 @@ impl Task {
 
 #[cfg(test)]
 mod tests {
+    use std::fmt::Debug;
     use std::net::{IpAddr, Ipv4Addr};
 
+    use tokio::task::unconstrained;
+    use tokio::time::timeout;
+
     use super::*;
+    use crate::cluster::leadership::ClaimRequest;
     use crate::cluster::membership::ClusterConfig;
     use crate::epmd::EpmdMode;
     use crate::setup::{Config, Cookie};
 
-    /// If a node is not `able`, its reconciler republishes its metadata, retrying every 100 ms
-    /// until that succeeds.
-    #[tokio::test]
-    async fn departed_node_is_not_republished() {
+    async fn single_node() -> (Node, ClusterHandle) {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
             .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
             .epmd(EpmdMode::None, 0);
         let node = Node::start(config).await.unwrap();
         let config = ClusterConfig::lan().expect(1);
         let cluster = node.cluster(config).await.unwrap();
+        (node, cluster)
+    }
+
+    /// Whether an operation notifies slot placement. Tables are updated before the reply.
+    async fn notifies<T, E: Debug>(
+        cluster: &ClusterHandle,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> bool {
+        let mut updates = cluster.placement_updates();
+        operation.await.unwrap();
+        let changed = unconstrained(updates.changed());
+        timeout(Duration::ZERO, changed).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn placement_is_notified_only_of_what_it_reads() {
+        let (node, cluster) = single_node().await;
+        let deadline = Duration::from_secs(20);
+        let kv = cluster.kv().timeout(deadline);
+        kv.put("ready", &1).await.unwrap();
+        let process = node.spawn_anonymous().unwrap();
+        let pid = process.pid();
+        let (groups, names) = (cluster.groups(), cluster.registry());
+        let ring = Task::new(&cluster, "ring", "users".into());
+        let singleton = Task::new(&cluster, "singleton", "mailer".into());
+        let rows = [
+            (ring.group(), true),
+            (singleton.group(), true),
+            (Task::workers(&"pool".into()), true),
+            (Name::from("room"), false),
+        ];
+        for (name, is_read) in rows {
+            let notified = [
+                notifies(&cluster, groups.join(&name, pid)).await,
+                notifies(&cluster, groups.join_with(&name, pid, &1)).await,
+                notifies(&cluster, groups.leave(&name, pid)).await,
+                notifies(&cluster, names.register(&name, pid)).await,
+                notifies(&cluster, names.unregister(&name)).await,
+            ];
+            assert_eq!(notified, [is_read; 5], "{name}");
+        }
+        // Reservations are locks.
+        for (claims, is_read) in [(cluster.claims(), true), (cluster.reservations(), false)] {
+            let name = ring.slot(0);
+            let request = ClaimRequest {
+                name: &name,
+                holder: (pid, Term::atom("nil")),
+                ttl: None,
+                wait: false,
+            };
+            let acquire = claims.acquire(request, pid, deadline);
+            assert_eq!(notifies(&cluster, acquire).await, is_read);
+            let release = claims.release(&name, claims.holder(&name).unwrap().token, deadline);
+            assert_eq!(notifies(&cluster, release).await, is_read);
+        }
+        node.stop().await;
+    }
+
+    /// If a node is not `able`, its reconciler republishes its metadata, retrying every 100 ms
+    /// until that succeeds.
+    #[tokio::test]
+    async fn departed_node_is_not_republished() {
+        let (node, cluster) = single_node().await;
         let task = Task::new(&cluster, "ring", "users".into());
         cluster.leave().await;
         let left = Some(Condition::Stopped(Stopped::Left));

@@ -72,6 +72,8 @@ pub(in crate::cluster) struct Replica {
     pub(in crate::cluster) changes: Publisher<ClaimChange>,
     /// Notified on every claim change.
     pub(in crate::cluster) claimed: watch::Sender<()>,
+    /// Notified when a slot's claim or the Raft group's condition changes.
+    pub(in crate::cluster) placement: watch::Sender<()>,
     pub(in crate::cluster) leader_updates: watch::Sender<LeaderUpdate>,
     pub(in crate::cluster) lease: watch::Sender<Lease>,
     /// `None` once the replica has ended.
@@ -103,6 +105,7 @@ impl Default for Replica {
             claims: RwLock::default(),
             changes: Publisher::new(MAX_CLAIM_CHANGES),
             claimed: watch::Sender::default(),
+            placement: watch::Sender::default(),
             leader_updates: watch::Sender::new(LeaderUpdate {
                 number: 0,
                 leadership,
@@ -165,7 +168,7 @@ impl Replica {
                     Changed::Claimed
                 };
                 self.notify(kind, name, claim, change);
-                self.claimed.send_replace(());
+                self.wake(kind);
             }
             Row::Freed { kind, name, claim } => {
                 // The name may have been claimed again in the same step.
@@ -184,7 +187,14 @@ impl Replica {
             claims.remove(&key);
         }
         drop(claims);
+        self.wake(kind);
+    }
+
+    fn wake(&self, kind: Kind) {
         self.claimed.send_replace(());
+        if kind == Kind::Singleton {
+            self.placement.send_replace(());
+        }
     }
 
     fn notify(&self, kind: Kind, name: Vec<u8>, claim: Claim, change: Changed) {
@@ -212,6 +222,7 @@ impl Replica {
         self.keys.write().clear();
         self.claims.write().clear();
         self.claimed.send_replace(());
+        self.placement.send_replace(());
     }
 
     pub(in crate::cluster) fn key(&self, key: &[u8]) -> Option<Stored> {

@@ -52,10 +52,12 @@ pub struct ClusterHandle {
     pub(in crate::cluster) leaving: watch::Sender<bool>,
 }
 
-/// Notifies slot placement of changes to claims, groups, the leader and the suspects.
+/// Notifies slot placement of changes to slot claims, Tiebeam's own groups and names, the Raft
+/// group's condition and leader, and the suspects. The application's groups, names and locks cause
+/// no notification, because each one makes every ring read all its slots.
 pub(crate) struct PlacementUpdates {
-    claimed: watch::Receiver<()>,
-    grouped: watch::Receiver<()>,
+    raft: watch::Receiver<()>,
+    registry: watch::Receiver<()>,
     leader: watch::Receiver<LeaderUpdate>,
     members: watch::Receiver<Arc<[Member]>>,
     suspects: Vec<NodeName>,
@@ -78,8 +80,8 @@ impl PlacementUpdates {
         };
         let changed = tokio::select! {
             changed = suspected => changed.map(|suspects| self.suspects = suspects),
-            changed = self.claimed.changed() => changed,
-            changed = self.grouped.changed() => changed,
+            changed = self.raft.changed() => changed,
+            changed = self.registry.changed() => changed,
             changed = self.leader.changed() => changed,
         };
         if changed.is_err() {
@@ -264,8 +266,8 @@ impl ClusterHandle {
     /// Subscribes to changes that affect slot placement.
     pub(crate) fn placement_updates(&self) -> PlacementUpdates {
         PlacementUpdates {
-            claimed: self.leadership.replica.claimed.subscribe(),
-            grouped: self.registry.table.grouped.subscribe(),
+            raft: self.leadership.replica.placement.subscribe(),
+            registry: self.registry.table.placement.subscribe(),
             leader: self.leadership.replica.leader_updates.subscribe(),
             members: self.members.clone(),
             suspects: suspects(&self.members()),

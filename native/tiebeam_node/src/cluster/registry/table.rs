@@ -15,8 +15,10 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::codec::{Atoms, pid_of};
+use crate::cluster::registry::DEFAULT_SCOPE;
 use crate::cluster::registry::child_names::ChildNames;
 use crate::cluster::registry::owners::{Owner, Owners};
+use crate::cluster::status::is_reserved;
 use crate::term::name::Name;
 use crate::util::sync::{Mutex, MutexGuard};
 
@@ -150,8 +152,8 @@ pub(in crate::cluster) struct Table {
     names: Map<Stored>,
     groups: Map<Members>,
     owners: Owners,
-    /// Notified on every group change.
-    pub(in crate::cluster) grouped: watch::Sender<()>,
+    /// Notified when a group or name that slot placement reads may have changed.
+    pub(in crate::cluster) placement: watch::Sender<()>,
     /// Waiter count and notifier for each watched scope and name.
     waiting: Mutex<Waiting>,
     /// The length of `waiting`, so that the driver need not lock an empty map.
@@ -256,10 +258,12 @@ impl Table {
                     None => self.remove(&entry.key),
                 }
                 self.notify(&entry.key);
+                self.notify_placement(&entry.key);
             }
             Change::Unregistered { key, .. } => {
                 self.remove(key);
                 self.notify(key);
+                self.notify_placement(key);
             }
             Change::Joined(entry) | Change::Rejoined(entry) => {
                 if let Some(row) = Row::from_entry(entry, atoms) {
@@ -269,7 +273,7 @@ impl Table {
                         .or_default()
                         .0
                         .insert(row.pid.clone(), Stored { row, owner });
-                    self.grouped.send_replace(());
+                    self.notify_placement(&entry.key);
                 }
             }
             Change::Left { key, pid, .. } => {
@@ -282,7 +286,7 @@ impl Table {
                 }
                 self.groups
                     .remove_if(&address, |_, members| members.0.is_empty());
-                self.grouped.send_replace(());
+                self.notify_placement(key);
             }
             Change::Purged {
                 node,
@@ -300,7 +304,7 @@ impl Table {
                     }
                     _ => self.delete_hidden(keys, atoms),
                 }
-                self.grouped.send_replace(());
+                self.placement.send_replace(());
                 self.notify_all();
             }
         }
@@ -311,7 +315,7 @@ impl Table {
         self.names.clear();
         self.owners.clear();
         self.groups.clear();
-        self.grouped.send_replace(());
+        self.placement.send_replace(());
         self.notify_all();
     }
 
@@ -360,6 +364,13 @@ impl Table {
         );
         if let Some((_, notify)) = self.waiting().get(&wait_key) {
             notify.notify_waiters();
+        }
+    }
+
+    /// Slot placement reads only Tiebeam's own groups and names in the default scope.
+    fn notify_placement(&self, key: &Key) {
+        if is_reserved(key.name()) && key.scope() == DEFAULT_SCOPE {
+            self.placement.send_replace(());
         }
     }
 
