@@ -42,6 +42,7 @@ pub use error::RegistryError;
 pub(super) use error::done;
 pub use event::{RegistryEvent, RegistryEvents};
 pub use groups::Groups;
+use registration::may_be_map;
 pub use registration::{RegisterOptions, Registration};
 pub(super) use registration::{meta_bytes, no_meta, tags};
 pub use resolvers::Conflict;
@@ -130,6 +131,14 @@ impl Shared {
     pub(super) fn is_visible(&self, pid: &Pid) -> bool {
         let hidden = self.hide_suspects && self.is_suspect(pid);
         !hidden && !self.leadership.has_exited(pid)
+    }
+
+    /// Returns the registrations of the rows that lookups may return.
+    fn visible(&self, rows: Vec<Row>) -> Vec<Registration> {
+        rows.into_iter()
+            .filter(|row| self.is_visible(&row.pid))
+            .map(Registration::from_row)
+            .collect()
     }
 
     /// Calls `visit` with each name of the scope, except those of local processes that have exited.
@@ -495,30 +504,38 @@ impl Registry {
     /// Iterates over the scope's names and registrations, in no particular order. Copies the whole
     /// local table up front, without blocking.
     pub fn entries(&self) -> impl Iterator<Item = (Name, Registration)> + use<> {
+        self.entries_where(|_, _| true).into_iter()
+    }
+
+    /// Copies the entries whose pid and encoded metadata `keep` accepts. It must not use the table.
+    fn entries_where(&self, keep: impl Fn(&Pid, &[u8]) -> bool) -> Vec<(Name, Registration)> {
         let mut entries = Vec::new();
         if &*self.shared.scope == GLOBAL_SCOPE {
             let found = |name| self.lookup(&name).map(|found| (name, found));
             entries = self.names().into_iter().filter_map(found).collect();
+            entries.retain(|(_, found)| keep(&found.pid, &no_meta()));
         } else {
             // Copy first, so that the table is unlocked and the caller can look up names while
             // iterating.
             self.shared
                 .table
                 .each_name(&self.shared.scope, |name, row| {
-                    entries.push((
-                        Name::from_bytes_unchecked(name),
-                        Registration::from_row(row.clone()),
-                    ));
+                    if keep(&row.pid, &row.meta) {
+                        entries.push((
+                            Name::from_bytes_unchecked(name),
+                            Registration::from_row(row.clone()),
+                        ));
+                    }
                 });
             entries.retain(|(_, found)| self.shared.is_visible(&found.pid));
         }
-        entries.into_iter()
+        entries
     }
 
     /// Returns all names of a process. Scans the whole local table without blocking.
     pub fn names_of(&self, pid: &Pid) -> Vec<Name> {
-        let matching = self.entries().filter(|(_, found)| found.pid == *pid);
-        matching.map(|(name, _)| name).collect()
+        let matching = self.entries_where(|holder, _| holder == pid);
+        matching.into_iter().map(|(name, _)| name).collect()
     }
 
     /// Returns the names whose metadata is a map with this tag in its `tags` list; see
@@ -526,7 +543,8 @@ impl Registry {
     pub fn names_with_tag(&self, tag: impl Into<Name>) -> Vec<Name> {
         let tag = tag.into();
         let tagged = self
-            .entries()
+            .entries_where(|_, meta| may_be_map(meta))
+            .into_iter()
             .filter(|(_, found)| found.tags().contains(&tag));
         tagged.map(|(name, _)| name).collect()
     }

@@ -180,10 +180,9 @@ impl Locks {
 
     /// Returns all held locks known to this node. Reads a local table without blocking.
     pub fn held(&self) -> Vec<LockHolder> {
-        let claims = self.shared.replica.claims().into_iter();
-        let locks = claims.filter(|((kind, _), _)| *kind == Kind::Lock);
-        let holder = |((_, name), claim): ((Kind, Vec<u8>), Claim)| LockHolder {
-            name: Name::from_bytes_unchecked(&name),
+        let locks = self.shared.replica.claims_of(Kind::Lock).into_iter();
+        let holder = |(name, claim): (Name, Claim)| LockHolder {
+            name,
             pid: replica::holder(&claim.value).map(|(pid, _)| pid),
             token: Token(claim.token),
         };

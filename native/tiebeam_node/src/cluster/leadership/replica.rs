@@ -15,6 +15,7 @@ use tiebeam_wire::{Pid, Term, decode};
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::leadership::name_guards::NameGuards;
+use crate::term::name::Name;
 use crate::util::publisher::Publisher;
 use crate::util::sync::RwLock;
 
@@ -247,6 +248,15 @@ impl Replica {
         self.claims.read().get(&(kind, name.to_vec())).cloned()
     }
 
+    /// Returns the claims of one kind, sorted by name.
+    pub(in crate::cluster) fn claims_of(&self, kind: Kind) -> Vec<(Name, Claim)> {
+        let claims = self.claims.read();
+        let from = claims.range((kind, Vec::new())..);
+        let rows = from.take_while(|((other, _), _)| *other == kind);
+        rows.map(|((_, name), claim)| (Name::from_bytes_unchecked(name), claim.clone()))
+            .collect()
+    }
+
     /// Returns all claims, sorted by kind and name.
     pub(in crate::cluster) fn claims(&self) -> Vec<((Kind, Vec<u8>), Claim)> {
         let claims = self.claims.read();
@@ -310,6 +320,29 @@ mod tests {
         });
         assert_eq!(listed("a/"), [5, 2]);
         assert_eq!(replica.key(b"a/1"), None);
+    }
+
+    #[test]
+    fn claims_are_listed_by_kind_in_order() {
+        let replica = Replica::default();
+        let rows = [
+            (Kind::Name, "a", 1),
+            (Kind::Singleton, "b", 2),
+            (Kind::Singleton, "a", 3),
+            (Kind::Lock, "z", 4),
+        ];
+        for (kind, name, token) in rows {
+            let name = name.as_bytes().to_vec();
+            let claim = claim(token);
+            replica.apply(Row::Claimed { kind, name, claim });
+        }
+        let listed = |kind| -> Vec<u64> {
+            let rows = replica.claims_of(kind);
+            rows.iter().map(|(_, claim)| claim.token).collect()
+        };
+        assert_eq!(listed(Kind::Lock), [4]);
+        assert_eq!(listed(Kind::Singleton), [3, 2]);
+        assert_eq!(listed(Kind::Name), [1]);
     }
 
     #[test]

@@ -377,12 +377,11 @@ impl StrongNames {
         }
     }
 
-    /// Returns all strong names known to this node. Scans the whole local table without blocking.
+    /// Returns all strong names known to this node. Reads a local table without blocking.
     pub fn names(&self) -> Vec<Name> {
-        let claims = self.shared.replica.claims().into_iter();
-        let names = claims.filter(|((kind, _), _)| *kind == Kind::Name);
-        names
-            .map(|((_, name), _)| Name::from_bytes_unchecked(&name))
+        let claims = self.shared.replica.claims_of(Kind::Name).into_iter();
+        claims
+            .map(|(name, _)| name)
             .filter(|name| self.lookup(name).is_some())
             .collect()
     }

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::cluster::registry::event::RegistryEvents;
+use crate::cluster::registry::table::Row;
 use crate::cluster::registry::{Registration, RegistryError, Shared, meta_bytes, no_meta};
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
@@ -142,11 +143,7 @@ impl Groups {
     /// without blocking.
     pub fn members(&self, group: impl Into<Name>) -> Vec<Registration> {
         let members = self.shared.table.members(&self.shared.scope, &group.into());
-        members
-            .into_iter()
-            .filter(|row| self.shared.is_visible(&row.pid))
-            .map(Registration::from_row)
-            .collect()
+        self.shared.visible(members)
     }
 
     /// Returns the members of every group in the scope. Scans the whole local table without
@@ -166,9 +163,12 @@ impl Groups {
 
     /// Returns a group's members on this node. Reads a local table without blocking.
     pub fn local_members(&self, group: impl Into<Name>) -> Vec<Registration> {
-        let mut members = self.members(group);
-        members.retain(|member| member.pid.node == *self.shared.node.name());
-        members
+        let Shared {
+            node, table, scope, ..
+        } = &self.shared;
+        let is_local = |row: &Row| row.pid.node == *node.name();
+        self.shared
+            .visible(table.members_where(scope, &group.into(), is_local))
     }
 
     /// Returns the scope's non-empty groups, in no particular order. Scans the whole local table

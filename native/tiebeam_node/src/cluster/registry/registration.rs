@@ -14,6 +14,10 @@ use crate::cluster::registry::table::Row;
 use crate::term::name::Name;
 use crate::term::typed;
 
+// Tags of the external term format.
+const COMPRESSED: u8 = 80;
+const MAP: u8 = 116;
+
 /// Registration options. Defaults to no metadata and [`OnConflict::Notify`], or
 /// [`OnConflict::Standby`] for a supervisor's [static child](crate::ChildSpec::registered).
 #[derive(Clone, Debug)]
@@ -85,6 +89,11 @@ pub(in crate::cluster) fn meta_bytes<T: serde::Serialize + ?Sized>(
         Ok(bytes) => Ok(bytes.into()),
         Err(error) => Err(RegistryError::Meta(error)),
     }
+}
+
+/// Whether encoded metadata may be a map, judging only by its tag.
+pub(super) fn may_be_map(meta: &[u8]) -> bool {
+    matches!(meta, [_, MAP | COMPRESSED, ..])
 }
 
 /// A name holder or group member, with its node and metadata.

@@ -110,7 +110,7 @@ impl Services {
     }
 
     /// Returns the matching services on all nodes, in no particular order. Reads a local table
-    /// without blocking. Scans all services unless the filter has a name.
+    /// without blocking. Unless the filter has a name, scans all services and process groups.
     pub fn list(&self, filter: &ServiceFilter) -> Vec<Service> {
         let members = self.shared.members.borrow().clone();
         self.read(&members, filter).services

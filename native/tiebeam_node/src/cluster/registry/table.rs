@@ -212,10 +212,21 @@ impl Table {
 
     /// Returns the members of a group, in no particular order.
     pub(super) fn members(&self, scope: &str, group: &Name) -> Vec<Row> {
+        self.members_where(scope, group, |_| true)
+    }
+
+    /// Like [`members`](Self::members), but copies only those that `keep` accepts. It must not use
+    /// the table, which is locked meanwhile.
+    pub(super) fn members_where(
+        &self,
+        scope: &str,
+        group: &Name,
+        keep: impl Fn(&Row) -> bool,
+    ) -> Vec<Row> {
         let lookup_key = (scope, &**group.bytes());
         self.groups
             .get(&lookup_key as &dyn LookupKey)
-            .map(|members| members.values().cloned().collect())
+            .map(|members| members.values().filter(|row| keep(row)).cloned().collect())
             .unwrap_or_default()
     }
 

@@ -65,13 +65,11 @@ pub(super) fn matching(cluster: &ClusterHandle, search: &str) -> Vec<NameRow> {
     let registered = registered
         .iter()
         .map(|(key, found)| row(key.scope(), key.name(), &found.pid.node));
-    let claims = cluster.leadership.replica.claims().into_iter();
-    let strong = claims
-        .filter(|((kind, _), _)| *kind == Kind::Name)
-        .filter_map(|((_, name), claim)| {
-            let (pid, _) = holder(&claim.value)?;
-            (!cluster.leadership.has_exited(&pid)).then(|| row(STRONG_SCOPE, &name, &pid.node))
-        });
+    let claims = cluster.leadership.replica.claims_of(Kind::Name);
+    let strong = claims.into_iter().filter_map(|(name, claim)| {
+        let (pid, _) = holder(&claim.value)?;
+        (!cluster.leadership.has_exited(&pid)).then(|| row(STRONG_SCOPE, name.bytes(), &pid.node))
+    });
     let search = search.to_ascii_lowercase();
     let matches = |row: &NameRow| {
         let mut fields = [&row.scope, &row.name, &row.node].into_iter();

@@ -130,13 +130,12 @@ pub(in crate::cluster::driver) fn leader(leadership: &Led) -> Term {
 }
 
 /// Returns `[{Name, Token, Pid, Meta}]`.
-pub(in crate::cluster::driver) fn claims(replica: &Replica, wanted: Kind) -> Term {
-    let claims = replica.claims().into_iter();
-    let rows = claims.filter_map(|((kind, name), claim)| {
+pub(in crate::cluster::driver) fn claims(replica: &Replica, kind: Kind) -> Term {
+    let claims = replica.claims_of(kind).into_iter();
+    let rows = claims.filter_map(|(name, claim)| {
         let (pid, meta) = holder(&claim.value)?;
-        let (name, token) = (term_of(&name), Term::from(claim.token));
-        let row = Term::tuple([name, token, Term::from(pid), meta]);
-        (kind == wanted).then_some(row)
+        let token = Term::from(claim.token);
+        Some(Term::tuple([name.to_term(), token, Term::from(pid), meta]))
     });
     Term::list(rows.collect::<Vec<_>>())
 }
