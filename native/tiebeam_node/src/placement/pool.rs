@@ -28,6 +28,7 @@ use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings
 use super::task::Task;
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
 use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
@@ -176,11 +177,7 @@ impl ClusterPool {
 
     /// Returns the known workers on all nodes. Reads a local table without blocking.
     pub fn workers(&self) -> Vec<Pid> {
-        let members = self
-            .task
-            .cluster
-            .groups()
-            .members(Task::workers(&self.task.name));
+        let members = self.registrations();
         members.into_iter().map(|member| member.pid).collect()
     }
 
@@ -193,11 +190,11 @@ impl ClusterPool {
     /// Returns the workers on connected nodes, or all workers if there are none. A connection can
     /// close long before its node is declared down, and a call to a disconnected node waits for a
     /// dial.
-    fn reachable(&self) -> Vec<Pid> {
-        let mut workers = self.workers();
+    fn reachable(&self) -> Vec<Registration> {
+        let mut workers = self.registrations();
         let node = self.task.node();
-        let connected = |worker: &Pid| {
-            worker.node == *node.name() || node.router().connection(&worker.node).is_some()
+        let connected = |Registration { pid, .. }: &Registration| {
+            pid.node == *node.name() || node.router().connection(&pid.node).is_some()
         };
         if workers.iter().any(connected) {
             workers.retain(connected);
@@ -205,20 +202,30 @@ impl ClusterPool {
         workers
     }
 
+    fn registrations(&self) -> Vec<Registration> {
+        let group = Task::workers(&self.task.name);
+        self.task.cluster.group_members(&group)
+    }
+
     /// Selects a worker for a route, from the local view.
-    fn choose(&self, route: &Route) -> Option<Pid> {
+    fn choose(&self, route: &Route) -> Option<Registration> {
         let mut workers = self.reachable();
         let weights = LazyCell::new(|| self.task.weights());
-        let weight = |worker: &Pid| weights.get(&worker.node).copied().unwrap_or(DEFAULT_WEIGHT);
-        let random = |workers: &[Pid]| match workers {
+        let weight = |worker: &Registration| {
+            weights
+                .get(&worker.pid.node)
+                .copied()
+                .unwrap_or(DEFAULT_WEIGHT)
+        };
+        let random = |workers: &[Registration]| match workers {
             [only] => Some(only.clone()),
             _ => workers
                 .choose_weighted(&mut rand::rng(), weight)
                 .ok()
                 .cloned(),
         };
-        let on_node = |workers: &[Pid], node: &str| -> Vec<Pid> {
-            let on_node = workers.iter().filter(|worker| worker.node.as_str() == node);
+        let on_node = |workers: &[Registration], node: &str| -> Vec<Registration> {
+            let on_node = workers.iter().filter(|it| it.pid.node.as_str() == node);
             on_node.cloned().collect()
         };
         match route {
@@ -233,13 +240,16 @@ impl ClusterPool {
             }
             Route::Key(key) => {
                 let nodes = workers.iter().filter_map(|worker| {
-                    Some((NodeName::parse(worker.node.as_str()).ok()?, weight(worker)))
+                    Some((
+                        NodeName::parse(worker.pid.node.as_str()).ok()?,
+                        weight(worker),
+                    ))
                 });
                 let first = placement::route(key.bytes(), nodes)?;
-                workers.retain(|worker| worker.node.as_str() == first.as_str());
+                workers.retain(|worker| worker.pid.node.as_str() == first.as_str());
                 workers
                     .into_iter()
-                    .min_by_key(|worker| (worker.serial, worker.id))
+                    .min_by_key(|worker| (worker.pid.serial, worker.pid.id))
             }
         }
     }
@@ -290,11 +300,7 @@ impl ClusterPool {
     }
 
     fn target(&self, route: &Route) -> Option<Target> {
-        let (worker, groups) = (self.choose(route)?, self.task.cluster.groups());
-        let mut members = groups.members(Task::workers(&self.task.name)).into_iter();
-        members
-            .find(|member| member.pid == worker)
-            .map(Target::from)
+        self.choose(route).map(Target::from)
     }
 
     /// Calls all workers concurrently and returns each reply or error. Returns an empty list
@@ -342,7 +348,7 @@ impl ClusterPool {
         request: &R,
     ) -> Result<bool, SendError> {
         match self.choose(&route) {
-            Some(worker) => self.task.node().cast(&worker, request).map(|()| true),
+            Some(worker) => self.task.node().cast(&worker.pid, request).map(|()| true),
             None => Ok(false),
         }
     }

@@ -210,7 +210,7 @@ fn pins_of(term: &Term) -> Option<BTreeSet<usize>> {
     slots.iter().map(slot).collect()
 }
 
-fn weight_of(term: &Term) -> Option<u32> {
+pub(super) fn weight_of(term: &Term) -> Option<u32> {
     let weight = u32::try_from(term.as_integer()?).ok()?;
     (1..=MAX_WEIGHT).contains(&weight).then_some(weight)
 }

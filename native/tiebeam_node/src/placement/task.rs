@@ -17,10 +17,11 @@ use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
 
 use super::runner::LOST_CLAIM_TIMEOUT;
-use super::settings::{Participation, describe, participant};
+use super::settings::{Participation, describe, participant, weight_of};
 use super::singleton::SingletonHolder;
 use crate::cluster::leadership::{Claims, LeaseReader, Token};
 use crate::cluster::membership::{ClusterHandle, suspects};
+use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::term::name::Name;
 use crate::util::time::core_duration;
@@ -168,10 +169,14 @@ impl Task {
         self.participant_metadata().map(to_participation).collect()
     }
 
-    /// Returns the weight of each participating node.
+    /// Returns the weights that participating nodes have published. The others have the default.
     pub(super) fn weights(&self) -> HashMap<Atom, u32> {
-        let weight = |(pid, meta): (Pid, Map)| (pid.node, participant(&meta).weight);
-        self.participant_metadata().map(weight).collect()
+        let members = self.cluster.group_members_with(&self.group(), "weight");
+        let weight = |member: Registration| {
+            let weight = weight_of(member.meta_or_nil().as_map()?.get_atom("weight")?)?;
+            Some((member.pid.node, weight))
+        };
+        members.into_iter().filter_map(weight).collect()
     }
 
     /// Whether a node is known to be a BEAM node.

@@ -9,7 +9,9 @@ use tiebeam_wire::{Pid, Term};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::event::RegistryEvents;
+use crate::cluster::registry::registration::may_have_key;
 use crate::cluster::registry::table::Row;
 use crate::cluster::registry::{Registration, RegistryError, Shared, meta_bytes, no_meta};
 use crate::node::Node;
@@ -45,6 +47,21 @@ const MAX_CONCURRENT_CALLS: usize = 1_000;
 #[derive(Clone)]
 pub struct Groups {
     shared: Shared,
+}
+
+impl ClusterHandle {
+    /// Like [`Groups::members`], without the cost of creating a handle.
+    pub(crate) fn group_members(&self, group: &Name) -> Vec<Registration> {
+        let shared = &self.registry;
+        shared.visible(shared.table.members(&shared.scope, group))
+    }
+
+    /// Like [`group_members`](Self::group_members), but may omit those whose metadata lacks a key.
+    pub(crate) fn group_members_with(&self, group: &Name, key: &str) -> Vec<Registration> {
+        let shared = &self.registry;
+        let keep = |row: &Row| may_have_key(&row.meta, key);
+        shared.visible(shared.table.members_where(&shared.scope, group, keep))
+    }
 }
 
 impl Groups {

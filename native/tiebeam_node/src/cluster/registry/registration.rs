@@ -96,6 +96,15 @@ pub(super) fn may_be_map(meta: &[u8]) -> bool {
     matches!(meta, [_, MAP | COMPRESSED, ..])
 }
 
+/// Whether encoded metadata may be a map with this ASCII atom as a key, which is much cheaper to
+/// check than to decode it. Only compression hides an atom's text.
+pub(super) fn may_have_key(meta: &[u8], key: &str) -> bool {
+    match meta {
+        [_, MAP, pairs @ ..] => pairs.windows(key.len()).any(|it| it == key.as_bytes()),
+        _ => may_be_map(meta),
+    }
+}
+
 /// A name holder or group member, with its node and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
