@@ -310,6 +310,7 @@ impl WorkerPool {
                 requester.unwrap_or(&caller.pid),
                 pid.into(),
                 request,
+                None,
             )?;
             Ok((node, query))
         })?

@@ -399,7 +399,7 @@ impl Driver {
         let (node, time) = (self.cluster.node(), *time);
         let caller = node.router().caller_entry();
         // Send here to preserve ordering: the tasks that await the replies run in any order.
-        let request = node.send_request(caller, &caller.pid, receiver.into(), request);
+        let request = node.send_request(caller, &caller.pid, receiver.into(), request, None);
         self.calls.spawn(async move {
             let reply = async { request?.reply(deadline_in(time), time).await };
             (copy, reply.await)

@@ -61,25 +61,19 @@ impl Node {
         request: Term,
         timeout: Duration,
     ) -> Result<Term, CallError> {
-        let mut reply = self.call_deferred(to.into(), request, timeout).await?;
+        let mut reply = self
+            .call_deferred(to.into(), request, timeout, None)
+            .await?;
         reply.decode_deferred();
         Ok(reply)
     }
 
     /// Like [`Node::call_term`], but a large reply other than `{error, Reason}` may be
     /// [deferred](Term::is_deferred), for [`Node::read_reply`].
+    ///
+    /// `mark` is an atom for the callee beside the request. It travels in the reply tag,
+    /// `[[alias|Ref]|Mark]`, which OTP and all releases return unread.
     pub(crate) async fn call_deferred(
-        &self,
-        to: Destination,
-        request: Term,
-        timeout: Duration,
-    ) -> Result<Term, CallError> {
-        self.call_marked(to, request, timeout, None).await
-    }
-
-    /// Like [`Node::call_deferred`], with an atom for the callee beside the request. It travels in
-    /// the reply tag, `[[alias|Ref]|Mark]`, which OTP and all releases return unread.
-    pub(crate) async fn call_marked(
         &self,
         to: Destination,
         request: Term,
@@ -105,7 +99,7 @@ impl Node {
         let _pace = self.pace_call(&to);
         let deadline = deadline_in(timeout);
         self.reach(&to, deadline, timeout).await?;
-        let pending = self.send_marked(process, &process.pid, to, request, mark)?;
+        let pending = self.send_request(process, &process.pid, to, request, mark)?;
         pending.deferred_reply(deadline, timeout).await
     }
 
@@ -143,18 +137,9 @@ impl Node {
     }
 
     /// Sends a request on behalf of a process. The destination must be a local pid, or be on a
-    /// connected node. `caller` is the pid that the server sees as the caller.
+    /// connected node. `caller` is the pid that the server sees as the caller. For `mark`, see
+    /// [`Node::call_deferred`].
     pub(crate) fn send_request(
-        &self,
-        process: &Arc<Entry>,
-        caller: &Pid,
-        to: Destination,
-        request: Term,
-    ) -> Result<PendingRequest, CallError> {
-        self.send_marked(process, caller, to, request, None)
-    }
-
-    fn send_marked(
         &self,
         process: &Arc<Entry>,
         caller: &Pid,

@@ -146,7 +146,7 @@ impl ReplyTo {
         &self.from
     }
 
-    /// Whether the call has this [mark](crate::node::Node::call_marked).
+    /// Whether the call has this [mark](crate::node::Node::call_deferred).
     pub(crate) fn has_mark(&self, mark: &str) -> bool {
         matches!(&self.tag, Term::Improper(tag) if tag.tail.is_atom(mark))
     }

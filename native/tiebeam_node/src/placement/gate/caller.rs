@@ -185,7 +185,9 @@ async fn deliver(
     let receipt = Term::tuple([Term::from(inbox.pid()), Term::atom("receipt")]);
     let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     let message = Term::tuple([Term::atom(kind.tag()), receipt, millis.into(), request]);
-    let result = node.call_deferred((&gate).into(), message, timeout).await;
+    let result = node
+        .call_deferred((&gate).into(), message, timeout, None)
+        .await;
     match (result, inbox.try_recv().is_some()) {
         // A Rust server sends a receipt for everything that it handles, so its node refused this.
         (Ok(reply), false) if gate == target.pid && is_draining(&reply) => {

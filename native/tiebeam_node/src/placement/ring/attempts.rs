@@ -45,7 +45,7 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    /// Sets the [mark](crate::node::Node::call_marked) of all attempts.
+    /// Sets the [mark](crate::node::Node::call_deferred) of all attempts.
     pub(super) fn marked(self, mark: Option<&'static str>) -> Self {
         Self { mark, ..self }
     }
@@ -99,7 +99,7 @@ impl<'a> Attempts<'a> {
         let (node, mark) = (task.node(), self.mark);
         let result = tokio::select! {
             biased;
-            result = node.call_marked(owner.into(), message, self.remaining(), mark) => result,
+            result = node.call_deferred(owner.into(), message, self.remaining(), mark) => result,
             error = failover::replaced(&task.cluster, owner, abandon_at, has_successor) => {
                 Err(error)
             }
