@@ -31,7 +31,7 @@ defmodule Tiebeam.Registry.Driver do
   # names per scope, and `dirty_scopes` lists the scopes whose count row is stale.
   # `placement_changed?` is whether ring, pool and singleton managers must be notified of a
   # change. `replaying` holds the entries that stayed in the tables, but that a new core has not
-  # confirmed yet. `purges` are unfinished, and take turns.
+  # confirmed yet. `purges` await further batches from the core, oldest first.
   @enforce_keys [:cluster, :reporter, :members, :groups, :notifier, :holders, :claims]
   defstruct @enforce_keys ++
               [
@@ -89,7 +89,6 @@ defmodule Tiebeam.Registry.Driver do
     state =
       recount(%{state | claims: claims, replaying: Map.new(local, &{elem(&1, 0), &1})}, names)
 
-    Enum.each(state.purges, &Purge.finish/1)
     state = Enum.reduce(others, %{state | purges: []}, &discard/2)
 
     {calls, state} =
@@ -140,7 +139,7 @@ defmodule Tiebeam.Registry.Driver do
   """
   @spec handle_leave(struct) :: struct
   def handle_leave(state) do
-    state = state |> finish_purges() |> revoke_placement_names()
+    state = revoke_placement_names(state)
 
     # The owner of a claim is a tuple.
     others = [{:is_atom, :"$3"}, {:"=/=", :"$3", node()}]
@@ -160,10 +159,14 @@ defmodule Tiebeam.Registry.Driver do
     owners = Map.keys(Map.merge(names, memberships))
 
     changes =
-      for owner <- owners,
-          do: {:purged, owner, nil, :left, (names[owner] || []) ++ (memberships[owner] || [])}
+      for owner <- owners, keys = (names[owner] || []) ++ (memberships[owner] || []) do
+        if Enum.any?(state.purges, &(&1.node == owner)),
+          do: {:purge_batch, owner, keys, false},
+          else: {:purged, owner, nil, :left, keys}
+      end
 
-    state |> change(changes) |> finish_purges()
+    # The core lists no further batches.
+    change(state, changes ++ for(purge <- state.purges, do: {:purge_batch, purge.node, [], true}))
   end
 
   # Without voters, a node runs a singleton or partition for as long as one of its processes holds
@@ -397,7 +400,7 @@ defmodule Tiebeam.Registry.Driver do
   # ---- table changes
 
   @doc "Applies table changes, in order."
-  @spec change(struct, [Native.change()]) :: struct
+  @spec change(struct, [Native.change() | Purge.batch()]) :: struct
   def change(state, changes) do
     changes = Enum.reject(changes, &reserved?/1)
     state = changes |> keep_rows() |> apply_changes(state) |> notify_managers()
@@ -408,6 +411,7 @@ defmodule Tiebeam.Registry.Driver do
   # `:strong` is reserved for names granted through Raft, and `:global` for OTP's. Rust nodes of
   # earlier releases may have ordinary scopes with these names.
   defp reserved?({:purged, _node, _creation, _reason, _keys}), do: false
+  defp reserved?({:purge_batch, _node, _keys, _last?}), do: false
 
   defp reserved?(change) do
     scope = with {scope, _name} <- elem(elem(change, 1), 0), do: scope
@@ -545,11 +549,32 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  defp apply_change({:purged, node, _creation, reason, keys}, state),
-    do: purge(state, Purge.new(state.cluster, node, reason, keys))
+  # The keys of a large node follow in batches.
+  defp apply_change({:purged, node, _creation, reason, ""}, state),
+    do: %{state | purges: state.purges ++ [Purge.new(state.cluster, node, reason)]}
+
+  defp apply_change({:purged, node, _creation, reason, keys}, state) do
+    {purge, state} = Purge.delete(Purge.new(state.cluster, node, reason), keys, state, &purged/2)
+    report_purge(state, purge)
+  end
+
+  defp apply_change({:purge_batch, node, keys, last?}, state) do
+    case Enum.split_while(state.purges, &(&1.node != node)) do
+      {older, [purge | newer]} ->
+        {purge, state} = Purge.delete(purge, keys, state, &purged/2)
+
+        if last?,
+          do: report_purge(%{state | purges: older ++ newer}, purge),
+          else: %{state | purges: older ++ [purge | newer]}
+
+      # This node has left in the same step.
+      {_purges, []} ->
+        state
+    end
+  end
 
   defp unregistered(state, scope, name, pid, reason) do
-    # A process that lost its name may be on standby for it, so its conflict policy is kept.
+    # A process that lost its name may stand by for it: see `perform/2`.
     if reason != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
 
     state
@@ -571,33 +596,21 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  @doc "Handles `:purge`, which the server receives once for each unfinished purge."
+  @doc "Ignores `:purge`. The core schedules the batches of a purge."
   @spec continue_purge(struct) :: struct
-  def continue_purge(%{purges: []} = state), do: state
+  def continue_purge(state), do: state
 
-  def continue_purge(%{purges: [next | rest]} = state),
-    do: %{state | purges: rest} |> purge(next) |> write_counts() |> notify_managers()
-
-  defp finish_purges(%{purges: []} = state), do: state
-  defp finish_purges(state), do: state |> continue_purge() |> finish_purges()
-
-  defp purge(state, purge) do
-    {events, purge} = Purge.next(purge)
-    state = Enum.reduce(events, state, &purged/2)
-
-    if Purge.done?(purge) do
-      metadata = %{node: purge.node, reason: purge.reason}
-      Reporter.emit(state.reporter, [:registry, :purge], Purge.finish(purge), metadata)
-      state
-    else
-      send(self(), :purge)
-      %{state | purges: state.purges ++ [purge]}
-    end
+  defp report_purge(state, purge) do
+    metadata = %{node: purge.node, reason: purge.reason}
+    Reporter.emit(state.reporter, [:registry, :purge], Purge.measurements(purge), metadata)
+    state
   end
 
-  defp purged({change, scope, name, _pid, _reason} = event, state) do
-    state = if change == :unregistered, do: count(state, scope, name, -1), else: state
-    state |> mark_placement(name) |> publish(event)
+  defp purged({:unregistered, scope, name, _pid, _reason} = event, state),
+    do: state |> count(scope, name, -1) |> mark_placement(name) |> publish(event)
+
+  defp purged({:left, _scope, group, _pid, _reason} = event, state) do
+    state |> mark_placement(group) |> publish(event)
   end
 
   # To the core, purged rows are already gone, so a new entry may take the place of one.

@@ -1,18 +1,16 @@
 defmodule Tiebeam.Registry.Purge do
   @moduledoc false
-  # Deletes the rows of a node that is gone, one batch per server turn. All at once, they would
-  # delay probes and Raft messages beyond the lease. The core lists the keys, which avoids a scan.
+  # Deletes the rows of a node that is gone. The core lists their keys, which avoids a scan. It
+  # lists those of a large node in batches: all at once, they would delay probes and Raft messages
+  # beyond the lease.
 
   alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.{Key, Scopes}
 
-  # Rows per batch: about a millisecond of work, and a small part of the server's heap.
-  @batch 256
-
-  # The table `rewritten` holds the keys that have a newer row, which may belong to the same node
-  # again. `names` and `memberships` count the deleted rows.
-  @enforce_keys [:cluster, :node, :reason, :keys, :started, :rewritten]
-  defstruct @enforce_keys ++ [names: 0, memberships: 0]
+  # `names` and `memberships` count the deleted rows. `exempt` holds the names whose new row was
+  # written ahead of its `:registered` change.
+  @enforce_keys [:cluster, :node, :reason, :started]
+  defstruct @enforce_keys ++ [names: 0, memberships: 0, exempt: %{}]
 
   @type t :: %__MODULE__{}
   @type key :: Scopes.key() | {scope :: atom, group :: term, pid}
@@ -23,75 +21,68 @@ defmodule Tiebeam.Registry.Purge do
   """
   @type keys :: binary | [key]
 
-  @spec new(Tiebeam.name(), node, reason :: atom, keys) :: t
-  def new(cluster, node, reason, keys) do
-    %__MODULE__{
+  @typedoc "Keys for a `:purged` change that had none."
+  @type batch :: {:purge_batch, node, keys, last? :: boolean}
+
+  @spec new(Tiebeam.name(), node, reason :: atom) :: t
+  def new(cluster, node, reason),
+    do: %__MODULE__{
       cluster: cluster,
       node: node,
       reason: reason,
-      keys: keys,
-      started: System.monotonic_time(),
-      rewritten: :ets.new(__MODULE__, [:private])
+      started: System.monotonic_time()
     }
+
+  @doc "Deletes the node's rows among `keys`, and folds `fun` over the events for subscribers."
+  @spec delete(t, keys, acc, (event :: tuple, acc -> acc)) :: {t, acc} when acc: term
+  def delete(purge, keys, acc, _fun) when keys in [[], ""], do: {purge, acc}
+
+  def delete(purge, keys, acc, fun) do
+    {key, rest} = pop(keys)
+    {events, purge} = take(purge, key, true)
+    delete(purge, rest, Enum.reduce(events, acc, fun), fun)
   end
 
-  @doc "Deletes the next batch. Returns the events for subscribers."
-  @spec next(t) :: {[tuple], t}
-  def next(purge) do
-    {batch, keys} = split(purge.keys, @batch, [])
-    Enum.flat_map_reduce(batch, %{purge | keys: keys}, &take(&2, &1, true))
-  end
+  defp pop([key | rest]), do: {key, rest}
 
-  @spec done?(t) :: boolean
-  def done?(purge), do: purge.keys in [[], ""]
-
-  defp split(keys, count, []) when is_list(keys), do: Enum.split(keys, count)
-  defp split(keys, count, batch) when keys == "" or count == 0, do: {Enum.reverse(batch), keys}
-
-  defp split(keys, count, batch) do
+  defp pop(packed) do
     <<a::32, scope::binary-size(a), b::32, name::binary-size(b), c::32, pid::binary-size(c),
-      rest::binary>> = keys
+      rest::binary>> = packed
 
-    split(rest, count - 1, unpack(scope, name, pid) ++ batch)
+    {unpack(scope, name, pid), rest}
   end
 
-  # A key that cannot be decoded has no row.
   defp unpack(scope, name, pid) do
     case {Codec.decode(name), pid == "" or Codec.decode(pid)} do
-      {{:ok, name}, true} -> [{String.to_existing_atom(scope), name}]
-      {{:ok, group}, {:ok, pid}} -> [{String.to_existing_atom(scope), group, pid}]
-      _invalid -> []
+      {{:ok, name}, true} -> {String.to_existing_atom(scope), name}
+      {{:ok, group}, {:ok, pid}} -> {String.to_existing_atom(scope), group, pid}
+      _invalid -> nil
     end
   rescue
-    ArgumentError -> []
+    ArgumentError -> nil
   end
 
   @doc "Returns the event for a row that is about to be overwritten, if it is yet to be deleted."
   @spec overwrite(t, key) :: {[tuple], t}
-  def overwrite(purge, key) do
-    {events, purge} = take(purge, key, false)
-    {events, exempt(purge, key)}
-  end
+  def overwrite(%{exempt: exempt} = purge, key) when is_map_key(exempt, key),
+    do: {[], %{purge | exempt: Map.delete(exempt, key)}}
 
-  @spec exempt(t, key) :: t
-  def exempt(purge, key) do
-    :ets.insert(purge.rewritten, {key})
-    purge
-  end
+  def overwrite(purge, key), do: take(purge, key, false)
 
-  @doc "Ends a purge. Returns its measurements."
-  @spec finish(t) :: map
-  def finish(purge) do
-    :ets.delete(purge.rewritten)
+  @doc "Makes the next `overwrite/2` of a name ignore its row."
+  @spec exempt(t, Scopes.key()) :: t
+  def exempt(purge, key), do: %{purge | exempt: Map.put(purge.exempt, key, true)}
+
+  @spec measurements(t) :: map
+  def measurements(purge) do
     duration = System.monotonic_time() - purge.started
     %{names: purge.names, memberships: purge.memberships, duration: duration}
   end
 
-  defp take(purge, key, delete?) do
-    if :ets.member(purge.rewritten, key), do: {[], purge}, else: take_row(purge, key, delete?)
-  end
+  # A key that cannot be decoded has no row.
+  defp take(purge, nil, _delete?), do: {[], purge}
 
-  defp take_row(%{node: node} = purge, {scope, name} = key, delete?) do
+  defp take(%{node: node} = purge, {scope, name} = key, delete?) do
     case Scopes.lookup(purge.cluster, key) do
       [{_key, pid, _meta, ^node}] ->
         if delete?, do: Scopes.delete(purge.cluster, key)
@@ -102,7 +93,7 @@ defmodule Tiebeam.Registry.Purge do
     end
   end
 
-  defp take_row(%{node: node} = purge, {scope, group, pid}, delete?) do
+  defp take(%{node: node} = purge, {scope, group, pid}, delete?) do
     groups = Table.groups_of(purge.cluster)
 
     case :ets.lookup(groups, {scope, Key.from_name(group), pid}) do

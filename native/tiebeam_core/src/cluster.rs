@@ -442,6 +442,13 @@ impl Cluster {
             .map_or_else(Vec::new, Group::ended_watches)
     }
 
+    /// Takes the next keys of large purges. Apply them after the table changes of
+    /// [`Cluster::ready`].
+    #[doc(hidden)]
+    pub fn purge_batches(&mut self) -> Vec<registry::PurgeBatch> {
+        self.registry.purge_batches()
+    }
+
     /// Takes the next call to the [witness](group::Policy::witness_timeout). Perform it after the
     /// effects of [`Cluster::ready`].
     pub fn witness_call(&mut self) -> Option<group::WitnessCall> {

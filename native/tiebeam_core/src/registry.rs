@@ -21,7 +21,8 @@
 //!   (`resolver`), after both processes are known to be alive (`rivals`). The loser may wait for
 //!   the name (`standby`). Registrations are ordered by hybrid logical clocks: each node's wall
 //!   clock, plus Lamport's rule that a registration is newer than any that its node has seen.
-//! - `table`: the visible rows, derived from the items of all nodes.
+//! - `table`: the visible rows, derived from the items of all nodes. `purge` removes those of a
+//!   departed node.
 //! - `items` and `registrations`: the entries by owner and by name, both stored in a `packed_map`.
 //!
 //! # Additions to the driver contract of [`Cluster`](crate::Cluster)
@@ -59,6 +60,7 @@ pub mod name;
 mod output;
 mod packed_map;
 mod prefixes;
+mod purge;
 mod registrations;
 mod replica;
 mod resolver;
@@ -90,6 +92,7 @@ use exchange::Peer;
 use items::Items;
 use liveness::{CheckOrigin, LivenessQuery};
 use log::Log;
+use purge::Purges;
 use registrations::Registrations;
 use replica::{LOCAL, Replica, Slot, Visibility};
 use resolver::Dispute;
@@ -104,6 +107,8 @@ pub use log::MAX_LOG;
 pub use message::Malformed;
 #[allow(deprecated)]
 pub use output::{Output, Outputs};
+#[doc(hidden)]
+pub use purge::PurgeBatch;
 pub use resolver::Keep;
 
 pub(crate) use message::PREFIX;
@@ -189,6 +194,9 @@ pub struct Registry {
     moving: BTreeSet<Slot>,
     /// Remaining items of retired replicas, which `names` still references.
     retired: Vec<(Slot, Items)>,
+    purges: Purges,
+    /// Memberships that have been visible through several owners at once.
+    shared: BTreeSet<Key>,
 
     // Local and remote registrations, by name.
     names: Registrations,
@@ -249,6 +257,8 @@ impl Registry {
             last_slot: LOCAL.0,
             moving: BTreeSet::new(),
             retired: Vec::new(),
+            purges: Purges::default(),
+            shared: BTreeSet::new(),
             names: Registrations::default(),
         }
     }
@@ -363,6 +373,7 @@ impl Registry {
                 self.due(timer, ready);
             }
             self.purge_exited(ready);
+            self.continue_purge();
             self.sweep(ready);
             self.flush(ready);
         });
@@ -381,13 +392,14 @@ impl Registry {
         }
     }
 
-    /// When to wake the registry if no other event occurs first. Due immediately while a flush or
-    /// sweep is pending.
+    /// When to wake the registry if no other event occurs first. Due immediately while a flush,
+    /// purge or sweep is pending.
     pub fn deadline(&self) -> Option<Instant> {
         let busy = self.flushed < self.log.head()
             || !self.exited.is_empty()
             || !self.moving.is_empty()
-            || !self.retired.is_empty();
+            || !self.retired.is_empty()
+            || !self.purges.is_empty();
         if busy {
             return Some(self.now);
         }
@@ -413,6 +425,7 @@ impl Registry {
             && !busy
             && self.deferred.is_empty()
             && self.retired.is_empty()
+            && self.purges.is_empty()
             && self.queries.is_empty()
             && self
                 .replicas
@@ -424,10 +437,13 @@ impl Registry {
     #[cfg(test)]
     pub(crate) fn check(&self) {
         self.check_names();
-        let counted = self.items.keys().fold(BTreeMap::new(), |mut counts, key| {
-            *counts.entry(key.scope_bytes().into()).or_insert(0) += 1;
-            counts
-        });
+        let counted = self
+            .items
+            .keys_after(None)
+            .fold(BTreeMap::new(), |mut counts, key| {
+                *counts.entry(key.scope_bytes().into()).or_insert(0) += 1;
+                counts
+            });
         assert_eq!(
             counted, self.scopes,
             "entries of the scopes are counted wrongly"

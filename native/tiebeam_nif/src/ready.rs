@@ -79,6 +79,9 @@ fn encode<'a>(
     if after.lagging != before.lagging {
         list.push(leadership::lagging(env, after.lagging));
     }
+    for batch in cluster.purge_batches() {
+        list.push((atoms::names(), vec![registry::purge_batch(env, &batch)?]).encode(env));
+    }
     for event in cluster.claim_events() {
         list.push(leadership::claim_event(env, &event)?);
     }

@@ -6,7 +6,8 @@ use std::sync::{Arc, LazyLock};
 use rustler::types::tuple::get_tuple;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Term};
 use tiebeam_core::registry::{
-    Answer, Change, Command, Departure, Entry, Gone, Keep, Key, Loss, OnConflict, Refusal, name,
+    Answer, Change, Command, Departure, Entry, Gone, Keep, Key, Loss, OnConflict, PurgeBatch,
+    Refusal, name,
 };
 
 use crate::atom;
@@ -23,7 +24,7 @@ mod atoms {
         done, taken, unknown, exited, refused, length, scope_full, scopes_full, full,
         // Rows.
         requested, registered, updated, replaced, unregistered, joined, rejoined, left, purged,
-        lost, missed, down, restarted,
+        purge_batch, lost, missed, down, restarted,
         // Conflicts.
         promoted, resolve, older, younger, neither,
     }
@@ -223,6 +224,13 @@ pub(crate) fn change<'a>(
             Ok(Some(purged.encode(env)))
         }
     }
+}
+
+/// `{:purge_batch, node, keys, last?}`
+pub(crate) fn purge_batch<'a>(env: Env<'a>, batch: &PurgeBatch) -> NifResult<Term<'a>> {
+    let node = node_atom(env, &batch.node)?;
+    let keys = binary(env, &pack(&batch.keys));
+    Ok((atoms::purge_batch(), node, keys, batch.is_last).encode(env))
 }
 
 /// Packs keys for `Tiebeam.Registry.Purge`: the scope, the name and the member's pid, which is empty

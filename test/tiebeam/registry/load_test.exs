@@ -97,23 +97,31 @@ defmodule Tiebeam.Registry.LoadTest do
     test = self()
     add = &for(what <- [:registered, :joined], n <- &1, do: {what, {{:s, n}, test, nil, &2}})
 
-    purge =
-      &{:purged, :a@h, 1, :down, for(n <- &1, do: {:s, n}) ++ for(n <- &1, do: {:s, n, test})}
+    purged = {:purged, :a@h, 1, :down, ""}
+    keys = &(for(n <- &1, do: {:s, n}) ++ for(n <- &1, do: {:s, n, test}))
+    returned = [1, 1_500, 3_000]
+    encode = &Tiebeam.Codec.encode/1
 
-    changes =
-      add.(1..3_000, :a@h) ++
-        [purge.(1..3_000)] ++
-        add.(1..1_500, :a@h) ++
-        [purge.(1..1_500)] ++
-        add.([1, 1_500, 3_000], :a@h) ++ add.([2_000], :b@h)
+    change = fn changes ->
+      :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.change(&1.names, changes)})
+    end
+
+    change.(add.(1..3_000, :a@h) ++ [purged, {:purge_batch, :a@h, keys.(1..256), false}])
 
     state =
-      :sys.replace_state(:tiebeam, fn state ->
-        update_in(state.names, &Registry.Driver.change(&1, changes))
-      end)
+      change.(add.(1..1_500, :a@h) ++ [purged] ++ add.(returned, :a@h) ++ add.([2_000], :b@h))
 
     assert length(state.names.purges) == 2
-    eventually(fn -> :sys.get_state(:tiebeam).names.purges == [] end)
+
+    change.([
+      {:unregistered, {:s, encode.(1)}, encode.(test), :exited},
+      {:registered, {{:s, 1}, test, nil, :a@h}}
+    ])
+
+    for range <- [257..3_000, 1..1_500],
+        do: change.([{:purge_batch, :a@h, keys.(Enum.to_list(range) -- returned), true}])
+
+    assert :sys.get_state(:tiebeam).names.purges == []
 
     for keys <- [
           Registry.names(@cluster, scope: :s),

@@ -54,6 +54,16 @@ defmodule Tiebeam.Registry.TelemetryTest do
                    @timeout
   end
 
+  test "a purge in several batches emits one event" do
+    peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "telemetry")
+    Beam.on(peer, Names, :register, [@cluster, Enum.to_list(1..2_500)])
+    eventually(fn -> Registry.count(@cluster) == 2_500 end, @timeout)
+    BeamMember.kill(peer)
+
+    assert_receive {[:tiebeam, :registry, :purge], %{names: 2_500}, %{reason: :down}}, @timeout
+    assert Registry.names(@cluster) == []
+  end
+
   test "a name conflict emits an event" do
     peer = BeamMember.start(Net.name("b"), cluster: "telemetry")
     [{_, older, :ok}] = Beam.on(peer, Names, :register, [@cluster, [:disputed]])

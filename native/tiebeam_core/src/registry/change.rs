@@ -53,7 +53,8 @@ pub enum Change {
         /// The reason.
         departure: Departure,
         /// Keys of all possibly affected rows, which saves the driver a table scan. Some may now
-        /// map to another owner's row.
+        /// map to another owner's row. Empty if there are many: they then follow in batches, from
+        /// `Cluster::purge_batches`.
         keys: Vec<Key>,
     },
 }

@@ -150,14 +150,21 @@ impl Registry {
 
     /// Reassigns memberships that another owner also has, so that they are not purged with this
     /// replica.
-    fn reassign_memberships(&self, slot: Slot, ready: &mut Ready) {
+    fn reassign_memberships(&mut self, slot: Slot, ready: &mut Ready) {
         let Some(replica) = self.replicas.get(&slot) else {
             return;
         };
-        let visible = replica.items.memberships().map(|(key, _)| key);
-        let visible = visible.filter(|key| replica.is_visible(key));
-        let shared = visible.filter_map(|key| self.other_membership(slot, &key));
-        ready.names.extend(shared.map(Change::Rejoined));
+        let mut shared = core::mem::take(&mut self.shared);
+        shared.retain(|key| {
+            if !replica.is_visible(key) || replica.items.seq(key).is_none() {
+                return true;
+            }
+            let other = self.other_membership(slot, key);
+            let remains = other.is_some();
+            ready.names.extend(other.map(Change::Rejoined));
+            remains
+        });
+        self.shared = shared;
     }
 
     /// Hides a replica from the table, but keeps it.
@@ -170,21 +177,16 @@ impl Registry {
         replica.unacknowledged = 0;
         replica.rivals = Rivals::default();
         if replica.is_eligible() {
-            if replica.items.len() > 0 {
-                ready.names.push(Change::Purged {
-                    node: replica.node.clone(),
-                    creation: replica.instance_id.creation,
-                    departure,
-                    keys: replica.items.keys().collect(),
-                });
-            }
             replica.visibility = Visibility::Hiding { up_to: None };
             self.moving.insert(slot);
-            // Resolve conflicts with local names immediately, and the rest over the next steps.
-            for key in self.contested.clone() {
+            self.start_purge(slot, departure, ready);
+            // Resolve a batch of conflicts with local names immediately. The sweep resolves the
+            // rest, including those that were deferred for this replica.
+            let contested = self.contested.iter().take(self.purge_batch_size());
+            for key in contested.cloned().collect::<Vec<_>>() {
                 self.settle(&key, Gone::Missed, ready);
             }
-            self.settle_deferred(slot, ready);
+            self.deferred.retain(|(other, _)| *other != slot);
         }
     }
 

@@ -199,14 +199,18 @@ impl Items {
 
     /// Items following `key`, or all items for `None`, in key order.
     pub(crate) fn after(&self, key: Option<&Key>) -> impl Iterator<Item = (Key, Item)> {
+        self.records_after(key).map(|record| self.entry(record))
+    }
+
+    /// Like [`after`](Self::after), but does not unpack the items.
+    pub(crate) fn keys_after(&self, key: Option<&Key>) -> impl Iterator<Item = Key> {
+        self.records_after(key).map(|record| record.key())
+    }
+
+    fn records_after(&self, key: Option<&Key>) -> impl Iterator<Item = Record<'_>> {
         self.map
             .iter_from(key.map_or(0, Key::hash))
             .skip_while(move |record| key.is_some_and(|key| record.cmp_key(key).is_le()))
-            .map(|record| self.entry(record))
-    }
-
-    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
-        self.map.iter_from(0).map(|record| record.key())
     }
 
     pub(crate) fn memberships(&self) -> impl Iterator<Item = (Key, Item)> {

@@ -698,8 +698,9 @@ impl World {
             if matches!(change, Change::Purged { .. }) {
                 self.counts.purged += 1;
             }
-            balance::apply(&mut self.hosts[node].table, change);
+            balance::apply(&mut self.hosts[node], change);
         }
+        balance::apply_purge_batches(&mut self.hosts[node]);
         for (to, bytes) in ready.messages {
             self.send(node, &to, bytes);
         }

@@ -71,6 +71,9 @@ impl Registry {
             What::Name => self.claim(slot, key, item, old, ready),
             What::Member if old.is_some_and(|old| old.has_same_row(item)) => {}
             What::Member => {
+                if self.other_membership(slot, key).is_some() {
+                    self.shared.insert(key.clone());
+                }
                 let change = match old {
                     None => Change::Joined,
                     Some(_) => Change::Rejoined,
@@ -96,11 +99,14 @@ impl Registry {
             What::Member => {
                 let change = match self.other_membership(slot, key) {
                     Some(entry) => Change::Rejoined(entry),
-                    None => Change::Left {
-                        key: key.clone(),
-                        pid: item.pid,
-                        gone,
-                    },
+                    None => {
+                        self.shared.remove(key);
+                        Change::Left {
+                            key: key.clone(),
+                            pid: item.pid,
+                            gone,
+                        }
+                    }
                 };
                 ready.names.push(change);
             }
@@ -118,8 +124,8 @@ impl Registry {
         // faster than a lookup in every replica. Include the length prefix, because the name may be
         // a prefix of another.
         let node = node.as_str().as_bytes();
-        let atom = [&[node.len() as u8], node].concat();
-        if key.member()?.windows(atom.len()).any(|part| part == atom) {
+        let is_node = |part: &[u8]| part[0] == node.len() as u8 && part[1..] == *node;
+        if key.member()?.windows(1 + node.len()).any(is_node) {
             return None;
         }
         let others = self.replicas.iter();
@@ -143,6 +149,7 @@ impl Registry {
             match items.pop_first() {
                 Some(key) => {
                     budget -= 1;
+                    self.purges.item_removed(slot, &key);
                     if key.what() == What::Name {
                         self.remove_claimant(slot, &key, ready);
                     }

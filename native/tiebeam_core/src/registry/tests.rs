@@ -2,6 +2,7 @@
 
 mod flow_control;
 mod initial_sync;
+mod purge;
 mod rivals;
 
 use alloc::format;

@@ -260,6 +260,9 @@ impl Driver {
         for change in &ready.names {
             self.table(change);
         }
+        for batch in self.core.purge_batches() {
+            self.registry.table.add_purged(batch.keys, batch.is_last);
+        }
         for report in ready.reports {
             events.extend(self.report(report, process));
         }

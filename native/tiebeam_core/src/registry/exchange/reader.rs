@@ -162,6 +162,7 @@ impl Registry {
         let Some(item) = replica.items.remove(key) else {
             return;
         };
+        self.purges.item_removed(slot, key);
         if is_visible {
             self.hide_item(slot, key, item, reason, ready);
         } else if key.what() == What::Name {

@@ -4,9 +4,11 @@
 
 use super::*;
 
-pub(super) fn apply(table: &mut BTreeMap<Key, Entry>, change: Change) {
+pub(super) fn apply(host: &mut Host, change: Change) {
+    let table = &mut host.table;
     match change {
         Change::Registered(entry) | Change::Joined(entry) => {
+            host.purged.remove(&entry.key);
             let old = table.insert(entry.key.clone(), entry);
             assert_eq!(old, None, "there was one already");
         }
@@ -28,6 +30,12 @@ pub(super) fn apply(table: &mut BTreeMap<Key, Entry>, change: Change) {
             let old = table.remove(&key).expect("there is one to remove");
             assert_eq!(old.pid, pid);
         }
+        Change::Purged { node, keys, .. } if keys.is_empty() => table.retain(|key, row| {
+            if row.node == node {
+                host.purged.insert(key.clone(), node.clone());
+            }
+            row.node != node
+        }),
         Change::Purged {
             node,
             creation,
@@ -45,6 +53,22 @@ pub(super) fn apply(table: &mut BTreeMap<Key, Entry>, change: Change) {
                 rows.all(|row| row.node != node || row.creation != creation),
                 "a row of {node} is not among the keys"
             );
+        }
+    }
+}
+
+/// The batches of a purge list only rows that are gone.
+pub(super) fn apply_purge_batches(host: &mut Host) {
+    for batch in host.registry.iter_mut().flat_map(Registry::purge_batches) {
+        for key in &batch.keys {
+            let row = host.table.get(key);
+            assert!(
+                row.is_none_or(|row| row.node != batch.node),
+                "{key:?} is back"
+            );
+            if host.purged.get(key) == Some(&batch.node) {
+                host.purged.remove(key);
+            }
         }
     }
 }

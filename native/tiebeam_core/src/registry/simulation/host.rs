@@ -16,6 +16,8 @@ pub(super) struct Host {
     /// When the driver takes its next turn if nothing happens before.
     pub(super) wakes_at: Option<Instant>,
     pub(super) table: BTreeMap<Key, Entry>,
+    /// Purged rows whose keys have not been listed yet, with their owners.
+    pub(super) purged: BTreeMap<Key, NodeName>,
     processes: BTreeSet<Arc<[u8]>>,
     last_process: u64,
     last_call: u64,
@@ -62,6 +64,7 @@ impl Host {
             registry: None,
             wakes_at: None,
             table: BTreeMap::new(),
+            purged: BTreeMap::new(),
             processes: BTreeSet::new(),
             last_process: 0,
             last_call: 0,
@@ -109,6 +112,7 @@ impl Host {
             limits: self.limits.clone(),
         }));
         self.table.clear();
+        self.purged.clear();
         self.calls.clear();
         // Claims are among the promised names, so they are registered again as well.
         self.claims.clear();

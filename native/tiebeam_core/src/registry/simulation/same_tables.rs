@@ -17,6 +17,7 @@ pub(super) fn check(hosts: &[Host]) {
             "{} and {} do not agree",
             host.name, hosts[0].name
         );
+        assert_eq!(host.purged, BTreeMap::new(), "purged rows remain");
         registry.check();
     }
 }

@@ -11,8 +11,8 @@ use dashmap::DashMap;
 use tiebeam_core::NodeName;
 use tiebeam_core::registry::{Change, Entry, Key};
 use tiebeam_wire::{Atom, Pid};
-use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
 
 use crate::cluster::codec::{Atoms, pid_of};
 use crate::cluster::registry::DEFAULT_SCOPE;
@@ -21,9 +21,6 @@ use crate::cluster::registry::owners::{Owner, Owners};
 use crate::cluster::status::is_reserved;
 use crate::term::name::Name;
 use crate::util::sync::{Mutex, MutexGuard};
-
-/// Maximum number of purged rows that the driver deletes itself, in about a millisecond.
-const MAX_DIRECT_PURGE: usize = 1024;
 
 /// A name holder or group member.
 #[derive(Clone, Debug)]
@@ -152,6 +149,8 @@ pub(in crate::cluster) struct Table {
     names: Map<Stored>,
     groups: Map<Members>,
     owners: Owners,
+    /// Batches of keys of hidden rows, until a purge has listed them all.
+    purged: Mutex<Vec<Vec<Key>>>,
     /// Notified when a group or name that slot placement reads may have changed.
     pub(in crate::cluster) placement: watch::Sender<()>,
     /// Waiter count and notifier for each watched scope and name.
@@ -251,7 +250,7 @@ impl Table {
     }
 
     /// Applies a change to the table.
-    pub(in crate::cluster) fn apply(self: &Arc<Self>, change: &Change, atoms: &mut Atoms) {
+    pub(in crate::cluster) fn apply(&self, change: &Change, atoms: &mut Atoms) {
         match change {
             Change::Registered(entry) | Change::Updated(entry) | Change::Replaced { entry, .. } => {
                 match Row::from_entry(entry, atoms) {
@@ -306,18 +305,26 @@ impl Table {
                 ..
             } => {
                 self.owners.purge(node, *creation);
-                match Handle::try_current() {
-                    Ok(runtime) if keys.len() > MAX_DIRECT_PURGE => {
-                        let (table, keys) = (Arc::clone(self), keys.clone());
-                        runtime.spawn_blocking(move || {
-                            table.delete_hidden(&keys, &mut Atoms::default())
-                        });
-                    }
-                    _ => self.delete_hidden(keys, atoms),
-                }
+                self.delete_hidden(keys, atoms);
                 self.placement.send_replace(());
                 self.notify_all();
             }
+        }
+    }
+
+    /// Collects the keys of a large purge. Another thread deletes its rows after the last batch,
+    /// because each deletion may have to wait for a reader.
+    pub(in crate::cluster) fn add_purged(self: &Arc<Self>, keys: Vec<Key>, is_last: bool) {
+        let mut purged = self.purged.lock();
+        purged.push(keys);
+        if is_last {
+            let table = Arc::clone(self);
+            let batches = std::mem::take(&mut *purged);
+            spawn_blocking(move || {
+                for keys in batches {
+                    table.delete_hidden(&keys, &mut Atoms::default());
+                }
+            });
         }
     }
 
@@ -325,6 +332,7 @@ impl Table {
     pub(in crate::cluster) fn clear(&self) {
         self.names.clear();
         self.owners.clear();
+        self.purged.lock().clear();
         self.groups.clear();
         self.placement.send_replace(());
         self.notify_all();
@@ -575,8 +583,7 @@ mod tests {
     #[tokio::test]
     async fn large_purge_hides_rows_and_spares_later_ones() {
         let table = Arc::new(Table::default());
-        let names =
-            (0..MAX_DIRECT_PURGE).map(|n| register("s", &n.to_string(), pid_bytes(&pid(1))));
+        let names = (0..1024).map(|n| register("s", &n.to_string(), pid_bytes(&pid(1))));
         let joins = [join("g", &pid(1)), join("h", &pid(1))];
         let rows = changes("a@h", names.chain(joins));
         apply(&table, &rows);
@@ -588,7 +595,7 @@ mod tests {
             node: NodeName::parse("a@h").unwrap(),
             creation: 1,
             departure: Departure::Down,
-            keys: keys.collect(),
+            keys: Vec::new(),
         };
         apply(&table, &[purged]);
         assert_eq!((table.count("s"), table.pid("s", &"7".into())), (0, None));
@@ -599,6 +606,9 @@ mod tests {
         // The node returns with some of its rows.
         let back = [register("s", "7", pid_bytes(&pid(1))), join("g", &pid(1))];
         apply(&table, &changes("a@h", back));
+        let mut keys: Vec<_> = keys.collect();
+        table.add_purged(keys.split_off(500), false);
+        table.add_purged(keys, true);
         while Arc::strong_count(&table) > 1 {
             tokio::task::yield_now().await;
         }
