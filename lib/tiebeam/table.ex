@@ -34,7 +34,8 @@ defmodule Tiebeam.Table do
   # | | `{:subscriber, _}` | `Server.Subscribers` |
   # | | `{:scope, _}` | `Registry.AmbiguousVia` |
   # | | `{:view, _, _}` | `Registry.Views` |
-  # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
+  # | | `{:choice, _, _, _}`, `{:standby, _, _}` | `Registry.Policies` |
+  # | | `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Leadership.Watchers` |
 

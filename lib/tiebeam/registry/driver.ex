@@ -17,6 +17,7 @@ defmodule Tiebeam.Registry.Driver do
     Loser,
     Name,
     Notifier,
+    Policies,
     Purge,
     Request,
     Resolvers,
@@ -55,6 +56,7 @@ defmodule Tiebeam.Registry.Driver do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
     :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
+    :code.ensure_modules_loaded([Policies])
 
     %__MODULE__{
       cluster: cluster,
@@ -72,6 +74,8 @@ defmodule Tiebeam.Registry.Driver do
   visible. Returns the registrations to replay, each as a call and its command.
   """
   def restart(%{cluster: cluster, groups: groups, members: members} = state) do
+    # A standby has no row, so it is not replayed.
+    Policies.clear_standbys(members)
     claims = state.claims |> Claim.close() |> Claim.flush()
     rows = Scopes.select_all(cluster, [{{{:_, :_}, :_, :_, :_}, [], [:"$_"]}])
 
@@ -200,7 +204,7 @@ defmodule Tiebeam.Registry.Driver do
         {on_conflict, resolve} =
           case owner do
             {:claim, _caller, on_conflict} -> {on_conflict, nil}
-            _node -> conflict_policy(members, pid, scope, name)
+            _node -> Policies.get(members, pid, {scope, name})
           end
 
         {:ok, request} =
@@ -226,9 +230,9 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   @doc """
-  Records or removes a remote process's group membership through this node. The server needs this
-  after a crash: the process may have joined through several members, and the group table shows
-  only one of them.
+  Records what the next server needs to replay a request that the core has accepted: a conflict
+  policy, or a remote process's group membership through this node. That process may have joined
+  through several members, and the group table shows only one of them.
   """
   @spec track_remote_holder(struct, request :: tuple) :: boolean
   def track_remote_holder(
@@ -241,12 +245,38 @@ defmodule Tiebeam.Registry.Driver do
   def track_remote_holder(state, {:registry, {:leave, scope, group, pid}, _, _, _}),
     do: :ets.delete(state.members, {:guest, pid, scope, group})
 
+  # A later request in the same step may already have undone the registration.
+  def track_remote_holder(state, {:registry, command, pid, policy, {key, _pid, _meta, _node}})
+      when elem(command, 0) == :register do
+    if policy != nil and registered?(state, pid, key),
+      do: Policies.put(state.members, pid, policy),
+      else: Policies.delete(state.members, pid, key)
+  end
+
+  # Cancelling a standby changes no row.
+  def track_remote_holder(state, {:registry, {:unregister, _scope, _name, pid}, _, _, {key}})
+      when is_pid(pid) do
+    Policies.delete_standby(state.members, pid, key)
+    Policies.delete(state.members, pid, key)
+  end
+
   def track_remote_holder(_state, _request), do: true
 
+  # Returns whether a process holds a name or stands by for it.
+  defp registered?(state, pid, key) do
+    match?([{_key, ^pid, _meta, _owner}], Scopes.lookup(state.cluster, key)) or
+      Policies.standby(state.members, key) == pid
+  end
+
   defp replay({lost, {:registry, _command, pid, policy, row} = request}, state) do
-    case prepare(state, pid, policy) do
-      {:ok, state} -> {[{{:replay, lost, row}, Request.command(request)}], state}
-      {:error, _reason} -> {[], state}
+    case add_holder(state, pid) do
+      {:ok, state} ->
+        # The crashed server may not have received a claim's policy.
+        Policies.put(state.members, pid, policy)
+        {[{{:replay, lost, row}, Request.command(request)}], state}
+
+      {:error, _reason} ->
+        {[], state}
     end
   end
 
@@ -278,7 +308,7 @@ defmodule Tiebeam.Registry.Driver do
          events,
          pids
        ) do
-    put_policy(state, elem(row, 1), Claim.conflict_policy(row, command))
+    Policies.put(state.members, elem(row, 1), Claim.conflict_policy(row, command))
     claims(rest, state, [{:claimed, row, command} | events], [elem(row, 1) | pids])
   end
 
@@ -294,13 +324,14 @@ defmodule Tiebeam.Registry.Driver do
   @spec event(term, struct, [Native.event()]) ::
           {[Native.event()], struct} | {:ask, Calls.entry(), Native.command(), struct} | nil
   def event(
-        {:checked, from, {:registry, command, pid, policy, entry} = request} = message,
+        {:checked, from, {:registry, command, pid, _policy, entry} = request} = message,
         state,
         preceding
       ) do
     with nil <- in_flight(state, entry, preceding),
          :ok <- check_expected(state, command, entry, preceding),
-         {:ok, state} <- prepare(state, pid, policy) do
+         {:ok, state} <- add_holder(state, pid) do
+      request = name_standby(state, request)
       {:ask, {from, request}, Request.command(request), state}
     else
       {:claimed_by, caller} ->
@@ -374,25 +405,24 @@ defmodule Tiebeam.Registry.Driver do
 
   defp check_expected(_state, _command, _entry, _preceding), do: :ok
 
-  # Stores the conflict policy, and monitors the request's process.
-  defp prepare(state, pid, policy) do
-    with {:ok, holders} <- Holders.add(state.holders, pid) do
-      put_policy(state, pid, policy)
-      {:ok, %{state | holders: holders}}
-    end
+  # Monitors the request's process.
+  defp add_holder(state, pid) do
+    with {:ok, holders} <- Holders.add(state.holders, pid), do: {:ok, %{state | holders: holders}}
   end
 
-  defp put_policy(_state, _pid, nil), do: true
+  # Without a pid, `unregister` cancels the standby unless a local process holds the name. The reply
+  # does not identify the standby, so the request must.
+  defp name_standby(state, {:registry, {:unregister, _, _, nil} = command, _, _, {key}} = request) do
+    with pid when pid != nil <- Policies.standby(state.members, key),
+         false <- Enum.any?(Scopes.lookup(state.cluster, key), &local?(elem(&1, 1), elem(&1, 3))),
+         do: put_elem(request, 1, put_elem(command, 3, pid)),
+         else: (_other -> request)
+  end
 
-  defp put_policy(state, pid, {scope, name, on_conflict, resolve}),
-    do:
-      :ets.insert(
-        state.members,
-        {{:choice, pid, scope, Key.from_name(name)}, on_conflict, resolve}
-      )
+  defp name_standby(_state, request), do: request
 
   defp exited(pid, state) do
-    :ets.match_delete(state.members, {{:choice, pid, :_, :_}, :_, :_})
+    Policies.delete_all(state.members, pid)
     :ets.match_delete(state.members, {{:guest, pid, :_, :_}, :_})
     {{:exited, Codec.encode(pid)}, %{state | holders: Holders.handle_down(state.holders, pid)}}
   end
@@ -575,7 +605,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp unregistered(state, scope, name, pid, reason) do
     # A process that lost its name may stand by for it: see `perform/2`.
-    if reason != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
+    if reason != :lost, do: Policies.delete(state.members, pid, {scope, name})
 
     state
     |> count(scope, name, -1)
@@ -694,8 +724,12 @@ defmodule Tiebeam.Registry.Driver do
   def perform({:lost, {scope, name}, pid, winner, on_conflict}, state) do
     with {:ok, name} <- Codec.decode(name),
          {:ok, pid} <- Codec.decode(pid),
-         {:ok, winner} <- if(winner, do: Codec.decode(winner), else: {:ok, nil}),
-         do: handle_lost(state, {scope, name, pid, on_conflict}, winner)
+         {:ok, winner} <- if(winner, do: Codec.decode(winner), else: {:ok, nil}) do
+      if on_conflict == :standby and winner != nil,
+        do: Policies.put_standby(state.members, pid, {scope, name})
+
+      handle_lost(state, {scope, name, pid, on_conflict}, winner)
+    end
 
     state
   end
@@ -703,8 +737,10 @@ defmodule Tiebeam.Registry.Driver do
   # A standby process has regained its name.
   def perform({:promoted, {scope, name}, pid}, state) do
     with {:ok, name} <- Codec.decode(name),
-         {:ok, pid} <- Codec.decode(pid),
-         do: notify(state, pid, {:promoted, scope, name})
+         {:ok, pid} <- Codec.decode(pid) do
+      Policies.delete_standby(state.members, pid, {scope, name})
+      notify(state, pid, {:promoted, scope, name})
+    end
 
     state
   end
@@ -718,7 +754,7 @@ defmodule Tiebeam.Registry.Driver do
          {:ok, younger} <- Codec.decode(younger),
          {:ok, older_meta} <- Codec.decode(older_meta),
          {:ok, younger_meta} <- Codec.decode(younger_meta),
-         {_on_conflict, {module, function}} <- conflict_policy(state.members, older, scope, name) do
+         {_on_conflict, {module, function}} <- Policies.get(state.members, older, {scope, name}) do
       resolve = fn ->
         apply(module, function, [scope, name, {older, older_meta}, {younger, younger_meta}])
       end
@@ -736,7 +772,7 @@ defmodule Tiebeam.Registry.Driver do
 
   def reject_claim(state, {{scope, name}, pid, _meta, _node} = row, reply) do
     Claim.refuse(state.claims, row)
-    {on_conflict, _resolve} = conflict_policy(state.members, pid, scope, name)
+    {on_conflict, _resolve} = Policies.get(state.members, pid, {scope, name})
     handle_lost(state, {scope, name, pid, on_conflict}, Calls.holder(reply))
     state
   end
@@ -751,6 +787,9 @@ defmodule Tiebeam.Registry.Driver do
   def handle_reply(_state, {:replay, _lost, _row}, _reply), do: :ok
 
   defp handle_lost(state, {scope, name, pid, on_conflict}, winner) do
+    if not registered?(state, pid, {scope, name}),
+      do: Policies.delete(state.members, pid, {scope, name})
+
     if on_conflict == :exit,
       do: Loser.stop(state.cluster, pid, name, winner),
       else: notify(state, pid, {:lost, scope, name, winner})
@@ -769,15 +808,5 @@ defmodule Tiebeam.Registry.Driver do
   indexed by process.
   """
   @spec child_names(Tiebeam.name(), pid) :: [term]
-  def child_names(cluster, pid) do
-    pattern = {{:choice, pid, @children, :"$1"}, :_, :_}
-    for [key] <- :ets.match(Table.members_of(cluster), pattern), do: Key.to_name(key)
-  end
-
-  defp conflict_policy(members, pid, scope, name) do
-    case :ets.lookup(members, {:choice, pid, scope, Key.from_name(name)}) do
-      [{_key, on_conflict, resolve}] -> {on_conflict, resolve}
-      [] -> {:notify, nil}
-    end
-  end
+  def child_names(cluster, pid), do: Policies.names(Table.members_of(cluster), pid, @children)
 end
