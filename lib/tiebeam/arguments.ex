@@ -18,7 +18,10 @@ defmodule Tiebeam.Arguments do
   default, because `Application.get_env/2` returns it for a missing key.
   """
   @spec options!(keyword, defaults :: keyword, types :: keyword(OptionType.t())) :: map
-  def options!(options, defaults, types \\ []) do
+  def options!(options, defaults, types \\ [])
+  def options!([], defaults, _types), do: Map.new(defaults)
+
+  def options!(options, defaults, types) do
     check_types!(options, Keyword.keys(defaults), types)
     for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
   end

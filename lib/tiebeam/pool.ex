@@ -73,9 +73,10 @@ defmodule Tiebeam.Pool do
       :ok
   """
 
-  alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Leadership, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
+  alias Tiebeam.Registry.WorkerCache
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -256,9 +257,9 @@ defmodule Tiebeam.Pool do
   end
 
   defp find({cluster, name} = pool, route, timeout) do
-    with worker when is_pid(worker) <- choose(pool, route),
+    with {worker, metadata, _weight} <- choose(pool, route),
          true <- Forwarder.connect(node(worker), timeout) do
-      cluster |> Group.lookup(Manager.workers(:pool, name)) |> List.keyfind(worker, 0)
+      {worker, metadata}
     else
       _none -> with :ok <- Manager.check_quorum(cluster, :pool, name), do: nil
     end
@@ -297,56 +298,65 @@ defmodule Tiebeam.Pool do
       route ->
         case choose(pool, route) do
           nil -> {:error, :no_worker}
-          worker -> Forwarder.cast(worker, request)
+          {worker, _metadata, _weight} -> Forwarder.cast(worker, request)
         end
     end
   end
 
-  defp choose(pool, :any), do: pool |> reachable() |> random(pool)
-
-  defp choose({cluster, name} = pool, :local_first) do
-    random(Group.local_members(cluster, Manager.workers(:pool, name)), pool) || choose(pool, :any)
-  end
-
-  defp choose({cluster, _name} = pool, :leader) do
-    {leader, _term} = Table.Raft.leader(cluster)
-    pool |> reachable() |> Enum.filter(&(node(&1) == leader)) |> random(pool)
-  end
-
-  defp choose(pool, {:key, key}) do
-    workers = reachable(pool)
-    nodes = for {worker, weight} <- weigh(workers, pool), do: {node(worker), weight}
-
-    if chosen = Placement.route(key, nodes),
-      do: workers |> Enum.filter(&(node(&1) == chosen)) |> Enum.min()
-  end
-
-  # Returns the workers on connected nodes. A connection can close long before its node is
+  # Prefers the workers on connected nodes. A connection can close long before its node is
   # declared down, and a call to a disconnected node waits for a dial. If no worker's node is
   # connected, dialling is the only option.
-  defp reachable(pool) do
-    workers = workers(pool)
-    connected = [node() | Node.list(:connected)]
-    with [] <- Enum.filter(workers, &(node(&1) in connected)), do: workers
+  defp choose({cluster, name}, route) do
+    workers = WorkerCache.fetch(cluster, :pool, name, fn -> weighted_workers(cluster, name) end)
+    chosen = select(workers, route, cluster)
+
+    if chosen == nil or (alive?(chosen) and connected?(chosen)) do
+      chosen
+    else
+      alive = Enum.filter(workers, &alive?/1)
+      reachable = with [] <- Enum.filter(alive, &connected?/1), do: alive
+      select(reachable, route, cluster)
+    end
   end
 
-  defp random([], _pool), do: nil
-
-  defp random(workers, pool) do
-    weighted = weigh(workers, pool)
-    total = Enum.sum(for {_worker, weight} <- weighted, do: weight)
-    pick(weighted, :rand.uniform(total))
-  end
-
-  defp pick([{worker, weight} | _rest], point) when point <= weight, do: worker
-  defp pick([{_worker, weight} | rest], point), do: pick(rest, point - weight)
-
-  defp weigh([only], _pool), do: [{only, 1}]
-
-  defp weigh(workers, {cluster, name}) do
+  defp weighted_workers(cluster, name) do
     nodes = Map.new(Manager.all(cluster, :pool, name), fn {pid, meta} -> {node(pid), meta} end)
-    for worker <- workers, do: {worker, Participant.weight(nodes[node(worker)])}
+
+    for {pid, metadata} <- Group.lookup(cluster, Manager.workers(:pool, name)),
+        do: {pid, metadata, Participant.weight(nodes[node(pid)])}
   end
+
+  defp alive?({pid, _metadata, _weight}), do: not Leadership.exited?(pid)
+
+  defp connected?({pid, _metadata, _weight}),
+    do: node(pid) == node() or node(pid) in Node.list(:connected)
+
+  defp select(workers, :any, _cluster), do: random(workers)
+
+  defp select(workers, :local_first, _cluster),
+    do: random(on_node(workers, node())) || random(workers)
+
+  defp select(workers, :leader, cluster) do
+    {leader, _term} = Table.Raft.leader(cluster)
+    random(on_node(workers, leader))
+  end
+
+  defp select(workers, {:key, key}, _cluster) do
+    nodes = for {pid, _metadata, weight} <- workers, do: {node(pid), weight}
+    if chosen = Placement.route(key, nodes), do: Enum.min(on_node(workers, chosen))
+  end
+
+  defp on_node(workers, node), do: Enum.filter(workers, &(node(elem(&1, 0)) == node))
+
+  defp random([]), do: nil
+  defp random([only]), do: only
+  defp random(workers), do: pick(workers, :rand.uniform(total_weight(workers)))
+
+  defp total_weight([]), do: 0
+  defp total_weight([{_pid, _metadata, weight} | rest]), do: weight + total_weight(rest)
+
+  defp pick([{_pid, _metadata, weight} = worker | _rest], point) when point <= weight, do: worker
+  defp pick([{_pid, _metadata, weight} | rest], point), do: pick(rest, point - weight)
 
   @doc """
   Returns the workers on all nodes, as seen by this node. Reads a local table and never blocks.

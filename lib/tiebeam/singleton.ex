@@ -113,9 +113,10 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Leader, Leadership, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Eventual, Gate, Manager, Strong, Worker}
+  alias Tiebeam.Registry.WorkerCache
 
   @defaults [
     cluster: nil,
@@ -275,11 +276,7 @@ defmodule Tiebeam.Singleton do
   defp timeout!(options), do: Arguments.call_options!(options).timeout
 
   defp locator({cluster, name} = singleton) do
-    find = fn _timeout ->
-      child = cluster |> Group.lookup(children(name)) |> List.keyfind(whereis_name(singleton), 0)
-      Gate.Caller.connected(child) || no_quorum(cluster, name)
-    end
-
+    find = fn _timeout -> Gate.Caller.connected(child(singleton)) || no_quorum(cluster, name) end
     {cluster, find, fn -> Enum.filter([whereis_name(singleton)], &is_pid/1) end}
   end
 
@@ -302,10 +299,20 @@ defmodule Tiebeam.Singleton do
 
   @doc false
   @spec whereis_name({Tiebeam.name(), Registry.name()}) :: pid | :undefined
-  def whereis_name({cluster, name}) do
-    case Group.members(cluster, children(name)) do
+  def whereis_name(singleton) do
+    case child(singleton) do
+      {pid, _metadata} -> pid
+      nil -> :undefined
+    end
+  end
+
+  defp child({cluster, name}) do
+    read = fn -> Group.lookup(cluster, children(name)) end
+    cached = WorkerCache.fetch(cluster, :singleton, name, read)
+
+    case Enum.reject(cached, fn {pid, _metadata} -> Leadership.exited?(pid) end) do
       [] ->
-        :undefined
+        nil
 
       [child] ->
         child
@@ -313,7 +320,7 @@ defmodule Tiebeam.Singleton do
       # Another child is about to be stopped.
       children ->
         {active, _token} = owner({cluster, name}) || {nil, nil}
-        Enum.find(children, hd(children), &(node(&1) == active))
+        Enum.find(children, hd(children), fn {pid, _metadata} -> node(pid) == active end)
     end
   end
 

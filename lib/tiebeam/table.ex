@@ -14,6 +14,7 @@ defmodule Tiebeam.Table do
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher`, `:services` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
+  # | | `{{:workers, _, _}, mark, value}` | `Registry.WorkerCache` |
   # | | `:key_events_queued` | `Leadership.Fanout` |
   # | | `:readiness` | `Table.Readiness` |
   # | | `:observed`, `:name_mismatch` | `Table.Status` |

@@ -23,7 +23,8 @@ defmodule Tiebeam.Registry.Driver do
     Resolvers,
     Scopes,
     View,
-    Views
+    Views,
+    WorkerCache
   }
 
   alias Tiebeam.Server.{Calls, Reporter}
@@ -56,7 +57,7 @@ defmodule Tiebeam.Registry.Driver do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
     :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
-    :code.ensure_modules_loaded([Policies])
+    :code.ensure_modules_loaded([Policies, WorkerCache])
 
     %__MODULE__{
       cluster: cluster,
@@ -74,6 +75,7 @@ defmodule Tiebeam.Registry.Driver do
   visible. Returns the registrations to replay, each as a call and its command.
   """
   def restart(%{cluster: cluster, groups: groups, members: members} = state) do
+    WorkerCache.clear(cluster)
     # A standby has no row, so it is not replayed.
     Policies.clear_standbys(members)
     claims = state.claims |> Claim.close() |> Claim.flush()
@@ -128,6 +130,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp discard({{scope, group, pid}, pid, _owner}, state) do
     :ets.delete(state.groups, {scope, Key.from_name(group), pid})
+    WorkerCache.invalidate(state.cluster, group)
     publish(state, {:left, scope, group, pid, :restarted})
   end
 
@@ -545,6 +548,7 @@ defmodule Tiebeam.Registry.Driver do
     case row(entry) do
       {{scope, group}, pid, meta, node} ->
         :ets.insert(state.groups, {{scope, Key.from_name(group), pid}, meta, node})
+        WorkerCache.invalidate(state.cluster, group)
         event = {kind, scope, group, pid, meta}
 
         if is_map_key(state.replaying, {scope, group, pid}),
@@ -573,6 +577,7 @@ defmodule Tiebeam.Registry.Driver do
   defp apply_change({:left, {scope, group}, pid, reason}, state) do
     with {:ok, group} <- Codec.decode(group), {:ok, pid} <- Codec.decode(pid) do
       :ets.delete(state.groups, {scope, Key.from_name(group), pid})
+      WorkerCache.invalidate(state.cluster, group)
       state |> mark_placement(group) |> publish({:left, scope, group, pid, reason})
     else
       :error -> state
@@ -640,6 +645,7 @@ defmodule Tiebeam.Registry.Driver do
     do: state |> count(scope, name, -1) |> mark_placement(name) |> publish(event)
 
   defp purged({:left, _scope, group, _pid, _reason} = event, state) do
+    WorkerCache.invalidate(state.cluster, group)
     state |> mark_placement(group) |> publish(event)
   end
 

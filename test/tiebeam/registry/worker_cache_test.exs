@@ -1,0 +1,84 @@
+defmodule Tiebeam.Registry.WorkerCacheTest do
+  use Support.NodeCase
+
+  alias Tiebeam.{Group, Pool, Registry, Singleton}
+  alias Tiebeam.Placement.Manager
+  alias Tiebeam.Registry.WorkerCache
+
+  @cluster __MODULE__.Cluster
+  @target {@cluster, "p"}
+
+  setup do
+    start_supervised!({Tiebeam, name: @cluster})
+    :ok
+  end
+
+  defp fetch(kind, value), do: WorkerCache.fetch(@cluster, kind, "p", fn -> value end)
+
+  defp change(changes),
+    do: :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.change(&1.names, changes)})
+
+  test "every change to a group invalidates the cached value" do
+    for {kind, group} <- [
+          pool: Manager.group(:pool, "p"),
+          pool: Manager.workers(:pool, "p"),
+          singleton: Manager.workers(:singleton, "p")
+        ],
+        key = {:default, group, self()},
+        joined = {:joined, {{:default, group}, self(), nil, :a@h}},
+        write <- [
+          fn -> :ok = Group.join(@cluster, group, self(), 1) end,
+          fn -> :ok = Group.join(@cluster, group, self(), 2) end,
+          fn -> :ok = Group.leave(@cluster, group, self()) end,
+          fn -> change([joined]) end,
+          fn -> change([{:purged, :a@h, 1, :down, [key]}]) end,
+          fn -> change([joined, {:purged, :a@h, 1, :down, ""}]) end,
+          fn -> change([{:purge_batch, :a@h, [key], true}]) end
+        ] do
+      assert fetch(kind, [:old]) == [:old]
+      assert fetch(kind, []) == [:old]
+      write.()
+      assert fetch(kind, []) == []
+    end
+  end
+
+  test "a value that was read before a change is not served after it" do
+    WorkerCache.fetch(@cluster, :pool, "p", fn ->
+      :ok = Group.join(@cluster, Manager.workers(:pool, "p"), self())
+      assert fetch(:pool, [:new]) == [:new]
+      [:old]
+    end)
+
+    assert fetch(:pool, [:new]) == [:new]
+  end
+
+  @tag :capture_log
+  test "a server restart clears the cache" do
+    fetch(:pool, [:old])
+    Process.exit(Process.whereis(:tiebeam), :kill)
+    eventually(fn -> fetch(:pool, []) == [] end)
+  end
+
+  test "a cached worker that has exited is not chosen" do
+    pid = spawn(fn -> Process.sleep(:infinity) end)
+
+    for kind <- [:pool, :singleton],
+        do: :ok = Group.join(@cluster, Manager.workers(kind, "p"), pid)
+
+    assert {Pool.cast(@target, :request), Singleton.whereis_name(@target)} == {:ok, pid}
+
+    :sys.suspend(:tiebeam)
+    Process.exit(pid, :kill)
+    assert Singleton.whereis_name(@target) == :undefined
+
+    for route <- [:any, :local_first, {:key, 1}],
+        do: assert(Pool.cast(@target, :request, route: route) == {:error, :no_worker})
+
+    :sys.resume(:tiebeam)
+  end
+
+  test "an unknown pool leaves no row" do
+    assert Pool.cast(@target, :request) == {:error, :no_worker}
+    assert :ets.lookup(@cluster, {:workers, :pool, "p"}) == []
+  end
+end
