@@ -326,6 +326,13 @@ defmodule Tiebeam.Native do
   def now, do: :erlang.nif_error(missing())
 
   @doc """
+  Like `Process.alive?/1`, but does not wait for the process to handle its pending signals. A
+  process that has yet to handle a kill therefore exists.
+  """
+  @spec exists?(pid) :: boolean
+  def exists?(_pid), do: :erlang.nif_error(missing())
+
+  @doc """
   Passes the events that happened at `now` (microseconds, never decreasing) to the core, in order,
   on a dirty scheduler.
   """

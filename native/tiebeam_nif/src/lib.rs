@@ -135,6 +135,14 @@ fn now() -> u64 {
     ORIGIN.elapsed().as_micros() as u64
 }
 
+/// `exists?(pid) :: boolean`
+///
+/// A pid from an earlier run of this node does not decode as a local pid.
+#[rustler::nif(name = "exists?")]
+fn exists(env: Env<'_>, pid: Term<'_>) -> bool {
+    pid.decode().is_ok_and(|pid| env.is_process_alive(pid))
+}
+
 /// `step(cluster, now, events) :: {ready, deadline | nil}`
 ///
 /// All events happened at `now`, in the order of the list. Times are microseconds.
