@@ -1,6 +1,9 @@
 defmodule Tiebeam.Table.Members do
   @moduledoc false
   # The membership view, with this node's health and metrics. Only the server writes it.
+  #
+  # The table also has rows for local names. A member's key is `{:member, node}`, so that a listing
+  # reads only that range.
 
   import Tiebeam.Table, only: [members_of: 1, read: 2]
 
@@ -9,14 +12,14 @@ defmodule Tiebeam.Table.Members do
   @doc "Returns all members, ordered by name."
   @spec list(atom) :: [Member.t()]
   def list(cluster) do
-    spec = [{{:"$1", :"$2"}, [{:is_atom, :"$1"}], [:"$2"]}]
+    spec = [{{{:member, :_}, :"$1"}, [], [:"$1"]}]
     read(cluster, fn -> :ets.select(members_of(cluster), spec) end)
   end
 
   @spec get(atom, node) :: Member.t() | nil
   def get(cluster, node) do
-    case read(cluster, fn -> :ets.lookup(members_of(cluster), node) end) do
-      [{^node, member}] -> member
+    case read(cluster, fn -> :ets.lookup(members_of(cluster), {:member, node}) end) do
+      [{_key, member}] -> member
       [] -> nil
     end
   end
@@ -43,15 +46,17 @@ defmodule Tiebeam.Table.Members do
     do: read(cluster, fn -> :ets.lookup_element(members_of(cluster), {:vital, key}, 2) end)
 
   @spec put(atom, Member.t()) :: true
-  def put(cluster, member), do: :ets.insert(members_of(cluster), {member.node, member})
+  def put(cluster, member), do: :ets.insert(members_of(cluster), row(member))
 
   @spec delete(atom, Member.t()) :: true
-  def delete(cluster, member), do: :ets.delete(members_of(cluster), member.node)
+  def delete(cluster, member), do: :ets.delete(members_of(cluster), {:member, member.node})
 
   @doc "Writes the values that change without an event: round-trip times, health and metrics."
   @spec refresh(atom, [Member.t()], Tiebeam.health(), Tiebeam.metrics()) :: true
   def refresh(cluster, members, health, metrics) do
     status = [{{:vital, :health}, health}, {{:vital, :metrics}, metrics}]
-    :ets.insert(members_of(cluster), status ++ for(member <- members, do: {member.node, member}))
+    :ets.insert(members_of(cluster), status ++ Enum.map(members, &row/1))
   end
+
+  defp row(member), do: {{:member, member.node}, member}
 end
