@@ -632,7 +632,7 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec children(t) :: [{id, pid | :restarting}]
   def children(supervisor),
-    do: for(child <- all(supervisor), do: {child.id, process(supervisor, child)})
+    do: for({child, pid} <- processes(supervisor), do: {child.id, pid})
 
   @doc """
   Lists the children without their ids, like `DynamicSupervisor.which_children/1`. See
@@ -642,8 +642,7 @@ defmodule Tiebeam.DynamicSupervisor do
           {:undefined, pid | :restarting, :worker | :supervisor, [module] | :dynamic}
         ]
   def which_children(supervisor) do
-    for child <- all(supervisor),
-        do: {:undefined, process(supervisor, child), child.type, child.modules}
+    for {child, pid} <- processes(supervisor), do: {:undefined, pid, child.type, child.modules}
   end
 
   @doc """
@@ -685,6 +684,10 @@ defmodule Tiebeam.DynamicSupervisor do
     end
   end
 
-  defp all({cluster, name}), do: Replica.all(cluster, name) || Store.all(cluster, name)
-  defp process(supervisor, child), do: whereis(supervisor, child.id) || :restarting
+  defp processes({cluster, name}) do
+    children = Replica.all(cluster, name) || Store.all(cluster, name)
+    entries = Registry.Lookup.entries(cluster, Names.scope(), Enum.map(children, &{name, &1.id}))
+    pids = Map.new(entries, fn {{_name, id}, pid, _metadata} -> {id, pid} end)
+    for child <- children, do: {child, Map.get(pids, child.id, :restarting)}
+  end
 end

@@ -23,13 +23,16 @@ defmodule Tiebeam.Group do
   and on other nodes about one round trip later. A process that exits is removed from its groups
   on all nodes, and immediately on its own. The processes of a node that is down are hidden until
   it returns.
+
+  A listing also omits a member that the caller has just killed, unless the node is saturated: see
+  [Listings](Tiebeam.Registry.html#module-listings).
   """
 
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Registry, Table}
   alias Tiebeam.Descendants.{FencedCall, Scanner}
-  alias Tiebeam.Registry.{Hints, Key, Lookup, Request}
+  alias Tiebeam.Registry.{Hints, Key, Listing, Lookup, Request}
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
   # arrive together. The limit is divided among nodes in proportion to their members.
@@ -94,13 +97,13 @@ defmodule Tiebeam.Group do
 
     cluster
     |> select(options[:scope] || :default, group, :_, :_, :"$1")
-    |> listed(cluster, options)
+    |> listed(cluster, options, & &1)
   end
 
   @doc "Like `members/3`, but returns only local members. Accepts the `:scope` option."
   @spec local_members(Tiebeam.name(), Registry.name(), keyword) :: [pid]
   def local_members(cluster, group, options \\ []) do
-    cluster |> select(scope!(options), group, :_, node(), :"$1") |> listed(cluster, [])
+    cluster |> select(scope!(options), group, :_, node(), :"$1") |> Listing.filter(& &1)
   end
 
   @doc "Returns the members of a group with their metadata, like `members/3`."
@@ -113,6 +116,7 @@ defmodule Tiebeam.Group do
 
   @doc """
   Returns the non-empty groups in a scope, in no particular order. Accepts the `:scope` option.
+  Scans the scope's groups, but not their members.
   """
   @spec groups(Tiebeam.name(), keyword) :: [Registry.name()]
   def groups(cluster, options \\ []) do
@@ -120,20 +124,25 @@ defmodule Tiebeam.Group do
 
     Table.read(cluster, fn ->
       case :ets.match_object(table, {{scope, :_, :_}, :_, :_}, 1) do
-        {[{first, _meta, _owner}], _continuation} -> groups_from(table, scope, first)
+        {[{first, _meta, _owner}], _more} -> groups_from(table, scope, first, Listing.budget())
         :"$end_of_table" -> []
       end
     end)
   end
 
   # A list sorts after all pids, which skips the group's other members.
-  defp groups_from(table, scope, {scope, group, pid} = key) do
-    if Lookup.listed?(pid),
-      do: [Key.to_name(group) | groups_from(table, scope, :ets.next(table, {scope, group, []}))],
-      else: groups_from(table, scope, :ets.next(table, key))
+  defp groups_from(table, scope, {scope, group, pid} = key, budget) do
+    case Listing.filter([pid], & &1, budget) do
+      {[], budget} ->
+        groups_from(table, scope, :ets.next(table, key), budget)
+
+      {_alive, budget} ->
+        next = :ets.next(table, {scope, group, []})
+        [Key.to_name(group) | groups_from(table, scope, next, budget)]
+    end
   end
 
-  defp groups_from(_table, _scope, _other), do: []
+  defp groups_from(_table, _scope, _other, _budget), do: []
 
   @doc """
   Sends a message to all known members of a group, including the caller. Accepts the same options
@@ -145,8 +154,13 @@ defmodule Tiebeam.Group do
   """
   @spec publish(Tiebeam.name(), Registry.name(), message :: term, keyword) :: :ok
   def publish(cluster, group, message, options \\ []) do
-    for pid <- members(cluster, group, options), do: send(pid, message)
-    :ok
+    options = options!(options, [:scope, :hide_suspect])
+
+    # A message to an exited process is harmless, so no member is checked.
+    cluster
+    |> select(options[:scope] || :default, group, :_, :_, :"$1")
+    |> visible(cluster, options, & &1)
+    |> Enum.each(&send(&1, message))
   end
 
   @doc """
@@ -254,11 +268,14 @@ defmodule Tiebeam.Group do
   defp remaining(:infinity), do: :infinity
   defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 
-  # `pid` extracts the process from an element.
-  defp listed(members, cluster, options, pid \\ & &1) do
-    for member <- members,
-        Lookup.listed?(pid.(member)) and not Lookup.hidden?(cluster, pid.(member), options),
-        do: member
+  # `pid_of` extracts the process from an element.
+  defp listed(members, cluster, options, pid_of),
+    do: members |> visible(cluster, options, pid_of) |> Listing.filter(pid_of)
+
+  defp visible(members, cluster, options, pid_of) do
+    if options[:hide_suspect],
+      do: Enum.reject(members, &Lookup.hidden?(cluster, pid_of.(&1), options)),
+      else: members
   end
 
   # The table is ordered by scope and group: a pattern that begins with both reads no other rows.

@@ -55,6 +55,14 @@ defmodule Tiebeam.Registry do
 
   The `:strong` scope has [different guarantees](#module-the-scope-strong).
 
+  ## Listings
+
+  A listing of names, groups or services also omits a local process that the caller has just
+  killed. Like `Process.alive?/1`, it lets each process handle its pending signals first. On a
+  saturated node, it stops waiting for busy processes after about 10 ms, or two passes of the run
+  queue if those take longer. It may then include a process that has yet to handle its kill. To
+  rule that out, wait for the process's `:DOWN` message.
+
   ## Conflicts
 
   The `:on_conflict` option determines what happens to a process that loses its name:
@@ -591,7 +599,7 @@ defmodule Tiebeam.Registry do
   Returns the number of names in a scope across the cluster, as seen by this node. Accepts the
   `:scope` option.
 
-  Takes constant time, except in the `:strong` and `:global` scopes. While local registrations are
+  Takes constant time, but scans the `:strong` and `:global` scopes. While local registrations are
   in flight, it waits for the cluster server.
 
       iex> Tiebeam.Registry.count(MyApp.Cluster, scope: :empty)
@@ -604,7 +612,7 @@ defmodule Tiebeam.Registry do
   Returns the names in a scope across the cluster, as seen by this node, in no particular order.
 
   Options: `:scope`, and `:tag` to select names whose metadata is a map with that tag in its
-  `:tags` list.
+  `:tags` list. Scans the scope, also with a tag.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, "one", self(), %{tags: ["odd"]}, scope: :few)
       iex> Tiebeam.Registry.register(MyApp.Cluster, "two", self(), nil, scope: :few)
@@ -637,9 +645,10 @@ defmodule Tiebeam.Registry do
   Runs a match specification over a scope's `{name, pid, metadata}` entries, like Elixir's
   `Registry.select/2`. Results reflect this node's view, in no particular order.
 
-  Options: `:scope`, and `:limit`, the maximum number of results (default: `:infinity`). Scans the
-  scope until the limit is reached. Matching runs inside ETS, so other entries are not copied.
-  Raises if the specification is invalid.
+  Options: `:scope`, and `:limit`, the maximum number of results (default: `:infinity`). If the
+  head of each clause has a literal name without maps, only those names are read. Otherwise it
+  scans the scope until the limit is reached. Matching runs inside ETS, so other entries are not
+  copied. Raises if the specification is invalid.
 
       iex> for zone <- 1..3 do
       ...>   {name, meta} = {{:cache, zone}, %{zone: zone}}
@@ -664,7 +673,7 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Like `names/2`, but returns only the names that this node owns.
+  Like `names/2`, but returns only the names that this node owns. Scans the scope.
   """
   @spec local_names(Tiebeam.name(), keyword) :: [name]
   def local_names(cluster, options \\ []), do: Selection.local_names(cluster, scope!(options))

@@ -35,7 +35,7 @@ defmodule Tiebeam.Service do
   def from_row(cluster, {name, pid, metadata, owner}) do
     status = status(cluster, pid, owner)
 
-    if status in [:alive, :suspect] and (node(pid) != node() or Process.alive?(pid)) do
+    if status in [:alive, :suspect] and Registry.Listing.exists?(pid) do
       {tags, meta} = read(metadata)
       %__MODULE__{name: name, pid: pid, node: node(pid), tags: tags, meta: meta, status: status}
     end

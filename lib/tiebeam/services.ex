@@ -58,7 +58,7 @@ defmodule Tiebeam.Services do
   """
 
   alias Tiebeam.{Arguments, Group, Registry, Service, Table}
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Listing, Name}
   alias Tiebeam.Services.{Filter, Watches}
 
   # Shutdown timeout for a child that failed to register and specifies no `:shutdown`, in
@@ -115,7 +115,7 @@ defmodule Tiebeam.Services do
 
   @doc """
   Returns the services on all nodes that match a [filter](#module-filters), in no particular
-  order. Reads local tables and never blocks.
+  order. Reads local tables and never blocks. Without `:name`, it scans the scope.
 
       iex> Tiebeam.Services.register(MyApp.Cluster, "cache", meta: %{zone: "a"})
       iex> services = Tiebeam.Services.list(MyApp.Cluster, name: "cache", meta: %{zone: "a"})
@@ -129,12 +129,15 @@ defmodule Tiebeam.Services do
     filter = Filter.new!(filter)
     rows = Group.rows(cluster, filter.scope, filter.name)
 
-    found =
-      for {_name, pid, meta, _owner} = row <- rows,
-          Tiebeam.Registry.Lookup.listed?(pid),
+    # The tags are checked first, because building a service costs much more.
+    matching =
+      for {_name, _pid, meta, _owner} = row <- rows,
+          Filter.tagged?(filter, meta),
           service = Service.from_row(cluster, row),
           Filter.matches?(filter, service),
           do: {service, match?(%{draining: true}, meta)}
+
+    found = Listing.filter(matching, fn {service, _draining?} -> service.pid end)
 
     # A provider on a draining Rust node is listed only if no other of its name matches.
     preferred = for {service, false} <- found, into: MapSet.new(), do: service.name

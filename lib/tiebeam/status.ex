@@ -20,8 +20,8 @@ defmodule Tiebeam.Status do
   After a loss of the quorum, it also asks the peers for their log indexes, and prints the command
   that forces a new Raft group on the node with the highest.
 
-  The format is for people, and may change. Raises `ArgumentError` if the cluster is not running
-  on this node.
+  The format is for people, and may change. Scans the names, groups and locks. Raises
+  `ArgumentError` if the cluster is not running on this node.
   """
   @spec print(Tiebeam.name()) :: :ok
   def print(cluster) do

@@ -3,10 +3,13 @@ defmodule Tiebeam.GlobalRegistry.Match do
   # Runs match specifications against the entries of a `Tiebeam.GlobalRegistry`. As in Elixir's
   # `Registry`, `:"$_"` is `{key, {pid, value}}`.
 
-  alias Tiebeam.Registry.{Lookup, Selection, View}
+  alias Tiebeam.Registry.{Selection, View}
 
   # `{key, {pid, value}}`, built from the `{key, pid, value}` of `Tiebeam.Registry.select/3`.
   @entry {{{:element, 1, :"$_"}, {{{:element, 2, :"$_"}, {:element, 3, :"$_"}}}}}
+
+  # The process in `{key, {pid, value}}`.
+  @pid {:element, 1, {:element, 2, :"$_"}}
 
   @doc "Returns a predicate that matches the value in `{pid, value}`."
   @spec matcher(key :: term, pattern :: term, guards :: list) :: ({pid, term} -> boolean)
@@ -31,21 +34,20 @@ defmodule Tiebeam.GlobalRegistry.Match do
 
   def select(view, spec) do
     Selection.compile!(spec)
+    compiled = :ets.match_spec_compile(nest(spec))
 
-    nested =
-      for {{key, pid, value}, guards, body} <- spec, do: {{key, {pid, value}}, guards, body}
+    run = fn entries ->
+      :ets.match_spec_run(for({key, pid, value} <- entries, do: {key, {pid, value}}), compiled)
+    end
 
-    entries =
-      case Selection.single_name(spec) do
-        {:ok, key} ->
-          for entry <- View.lookup(view, key), do: {key, entry}
+    case Selection.literal_names(spec) do
+      {:ok, keys} -> view |> View.entries(keys) |> run.() |> Selection.listed()
+      :error -> view |> View.flat_map_entries(run) |> Selection.listed()
+    end
+  end
 
-        :error ->
-          for {key, pid, value} <- View.entries(view),
-              Lookup.listed?(pid),
-              do: {key, {pid, value}}
-      end
-
-    :ets.match_spec_run(entries, :ets.match_spec_compile(nested))
+  defp nest(spec) do
+    for {{key, pid, value}, guards, body} <- spec,
+        do: {{key, {pid, value}}, guards, Selection.with_pid(body, @pid)}
   end
 end

@@ -41,11 +41,11 @@ defmodule Tiebeam.Placement.Eventual do
   @spec holders(Tiebeam.name(), Manager.kind(), Registry.name(), slots :: non_neg_integer) ::
           %{non_neg_integer => pid}
   def holders(cluster, kind, name, slots) do
-    for slot <- 0..(slots - 1)//1,
-        {pid, _token} <- List.wrap(holder(cluster, kind, name, slot)),
-        into: %{} do
-      {slot, pid}
-    end
+    by_key = Map.new(0..(slots - 1)//1, &{key(kind, name, &1), &1})
+
+    for {key, pid, _metadata} <- Registry.Lookup.entries(cluster, :default, Map.keys(by_key)),
+        into: %{},
+        do: {Map.fetch!(by_key, key), pid}
   end
 
   defp key(:singleton, name, 0), do: {:tiebeam, :singleton, name}

@@ -12,6 +12,9 @@ defmodule Tiebeam.Registry.Index do
 
   alias Tiebeam.Registry.{Key, View}
 
+  # Entries per chunk of a scan. The caller's heap holds only one chunk, and the results.
+  @chunk 500
+
   @spec init(:ets.table(), View.t()) :: true
   def init(table, view), do: :ets.insert(table, {{view.scope, view.kind}, 0})
 
@@ -55,10 +58,19 @@ defmodule Tiebeam.Registry.Index do
     :ets.select(table, [{row, [], [{{:"$1", :"$2"}}]}])
   end
 
-  @spec entries(:ets.table(), View.t()) :: [{key :: term, pid, value :: term}]
-  def entries(table, view) do
-    for [key, pid, value] <- :ets.match(table, {{view.scope, :entry, :"$1", :_}, :"$2", :"$3"}),
-        do: {Key.to_name(key), pid, value}
+  @doc "Passes the entries to `fun` in chunks, and concatenates its results."
+  @spec flat_map_entries(:ets.table(), View.t(), ([{term, pid, term}] -> [result])) :: [result]
+        when result: term
+  def flat_map_entries(table, view, fun) do
+    row = {{view.scope, :entry, :"$1", :_}, :"$2", :"$3"}
+    flat_map_chunks(:ets.match(table, row, @chunk), fun)
+  end
+
+  defp flat_map_chunks(:"$end_of_table", _fun), do: []
+
+  defp flat_map_chunks({rows, continuation}, fun) do
+    results = fun.(for [key, pid, value] <- rows, do: {Key.to_name(key), pid, value})
+    results ++ flat_map_chunks(:ets.match(continuation), fun)
   end
 
   @spec values(:ets.table(), View.t(), key :: term, pid) :: [term]

@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Lookup do
   # Name lookups and counts, served from the local tables.
 
   alias Tiebeam.{Leadership, Table}
-  alias Tiebeam.Registry.{Claim, Name, Scopes, Strong}
+  alias Tiebeam.Registry.{Claim, Listing, Name, Scopes, Strong}
 
   @doc "Returns the holder of a name, or `nil`."
   def find(cluster, scope, name), do: with({pid, _meta} <- entry(cluster, scope, name), do: pid)
@@ -20,13 +20,31 @@ defmodule Tiebeam.Registry.Lookup do
   end
 
   def entry(cluster, scope, name) do
-    case with([] <- Scopes.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
+    case rows(cluster, scope, name) do
       [{_key, pid, meta, _owner}] -> if listed?(pid), do: {pid, meta}
       [] -> nil
     end
   rescue
     ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
   end
+
+  @doc "Returns `{name, pid, metadata}` for each name that has a holder, as one listing."
+  def entries(cluster, :global, names),
+    do: for(name <- names, {pid, meta} <- [entry(cluster, :global, name)], do: {name, pid, meta})
+
+  def entries(cluster, :strong, names),
+    do: cluster |> Strong.names(names) |> Listing.filter(&elem(&1, 1))
+
+  def entries(cluster, scope, names) do
+    Table.read(cluster, fn ->
+      for(name <- names, {_, pid, meta, _} <- rows(cluster, scope, name), do: {name, pid, meta})
+    end)
+    |> Listing.filter(&elem(&1, 1))
+  end
+
+  @compile {:inline, rows: 3}
+  defp rows(cluster, scope, name),
+    do: with([] <- Scopes.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name))
 
   # Rows have normalized names. Checking that only after a miss keeps hits fast.
   defp normalized(cluster, scope, name) do
@@ -36,7 +54,10 @@ defmodule Tiebeam.Registry.Lookup do
     end
   end
 
-  @doc "Returns `false` for a local process that has exited, whose rows the server may still have."
+  @doc """
+  Returns `false` for a local process that has exited, whose rows the server may still have. It may
+  wait for the process, so check many with `Tiebeam.Registry.Listing`.
+  """
   def listed?(pid), do: not Leadership.exited?(pid)
 
   @doc "Returns whether the options hide a process because its node is suspect."
@@ -45,7 +66,7 @@ defmodule Tiebeam.Registry.Lookup do
 
   @doc "Returns the number of names in a scope, according to the local tables."
   def count(_cluster, :global), do: length(:global.registered_names())
-  def count(cluster, :strong), do: Enum.count(Strong.names(cluster), &listed?(elem(&1, 1)))
+  def count(cluster, :strong), do: length(Listing.filter(Strong.names(cluster), &elem(&1, 1)))
   def count(cluster, scope), do: Table.read(cluster, fn -> synced_count(cluster, scope) end)
 
   defp synced_count(cluster, scope) do

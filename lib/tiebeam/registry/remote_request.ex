@@ -83,7 +83,7 @@ defmodule Tiebeam.Registry.RemoteRequest do
   defp groups(cluster, scope) do
     cluster
     |> Group.rows(scope, :any)
-    |> Enum.filter(&Registry.Lookup.listed?(elem(&1, 1)))
+    |> Registry.Listing.filter(&elem(&1, 1))
     |> Enum.group_by(&elem(&1, 0), fn {_group, pid, meta, _owner} -> {pid, meta} end)
     |> Map.to_list()
   end

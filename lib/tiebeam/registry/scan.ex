@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Scan do
   # Streams the registry tables in chunks, selecting either application or internal rows. Internal
   # rows are those in the scopes below, and `{:tiebeam, ...}` in the default scope.
 
-  alias Tiebeam.Registry.{Key, Lookup, Scopes, Strong}
+  alias Tiebeam.Registry.{Key, Listing, Scopes, Strong}
   alias Tiebeam.Table
 
   @internal_scopes [:tiebeam_children, :tiebeam_failing, :tiebeam_meta]
@@ -26,7 +26,10 @@ defmodule Tiebeam.Registry.Scan do
     Scopes.tables(cluster)
     |> Stream.flat_map(&stream(&1, @name, owner, {{:"$1", :"$2", :"$3", metadata && :"$4"}}))
     |> Stream.concat(for {name, pid, meta} <- strong, do: {:strong, name, pid, meta})
-    |> Stream.filter(&Lookup.listed?(elem(&1, 2)))
+    |> Stream.chunk_every(@chunk)
+    |> Stream.transform(Listing.budget(), fn rows, budget ->
+      Listing.filter(rows, &elem(&1, 2), budget)
+    end)
   end
 
   @doc "Streams `{supervisor name, id, node, metadata}` of the failing children."

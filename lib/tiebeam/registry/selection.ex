@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.Selection do
 
   import Tiebeam.Table, only: [read: 2]
 
-  alias Tiebeam.Registry.{Key, Lookup, Scopes, Strong, View, Views}
+  alias Tiebeam.Registry.{Key, Listing, Lookup, Name, Scopes, Strong, View, Views}
 
   @doc """
   Returns the names in a scope; with `{:ok, tag}`, only those with the tag in their metadata.
@@ -75,19 +75,27 @@ defmodule Tiebeam.Registry.Selection do
               __STACKTRACE__
   end
 
-  @doc "Returns `{:ok, name}` if a specification can match only that name."
-  def single_name([{{name, _pid, _meta}, _guards, _body}]),
-    do: if(Key.literal?(name), do: {:ok, name}, else: :error)
+  @doc """
+  Returns `{:ok, names}` if a specification can match only those names. They are distinct, and in
+  the order of the ordered tables.
+  """
+  def literal_names(spec) do
+    names = for {{name, _pid, _meta}, _guards, _body} <- spec, do: name
 
-  def single_name(_spec), do: :error
+    if literal?(names),
+      do: {:ok, names |> Name.normalize() |> Enum.uniq() |> Enum.sort_by(&Key.from_name/1)},
+      else: :error
+  end
+
+  # A map is no literal, because it also matches larger maps.
+  defp literal?([first | rest]), do: literal?(first) and literal?(rest)
+  defp literal?(pattern) when is_tuple(pattern), do: literal?(Tuple.to_list(pattern))
+  defp literal?(pattern), do: is_float(pattern) or Key.literal?(pattern)
 
   defp candidates(cluster, scope, spec) do
-    case single_name(spec) do
-      {:ok, name} ->
-        for {pid, meta} <- [Lookup.entry(cluster, scope, name)], do: {name, pid, meta}
-
-      :error ->
-        all(cluster, scope)
+    case literal_names(spec) do
+      {:ok, names} -> Lookup.entries(cluster, scope, names)
+      :error -> all(cluster, scope)
     end
   end
 
@@ -98,18 +106,22 @@ defmodule Tiebeam.Registry.Selection do
         do: {name, pid, nil}
   end
 
-  defp all(cluster, :strong), do: Enum.filter(Strong.names(cluster), &Lookup.listed?(elem(&1, 1)))
+  defp all(cluster, :strong), do: Listing.filter(Strong.names(cluster), &elem(&1, 1))
 
   # `:"$_"` must be the triple, not the whole row.
   @triple {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
 
-  # Each result comes with its process, for `listed/1`.
   defp to_row_clause({{name, pid, meta}, guards, body}, scope) do
-    body = body |> replace_whole(@triple) |> List.update_at(-1, &{{{:element, 2, :"$_"}, &1}})
+    body = body |> replace_whole(@triple) |> with_pid({:element, 2, :"$_"})
     {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple), body}
   end
 
-  defp listed(results), do: for({pid, result} <- results, Lookup.listed?(pid), do: result)
+  @doc "Makes a clause's body return `{pid, result}`, for `listed/1`. `pid` is an expression."
+  def with_pid(body, pid), do: List.update_at(body, -1, &{{pid, &1}})
+
+  @doc "Returns the result of each `{pid, result}`, unless the process has exited."
+  def listed(results),
+    do: for({_pid, result} <- Listing.filter(results, &elem(&1, 0)), do: result)
 
   @doc ~S(Replaces `:"$_"` in the guards or the body of a match specification.)
   def replace_whole(:"$_", whole), do: whole
@@ -133,15 +145,18 @@ defmodule Tiebeam.Registry.Selection do
   defp select_rows(table, rows, :infinity), do: listed(:ets.select(table, rows))
 
   defp select_rows(table, rows, limit),
-    do: table |> :ets.select(rows, limit) |> collect(limit, [])
+    do: table |> :ets.select(rows, limit) |> collect(limit, Listing.budget(), [])
 
   # `:ets.select/1` may return fewer results than the limit although there are more.
-  defp collect({found, continuation}, remaining, results) do
-    case listed(found) do
-      found when length(found) >= remaining -> Enum.take(found, remaining) ++ results
-      found -> collect(:ets.select(continuation), remaining - length(found), found ++ results)
-    end
+  defp collect({found, continuation}, remaining, budget, results) do
+    {found, budget} = Listing.filter(found, &elem(&1, 0), budget)
+    found = for {_pid, result} <- found, do: result
+
+    if length(found) >= remaining,
+      do: Enum.take(found, remaining) ++ results,
+      else:
+        collect(:ets.select(continuation), remaining - length(found), budget, found ++ results)
   end
 
-  defp collect(:"$end_of_table", _remaining, results), do: results
+  defp collect(:"$end_of_table", _remaining, _budget, results), do: results
 end

@@ -245,4 +245,12 @@ defmodule Tiebeam.Registry.Strong do
     for {key, pid, meta} <- :ets.select(Table.raft_of(cluster), spec),
         do: {Key.to_name(key), pid, meta}
   end
+
+  @doc "Like `names/1`, but reads only the given names."
+  @spec names(atom, [term]) :: [{term, pid, term}]
+  def names(cluster, names) do
+    for name <- names,
+        {_key, _token, pid, meta} when is_pid(pid) <- claim(cluster, name),
+        do: {name, pid, meta}
+  end
 end

@@ -7,7 +7,7 @@ defmodule Tiebeam.Registry.View do
   # an entry because another instance is running. In the server's copy, `restoring` is the offline
   # table while its entries are registered again.
 
-  alias Tiebeam.Registry.{Claim, Index, Liveness, Lookup, Scopes}
+  alias Tiebeam.Registry.{Claim, Index, Listing, Liveness, Lookup, Scopes}
   alias Tiebeam.Table
 
   @enforce_keys [:name, :cluster, :scope, :kind, :owner, :listeners, :conflict]
@@ -45,15 +45,18 @@ defmodule Tiebeam.Registry.View do
   def lookup(%{kind: :unique, offline: nil} = view, key),
     do: with([] <- holder(view, key), do: ensure_current!([], view))
 
-  # The cluster may be back, and know a holder on another node.
-  def lookup(%{kind: :unique} = view, key) do
-    with [] <- indexed(view, key) do
-      holder = Table.if_running([], fn -> holder(view, key) end)
-      Enum.reject(holder, &(node(elem(&1, 0)) == node()))
-    end
+  def lookup(view, key) do
+    entries = Index.lookup(index(view), view, key)
+    with [] <- Listing.filter(entries, &elem(&1, 0)), do: remote_holder(view, key)
   end
 
-  def lookup(view, key), do: indexed(view, key)
+  # The cluster may be back, and know a holder on another node.
+  defp remote_holder(%{kind: :unique} = view, key) do
+    holder = Table.if_running([], fn -> holder(view, key) end)
+    Enum.reject(holder, &(node(elem(&1, 0)) == node()))
+  end
+
+  defp remote_holder(_duplicate, _key), do: []
 
   defp holder(view, key) do
     case Lookup.entry(view.cluster, view.scope, key) do
@@ -61,9 +64,6 @@ defmodule Tiebeam.Registry.View do
       nil -> []
     end
   end
-
-  defp indexed(view, key),
-    do: index(view) |> Index.lookup(view, key) |> Enum.filter(&Lookup.listed?(elem(&1, 0)))
 
   @spec values(t, key :: term, pid) :: [term]
   def values(%{kind: :unique} = view, key, pid),
@@ -78,7 +78,22 @@ defmodule Tiebeam.Registry.View do
     view.cluster |> Scopes.select(scope, spec) |> ensure_current!(view)
   end
 
-  def entries(view), do: Index.entries(index(view), view)
+  def entries(view), do: flat_map_entries(view, & &1)
+
+  @doc "Returns the indexed entries of some keys, including those of exited processes."
+  @spec entries(t, keys :: [term]) :: [{key :: term, pid, value :: term}]
+  def entries(view, keys) do
+    index = index(view)
+
+    for key <- keys,
+        {pid, value} <- with([] <- Index.lookup(index, view, key), do: remote_holder(view, key)),
+        do: {key, pid, value}
+  end
+
+  @doc "Passes all indexed entries to `fun` in chunks, and concatenates its results."
+  @spec flat_map_entries(t, ([{key :: term, pid, value :: term}] -> [result])) :: [result]
+        when result: term
+  def flat_map_entries(view, fun), do: Index.flat_map_entries(index(view), view, fun)
 
   @doc "Returns the keys of a process, once for each registration."
   @spec keys(t, pid) :: [term]

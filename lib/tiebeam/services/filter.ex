@@ -40,9 +40,15 @@ defmodule Tiebeam.Services.Filter do
   def matches?(filter, service) do
     filter.name in [:any, {:name, service.name}] and
       filter.status in [:any, service.status] and
-      Enum.all?(filter.tags, &Selection.tag?(service.tags, &1)) and
+      tagged?(filter, service) and
       contains?(service.meta, filter.meta)
   end
+
+  @doc "Returns whether a service, or the metadata of its row, has all of the filter's tags."
+  @spec tagged?(t, term) :: boolean
+  def tagged?(%{tags: []}, _any), do: true
+  def tagged?(filter, %{tags: tags}), do: Enum.all?(filter.tags, &Selection.tag?(tags, &1))
+  def tagged?(_filter, _untagged), do: false
 
   defp contains?(_meta, expected) when expected == %{}, do: true
 

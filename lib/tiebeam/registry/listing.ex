@@ -1,0 +1,76 @@
+defmodule Tiebeam.Registry.Listing do
+  @moduledoc false
+  # Drops exited local processes from a listing, because the server may still have their rows.
+  #
+  # `Process.alive?/1` also sees a kill that the caller has just sent. To do so, it waits until a
+  # process with any pending signal is scheduled, which on a saturated node takes one pass of the
+  # run queue per process. A listing therefore has a budget for waiting. Once that is spent, it
+  # uses `Tiebeam.Native.exists?/1`, which never waits.
+  #
+  # Only waits for live processes are charged. Neither a long list nor a mass exit spends the
+  # budget.
+
+  alias Tiebeam.Native
+
+  # How long a listing may wait for busy processes, in microseconds.
+  @budget 10_000
+
+  # A check that takes at most this many microseconds did not wait.
+  @no_wait 5
+
+  # Maximum charge per check. One long pause may be a garbage collection or preemption by the OS,
+  # and does not show that the node is saturated.
+  @max_charge div(@budget, 2)
+
+  @typedoc "The remaining time for waiting, in microseconds."
+  @type budget :: integer
+
+  @doc "Returns the budget of a new listing."
+  @spec budget :: budget
+  def budget, do: @budget
+
+  @doc "Filters a whole listing, and keeps its order. `pid_of` extracts the process from a row."
+  @spec filter([row], (row -> pid)) :: [row] when row: term
+  def filter(rows, pid_of), do: elem(filter(rows, pid_of, @budget), 0)
+
+  @doc "Filters one chunk of a listing. Also returns the budget for the next chunk."
+  @spec filter([row], (row -> pid), budget) :: {[row], budget} when row: term
+  def filter([], _pid_of, budget), do: {[], budget}
+
+  def filter(rows, pid_of, budget) do
+    case check(rows, pid_of, budget, now(), []) do
+      {[], budget} -> {rows, budget}
+      {exited, budget} -> {rows -- exited, budget}
+    end
+  end
+
+  @doc "Returns `false` for an exited local process. Misses a pending kill, but never waits."
+  @spec exists?(pid) :: boolean
+  def exists?(pid), do: node(pid) != node() or Native.exists?(pid)
+
+  defp check([], _pid_of, budget, _since, exited), do: {exited, budget}
+
+  defp check(rows, pid_of, budget, _since, exited) when budget <= 0,
+    do: {Enum.reject(rows, &exists?(pid_of.(&1))) ++ exited, budget}
+
+  defp check([row | rows], pid_of, budget, since, exited) do
+    pid = pid_of.(row)
+
+    cond do
+      node(pid) != node() ->
+        check(rows, pid_of, budget, since, exited)
+
+      Process.alive?(pid) ->
+        now = now()
+        check(rows, pid_of, charge(budget, now - since), now, exited)
+
+      true ->
+        check(rows, pid_of, budget, now(), [row | exited])
+    end
+  end
+
+  defp charge(budget, elapsed) when elapsed <= @no_wait, do: budget
+  defp charge(budget, elapsed), do: budget - min(elapsed, @max_charge)
+
+  defp now, do: :erlang.monotonic_time(:microsecond)
+end
