@@ -32,14 +32,32 @@ defmodule Tiebeam.Service do
   # exited. Metadata that does not come from `Tiebeam.Services` is ignored.
   @spec from_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) ::
           t | nil
-  def from_row(cluster, {name, pid, metadata, owner}) do
-    status = status(cluster, pid, owner)
+  def from_row(cluster, {_name, pid, _metadata, owner} = row),
+    do: if(Registry.Listing.exists?(pid), do: new(row, status(cluster, pid, owner)))
 
-    if status in [:alive, :suspect] and Registry.Listing.exists?(pid) do
-      {tags, meta} = read(metadata)
-      %__MODULE__{name: name, pid: pid, node: node(pid), tags: tags, meta: meta, status: status}
+  @doc false
+  # Like `from_row/2` for each row, but checks no process, and reads each node's status once.
+  @spec from_rows(cluster :: atom, [{Registry.name(), pid, Registry.metadata(), owner :: node}]) ::
+          [t | nil]
+  def from_rows(cluster, rows), do: from_rows(cluster, rows, %{})
+
+  defp from_rows(_cluster, [], _statuses), do: []
+
+  defp from_rows(cluster, [{_name, pid, _metadata, owner} = row | rest] = rows, statuses) do
+    key = {node(pid), owner}
+
+    case statuses do
+      %{^key => status} -> [new(row, status) | from_rows(cluster, rest, statuses)]
+      %{} -> from_rows(cluster, rows, Map.put(statuses, key, status(cluster, pid, owner)))
     end
   end
+
+  defp new({name, pid, metadata, _owner}, status) when status in [:alive, :suspect] do
+    {tags, meta} = read(metadata)
+    %__MODULE__{name: name, pid: pid, node: node(pid), tags: tags, meta: meta, status: status}
+  end
+
+  defp new(_row, _gone), do: nil
 
   # A non-member node inherits the status of the member that monitors its process.
   defp status(cluster, pid, owner) do

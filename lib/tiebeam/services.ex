@@ -127,17 +127,19 @@ defmodule Tiebeam.Services do
   @spec list(Tiebeam.name(), filter) :: [Service.t()]
   def list(cluster, filter \\ []) do
     filter = Filter.new!(filter)
-    rows = Group.rows(cluster, filter.scope, filter.name)
 
     # The tags are checked first, because building a service costs much more.
-    matching =
-      for {_name, _pid, meta, _owner} = row <- rows,
-          Filter.tagged?(filter, meta),
-          service = Service.from_row(cluster, row),
+    rows =
+      cluster
+      |> Group.rows(filter.scope, filter.name)
+      |> Enum.filter(&Filter.tagged?(filter, elem(&1, 2)))
+      |> Listing.filter(&elem(&1, 1))
+
+    found =
+      for {service, {_name, _pid, meta, _owner}} <-
+            Enum.zip(Service.from_rows(cluster, rows), rows),
           Filter.matches?(filter, service),
           do: {service, match?(%{draining: true}, meta)}
-
-    found = Listing.filter(matching, fn {service, _draining?} -> service.pid end)
 
     # A provider on a draining Rust node is listed only if no other of its name matches.
     preferred = for {service, false} <- found, into: MapSet.new(), do: service.name
