@@ -59,9 +59,9 @@ defmodule Tiebeam.Registry do
 
   A listing of names, groups or services also omits a local process that the caller has just
   killed. Like `Process.alive?/1`, it lets each process handle its pending signals first. On a
-  saturated node, it stops waiting for busy processes after about 10 ms, or two passes of the run
-  queue if those take longer. It may then include a process that has yet to handle its kill. To
-  rule that out, wait for the process's `:DOWN` message.
+  saturated node, it stops waiting for busy processes after 10 ms, plus the wait that is then in
+  progress. It may then include a process that has yet to handle its kill. To rule that out,
+  wait for the process's `:DOWN` message.
 
   ## Conflicts
 

@@ -18,9 +18,9 @@ defmodule Tiebeam.Registry.Listing do
   # A check that takes at most this many microseconds did not wait.
   @no_wait 5
 
-  # Maximum charge per check. One long pause may be a garbage collection or preemption by the OS,
-  # and does not show that the node is saturated.
-  @max_charge div(@budget, 2)
+  # With at most this many runnable processes, a long pause may be preemption by the OS. A killed
+  # process may not have run yet, so one such pause does not spend the whole budget.
+  @short_queue 32
 
   @typedoc "The remaining time for waiting, in microseconds."
   @type budget :: integer
@@ -70,7 +70,12 @@ defmodule Tiebeam.Registry.Listing do
   end
 
   defp charge(budget, elapsed) when elapsed <= @no_wait, do: budget
-  defp charge(budget, elapsed), do: budget - min(elapsed, @max_charge)
+
+  defp charge(budget, elapsed) do
+    if :erlang.statistics(:total_run_queue_lengths) <= @short_queue,
+      do: budget - min(elapsed, div(@budget, 2)),
+      else: budget - elapsed
+  end
 
   defp now, do: :erlang.monotonic_time(:microsecond)
 end
