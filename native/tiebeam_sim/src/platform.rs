@@ -22,6 +22,7 @@
 //! | `applications` | the scenario of [`World::mixed`] |
 //! | `accidents` | the scenarios of [`World::accident`] |
 //! | `workload`, `operators` | Kubernetes' controllers, and the scenarios of [`World::kubernetes`] |
+//! | `starts` | the sweep of [`World::first_start`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
 
@@ -35,6 +36,7 @@ mod operators;
 mod plan;
 mod pods;
 mod scenario;
+mod starts;
 mod transitions;
 pub(crate) mod witness;
 mod workload;
@@ -42,6 +44,7 @@ mod world;
 
 pub use check::{Rule, Violation};
 pub use plan::CYCLE;
+pub use starts::STARTS;
 pub use world::World;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -74,6 +77,20 @@ pub fn run_kubernetes_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
     run_worlds(World::kubernetes, " --kubernetes", first, count)
 }
 
+/// Runs every `step`-th first start, beginning with the seed `first`. Returns the violations, and a
+/// line for each start that says when its nodes got ready, in milliseconds.
+pub fn sweep_starts(first: u64, step: u64) -> (Vec<String>, Vec<String>) {
+    let results = crate::figures::seeds(STARTS.div_ceil(step), |number| {
+        let seed = first + number * step;
+        let mut world = World::first_start(seed);
+        let failure = run_world(&mut world, " --start", seed);
+        let (start, times) = (world.plan.scenario, world.history.ready_times);
+        (failure, format!("{seed} {start:?} ready:{times}"))
+    });
+    let (failures, lines): (Vec<_>, _) = results.into_iter().unzip();
+    (failures.into_iter().flatten().collect(), lines)
+}
+
 fn run_worlds(
     world: fn(u64) -> World,
     flags: &str,
@@ -83,21 +100,23 @@ fn run_worlds(
     let results = crate::figures::seeds(count, |number| {
         let seed = first + number;
         let mut world = world(seed);
-        let failure = match catch_unwind(AssertUnwindSafe(|| world.run())) {
-            Ok(result) => result.err().map(|violation| violation.to_string()),
-            Err(_) => Some("a panic, printed above".to_owned()),
-        };
-        let failure = failure.map(|failure| {
-            format!(
-                "seed {seed} ({:?}): {failure}\n\
-                 replay: cargo run -p tiebeam_sim --bin platform --{flags} --seed {seed}",
-                world.plan.scenario
-            )
-        });
-        (failure, world.counters)
+        (run_world(&mut world, flags, seed), world.counters)
     });
     let mut sum = Counters::default();
     results.iter().for_each(|(_, counters)| sum.merge(counters));
     let failures = results.into_iter().filter_map(|(failure, _)| failure);
     (failures.collect(), sum)
+}
+
+/// Returns the world's violation with its replay command, if it has one.
+fn run_world(world: &mut World, flags: &str, seed: u64) -> Option<String> {
+    let failure = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+        Ok(result) => result.err()?.to_string(),
+        Err(_) => "a panic, printed above".to_owned(),
+    };
+    Some(format!(
+        "seed {seed} ({:?}): {failure}\n\
+         replay: cargo run -p tiebeam_sim --bin platform --{flags} --seed {seed}",
+        world.plan.scenario
+    ))
 }

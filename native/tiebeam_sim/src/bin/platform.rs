@@ -1,12 +1,13 @@
 //! Simulates a hosting platform in virtual time:
 //! `cargo run -p tiebeam_sim --bin platform -- --seed 42`.
 
+use std::num::NonZeroU64;
 use std::process::ExitCode;
 
 use clap::Parser;
 use tiebeam_sim::platform::{
     World, run_accident_seeds, run_kubernetes_seeds, run_mixed_seeds, run_seeds,
-    run_witnessed_seeds,
+    run_witnessed_seeds, sweep_starts,
 };
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
@@ -30,12 +31,24 @@ struct Arguments {
     /// Let operators scale, deploy and roll back a StatefulSet or a Deployment.
     #[arg(long, conflicts_with_all = ["witness", "mixed", "accident"])]
     kubernetes: bool,
+    /// Start a new cluster, of which one node is late.
+    #[arg(long, conflicts_with_all = ["witness", "mixed", "accident", "kubernetes", "seeds"])]
+    start: bool,
+    /// Run every STEP-th such start, and print when the nodes of each got ready.
+    #[arg(long, value_name = "STEP", requires = "start")]
+    sweep: Option<NonZeroU64>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let violations = match arguments.seeds {
-        Some(count) => {
+    let violations = match (arguments.sweep, arguments.seeds) {
+        (Some(step), _) => {
+            let (violations, lines) = sweep_starts(arguments.seed, step.get());
+            println!("{}", lines.join("\n"));
+            println!("{} starts, {} violations", lines.len(), violations.len());
+            violations
+        }
+        (None, Some(count)) => {
             let run = if arguments.witness {
                 run_witnessed_seeds
             } else if arguments.mixed {
@@ -51,7 +64,7 @@ fn main() -> ExitCode {
             println!("{counters}{count} seeds, {} violations", violations.len());
             violations
         }
-        None => {
+        (None, None) => {
             let world = if arguments.witness {
                 World::witnessed
             } else if arguments.mixed {
@@ -60,6 +73,8 @@ fn main() -> ExitCode {
                 World::accident
             } else if arguments.kubernetes {
                 World::kubernetes
+            } else if arguments.start {
+                World::first_start
             } else {
                 World::new
             };

@@ -8,6 +8,7 @@ use tiebeam_core::{Duration, Instant};
 
 use super::accidents::Accident;
 use super::plan::Scenario;
+use super::starts::ReadyTimes;
 use super::world::{Id, Outcome, World};
 
 /// A guarantee.
@@ -74,6 +75,9 @@ pub(super) struct History {
     pub(super) may_fork: bool,
     /// Whether a stray node, an old volume or a double bootstrap has added a second Raft group.
     pub(super) has_second_group: bool,
+    /// The nodes that were connected to another when that bootstrapped a Raft group.
+    pub(super) beside_bootstrap: BTreeSet<Id>,
+    pub(super) ready_times: ReadyTimes,
 }
 
 impl World {
@@ -126,8 +130,12 @@ impl World {
             .filter(move |node| node.group == self.nodes[id].group || self.plan.is_witnessed())
     }
 
-    /// Requires that a witness lets no second Raft group start, even one that does no work.
+    /// Requires that neither a first start nor a witness lets a second Raft group start, even one
+    /// that does no work.
     pub(super) fn check_bootstrap(&mut self, id: Id) -> Outcome {
+        if let Scenario::Start(start) = self.plan.scenario {
+            return self.check_single_group(id, start);
+        }
         if matches!(self.plan.scenario, Scenario::Workload(_)) && self.has_bootstrapped(id) {
             self.record_double_bootstrap(id);
             return self.check_empty_store(id);
@@ -212,6 +220,8 @@ impl World {
             Scenario::TwoGroups | Scenario::Neighbour | Scenario::LastCopy => usize::MAX,
             // Each step checks which group works afterwards.
             Scenario::Workload(_) => usize::MAX,
+            // `check_bootstrap` is stricter.
+            Scenario::Start(_) => usize::MAX,
             // An operator forces a second group.
             Scenario::Pods if !self.plan.has_volumes => 2,
             Scenario::Accident(Accident::CrashLoop) => 2,

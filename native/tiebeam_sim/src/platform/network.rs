@@ -72,6 +72,11 @@ impl World {
         });
     }
 
+    /// Removes a node from DNS as if it had never been listed.
+    pub(super) fn unpublish(&mut self, id: Id) {
+        self.network.records.retain(|record| record.id != id);
+    }
+
     /// Lists a node's address from now on, because its pod outlasts its container.
     pub(super) fn keep_listed(&mut self, id: Id) {
         self.network.records.push(Record {
@@ -156,6 +161,9 @@ impl World {
 
     /// Polls DNS, asks epmd for the name at each address, and dials those nodes.
     pub(super) fn discover(&mut self, id: Id) -> Outcome {
+        if !self.plan.seeds.is_empty() {
+            return self.contact(id, [Contact::Searching(false)]);
+        }
         let next = self.now + self.random.jitter(POLL_INTERVAL);
         self.schedule(next, id, Due::Discover);
         let time = match self.dns_outage() {

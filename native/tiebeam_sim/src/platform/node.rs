@@ -143,9 +143,13 @@ impl World {
             .map(|record| record.group);
         let config = Config {
             seed: self.random.bits(),
+            join: self.plan.seeds.clone(),
             leadership: Some(group::Config {
                 member: volume.map_or_else(|| MemberId(self.random.bits()), |volume| volume.member),
-                voters: Voters::Expect(*self.plan.voters.start()),
+                voters: match &self.plan.named_voters[..] {
+                    [] => Voters::Expect(*self.plan.voters.start()),
+                    names => Voters::Named(names.to_vec()),
+                },
                 timing: machine.timing,
                 stored,
             }),
@@ -200,6 +204,12 @@ impl World {
         self.schedule(self.now + boot, id, Due::Boot);
         self.schedule(self.now + boot + start, id, Due::Phase(Phase::Running));
         id
+    }
+
+    /// Starts Tiebeam and the application now, in a VM that has been running without them.
+    pub(super) fn start_application(&mut self, id: Id) {
+        self.schedule(self.now, id, Due::Boot);
+        self.schedule(self.now, id, Due::Phase(Phase::Running));
     }
 
     pub(super) fn boot(&mut self, id: Id) -> Outcome {

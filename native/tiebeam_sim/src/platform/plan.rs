@@ -4,9 +4,10 @@ use std::ops::RangeInclusive;
 
 use tiebeam_core::leadership::group::DEFAULT_WITNESS_TIMEOUT;
 use tiebeam_core::leadership::machine::Kind;
-use tiebeam_core::{Duration, Random};
+use tiebeam_core::{Duration, NodeName, Random};
 
 use super::accidents::{ACCIDENTS, Accident};
+use super::starts::Start;
 use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
 use super::workload::Controller;
 
@@ -50,6 +51,7 @@ pub(super) enum Scenario {
     TwoApplications,
     Accident(Accident),
     Workload(Controller),
+    Start(Start),
     Witness(WitnessScenario),
 }
 
@@ -62,6 +64,10 @@ pub(super) struct Plan {
     pub(super) voters: RangeInclusive<usize>,
     /// Whether that is a range, and not one number.
     pub(super) is_range: bool,
+    /// The `voters:` setting of all nodes, which replaces `expect:` unless it is empty.
+    pub(super) named_voters: Vec<NodeName>,
+    /// The `join:` setting of all nodes, which replaces DNS unless it is empty.
+    pub(super) seeds: Vec<NodeName>,
     pub(super) has_volumes: bool,
     /// Whether each start changes the part of the name before the `@`.
     pub(super) renames: bool,
@@ -99,6 +105,8 @@ impl Plan {
             claim: Kind::Singleton,
             voters,
             is_range,
+            named_voters: Vec::new(),
+            seeds: Vec::new(),
             round_trip: pick(&[1, 1, 10, 40, 150, 250, 300]),
             dns_lag: pick(&[0, 2_000, 15_000]),
             disk_latency: pick(&[1, 5, 20]),

@@ -37,6 +37,7 @@ impl World {
             Scenario::TwoApplications => self.two_applications(),
             Scenario::Accident(accident) => self.run_accident(accident),
             Scenario::Workload(controller) => self.run_workload(controller),
+            Scenario::Start(start) => self.run_start(start),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()

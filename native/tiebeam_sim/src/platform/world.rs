@@ -96,6 +96,11 @@ impl World {
         Self::with_plan(seed, Plan::kubernetes)
     }
 
+    /// Creates the first start that a seed selects. See [`STARTS`](super::STARTS).
+    pub fn first_start(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::first_start)
+    }
+
     fn with_plan(seed: u64, plan: fn(u64, &mut Random) -> Plan) -> Self {
         let mut random = Random::from_seed(seed);
         Self {
