@@ -19,7 +19,8 @@
 //! A listing can also be empty or stale, so a node waits until it has the [`Evidence`] it needs.
 //!
 //! While a node waits for a seed or a discovered node, it says so in its announcements and its
-//! peers wait too. It is therefore enough that one of the new nodes knows the running cluster.
+//! peers wait too. It is therefore enough that one of the new nodes knows the running cluster. They
+//! give up on it after [`TIMEOUT`], so after a long wait the node first lets them report that.
 //!
 //! The same wait keeps traffic from a node without voters: see [`joining`].
 
@@ -49,8 +50,12 @@ const FORMER_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a wait lasts before it is logged.
 const LOG_AFTER: Duration = Duration::from_secs(2);
 
-/// How long after its reply a node may still name other members.
+/// How long after its reply a node may still name other members, and a peer's bootstrap may still be
+/// unannounced.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a node may keep its peers waiting without the risk that they have given up on it.
+const SHORT_HOLD: Duration = Duration::from_secs(15);
 
 /// Interval between checks whether a connected, silent node runs Tiebeam at all.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -86,8 +91,10 @@ pub(super) struct Bootstrap {
     without_tiebeam: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, Wait>,
     outage: Outage,
-    /// Whether this node has asked its peers to wait, as of the last check.
-    holds_peers: bool,
+    /// Since when this node has asked its peers to wait, if it did at the last check.
+    holds_peers_since: Option<Instant>,
+    /// Until when peers that had given up on this node may announce a bootstrap of their own.
+    grace_until: Instant,
     /// Whether the hold is due to the outage, and to nothing that a sound release would overcome.
     pub(super) is_held_by_outage: bool,
     /// The current hold, if checks may be deferred: there are many peers, and this node cannot take
@@ -103,8 +110,8 @@ struct Wait {
     timeout: Duration,
     /// When the node replied, if only its announcement is still missing.
     introduced: Option<Instant>,
-    /// Whether the node is known not to run Tiebeam yet.
-    is_booting: bool,
+    /// What the node lacked at the last check.
+    missing: Missing,
     /// When the node was first known to be down. A crash loop does not renew its time to boot.
     down_since: Option<Instant>,
     /// Whether the [`Outage`] has extended the wait.
@@ -125,7 +132,7 @@ impl Wait {
             since,
             timeout: TIMEOUT,
             introduced: None,
-            is_booting: false,
+            missing: Missing::Reply,
             down_since: None,
             is_extended: false,
             logged: Progress::Recent,
@@ -171,7 +178,7 @@ impl Bootstrap {
                 self.without_tiebeam.remove(to);
                 // The check may be deferred until the node is known to be booting again.
                 if let Some(wait) = self.waits.get_mut(to) {
-                    wait.is_booting = false;
+                    wait.missing = Missing::Reply;
                 }
             }
             Event::NoProcess { node } => insert(&mut self.not_running, node.clone()),
@@ -202,7 +209,7 @@ impl Bootstrap {
         let search = self.search.as_ref().filter(is_delayed);
         let waits = || self.waits.iter().filter(|(_, wait)| is_delayed(wait));
         let is_unreached = |wait: &Wait| !wait.is_extended && wait.timeout == Duration::MAX;
-        let is_down = |wait: &Wait| wait.is_extended && wait.is_booting;
+        let is_down = |wait: &Wait| wait.is_extended && wait.missing == Missing::Boot;
         if search.is_none()
             && waits().any(|(_, wait)| is_down(wait))
             && !waits().any(|(_, wait)| is_unreached(wait))
@@ -480,11 +487,10 @@ impl Cluster {
             let Some(missing) = missing.or(may_name_others.then_some(Missing::Members)) else {
                 continue;
             };
-            // The time to boot counts from the last sign of progress, such as a connection.
             let is_booting = missing == Missing::Boot;
             let known = bootstrap.waits.remove(node);
             let down_since = known.and_then(|wait| wait.down_since);
-            let known = known.filter(|wait| wait.is_booting || !is_booting);
+            let known = known.filter(|wait| wait.missing == missing || !missing.starts_wait());
             let mut wait = known.unwrap_or(Wait::new(now));
             wait.down_since = down_since;
             if is_booting && reach == Reach::Unconnected {
@@ -492,7 +498,7 @@ impl Cluster {
             }
             let has_replied = matches!(missing, Missing::Announcement | Missing::Members);
             wait.introduced = has_replied.then(|| wait.introduced.unwrap_or(now));
-            wait.is_booting = is_booting;
+            wait.missing = missing;
             let is_former_host = reach == Reach::Unconnected
                 && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.host());
             let is_overdue =
@@ -502,8 +508,7 @@ impl Cluster {
             // by then, each would bootstrap.
             if missing == Missing::Contacts
                 && patience.stays_with_peers
-                && may_drop
-                && (bootstrap.holds_peers || wait.is_extended)
+                && (bootstrap.holds_peers_since.is_some() || wait.is_extended)
             {
                 wait.since = now;
             }
@@ -538,11 +543,21 @@ impl Cluster {
             }
             waits.insert(node.clone(), wait);
         }
+        let held_since = bootstrap.holds_peers_since;
+        bootstrap.holds_peers_since = (hold == Hold::All).then(|| held_since.unwrap_or(now));
+        if held_since.is_some_and(|since| now.since(since) > SHORT_HOLD)
+            && group.is_some_and(Group::has_announced_peers)
+        {
+            bootstrap.grace_until = now + ANNOUNCE_TIMEOUT;
+        }
+        let grace = (now < bootstrap.grace_until).then_some(bootstrap.grace_until);
+        if grace.is_some() {
+            hold = hold.max(Hold::Local);
+        }
         let passive = hold != Hold::None || !group.is_some_and(Group::may_be_initial_voter);
         bootstrap.deferring = (bootstrap.started && many && passive).then_some(hold);
         bootstrap.is_held_by_outage =
             !has_other_reason && waits.values().any(|wait| wait.is_extended);
-        bootstrap.holds_peers = hold == Hold::All;
         bootstrap.waits = waits;
 
         if !silent.is_empty() && now >= bootstrap.next_check {
@@ -564,6 +579,7 @@ impl Cluster {
         bootstrap.deadline = deadlines
             .chain(next_check)
             .chain(postponed)
+            .chain(grace)
             .chain(start)
             .min();
 
@@ -596,6 +612,13 @@ pub(super) enum Missing {
     Contacts,
     /// The other members that it knows, which may be about to bootstrap without anyone's consent.
     Members,
+}
+
+impl Missing {
+    /// Whether the wait for this counts from its own start, however long the node was awaited before.
+    const fn starts_wait(self) -> bool {
+        matches!(self, Self::Boot | Self::Contacts)
+    }
 }
 
 fn missing(

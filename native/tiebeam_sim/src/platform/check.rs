@@ -73,7 +73,7 @@ pub(super) struct History {
     pub(super) may_end: bool,
     /// Whether the witness forgets acknowledged swaps, so that two nodes may own the work.
     pub(super) may_fork: bool,
-    /// Whether a stray node, an old volume or a double bootstrap has added a second Raft group.
+    /// Whether a stray node, an old volume or an unconnected node has added a second Raft group.
     pub(super) has_second_group: bool,
     /// The nodes that were connected to another when that bootstrapped a Raft group.
     pub(super) beside_bootstrap: BTreeSet<Id>,
@@ -137,7 +137,6 @@ impl World {
             return self.check_single_group(id, start);
         }
         if matches!(self.plan.scenario, Scenario::Workload(_)) && self.has_bootstrapped(id) {
-            self.record_double_bootstrap(id);
             return self.check_empty_store(id);
         }
         let own = self.nodes[id]

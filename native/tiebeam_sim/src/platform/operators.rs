@@ -8,7 +8,6 @@
 //!    data is gone with the quorum ([`Rule::Availability`]). [`Site::await_rollback`] has the one
 //!    exception.
 //! 4. Tokens rise, until a stray node or an old volume appears ([`Rule::Fencing`]).
-//!    [`World::record_double_bootstrap`] has the one exception.
 
 use std::collections::BTreeSet;
 
@@ -66,19 +65,6 @@ impl World {
         let node = &self.nodes[id];
         let members = self.nodes.iter().filter(|other| other.group == node.group);
         node.group.is_some() && members.count() == 1 && node.keys.is_empty()
-    }
-
-    /// Records a bootstrap beside a connected node whose own new Raft group has had no leader yet.
-    ///
-    /// The core's wait for a peer that bootstraps can count from an earlier wait for that peer. Pods
-    /// that have waited together for 30 s can therefore each bootstrap, and their groups then merge.
-    pub(super) fn record_double_bootstrap(&mut self, id: Id) {
-        let links = self.nodes[id].links.values();
-        let mut groups = links.filter_map(|link| self.nodes[link.to].group);
-        if groups.any(|group| !self.history.groups.contains(&group)) {
-            self.counters.count("double bootstraps");
-            self.history.has_second_group = true;
-        }
     }
 
     /// Requires that a node which has just bootstrapped had no reason to expect data elsewhere.

@@ -35,14 +35,10 @@ fn rules_hold_for_few_seeds() {
 #[ignore = "full tier"]
 fn rules_hold_for_many_seeds() {
     let counters = check_seeds(500);
-    // The rules exempt these outcomes, so they must stay rare.
+    // The rules exempt this outcome, so it must stay rare.
     assert!(
         counters.get("blocked rollbacks") <= counters.get("rollbacks") / 6,
         "too many blocked rollbacks in:\n{counters}"
-    );
-    assert!(
-        counters.get("double bootstraps") <= counters.get("crash loops") / 100,
-        "too many double bootstraps in:\n{counters}"
     );
 }
 

@@ -17,4 +17,5 @@ mod programs;
 mod scenarios;
 mod seed;
 mod smoke;
+mod starts;
 mod witness;

@@ -41,10 +41,15 @@ impl Group {
         self.cx.named_voters()
     }
 
+    /// Whether this node is connected to a Raft node.
+    pub(crate) fn has_announced_peers(&self) -> bool {
+        self.cx.peers.announcements().next().is_some()
+    }
+
     /// Whether this node is connected to no Raft node, and knows that others should exist.
     pub(crate) fn is_isolated(&self) -> bool {
         let lacks_voters = |me: &Member| !me.absent_voters(&self.cx).is_empty();
-        self.cx.peers.announcements().next().is_none()
+        !self.has_announced_peers()
             && (self.missing().is_some() || self.state.member().is_some_and(lacks_voters))
     }
 

@@ -63,7 +63,7 @@ pub(crate) struct Patience {
     pub(crate) boot: Option<Duration>,
     /// The wait for such a node if it is listed, and may hold the data. `None` if it is no longer.
     pub(crate) outage: Option<Duration>,
-    /// Whether the wait for a listed peer that is also waiting starts only once this node has no
+    /// Whether the wait for a peer that is also waiting starts only once this node has no
     /// other.
     pub(crate) stays_with_peers: bool,
     pub(crate) evidence: Evidence,

@@ -1,0 +1,20 @@
+//! The sweep over the first starts of a cluster.
+
+use tiebeam_sim::platform::sweep_starts;
+
+fn check_every(step: u64) {
+    let (violations, _) = sweep_starts(crate::seed::first(), step);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn connected_nodes_bootstrap_one_group_at_some_delays() {
+    // Each combination of settings gets two or three delays, and the next one gets others.
+    check_every(61);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn connected_nodes_bootstrap_one_group_at_every_delay() {
+    check_every(1);
+}
