@@ -5,6 +5,7 @@ mod activity;
 mod bootstrap;
 mod capacity;
 mod joining;
+mod meetings;
 mod outage;
 mod serving;
 mod unresponsive;

@@ -1,7 +1,8 @@
 //! What happens when two Raft groups of one cluster meet: one yields, and stops its work.
 //!
 //! Each side knows the other's [`Rank`] only with a delay, so if both compared, both could yield.
-//! Only the leader of the group with the lower ID compares, and it keeps to its decision. A group
+//! Only the leader of the group with the lower ID compares, and it keeps to its decision while the
+//! other side may be acting on it. Neither a rank nor a decision outlasts the meeting. A group
 //! without a leader does no work, and need not yield. Between groups with a witness, the record
 //! decides instead.
 //!
@@ -28,7 +29,7 @@ use super::config::Founding;
 use super::life_cycle::{Departure, Flow};
 use super::member::Member;
 use super::message::{Activity, Details, Rank, Tokens};
-use super::peers::{MAX_NODES, Peer};
+use super::peers::Peer;
 use super::position::Revision;
 use super::state::State;
 use super::{Context, Group, history};
@@ -57,7 +58,7 @@ pub(super) struct Conflict {
     pub(super) has_children: bool,
     /// How many voters it had then.
     pub(super) voters: u8,
-    /// The groups that this node, as a leader, has told to yield.
+    /// The connected groups that this node, as a leader, has told to yield.
     defeated: BTreeSet<u64>,
     /// Whether a connected node of another group outranks this one, or cannot say.
     pub(super) is_outranked: bool,
@@ -90,6 +91,26 @@ pub(super) struct Yielded {
 }
 
 impl Conflict {
+    /// Forgets the rank and the decisions, which the next group would take for current ones.
+    fn end_meeting(&mut self) {
+        (self.rank, self.has_children, self.voters) = Default::default();
+        self.defeated.clear();
+        self.is_outranked = false;
+        self.leaderless_since = None;
+        self.is_stranded = false;
+    }
+
+    /// Whether the decision that the group `other` must yield still holds. It does not if that group
+    /// has gone, or has come to outrank this one while it could not yield.
+    fn keeps_decision(&self, cx: &Context, group: u64, other: u64) -> bool {
+        let peers = || foreign_peers(cx).filter(|(_, peer)| peer.group() == Some(other));
+        let has_overtaken = |(node, peer): (&NodeName, &Peer)| {
+            let ignores_decision = is_stranger(peer) || !is_rival(cx, group, node, peer);
+            ignores_decision && is_ranked_leader(peer) && self.is_outranked_by(peer, group)
+        };
+        peers().next().is_some() && !peers().any(has_overtaken)
+    }
+
     /// Warns once if another group keeps working beside this one.
     fn check_split(&mut self, cx: &mut Context) {
         let working = || foreign_peers(cx).filter(|(_, peer)| peer.is_old() || is_working(peer));
@@ -200,8 +221,7 @@ impl Member {
     pub(super) fn resolve_conflict(&mut self, cx: &mut Context) -> Flow {
         self.conflict.check_split(cx);
         if !cx.peers.any_foreign() || cx.mutations.contains(Mutation::NeverYields) {
-            (self.conflict.is_outranked, self.conflict.leaderless_since) = (false, None);
-            self.conflict.is_stranded = false;
+            self.conflict.end_meeting();
             return Flow::Continue(());
         }
         let group = self.group();
@@ -221,7 +241,9 @@ impl Member {
             .yields_to_witnessed_group(cx)
             .map(|yields| yields && rivals(cx, group).next().is_some());
         self.conflict.is_outranked = witnessed.unwrap_or_else(|| rivals(cx, group).any(outranks));
-        let defeated = self.conflict.defeated.len();
+        let defeated = core::mem::take(&mut self.conflict.defeated);
+        let is_kept = |other: &u64| self.conflict.keeps_decision(cx, group, *other);
+        self.conflict.defeated = defeated.iter().copied().filter(is_kept).collect();
         // A node that has yielded with keys waits for an operator. This one may still follow the
         // successor of its group, once it has detected the loss of the other voters.
         let may_follow = rank.has_keys && sees_successor(cx, group);
@@ -237,7 +259,7 @@ impl Member {
         {
             cx.log(stranded);
         }
-        if is_news || self.conflict.defeated.len() > defeated {
+        if is_news || self.conflict.defeated != defeated {
             self.announce_to_all(cx);
         }
         Flow::Continue(())
@@ -338,12 +360,7 @@ impl Member {
             };
             match peer.details() {
                 None if may_yield && may_yield_to_old && !succeeds(group, other) => return true,
-                // A rank without a leader predates the other side's knowledge of this group.
-                Some(details)
-                    if details.activity == Activity::Leading
-                        && details.rank.has_leader
-                        && group < other =>
-                {
+                Some(_) if is_ranked_leader(peer) && group < other => {
                     // A leader that shuts down may be the last of its group, so it does not prevail.
                     match self.conflict.is_outranked_by(peer, group) {
                         true if may_yield && !self.is_shutting_down(cx, node) => return true,
@@ -353,9 +370,6 @@ impl Member {
                 }
                 _ => {}
             }
-        }
-        if self.conflict.defeated.len() >= MAX_NODES {
-            self.conflict.defeated.clear();
         }
         self.conflict.defeated.extend(defeated);
         false
@@ -408,13 +422,21 @@ fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> 
 
 fn is_rival(cx: &Context, group: u64, node: &NodeName, peer: &Peer) -> bool {
     // A node of this deployment may have joined a stranger's group, and does not speak for that.
-    let is_stranger = |(_, other): (_, &Peer)| {
-        other.group() == peer.group() && other.details().is_some_and(|it| it.extension.is_stranger)
-    };
-    let lists_this_group = !foreign_peers(cx).any(is_stranger);
+    let lists_this_group =
+        !foreign_peers(cx).any(|(_, other)| other.group() == peer.group() && is_stranger(other));
     cx.peers.listed.is_none()
         || lists_this_group && cx.is_listed_with_group(node, Some(group))
         || cx.mutations.contains(Mutation::YieldsToStranger)
+}
+
+/// Whether the peer's discovery lists no node of this group.
+fn is_stranger(peer: &Peer) -> bool {
+    peer.details().is_some_and(|it| it.extension.is_stranger)
+}
+
+/// Whether the peer leads, and knew of this group when it ranked its own.
+fn is_ranked_leader(peer: &Peer) -> bool {
+    (peer.details()).is_some_and(|it| it.activity == Activity::Leading && it.rank.has_leader)
 }
 
 fn is_working(peer: &Peer) -> bool {

@@ -1,0 +1,88 @@
+//! Raft groups that meet more than once, and what a group that has yielded leaves behind.
+
+use alloc::sync::Arc;
+
+use super::name;
+use super::world::World;
+use crate::leadership::group::{self, Request};
+use crate::leadership::machine::Expect;
+use crate::{CallId, Command, Contact, Diagnostic, Duration, Event};
+
+/// Starts nodes that each bootstrap alone, the oldest first.
+fn separate_groups(nodes: &[&str]) -> World {
+    let mut world = World::with_range();
+    for node in nodes {
+        world.start(node, 1, &[]);
+        world.await_ready(&[node]);
+        world.run(5_000);
+    }
+    world
+}
+
+fn put(world: &mut World, node: &str, key: &str) {
+    let command = Command::Leadership(Request {
+        command: group::Command::Put {
+            key: key.into(),
+            value: Arc::default(),
+            expect: Expect::Anything,
+        },
+        timeout: Duration::from_secs(1),
+    });
+    let call = CallId(world.now);
+    world.send(node, Event::Asked { call, command });
+    world.run(1_000);
+}
+
+fn meet(world: &mut World, from: &str, to: &str) {
+    world.isolated.clear();
+    world.dial(from, to);
+    world.run(3_000);
+}
+
+fn has_yielded(world: &mut World, node: &str) -> bool {
+    let logged = &world.node(node).diagnostics;
+    (logged.iter()).any(|it| matches!(it, Diagnostic::GroupYielded { .. }))
+}
+
+#[test]
+fn group_is_not_judged_by_its_rank_in_an_earlier_meeting() {
+    for key in ["order", "tiebeam/child/game"] {
+        let mut world = separate_groups(&["laptop@h", "server@h", "stray@h"]);
+        // A group's age ends at its last write.
+        put(&mut world, "server@h", "tiebeam/other");
+        meet(&mut world, "stray@h", "server@h");
+        assert!(has_yielded(&mut world, "stray@h"));
+        world.run(10_000);
+        put(&mut world, "server@h", key);
+        put(&mut world, "laptop@h", "tiebeam/other");
+
+        meet(&mut world, "laptop@h", "server@h");
+        assert!(!has_yielded(&mut world, "server@h"), "{key}");
+        assert!(has_yielded(&mut world, "laptop@h"), "{key}");
+    }
+}
+
+#[test]
+fn decision_does_not_bind_a_group_that_has_got_keys_since() {
+    let both = ["laptop@h", "server@h"];
+    for (unlisting, disconnects) in [(0, false), (0, true), (1, false), (1, true)] {
+        let mut world = separate_groups(&both);
+        for node in both {
+            world.contact(node, Contact::Listed(both.map(name).into()));
+        }
+        // One side's discovery keeps the groups from merging, although the older would prevail.
+        world.list(both[unlisting], &[both[unlisting]]);
+        put(&mut world, "laptop@h", "tiebeam/other");
+        meet(&mut world, "laptop@h", "server@h");
+        if disconnects {
+            world.isolate("laptop@h");
+        }
+        put(&mut world, "server@h", "order");
+        world.run(2_000);
+
+        world.contact(both[unlisting], Contact::Listed(both.map(name).into()));
+        meet(&mut world, "laptop@h", "server@h");
+        let yielded = both.map(|node| has_yielded(&mut world, node));
+        assert_eq!(yielded, [true, false], "{unlisting}, {disconnects}");
+    }
+}
