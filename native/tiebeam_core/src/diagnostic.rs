@@ -15,6 +15,9 @@ const MAX_NAMED: usize = 8;
 const UNREACHED_ADVICE: &str = "check the connection, or remove what is not part of this cluster \
                                 from the seed nodes and from discovery";
 
+const EXPORT_ADVICE: &str = "export the keys with `tiebeam kv NODE export --local FILE` or \
+    `Tiebeam.KV.export(cluster, consistency: :local)`";
+
 /// A message for the log, from [`Cluster::diagnostics`](crate::Cluster::diagnostics).
 ///
 /// Unlike a [`Notice`](crate::Notice), it needs no handling: drivers log its `Display` text,
@@ -135,6 +138,10 @@ pub enum Diagnostic {
     /// This node does not bootstrap a Raft group while these nodes are listed and down.
     #[doc(hidden)]
     BootstrapAwaitsData(Vec<NodeName>),
+    /// This node does not bootstrap a Raft group while these nodes keep the keys of one that has
+    /// yielded.
+    #[doc(hidden)]
+    BootstrapAwaitsReset(Vec<NodeName>),
     /// This node keeps the data of a leaderless Raft group, and so cannot join that of these nodes.
     #[doc(hidden)]
     GroupStranded(Vec<NodeName>),
@@ -188,6 +195,7 @@ impl Diagnostic {
             Self::DiskStalled(_) => "disk_stalled",
             Self::DiskRecovered => "disk_recovered",
             Self::BootstrapDelayed { .. } | Self::BootstrapAwaitsData(_) => "bootstrap_delayed",
+            Self::BootstrapAwaitsReset(_) => "bootstrap_blocked",
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
             Self::BootstrapUnlisted => "bootstrap_unlisted",
             Self::BootstrapStalled(_) => "bootstrap_stalled",
@@ -331,6 +339,14 @@ impl fmt::Display for Diagnostic {
                      risk of an empty Raft group without their data",
                 )
             }
+            Self::BootstrapAwaitsReset(nodes) => write!(
+                f,
+                "not bootstrapping a Raft group yet, as these nodes hold the keys of a group that \
+                 has yielded: {}. There, {EXPORT_ADVICE}. Then reset each of them: restart it with \
+                 an empty data directory. If the wrong group has yielded, follow \"Two groups\" in \
+                 the Operations guide instead",
+                Awaited(nodes, false)
+            ),
             Self::BootstrapUnlisted => {
                 f.write_str(
                     "not bootstrapping a Raft group yet: discovery does not list this node, so it \

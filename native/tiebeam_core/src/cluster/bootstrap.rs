@@ -12,6 +12,9 @@
 //! - stays silent for [`TIMEOUT`]. There is no such timeout for a node that discovery still lists,
 //!   nor, with a voter range, for a seed or for discovery itself.
 //!
+//! A seed or a listed node that keeps the keys of a group that has yielded is awaited until an
+//! operator resets it. A new group would be ready, and its rollout would stop the only copies.
+//!
 //! A member that was declared dead may only be cut off. So a seed is awaited even then, and a node
 //! that had a group's log is awaited without a timeout, until it is known to have exited or
 //! discovery drops it.
@@ -95,8 +98,9 @@ pub(super) struct Bootstrap {
     holds_peers_since: Option<Instant>,
     /// Until when peers that had given up on this node may announce a bootstrap of their own.
     grace_until: Instant,
-    /// Whether the hold is due to the outage, and to nothing that a sound release would overcome.
-    pub(super) is_held_by_outage: bool,
+    /// Whether the hold is due to the outage or to yielded keys, and to nothing that a sound release
+    /// would overcome.
+    pub(super) only_awaits_data: bool,
     /// The current hold, if checks may be deferred: there are many peers, and this node cannot take
     /// part in a bootstrap before the next check.
     deferring: Option<Hold>,
@@ -208,6 +212,11 @@ impl Bootstrap {
             |wait: &&Wait| wait.logged == Progress::Delayed && wait.introduced.is_none();
         let search = self.search.as_ref().filter(is_delayed);
         let waits = || self.waits.iter().filter(|(_, wait)| is_delayed(wait));
+        let yielded = waits().filter(|(_, wait)| wait.missing == Missing::Reset);
+        let yielded: Vec<NodeName> = yielded.map(|(node, _)| node.clone()).collect();
+        if !yielded.is_empty() {
+            return Some(Diagnostic::BootstrapAwaitsReset(yielded));
+        }
         let is_unreached = |wait: &Wait| !wait.is_extended && wait.timeout == Duration::MAX;
         let is_down = |wait: &Wait| wait.is_extended && wait.missing == Missing::Boot;
         if search.is_none()
@@ -473,7 +482,13 @@ impl Cluster {
             let may_be_booting = patience.boot.is_some()
                 && (is_listed || is_seed && reach == Reach::Silent)
                 && !bootstrap.without_tiebeam.contains(node);
+            let is_current = is_seed || configured && !self.listing.has_dropped(node);
             let missing = match group {
+                Some(group)
+                    if is_current && patience.reset.is_some() && group.awaits_reset(node) =>
+                {
+                    Some(Missing::Reset)
+                }
                 Some(group) => missing(group, node, reach, configured, not_running)
                     .filter(|&missing| missing != Missing::Boot || may_be_booting),
                 None if not_running && matches!(reach, Reach::Unconnected | Reach::Silent) => None,
@@ -518,6 +533,7 @@ impl Cluster {
             let timeout = match missing {
                 _ if wait.is_extended => patience.listed.min(patience.outage),
                 Missing::Boot => patience.boot,
+                Missing::Reset => patience.reset,
                 Missing::Reply if is_former_host => Some(FORMER_HOST_TIMEOUT),
                 Missing::Reply if is_listed || has_log => patience.listed,
                 Missing::Reply if is_seed => patience.configured,
@@ -532,7 +548,8 @@ impl Cluster {
                     && (is_overdue
                         || reach == Reach::Unconnected
                         || bootstrap.outage.is_down(node));
-                has_other_reason |= !is_down && missing != Missing::Contacts;
+                has_other_reason |=
+                    !is_down && !matches!(missing, Missing::Contacts | Missing::Reset);
                 if many && now < wait.since + PROBE_DELAY {
                     postponed = Some(now + MAX_DEFERRAL);
                 } else if reach == Reach::Silent && !is_booting {
@@ -556,8 +573,8 @@ impl Cluster {
         }
         let passive = hold != Hold::None || !group.is_some_and(Group::may_be_initial_voter);
         bootstrap.deferring = (bootstrap.started && many && passive).then_some(hold);
-        bootstrap.is_held_by_outage =
-            !has_other_reason && waits.values().any(|wait| wait.is_extended);
+        let awaits_data = |wait: &Wait| wait.is_extended || wait.missing == Missing::Reset;
+        bootstrap.only_awaits_data = !has_other_reason && waits.values().any(awaits_data);
         bootstrap.waits = waits;
 
         if !silent.is_empty() && now >= bootstrap.next_check {
@@ -612,12 +629,14 @@ pub(super) enum Missing {
     Contacts,
     /// The other members that it knows, which may be about to bootstrap without anyone's consent.
     Members,
+    /// Its reset, because it keeps the keys of a Raft group that has yielded.
+    Reset,
 }
 
 impl Missing {
     /// Whether the wait for this counts from its own start, however long the node was awaited before.
     const fn starts_wait(self) -> bool {
-        matches!(self, Self::Boot | Self::Contacts)
+        matches!(self, Self::Boot | Self::Contacts | Self::Reset)
     }
 }
 

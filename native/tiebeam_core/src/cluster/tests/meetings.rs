@@ -1,5 +1,6 @@
 //! Raft groups that meet more than once, and what a group that has yielded leaves behind.
 
+use alloc::string::ToString;
 use alloc::sync::Arc;
 
 use super::name;
@@ -84,5 +85,62 @@ fn decision_does_not_bind_a_group_that_has_got_keys_since() {
         meet(&mut world, "laptop@h", "server@h");
         let yielded = both.map(|node| has_yielded(&mut world, node));
         assert_eq!(yielded, [true, false], "{unlisting}, {disconnects}");
+    }
+}
+
+/// A world in which `old@h` has yielded with a key, and the other group has gone.
+fn with_yielded_keys() -> World {
+    let mut world = separate_groups(&["laptop@h", "old@h"]);
+    put(&mut world, "old@h", "order");
+    put(&mut world, "laptop@h", "test");
+    meet(&mut world, "laptop@h", "old@h");
+    assert!(has_yielded(&mut world, "old@h"));
+    world.kill("laptop@h");
+    world
+}
+
+#[test]
+fn new_node_waits_until_a_listed_peer_with_yielded_keys_is_reset() {
+    for (max_voters, is_seed) in [(Some(3), true), (Some(3), false), (None, true)] {
+        let mut world = with_yielded_keys();
+        world.policy.max_voters = max_voters;
+        world.start("new@h", 1, if is_seed { &["old@h"] } else { &[] });
+        if !is_seed {
+            world.list("new@h", &["new@h", "old@h"]);
+        }
+        world.run(200_000);
+        assert!(world.cluster("new@h").wants_contacts() && !world.serves("new@h"));
+        let mut warnings = (world.node("new@h").diagnostics.iter()).filter(|it| it.is_warning());
+        let warning = warnings.next().unwrap().to_string();
+        for part in ["old@h", "export", "reset"] {
+            assert!(warning.contains(part), "{warning}");
+        }
+
+        world.kill("old@h");
+        world.start("old@h", 1, &["new@h"]);
+        world.await_ready(&["new@h", "old@h"]);
+    }
+}
+
+#[test]
+fn wait_for_yielded_keys_is_limited_if_they_are_unlisted_or_with_a_bootstrap_timeout() {
+    for (join, timeout, seconds) in [(&[][..], None, 30), (&["old@h"], Some(45), 45)] {
+        let mut world = with_yielded_keys();
+        world.policy.bootstrap_timeout = timeout.map(Duration::from_secs);
+        world.start("new@h", 1, join);
+        world.dial("new@h", "old@h");
+        assert_eq!(world.await_ready(&["new@h"]) / 1_000, seconds);
+    }
+}
+
+#[test]
+fn yielded_keys_do_not_keep_another_application_from_traffic() {
+    for (declines_vote, limit) in [(true, 35_000), (false, 65_000)] {
+        let mut world = with_yielded_keys();
+        world.is_beam = true;
+        world.policy.declines_vote = declines_vote;
+        world.start("web@h", 1, &["old@h"]);
+        world.run_until(limit, |world| world.serves("web@h"));
+        assert!(world.cluster("web@h").wants_contacts());
     }
 }

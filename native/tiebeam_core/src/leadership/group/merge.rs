@@ -190,6 +190,13 @@ impl Group {
         working.map(|(node, _)| node)
     }
 
+    /// Whether a connected node keeps the keys of a group that has yielded.
+    pub(crate) fn awaits_reset(&self, node: &NodeName) -> bool {
+        let peer = self.cx.peers.get(node).filter(|peer| peer.has_announced);
+        (peer.and_then(Peer::details))
+            .is_some_and(|it| it.activity == Activity::Yielded && it.rank.has_keys)
+    }
+
     pub(super) fn join_prevailing_group(&mut self) {
         let cx = &self.cx;
         let State::Yielded(yielded) = &self.state else {

@@ -63,6 +63,8 @@ pub(crate) struct Patience {
     pub(crate) boot: Option<Duration>,
     /// The wait for such a node if it is listed, and may hold the data. `None` if it is no longer.
     pub(crate) outage: Option<Duration>,
+    /// The wait for a node that keeps the keys of a group that has yielded. `None` if it is no longer.
+    pub(crate) reset: Option<Duration>,
     /// Whether the wait for a peer that is also waiting starts only once this node has no
     /// other.
     pub(crate) stays_with_peers: bool,
@@ -130,6 +132,8 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
             .map_or(cx.policy.bootstrap_timeout, |_| Some(timeout)),
         boot: awaits_boot.then(|| down_timeout.min(BOOT_TIMEOUT)),
         outage: (is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),
+        reset: (!cx.policy.declines_vote)
+            .then(|| cx.policy.bootstrap_timeout.unwrap_or(Duration::MAX)),
         stays_with_peers: is_patient,
         evidence,
         former_name: None,
