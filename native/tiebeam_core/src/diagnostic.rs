@@ -413,18 +413,19 @@ impl fmt::Display for Diagnostic {
                      stopped its singletons and children. ",
                     Awaited(nodes, false)
                 )?;
-                f.write_str(match has_keys {
-                    false => {
+                match has_keys {
+                    false => f.write_str(
                         "It holds no keys of its own, so this node joins that group without its \
-                         children"
-                    }
-                    true => {
-                        "It holds keys, which this node keeps: export them with \
-                         `tiebeam kv NODE export --local FILE` or \
-                         `Tiebeam.KV.export(cluster, consistency: :local)`, then restart this node \
+                         children",
+                    ),
+                    true => write!(
+                        f,
+                        "It holds keys, which this node keeps: first {EXPORT_ADVICE}. If the wrong \
+                         group has yielded, stop the nodes of the other group, and restart those \
+                         of this group with their data directories. Otherwise restart this node \
                          with an empty data directory"
-                    }
-                })
+                    ),
+                }
             }
             Self::GroupStranded(nodes) => write!(
                 f,
