@@ -18,6 +18,7 @@ mod readiness;
 mod reads;
 mod seeds;
 mod snapshots;
+mod stray;
 mod voter_slots;
 mod watchdog;
 mod writes;

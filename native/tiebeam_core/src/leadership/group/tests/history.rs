@@ -3,15 +3,13 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::super::codec::encode;
-use super::super::message::{Activity, Announce, Details, Envelope, Message, Tokens};
+use super::super::message::{Activity, Details, Tokens};
 use super::super::position::Revision;
-use super::super::{Answer, Command, Founding, Read, Report, Retention, Voters, number_of};
+use super::super::{Answer, Command, Read, Report, Retention, Voters};
 use super::net::{Net, Recorded, done, followers, get, node, put, text};
 use super::ownership::{events, retain};
+use super::stray::{announce, stray};
 use crate::leadership::machine::{Expect, Kind, WatchId};
-use crate::leadership::raft::configuration::Configuration;
-use crate::leadership::raft::entry::MemberId;
 use crate::time::Duration;
 
 /// The tokens of the group that yields.
@@ -19,13 +17,6 @@ const STRAY_TOKEN: u64 = 1 << 50;
 
 /// Lets a stray node announce to all others that it has yielded, and disconnect at once.
 fn absorb_stray_node(net: &mut Net) {
-    let member = MemberId(7);
-    let configuration = Configuration::new([member], []).unwrap();
-    let record = Founding {
-        group: 7,
-        configuration: configuration.on_nodes([(member, node('x'))]),
-        agreed: true,
-    };
     let details = Details {
         activity: Activity::Yielded,
         former_tokens: Tokens {
@@ -34,21 +25,9 @@ fn absorb_stray_node(net: &mut Net) {
         },
         ..Details::default()
     };
-    let bytes = encode(&Envelope {
-        cluster: number_of("test"),
-        message: Message::Announce(Announce {
-            member,
-            record: Some(record),
-            expects: 1,
-            acknowledged: true,
-            details: Some(details),
-        }),
-    });
     for name in net.names() {
-        net.with_group(name, |group, now| {
-            group.received(now, &node('x'), &bytes);
-            group.down(now, &node('x'));
-        });
+        announce(net, 'x', name, stray(7, Some(details.clone())));
+        net.with_group(name, |group, now| group.down(now, &node('x')));
     }
 }
 

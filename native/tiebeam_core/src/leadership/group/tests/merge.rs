@@ -1,12 +1,11 @@
 //! The rows of the table on `Member::must_yield`. The other Raft group exists only as the
 //! announcement of its node `x`.
 
-use super::super::codec::encode;
-use super::super::message::{Activity, Announce, Details, Envelope, Extension, Message, Rank};
-use super::super::{Founding, Phase, Voters, number_of};
+use super::super::message::{Activity, Details, Extension, Rank};
+use super::super::{Founding, Phase, Voters};
 use super::net::{Net, Recorded, done, followers, node, put};
+use super::stray::{announce, announcement, stray};
 use crate::diagnostic::Diagnostic;
-use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::entry::MemberId;
 
 use Data::{Children, Keys, Nothing};
@@ -94,36 +93,15 @@ impl Meeting {
         let mut details = leader_of(Nothing, YOUNGER, 3);
         details.activity = Activity::Yielded;
         details.rank.has_leader = had_leader;
-        self.announce(name, member, self.record.clone(), Some(details));
+        let yielded = announcement(member, self.record.clone(), Some(details));
+        announce(&mut self.net, name, self.subject, yielded);
         self
-    }
-
-    fn announce(&mut self, from: char, member: MemberId, record: Founding, it: Option<Details>) {
-        let bytes = encode(&Envelope {
-            cluster: number_of("test"),
-            message: Message::Announce(Announce {
-                member,
-                record: Some(record),
-                expects: 3,
-                acknowledged: true,
-                details: it,
-            }),
-        });
-        self.net.with_group(self.subject, |group, now| {
-            group.received(now, &node(from), &bytes);
-        });
     }
 
     /// Lets `x` announce these details, and returns the outcome after 12 s.
     fn meet(mut self, details: impl Into<Option<Details>>) -> Outcome {
-        let member = MemberId(7);
-        let configuration = Configuration::new([member], []).unwrap();
-        let record = Founding {
-            group: self.other,
-            configuration: configuration.on_nodes([(member, node('x'))]),
-            agreed: true,
-        };
-        self.announce('x', member, record, details.into());
+        let rival = stray(self.other, details.into());
+        announce(&mut self.net, 'x', self.subject, rival);
         self.net.pass(12_000);
         let logged = self.net.outputs(self.subject).find_map(|it| match it {
             Recorded::Log(Diagnostic::GroupYielded { .. }) => Some(Yields),

@@ -1,0 +1,42 @@
+//! Announcements of nodes that the simulated network does not run, such as the stray node `x`.
+
+use super::super::codec::encode;
+use super::super::message::{Announce, Details, Envelope, Message};
+use super::super::{Founding, number_of};
+use super::net::{Net, node};
+use crate::leadership::raft::configuration::Configuration;
+use crate::leadership::raft::entry::MemberId;
+
+/// The announcement of `x`, which has bootstrapped `group` alone.
+pub(super) fn stray(group: u64, details: Option<Details>) -> Announce {
+    let member = MemberId(7);
+    let configuration = Configuration::new([member], []).unwrap();
+    let record = Founding {
+        group,
+        configuration: configuration.on_nodes([(member, node('x'))]),
+        agreed: true,
+    };
+    announcement(member, record, details)
+}
+
+pub(super) fn announcement(
+    member: MemberId,
+    record: Founding,
+    details: Option<Details>,
+) -> Announce {
+    Announce {
+        member,
+        record: Some(record),
+        expects: 3,
+        acknowledged: true,
+        details,
+    }
+}
+
+pub(super) fn announce(net: &mut Net, from: char, to: char, announce: Announce) {
+    let bytes = encode(&Envelope {
+        cluster: number_of("test"),
+        message: Message::Announce(announce),
+    });
+    net.with_group(to, |group, now| group.received(now, &node(from), &bytes));
+}
