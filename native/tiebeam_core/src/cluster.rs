@@ -767,6 +767,7 @@ impl<'a> View<'a> {
 
     /// Increases whenever this node discards its replica to join another Raft group. All watches
     /// have then ended, because revisions of two groups are unrelated.
+    #[deprecated(note = "use `Cluster::ended_watches`")]
     pub fn replica_generation(&self) -> u64 {
         self.group.map_or(0, Group::replica_generation)
     }

@@ -40,9 +40,25 @@ pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {
     client.serve_reads(cx);
 }
 
-/// Gives up the session, as if it had expired, if this node holds a partition and `next` may lack a
-/// change that it has seen to a supervised child. `next` is another Raft group's snapshot.
-pub(super) fn abandon_undone_children(cx: &mut Context, client: &mut Client, next: &Machine) {
+/// Prepares the session and the watches for `next`, which is another Raft group's snapshot at
+/// `index`.
+pub(super) fn prepare_foreign_snapshot(
+    cx: &mut Context,
+    client: &mut Client,
+    next: &Machine,
+    index: LogIndex,
+) {
+    let undone = cx.copy.undone_keys(next);
+    if has_undone_children(cx, next, &undone) {
+        client.abandon_session(cx);
+    }
+    let reports = &mut cx.ready.reports;
+    cx.copy.leave_history(next, index, &undone, reports);
+}
+
+/// Whether this node holds a partition, and `next` may lack a change that it has seen to a
+/// supervised child.
+fn has_undone_children(cx: &Context, next: &Machine, undone: &[Vec<u8>]) -> bool {
     let before = &cx.copy.machine;
     let holds_partition = before.claims().iter().any(|(kind, name, claim)| {
         kind == Kind::Singleton
@@ -51,29 +67,26 @@ pub(super) fn abandon_undone_children(cx: &mut Context, client: &mut Client, nex
     });
     // A missing child may also have been terminated later, but its owner would run it forever.
     let is_missing = |key: &[u8]| is_child_key(key) && next.store().get(key).is_none();
-    if holds_partition
+    holds_partition
         && (before.store().list(&[]).any(|(key, _)| is_missing(key))
-            || (cx.copy.undone_keys(next).iter()).any(|key| is_child_key(key)))
-    {
-        client.abandon_session(cx);
-    }
+            || undone.iter().any(|key| is_child_key(key)))
 }
 
 impl MachineCopy {
-    /// Prepares the watches for `next`, which is another Raft group's snapshot at `index`.
+    /// Ends the watches of `undone` keys, and rewinds the replica to `index`.
     ///
     /// A state machine gets the deletion of its `reset` key, and reloads. It could not tell an
     /// undone command from one that a snapshot of its own covers, as both are deleted keys. It is
     /// spared the replay, which delays its queries, if `next` only adds to its keys.
-    pub(super) fn leave_history(
+    fn leave_history(
         &mut self,
         next: &Machine,
         index: LogIndex,
+        undone: &[Vec<u8>],
         reports: &mut Vec<Report>,
     ) {
         let revision = index.min_revision().max(Revision(next.applied()));
         let is_rewound = revision <= self.revision();
-        let undone = self.undone_keys(next);
         let has_undone_key = |prefix: &[u8]| {
             let first = undone.partition_point(|key| key.as_slice() < prefix);
             undone.get(first).is_some_and(|key| key.starts_with(prefix))

@@ -2,7 +2,7 @@
 
 use super::bootstrap::Stage;
 use super::client::Client;
-use super::history::abandon_undone_children;
+use super::history::prepare_foreign_snapshot;
 use super::life_cycle::{Departure, Flow};
 use super::member::MemberStep;
 use super::position::LogIndex;
@@ -150,9 +150,7 @@ impl MemberStep<'_> {
         }
         let index = LogIndex(snapshot.index);
         if self.cx.logged.is_of_other_group(self.me.group()) {
-            abandon_undone_children(self.cx, self.client, &machine);
-            let reports = &mut self.cx.ready.reports;
-            self.cx.copy.leave_history(&machine, index, reports);
+            prepare_foreign_snapshot(self.cx, self.client, &machine, index);
         }
         self.cx.logged = Logged {
             bytes: 0,
