@@ -6,7 +6,8 @@
 //!    caught-up learners and removes all nodes that have resigned, so that those that stay have a
 //!    quorum. A learner resigns too, because its promotion may already be under way. The leader
 //!    may let a voter with a disk go with its vote: see `voters::full_stop`.
-//! 3. If it is the leader, it transfers leadership.
+//! 3. If it is the leader, it transfers leadership. If it still has claims to release, it waits for
+//!    the election, and closes its session through the new leader.
 //! 4. If it still votes and has no disk, it [signs off](State::SigningOff).
 //!
 //! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
@@ -27,6 +28,7 @@ use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::{Consensus, Refusal, Role};
+use crate::leadership::raft::entry::RaftTerm;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
@@ -53,10 +55,18 @@ pub(super) struct GracefulLeave {
     release_at: Instant,
     /// Whether the session has been closed at least once.
     has_released: bool,
+    /// The term of the last leader that was asked to close it.
+    release_term: RaftTerm,
+    /// Whether the session had claims at the start of the leave.
+    had_claims: bool,
+    /// The term at the start of the leave.
+    term: RaftTerm,
     resignation: Resignation,
     /// Set once this node has attempted a leadership transfer: whether another member could take
     /// over.
     transfer: Option<bool>,
+    /// The term of that attempt.
+    transfer_term: RaftTerm,
     /// The configuration at the start of the leave. Peers may not have any later one yet.
     configuration: Arc<Configuration>,
 }
@@ -98,11 +108,15 @@ impl Group {
             last_leader_contact: now,
             release_at: now + delay,
             has_released: false,
+            release_term: 0,
+            had_claims: self.client.holds_claims(),
+            term: me.engine.status().term,
             resignation: match resigns {
                 true => Resignation::DueBy(now + SESSION_TIMEOUT),
                 false => Resignation::Never,
             },
             transfer: None,
+            transfer_term: 0,
             configuration: Arc::clone(me.engine.log.configuration()),
         });
         self.abandon_all();
@@ -151,15 +165,35 @@ impl MemberStep<'_> {
         self.voters.has_stayer(cx, me) && (needs_own_vote(initial) || needs_own_vote(latest))
     }
 
+    /// Whether this node's claims are worth waiting for the next leader. A quorum has been working
+    /// since the leave began if it has removed this node, or if another node has started a term.
+    fn awaits_election(&self, is_removed: bool) -> bool {
+        let Self { cx, me, .. } = self;
+        let status = me.engine.status();
+        me.leave.as_ref().is_some_and(|leave| {
+            leave.had_claims
+                && (is_removed || status.role == Role::Follower && status.term > leave.term)
+                && me.sees_quorum(cx)
+                && self.voters.has_stayer(cx, me)
+        })
+    }
+
     /// Takes the steps of a leave that are due.
     pub(super) fn continue_leave(&mut self) -> Flow {
         let now = self.cx.now;
         // The session is closed once the holders' grace period has elapsed or they have exited, and
-        // again until that succeeds.
+        // again until that succeeds. A new leader is asked immediately.
+        let has_leader = self.me.is_leaving() && self.me.reachable_leader(self.cx).is_some();
+        let leader_term = has_leader.then(|| self.me.engine.status().term);
         if let Some(leave) = &mut self.me.leave
-            && (leave.release_at <= now || !leave.has_released && self.client.have_holders_exited())
+            && (leave.release_at <= now
+                || match leave.has_released {
+                    true => leader_term > Some(leave.release_term),
+                    false => self.client.have_holders_exited(),
+                })
         {
             (leave.release_at, leave.has_released) = (now + self.cx.timing.base_timeout(), true);
+            leave.release_term = leader_term.unwrap_or(leave.release_term);
             self.client.close_session(self.cx, self.me);
             self.drive()?;
         }
@@ -197,15 +231,22 @@ impl MemberStep<'_> {
                 || self.voters.is_changing_own_vote(cx));
         let is_overdue = cx.now >= leave.quorum_until;
         let mut has_successor = leave.transfer == Some(true);
-        if !is_resigning && leave.transfer.is_none() && me.engine.status().role == Role::Leader {
+        let status = me.engine.status();
+        // A successor that is leaving too may transfer leadership back. This node then closes its
+        // session first, or the two would take turns.
+        let may_transfer = leave.transfer.is_none()
+            || status.term > leave.transfer_term && !self.client.has_session();
+        if !is_resigning && may_transfer && status.role == Role::Leader {
             // A leader that gave up its vote transfers leadership automatically.
             let transfer = me.engine.transfer(cx.now, None);
             has_successor = matches!(transfer, Ok(()) | Err(Refusal::Transferring));
             leave.transfer = Some(has_successor);
+            leave.transfer_term = status.term;
             self.drive()?;
         }
 
         let is_needed = self.is_vote_needed(&initial);
+        let may_reach_leader = reachable || self.awaits_election(is_removed);
         let Self { cx, me, client, .. } = self;
         // An election is worth waiting for only if enough voters are connected.
         let timeout = match me.sees_quorum(cx) {
@@ -213,7 +254,8 @@ impl MemberStep<'_> {
             false => cx.retry_delay(),
         };
         let timed_out = !reachable && silence >= timeout || cx.now >= until;
-        let must_close_session = client.has_session() && reachable && !(is_removed && has_released);
+        let must_close_session =
+            client.has_session() && may_reach_leader && !(is_removed && has_released);
         let is_done = !(is_resigning || has_successor && me.is_leader() || must_close_session);
         if is_done || timed_out && !(is_resigning && is_needed) {
             if is_needed && is_overdue {

@@ -6,6 +6,7 @@ mod claims;
 mod contention;
 mod deploys;
 mod disks;
+mod graceful_leave;
 mod history;
 mod inheritance;
 mod leader;

@@ -10,6 +10,7 @@ use super::bulk::BulkWrite;
 use super::claims::{ClaimKey, Held};
 use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
 use crate::call_id::CallId;
+use crate::identity::NodeName;
 use crate::leadership::backup::is_compaction;
 use crate::leadership::group::command::{Answer, Command};
 use crate::leadership::group::member::Member;
@@ -411,9 +412,25 @@ impl Client {
 
     /// Closes the session when this node leaves, which releases all its claims together.
     pub(crate) fn close_session(&mut self, cx: &mut Context, me: &mut Member) {
-        if let Some((session, number)) = self.session.number() {
-            // If the command is lost, the session expires instead.
-            submit_once(cx, me, session, number, 0, Operation::Close);
+        let Some((session, number)) = self.session.number() else {
+            return;
+        };
+        let close = Instruction {
+            session,
+            number,
+            known: 0,
+            time: Instant::ZERO,
+            operation: Operation::Close,
+        };
+        // If the command is lost, the session expires instead.
+        if submit(cx, me, 0, close.clone()) != Submitted::Refused {
+            return;
+        }
+        // A leader that was removed never hears from its successor. The other voters decline.
+        for voter in me.configuration().voters() {
+            if let Some(node) = me.node_of(cx, voter).filter(|node| cx.peers.is_up(node)) {
+                forward(cx, me, &node, 0, &close);
+            }
         }
     }
 
@@ -594,7 +611,20 @@ fn submit(cx: &mut Context, me: &mut Member, attempt: u64, instruction: Instruct
         let term = me.append(cx, instruction);
         return term.map_or(Submitted::Refused, Submitted::Appended);
     }
-    let (Some(node), Ok(command)) = (me.reachable_leader(cx), instruction.encode()) else {
+    match me.reachable_leader(cx) {
+        Some(node) => forward(cx, me, &node, attempt, &instruction),
+        None => Submitted::Refused,
+    }
+}
+
+fn forward(
+    cx: &mut Context,
+    me: &Member,
+    to: &NodeName,
+    attempt: u64,
+    instruction: &Instruction,
+) -> Submitted {
+    let Ok(command) = instruction.encode() else {
         return Submitted::Refused;
     };
     let proposal = Message::Propose {
@@ -602,7 +632,7 @@ fn submit(cx: &mut Context, me: &mut Member, attempt: u64, instruction: Instruct
         attempt,
         command,
     };
-    cx.send(&node, proposal);
+    cx.send(to, proposal);
     Submitted::Sent
 }
 
