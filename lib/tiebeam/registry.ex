@@ -203,6 +203,10 @@ defmodule Tiebeam.Registry do
   - `{:joined | :rejoined, scope, group, pid, metadata}`, `{:left, scope, group, pid, reason}` -
     the equivalents for groups.
 
+  Subscriptions survive a crash of the cluster's server. Events may then repeat, and a strong name
+  that was freed meanwhile is reported once the node is ready again. If the server is killed from
+  outside, the event that it was about to send can be lost, although the table shows the change.
+
   A process that loses or regains its name is notified without subscribing: see `register/5`.
   """
 

@@ -24,6 +24,7 @@ defmodule Tiebeam.Table do
   # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | | `{{:unlisted, _}, token, pid, meta}` | `Table.Raft` |
+  # | | `{{:stale, _}, token, pid, meta}` | `Leadership.StaleNames` |
   # | leases | all | `Leadership.Leases` |
   # | subscriptions, events | all | `Server.Publisher` |
   # | services | all | `Services.Watches`, `Services.Cache` |

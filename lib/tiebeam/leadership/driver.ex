@@ -8,7 +8,8 @@ defmodule Tiebeam.Leadership.Driver do
 
   alias Tiebeam.{Codec, Error, Native, Options, Server, Table}
   alias Tiebeam.Table.Counts
-  alias Tiebeam.Leadership.{Leases, RemoteRequest, Store, Subscribers, Watchdog, Watches}
+  alias Tiebeam.Leadership.{Leases, RemoteRequest, StaleNames, Store}
+  alias Tiebeam.Leadership.{Subscribers, Watchdog, Watches}
   alias Tiebeam.Registry.Key
   alias Tiebeam.Server.Reporter
 
@@ -18,6 +19,7 @@ defmodule Tiebeam.Leadership.Driver do
   # - `in_flight` - counts pending remote requests.
   # - `guards` - the processes that run work under the lease, with their monitors.
   # - `changed` - name changes not yet sent to subscribers.
+  # - `stale_names?` - whether the table may have rows of `StaleNames`.
   @enforce_keys [
     :cluster,
     :raft_table,
@@ -32,7 +34,7 @@ defmodule Tiebeam.Leadership.Driver do
   ]
   defstruct @enforce_keys ++
               [:instance_id, issued: 0, written: 0, origin: 0, stopped?: false] ++
-              [guards: %{}, changed: []]
+              [guards: %{}, changed: [], stale_names?: false]
 
   @typedoc "The notices for the log and telemetry."
   @type notice ::
@@ -75,7 +77,7 @@ defmodule Tiebeam.Leadership.Driver do
     }
 
     state = %{state | watches: Watches.restart(state.watches)}
-    :ets.delete_all_objects(state.raft_table)
+    state = %{state | stale_names?: StaleNames.clear_table(state.raft_table)}
     :ets.delete(state.cluster, :raft_members)
     :ets.delete(state.cluster, :lagging)
 
@@ -242,6 +244,11 @@ defmodule Tiebeam.Leadership.Driver do
     with {:ok, name} <- Codec.decode(name) do
       {pid, meta} = holder(value)
 
+      state =
+        if state.stale_names? and kind == :name,
+          do: add_changes(state, StaleNames.claimed(state.raft_table, name, token, pid)),
+          else: state
+
       change =
         case :ets.lookup(state.raft_table, {kind, Key.from_name(name)}) do
           [{_key, ^token, _pid, _meta}] -> :updated
@@ -262,6 +269,9 @@ defmodule Tiebeam.Leadership.Driver do
       :error -> state
     end
   end
+
+  def perform(state, :caught_up),
+    do: add_changes(%{state | stale_names?: false}, StaleNames.take(state.raft_table))
 
   def perform(state, {:led, term, leader}), do: put_leader(state, leader, term)
   def perform(state, {:lease, _term, nil}), do: revoke_lease(state)
@@ -342,6 +352,8 @@ defmodule Tiebeam.Leadership.Driver do
   @spec changed(struct) :: {[{:registered | :updated | :unregistered, term, pid, term}], struct}
   def changed(%{changed: []} = state), do: {[], state}
   def changed(state), do: {Enum.reverse(state.changed), %{state | changed: []}}
+
+  defp add_changes(state, changes), do: %{state | changed: Enum.reverse(changes, state.changed)}
 
   defp remove_claim(state, kind, name, token) do
     case Table.Raft.take_claim(state.raft_table, {kind, Key.from_name(name)}, token) do

@@ -33,7 +33,7 @@ mod atoms {
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
         // Reports.
         row, deleted, claimed, freed, led, lease, lost, watched, foreign, old_copy, fault, disk, left,
-        condition, ok, none, session_lease, lagging, unwatched,
+        condition, ok, none, session_lease, lagging, unwatched, caught_up,
         readiness, founding, alone, joining, ready,
     }
 }
@@ -422,6 +422,12 @@ pub(crate) fn session_lease(env: Env<'_>, lease: SessionLease) -> Term<'_> {
         lease.until.as_micros(),
     );
     (atoms::leadership(), report).encode(env)
+}
+
+/// `{:leadership, :caught_up}`: the rows so far include everything that was committed when this
+/// node joined its Raft group.
+pub(crate) fn caught_up(env: Env<'_>) -> Term<'_> {
+    (atoms::leadership(), atoms::caught_up()).encode(env)
 }
 
 /// `{:leadership, {:lagging, boolean}}`

@@ -1,7 +1,7 @@
 //! Encodes the core's effects as one list of Elixir terms, in execution order.
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
-use tiebeam_core::leadership::group::{LeaseUpdate, SessionLease};
+use tiebeam_core::leadership::group::{LeaseUpdate, Readiness, Report, SessionLease};
 use tiebeam_core::leadership::machine::WatchId;
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
@@ -117,6 +117,9 @@ fn terms<'a>(
     }
     for report in &ready.reports {
         list.push(leadership::report(env, report)?);
+        if matches!(report, Report::Readiness(Readiness::Ready)) {
+            list.push(leadership::caught_up(env));
+        }
     }
     if !ended.is_empty() {
         list.push(leadership::unwatched(env, ended));
