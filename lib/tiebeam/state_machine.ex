@@ -95,7 +95,9 @@ defmodule Tiebeam.StateMachine do
 
   The maximum size in the external term format is 110 KiB for a command, and 8 MiB for the state.
   Keep the state much smaller, because every replica serializes it periodically. All state
-  machines in a cluster share the 64 MiB of `Tiebeam.KV`.
+  machines in a cluster share the 64 MiB of `Tiebeam.KV`. Leave room for two snapshots of each.
+  What a crashed writer leaves behind is deleted with the next snapshot or, once the machine has a
+  snapshot, when it finds the store full.
 
   A larger state gets no snapshot, which is logged, so its commands add up to the limit. Each
   command is then tried on the local state first, and accepted only if it shrinks the state. The

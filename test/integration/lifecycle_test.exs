@@ -75,6 +75,15 @@ defmodule Integration.LifecycleTest do
         client |> start([:beam, :rust]) |> populate() |> restore(kind) |> operate(kind)
       end
 
+      for moment <- [:before_commit, :after_commit] do
+        @tag :full
+        test "a snapshot's writer crashes #{moment} in a full store", context do
+          cluster = context.client |> start([context.language], @patient) |> populate()
+          cluster = cluster |> crash_in_snapshot(unquote(moment)) |> check() |> write()
+          cluster |> add(other(context.language)) |> operate(context.language)
+        end
+      end
+
       @tag :full
       test "all nodes are replaced", %{client: client, language: kind} do
         cluster = start(client, [kind, other(kind), kind], disk: kind == :beam)

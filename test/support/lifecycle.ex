@@ -284,10 +284,20 @@ defmodule Support.Lifecycle do
 
   @doc "Sends commands until the machine has a new snapshot, and waits until all nodes know it."
   def snapshot(cluster) do
-    every = App.snapshot_every()
-    missing = every - rem(length(cluster.machines["compacted"]), every)
     writer = member(cluster, cluster.writer)
-    cluster = Enum.reduce(1..missing, cluster, fn _, c -> command(c, writer, "compacted") end)
+    cluster |> approach_checkpoint() |> command(writer, "compacted") |> await_snapshot()
+  end
+
+  @doc "Sends commands until the next one reaches a checkpoint."
+  def approach_checkpoint(cluster) do
+    every = App.snapshot_every()
+    missing = every - 1 - rem(length(cluster.machines["compacted"]), every)
+    writer = member(cluster, cluster.writer)
+    Enum.reduce(1..missing//1, cluster, fn _, c -> command(c, writer, "compacted") end)
+  end
+
+  @doc "Waits until all nodes know a snapshot of all commands."
+  def await_snapshot(cluster) do
     count = length(cluster.machines["compacted"])
 
     for member <- cluster.members,

@@ -55,6 +55,7 @@ defmodule Tiebeam.StateMachine.Replica do
   # - `priority`: see `Tiebeam.StateMachine.Writer`.
   # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
   #   log has room again.
+  # - `cleaned_up`: the snapshot whose leftovers this replica has deleted.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :checkpoint, :writer, :timer, takeover: @takeover_delay] ++
@@ -68,7 +69,8 @@ defmodule Tiebeam.StateMachine.Replica do
                 queue_length: 0,
                 queue_bytes: 0
               ] ++
-              [readers: [], next_readers: [], catching_up?: true, initial: nil, oversized: nil]
+              [readers: [], next_readers: [], catching_up?: true, initial: nil, oversized: nil] ++
+              [cleaned_up: nil]
 
   @spec start_link(map) :: GenServer.on_start()
   def start_link(options), do: GenServer.start_link(__MODULE__, options, name: options.process)
@@ -339,7 +341,8 @@ defmodule Tiebeam.StateMachine.Replica do
             "will retry: #{inspect(reason)}"
         )
 
-    {:noreply, %{replica | writer: nil}}
+    {:noreply,
+     %{replica | writer: nil, cleaned_up: if(reason == :normal, do: replica.cleaned_up)}}
   end
 
   def handle_info({:take_over, timer}, %{timer: timer} = replica) do
@@ -416,6 +419,9 @@ defmodule Tiebeam.StateMachine.Replica do
         if revision <= replica.log.revision,
           do: fail(replica, key, {:error, :unknown}),
           else: put_in(replica.batches[key], %{batch | revision: revision})
+
+      {_batches, {:full, :store} = error} ->
+        replica |> fail(key, Leadership.error(error)) |> clean_up()
 
       {_batches, error} ->
         fail(replica, key, Leadership.error(error))
@@ -731,10 +737,27 @@ defmodule Tiebeam.StateMachine.Replica do
   defp write(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
        when monitor != nil do
     %{cluster: cluster, name: name, log: %{snapshot: latest}} = replica
+    start_writer(replica, fn -> Snapshot.write(cluster, name, checkpoint, latest) end)
+  end
 
+  defp write(replica), do: replica
+
+  # What a crashed writer failed to delete may leave no room to reach the next checkpoint.
+  defp clean_up(%{writer: nil, log: %{snapshot: %{} = latest}, cleaned_up: cleaned_up} = replica)
+       when latest != cleaned_up do
+    %{cluster: cluster, name: name} = replica
+
+    start_writer(%{replica | cleaned_up: latest}, fn ->
+      Snapshot.clean_up(cluster, name, latest)
+    end)
+  end
+
+  defp clean_up(replica), do: replica
+
+  defp start_writer(replica, work) do
     {pid, _monitor} =
       spawn_monitor(fn ->
-        case Snapshot.write(cluster, name, checkpoint, latest) do
+        case work.() do
           :ok -> :ok
           # Another node has written the snapshot first.
           {:error, {:differs, _revision}} -> :ok
@@ -744,8 +767,6 @@ defmodule Tiebeam.StateMachine.Replica do
 
     %{replica | writer: pid}
   end
-
-  defp write(replica), do: replica
 
   # Drops the checkpoint if a snapshot covers it. Otherwise waits for another node's snapshot.
   defp drop_covered_checkpoint(%{checkpoint: %{count: count}} = replica) do

@@ -3,6 +3,11 @@ defmodule Tiebeam.StateMachine.Snapshot do
   # Writes a snapshot, and deletes the commands and snapshots that it supersedes. Runs in a
   # separate process, which may exit at any time; the next writer cleans up after it. Of two
   # concurrent writers, one wins the `snapshot` key, and the other deletes its chunks.
+  #
+  # In a full store, the next writer has no room until the leftovers are deleted. A chunk that is
+  # older than the `snapshot` key is safe to delete, because its writer can no longer win that key.
+  # Rewriting the key therefore fences all current writers. Before the first snapshot there is no
+  # key to rewrite, so abandoned chunks stay until that snapshot is written.
 
   alias Tiebeam.{KV, Leadership}
   alias Tiebeam.StateMachine.{Log, Writer}
@@ -32,14 +37,60 @@ defmodule Tiebeam.StateMachine.Snapshot do
   @doc "Writes a checkpoint as the new snapshot, if `latest` (`nil` for none) is still current."
   @spec write(Tiebeam.name(), binary, checkpoint, Log.snapshot() | nil) :: :ok | {:error, term}
   def write(cluster, name, checkpoint, latest) do
+    with {:error, {:full, :store}} when latest != nil <-
+           write_once(cluster, name, checkpoint, latest),
+         {:ok, [_ | _]} <- leftovers(cluster, name, latest),
+         {:ok, at} <- KV.cas(cluster, key(name), latest.at, value(latest), @timeout),
+         latest = %{latest | at: at},
+         :ok <- clean_up(cluster, name, latest) do
+      write_once(cluster, name, checkpoint, latest)
+    else
+      {:ok, []} -> {:error, {:full, :store}}
+      result -> result
+    end
+  end
+
+  @doc """
+  Deletes the commands and chunks that `latest` supersedes, in case its writer has crashed. Does not
+  disturb a current writer.
+  """
+  @spec clean_up(Tiebeam.name(), binary, Log.snapshot()) :: :ok | {:error, term}
+  def clean_up(cluster, name, %{at: at} = latest) do
+    with {:ok, keys} <- leftovers(cluster, name, latest),
+         [_ | _] = keys <- Enum.filter(keys, fn {_key, revision} -> revision < at end),
+         # A restore or a forced recovery may have undone the snapshot.
+         {:ok, _value, ^at} <- KV.get(cluster, key(name), [consistency: :linear] ++ @timeout) do
+      delete(cluster, keys)
+    else
+      {:error, reason} -> {:error, reason}
+      _nothing_to_delete -> :ok
+    end
+  end
+
+  # Lists the batches that a snapshot covers, and the chunks of all other snapshots.
+  defp leftovers(cluster, name, snapshot) do
+    {prefix, parts} = Log.prefixes(name)
+
+    with {:ok, batches} <- keys(cluster, prefix <> "c/"),
+         {:ok, chunks} <- keys(cluster, parts) do
+      covered = Enum.filter(batches, fn {_key, revision} -> revision <= snapshot.revision end)
+
+      {:ok,
+       covered ++ Enum.reject(chunks, &String.starts_with?(elem(&1, 0), parts <> snapshot.id))}
+    end
+  end
+
+  defp key(name), do: elem(Log.prefixes(name), 0) <> "snapshot"
+
+  defp value(%{revision: revision, count: count, id: id} = snapshot),
+    do: {1, revision, count, id, snapshot.parts, snapshot.bytes, snapshot.digest}
+
+  defp write_once(cluster, name, checkpoint, latest) do
     {prefix, parts} = Log.prefixes(name)
     id = Writer.snapshot_id()
     chunks = chunks(checkpoint.bytes)
-
-    value =
-      {1, checkpoint.revision, checkpoint.count, id, length(chunks), byte_size(checkpoint.bytes),
-       checkpoint.digest}
-
+    layout = %{id: id, parts: length(chunks), bytes: byte_size(checkpoint.bytes)}
+    value = value(Map.merge(checkpoint, layout))
     expected = if latest == nil, do: :absent, else: latest.at
 
     own? = fn {key, _revision} -> String.starts_with?(key, parts <> id) end
@@ -49,7 +100,7 @@ defmodule Tiebeam.StateMachine.Snapshot do
          {:ok, stored} <- keys(cluster, parts),
          {own_chunks, old_chunks} = Enum.split_with(stored, own?),
          :ok <- check_stored(batches, checkpoint, length(own_chunks) == length(chunks)),
-         {:ok, _revision} <- KV.cas(cluster, prefix <> "snapshot", expected, value, @timeout) do
+         {:ok, _revision} <- KV.cas(cluster, key(name), expected, value, @timeout) do
       covered = Enum.filter(batches, fn {_key, revision} -> revision <= checkpoint.revision end)
       with :ok <- delete(cluster, covered), do: delete(cluster, old_chunks)
     else

@@ -14,6 +14,9 @@ defmodule Support.Lifecycle.Events do
 
   @kinds [:beam, :rust]
 
+  @abandoned "tiebeam/snapshot/compacted/abandoned/"
+  @chunk_bytes 100 * 1024
+
   @doc """
   Starts a separate Raft group with the same settings. It issues tokens, and takes one of the
   cluster's strong names too.
@@ -173,6 +176,52 @@ defmodule Support.Lifecycle.Events do
 
     keys = Map.merge(later.keys, saved.keys)
     reread_counter(%{later | machines: saved.machines, keys: keys, children: children})
+  end
+
+  @doc """
+  Fills the store with the chunks that a crashed writer leaves behind: those of its own snapshot
+  if it crashes `:before_commit`, and those of the previous one `:after_commit`.
+  """
+  def crash_in_snapshot(cluster, moment) do
+    cluster = approach_checkpoint(cluster)
+    writer = member(cluster, cluster.writer)
+    size = fill_store(writer)
+    item = System.unique_integer([:positive, :monotonic])
+    command = fn -> Member.request(writer, {:command, "compacted", item}) end
+
+    case moment do
+      # Makes room for the command, but not for the snapshot that follows it.
+      :before_commit ->
+        assert {:error, _full} = command.()
+        sizes = size..0//-32
+        assert Enum.any?(sizes, &(put_chunk(writer, 0, &1) and match?({:ok, _}, command.())))
+
+      :after_commit ->
+        key = "tiebeam/machine/compacted/snapshot"
+        [{^key, snapshot, _revision}] = call!(writer, {:kv, :list, key})
+        call!(writer, {:kv, :put, key, snapshot})
+        await(fn -> assert {:ok, _length} = command.() end)
+    end
+
+    cluster = await_snapshot(update_in(cluster.machines["compacted"], &(&1 ++ [item])))
+    await(fn -> assert call!(writer, {:kv, :list, @abandoned}) == [] end)
+    cluster
+  end
+
+  # Leaves no byte free. Returns the size of the first chunk, which is at least 1 KiB.
+  defp fill_store(member) do
+    assert put_chunk(member, 0, 1024)
+    Enum.find(Stream.iterate(1, &(&1 + 1)), &(not put_chunk(member, &1, @chunk_bytes)))
+
+    Enum.reduce(16..0//-1, 1024, fn bit, size ->
+      larger = size + 2 ** bit
+      if put_chunk(member, 0, larger), do: larger, else: size
+    end)
+  end
+
+  defp put_chunk(member, index, size) do
+    put = {:kv, :put, "#{@abandoned}#{index}", :binary.copy("x", size)}
+    match?({:ok, _revision}, call(member, put))
   end
 
   @doc "Replaces every node with a new one of its kind, as in a rolling deploy."

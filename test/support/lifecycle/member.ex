@@ -83,9 +83,12 @@ defmodule Support.Lifecycle.Member do
 
   defp handles(members), do: Enum.map(members, & &1.handle)
 
-  @doc "Sends a request of `Support.Lifecycle.App`, which must succeed, and returns the reply."
+  @doc "Sends a request of `Support.Lifecycle.App`."
+  def request(member, request), do: remote(member, App, :request, [request])
+
+  @doc "Like `request/2`, but the request must succeed. Returns the reply."
   def request!(member, request) do
-    case remote(member, App, :request, [request]) do
+    case request(member, request) do
       {:ok, reply} -> reply
       error -> flunk("#{inspect(request)} failed on #{member.node}: #{inspect(error)}")
     end

@@ -26,7 +26,7 @@ use super::request::{Query, ReplicaRequest, Waiting};
 use super::snapshot::{self, MAX_BYTES, Point};
 use super::writer::{self, Priority};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
-use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
+use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError, Limit};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::gen_server::system_request;
 use crate::node::process::{Process, Signal, reply_to_of};
@@ -45,7 +45,7 @@ enum JobResult {
     Synced,
     /// A query's read barrier completed.
     Read(u64, Consistency, Result<(), LeadershipError>),
-    /// A snapshot was written, or failed.
+    /// The writer of a snapshot, or of its cleanup, has finished.
     Written(Result<(), LeadershipError>),
 }
 
@@ -74,6 +74,8 @@ pub(super) struct Replica<M: StateMachine> {
     initial: Option<Digest>,
     priority: Priority,
     writing: bool,
+    /// The revision of the snapshot whose leftovers this replica has deleted.
+    cleaned_up: Option<u64>,
     takeover: Option<Instant>,
 }
 
@@ -107,6 +109,7 @@ impl<M: StateMachine> Replica<M> {
             initial: None,
             priority: Priority::First,
             writing: false,
+            cleaned_up: None,
             takeover: None,
         }
     }
@@ -515,6 +518,20 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// What a crashed writer failed to delete may leave no room to reach the next checkpoint.
+    fn clean_up(&mut self) {
+        if let Some(latest) = self.log.snapshot.clone()
+            && !self.writing
+            && self.cleaned_up != Some(latest.at)
+        {
+            self.writing = true;
+            self.cleaned_up = Some(latest.at);
+            let cleaned = snapshot::clean_up(self.kv.clone(), self.name.clone(), latest);
+            self.work
+                .spawn(async move { JobResult::Written(cleaned.await) });
+        }
+    }
+
     fn arm(&mut self) {
         if self.point.is_some() && self.takeover.is_none() {
             let jitter = rand::rng().random_range(Duration::ZERO..writer::TAKEOVER_DELAY);
@@ -535,6 +552,9 @@ impl<M: StateMachine> Replica<M> {
                 }
                 let reason = reply.err().unwrap_or(LeadershipError::Unknown);
                 self.batches.complete(&key, &reason);
+                if matches!(reason, LeadershipError::Full(Limit::Store)) {
+                    self.clean_up();
+                }
             }
             JobResult::Read(number, consistency, result) => {
                 if consistency == Consistency::Linearizable && result.is_ok() {
@@ -550,6 +570,7 @@ impl<M: StateMachine> Replica<M> {
                     // `Differs` means that another node won the race.
                     Ok(()) | Err(LeadershipError::Differs { .. }) => {}
                     Err(reason) => {
+                        self.cleaned_up = None;
                         warn!(
                             machine = %self.name,
                             "failed to write a snapshot, will retry: {reason}"

@@ -1,6 +1,11 @@
 //! Writes a snapshot and deletes the commands that it covers. The writer can crash at any point,
 //! and the next one cleans up. If two nodes write concurrently, one wins the `snapshot` key and the
 //! other deletes its parts.
+//!
+//! In a full store, the next writer has no room until the leftovers are deleted. A part that is
+//! older than the `snapshot` key is safe to delete, because its writer can no longer win that key.
+//! Rewriting the key therefore fences all current writers. Before the first snapshot there is no
+//! key to rewrite, so abandoned parts stay until that snapshot is written.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::log::{Digest, Snapshot, prefixes};
 use super::writer;
-use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError};
+use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError, Limit};
 
 /// Maximum state size, in bytes. Two snapshots plus the uncovered commands fill half of the store.
 pub(super) const MAX_BYTES: usize = 8 * 1024 * 1024;
@@ -43,7 +48,67 @@ pub(super) async fn write(
     latest: Option<Snapshot>,
 ) -> Result<(), LeadershipError> {
     let kv = kv.timeout(TIMEOUT);
-    let (prefix, parts) = prefixes(&name);
+    let result = write_once(&kv, &name, &point, latest.as_ref()).await;
+    let is_full = matches!(result, Err(LeadershipError::Full(Limit::Store)));
+    let Some(mut latest) = latest.filter(|_| is_full) else {
+        return result;
+    };
+    if leftovers(&kv, &name, &latest).await?.is_empty() {
+        return result;
+    }
+    let (expected, value) = (Expected::Revision(latest.at), latest.to_term());
+    latest.at = kv.cas(snapshot_key(&name), expected, &value).await?;
+    clean_up(kv.clone(), name.clone(), latest.clone()).await?;
+    write_once(&kv, &name, &point, Some(&latest)).await
+}
+
+/// Deletes the commands and parts that `latest` supersedes, in case its writer has crashed. Does
+/// not disturb a current writer.
+pub(super) async fn clean_up(
+    kv: Kv,
+    name: String,
+    latest: Snapshot,
+) -> Result<(), LeadershipError> {
+    let kv = kv.timeout(TIMEOUT);
+    let mut keys = leftovers(&kv, &name, &latest).await?;
+    keys.retain(|(_, at)| *at < latest.at);
+    if keys.is_empty() {
+        return Ok(());
+    }
+    // A restore or a forced recovery may have undone the snapshot.
+    let linearizable = kv.consistency(Consistency::Linearizable);
+    match linearizable.get_term(snapshot_key(&name)).await? {
+        Some(stored) if stored.revision == latest.at => delete(&kv, keys).await,
+        _ => Ok(()),
+    }
+}
+
+/// Lists the batches that a snapshot covers, and the parts of all other snapshots.
+async fn leftovers(
+    kv: &Kv,
+    name: &str,
+    snapshot: &Snapshot,
+) -> Result<Vec<(Vec<u8>, u64)>, LeadershipError> {
+    let (prefix, parts) = prefixes(name);
+    let own = format!("{parts}{}/", snapshot.id);
+    let mut found = keys(kv, &format!("{prefix}c/")).await?;
+    found.retain(|(_, at)| *at <= snapshot.revision);
+    let parts = keys(kv, &parts).await?.into_iter();
+    found.extend(parts.filter(|(key, _)| !key.starts_with(own.as_bytes())));
+    Ok(found)
+}
+
+fn snapshot_key(name: &str) -> String {
+    format!("{}snapshot", prefixes(name).0)
+}
+
+async fn write_once(
+    kv: &Kv,
+    name: &str,
+    point: &Point,
+    latest: Option<&Snapshot>,
+) -> Result<(), LeadershipError> {
+    let (prefix, parts) = prefixes(name);
     let id = format!("{:016x}-{}", rand::random::<u64>(), writer::OWN);
     let chunks: Vec<Term> = point.bytes.chunks(PART_BYTES).map(Term::binary).collect();
     let snapshot = Snapshot {
@@ -63,9 +128,9 @@ pub(super) async fn write(
     let own = format!("{parts}{id}/");
     let commit = async {
         all(puts).await?;
-        let mut batches = keys(&kv, &format!("{prefix}c/")).await?;
+        let mut batches = keys(kv, &format!("{prefix}c/")).await?;
         batches.retain(|(_, at)| *at <= point.revision);
-        let (own_parts, old_parts): (Vec<_>, Vec<_>) = (keys(&kv, &parts).await?.into_iter())
+        let (own_parts, old_parts): (Vec<_>, Vec<_>) = (keys(kv, &parts).await?.into_iter())
             .partition(|(key, _)| key.starts_with(own.as_bytes()));
         // A forced recovery may have undone either, or another snapshot has covered the batch.
         if own_parts.len() as u64 != snapshot.parts
@@ -73,20 +138,20 @@ pub(super) async fn write(
         {
             return Err(LeadershipError::Differs { revision: 0 });
         }
-        kv.cas(format!("{prefix}snapshot"), expected, &snapshot.to_term())
+        kv.cas(snapshot_key(name), expected, &snapshot.to_term())
             .await?;
         Ok([batches, old_parts])
     };
     match commit.await {
         Ok([batches, old_parts]) => {
-            delete(&kv, batches).await?;
-            delete(&kv, old_parts).await
+            delete(kv, batches).await?;
+            delete(kv, old_parts).await
         }
         Err(error) => {
             // After `Unknown`, the snapshot may have been written, so leave its parts for the next
             // writer to check.
             if !matches!(error, LeadershipError::Unknown) {
-                delete(&kv, keys(&kv, &own).await?).await?;
+                delete(kv, keys(kv, &own).await?).await?;
             }
             Err(error)
         }
