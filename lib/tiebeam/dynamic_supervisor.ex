@@ -116,6 +116,10 @@ defmodule Tiebeam.DynamicSupervisor do
   running. To protect a database, pass it `token/0` with each write, and reject tokens below the
   highest one seen for that child. Each later owner has a higher token.
 
+  Let a child exit when its write is rejected. After two Raft groups have merged, a child that
+  starts or restarts has a token above those of the group that yielded. A running child keeps its
+  token, because its state may lack that group's writes.
+
   A suspension takes about 4 kB of memory per child. A child with many processes has up to 160 ms
   less to finish its callbacks, with the default `:session_ttl`, which leaves time to kill the
   processes. If a child with more than 50 processes must be stopped, `terminate/2` does not run.
@@ -320,7 +324,7 @@ defmodule Tiebeam.DynamicSupervisor do
     Store
   }
 
-  alias Tiebeam.Placement.{Gate, Lease, Manager}
+  alias Tiebeam.Placement.{Gate, Manager}
   alias Tiebeam.Registry.Name
 
   @typedoc "A supervisor: the local name of its cluster, and the supervisor's own name."
@@ -679,7 +683,7 @@ defmodule Tiebeam.DynamicSupervisor do
   @spec token :: Leader.token() | nil
   def token do
     case Runner.find(self()) do
-      {_runner, lease} -> Lease.token(lease)
+      {_runner, token} -> token
       nil -> raise ArgumentError, "token/0 must be called by a child of #{inspect(__MODULE__)}"
     end
   end

@@ -15,6 +15,7 @@ defmodule Tiebeam.Table do
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `{{:workers, _, _}, mark, value}` | `Registry.WorkerCache` |
+  # | | `:token_floor` | `Table.Raft` |
   # | | `:key_events_queued` | `Leadership.Fanout` |
   # | | `:readiness` | `Table.Readiness` |
   # | | `:observed`, `:name_mismatch` | `Table.Status` |

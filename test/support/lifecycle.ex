@@ -19,6 +19,7 @@ defmodule Support.Lifecycle do
   # - `names`: `{pid, token}` by strong name, or `nil` once the name must be free.
   # - `children`: the count by `{kind, id}`, or `nil` if the child may have lost it.
   # - `tokens`: the highest of each kind so far. Locks and names use revisions.
+  # - `token_floor`: the highest token of a group that has yielded. A new child's must exceed it.
   defstruct [:client, :options, :writer] ++
               [
                 members: [],
@@ -28,6 +29,7 @@ defmodule Support.Lifecycle do
                 watches: %{},
                 names: %{},
                 children: %{},
+                token_floor: 0,
                 tokens: %{revision: 0, singleton: 0, leader: 0}
               ]
 
@@ -245,7 +247,16 @@ defmodule Support.Lifecycle do
     id = unique()
     request!(member, {:start_child, id})
     assert request!(member, {:call_child, id, id}) == id
+    assert {_pid, token} = request!(member, {:child_token, id})
+    assert token > cluster.token_floor
     put_in(cluster.children[{member.kind, id}], id)
+  end
+
+  @doc "Returns the tokens of the children by pid."
+  def child_tokens(cluster) do
+    Map.new(cluster.children, fn {{kind, id}, _count} ->
+      retry!(member(cluster, kind), {:child_token, id})
+    end)
   end
 
   defp child_ids(cluster, kind),

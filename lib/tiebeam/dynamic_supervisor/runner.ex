@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
 
   @behaviour Tiebeam.Placement.Runner
 
-  alias Tiebeam.{Descendants, Native, OTP}
+  alias Tiebeam.{Descendants, Native, OTP, Table}
   alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store}
   alias Tiebeam.Placement.{Gate, Lease, Runner}
 
@@ -26,15 +26,18 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
 
   @doc "Starts the runner, linked to the caller, without waiting for it."
   @spec start_link(Config.t(), Store.t(), Store.id(), start) :: pid
-  def start_link(config, store, id, start),
-    do: Runner.start_link(__MODULE__, {config, store, id, start})
+  def start_link(config, store, id, start) do
+    # Read in the partition's process: by the time the runner runs, the claim may be released.
+    floor = Table.Raft.token_floor(config.cluster)
+    Runner.start_link(__MODULE__, {config, store, id, start, floor})
+  end
 
-  @doc "Returns the runner that a local process descends from and its lease, or `nil`."
-  @spec find(term) :: {pid, Lease.t() | nil} | nil
+  @doc "Returns the runner that a local process descends from and its token, or `nil`."
+  @spec find(term) :: {pid, Tiebeam.Leader.token() | nil} | nil
   def find(pid) when is_pid(pid) and node(pid) == node() do
     with [dictionary: dictionary, parent: parent] <- Process.info(pid, [:dictionary, :parent]) do
       case List.keyfind(dictionary, __MODULE__, 0) do
-        {_key, lease} -> {pid, lease}
+        {_key, {lease, floor}} -> {pid, lease && max(Lease.token(lease), floor)}
         nil -> find(parent)
       end
     end
@@ -43,9 +46,9 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   def find(_other), do: nil
 
   @impl true
-  def start(runner, {config, %{lease: lease} = store, id, {spec, state, await_ready?}}) do
+  def start(runner, {config, %{lease: lease} = store, id, {spec, state, await_ready?}, floor}) do
     OTP.pose_as_supervisor(__MODULE__)
-    Process.put(__MODULE__, lease)
+    Process.put(__MODULE__, {lease, floor})
     child = spec |> Child.decode() |> Child.prepend_arguments(config.extra_arguments)
     handoff = state && config.extra_arguments ++ :erlang.binary_to_term(state)
 

@@ -50,5 +50,5 @@ defmodule Tiebeam.GlobalRegistry.Supervised do
     for pid <- links, runner = runner(pid), runner != own_runner, into: %{}, do: {pid, runner}
   end
 
-  defp runner(pid), do: with({runner, _lease} <- Runner.find(pid), do: runner)
+  defp runner(pid), do: with({runner, _token} <- Runner.find(pid), do: runner)
 end

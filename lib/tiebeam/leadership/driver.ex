@@ -16,6 +16,7 @@ defmodule Tiebeam.Leadership.Driver do
   # - `store` - the store process.
   # - `instance_id` - the store's reference for the current core instance.
   # - `issued`, `written` - the tokens of the last issued write and the last persisted one.
+  # - `token_floor` - the value in the table, or `nil` before this server has written one.
   # - `in_flight` - counts pending remote requests.
   # - `guards` - the processes that run work under the lease, with their monitors.
   # - `changed` - name changes not yet sent to subscribers.
@@ -33,7 +34,7 @@ defmodule Tiebeam.Leadership.Driver do
     :watches
   ]
   defstruct @enforce_keys ++
-              [:instance_id, issued: 0, written: 0, origin: 0, stopped?: false] ++
+              [:instance_id, :token_floor, issued: 0, written: 0, origin: 0, stopped?: false] ++
               [guards: %{}, changed: [], stale_names?: false]
 
   @typedoc "The notices for the log and telemetry."
@@ -287,10 +288,11 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
-  def perform(%{cluster: cluster} = state, {:session_lease, session, expires_at}) do
+  def perform(%{cluster: cluster} = state, {:session_lease, session, expires_at, floor}) do
+    if floor != state.token_floor, do: :ets.insert(cluster, {:token_floor, floor})
     row = {:session_lease, session, expires_at + state.origin, Table.process(cluster), self()}
     :ets.insert(cluster, row)
-    state
+    %{state | token_floor: floor}
   end
 
   def perform(state, {:lagging, _lagging?} = row) do

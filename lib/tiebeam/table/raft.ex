@@ -33,6 +33,20 @@ defmodule Tiebeam.Table.Raft do
     ArgumentError -> false
   end
 
+  @doc """
+  Returns the minimum token of a supervised child that starts now, which only a merge raises. If
+  its partition's lease is valid after this call, every later owner has a higher token.
+  """
+  @spec token_floor(atom) :: non_neg_integer
+  def token_floor(cluster) do
+    case :ets.lookup(cluster, :token_floor) do
+      [{:token_floor, floor}] -> floor
+      [] -> 0
+    end
+  rescue
+    ArgumentError -> 0
+  end
+
   @doc "Returns until when the session lease covers a token, by `Tiebeam.Native.now/0`, or 0."
   @spec covered_until(atom, token :: non_neg_integer) :: non_neg_integer
   def covered_until(cluster, token) do

@@ -414,12 +414,13 @@ fn member_status<'a>(env: Env<'a>, status: &Standing) -> NifResult<Term<'a>> {
     Ok(fields.encode(env))
 }
 
-/// `{:leadership, {:session_lease, session, until}}`
+/// `{:leadership, {:session_lease, session, until, token_floor}}`
 pub(crate) fn session_lease(env: Env<'_>, lease: SessionLease) -> Term<'_> {
     let report = (
         atoms::session_lease(),
         lease.session.0,
         lease.until.as_micros(),
+        lease.token_floor,
     );
     (atoms::leadership(), report).encode(env)
 }

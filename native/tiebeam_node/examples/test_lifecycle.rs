@@ -48,6 +48,7 @@ enum Request {
     StartChild(u64),
     TerminateChild(u64),
     CallChild(u64, u64),
+    ChildToken(u64),
     Children,
     Crash,
 }
@@ -68,13 +69,23 @@ impl StateMachine for Items {
 struct Counter(u64);
 
 impl GenServer for Counter {
-    type Call = u64;
+    /// An amount to add, or `None` for the pid and the token.
+    type Call = Option<u64>;
     type Cast = ();
-    type Reply = u64;
+    type Reply = Term;
 
-    async fn handle_call(&mut self, amount: u64, _: &ReplyTo, _: &Process) -> Answer<u64> {
+    async fn handle_call(
+        &mut self,
+        amount: Option<u64>,
+        _: &ReplyTo,
+        me: &Process,
+    ) -> Answer<Term> {
+        let Some(amount) = amount else {
+            let token = DynamicSupervisor::token(me).map_or(0, |token| token.0);
+            return Answer::Reply(Term::tuple([Term::from(me.pid()), Term::from(token)]));
+        };
         self.0 += amount;
-        Answer::Reply(self.0)
+        Answer::Reply(Term::from(self.0))
     }
 
     fn state(&self) -> Term {
@@ -264,6 +275,7 @@ impl Features {
             Request::CallChild(id, amount) => {
                 Ok(self.supervisor.call(id, &amount, TIMEOUT).await?)
             }
+            Request::ChildToken(id) => Ok(self.supervisor.call(id, &None::<u64>, TIMEOUT).await?),
             Request::Children => {
                 let children = self.supervisor.children().await?;
                 let ids: Vec<Term> = children.iter().map(|(id, _)| id.to_term()).collect();

@@ -21,6 +21,7 @@ defmodule Support.Lifecycle.App do
   | `{:start_child, id}` | the pid of a new counter |
   | `{:terminate_child, id}` | `nil` |
   | `{:call_child, id, amount}` | the child's count, after adding the amount |
+  | `{:child_token, id}` | `{pid, token}` of the child |
   | `:children` | the IDs of the children |
   | `:crash` | `nil`, once the cluster server has been killed and has restarted |
 
@@ -52,6 +53,7 @@ defmodule Support.Lifecycle.App do
     def init(count), do: {:ok, count}
 
     @impl GenServer
+    def handle_call(nil, _from, count), do: {:reply, {self(), DynamicSupervisor.token()}, count}
     def handle_call(amount, _from, count), do: {:reply, count + amount, count + amount}
 
     @impl DynamicSupervisor
@@ -202,6 +204,8 @@ defmodule Support.Lifecycle.App do
 
   def request({:call_child, id, amount}),
     do: DynamicSupervisor.call(@supervisor, id, amount, @options)
+
+  def request({:child_token, id}), do: DynamicSupervisor.call(@supervisor, id, nil, @options)
 
   def request(:children),
     do: {:ok, for({id, _pid} <- DynamicSupervisor.children(@supervisor), do: id)}

@@ -29,9 +29,14 @@ defmodule Support.Lifecycle.Events do
 
   @doc "Connects a Raft group without keys, which yields and joins the cluster."
   def merge(cluster, stray) do
+    tokens = child_tokens(cluster)
     Member.connect(cluster.members ++ stray.members)
     await_keys(cluster, stray.members)
-    prevail(%{cluster | members: cluster.members ++ stray.members}, stray)
+    cluster = prevail(%{cluster | members: cluster.members ++ stray.members}, stray)
+
+    # A child that has not moved keeps its token.
+    for {pid, token} <- child_tokens(cluster), do: assert(token == Map.get(tokens, pid, token))
+    cluster
   end
 
   @doc "Connects a younger node with keys, and resets it as soon as it has yielded."
@@ -51,7 +56,9 @@ defmodule Support.Lifecycle.Events do
       await(fn -> assert {name, request!(member, {:holder, name})} == {name, holder} end)
     end
 
-    cluster
+    # A node has raised its floor once it has applied an entry after the merge.
+    for member <- cluster.members, do: Member.retry!(member, :lock)
+    %{cluster | token_floor: max(cluster.token_floor, stray.tokens.revision)}
   end
 
   defp await_keys(cluster, members) do

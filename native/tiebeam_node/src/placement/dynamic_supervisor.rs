@@ -314,9 +314,12 @@ impl DynamicSupervisor {
     /// not place that process.
     ///
     /// The token is higher on each later owner of the child's partition, and may also increase
-    /// after a suspension. A restart on the same owner does not change it.
+    /// after a suspension. A restart on the same owner changes it only after a merge of two Raft
+    /// groups: a child that starts or restarts then has a token above those of the group that
+    /// yielded. A running child keeps its token, because its state may be stale, so let it exit
+    /// when a write is rejected.
     pub fn token(process: &Process) -> Option<Token> {
-        process.entry().leases.slot.get()?.token().map(Token)
+        process.entry().leases.token().map(Token)
     }
 
     /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and

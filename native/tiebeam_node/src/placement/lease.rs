@@ -41,6 +41,11 @@ impl Lease {
         self.claim.borrow().token
     }
 
+    /// The minimum token of a child that starts now. Only a merge of Raft groups raises it.
+    pub(super) fn token_floor(&self) -> u64 {
+        self.session.as_ref().map_or(0, LeaseReader::token_floor)
+    }
+
     /// Returns the token if the lease is valid.
     pub(super) fn current(&self) -> Option<Token> {
         let Claim {

@@ -21,6 +21,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::member::Member;
+use super::position::Revision;
 use super::{ClaimEvent, Context, Timer};
 use crate::time::Duration;
 use bulk::BulkQueue;
@@ -84,6 +85,11 @@ impl Client {
 
     pub(super) fn has_session(&self) -> bool {
         self.session.id().is_some()
+    }
+
+    /// Lets the children that start from now on have at least this token, which must be committed.
+    pub(super) fn raise_token_floor(&mut self, floor: Revision) {
+        self.session.raise_token_floor(floor.0);
     }
 
     /// Whether a request may need to be resent.

@@ -19,6 +19,7 @@ impl MemberStep<'_> {
             self.drive()?;
         }
         let Self { cx, me, client, .. } = self;
+        me.check_token_floor(cx, client);
         if !me.is_leaving() {
             client.resume_if_confirmed(cx);
         }
@@ -130,6 +131,7 @@ impl MemberStep<'_> {
             self.client.on_applied(self.cx, session, number, reply);
             if session == ADVANCE {
                 self.client.give_up_stale_claims(self.cx);
+                self.client.raise_token_floor(self.cx.copy.revision());
             }
         }
         for change in changes {

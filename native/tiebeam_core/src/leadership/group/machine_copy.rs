@@ -39,6 +39,11 @@ impl MachineCopy {
         Revision(self.machine.applied()).max(self.applied.min_revision())
     }
 
+    /// How far the revisions are ahead of the log indexes. Only an advance increases this.
+    pub(super) fn revision_offset(&self) -> u64 {
+        self.revision().0 - self.applied.min_revision().0
+    }
+
     /// Applies a command. Returns its reply and the resulting changes.
     pub(super) fn apply(&mut self, index: Index, command: &[u8]) -> (Reply, Vec<Change>) {
         let mut changes = Vec::new();

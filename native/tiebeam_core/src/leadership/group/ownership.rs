@@ -15,12 +15,22 @@ pub struct SessionLease {
     pub session: SessionId,
     /// Lease expiry, by the driver's clock.
     pub until: Instant,
+    /// Minimum fencing token of a supervised child that starts now, or 0. Only a merge raises it.
+    ///
+    /// Read it before checking the lease of the child's partition. It is a committed revision, so
+    /// any later owner of that partition then has a higher token.
+    #[doc(hidden)]
+    pub token_floor: Index,
 }
 
 impl SessionLease {
     /// Creates a lease.
     pub const fn new(session: SessionId, until: Instant) -> Self {
-        Self { session, until }
+        Self {
+            session,
+            until,
+            token_floor: 0,
+        }
     }
 
     /// Whether the local holder of `token` may act at `now`, provided that it has neither released

@@ -192,12 +192,17 @@ pub(super) fn install(
 ) {
     machine.switch(cx.mutations);
     machine.set_store_capacity(cx.copy.machine.store().capacity());
+    let offset = cx.copy.revision_offset();
     let changes = cx.copy.replace(machine, index);
     for change in &changes {
         cx.copy.report(change, &mut cx.ready.reports);
     }
     if !client.is_replaying(cx) {
         client.settle_unseen(cx);
+        // The snapshot covers an advance.
+        if cx.copy.revision_offset() > offset {
+            client.raise_token_floor(cx.copy.revision());
+        }
         for change in changes {
             client.on_change(cx, change);
         }

@@ -20,6 +20,7 @@ mod reads;
 mod seeds;
 mod snapshots;
 mod stray;
+mod token_floor;
 mod voter_slots;
 mod watchdog;
 mod writes;

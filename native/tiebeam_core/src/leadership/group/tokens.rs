@@ -13,9 +13,16 @@
 //!
 //! No group commits an entry per microsecond, so tokens that start from the clock stay below those
 //! of any later group.
+//!
+//! The partitions of a dynamic supervisor keep their claims in a merge, and running children keep
+//! their tokens: with a higher one, a child could overwrite the other group's writes with its stale
+//! state. A child that starts later gets at least the
+//! [token floor](super::SessionLease::token_floor). That is local to a session, and is not stored.
+//! It rises when the node applies an advance, installs a snapshot that covers one, or learns of
+//! former tokens that need none.
 
 use super::Context;
-use super::client::is_singleton;
+use super::client::{Client, is_singleton};
 use super::member::Member;
 use super::message::{Details, Tokens};
 use super::position::{LogIndex, Revision};
@@ -89,6 +96,19 @@ impl Member {
         let announced = peer.map(|details| details.former_tokens);
         let known = &mut self.conflict.former_tokens;
         *known = known.max(announced.unwrap_or_default());
+    }
+
+    /// Raises the token floor above the tokens of former groups, once the revisions exceed those.
+    /// They may do so without an advance, although an old partition has a lower token.
+    pub(super) fn check_token_floor(&self, cx: &Context, client: &mut Client) {
+        let former = cx.former_tokens.max(self.conflict.former_tokens).revision;
+        let lease = client.lease();
+        // The claims of a session have tokens above its ID.
+        let lowest = Revision(lease.token_floor.max(lease.session.0 + 1));
+        if lowest <= former && former < cx.copy.revision() {
+            let target = Revision(former.0.saturating_add(ADVANCE_MARGIN));
+            client.raise_token_floor(target.min(cx.copy.revision()));
+        }
     }
 
     /// On the leader, advances the tokens beyond those of the groups that this one has replaced.

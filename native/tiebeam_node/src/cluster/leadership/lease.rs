@@ -59,6 +59,11 @@ impl LeaseReader {
         lease.covers(token, now) && ttl.is_some_and(|until| until.is_none_or(|until| now < until))
     }
 
+    /// See [`SessionLease::token_floor`].
+    pub(crate) fn token_floor(&self) -> u64 {
+        self.lease.borrow().map_or(0, |lease| lease.token_floor)
+    }
+
     /// How long the lease still lasts.
     pub(crate) fn remaining(&self) -> Duration {
         let until = self.lease.borrow().unwrap_or_default().until;

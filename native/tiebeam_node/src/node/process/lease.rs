@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
@@ -40,11 +41,24 @@ pub(crate) trait ProcessLease: Any + Debug + Send + Sync {
 pub(crate) struct Leases {
     /// The lease of the slot in which the cluster placed the process.
     pub(crate) slot: OnceLock<Arc<dyn ProcessLease>>,
+    /// The minimum fencing token, whatever that of the slot is.
+    token_floor: AtomicU64,
     /// The lease of its strong names.
     pub(crate) names: OnceLock<Arc<dyn ProcessLease>>,
 }
 
 impl Leases {
+    /// The fencing token of placed work.
+    pub(crate) fn token(&self) -> Option<u64> {
+        let floor = self.token_floor.load(Ordering::Relaxed);
+        Some(self.slot.get()?.token()?.max(floor))
+    }
+
+    /// Must be called before the process runs.
+    pub(crate) fn set_token_floor(&self, floor: u64) {
+        self.token_floor.store(floor, Ordering::Relaxed);
+    }
+
     fn find(&self, matches: impl Fn(&dyn ProcessLease) -> bool) -> Option<&dyn ProcessLease> {
         let leases = self.slot.get().into_iter().chain(self.names.get());
         leases.map(|lease| &**lease).find(|lease| matches(*lease))

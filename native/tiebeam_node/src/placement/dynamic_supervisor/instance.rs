@@ -115,6 +115,9 @@ impl Instance {
         let links = LinkWatch::new(node, process.pid().clone());
         let exclusion = Arc::clone(&context.partitions.exclusion);
         let exclusive = exclusion.acquire((settings.name.clone(), id.clone()));
+        // The lease is checked after this, so every later owner's token is higher.
+        let floor = context.lease.token_floor();
+        process.entry().leases.set_token_floor(floor);
         let server = ServerProcess::run(process, &context.lease, |process| {
             let gate = Arc::clone(&gate);
             async move {

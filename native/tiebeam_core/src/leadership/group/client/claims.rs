@@ -344,7 +344,8 @@ impl Client {
     }
 
     /// Gives up the locks, singletons, rings and pools, so that their next holders get new tokens.
-    /// A supervisor keeps its partitions, whose children would lose their state.
+    /// A supervisor keeps its partitions, whose children would lose their state. Those that start
+    /// later get the token floor instead.
     pub(crate) fn give_up_stale_claims(&mut self, cx: &mut Context) {
         let restarts = |(key, held): &(&ClaimKey, &Held)| {
             let is_supervised = held.retention.is_some() && key.name.starts_with(RING_PREFIX);

@@ -45,7 +45,10 @@ impl Held {
 
 impl Client {
     pub(crate) fn lease(&self) -> SessionLease {
-        let lease = |id| SessionLease::new(id, self.session.until());
+        let lease = |id| SessionLease {
+            token_floor: self.session.token_floor(),
+            ..SessionLease::new(id, self.session.until())
+        };
         self.session.id().map(lease).unwrap_or_default()
     }
 

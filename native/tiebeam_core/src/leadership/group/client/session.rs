@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::leadership::machine::{Operation, SessionId};
+use crate::leadership::raft::entry::Index;
 use crate::time::{Duration, Instant};
 
 /// Maximum number of tracked open requests, and of tracked keepalives. Each retry has its own
@@ -26,6 +27,9 @@ struct Open {
     id: SessionId,
     /// Earliest possible session expiry, by the local clock.
     until: Instant,
+    /// See [`SessionLease::token_floor`](crate::leadership::group::SessionLease::token_floor). The
+    /// next session needs none, because its claims are granted later.
+    token_floor: Index,
     /// The next sequence number.
     next: u64,
     /// When a job last used the session.
@@ -53,6 +57,16 @@ impl Session {
     /// Earliest possible session expiry, by the local clock.
     pub(super) fn until(&self) -> Instant {
         self.open.as_ref().map_or(Instant::ZERO, |open| open.until)
+    }
+
+    pub(super) fn token_floor(&self) -> Index {
+        self.open.as_ref().map_or(0, |open| open.token_floor)
+    }
+
+    pub(super) fn raise_token_floor(&mut self, floor: Index) {
+        if let Some(open) = &mut self.open {
+            open.token_floor = open.token_floor.max(floor);
+        }
     }
 
     /// Grace period for claim holders to stop their work before others may acquire the claims.
@@ -150,6 +164,7 @@ impl Session {
         self.open = Some(Open {
             id,
             until: sent + minus_drift(self.ttl),
+            token_floor: 0,
             next: 1,
             last_used: now,
             unanswered_since: None,

@@ -3,31 +3,19 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::super::message::{Activity, Details, Tokens};
-use super::super::position::Revision;
 use super::super::{Answer, Command, Read, Report, Retention, Voters};
-use super::net::{Net, Recorded, done, followers, get, node, put, text};
+use super::net::{Net, Recorded, done, followers, get, put, text};
 use super::ownership::{events, retain};
-use super::stray::{announce, stray};
+use super::stray::announce_yield;
 use crate::leadership::machine::{Expect, Kind, WatchId};
 use crate::time::Duration;
 
 /// The tokens of the group that yields.
 const STRAY_TOKEN: u64 = 1 << 50;
 
-/// Lets a stray node announce to all others that it has yielded, and disconnect at once.
 fn absorb_stray_node(net: &mut Net) {
-    let details = Details {
-        activity: Activity::Yielded,
-        former_tokens: Tokens {
-            revision: Revision(STRAY_TOKEN),
-            term: STRAY_TOKEN,
-        },
-        ..Details::default()
-    };
     for name in net.names() {
-        announce(net, 'x', name, stray(7, Some(details.clone())));
-        net.with_group(name, |group, now| group.down(now, &node('x')));
+        announce_yield(net, name, STRAY_TOKEN);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Announcements of nodes that the simulated network does not run, such as the stray node `x`.
 
 use super::super::codec::encode;
-use super::super::message::{Announce, Details, Envelope, Message};
+use super::super::message::{Activity, Announce, Details, Envelope, Message, Tokens};
+use super::super::position::Revision;
 use super::super::{Founding, number_of};
 use super::net::{Net, node};
 use crate::leadership::raft::configuration::Configuration;
@@ -39,4 +40,18 @@ pub(super) fn announce(net: &mut Net, from: char, to: char, announce: Announce) 
         message: Message::Announce(announce),
     });
     net.with_group(to, |group, now| group.received(now, &node(from), &bytes));
+}
+
+/// Lets `x` announce that it has yielded after issuing `token`, and disconnect immediately.
+pub(super) fn announce_yield(net: &mut Net, to: char, token: u64) {
+    let details = Details {
+        activity: Activity::Yielded,
+        former_tokens: Tokens {
+            revision: Revision(token),
+            term: token,
+        },
+        ..Details::default()
+    };
+    announce(net, 'x', to, stray(7, Some(details)));
+    net.with_group(to, |group, now| group.down(now, &node('x')));
 }
