@@ -245,8 +245,6 @@ defmodule Tiebeam.Server do
     {:noreply, refresh(step(%{state | phase: phase}, [:woke]))}
   end
 
-  def handle_info(:purge, state), do: {:noreply, update_in(state.names, &Driver.continue_purge/1)}
-
   def handle_info(:send_key_events, state),
     do: {:noreply, update_in(state.group.watches.fanout, &Fanout.continue/1)}
 
@@ -682,7 +680,7 @@ defmodule Tiebeam.Server do
   end
 
   defp apply_result({:registry, _command, _pid, _policy, _entry} = request, :done, state) do
-    Driver.track_remote_holder(state.names, request)
+    Driver.handle_accepted(state.names, request)
     state
   end
 

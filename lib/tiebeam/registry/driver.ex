@@ -237,19 +237,19 @@ defmodule Tiebeam.Registry.Driver do
   policy, or a remote process's group membership through this node. That process may have joined
   through several members, and the group table shows only one of them.
   """
-  @spec track_remote_holder(struct, request :: tuple) :: boolean
-  def track_remote_holder(
+  @spec handle_accepted(struct, request :: tuple) :: boolean
+  def handle_accepted(
         state,
         {:registry, {:join, scope, group, pid, _meta}, _, _, _} = request
       )
       when node(pid) != node(),
       do: :ets.insert(state.members, {{:guest, pid, scope, group}, request})
 
-  def track_remote_holder(state, {:registry, {:leave, scope, group, pid}, _, _, _}),
+  def handle_accepted(state, {:registry, {:leave, scope, group, pid}, _, _, _}),
     do: :ets.delete(state.members, {:guest, pid, scope, group})
 
   # A later request in the same step may already have undone the registration.
-  def track_remote_holder(state, {:registry, command, pid, policy, {key, _pid, _meta, _node}})
+  def handle_accepted(state, {:registry, command, pid, policy, {key, _pid, _meta, _node}})
       when elem(command, 0) == :register do
     if policy != nil and registered?(state, pid, key),
       do: Policies.put(state.members, pid, policy),
@@ -257,13 +257,13 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   # Cancelling a standby changes no row.
-  def track_remote_holder(state, {:registry, {:unregister, _scope, _name, pid}, _, _, {key}})
+  def handle_accepted(state, {:registry, {:unregister, _scope, _name, pid}, _, _, {key}})
       when is_pid(pid) do
     Policies.delete_standby(state.members, pid, key)
     Policies.delete(state.members, pid, key)
   end
 
-  def track_remote_holder(_state, _request), do: true
+  def handle_accepted(_state, _request), do: true
 
   # Returns whether a process holds a name or stands by for it.
   defp registered?(state, pid, key) do
@@ -630,10 +630,6 @@ defmodule Tiebeam.Registry.Driver do
       _ -> :error
     end
   end
-
-  @doc "Ignores `:purge`. The core schedules the batches of a purge."
-  @spec continue_purge(struct) :: struct
-  def continue_purge(state), do: state
 
   defp report_purge(state, purge) do
     metadata = %{node: purge.node, reason: purge.reason}
