@@ -149,6 +149,14 @@ defmodule Tiebeam.ServicesWatchesTest do
     assert changes(self()) == [down: :_]
   end
 
+  test "a watch of the scope :_ does not disturb those of other scopes" do
+    pid = provider([1])
+    watch([])
+    :ok = Services.unwatch(@cluster, watch(scope: :_))
+    Process.exit(pid, :kill)
+    eventually(fn -> changes(self()) == [down: 1] end)
+  end
+
   test "watches by name survive a crash of the server" do
     pid = provider([1, 2])
     for name <- [1, 3], do: watch(name: name)

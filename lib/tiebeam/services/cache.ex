@@ -62,7 +62,9 @@ defmodule Tiebeam.Services.Cache do
     }
   end
 
-  defp table(cluster), do: :ets.lookup_element(cluster, :services, 2)
+  @spec table(Tiebeam.name()) :: :ets.table()
+  def table(cluster), do: :ets.lookup_element(cluster, :services, 2)
+
   defp head(table), do: :ets.lookup(table, :head)[:head] || 0
 
   @doc """
@@ -79,6 +81,13 @@ defmodule Tiebeam.Services.Cache do
       found = :ets.select(table, [{row, [guard], [:"$1"]}])
       {Enum.filter(found, &Filter.matches?(filter, &1)), head(table)}
     end)
+  end
+
+  @doc "Returns the local processes that the group table has for a topic. Runs in any process."
+  @spec local_pids(Tiebeam.name(), topic) :: [pid]
+  def local_pids(cluster, {scope, _name} = topic) do
+    row = {{scope, group_pattern(topic), :"$1"}, :_, :_}
+    :ets.select(Table.groups_of(cluster), [{row, [{:"=:=", {:node, :"$1"}, {:node}}], [:"$1"]}])
   end
 
   @doc "Rereads a service from the tables, and logs the change, if any."

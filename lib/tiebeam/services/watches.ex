@@ -9,7 +9,7 @@ defmodule Tiebeam.Services.Watches do
   # process is held until that process has its changes, and such processes are served first. A held
   # reply is a row `{{:reply, number}, from, reply}` in the cache's table.
 
-  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.{Key, Listing}
   alias Tiebeam.Server.Calls
   alias Tiebeam.Services.{Cache, Filter, WatchTable}
   alias Tiebeam.{Service, Table}
@@ -55,6 +55,7 @@ defmodule Tiebeam.Services.Watches do
           {:ok, reference, [Service.t()]} | {:error, {:busy, pos_integer}}
   def request(cluster, filter) do
     server = Table.process(cluster)
+    Table.read(cluster, fn -> await_kills(cluster, Cache.topic(filter)) end)
 
     # With a reference that is created here, `merge/2` skips the older messages in the mailbox.
     reference = make_ref()
@@ -70,6 +71,13 @@ defmodule Tiebeam.Services.Watches do
           {:ok, reference, merge(Map.new(services, &{{&1.name, &1.pid}, &1}), reference)}
       end
     end
+  end
+
+  # The server waits for no process when it reads a topic, so it would list one that has yet to
+  # handle the caller's kill.
+  defp await_kills(cluster, topic) do
+    if not cached?(Cache.table(cluster), topic),
+      do: Listing.filter(Cache.local_pids(cluster, topic), & &1)
   end
 
   defp merge(services, reference) do
@@ -103,7 +111,7 @@ defmodule Tiebeam.Services.Watches do
     topic = Cache.topic(filter)
 
     state =
-      if cached?(state, topic),
+      if cached?(state.table, topic),
         do: state,
         else: scan(%{state | loading: Map.put(state.loading, topic, true)}, topic)
 
@@ -117,7 +125,10 @@ defmodule Tiebeam.Services.Watches do
     if filter = WatchTable.remove(state.table, {pid, reference}) do
       topic = Cache.topic(filter)
       state = count(state, filter.scope, -1)
-      if cached?(state, topic), do: state, else: state |> scan(topic) |> begin_turn() |> run()
+
+      if cached?(state.table, topic),
+        do: state,
+        else: state |> scan(topic) |> begin_turn() |> run()
     else
       state
     end
@@ -133,10 +144,10 @@ defmodule Tiebeam.Services.Watches do
     %{state | count: state.count + by, counts: counts}
   end
 
-  defp cached?(state, {scope, _name} = topic),
-    do: watched?(state, topic) or watched?(state, {scope, :any})
+  defp cached?(table, {scope, _name} = topic),
+    do: watched?(table, topic) or watched?(table, {scope, :any})
 
-  defp watched?(state, topic), do: WatchTable.count(state.table, topic) > 0
+  defp watched?(table, topic), do: WatchTable.count(table, topic) > 0
 
   @doc "Removes a watch whose process has exited. Returns `nil` for any other monitor."
   @spec handle_down(struct, monitor :: reference) :: struct | nil
@@ -166,10 +177,11 @@ defmodule Tiebeam.Services.Watches do
     named? = Map.get(state.counts, scope, 0) > nameless
     broad = if nameless > 0, do: [{scope, :any}], else: []
 
-    for {_scope, group, _pid} = key <- keys, reduce: state do
+    # A scan of the scope `:_` also finds the keys of other scopes.
+    for {^scope, group, _pid} = key <- keys, reduce: state do
       %{cache: cache} = state ->
         name = {scope, {:name, group}}
-        topics = if named? and watched?(state, name), do: [name | broad], else: broad
+        topics = if named? and watched?(state.table, name), do: [name | broad], else: broad
 
         cond do
           topics == [] -> %{state | cache: Cache.delete(cache, key)}
