@@ -314,7 +314,8 @@ defmodule Tiebeam.Pool do
       chosen
     else
       alive = Enum.filter(workers, &alive?/1)
-      reachable = with [] <- Enum.filter(alive, &connected?/1), do: alive
+      connected = [node() | Node.list(:connected)]
+      reachable = with [] <- Enum.filter(alive, &(node(elem(&1, 0)) in connected)), do: alive
       select(reachable, route, cluster)
     end
   end

@@ -38,20 +38,24 @@ defmodule Tiebeam.Registry.Listing do
   def filter([], _pid_of, budget), do: {[], budget}
 
   def filter(rows, pid_of, budget) do
-    case check(rows, pid_of, budget, now(), []) do
-      {[], budget} -> {rows, budget}
-      {exited, budget} -> {rows -- exited, budget}
-    end
+    {exited, budget} = check(rows, pid_of, budget, now(), [])
+    {drop(rows, exited), budget}
   end
+
+  # Both lists have the same order. `--` would build a search tree.
+  defp drop(rows, []), do: rows
+  defp drop([row | rows], [row | exited]), do: drop(rows, exited)
+  defp drop([row | rows], exited), do: [row | drop(rows, exited)]
 
   @doc "Returns `false` for an exited local process. Misses a pending kill, but never waits."
   @spec exists?(pid) :: boolean
   def exists?(pid), do: node(pid) != node() or Native.exists?(pid)
 
-  defp check([], _pid_of, budget, _since, exited), do: {exited, budget}
+  # Collecting the live rows instead would cause garbage collections, which look like waits.
+  defp check([], _pid_of, budget, _since, exited), do: {Enum.reverse(exited), budget}
 
   defp check(rows, pid_of, budget, _since, exited) when budget <= 0,
-    do: {Enum.reject(rows, &exists?(pid_of.(&1))) ++ exited, budget}
+    do: {Enum.reverse(exited, Enum.reject(rows, &exists?(pid_of.(&1)))), budget}
 
   defp check([row | rows], pid_of, budget, since, exited) do
     pid = pid_of.(row)

@@ -5,7 +5,7 @@ defmodule Tiebeam.Registry.BusyListingsTest do
   import Support.Eventually
 
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry, Ring, Services}
-  alias Tiebeam.Registry.{RemoteRequest, Scan}
+  alias Tiebeam.Registry.{Listing, RemoteRequest, Scan}
 
   @cluster BusyListed
   @supervisor {@cluster, "children"}
@@ -29,6 +29,17 @@ defmodule Tiebeam.Registry.BusyListingsTest do
       before = length(list.())
       Process.exit(victim, :kill)
       assert length(list.()) < before, "#{name} shows the process"
+    end
+  end
+
+  test "a listing drops exited processes and keeps its order, with or without a budget" do
+    {exited, monitor} = spawn_monitor(fn -> :ok end)
+    assert_receive {:DOWN, ^monitor, :process, ^exited, :normal}
+    rows = for key <- [3, 1, 1, 1.0, 2], pid <- [exited, self(), exited], do: {key, pid}
+
+    for budget <- [0, Listing.budget()] do
+      {listed, _budget} = Listing.filter(rows, &elem(&1, 1), budget)
+      assert listed === for(key <- [3, 1, 1, 1.0, 2], do: {key, self()})
     end
   end
 
@@ -108,8 +119,16 @@ defmodule Tiebeam.Registry.BusyListingsTest do
         groups: fn -> Group.groups(@cluster) end,
         all_groups: fn -> read_groups.(@cluster) end,
         services: fn -> Services.list(@cluster, tag: :tag) end,
+        watch: fn -> watched([]) end,
+        watch_by_name: fn -> watched(name: :service) end,
         dispatch: &dispatched/0
       ]
+  end
+
+  defp watched(filter) do
+    {:ok, watch, services} = Services.watch(@cluster, filter)
+    :ok = Services.unwatch(@cluster, watch)
+    services
   end
 
   defp dispatched do
