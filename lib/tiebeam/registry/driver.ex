@@ -14,6 +14,7 @@ defmodule Tiebeam.Registry.Driver do
     Holders,
     Index,
     Key,
+    Listing,
     Loser,
     Name,
     Notifier,
@@ -57,7 +58,7 @@ defmodule Tiebeam.Registry.Driver do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
     :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
-    :code.ensure_modules_loaded([Policies, WorkerCache])
+    :code.ensure_modules_loaded([Listing, Policies, WorkerCache])
 
     %__MODULE__{
       cluster: cluster,
@@ -433,7 +434,7 @@ defmodule Tiebeam.Registry.Driver do
   # ---- table changes
 
   @doc "Applies table changes, in order."
-  @spec change(struct, [Native.change() | Purge.batch()]) :: struct
+  @spec change(struct, [Native.change()]) :: struct
   def change(state, changes) do
     changes = Enum.reject(changes, &reserved?/1)
     state = changes |> keep_rows() |> apply_changes(state) |> notify_managers()
@@ -727,7 +728,8 @@ defmodule Tiebeam.Registry.Driver do
     with {:ok, name} <- Codec.decode(name),
          {:ok, pid} <- Codec.decode(pid),
          {:ok, winner} <- if(winner, do: Codec.decode(winner), else: {:ok, nil}) do
-      if on_conflict == :standby and winner != nil,
+      # The process's exit may have been handled in this turn, and nothing would delete the row.
+      if on_conflict == :standby and winner != nil and Listing.exists?(pid),
         do: Policies.put_standby(state.members, pid, {scope, name})
 
       handle_lost(state, {scope, name, pid, on_conflict}, winner)

@@ -21,9 +21,6 @@ defmodule Tiebeam.Registry.Purge do
   """
   @type keys :: binary | [key]
 
-  @typedoc "Keys for a `:purged` change that had none."
-  @type batch :: {:purge_batch, node, keys, last? :: boolean}
-
   @spec new(Tiebeam.name(), node, reason :: atom) :: t
   def new(cluster, node, reason),
     do: %__MODULE__{

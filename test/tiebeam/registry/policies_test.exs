@@ -5,7 +5,7 @@ defmodule Tiebeam.Registry.PoliciesTest do
   import Support.Netsplit
 
   alias Support.{Beam, BeamMember, Names, Net}
-  alias Tiebeam.{Registry, Table}
+  alias Tiebeam.{Codec, Registry, Table}
 
   @moduletag :extended
 
@@ -78,6 +78,16 @@ defmodule Tiebeam.Registry.PoliciesTest do
     {pid, :ok} = register(b, :db, on_conflict: :standby)
     Beam.on(a, Process, :exit, [holder, :kill])
     eventually(fn -> rows(b) == [{{:choice, pid, :default, :db}, :standby, nil}] end)
+  end
+
+  test "a standby that exits in the turn in which it loses leaves no row" do
+    start_supervised!({Tiebeam, name: @cluster})
+    {pid, monitor} = spawn_monitor(fn -> :ok end)
+    assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
+    [name, loser, winner] = Enum.map([:db, pid, self()], &Codec.encode/1)
+    lost = {:lost, {:default, name}, loser, winner, :standby}
+    :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.perform(lost, &1.names)})
+    assert Registry.Policies.standby(Table.members_of(@cluster), {:default, :db}) == nil
   end
 
   test "the loser of a conflict keeps no policy" do
