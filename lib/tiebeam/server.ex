@@ -9,7 +9,20 @@ defmodule Tiebeam.Server do
   # Failure detection and the lease depend on how quickly this process replies, so it waits for
   # nothing that the application can use up: sends neither connect nor suspend, blocking calls run
   # in tasks, log and telemetry handlers run in `Tiebeam.Server.Reporter`, and large fan-outs in
-  # `Tiebeam.Server.Publisher` or in the time slices of `Tiebeam.Leadership.Fanout`.
+  # `Tiebeam.Server.Publisher`. Other work that grows with the data is deferred, and continues when
+  # the server gets a message from itself:
+  #
+  # | work | module | message | slice | replies that it holds |
+  # |---|---|---|---|---|
+  # | key events | `Leadership.Fanout` | `:send_key_events` | 4 to 40 ms | to watchers, and to the writers of queued changes |
+  # | service changes | `Services.Watches` | `:continue_services` | about 10 ms | to watchers |
+  # | waiters for a name | `Registry.Waiters` | `{:continue_waiters, _}` | 256 waiters | to the remaining waiters |
+  # | indexing a view | `Registry.Views` | `{:continue_view, _}` | 512 entries | to the view's owner |
+  # | purges | `Registry.Purge` | the core's `:wake` timer | 1,024 keys, listed by the core | none |
+  # | exports | this one | `:export` | one backup for all callers | to those callers |
+  #
+  # The `continue` messages pass through `Tiebeam.Registry.Driver.event/3` to
+  # `Tiebeam.Registry.Notifier.continue/2`. The others have clauses in `handle_info/2`.
   #
   # State that grows with the application's processes is kept in ETS, because the VM collects a
   # heap of more than 1 MB on a dirty CPU scheduler. The heap passes that size only during a

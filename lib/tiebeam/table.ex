@@ -28,8 +28,8 @@ defmodule Tiebeam.Table do
   # | | `{{:stale, _}, token, pid, meta}` | `Leadership.StaleNames` |
   # | leases | all | `Leadership.Leases` |
   # | subscriptions, events | all | `Server.Publisher` |
-  # | services | all | `Services.Watches`, `Services.Cache` |
-  # | members | `node`, `{:vital, _}` | `Table.Members` |
+  # | services | all | `Services.Watches`, `Services.WatchTable`, `Services.Cache` |
+  # | members | `{:member, _}`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
   # | | `{:manager, _, _}`, `{:manager, :peer_check}`, `{:admin, _}` | `Table.Managers` |
   # | | `{:blind, _}`, `{:syncing, _}` | `Table.Readiness` |
