@@ -355,15 +355,17 @@ impl Registry {
 
     /// Unregisters a name registered on this node. Also cancels a
     /// [`Standby`](crate::OnConflict::Standby) registration for it. A [supervised
-    /// child](crate::ChildSpec::registered) does not get the name back, even if this fails because
-    /// the child had already lost it.
+    /// child](crate::ChildSpec::registered) does not get the name back. A call that fails because
+    /// the child has already lost the name has that effect only in the child's own callbacks.
     ///
     /// # Cancel safety
     /// See [`Registry::register`].
     pub async fn unregister(&self, name: impl Into<Name>) -> Result<(), RegistryError> {
         let name = self.checked(name)?;
+        let Shared { table, scope, .. } = &self.shared;
+        table.child_names.given_up_by_caller(scope, &name);
         let command = Command::Unregister {
-            scope: self.shared.scope.as_ref().to_owned(),
+            scope: scope.as_ref().to_owned(),
             name: name.bytes().clone(),
             pid: None,
         };

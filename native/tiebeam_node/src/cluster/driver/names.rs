@@ -55,19 +55,17 @@ impl Driver {
         }
     }
 
-    /// Records a request to unregister a name, for `pid` or else for its local holder. Without
-    /// either, it applies to the children that have lost the name, although the core refuses it.
+    /// Records a request to unregister a name, for `pid` or else for its holder.
     pub(super) fn unregistering(&mut self, scope: &str, name: &[u8], pid: Option<&[u8]>) {
         let table = &self.registry.table;
         let name = Name::from_bytes_unchecked(name);
         let pid = match pid {
             Some(pid) => pid_of(pid, &mut self.atoms),
-            None => table
-                .name(scope, &name)
-                .filter(|row| row.node.as_str() == self.node.name().as_str())
-                .map(|row| row.pid),
+            None => table.name(scope, &name).map(|row| row.pid),
         };
-        table.child_names.given_up(scope, name, pid.as_ref());
+        if let Some(pid) = pid {
+            table.child_names.given_up(scope, name, &pid);
+        }
     }
 
     pub(super) fn promoted(&mut self, key: &Key, pid: &[u8], process: &Process) {

@@ -48,8 +48,9 @@ impl ClusterName for RegisteredName {
 
     fn is_lost(&self, pid: &Pid) -> bool {
         let Shared { table, scope, .. } = &self.registry.shared;
-        // Another holder may have exited without this node knowing yet.
-        table.child_names.has_lost(scope, &self.name, pid) && self.whereis().as_ref() != Some(pid)
+        // Another holder may have exited without this node knowing yet. Look up the name first:
+        // it is marked as given up before it is removed.
+        self.whereis().as_ref() != Some(pid) && table.child_names.has_lost(scope, &self.name, pid)
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dashmap::DashMap;
 use tiebeam_wire::Pid;
 
+use crate::node::gen_server::is_serving;
 use crate::term::name::Name;
 
 /// A scope and a name.
@@ -14,7 +15,7 @@ type Key = (Arc<str>, Name);
 #[derive(Debug)]
 struct Child {
     pid: Pid,
-    /// Whether it has lost the name since the name was last unregistered.
+    /// Whether it has lost the name since it last gave it up.
     has_lost: bool,
 }
 
@@ -54,20 +55,26 @@ impl ChildNames {
 
     /// Records that a process has lost a name in a conflict, if it is a tracked child.
     pub(in crate::cluster) fn lost(&self, scope: &str, name: Name, pid: &Pid) {
-        self.set(&(scope.into(), name), Some(pid), true);
+        self.set(&(scope.into(), name), |child| child == pid, true);
     }
 
-    /// Records that a process has given up a name, or with `None`, that all local ones have.
-    pub(in crate::cluster) fn given_up(&self, scope: &str, name: Name, pid: Option<&Pid>) {
-        self.set(&(scope.into(), name), pid, false);
+    /// Records that a process has given up a name.
+    pub(in crate::cluster) fn given_up(&self, scope: &str, name: Name, pid: &Pid) {
+        self.set(&(scope.into(), name), |child| child == pid, false);
     }
 
-    fn set(&self, key: &Key, pid: Option<&Pid>, has_lost: bool) {
+    /// Like [`given_up`](Self::given_up), for the server that the current task runs. Another
+    /// caller says nothing about a child that has lost the name: it means the winner.
+    pub(super) fn given_up_by_caller(&self, scope: &Arc<str>, name: &Name) {
+        self.set(&(Arc::clone(scope), name.clone()), is_serving, false);
+    }
+
+    fn set(&self, key: &Key, is_affected: impl Fn(&Pid) -> bool, has_lost: bool) {
         let Some(mut children) = self.0.get_mut(key) else {
             return;
         };
         for child in children.iter_mut() {
-            if pid.is_none_or(|pid| *pid == child.pid) {
+            if is_affected(&child.pid) {
                 child.has_lost = has_lost;
             }
         }

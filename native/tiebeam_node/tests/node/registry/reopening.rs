@@ -14,6 +14,19 @@ impl GenServer for Room {
     type Reply = ();
 }
 
+/// A room that unregisters its name when it is called, and replies whether that succeeded.
+struct ClosingRoom(Registry, String);
+
+impl GenServer for ClosingRoom {
+    type Call = ();
+    type Cast = ();
+    type Reply = bool;
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<bool> {
+        Answer::Reply(self.0.unregister(&self.1).await.is_ok())
+    }
+}
+
 /// A node whose rooms have all lost their names to a process on another.
 struct Loser {
     nodes: [Node; 2],
@@ -86,8 +99,12 @@ async fn running_child_is_registered_again_once_its_name_is_free() {
 
 #[tokio::test]
 async fn child_that_gave_up_its_name_is_not_registered_again() {
-    let spec = |names: &Registry, id: &str| room(id).registered(names, id);
-    let ids = ["refused", "regained", "bystander"];
+    let spec = |names: &Registry, id: &str| {
+        let (registry, name) = (names.clone(), id.to_owned());
+        let room = move || ClosingRoom(registry.clone(), name.clone());
+        ChildSpec::server(id, room).registered(names, id)
+    };
+    let ids = ["closing", "regained", "bystander"];
     let (loser, pids) = Loser::start(&ids, spec).await;
     let (names, supervisor) = (&loser.names, &loser.supervisor);
     let reopen = async |id: &str| {
@@ -100,12 +117,13 @@ async fn child_that_gave_up_its_name_is_not_registered_again() {
     names.unregister("held").await.unwrap();
     assert_eq!(reopen("held").await, None);
 
-    names.unregister("refused").await.unwrap_err();
+    let closed = loser.nodes[1].call(&pids[0], &(), DEADLINE).await;
+    assert!(matches!(closed, Ok(false)));
     drop(loser.winner);
     for id in ids {
         free(names, id).await;
     }
-    assert_eq!(reopen("refused").await, None);
+    assert_eq!(reopen("closing").await, None);
 
     assert_eq!(reopen("regained").await.as_ref(), Some(&pids[1]));
     names.unregister("regained").await.unwrap();
@@ -116,6 +134,26 @@ async fn child_that_gave_up_its_name_is_not_registered_again() {
     names.register("bystander", other.pid()).await.unwrap();
     names.unregister("bystander").await.unwrap();
     assert_eq!(reopen("bystander").await.as_ref(), Some(&pids[2]));
+    stop(loser.nodes).await;
+}
+
+#[tokio::test]
+async fn failed_unregister_by_another_caller_does_not_cost_a_child_its_name() {
+    let spec = |names: &Registry, id: &str| room(id).registered(names, id);
+    let ids = ["taken", "free"];
+    let (loser, pids) = Loser::start(&ids, spec).await;
+    let (names, supervisor) = (&loser.names, &loser.supervisor);
+    names.unregister("taken").await.unwrap_err();
+    drop(loser.winner);
+    for id in ids {
+        free(names, id).await;
+    }
+    names.unregister("free").await.unwrap_err();
+    for (id, pid) in ids.into_iter().zip(pids) {
+        let started = supervisor.start_child(spec(names, id)).await;
+        assert_eq!(started, Err(ChildError::AlreadyStarted(pid.clone())));
+        assert_eq!(names.whereis(id), Some(pid), "{id}");
+    }
     stop(loser.nodes).await;
 }
 
