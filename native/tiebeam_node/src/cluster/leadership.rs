@@ -54,6 +54,7 @@ pub use tiebeam_core::leadership::machine::{Limit, MAX_KEY_BYTES, MAX_VALUE_BYTE
 pub use tiebeam_core::leadership::{MAX_MEMBERS, MAX_VOTERS};
 #[cfg(feature = "store")]
 pub use tiebeam_store::StoreError;
+pub(crate) use watch_channel::Overflow;
 pub use witness::{Witness, WitnessError};
 
 /// Default request timeout, long enough for several elections.

@@ -456,18 +456,14 @@ impl Kv {
 
     /// Like [`Kv::watch`], for Tiebeam's own watches, which do not count toward the limit. Also
     /// returns the revision after which changes are reported. The driver sends the changes that it
-    /// knows of before replying to any later request. If the receiver lags, a `strict` watch closes
-    /// instead of dropping changes.
+    /// knows of before replying to any later request. `overflow` decides what happens if the
+    /// receiver lags.
     pub(crate) async fn watch_from(
         &self,
         prefix: &[u8],
-        strict: bool,
+        overflow: Overflow,
     ) -> Result<(KvChanges, u64), LeadershipError> {
         let watch = WatchId::internal(self.next_watch());
-        let overflow = match strict {
-            true => Overflow::Close,
-            false => Overflow::Skip,
-        };
         self.open_watch(watch, prefix, overflow).await
     }
 

@@ -28,7 +28,7 @@ const OVERHEAD: usize = 128;
 
 /// What happens when a receiver lags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cluster) enum Overflow {
+pub(crate) enum Overflow {
     /// It misses changes, and gets their count.
     Skip,
     /// The channel closes.

@@ -17,6 +17,7 @@ use super::node_kind::KindCheck;
 use super::partition::Driver;
 use super::warnings::Warnings;
 use super::{Factory, RESERVATIONS, RETRY_DELAY, SCOPE};
+use crate::cluster::leadership::Overflow;
 use crate::cluster::registry::Registry;
 use crate::node::Node;
 use crate::placement::runner::{Slot, Work};
@@ -132,7 +133,7 @@ impl Work for Partitions {
     async fn background(&self) -> Infallible {
         loop {
             let kv = self.settings.task.cluster.kv();
-            if let Ok((mut changes, _)) = kv.watch_from(IMPORTED.as_bytes(), false).await {
+            if let Ok((mut changes, _)) = kv.watch_from(IMPORTED.as_bytes(), Overflow::Skip).await {
                 // An import may have finished before the watch began.
                 self.imports.send_replace(());
                 while changes.recv().await.is_some() {

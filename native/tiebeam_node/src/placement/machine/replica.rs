@@ -26,7 +26,9 @@ use super::request::{Query, ReplicaRequest, Waiting};
 use super::snapshot::{self, MAX_BYTES, Point};
 use super::writer::{self, Priority};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
-use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError, Limit};
+use crate::cluster::leadership::{
+    Consistency, Kv, KvChange, KvChanges, LeadershipError, Limit, Overflow,
+};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::gen_server::system_request;
 use crate::node::process::{Process, Signal, reply_to_of};
@@ -181,7 +183,10 @@ impl<M: StateMachine> Replica<M> {
         let local = self.kv.consistency(Consistency::Local);
         let to_reason = |error: LeadershipError| error.reason();
         loop {
-            let watch = self.kv.watch_from(self.prefix.as_bytes(), true).await;
+            let watch = self
+                .kv
+                .watch_from(self.prefix.as_bytes(), Overflow::Close)
+                .await;
             let (mut changes, since) = watch.map_err(to_reason)?;
             // The node has emptied its copy, and has yet to catch up with another Raft group.
             self.fresh |= since <= self.log.revision;
