@@ -195,7 +195,9 @@ defmodule Tiebeam.Native do
            | {:freed, kind, name :: encoded, token :: pos_integer}}
           | {:led, term :: non_neg_integer, node | nil}
           | {:lease, term :: non_neg_integer, deadline :: non_neg_integer | nil}
-          | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer}
+          | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer,
+             token_floor :: non_neg_integer}
+          | :caught_up
           | {:lagging, boolean}
           | {:unwatched, ids :: [non_neg_integer]}
           | claim_report
