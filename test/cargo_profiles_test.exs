@@ -10,7 +10,7 @@ defmodule CargoProfilesTest do
   @moduletag :extended
 
   for {manifest, profiles} <- [
-        {"Cargo.toml", ~w(release compact)},
+        {"Cargo.toml", ~w(dev release compact)},
         {"native/tiebeam_nif/Cargo.toml", ~w(release)},
         {"bench/Cargo.toml", ~w(release lto)},
         {"examples/service/native/engine/Cargo.toml", ~w(dev release)}
