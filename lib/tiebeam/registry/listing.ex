@@ -18,6 +18,11 @@ defmodule Tiebeam.Registry.Listing do
   # A check that takes at most this many microseconds did not wait.
   @no_wait 5
 
+  # Reading the clock costs more than a check. After this many checks without a wait, it is read
+  # only once per `@stride` checks, which may all wait before the budget is charged.
+  @calm 32
+  @stride 8
+
   # With at most this many runnable processes, a long pause may be preemption by the OS. A killed
   # process may not have run yet, so one such pause does not spend the whole budget.
   @short_queue 32
@@ -38,7 +43,7 @@ defmodule Tiebeam.Registry.Listing do
   def filter([], _pid_of, budget), do: {[], budget}
 
   def filter(rows, pid_of, budget) do
-    {exited, budget} = check(rows, pid_of, budget, now(), [])
+    {exited, budget} = check(rows, pid_of, budget, now(), 0, [])
     {drop(rows, exited), budget}
   end
 
@@ -52,28 +57,33 @@ defmodule Tiebeam.Registry.Listing do
   def exists?(pid), do: node(pid) != node() or Native.exists?(pid)
 
   # Collecting the live rows instead would cause garbage collections, which look like waits.
-  defp check([], _pid_of, budget, _since, exited), do: {Enum.reverse(exited), budget}
+  # `calm` counts the checks since the last wait or exited process.
+  defp check([], _pid_of, budget, _since, _calm, exited), do: {Enum.reverse(exited), budget}
 
-  defp check(rows, pid_of, budget, _since, exited) when budget <= 0,
+  defp check(rows, pid_of, budget, _since, _calm, exited) when budget <= 0,
     do: {Enum.reverse(exited, Enum.reject(rows, &exists?(pid_of.(&1)))), budget}
 
-  defp check([row | rows], pid_of, budget, since, exited) do
+  defp check([row | rows], pid_of, budget, since, calm, exited) do
     pid = pid_of.(row)
 
     cond do
       node(pid) != node() ->
-        check(rows, pid_of, budget, since, exited)
+        check(rows, pid_of, budget, since, calm, exited)
 
-      Process.alive?(pid) ->
-        now = now()
-        check(rows, pid_of, charge(budget, now - since), now, exited)
+      not Process.alive?(pid) ->
+        check(rows, pid_of, budget, now(), 0, [row | exited])
+
+      calm > @calm and rem(calm, @stride) != 0 ->
+        check(rows, pid_of, budget, since, calm + 1, exited)
 
       true ->
-        check(rows, pid_of, budget, now(), [row | exited])
+        now = now()
+
+        if now - since <= @no_wait,
+          do: check(rows, pid_of, budget, now, calm + 1, exited),
+          else: check(rows, pid_of, charge(budget, now - since), now, 0, exited)
     end
   end
-
-  defp charge(budget, elapsed) when elapsed <= @no_wait, do: budget
 
   defp charge(budget, elapsed) do
     if :erlang.statistics(:total_run_queue_lengths) <= @short_queue,
