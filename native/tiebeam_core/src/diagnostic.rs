@@ -342,9 +342,9 @@ impl fmt::Display for Diagnostic {
             Self::BootstrapAwaitsReset(nodes) => write!(
                 f,
                 "not bootstrapping a Raft group yet, as these nodes hold the keys of a group that \
-                 has yielded: {}. There, {EXPORT_ADVICE}. Then reset each of them: restart it with \
-                 an empty data directory. If the wrong group has yielded, follow \"Two groups\" in \
-                 the Operations guide instead",
+                 has yielded: {}. There, {EXPORT_ADVICE}. Then reset all of them: restart them \
+                 with empty data directories. If the wrong group has yielded, follow \"Two \
+                 groups\" in the Operations guide instead",
                 Awaited(nodes, false)
             ),
             Self::BootstrapUnlisted => {
