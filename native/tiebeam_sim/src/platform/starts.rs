@@ -232,8 +232,9 @@ impl World {
         Ok(false)
     }
 
-    /// Requires that a node which bootstraps is the first to do so. With `expect: 1`, a node does not
-    /// wait for all the others, so only those count that were connected to it when they bootstrapped.
+    /// Requires that a node which bootstraps is the first to do so. If `expect:` is a number that
+    /// suffices for two groups, nodes trust an incomplete listing. Only those count then that were
+    /// connected to this one when they bootstrapped.
     pub(super) fn check_single_group(&mut self, id: Id, start: Start) -> Outcome {
         if !self.has_bootstrapped(id) {
             return Ok(());
@@ -242,12 +243,13 @@ impl World {
         let is_rival = |other: &Node| other.group.is_some() && other.group != node.group;
         let has_rival = self.nodes.iter().any(is_rival);
         let was_connected = self.history.beside_bootstrap.contains(&id);
+        let fits_twice = matches!(start.setting, Setting::Expect(count) if 2 * count <= start.size);
         let peers = node.links.values().map(|link| link.to);
         self.history.beside_bootstrap.extend(peers);
         self.history.has_second_group |= has_rival;
         self.require(
             Rule::OneGroup,
-            !has_rival || start.setting == Setting::Expect(1) && !was_connected,
+            !has_rival || fits_twice && !was_connected,
             "a second group was bootstrapped",
         )
     }
