@@ -700,7 +700,7 @@ impl Group {
 
     /// Whether a connected node has announced that it is in no Raft group, and is not leaving.
     pub(crate) fn is_outside(&self, node: &NodeName) -> bool {
-        let peer = self.cx.peers.get(node).filter(|peer| peer.has_announced);
+        let peer = self.cx.peers.get_announced(node);
         peer.is_some_and(|peer| peer.group().is_none()) && !self.cx.peers.is_leaving(node)
     }
 

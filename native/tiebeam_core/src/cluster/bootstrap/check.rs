@@ -35,6 +35,8 @@ struct Pending {
     hold: Hold,
     /// Whether anything is awaited besides nodes that are down, have yielded, or wait themselves.
     has_other_reason: bool,
+    /// Whether more than [`FEW_PEERS`] nodes are known.
+    has_many_peers: bool,
     /// The connected nodes that may not run Tiebeam at all.
     silent: Vec<NodeName>,
     /// The nodes that have introduced themselves, but have not acknowledged a ping.
@@ -58,13 +60,13 @@ impl Cluster {
             None => group.map(Group::patience).unwrap_or_default(),
         };
         let nodes = self.known_nodes(&bootstrap);
-        let has_many_peers = nodes.len() > FEW_PEERS;
         self.review_outage(now, &mut bootstrap, &patience);
         let pending = self.review_waits(now, &mut bootstrap, nodes, &patience);
         let hold = bootstrap.extend_long_hold(now, pending.hold, group);
 
         let is_passive = hold != Hold::None || !group.is_some_and(Group::may_be_initial_voter);
-        bootstrap.deferring = (bootstrap.started && has_many_peers && is_passive).then_some(hold);
+        let may_defer = bootstrap.started && pending.has_many_peers && is_passive;
+        bootstrap.deferring = may_defer.then_some(hold);
         let awaits_data = |wait: &Wait| wait.is_extended || wait.missing == Missing::Reset;
         bootstrap.only_awaits_data =
             !pending.has_other_reason && bootstrap.waits.values().any(awaits_data);
@@ -170,11 +172,11 @@ impl Cluster {
         let mut pending = Pending {
             hold,
             has_other_reason: hold != Hold::None,
+            has_many_peers: nodes.len() > FEW_PEERS,
             silent: Vec::new(),
             unacked: Vec::new(),
             postpones_probe: false,
         };
-        let has_many_peers = nodes.len() > FEW_PEERS;
         let cautious_group = self.group.as_ref().filter(|_| patience.outage.is_some());
         let mut waits = BTreeMap::new();
         for node in nodes {
@@ -211,7 +213,7 @@ impl Cluster {
                     Missing::Contacts | Missing::Reset => false,
                     Missing::Reply | Missing::Announcement | Missing::Members => true,
                 };
-                if has_many_peers && now < wait.since + PROBE_DELAY {
+                if pending.has_many_peers && now < wait.since + PROBE_DELAY {
                     pending.postpones_probe = true;
                 } else if node.reach == Reach::Silent && !is_booting {
                     pending.silent.push(node.name.clone());

@@ -180,7 +180,7 @@ impl Group {
     fn record_announcement(&mut self, from: &NodeName, announce: Announce) {
         let Self { cx, state, .. } = self;
         let (member, mut must_reply) = (announce.member, !announce.acknowledged);
-        let peer = cx.peers.get(from).filter(|peer| peer.has_announced);
+        let peer = cx.peers.get_announced(from);
         let timeout = announce.details.as_ref().map(|details| details.election);
         let is_news = peer
             .is_none_or(|peer| peer.details().map(|details| details.election) != timeout)

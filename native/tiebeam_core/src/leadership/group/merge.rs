@@ -192,9 +192,8 @@ impl Group {
 
     /// Whether a connected node keeps the keys of a group that has yielded.
     pub(crate) fn awaits_reset(&self, node: &NodeName) -> bool {
-        let peer = self.cx.peers.get(node).filter(|peer| peer.has_announced);
-        (peer.and_then(Peer::details))
-            .is_some_and(|it| it.activity == Activity::Yielded && it.rank.has_keys)
+        let details = self.cx.peers.get_announced(node).and_then(Peer::details);
+        details.is_some_and(|it| it.activity == Activity::Yielded && it.rank.has_keys)
     }
 
     pub(super) fn join_prevailing_group(&mut self) {

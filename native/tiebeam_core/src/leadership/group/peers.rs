@@ -201,6 +201,11 @@ impl Peers {
             .collect()
     }
 
+    /// Returns a node that has announced itself on its current connection.
+    pub(super) fn get_announced(&self, node: &NodeName) -> Option<&Peer> {
+        self.get(node).filter(|peer| peer.has_announced)
+    }
+
     pub(super) fn details(&self, node: &NodeName) -> Option<&Details> {
         self.nodes.get(node)?.details()
     }

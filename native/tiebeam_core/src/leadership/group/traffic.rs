@@ -69,8 +69,8 @@ impl Group {
     /// Whether a connected node has announced that it has no Raft log, nor the keys of a group that
     /// has yielded.
     pub(crate) fn is_empty_peer(&self, node: &NodeName) -> bool {
-        let peer = self.cx.peers.get(node).filter(|peer| peer.has_announced);
-        (peer.and_then(Peer::details)).is_some_and(|it| !it.has_log && !it.rank.has_keys)
+        let details = self.cx.peers.get_announced(node).and_then(Peer::details);
+        details.is_some_and(|it| !it.has_log && !it.rank.has_keys)
     }
 
     /// Whether such a node has also announced that it accepts traffic.

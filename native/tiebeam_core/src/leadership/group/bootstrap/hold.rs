@@ -142,7 +142,7 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
 }
 
 pub(crate) fn announced(cx: &Context, state: &State, node: &NodeName) -> Announced {
-    let peer = cx.peers.get(node).filter(|peer| peer.has_announced);
+    let peer = cx.peers.get_announced(node);
     match peer.and_then(|peer| peer.announcement.as_ref()) {
         None => Announced::No,
         Some(_) if state.stage().and_then(Stage::former_name).is_some() => Announced::Yes,
