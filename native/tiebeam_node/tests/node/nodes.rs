@@ -820,7 +820,7 @@ async fn unencodable_term_fails_only_its_message() {
     let mut caller = a.spawn_anonymous().unwrap();
     let monitor = caller.monitor(to);
     let sink = a.spawn_anonymous().unwrap();
-    for behind_a_large_message in [false, true] {
+    let mut is_reply_queued = async |behind_a_large_message: bool| {
         let call = caller.call::<_, Term>(to, &7, TIMEOUT);
         let reply = async {
             let Signal::Call(call) = next(&mut server).await else {
@@ -829,15 +829,21 @@ async fn unencodable_term_fails_only_its_message() {
             if behind_a_large_message {
                 let large = Term::binary(vec![0; 8 << 20]);
                 server.send(sink.pid(), large).unwrap();
-                call.reply_term(mean()).unwrap();
+                call.reply_term(mean())
             } else {
-                assert!(matches!(call.reply(&f64::NAN), Err(SendError::Encode(_))));
+                call.reply(&f64::NAN)
             }
         };
-        let (reply, ()) = tokio::join!(call, reply);
+        let (reply, sent) = tokio::join!(call, reply);
         let reply = reply.unwrap().to_string();
         assert!(reply.starts_with("{error,{bad_reply,"), "{reply}");
-    }
+        assert!(matches!(sent, Ok(()) | Err(SendError::Encode(_))));
+        sent.is_ok()
+    };
+    assert!(!is_reply_queued(false).await);
+    // The connection may write the large message before the reply is sent.
+    let queued = async { while !is_reply_queued(true).await {} };
+    timeout(TIMEOUT, queued).await.expect("a queued reply");
     server.exit(mean());
     match next(&mut caller).await {
         Signal::Down {
