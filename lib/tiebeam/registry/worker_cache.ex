@@ -7,22 +7,30 @@ defmodule Tiebeam.Registry.WorkerCache do
   # A caller marks the row before it reads the groups, and the server deletes the row after each
   # change. A value is valid only beside its own mark, so none can be older than the last change.
 
+  alias Tiebeam.{Group, Table}
   alias Tiebeam.Registry.Name
-  alias Tiebeam.Table
 
   @doc """
-  Returns the cached result of `read`, which may list local processes that have exited. `[]` is
-  not cached, because no change might ever delete it.
+  Returns the cached result of `read`, which may list local processes that have exited. Without a
+  worker, returns `[]`. That is not cached, because no change might ever delete it.
   """
   @spec fetch(Tiebeam.name(), :pool | :singleton, name :: term, (-> list)) :: list
   def fetch(cluster, kind, name, read) do
     case :ets.lookup(cluster, {:workers, kind, name}) do
-      [{_key, mark, {mark, value}}] -> value
-      _missing -> fill(:ets.whereis(cluster), {:workers, kind, Name.normalize(name)}, read)
+      [{_key, mark, {mark, value}}] ->
+        value
+
+      _missing ->
+        if Group.find_value(cluster, workers(kind, name), fn _metadata -> true end),
+          do: fill(:ets.whereis(cluster), {:workers, kind, Name.normalize(name)}, read),
+          else: []
     end
   rescue
     ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
   end
+
+  defp workers(:pool, name), do: {:tiebeam, :workers, name}
+  defp workers(:singleton, name), do: {:tiebeam, :child, name}
 
   # Concurrent callers share a mark. Otherwise they could keep invalidating each other's values.
   defp fill(table, key, read) do

@@ -13,12 +13,22 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
     :ok
   end
 
+  # Nothing is cached without a worker.
+  defp start_workers do
+    pid = start_supervised!({Agent, fn -> nil end})
+
+    for kind <- [:pool, :singleton],
+        do: :ok = Group.join(@cluster, Manager.workers(kind, "p"), pid)
+  end
+
   defp fetch(kind, value), do: WorkerCache.fetch(@cluster, kind, "p", fn -> value end)
 
   defp change(changes),
     do: :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.change(&1.names, changes)})
 
   test "every change to a group invalidates the cached value" do
+    start_workers()
+
     for {kind, group} <- [
           pool: Manager.group(:pool, "p"),
           pool: Manager.workers(:pool, "p"),
@@ -43,6 +53,8 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
   end
 
   test "a value that was read before a change is not served after it" do
+    start_workers()
+
     WorkerCache.fetch(@cluster, :pool, "p", fn ->
       :ok = Group.join(@cluster, Manager.workers(:pool, "p"), self())
       assert fetch(:pool, [:new]) == [:new]
@@ -54,7 +66,8 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
 
   @tag :capture_log
   test "a server restart clears the cache" do
-    fetch(:pool, [:old])
+    start_workers()
+    assert fetch(:pool, [:old]) == [:old]
     Process.exit(Process.whereis(:tiebeam), :kill)
     eventually(fn -> fetch(:pool, []) == [] end)
   end
@@ -77,7 +90,10 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
     :sys.resume(:tiebeam)
   end
 
-  test "an unknown pool leaves no row" do
+  test "an unknown pool or singleton reads no group and leaves no row" do
+    for kind <- [:pool, :singleton],
+        do: assert(WorkerCache.fetch(@cluster, kind, "p", &flunk/0) == [])
+
     assert Pool.cast(@target, :request) == {:error, :no_worker}
     assert :ets.lookup(@cluster, {:workers, :pool, "p"}) == []
   end
