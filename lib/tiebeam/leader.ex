@@ -31,8 +31,8 @@ defmodule Tiebeam.Leader do
   A new leader serves requests immediately. But `leader?/1` succeeds on it only when the old
   leader's lease has expired, which takes 0.7 s even after a crash (`:fast`: 0.2 s; `:wan`: 1 s).
 
-  A Raft group that prevails over another raises its tokens above that group's. Supervised children
-  get new tokens when they next move.
+  A Raft group that prevails over another raises its tokens above that group's. A supervised child
+  keeps its token until it next starts.
 
   ## How voters are chosen
 

@@ -32,7 +32,10 @@ defmodule Tiebeam.Lock do
   @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
   @type name :: Registry.name()
 
-  @typedoc "A fencing token, which increases with each grant."
+  @typedoc """
+  A fencing token, which increases with each grant of one Raft group. See
+  [the guide](raft.md#sessions-and-fencing-tokens) for the exceptions.
+  """
   @type token :: pos_integer
 
   @typedoc """

@@ -178,8 +178,9 @@ pub(super) fn granted(reply: tiebeam_core::Answer) -> Result<Answer, LeadershipE
     })
 }
 
-/// A fencing token for a lock, a name or leadership. Each successive holder gets a higher token. A
-/// protected resource should reject requests whose token is lower than the highest it has seen.
+/// A fencing token for a lock, a name or leadership. Within one Raft group, each successive holder
+/// gets a higher token. A protected resource should reject requests whose token is lower than the
+/// highest it has seen.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
