@@ -167,7 +167,8 @@ defmodule Tiebeam.Services do
   `{:error, {:busy, limit}}`.
 
   A watch with `:name` reads only that service, and costs nothing when others change. The first
-  watch without `:name` reads all services of its scope, so keep such a watch open.
+  watch without `:name` reads all services of its scope. They stay cached until the scope's last
+  watch ends, so keep one open.
 
   With a thousand watchers, or many in a burst of changes, a change may be queued. It then reaches
   a watcher before the replies to that watcher's own calls, but not before those to other processes.

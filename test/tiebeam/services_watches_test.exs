@@ -132,7 +132,46 @@ defmodule Tiebeam.ServicesWatchesTest do
     assert :ets.tab2list(server_state().table) == []
   end
 
-  test "only watched services are cached, as watches of a name and of its scope come and go" do
+  for filter <- [[tag: :all], [name: 0]] do
+    test "short watches of #{inspect(filter)} beside a long one read their services once" do
+      for _ <- 1..300, do: provider([0])
+      watch(name: :other)
+      short = fn -> :ok = Services.unwatch(@cluster, watch(unquote(filter))) end
+      first = work(short)
+      assert work(fn -> for _ <- 1..5, do: short.() end) < first
+    end
+
+    test "a watch of #{inspect(filter)} lists the changes since an earlier one ended" do
+      [gone, changed] = [provider([0]), provider([0])]
+      watch(name: :other)
+      :ok = Services.unwatch(@cluster, watch(unquote(filter)))
+      :ok = Services.unregister(@cluster, 0, pid: gone)
+      :ok = Services.register(@cluster, 0, pid: changed, tags: [:all, :new])
+      provider([0])
+
+      assert {:ok, _watch, [_, _] = services} = Services.watch(@cluster, unquote(filter))
+      assert Enum.sort(services) == Enum.sort(Services.list(@cluster, unquote(filter)))
+      assert changes(self()) == []
+    end
+  end
+
+  test "short watches of ever new names beside a long one list their services in bounded state" do
+    provider(0..5_000)
+    long = watch(name: 0)
+
+    for name <- 5_000..1//-1 do
+      assert {:ok, short, [%{name: ^name}]} = Services.watch(@cluster, name: name)
+      :ok = Services.unwatch(@cluster, short)
+    end
+
+    assert [%{} = topics] = Map.values(server_state().idle)
+    assert map_size(topics) == 1
+    :ok = Services.unwatch(@cluster, long)
+    eventually(fn -> cached() == [] and server_state().idle == %{} end)
+    assert changes(self()) == []
+  end
+
+  test "services are cached from their first watch until the scope's last one ends" do
     pid = provider([1, 1.0, :_, %{a: 1}])
     assert {:ok, one, [%{name: 1}]} = Services.watch(@cluster, name: 1)
     assert cached() === [1]
@@ -141,11 +180,11 @@ defmodule Tiebeam.ServicesWatchesTest do
     :ok = Services.unwatch(@cluster, one)
     assert length(cached()) == 4
     :ok = Services.unwatch(@cluster, all)
-    assert cached() == [:_]
+    :ok = Services.unregister(@cluster, :_, pid: pid)
+    assert length(cached()) == 3
 
-    Process.exit(pid, :kill)
-    eventually(fn -> Services.list(@cluster) == [] and cached() == [] end)
     :ok = Services.unwatch(@cluster, wildcard)
+    assert :ets.tab2list(server_state().table) == [head: 1]
     assert changes(self()) == [down: :_]
   end
 

@@ -1,6 +1,6 @@
 defmodule Tiebeam.Services.Cache do
   @moduledoc false
-  # The services of the watched topics, and the log of changes that some watch has yet to get.
+  # The services of the cached topics, and the log of changes that some watch has yet to get.
   # `Tiebeam.Services.Watches` writes both. They are in a table that survives a crash of the server.
   #
   # | row | meaning |

@@ -102,6 +102,11 @@ defmodule Tiebeam.Services.WatchTable do
   @spec count(:ets.table(), Cache.topic()) :: non_neg_integer
   def count(table, topic), do: element(table, {:topic, topic}, 1) || 0
 
+  @doc "Returns whether a scope has a watch."
+  @spec any?(:ets.table(), scope :: atom) :: boolean
+  def any?(table, scope),
+    do: match?({:topic, {^scope, _name}}, :ets.next(table, {:topic, {scope, 0}}))
+
   @doc "Returns the index up to which a process is known to be served, or `nil` without a watch."
   @spec served(:ets.table(), pid) :: non_neg_integer | nil
   def served(table, pid), do: element(table, {:process, pid}, 2)

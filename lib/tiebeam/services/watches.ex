@@ -17,6 +17,9 @@ defmodule Tiebeam.Services.Watches do
   # Maximum number of watches, because a change may concern all of them.
   @max_watches 4096
 
+  # Maximum number of idle topics per scope. Beyond it, caching the whole scope is cheaper.
+  @max_idle 1024
+
   # The work in a time slice, about 10 ms, in units of matching one change against one filter, and
   # the cost of sending a message, and of reading a watch, a change or a service.
   @slice 65_536
@@ -39,6 +42,7 @@ defmodule Tiebeam.Services.Watches do
   @max_log_bytes 64 * 1024 * 1024
 
   # - `counts`: the number of watches per scope, and `count` in total.
+  # - `idle`: per watched scope, the topics that stay cached without a watch, for the next one.
   # - `scans`: the topics that are being reread, each with its cursor. `loading` holds those whose
   #   watchers have yet to get their first list.
   # - `pass`: `{ids, served, index}` while these watches have yet to be served up to `index`. Those
@@ -48,7 +52,7 @@ defmodule Tiebeam.Services.Watches do
   @enforce_keys [:cluster, :table, :cache, :slice_at]
   defstruct @enforce_keys ++
               [:pass, :reply_index, count: 0, counts: %{}, scans: %{}, loading: %{}] ++
-              [budget: @slice, deferred?: false]
+              [idle: %{}, budget: @slice, deferred?: false]
 
   @doc "Implements `Tiebeam.Services.watch/2` in the caller, which lists the services itself."
   @spec request(Tiebeam.name(), Filter.t()) ::
@@ -73,10 +77,10 @@ defmodule Tiebeam.Services.Watches do
     end
   end
 
-  # The server waits for no process when it reads a topic, so it would list one that has yet to
-  # handle the caller's kill.
-  defp await_kills(cluster, topic) do
-    if not cached?(Cache.table(cluster), topic),
+  # The server waits for no process when it reads a topic, so a scope's first watch would list one
+  # that has yet to handle the caller's kill.
+  defp await_kills(cluster, {scope, _name} = topic) do
+    if not WatchTable.any?(Cache.table(cluster), scope),
       do: Listing.filter(Cache.local_pids(cluster, topic), & &1)
   end
 
@@ -111,7 +115,7 @@ defmodule Tiebeam.Services.Watches do
     topic = Cache.topic(filter)
 
     state =
-      if cached?(state.table, topic),
+      if cached?(state, topic),
         do: state,
         else: scan(%{state | loading: Map.put(state.loading, topic, true)}, topic)
 
@@ -123,14 +127,27 @@ defmodule Tiebeam.Services.Watches do
   @spec unwatch(struct, pid, reference) :: struct
   def unwatch(state, pid, reference) do
     if filter = WatchTable.remove(state.table, {pid, reference}) do
-      topic = Cache.topic(filter)
-      state = count(state, filter.scope, -1)
-
-      if cached?(state.table, topic),
-        do: state,
-        else: state |> scan(topic) |> begin_turn() |> run()
+      state |> count(filter.scope, -1) |> release(Cache.topic(filter)) |> begin_turn() |> run()
     else
       state
+    end
+  end
+
+  defp release(state, {scope, _name} = topic) do
+    {idle, others} = Map.pop(state.idle, scope, %{})
+
+    cond do
+      not is_map_key(state.counts, scope) ->
+        Enum.reduce([topic | Map.keys(idle)], %{state | idle: others}, &scan(&2, &1))
+
+      cached?(state, topic) ->
+        state
+
+      map_size(idle) < @max_idle ->
+        %{state | idle: Map.put(others, scope, Map.put(idle, topic, true))}
+
+      true ->
+        scan(%{state | idle: Map.put(others, scope, %{{scope, :any} => true})}, {scope, :any})
     end
   end
 
@@ -144,8 +161,16 @@ defmodule Tiebeam.Services.Watches do
     %{state | count: state.count + by, counts: counts}
   end
 
-  defp cached?(table, {scope, _name} = topic),
-    do: watched?(table, topic) or watched?(table, {scope, :any})
+  defp cached?(state, {scope, _name} = topic),
+    do:
+      idle?(state, topic) or watched?(state.table, topic) or watched?(state.table, {scope, :any})
+
+  defp idle?(state, {scope, _name} = topic) do
+    case state.idle do
+      %{^scope => idle} -> is_map_key(idle, topic) or is_map_key(idle, {scope, :any})
+      %{} -> false
+    end
+  end
 
   defp watched?(table, topic), do: WatchTable.count(table, topic) > 0
 
@@ -184,7 +209,7 @@ defmodule Tiebeam.Services.Watches do
         topics = if named? and watched?(state.table, name), do: [name | broad], else: broad
 
         cond do
-          topics == [] -> %{state | cache: Cache.delete(cache, key)}
+          topics == [] and not idle?(state, name) -> %{state | cache: Cache.delete(cache, key)}
           loading?(state, topics) -> %{state | cache: Cache.load(cache, key)}
           true -> limit_log(%{state | cache: Cache.update(cache, key)})
         end
