@@ -6,7 +6,7 @@ defmodule Tiebeam.Services.Cache do
   # | row | meaning |
   # |---|---|
   # | `{{:service, scope, group, pid}, service, mask}` | a service, as of the latest change |
-  # | `{{:change, index}, {scope, previous, service}, bytes}` | a change; `nil` is no service |
+  # | `{{:change, index}, change, bytes}` | a change |
   # | `{:head, index}` | the index of the latest change |
 
   alias Tiebeam.Registry.Key
@@ -31,7 +31,8 @@ defmodule Tiebeam.Services.Cache do
   @typedoc "The position of a scan, or `nil` at its start."
   @type cursor :: {:cached | :missing | :all, continuation :: term} | nil
 
-  @type change :: {scope :: atom, previous :: Service.t() | nil, Service.t() | nil}
+  @typedoc "`nil` is no service. The mask has the bits of both services."
+  @type change :: {scope :: atom, previous :: Service.t() | nil, Service.t() | nil, Mask.t()}
   @type entry :: {index :: pos_integer, change}
 
   @doc "Returns the narrowest topic that has all services that match a filter."
@@ -94,30 +95,34 @@ defmodule Tiebeam.Services.Cache do
   @spec update(t, key) :: t
   def update(cache, key) do
     case {cached(cache, key), current(cache, key)} do
-      {same, same} ->
+      {{same, _mask}, same} ->
         cache
 
-      {previous, service} ->
+      {{previous, previous_mask}, service} ->
         head = cache.head + 1
-        change = {elem(key, 0), previous, service}
+        mask = Mask.new(service)
+        change = {elem(key, 0), previous, service, Bitwise.bor(previous_mask, mask)}
         bytes = :erlang.external_size(change)
         # The log comes first, so a crash in between loses no change.
         :ets.insert(cache.table, [{{:change, head}, change, bytes}, {:head, head}])
-        put(cache, key, service)
+        put(cache, key, service, mask)
         %{cache | head: head, bytes: cache.bytes + bytes}
     end
   end
 
   @doc "Rereads a service without logging a change."
   @spec load(t, key) :: t
-  def load(cache, key), do: put(cache, key, current(cache, key))
+  def load(cache, key) do
+    service = current(cache, key)
+    put(cache, key, service, Mask.new(service))
+  end
 
   @spec delete(t, key) :: t
-  def delete(cache, key), do: put(cache, key, nil)
+  def delete(cache, key), do: put(cache, key, nil, 0)
 
-  defp put(cache, key, service) do
+  defp put(cache, key, service, mask) do
     if service,
-      do: :ets.insert(cache.table, {row_key(key), service, Mask.new(service)}),
+      do: :ets.insert(cache.table, {row_key(key), service, mask}),
       else: :ets.delete(cache.table, row_key(key))
 
     cache
@@ -125,8 +130,12 @@ defmodule Tiebeam.Services.Cache do
 
   defp row_key({scope, group, pid}), do: {:service, scope, group, pid}
 
-  defp cached(cache, key),
-    do: Enum.find_value(:ets.lookup(cache.table, row_key(key)), &elem(&1, 1))
+  defp cached(cache, key) do
+    case :ets.lookup(cache.table, row_key(key)) do
+      [{_key, service, mask}] -> {service, mask}
+      [] -> {nil, 0}
+    end
+  end
 
   defp current(cache, {_scope, group, pid} = key) do
     case :ets.lookup(cache.groups, key) do

@@ -127,8 +127,8 @@ defmodule Tiebeam.Services.WatchTable do
         when acc: term
   def reduce(table, entries, pid, acc, fun) do
     by_topic =
-      for {_index, {scope, previous, service}} <- entries,
-          change = {Mask.new(previous) ||| Mask.new(service), previous, service},
+      for {_index, {scope, previous, service, mask}} <- entries,
+          change = {mask, previous, service},
           topic <- Cache.topics(scope, Key.from_name((service || previous).name)),
           reduce: %{},
           do: (by_topic -> Map.update(by_topic, topic, [change], &[change | &1]))

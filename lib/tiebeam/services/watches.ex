@@ -404,7 +404,7 @@ defmodule Tiebeam.Services.Watches do
     end
   end
 
-  defp notify(cluster, id, %Filter{scope: scope} = filter, {scope, previous, service}) do
+  defp notify(cluster, id, %Filter{scope: scope} = filter, {scope, previous, service, _mask}) do
     case {Filter.matches?(filter, previous), Filter.matches?(filter, service)} do
       {false, true} -> send_change(cluster, id, :up, service)
       {true, true} -> send_change(cluster, id, :changed, service)
