@@ -34,20 +34,30 @@ defmodule Tiebeam.GlobalRegistry.Match do
 
   def select(view, spec) do
     Selection.compile!(spec)
-    compiled = :ets.match_spec_compile(nest(spec))
-
-    run = fn entries ->
-      :ets.match_spec_run(for({key, pid, value} <- entries, do: {key, {pid, value}}), compiled)
-    end
 
     case Selection.literal_names(spec) do
-      {:ok, keys} -> view |> View.entries(keys) |> run.() |> Selection.listed()
-      :error -> view |> View.flat_map_entries(run) |> Selection.listed()
+      {:ok, [key]} ->
+        entries = for entry <- View.lookup(view, key), do: {key, entry}
+        :ets.match_spec_run(entries, compile(spec, & &1))
+
+      {:ok, keys} ->
+        view |> View.entries(keys) |> with_pids(spec).() |> Selection.listed()
+
+      :error ->
+        view |> View.flat_map_entries(with_pids(spec)) |> Selection.listed()
     end
   end
 
-  defp nest(spec) do
-    for {{key, pid, value}, guards, body} <- spec,
-        do: {{key, {pid, value}}, guards, Selection.with_pid(body, @pid)}
+  # Returns a function that maps entries to `{pid, result}`, so only matches are checked for exits.
+  defp with_pids(spec) do
+    compiled = compile(spec, &Selection.with_pid(&1, @pid))
+    &:ets.match_spec_run(for({key, pid, value} <- &1, do: {key, {pid, value}}), compiled)
+  end
+
+  defp compile(spec, map_body) do
+    :ets.match_spec_compile(
+      for {{key, pid, value}, guards, body} <- spec,
+          do: {{key, {pid, value}}, guards, map_body.(body)}
+    )
   end
 end
