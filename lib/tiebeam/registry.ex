@@ -61,7 +61,8 @@ defmodule Tiebeam.Registry do
   killed. Like `Process.alive?/1`, it lets each process handle its pending signals first. On a
   saturated node, it stops waiting for busy processes after 10 ms, plus the wait that is then in
   progress. It may then include a process that has yet to handle its kill. To rule that out,
-  wait for the process's `:DOWN` message.
+  wait for the process's `:DOWN` message. With `scope: :global`, OTP's `:global` waits for each
+  local process.
 
   ## Conflicts
 
