@@ -74,12 +74,17 @@ defmodule Tiebeam.Services.Cache do
   """
   @spec list(Tiebeam.name(), Filter.t()) :: {[Service.t()], index :: non_neg_integer}
   def list(cluster, filter) do
-    row = {{:service, filter.scope, group_pattern(topic(filter)), :_}, :"$1", :"$2"}
-    guard = Mask.guard(:"$2", Mask.new(filter))
+    key = {:service, filter.scope, group_pattern(topic(filter)), :_}
+
+    spec =
+      case Mask.new(filter) do
+        0 -> [{{key, :"$1", :_}, [], [:"$1"]}]
+        mask -> [{{key, :"$1", :"$2"}, [Mask.guard(:"$2", mask)], [:"$1"]}]
+      end
 
     Table.read(cluster, fn ->
       table = table(cluster)
-      found = :ets.select(table, [{row, [guard], [:"$1"]}])
+      found = :ets.select(table, spec)
       {Enum.filter(found, &Filter.matches?(filter, &1)), head(table)}
     end)
   end

@@ -120,14 +120,14 @@ defmodule Tiebeam.Services.Watches do
         else: scan(%{state | loading: Map.put(state.loading, topic, true)}, topic)
 
     WatchTable.add(state.table, {pid, reference}, filter, state.cache.head)
-    {{:ok, state.cache.head}, state |> count(filter.scope, 1) |> begin_turn() |> run()}
+    {{:ok, state.cache.head}, state |> count(filter.scope, 1) |> run_scans()}
   end
 
   @doc "Cancels a process's watch."
   @spec unwatch(struct, pid, reference) :: struct
   def unwatch(state, pid, reference) do
     if filter = WatchTable.remove(state.table, {pid, reference}) do
-      state |> count(filter.scope, -1) |> release(Cache.topic(filter)) |> begin_turn() |> run()
+      state |> count(filter.scope, -1) |> release(Cache.topic(filter)) |> run_scans()
     else
       state
     end
@@ -150,6 +150,9 @@ defmodule Tiebeam.Services.Watches do
         scan(%{state | idle: Map.put(others, scope, %{{scope, :any} => true})}, {scope, :any})
     end
   end
+
+  defp run_scans(state) when map_size(state.scans) == 0, do: state
+  defp run_scans(state), do: state |> begin_turn() |> run()
 
   defp count(state, scope, by) do
     counts =
