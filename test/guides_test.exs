@@ -326,6 +326,12 @@ defmodule GuidesTest do
     end
   end
 
+  test "the upgrading page lists the builds that the tests upgrade" do
+    page = File.read!(Path.join(@root, "docs/upgrading.md"))
+    listed = for [_, commit] <- Regex.scan(~r/^\| \[.*?\] \| `(\w+)` \|/m, page), do: commit
+    assert listed == Support.ReleasedBuilds.all()
+  end
+
   test "the limits page matches the code" do
     limits = limits(Path.join(@root, "docs/limits.md"))
     assert Enum.sort(Enum.map(limits, &elem(&1, 0))) == Enum.sort(Enum.map(@sizes, &elem(&1, 0)))

@@ -2,7 +2,7 @@
 defmodule ServiceUpgradeTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, Net, RustService, Scratch, UserShell}
+  alias Support.{Beam, BeamMember, Net, ReleasedBuilds, RustService, Scratch, UserShell}
 
   @moduletag :upgrade
   @moduletag timeout: 900_000
@@ -10,7 +10,7 @@ defmodule ServiceUpgradeTest do
   @released Path.expand("_build/upgrade/77c38e8")
   @nif "priv/native/tiebeam_nif.so"
 
-  for commit <- ~w(77c38e8 a29e387 a5d079c 7ef2e78 a4d6042 6f8c8b7 4f43c36 b9a3cb9 191a89a) do
+  for commit <- ReleasedBuilds.since("77c38e8") do
     test "a #{commit} executable serves local and remote calls" do
       executable = Path.expand("_build/upgrade/#{unquote(commit)}/test_service")
       {service, node} = {Module.concat(__MODULE__, "Service#{unquote(commit)}"), Net.name("b")}

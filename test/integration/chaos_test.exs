@@ -75,7 +75,7 @@ defmodule Integration.ChaosTest do
     run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, options)
   end
 
-  for commit <- ~w(77c38e8 7ef2e78 a4d6042 6f8c8b7 4f43c36 b9a3cb9 191a89a) do
+  for commit <- Support.ReleasedBuilds.since("77c38e8") -- ~w(a29e387 a5d079c) do
     @tag :upgrade
     test "a rolling upgrade from #{commit} preserves child state" do
       ebin = Path.expand("_build/upgrade/#{unquote(commit)}/_build/dev/lib/tiebeam/ebin")

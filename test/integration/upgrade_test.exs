@@ -4,7 +4,7 @@ defmodule Integration.UpgradeTest do
 
   import Support.Eventually
 
-  alias Support.{Net, OsProcess, RustMember, RustPeer}
+  alias Support.{Net, OsProcess, ReleasedBuilds, RustMember, RustPeer}
 
   @moduletag :upgrade
   @moduletag :tmp_dir
@@ -40,8 +40,7 @@ defmodule Integration.UpgradeTest do
         @deadline
       )
 
-  for commit <-
-        ~w(44e6c1f 77c38e8 a29e387 a5d079c 7ef2e78 a4d6042 6f8c8b7 4f43c36 b9a3cb9 191a89a),
+  for commit <- ReleasedBuilds.since("44e6c1f") -- ["82f0277"],
       {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
     test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
@@ -89,7 +88,7 @@ defmodule Integration.UpgradeTest do
     end
   end
 
-  for commit <- ~w(a5d079c 7ef2e78 a4d6042 6f8c8b7 4f43c36 b9a3cb9 191a89a), size <- 1..3 do
+  for commit <- ReleasedBuilds.since("a5d079c"), size <- 1..3 do
     test "#{size} #{commit} node(s) with a voter range hand over to new ones" do
       count = 1..unquote(size)
       {old, new} = {for(_ <- count, do: Net.name("r")), for(_ <- count, do: Net.name("n"))}
