@@ -64,6 +64,7 @@ macro_rules! guide {
         #[doc = "[first_deploy]: crate::guide::deploying#the-first-deploy"]
         #[doc = "[fly]: crate::guide::deploying#recipes"]
         #[doc = "[forks]: crate::guide::witness#failover-of-the-database"]
+        #[doc = "[from_0d8b5fa]: crate::guide::upgrading_from_0_1#from-0d8b5fa"]
         #[doc = "[from_191a89a]: crate::guide::upgrading_from_0_1#from-191a89a"]
         #[doc = "[from_44e6c1f]: crate::guide::upgrading_from_0_1#from-44e6c1f"]
         #[doc = "[from_4f43c36]: crate::guide::upgrading_from_0_1#from-4f43c36"]
