@@ -87,7 +87,7 @@ defmodule Tiebeam.MixProject do
         ),
       Production:
         pages(
-          ~w(deploying mixed_cluster witness operations networking storage monitoring) ++
+          ~w(deploying kubernetes mixed_cluster witness operations networking storage monitoring) ++
             ~w(troubleshooting upgrading)
         ),
       Reference: pages(~w(configuration command_line bootstrap_waits limits benchmarks)),

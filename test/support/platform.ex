@@ -1,11 +1,12 @@
 defmodule Support.Platform do
   @moduledoc """
-  Emulates a hosting platform on loopback, for a recipe of `docs/deploying.md`.
+  Emulates a hosting platform on loopback, for a recipe of `docs/deploying.md` or
+  `docs/kubernetes.md`.
 
   Machine `n` has the address 127.0.9.`n` and its own epmd, and DNS lists the running machines.
-  Each runs the page's application, with the variables that the recipe's `rel/env.sh.eex` derives
-  from the platform's. On Kubernetes, the manifests give a pod its variables and its kind of
-  volume, and consecutive pods run on three different hosts.
+  Each runs the application of Deploying, with the variables that the recipe's `rel/env.sh.eex`
+  derives from the platform's. On Kubernetes, the manifests give a pod its variables and its kind
+  of volume, and consecutive pods run on three different hosts.
   """
   import ExUnit.Callbacks
   import Support.Eventually
@@ -39,14 +40,25 @@ defmodule Support.Platform do
 
   @doc "Returns the files of a recipe by name. The arguments are those of `start/2`."
   def files(heading, changes \\ "") do
-    [tree | sections] = "docs/deploying.md" |> File.read!() |> String.split("\n### ")
-    sections = Map.new(sections, &List.to_tuple(String.split(&1, "\n", parts: 2)))
-    common = if heading =~ "Kubernetes", do: Map.fetch!(sections, "Kubernetes"), else: ""
-    text = tree <> common <> Map.fetch!(sections, heading) <> changes
+    {tree, recipes} = sections("docs/deploying.md", "###")
+    text = tree <> recipe(heading, recipes) <> changes
 
     for [_, name, content] <- Regex.scan(~r/^```\w+\n# (\S+)\n(.*?)^```/ms, text),
         into: %{},
         do: {name, content}
+  end
+
+  defp recipe("Kubernetes " <> _kind = heading, _recipes) do
+    {_introduction, recipes} = sections("docs/kubernetes.md", "##")
+    Map.fetch!(recipes, "Common steps") <> Map.fetch!(recipes, heading)
+  end
+
+  defp recipe(heading, recipes), do: Map.fetch!(recipes, heading)
+
+  # Returns the text before the first heading of a level, and the sections by heading.
+  defp sections(page, level) do
+    [introduction | sections] = page |> File.read!() |> String.split("\n#{level} ")
+    {introduction, Map.new(sections, &List.to_tuple(String.split(&1, "\n", parts: 2)))}
   end
 
   @doc """

@@ -5,7 +5,7 @@
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
 //! | Guides | [`rust_application`], [`porting`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
-//! | Production | [`deploying`], [`mixed_cluster`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
+//! | Production | [`deploying`], [`kubernetes`], [`mixed_cluster`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
 //! | Reference | [`configuration`], [`command_line`], [`bootstrap_waits`], [`limits`], [`benchmarks`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
 
@@ -33,6 +33,7 @@ macro_rules! guide {
         #[doc = "[recipes]: crate::guide::recipes"]
         #[doc = "[migrating]: crate::guide::migrating"]
         #[doc = "[deploying]: crate::guide::deploying"]
+        #[doc = "[kubernetes]: crate::guide::kubernetes"]
         #[doc = "[mixed_cluster]: crate::guide::mixed_cluster"]
         #[doc = "[witness]: crate::guide::witness"]
         #[doc = "[operations]: crate::guide::operations"]
@@ -56,7 +57,7 @@ macro_rules! guide {
         #[doc = "[changing_settings]: crate::guide::deploying#changing-settings"]
         #[doc = "[claims]: crate::guide::concepts#claims-sessions-and-leases"]
         #[doc = "[crypto_providers]: crate::guide::networking#crypto-providers"]
-        #[doc = "[deployment]: crate::guide::deploying#kubernetes-deployment"]
+        #[doc = "[deployment]: crate::guide::kubernetes#kubernetes-deployment"]
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
         #[doc = "[eventual_children]: crate::guide::distributing_work#eventual-children"]
@@ -90,10 +91,10 @@ macro_rules! guide {
         #[doc = "[reset]: crate::guide::operations#resetting-a-node"]
         #[doc = "[restore_state]: crate::guide::services#restore-state-after-a-restart"]
         #[doc = "[rings]: crate::guide::distributing_work#rings"]
-        #[doc = "[rollbacks]: crate::guide::deploying#rollbacks"]
+        #[doc = "[rollbacks]: crate::guide::kubernetes#rollbacks"]
         #[doc = "[second_voter]: crate::guide::raft#when-a-node-joins"]
         #[doc = "[shutdown]: crate::guide::operations#shutdown-time"]
-        #[doc = "[stateful_set]: crate::guide::deploying#kubernetes-statefulset"]
+        #[doc = "[stateful_set]: crate::guide::kubernetes#kubernetes-statefulset"]
         #[doc = "[status]: crate::guide::operations#status"]
         #[doc = "[strong_names]: crate::guide::registry#strong-names"]
         #[doc = "[struct_tags]: crate::guide::messages#struct-tags"]
@@ -130,6 +131,7 @@ guide!(gen_stage, "guide/gen_stage.md");
 guide!(recipes, "guide/recipes.md");
 guide!(migrating, "guide/migrating.md");
 guide!(deploying, "guide/deploying.md");
+guide!(kubernetes, "guide/kubernetes.md");
 guide!(mixed_cluster, "guide/mixed_cluster.md");
 guide!(witness, "guide/witness.md");
 guide!(operations, "guide/operations.md");
