@@ -170,7 +170,7 @@
       by_size =
         for {group, size} <- [small: 10, large: large] do
           [
-            row("members, group of #{size}", "`:pg`", 1, [
+            row("members, group of #{size}, against `:pg`", "`:pg`", 1, [
               members.(group),
               fn _n -> [_ | _] = :pg.get_members(group) end
             ]),
@@ -183,7 +183,7 @@
 
       List.flatten(by_size) ++
         [
-          row("members, group of #{large}", "syn", 1, [
+          row("members, group of #{large}, against syn", "syn", 1, [
             members.(:large),
             fn _n -> [_ | _] = :syn.members(:bench, :large) end
           ]),

@@ -5,6 +5,26 @@
 #
 # COUNT is the number of subscribers, 4,096 by default; the other sizes follow from it. SUBJECTS
 # selects hosts, and PARTS loads. PROGRAM names an existing build of `main.rs`.
+#
+# Reference figures for COUNT=2000, on two cores of an AMD EPYC. CPU is the ratio to the relay.
+#
+# | load | BEAM: wait | CPU | Rust: wait | CPU |
+# |---|--:|--:|--:|--:|
+# | 2,000 watchers, one large value | 13 ms | 1.18 | under 1 ms | 2.00 |
+# | 2,000 watchers, 250 keys | 24 ms | 1.10 | 2 ms | 0.63 |
+# | 2,000 watchers of services | 12 ms | 0.75 | 6 ms | 3.27 |
+# | 2,000 watchers of one service each, while 1,000 start and exit | 13 ms | | 6 ms | |
+# | the same, by tag | 15 ms | | 8 ms | |
+# | the same, by name, in one process | 9 ms | | 9 ms | |
+# | 2,000 subscribers of a process group | 9 ms | 1.15 | 4 ms | 1.26 |
+# | 2,000 subscribers of member events | under 1 ms | 1.29 | 1 ms | 1.00 |
+# | 2,000 lists of 1,000 keys | 7 ms | | 1 ms | |
+# | 128,000 reads | 17 ms | | 12 ms | |
+# | 32,000 waiters for a name | under 1 ms | | 2 ms | |
+# | the holders of 500,000 local names exit | 18 ms | | 12 ms | |
+# | the same on a peer | 54 ms | | 52 ms | |
+# | that peer is killed | 6 ms | | 9 ms | |
+# | a peer with 500,000 group memberships is killed | 21 ms | | 12 ms | |
 
 Code.require_file("../support/peer.exs", __DIR__)
 {modules, _binding} = Code.eval_file("on_nodes.exs", __DIR__)
