@@ -60,6 +60,7 @@ macro_rules! guide {
         #[doc = "[deployment]: crate::guide::kubernetes#kubernetes-deployment"]
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
+        #[doc = "[eval_tasks]: crate::guide::deploying#tasks-and-short-lived-clones"]
         #[doc = "[eventual_children]: crate::guide::distributing_work#eventual-children"]
         #[doc = "[failover]: crate::guide::operations#failover-times"]
         #[doc = "[first_deploy]: crate::guide::deploying#the-first-deploy"]
