@@ -34,9 +34,12 @@ defmodule Tiebeam do
       iex> {member.node == node(), member.kind, member.status}
       {true, :beam, :alive}
 
-  Reads use a local ETS table and never block on another process. A node without distribution is a
-  single-node cluster. If distribution starts later, the node continues under its new name: it
-  keeps its names and groups, opens its `:data_dir`, and restarts its rings, pools and singletons.
+  Reads use local tables, and never wait for another node.
+  [Listings](Tiebeam.Registry.html#module-listings) can wait briefly for local processes.
+
+  A node without distribution is a single-node cluster. If distribution starts later, the node
+  continues under its new name: it keeps its names and groups, opens its `:data_dir`, and restarts
+  its rings, pools and singletons.
 
   ## When the cluster starts again
 

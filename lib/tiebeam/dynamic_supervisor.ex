@@ -668,7 +668,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   @doc """
   Returns the [failing](#module-failures) children, in no particular order. Reads the local
-  registry, and never blocks.
+  registry, and never waits for another node.
   """
   @spec failing_children(t) :: [failing_child]
   defdelegate failing_children(supervisor), to: Failing, as: :list

@@ -19,10 +19,11 @@ defmodule Tiebeam.Group do
   ## Consistency
 
   Each node is authoritative for the memberships of its own processes, so there are no conflicts.
-  Lookups read a local table and never block. A change is visible locally when the call returns,
-  and on other nodes about one round trip later. A process that exits is removed from its groups
-  on all nodes, and immediately on its own. The processes of a node that is down are hidden until
-  it returns.
+  Reads use local tables, and never wait for another node: see
+  [Listings](Tiebeam.Registry.html#module-listings). A change is visible locally when the call
+  returns, and on other nodes about one round trip later. A process that exits is removed from its
+  groups on all nodes, and immediately on its own. The processes of a node that is down are hidden
+  until it returns.
 
   A listing also omits a member that the caller has just killed, unless the node is saturated: see
   [Listings](Tiebeam.Registry.html#module-listings).
@@ -86,7 +87,8 @@ defmodule Tiebeam.Group do
   end
 
   @doc """
-  Returns the members of a group on all nodes. Reads the local table and never blocks.
+  Returns the members of a group on all nodes. Reads local tables, and never waits for another
+  node: see [Listings](Tiebeam.Registry.html#module-listings).
 
   Accepts the options `:scope` and `:hide_suspect`, which omits members on suspect nodes (default:
   `false`).

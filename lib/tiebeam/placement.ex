@@ -220,7 +220,7 @@ defmodule Tiebeam.Placement do
 
   @doc """
   Returns the nodes that participate in a ring or pool, with their attributes, as seen by this
-  node. Reads a local table and never blocks.
+  node. Reads local tables, and never waits for another node.
   """
   @spec participants(task) :: %{node => participant}
   def participants({cluster, {:supervisor, name}}), do: participants({cluster, {:ring, name}})

@@ -360,14 +360,15 @@ defmodule Tiebeam.Pool do
   defp pick([{_pid, _metadata, weight} | rest], point), do: pick(rest, point - weight)
 
   @doc """
-  Returns the workers on all nodes, as seen by this node. Reads a local table and never blocks.
+  Returns the workers on all nodes, as seen by this node. Reads local tables, and never waits for
+  another node: see [Listings](Tiebeam.Registry.html#module-listings).
   """
   @spec workers(t) :: [pid]
   def workers({cluster, name}), do: Group.members(cluster, Manager.workers(:pool, name))
 
   @doc """
   Returns the participating nodes that are not draining, sorted, whether or not they run a worker.
-  Reads a local table and never blocks.
+  Reads local tables, and never waits for another node.
   """
   @spec members(t) :: [node]
   def members({cluster, name}), do: Manager.nodes(cluster, :pool, name)

@@ -14,8 +14,9 @@ defmodule Tiebeam.Services do
 
   Many processes can offer one service, and a process can offer many. An entry exists while its
   process is alive and its node is known. Entries are group memberships, with the consistency of
-  `Tiebeam.Group`: every node has a full copy, lookups read a local table and never block, and a
-  remote registration appears about a round trip later.
+  `Tiebeam.Group`: every node has a full copy, and a remote registration appears about a round
+  trip later. Reads use local tables, and never wait for another node: see
+  [Listings](Tiebeam.Registry.html#module-listings).
 
   ## In a supervision tree
 
@@ -115,7 +116,8 @@ defmodule Tiebeam.Services do
 
   @doc """
   Returns the services on all nodes that match a [filter](#module-filters), in no particular
-  order. Reads local tables and never blocks. Without `:name`, it scans the scope.
+  order. Reads local tables, and never waits for another node: see
+  [Listings](Tiebeam.Registry.html#module-listings). Without `:name`, it scans the scope.
 
       iex> Tiebeam.Services.register(MyApp.Cluster, "cache", meta: %{zone: "a"})
       iex> services = Tiebeam.Services.list(MyApp.Cluster, name: "cache", meta: %{zone: "a"})
