@@ -1,5 +1,5 @@
-# Runs each recipe of docs/deploying.md through deploys on an emulated platform. `DEPLOYS=100`
-# repeats them.
+# Runs each recipe of docs/deploying.md and docs/kubernetes.md through deploys on an emulated
+# platform. `DEPLOYS=100` repeats them.
 defmodule Integration.PlatformTest do
   use Support.NodeCase, async: true
 
