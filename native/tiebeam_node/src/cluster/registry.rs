@@ -296,7 +296,7 @@ impl Registry {
             pid: self.shared.encode_local_pid(pid)?,
             meta: options.meta,
             on_conflict: options.on_conflict.unwrap_or_default(),
-            resolve: self.shared.resolvers.contains(&self.shared.scope),
+            resolve: options.uses_resolver && self.shared.resolvers.contains(&self.shared.scope),
             claimed: false,
         };
         self.shared.request(command).await
@@ -394,7 +394,8 @@ impl Registry {
     /// Sets this scope's conflict resolver, for names registered on both sides of a netsplit. It
     /// runs on the node with the older registration, and applies to names registered there after
     /// this call. All nodes should use the same logic. The older registration wins if the resolver
-    /// panics or exceeds [`Limits::resolve_timeout`](crate::RegistryLimits::resolve_timeout).
+    /// panics or exceeds [`Limits::resolve_timeout`](crate::RegistryLimits::resolve_timeout). It is
+    /// never called for the names of singletons and supervised children.
     pub fn resolve_with<F, Fut>(&self, resolve: F)
     where
         F: Fn(Conflict) -> Fut + Send + Sync + 'static,

@@ -36,7 +36,7 @@ impl Task {
     /// Registers `own` under the name and returns the event for the slot reconciler. `token` is a
     /// node-local claim number.
     pub(super) async fn register(&self, own: &Pid, token: u64) -> Result<Event, RegistryError> {
-        let options = RegisterOptions::new().meta_term(&self.claim);
+        let options = RegisterOptions::internal().meta_term(&self.claim);
         let registry = self.cluster.registry();
         let reason = match registry.register_with(self.group(), own, options).await {
             Ok(()) => return Ok(Event::Granted { slot: 0, token }),

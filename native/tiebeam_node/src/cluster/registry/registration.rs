@@ -25,6 +25,8 @@ const MAP: u8 = 116;
 pub struct RegisterOptions {
     pub(super) meta: Arc<[u8]>,
     pub(super) on_conflict: Option<OnConflict>,
+    /// Whether the scope's conflict resolver applies.
+    pub(super) uses_resolver: bool,
 }
 
 impl RegisterOptions {
@@ -33,6 +35,15 @@ impl RegisterOptions {
         Self {
             meta: no_meta(),
             on_conflict: None,
+            uses_resolver: true,
+        }
+    }
+
+    /// Creates options for one of Tiebeam's own names, which the older registration always keeps.
+    pub(crate) fn internal() -> Self {
+        Self {
+            uses_resolver: false,
+            ..Self::new()
         }
     }
 

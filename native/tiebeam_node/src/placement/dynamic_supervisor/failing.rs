@@ -123,7 +123,7 @@ async fn publish(
     if registry.whereis(name).as_ref() == Some(holder.pid()) {
         return registry.update_meta(name, &metadata).await;
     }
-    let options = RegisterOptions::new()
+    let options = RegisterOptions::internal()
         .on_conflict(OnConflict::Standby)
         .meta(&metadata)?;
     registry

@@ -371,7 +371,7 @@ impl Shared {
             settings.names(),
             Name::from((&settings.name, Name::from_bytes_unchecked(&self.id))),
         );
-        let options = RegisterOptions::new()
+        let options = RegisterOptions::internal()
             .meta_term(&gate::publish(Map::new(), pid))
             .on_conflict(OnConflict::Standby);
         let mut result = names.register_with(&name, pid, options.clone()).await;

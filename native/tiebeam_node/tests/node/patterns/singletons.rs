@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tiebeam_node::{PassiveReason, Singleton, SingletonHolder, Standby};
 use tokio::sync::Semaphore;
 
+use tiebeam_node::Keep;
+
 use super::*;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -256,6 +258,8 @@ async fn eventual_singleton_runs_per_side_until_heal() {
     let history = History::default();
     for (at, node) in [&a, &b].into_iter().enumerate() {
         let cluster = node.cluster(ClusterConfig::fast()).await.unwrap();
+        // An application's resolver would end both copies.
+        cluster.registry().resolve_with(|_| async { Keep::Neither });
         let singleton = cluster.singleton("db").eventual().meta(&at).unwrap();
         standbys.push(start_standby(
             &singleton.settle(Duration::from_millis(100)),
