@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::actor::supervisor::{ChildSpec, Strategy, Supervisor, SupervisorRef};
 use crate::node::error::{CallError, SendError, SpawnError};
-use crate::node::gen_server::{Answer, Flow, GenServer};
+use crate::node::gen_server::{Answer, Flow, GenServer, inspect, is_serving};
 use crate::node::process::{Permits, Process, ReplyTo, Signal};
 use crate::node::{Node, Outcome, PendingRequest, WeakNode};
 use crate::resilience::Failure;
@@ -137,6 +137,7 @@ impl PoolSettings {
 /// A named pool forwards calls and casts from any node. It replies `{error, busy}` or
 /// `{error, no_worker}` where a Rust caller would get an error, and `{error, {down, Reason}}` if
 /// the worker exits before replying. A cast that no worker can accept is logged and dropped.
+/// `:sys.get_state/1` returns its workers. It refuses to be suspended or stopped through `:sys`.
 #[derive(Clone)]
 pub struct WorkerPool(Arc<Shared>);
 
@@ -304,6 +305,9 @@ impl WorkerPool {
         requester: Option<&Pid>,
     ) -> Result<(Node, PendingRequest), PoolError> {
         self.0.dispatch(|node, pid| {
+            if is_serving(&pid) {
+                return Err(CallError::CallingSelf.into());
+            }
             let caller = node.router().caller_entry();
             let query = node.send_request(
                 caller,
@@ -382,7 +386,10 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
                     debug!("dropped a cast to a pool: {error}");
                 }
             }
-            Some(_) => {}
+            Some(signal) => {
+                let workers = || Term::List(pool.workers().iter().map(Term::from).collect());
+                inspect(&signal, &process, workers).await;
+            }
             None => return Ok(()),
         }
     }

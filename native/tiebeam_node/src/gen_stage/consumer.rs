@@ -160,7 +160,8 @@ impl Node {
             let reason = format!("min_demand ({min}) must be below max_demand ({max})");
             return Err(SpawnError::Invalid(reason));
         }
-        let (process, producer) = (self.spawn_anonymous()?, producer.into());
+        let (mut process, producer) = (self.spawn_anonymous()?, producer.into());
+        process.refuse_system_messages();
         process
             .entry()
             .reports_oversized

@@ -57,7 +57,8 @@ impl Node {
         name: &str,
         buffer: usize,
     ) -> Result<Producer<T>, SpawnError> {
-        let process = self.spawn(name)?;
+        let mut process = self.spawn(name)?;
+        process.refuse_system_messages();
         let (sender, events) = mpsc::channel(buffer.max(1));
         let (readers_tx, readers) = watch::channel(Readers::new());
         let entry = Arc::clone(process.entry());

@@ -23,7 +23,7 @@ use crate::term::message::FromTerm;
 use crate::util::causes::with_causes;
 use crate::util::log::{debug, error, warn};
 use crate::util::panic::{caught, log_panic};
-pub(crate) use sys::{system, system_request};
+pub(crate) use sys::{inspect, refuse_system_request, system, system_request};
 
 /// The error of a [`GenServer`]'s `try_` callbacks. `?` converts any error or string to it.
 pub type CallbackError = Box<dyn Error + Send + Sync>;

@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 
 use crate::node::drain::Permit;
 use crate::node::error::{CallError, SendError, SpawnError};
+use crate::node::gen_server::refuse_system_request;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Item;
 use crate::node::router::SpawnOptions;
@@ -176,6 +177,7 @@ pub struct Process {
     last_peer: Option<Atom>,
     /// Whether the process exits when its task finishes, instead of on drop.
     managed: bool,
+    refuses_system_messages: bool,
 }
 
 impl Process {
@@ -192,6 +194,7 @@ impl Process {
             concurrent_calls: ConcurrentCalls::default(),
             last_peer: None,
             managed,
+            refuses_system_messages: false,
         }
     }
 
@@ -214,6 +217,12 @@ impl Process {
         self.entry.defers_requests.store(true, Ordering::Relaxed);
     }
 
+    /// Replies with an error to each request of OTP's `sys` module that this process receives. It
+    /// must then ignore the message.
+    pub(crate) fn refuse_system_messages(&mut self) {
+        self.refuses_system_messages = true;
+    }
+
     /// The node that delivered the last signal. Unlike node names inside a message, the sender
     /// cannot spoof it.
     pub(crate) fn origin(&self) -> &Atom {
@@ -227,7 +236,11 @@ impl Process {
             Item::Message { peer, .. } => peer.take(),
             _ => None,
         };
-        signal(&self.node, &self.entry, item)
+        let signal = signal(&self.node, &self.entry, item)?;
+        if self.refuses_system_messages {
+            refuse_system_request(&signal, self);
+        }
+        Some(signal)
     }
 
     pub(crate) fn entry(&self) -> &Arc<Entry> {

@@ -153,6 +153,7 @@ impl<W: Work> Driver<W> {
         if W::READS_TYPED_REQUESTS {
             process.defer_requests();
         }
+        process.refuse_system_messages();
         let own = process.pid().clone();
         let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
         let mut background = std::pin::pin!(work.background());

@@ -42,8 +42,9 @@ pub(super) fn start<S: Interface>(
         owner_monitors: BTreeMap::new(),
         owners: HashMap::new(),
     };
-    let process = node.spawn_anonymous()?;
+    let mut process = node.spawn_anonymous()?;
     process.guard();
+    process.refuse_system_messages();
     process.monitor_nodes();
     // On a scheduler, so that a call starts without a thread switch.
     Ok(node.run(process, |process| receiver.run(process)))

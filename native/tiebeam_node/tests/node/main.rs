@@ -34,6 +34,7 @@ mod service_rows;
 #[path = "../skip/mod.rs"]
 mod skip;
 mod streams;
+mod system_messages;
 mod testing;
 mod threads;
 #[cfg(feature = "tls")]

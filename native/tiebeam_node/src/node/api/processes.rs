@@ -62,6 +62,7 @@ impl Node {
         let entry = Arc::clone(process.entry());
         let pid = entry.pid.clone();
         process.guard();
+        process.refuse_system_messages();
         process.set_managed();
         let task = self.process_task(&entry, reason_of(body(process)));
         let task = self.runtime().serve(task);

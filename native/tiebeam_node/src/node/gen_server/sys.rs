@@ -6,7 +6,7 @@ use tiebeam_wire::{Pid, Term};
 
 use super::{Identity, reply};
 use crate::node::Node;
-use crate::node::process::{Process, ReplyTo, Signal};
+use crate::node::process::{Process, ReplyTo, Signal, reply_to_of};
 use crate::term::typed;
 
 /// The ERTS version of OTP 26.1, since which `sys:get_state` expects `{ok, State}`.
@@ -63,6 +63,31 @@ pub(crate) async fn system(
     };
     reply(from, response).await;
     end
+}
+
+/// Answers `get_state` and `get_status`, and refuses any other `sys` request.
+pub(crate) async fn inspect(signal: &Signal, process: &Process, state: impl FnOnce() -> Term) {
+    match system_request(signal) {
+        Some((from, request)) if request.is_atom("get_state") || request.is_atom("get_status") => {
+            let identity = Identity {
+                parent: None,
+                name: None,
+            };
+            let from = reply_to_of(process, from);
+            system(state(), process, identity, from, request, &mut false).await;
+        }
+        _ => refuse_system_request(signal, process),
+    }
+}
+
+/// Fails a `sys` request, whose caller would otherwise time out. Ignores any other signal.
+pub(crate) fn refuse_system_request(signal: &Signal, process: &Process) {
+    if let Some((from, request)) = system_request(signal)
+        && let Some(from) = reply_to_of(process, from)
+    {
+        // The caller may be gone.
+        let _ = from.reply_term(unknown(request.clone()));
+    }
 }
 
 /// Whether a caller expects `{ok, State}`. Neither the request nor the handshake reveals its

@@ -285,6 +285,7 @@ impl State {
 /// keeps the local members.
 async fn serve(server: Arc<Server>, node: Node, mut process: Process) {
     loop {
+        process.refuse_system_messages();
         while let Some(signal) = process.recv().await {
             server.signal(signal);
         }

@@ -30,7 +30,7 @@ use crate::cluster::leadership::{
     Consistency, Kv, KvChange, KvChanges, LeadershipError, Limit, Overflow,
 };
 use crate::cluster::membership::ClusterHandle;
-use crate::node::gen_server::system_request;
+use crate::node::gen_server::{refuse_system_request, system_request};
 use crate::node::process::{Process, Signal, reply_to_of};
 use crate::node::runtime::{Jobs, Runtime};
 use crate::util::log::{error, warn};
@@ -667,6 +667,7 @@ impl<M: StateMachine> Replica<M> {
 }
 
 /// Answers `:sys.statistics/3`, by which a BEAM caller checks that the replica is not in a callback.
+/// Refuses any other `sys` request.
 fn answer_ping(signal: &Signal, process: &Process) {
     if let Some((from, request)) = system_request(signal)
         && matches!(request.as_tuple(), Some([tag, _]) if tag.is_atom("debug"))
@@ -674,6 +675,8 @@ fn answer_ping(signal: &Signal, process: &Process) {
     {
         // The caller may be gone.
         let _ = from.reply_term(Term::tuple([Term::atom("ok"), Term::atom("no_statistics")]));
+    } else {
+        refuse_system_request(signal, process);
     }
 }
 

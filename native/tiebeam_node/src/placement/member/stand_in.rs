@@ -51,6 +51,7 @@ impl StandIn {
     pub(super) async fn run(self) -> Option<()> {
         let task = Some(&self.task).filter(|task| !task.is_singleton())?;
         let mut process = task.node().spawn_anonymous().ok()?;
+        process.refuse_system_messages();
         let (groups, mut updates) = (task.cluster.groups(), task.cluster.placement_updates());
         let mut published = None;
         while running_participant(task).is_none() {
