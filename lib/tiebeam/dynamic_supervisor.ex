@@ -363,6 +363,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   - `:not_found` - there is no child with this id.
   - `:unavailable` - the child did not run within the timeout.
+  - `:calling_self` - the child called itself.
   - `{:no_group, text}` - this node has no name, so it cannot reach a quorum.
   - `{:not_started, reason}` - the option `:start` failed, as `start_child/3` would have.
   - `{:bad_request, reason}` - a Rust child expects another type, or the child replied
@@ -374,6 +375,7 @@ defmodule Tiebeam.DynamicSupervisor do
   @type call_error ::
           :not_found
           | :unavailable
+          | :calling_self
           | :timeout
           | {:not_started | :bad_request | :no_group | :down, term}
 

@@ -106,6 +106,7 @@ defmodule Tiebeam.Pool do
   - `:no_worker` - no worker was available within the timeout. The request was not handled.
   - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters. The request
     was not handled.
+  - `:calling_self` - the route selected the calling worker itself. The request was not sent.
   - `:timeout` - the worker did not reply. It may have handled the request.
   - `{:down, reason}` - the worker exited. It may have handled the request.
   - `{:down, :replaced}` - the worker's node is unresponsive, and has been dropped from the pool.
@@ -116,6 +117,7 @@ defmodule Tiebeam.Pool do
   """
   @type error ::
           :no_worker
+          | :calling_self
           | {:no_group, String.t()}
           | :timeout
           | {:down, term}

@@ -237,6 +237,7 @@ defmodule Tiebeam.Singleton do
   - `:unavailable` - no child was running within the timeout. The request was not handled.
   - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters, or the
     child [from a release task](Tiebeam.html#module-scripts-and-short-lived-clones).
+  - `:calling_self` - the child called itself. The request was not sent.
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
     request.
   - `{:down, :replaced}` - the child's node is unresponsive, and another node has taken over. The
@@ -244,7 +245,12 @@ defmodule Tiebeam.Singleton do
   - `{:bad_request, reason}` - the child replied `{:error, {:bad_request, reason}}`.
   """
   @type call_error ::
-          {:no_group, String.t()} | :unavailable | :timeout | {:down, term} | {:bad_request, term}
+          {:no_group, String.t()}
+          | :unavailable
+          | :calling_self
+          | :timeout
+          | {:down, term}
+          | {:bad_request, term}
 
   @doc """
   Calls the child like `GenServer.call/3`, on whichever node it runs. On a Rust node, the child is

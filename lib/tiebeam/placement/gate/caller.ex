@@ -48,19 +48,25 @@ defmodule Tiebeam.Placement.Gate.Caller do
     :erlang.unalias(alias)
     gated = {:"$tiebeam_call", {self(), alias_tag(alias)}, timeout, request}
 
+    {own, targets} = Enum.split_with(targets, &(elem(&1, 0) == self()))
+    refused = for {pid, _metadata} <- own, do: {pid, {:error, :calling_self}}
+
     calls =
       Enum.map(targets, fn
         {_pid, %{gate: gate}} when is_pid(gate) -> {gate, gated}
         {pid, _metadata} -> {pid, request}
       end)
 
-    for {{pid, _metadata}, {_process, result}} <-
-          Enum.zip(targets, Forwarder.call_each(calls, timeout)) do
-      case classify(result, :exited) do
-        {:failed, _failure, reason} -> {pid, {:error, {:down, reason}}}
-        result -> {pid, result}
+    replies =
+      for {{pid, _metadata}, {_process, result}} <-
+            Enum.zip(targets, Forwarder.call_each(calls, timeout)) do
+        case classify(result, :exited) do
+          {:failed, _failure, reason} -> {pid, {:error, {:down, reason}}}
+          result -> {pid, result}
+        end
       end
-    end
+
+    refused ++ replies
   end
 
   @doc "Returns the target if its node is connected. Otherwise the process is about to move."
@@ -90,6 +96,7 @@ defmodule Tiebeam.Placement.Gate.Caller do
   defp attempt({cluster, find, lookup} = locator, message, deadline, number) do
     result =
       with {pid, metadata} when is_pid(pid) <- find.(remaining(deadline)),
+           :ok <- check_self(pid, message),
            :ok <- FencedCall.await_lease(),
            timeout when timeout > 0 <- remaining(deadline) do
         replaced? = fn -> replaced?(cluster, pid, lookup) end
@@ -115,6 +122,11 @@ defmodule Tiebeam.Placement.Gate.Caller do
       end
     end
   end
+
+  defp check_self(pid, {:"$tiebeam_call", _request}) when pid == self(),
+    do: {:error, :calling_self}
+
+  defp check_self(_pid, _message), do: :ok
 
   @dialyzer {:no_improper_lists, deliver: 5}
   defp deliver(pid, %{gate: gate}, {kind, request}, timeout, replaced?) when is_pid(gate) do

@@ -31,7 +31,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
+use crate::node::gen_server::{GenServer, Startup, is_serving, run_lifecycle};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
@@ -333,6 +333,10 @@ impl ClusterPool {
         }
         for worker in workers {
             let (node, request) = (self.task.node().clone(), request.clone());
+            if is_serving(&worker) {
+                calls.spawn(async { (worker, Err(CallError::CallingSelf)) });
+                continue;
+            }
             calls.spawn(async move {
                 let reply = node.call_term(&worker, request, timeout).await;
                 (worker, reply.and_then(Node::read_reply))

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
+use crate::node::gen_server::is_serving;
 use crate::placement::call_span::CallSpan;
 use crate::placement::failover;
 use crate::placement::task::Task;
@@ -169,7 +170,8 @@ async fn deliver(
     request: Term,
     timeout: Duration,
 ) -> Result<Term, (CallFailure, CallError)> {
-    let Some(gate) = target.gate else {
+    // A server is its own gate, so it could not acknowledge a cast from itself.
+    let Some(gate) = target.gate.filter(|_| !is_serving(&target.pid)) else {
         let result = match kind {
             Kind::Call => node.call_term(&target.pid, request, timeout).await,
             Kind::Cast => match node.cast_term(&target.pid, request) {
