@@ -5,6 +5,7 @@ defmodule VectorsTest do
   alias Tiebeam.{Codec, Retry, Table}
   alias Tiebeam.CircuitBreaker.Machine
   alias Tiebeam.Leadership.Leases
+  alias Tiebeam.Placement.{Eventual, Manager, Strong}
   alias Tiebeam.Registry.{Key, SupervisedChild}
   alias Tiebeam.RustService.BusyPoll
   alias Tiebeam.StateMachine.{Log, Writer}
@@ -61,6 +62,24 @@ defmodule VectorsTest do
         {:ok, 0} -> {:down, nil}
         {{:error, _reason}, 0} -> {:failed, nil}
       end
+    end)
+  end
+
+  test "the names of rings, pools and singletons match the shared vectors" do
+    replay("task_names.txt", fn [operation, kind], nil ->
+      {kind, slot} = {String.to_atom(kind), if(kind == "singleton", do: 0, else: 3)}
+
+      name =
+        case operation do
+          "ranking_key" -> Manager.ranking_key(kind, :jobs)
+          "participants" -> Manager.group(kind, :jobs)
+          "claim" -> Strong.key(kind, :jobs, slot)
+          "eventual_claim" -> Eventual.key(kind, :jobs, slot)
+          "workers" -> Manager.workers(kind, :jobs)
+          "replicas" -> Tiebeam.DynamicSupervisor.Replica.group(:jobs)
+        end
+
+      {:io_lib.write(name), nil}
     end)
   end
 

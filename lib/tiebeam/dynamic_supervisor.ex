@@ -208,7 +208,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
   Use this mode for children that must stay available and tolerate duplicates, such as games,
   sessions or caches. Use `consistency: :strong` for those that must never run twice, such as
-  payment processors. All nodes must use the same `:consistency`.
+  payment processors. All nodes must use the same `:consistency`. A node that joins with another
+  one gets no children, and logs a warning.
 
       iex> {:ok, _} =
       ...>   Tiebeam.DynamicSupervisor.start_link(
@@ -236,7 +237,7 @@ defmodule Tiebeam.DynamicSupervisor do
     restarts use the specification of the later start, by the nodes' wall clocks.
   - The limits are one million children and 120 KiB per specification.
 
-  Rust nodes do not run children in this mode.
+  Rust nodes do not run children in this mode, but can call, list and terminate them.
 
   ### Lives and copies
 
@@ -455,13 +456,12 @@ defmodule Tiebeam.DynamicSupervisor do
       policy: Placement.policy!(options),
       attributes: Placement.attributes!(options),
       retain: true,
+      stored_kinds: &Store.kinds/2,
       report: &Report.log(config, &1, &2, &3)
     })
   end
 
   defp start(%{consistency: :strong}, manager) do
-    manager = %{manager | stored_kinds: &Store.kinds/2}
-
     with {:error, {:no_group, hint}} <- Manager.start_link(manager),
          do:
            {:error,

@@ -506,6 +506,15 @@ defmodule Tiebeam.Native do
   @spec yields_supervisor(beam :: presence, rust :: presence) :: boolean
   def yields_supervisor(_beam, _rust), do: :erlang.nif_error(missing())
 
+  @doc "Hashes the settings that all participants must share. `away_from` is encoded, or empty."
+  @spec settings_digest(boolean, non_neg_integer, non_neg_integer, policy, binary) :: binary
+  def settings_digest(_eventual?, _replicas, _followers, _policy, _away_from),
+    do: :erlang.nif_error(missing())
+
+  @doc "Names the settings in which two digests differ."
+  @spec differing_settings(binary, binary) :: [String.t()]
+  def differing_settings(_own, _other), do: :erlang.nif_error(missing())
+
   @typedoc "A node's view of a ring or pool. See `Tiebeam.Placement.View`."
   @type view ::
           {name :: binary, max_per_node :: pos_integer, policy, holders :: [node | nil],

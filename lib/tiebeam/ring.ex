@@ -74,8 +74,9 @@ defmodule Tiebeam.Ring do
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
   - `:partitions` - the number of partitions, at most 4,096. Must be the same on all nodes:
-    nothing moves while the counts differ. Choose several times the number of nodes, and do not
-    change it later, because that remaps the keys. Required.
+    while the counts differ, nothing moves, and callers use the count of the owners. Choose
+    several times the number of nodes, and do not change it later, because that remaps the keys.
+    Required.
   - `:handler` - the callback module, or `{module, argument}`. Required.
   - `:followers` - the number of followers per partition. Must be the same on all nodes.
     Default: 0.
@@ -96,7 +97,7 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Leader, Native, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Lease, Manager, View}
@@ -116,6 +117,8 @@ defmodule Tiebeam.Ring do
   - `:no_owner` - the partition had no owner within the timeout. The request was not handled.
   - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters. The request
     was not handled.
+  - `:calling_self` - the key belongs to the partition whose callback made the call. The request
+    was not sent.
   - `:timeout` - the owner did not reply. It may have handled the request.
   - `{:down, reason}` - the owner exited. It may have handled the request.
   - `{:down, :replaced}` - the owner's node is unresponsive, and another node has taken over. The
@@ -128,6 +131,7 @@ defmodule Tiebeam.Ring do
   """
   @type error ::
           :no_owner
+          | :calling_self
           | :timeout
           | {:down, term}
           | {:failed | :no_group, String.t()}
@@ -253,7 +257,8 @@ defmodule Tiebeam.Ring do
       name: options.name,
       slots: partitions,
       max_per_node: partitions,
-      start: &Partition.start_link(module, argument, &1, Lease.new(options.cluster, &2)),
+      start:
+        &Partition.start_link(module, argument, &1, partitions, Lease.new(options.cluster, &2)),
       settle: options.settle,
       start_timeout: options.own_timeout,
       release_timeout: options.release_timeout,
@@ -265,18 +270,22 @@ defmodule Tiebeam.Ring do
       attributes: Placement.attributes!(options),
       followers: followers,
       follower: fn -> Follower.start_link(module, argument) end,
-      report: fn :dropped_cast, count, _partitions -> log_dropped_casts(options, count) end
+      report: fn cause, count, _partitions -> log_dropped_casts(options, cause, count) end
     })
   end
 
-  defp log_dropped_casts(%{cluster: cluster, name: name}, count) do
+  defp log_dropped_casts(%{cluster: cluster, name: name}, cause, count) do
     Reporter.log(
       Table.Config.reporter(cluster),
       :warning,
-      "#{inspect(cluster)}: the ring #{inspect(name)} dropped #{count} casts: their partition " <>
-        "moved or failed; a call would wait for it"
+      "#{inspect(cluster)}: the ring #{inspect(name)} dropped #{count} casts: #{explain(cause)}"
     )
   end
+
+  defp explain(:dropped_cast), do: "their partition moved or failed; a call would wait for it"
+
+  defp explain(:misrouted_cast),
+    do: "their key belongs to another partition; use the same :partitions on all nodes"
 
   defp handler!({module, argument}) when is_atom(module) and module != nil,
     do: {loaded!(module), argument}
@@ -321,43 +330,48 @@ defmodule Tiebeam.Ring do
   @spec call(t, Registry.name(), term, non_neg_integer, %{deliver: function, resend?: boolean}) ::
           {:ok, term} | {:error, term}
   def call({cluster, name} = ring, key, request, timeout, delivery) when is_integer(timeout) do
-    check_key!(key)
+    call = %{key: key, encoded_key: encode_key!(key), request: request}
 
     Telemetry.routed_span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
-      FencedCall.run(timeout, fn -> call_owner(ring, key, request, now() + timeout, delivery) end)
+      FencedCall.run(timeout, fn -> call_owner(ring, call, now() + timeout, delivery) end)
     end)
   end
 
-  defp call_owner(ring, key, request, deadline, delivery) do
+  defp call_owner(ring, call, deadline, delivery) do
     remaining = max(deadline - now(), 0)
 
-    with partition when partition != nil <- find_partition(ring, key),
+    with partition when partition != nil <- find_partition(ring, call.encoded_key),
          {pid, _token} <- holder(ring, partition),
-         true <- node(pid) in [node() | Node.list(:connected)] do
+         true <- node(pid) == node() or node(pid) in Node.list(:connected),
+         :ok <- if(Partition.current?(pid, partition), do: :calling_self, else: :ok) do
       replaced? = fn -> replaced?(ring, partition, pid) end
+      message = {:ring_call, partition, call.key, call.request}
 
-      case delivery.deliver.(pid, {:ring_call, partition, key, request}, remaining, replaced?) do
+      case delivery.deliver.(pid, message, remaining, replaced?) do
         {:ok, {:error, {:not_owner, _hint}}} ->
-          retry_call(ring, key, request, deadline, delivery)
+          retry_call(ring, call, deadline, delivery)
 
         {:ok, {:error, {:failed, text}} = error} when is_binary(text) ->
           {error, node(pid)}
 
         {:error, reason} when delivery.resend? and reason in [:timeout, {:down, :replaced}] ->
           # The first request may have taken effect.
-          with {{:error, :no_owner}, nil} <- retry_call(ring, key, request, deadline, delivery),
+          with {{:error, :no_owner}, nil} <- retry_call(ring, call, deadline, delivery),
                do: {{:error, :timeout}, node(pid)}
 
         {:error, :noproc} ->
-          retry_call(ring, key, request, deadline, delivery)
+          retry_call(ring, call, deadline, delivery)
 
         result ->
           {result, node(pid)}
       end
     else
+      :calling_self ->
+        {{:error, :calling_self}, nil}
+
       # A disconnected owner is down or cut off, so the partition will be reassigned.
       unreachable when unreachable in [nil, false] ->
-        retry_call(ring, key, request, deadline, delivery)
+        retry_call(ring, call, deadline, delivery)
     end
   end
 
@@ -367,14 +381,14 @@ defmodule Tiebeam.Ring do
     end)
   end
 
-  defp retry_call({cluster, name} = ring, key, request, deadline, delivery) do
+  defp retry_call({cluster, name} = ring, call, deadline, delivery) do
     remaining = deadline - now()
 
     with :ok <- if(remaining > 0, do: :ok, else: {:error, :no_owner}),
          :ok <- Manager.check_quorum(cluster, :ring, name) do
       Process.sleep(min(remaining, @poll_interval))
       FencedCall.await_lease()
-      call_owner(ring, key, request, deadline, delivery)
+      call_owner(ring, call, deadline, delivery)
     else
       error -> {error, nil}
     end
@@ -396,9 +410,7 @@ defmodule Tiebeam.Ring do
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}
   def cast(ring, key, request) do
-    check_key!(key)
-
-    with partition when partition != nil <- find_partition(ring, key),
+    with partition when partition != nil <- find_partition(ring, encode_key!(key)),
          {pid, _token} <- holder(ring, partition) do
       Forwarder.cast(pid, {:ring_cast, partition, key, request})
     else
@@ -413,25 +425,50 @@ defmodule Tiebeam.Ring do
   """
   @spec partition_for(t, Registry.name()) :: partition
   def partition_for({cluster, name} = ring, key) do
-    check_key!(key)
-
-    find_partition(ring, key) ||
+    find_partition(ring, encode_key!(key)) ||
       raise ArgumentError,
             "unknown ring #{inspect(name)}: no known node of #{inspect(cluster)} runs it"
   end
 
-  defp find_partition(ring, key) do
-    with count when count != nil <- count(ring), do: Placement.partition(key, count)
+  defp find_partition(ring, encoded_key) do
+    with count when count != nil <- count(ring), do: Native.partition(encoded_key, count)
   end
 
-  defp count(ring), do: setting(ring, :partitions)
+  defp count(ring), do: ring |> settings() |> setting(:partitions)
 
-  # Reads a setting from the first node that advertises a valid one.
-  defp setting({cluster, name}, key) do
-    Manager.find_value(cluster, :ring, name, fn meta ->
-      number = meta[key]
-      if is_integer(number) and number in 1..Placement.max_slots(), do: number
-    end)
+  # Returns the metadata of the lowest partition's owner, or else of any participant. A node that
+  # joins with another count gets no partitions, so it must not decide how keys are hashed.
+  defp settings({cluster, name} = ring) do
+    with {owner, _token} <- holder(ring, 0),
+         metadata = Group.metadata(cluster, Manager.group(:ring, name), owner),
+         count when count != nil <- setting(metadata, :partitions) do
+      metadata
+    else
+      nil -> cluster |> Manager.all(:ring, name) |> find_settings(ring)
+    end
+  end
+
+  defp find_settings(participants, {cluster, name}) do
+    valid = Enum.filter(participants, &setting(elem(&1, 1), :partitions))
+
+    owners =
+      case Enum.uniq(for {_pid, metadata} <- valid, do: metadata.partitions) do
+        [_, _ | _] = counts -> Enum.sort(Manager.holders(cluster, :ring, name, Enum.max(counts)))
+        _agreed -> []
+      end
+
+    owner = Enum.find_value(owners, fn {_partition, pid} -> List.keyfind(valid, pid, 0) end)
+    with {_pid, metadata} <- owner || List.first(valid), do: metadata
+  end
+
+  defp setting(metadata, key) do
+    case metadata do
+      %{^key => number} when is_integer(number) ->
+        if number in 1..Placement.max_slots(), do: number
+
+      _invalid ->
+        nil
+    end
   end
 
   @doc """
@@ -475,7 +512,9 @@ defmodule Tiebeam.Ring do
   """
   @spec followers(t, partition) :: [node]
   def followers(ring, partition) when is_integer(partition) and partition >= 0 do
-    case {count(ring), setting(ring, :followers)} do
+    settings = settings(ring)
+
+    case {setting(settings, :partitions), setting(settings, :followers)} do
       {count, followers} when count == nil or followers == nil or partition >= count -> []
       {count, followers} -> Native.followers(view(ring, count), partition, followers)
     end
@@ -506,7 +545,7 @@ defmodule Tiebeam.Ring do
     participants =
       members |> View.participants() |> Map.drop(Manager.excluded_nodes(cluster, policy))
 
-    View.new({:ring, name}, count, count, policy, held, participants)
+    View.new(Manager.ranking_key(:ring, name), count, count, policy, held, participants)
   end
 
   @doc """
@@ -524,8 +563,11 @@ defmodule Tiebeam.Ring do
   @spec drain(t, timeout) :: :ok | {:error, :not_started}
   def drain({cluster, name}, timeout \\ 30_000), do: Manager.drain(cluster, :ring, name, timeout)
 
-  defp check_key!(key) do
-    with {:error, reason} <- Name.encode(key), do: raise(ArgumentError, Registry.describe(reason))
+  defp encode_key!(key) do
+    case Name.encode(key) do
+      {:ok, bytes} -> bytes
+      {:error, reason} -> raise ArgumentError, Registry.describe(reason)
+    end
   end
 
   defp now, do: System.monotonic_time(:millisecond)

@@ -13,7 +13,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Pacer, Wire}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.Policy
+  alias Tiebeam.Placement.{Policy, Strong}
 
   # Retry delay while the cluster is down, in milliseconds.
   @retry_delay 100
@@ -96,7 +96,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   voters.
   """
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()] | nil
-  def all(cluster, name) do
+  def all(cluster, name), do: unless(strong?(cluster, name), do: replicated(cluster, name))
+
+  # If the nodes' consistency differs, callers reach the holders of Raft claims.
+  defp strong?(cluster, name), do: Strong.holder(cluster, :ring, name, 0) != nil
+
+  defp replicated(cluster, name) do
     entries =
       Table.if_running(nil, fn -> cluster |> Mirror.fetch!(name) |> Wire.children() end) ||
         cluster |> Group.members(group(name)) |> Enum.find_value(&remote_children/1)
@@ -111,9 +116,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   @doc "Counts what `all/2` returns, in constant time if the supervisor runs on this node."
   @spec count(Tiebeam.name(), Registry.name()) :: Table.Counts.t() | nil
   def count(cluster, name) do
-    with nil <- Table.if_running(nil, fn -> cluster |> Mirror.fetch!(name) |> Mirror.count() end),
-         children when is_list(children) <- all(cluster, name),
-         do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
+    unless strong?(cluster, name) do
+      with nil <-
+             Table.if_running(nil, fn -> cluster |> Mirror.fetch!(name) |> Mirror.count() end),
+           children when is_list(children) <- replicated(cluster, name),
+           do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
+    end
   end
 
   @doc "Returns whether the local replica has a child. Nodes of 0.2.0-e call this too."

@@ -48,8 +48,10 @@ defmodule Tiebeam.Placement.Eventual do
         do: {Map.fetch!(by_key, key), pid}
   end
 
-  defp key(:singleton, name, 0), do: {:tiebeam, :singleton, name}
-  defp key(kind, name, slot), do: {:tiebeam, kind, name, slot}
+  @doc "Returns the name of a slot's claim."
+  @spec key(Manager.kind(), Registry.name(), slot :: non_neg_integer) :: Registry.name()
+  def key(:singleton, name, 0), do: {:tiebeam, :singleton, name}
+  def key(kind, name, slot), do: {:tiebeam, kind, name, slot}
 
   @spec request(Native.reconciler_action(), Reconciler.server(), Manager.t()) ::
           {reference, Reconciler.request()}

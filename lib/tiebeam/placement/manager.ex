@@ -10,7 +10,7 @@ defmodule Tiebeam.Placement.Manager do
   # |---|---|
   # | process group, in the `:default` scope | `{:tiebeam, kind, name}`; metadata is a map: see `Tiebeam.Placement.Participant` |
   # | slot claim, of kind singleton | `{kind, name, slot}`; its value is `{manager, %{}}`. Without voters: see `Tiebeam.Placement.Eventual` |
-  # | task, for `Tiebeam.Placement.View` | `{kind, name}` |
+  # | task, for `Tiebeam.Placement.View` | `{kind, name}`, or a singleton's name |
   #
   # A singleton has one slot, whose claim has the singleton's name. With voters, the nodes queue for
   # it in the Raft group, so they need no process group and no row in `Tiebeam.Table.Managers`.
@@ -51,7 +51,7 @@ defmodule Tiebeam.Placement.Manager do
   - `release_timeout` - `nil` if the runners limit their own release.
   - `cooldown`, `claim_metadata` - a singleton's options.
   - `on_lost` - called with `:lost` in a new process, after a lost slot's runner has exited.
-  - `stored_kinds` - for a supervisor with voters, returns the kinds of node that its children need.
+  - `stored_kinds` - for a supervisor, returns the kinds of node that the children in Raft need.
   """
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -162,12 +162,6 @@ defmodule Tiebeam.Placement.Manager do
     for {pid, meta} <- Group.lookup(cluster, group(kind, name)), plain_map?(meta), do: {pid, meta}
   end
 
-  @doc "Like `Enum.find_value/2` over the metadata of `all/3`, but reads only what it needs."
-  @spec find_value(Tiebeam.name(), kind, Registry.name(), (map -> value)) :: value | nil
-        when value: term
-  def find_value(cluster, kind, name, fun),
-    do: Group.find_value(cluster, group(kind, name), &(plain_map?(&1) && fun.(&1)))
-
   defp plain_map?(term), do: is_map(term) and not is_struct(term)
 
   @doc "Returns the nodes that can take slots, sorted."
@@ -197,8 +191,12 @@ defmodule Tiebeam.Placement.Manager do
   def group(kind, name), do: {:tiebeam, kind, name}
 
   @doc "Returns the process group of a pool's workers, or of a singleton's child."
-  def workers(:pool, name), do: {:tiebeam, :workers, name}
-  def workers(:singleton, name), do: {:tiebeam, :child, name}
+  defdelegate workers(kind, name), to: Registry.WorkerCache
+
+  @doc "Returns the key by which nodes are ranked for the slots."
+  @spec ranking_key(kind, Registry.name()) :: Registry.name()
+  def ranking_key(:singleton, name), do: name
+  def ranking_key(kind, name), do: {kind, name}
 
   @doc """
   Returns the nodes that get no slots: those of another Raft group, and those that run the

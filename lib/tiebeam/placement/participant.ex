@@ -12,6 +12,8 @@ defmodule Tiebeam.Placement.Participant do
   # | `:labels` | a map of up to 16 binary pairs, each key and value of at most 64 bytes | `%{}` |
   # | `:pinned` | up to 256 slots that an operator moved here, or that declined to move | `[]` |
   # | `:partitions`, `:followers` | rings only: the number of partitions, and of followers per partition | |
+  # | `:settings` | rings and pools: see `Tiebeam.Placement.Manager.Settings` | |
+  # | `:ranks_by_name` | `true` for an eventual singleton in Rust that can rank nodes as the BEAM does | |
 
   @default_weight 100
   @max_weight 1000

@@ -41,8 +41,10 @@ defmodule Tiebeam.Placement.Strong do
     end
   end
 
-  defp key(:singleton, name, 0), do: name
-  defp key(kind, name, slot), do: {kind, name, slot}
+  @doc "Returns the name of a slot's claim."
+  @spec key(Manager.kind(), name :: term, slot) :: term
+  def key(:singleton, name, 0), do: name
+  def key(kind, name, slot), do: {kind, name, slot}
 
   @doc "Returns the holder of each assigned slot, by number."
   @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), slots :: non_neg_integer) :: %{

@@ -29,8 +29,10 @@ defmodule Tiebeam.Registry.WorkerCache do
     ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
   end
 
-  defp workers(:pool, name), do: {:tiebeam, :workers, name}
-  defp workers(:singleton, name), do: {:tiebeam, :child, name}
+  @doc "Returns the process group of a pool's workers, or of a singleton's child."
+  @spec workers(:pool | :singleton, name :: term) :: tuple
+  def workers(:pool, name), do: {:tiebeam, :workers, name}
+  def workers(:singleton, name), do: {:tiebeam, :child, name}
 
   # Concurrent callers share a mark. Otherwise they could keep invalidating each other's values.
   defp fill(table, key, read) do

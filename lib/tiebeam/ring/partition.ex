@@ -5,22 +5,25 @@ defmodule Tiebeam.Ring.Partition do
 
   use GenServer
 
+  alias Tiebeam.Native
   alias Tiebeam.Placement.{Lease, Manager}
+  alias Tiebeam.Registry.Name
 
   # In milliseconds. The manager never blocks on user code.
   @ack_timeout 1_000
 
-  @enforce_keys [:manager, :module, :partition, :lease, :state]
+  @enforce_keys [:manager, :module, :partition, :count, :lease, :state]
   defstruct @enforce_keys
 
   @doc "Starts the process, linked to the caller, and does not wait for `on_own`."
-  @spec start_link(module, argument :: term, Tiebeam.Ring.partition(), Lease.t()) ::
+  @spec start_link(module, argument :: term, Tiebeam.Ring.partition(), pos_integer, Lease.t()) ::
           pid
-  def start_link(module, argument, partition, lease) do
+  def start_link(module, argument, partition, count, lease) do
     runner = %__MODULE__{
       manager: self(),
       module: module,
       partition: partition,
+      count: count,
       lease: lease,
       state: argument
     }
@@ -30,8 +33,15 @@ defmodule Tiebeam.Ring.Partition do
     pid
   end
 
+  @doc "Returns whether the caller is the process of this partition under this manager."
+  @spec current?(manager :: pid, Tiebeam.Ring.partition()) :: boolean
+  def current?(manager, partition), do: match?({^manager, ^partition}, Process.get(__MODULE__))
+
   @impl true
-  def init(runner), do: {:ok, runner, {:continue, :own}}
+  def init(runner) do
+    Process.put(__MODULE__, {runner.manager, runner.partition})
+    {:ok, runner, {:continue, :own}}
+  end
 
   @impl true
   def handle_continue(:own, runner) do
@@ -51,12 +61,26 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   @impl true
-  def handle_call({:ring_call, _partition, _key, _request} = call, from, runner) do
-    if await_lease(runner) do
-      serve(call, from, runner)
-    else
-      GenServer.reply(from, {:error, {:not_owner, nil}})
-      release(runner, :lost)
+  def handle_call({:ring_call, partition, key, _request} = call, from, runner) do
+    cond do
+      not own_key?(runner, key) ->
+        text = "key #{inspect(key)} does not belong to partition #{partition} of #{runner.count}"
+        {:reply, {:error, {:bad_request, text}}, runner}
+
+      await_lease(runner) ->
+        serve(call, from, runner)
+
+      true ->
+        GenServer.reply(from, {:error, {:not_owner, nil}})
+        release(runner, :lost)
+    end
+  end
+
+  # A caller may have hashed the key with another partition count.
+  defp own_key?(runner, key) do
+    case Name.encode(key) do
+      {:ok, bytes} -> Native.partition(bytes, runner.count) == runner.partition
+      {:error, _reason} -> false
     end
   end
 
@@ -90,12 +114,19 @@ defmodule Tiebeam.Ring.Partition do
 
   @impl true
   def handle_cast({{:ring_cast, partition, key, request}, backlog}, runner) do
-    if await_lease(runner) do
-      {:noreply, state} = runner.module.handle_cast(partition, key, request, runner.state)
-      Manager.Casts.handled(backlog)
-      {:noreply, %{runner | state: state}}
-    else
-      release(runner, :lost)
+    cond do
+      not own_key?(runner, key) ->
+        send(runner.manager, {:notice, :misrouted_cast, partition})
+        Manager.Casts.handled(backlog)
+        {:noreply, runner}
+
+      await_lease(runner) ->
+        {:noreply, state} = runner.module.handle_cast(partition, key, request, runner.state)
+        Manager.Casts.handled(backlog)
+        {:noreply, %{runner | state: state}}
+
+      true ->
+        release(runner, :lost)
     end
   end
 

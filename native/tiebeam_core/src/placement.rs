@@ -52,6 +52,7 @@ mod policy;
 mod presence;
 mod route;
 mod share;
+mod shared_settings;
 pub mod supervision;
 mod turn;
 
@@ -67,6 +68,8 @@ pub use participant::{
 pub use policy::{Label, Policy, Rebalance};
 pub use presence::Presence;
 pub use route::route;
+#[doc(hidden)]
+pub use shared_settings::SharedSettings;
 pub use turn::{Moves, Turn, View};
 
 use alloc::collections::{BTreeMap, BTreeSet};

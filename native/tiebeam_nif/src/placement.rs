@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustler::{Atom, Binary, Env, Error, NifResult, Term};
 use tiebeam_core::placement::{
-    self, Label, MAX_SLOTS, Moves, Participant, Policy, Presence, Rebalance, Task, View,
+    self, Label, MAX_SLOTS, Moves, Participant, Policy, Presence, Rebalance, SharedSettings, Task,
+    View,
 };
 use tiebeam_core::{Duration, Instant, Kind, NodeName};
 
-use crate::terms::{node_atom, node_name};
+use crate::terms::{binary, node_atom, node_name};
 
 mod atoms {
     rustler::atoms! {
@@ -54,6 +55,31 @@ type PresenceTerm = (bool, usize, bool);
 fn yields_supervisor(beam: PresenceTerm, rust: PresenceTerm) -> bool {
     let presence = |(children, partitions, eligible)| Presence::new(children, partitions, eligible);
     presence(beam).yields_to(presence(rust), Kind::Beam)
+}
+
+/// `settings_digest(is_eventual, replicas, followers, policy, away_from) :: digest`
+#[rustler::nif]
+fn settings_digest<'a>(
+    env: Env<'a>,
+    is_eventual: bool,
+    replicas: usize,
+    followers: usize,
+    policy: PolicyTerm<'a>,
+    away_from: Binary<'a>,
+) -> NifResult<Binary<'a>> {
+    let mut settings = SharedSettings::default();
+    settings.is_eventual = is_eventual;
+    settings.replicas = replicas;
+    settings.followers = followers;
+    settings.policy = self::policy(policy)?;
+    settings.away_from = away_from.to_vec();
+    Ok(binary(env, &settings.digest()))
+}
+
+/// `differing_settings(own, other) :: [name]`
+#[rustler::nif]
+fn differing_settings(own: Binary<'_>, other: Binary<'_>) -> Vec<&'static str> {
+    SharedSettings::differences(&own, &other).collect()
 }
 
 /// `{node, weight, labels, draining, cordoned, pinned}`

@@ -12,7 +12,7 @@
 //
 // The path of a cast to a ring:
 //
-// 1. `ring` hashes the key, and sends the cast to the member that holds its partition.
+// 1. `ring/routing` hashes the key, and `ring` sends the cast to the member with its partition.
 // 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`.
 // 3. `dispatch`, which the runner calls, moves it to the `schedule`, behind its key's other casts.
 // 4. A worker takes it from there. `ring` decodes it and runs the handler, which `running_casts`
@@ -27,8 +27,8 @@
 // 4. `dispatch` spawns a job for it. `ring` runs the handler, and replies through the `request`.
 //
 // Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
-// holds a singleton without Raft, `links` warns children of a stop, and `restart` restarts a
-// failed member or a replica of a state `machine`.
+// holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
+// differ, and `restart` restarts a failed member or a replica of a state `machine`.
 
 mod call_span;
 mod callbacks;
@@ -41,6 +41,7 @@ mod lease;
 mod links;
 mod machine;
 mod member;
+mod mismatch;
 mod poison;
 mod pool;
 mod queue;

@@ -1,30 +1,45 @@
 defmodule Tiebeam.Placement.Manager.NodeKind do
   @moduledoc false
   # Keeps BEAM and Rust nodes from sharing a dynamic supervisor: neither can start the other's
-  # children. `tiebeam_core::placement::Presence` decides which kind runs it.
+  # children. Nor can nodes with another `:consistency`, which store them elsewhere.
+  # `tiebeam_core::placement::Presence` decides which kind runs it.
 
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
   alias Tiebeam.{Native, Table}
-  alias Tiebeam.Placement.{Manager, View}
-  alias Tiebeam.Placement.Manager.State
+  alias Tiebeam.Placement.{Eventual, Manager, Strong, View}
+  alias Tiebeam.Placement.Manager.{Settings, State}
 
   @doc "Updates `excluded?` from the tables, and logs when this node becomes excluded."
   @spec check(State.t()) :: State.t()
   def check(%{manager: %{stored_kinds: nil}} = state), do: state
 
-  def check(%{manager: manager} = state) do
-    excluded? = Table.if_running(state.excluded?, fn -> excluded?(manager) end)
+  def check(state) do
+    Table.if_running(state, fn ->
+      owners = other_owners(state)
 
-    if excluded? and not state.excluded? do
-      State.log(
-        state,
-        "this node gets no partitions of the supervisor #{inspect(manager.name)}, which belongs " <>
-          "to Rust nodes; give the Elixir supervisor another name"
-      )
+      if owners && not state.excluded? do
+        State.log(
+          state,
+          "this node gets no partitions of #{State.describe(state)}, which belongs to #{owners}"
+        )
+      end
+
+      %{state | excluded?: owners != nil}
+    end)
+  end
+
+  defp other_owners(%{manager: manager} = state) do
+    cond do
+      "consistency" in state.mismatches and yields_consistency?(manager) ->
+        "nodes with another :consistency; use the same on all"
+
+      manager.claims == Strong and yields_to_rust?(manager) ->
+        "Rust nodes; give the Elixir supervisor another name"
+
+      true ->
+        nil
     end
-
-    %{state | excluded?: excluded?}
   end
 
   @doc "Returns the participants that can share the slots with this node."
@@ -41,7 +56,27 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
   def only(participants, cluster, kind),
     do: Map.filter(participants, fn {node, _attributes} -> kind(cluster, node) == kind end)
 
-  defp excluded?(%{cluster: cluster, name: name} = manager) do
+  # The eventual nodes are the BEAM's side of the core's rule, and so win a tie, also against Rust.
+  defp yields_consistency?(%{cluster: cluster, name: name} = manager) do
+    {others, own} =
+      cluster
+      |> Manager.all(:ring, name)
+      |> Enum.split_with(&("consistency" in Settings.differences(manager, elem(&1, 1))))
+
+    strong? = manager.claims == Strong
+    eventual = presence(manager, Eventual, if(strong?, do: others, else: own))
+    strong = presence(manager, Strong, if(strong?, do: own, else: others))
+    Native.yields_supervisor(eventual, strong) != strong?
+  end
+
+  defp presence(%{cluster: cluster, name: name} = manager, claims, members) do
+    children? = claims == Strong and manager.stored_kinds.(cluster, name) != []
+    held = claims.holders(cluster, :ring, name, manager.slots)
+    eligible? = Manager.eligible?(cluster, name, manager.policy, View.participants(members))
+    {children?, map_size(held), eligible?}
+  end
+
+  defp yields_to_rust?(%{cluster: cluster, name: name} = manager) do
     participants = cluster |> Manager.all(:ring, name) |> View.participants()
     holders = manager.claims.holders(cluster, :ring, name, manager.slots)
     held = Enum.frequencies_by(holders, fn {_slot, pid} -> kind(cluster, node(pid)) end)

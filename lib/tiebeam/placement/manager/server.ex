@@ -11,7 +11,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.{Native, OTP, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
-  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Tree, Workers}
+  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Settings, Tree, Workers}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -27,7 +27,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
-      state = %State{manager: manager, attributes: manager.attributes}
+      state = %State{manager: Settings.put_digest(manager), attributes: manager.attributes}
       {:ok, start_reconciler(Admin.restore(state))}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
@@ -289,8 +289,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   # ---- the reconciler
 
   defp start_reconciler(%{manager: manager} = state) do
-    task = if manager.kind == :singleton, do: manager.name, else: {manager.kind, manager.name}
-    {:ok, name} = Name.encode(task)
+    {:ok, name} = Name.encode(Manager.ranking_key(manager.kind, manager.name))
 
     settings = %{
       name: name,
@@ -357,7 +356,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Performs an action, and returns the resulting events.
   defp perform(:look, state) do
-    state = NodeKind.check(state)
+    state = state |> Settings.check() |> NodeKind.check()
     {Groups.snapshot(state), state}
   end
 
@@ -402,7 +401,8 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp perform(:warn_unlike, state) do
     log(
       state,
-      "partition count mismatch: no partitions move until all nodes use the same count"
+      "partition count mismatch in #{State.describe(state)}: no partitions move until all " <>
+        "nodes use the same :partitions"
     )
 
     {[], state}

@@ -19,7 +19,8 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
   #   pins for other reasons.
   # - `retired?`: whether the application has drained this node, which no operator can undo.
-  # - `excluded?`: whether this is a supervisor that belongs to Rust nodes.
+  # - `excluded?`: whether this is a supervisor that belongs to another kind of node.
+  # - `mismatches`: the settings that differ between the participants.
   # - `backlogs`: each runner's counter of unhandled casts.
 
   alias Tiebeam.Placement.Manager.Requests
@@ -33,7 +34,7 @@ defmodule Tiebeam.Placement.Manager.State do
               [workers: %{}, children: %{}, listed: %{}, started?: false, interrupted?: false] ++
               [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
               [pinned: [], cordoned?: false, retired?: false, excluded?: false, backlogs: %{}] ++
-              [exit_reason: :normal, stopping?: false, stopped?: false]
+              [mismatches: [], exit_reason: :normal, stopping?: false, stopped?: false]
 
   @type t :: %__MODULE__{}
 
@@ -44,12 +45,17 @@ defmodule Tiebeam.Placement.Manager.State do
   def log(%{manager: %{cluster: cluster}}, text),
     do: Reporter.log(Table.Config.reporter(cluster), :warning, "#{inspect(cluster)}: #{text}")
 
+  @spec describe(t) :: String.t()
+  def describe(%{manager: manager}) when is_dynamic_supervisor(manager),
+    do: "the supervisor #{inspect(manager.name)}"
+
+  def describe(%{manager: manager}), do: "the #{manager.kind} #{inspect(manager.name)}"
+
   @spec describe(t, slot :: non_neg_integer) :: String.t()
   def describe(%{manager: %{kind: :ring} = manager}, slot),
     do: "partition #{slot} of the ring #{inspect(manager.name)}"
 
-  def describe(%{manager: %{kind: :singleton, name: name}}, 0),
-    do: "the singleton #{inspect(name)}"
+  def describe(%{manager: %{kind: :singleton}} = state, 0), do: describe(state)
 
   def describe(%{manager: manager}, slot),
     do: "worker #{slot} of the pool #{inspect(manager.name)}"

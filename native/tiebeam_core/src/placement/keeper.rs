@@ -228,6 +228,16 @@ impl Keeper {
         self.settings.ends_drained = true;
     }
 
+    /// Replaces [`Settings::name`], the key by which nodes are ranked. Call it before
+    /// [`Event::Seen`].
+    #[doc(hidden)]
+    pub fn rank_by(&mut self, key: &[u8]) {
+        if self.settings.name != key {
+            self.settings.name = key.to_vec();
+            self.planned = false;
+        }
+    }
+
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         if self.stopped {

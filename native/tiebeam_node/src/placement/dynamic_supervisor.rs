@@ -5,6 +5,7 @@ mod child;
 mod exclusion;
 mod failing;
 mod instance;
+mod listing;
 mod node_kind;
 mod owner;
 mod partition;
@@ -37,7 +38,6 @@ use crate::term::message::{DecodeError, FromTerm};
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::paused_clock::pace;
-use child::Child;
 pub use child::ClusterChild;
 pub use failing::FailingChild;
 use owner::tagged;
@@ -128,7 +128,8 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// BEAM nodes can use the supervisor through `Tiebeam.DynamicSupervisor`, for example by passing
 /// `{MyApp.Cluster, "devices"}` and `%{id: "kitchen", start: {:factory, "lamp", 60}}` to
 /// `start_child`. A supervisor runs either on Rust nodes or on BEAM nodes: if both start it, one
-/// kind logs a warning and gets no partitions.
+/// kind logs a warning and gets no partitions. A Rust node can use an Elixir supervisor of either
+/// consistency in the same way, except that it cannot describe an Elixir child to start.
 ///
 /// # Guarantees
 ///
@@ -443,29 +444,6 @@ impl DynamicSupervisor {
         self.settings
             .names()
             .whereis((&self.settings.name, id.into()))
-    }
-
-    /// Returns all child ids with their pids, in no particular order. A child without a pid is
-    /// about to start, possibly on another node.
-    ///
-    /// # Errors
-    /// As for [`Kv::list`](crate::Kv::list).
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn children(&self) -> Result<Vec<(Name, Option<Pid>)>, LeadershipError> {
-        let rows = self
-            .settings
-            .task
-            .cluster
-            .kv()
-            .list(prefix("child", &self.settings.name, None))
-            .await?;
-        let ids = rows.into_iter().filter_map(|row| {
-            let (_, child) = row.value::<(u32, Child)>().ok()?;
-            Name::from_term(&child.id).ok()
-        });
-        Ok(ids.map(|id| (id.clone(), self.whereis(id))).collect())
     }
 }
 

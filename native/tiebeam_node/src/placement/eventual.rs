@@ -1,23 +1,27 @@
-//! Claims for eventual singletons, which use a registry name instead of Raft.
+//! Eventual claims, which use a registry name instead of Raft.
 //!
 //! In the `default` scope, `{tiebeam, singleton, Name}` is both the name of the active node's
-//! process and the group of all participants. `Tiebeam.Singleton.Eventual` uses the same names on
-//! the BEAM.
+//! process and the group of all participants. `{tiebeam, ring, Name, Slot}` names the holder of a
+//! partition of a BEAM supervisor. `Tiebeam.Placement.Eventual` uses the same names.
 
 use std::time::Duration;
 
-use tiebeam_core::placement::keeper::{Event, Refused, Sharing};
-use tiebeam_wire::Pid;
+use tiebeam_core::placement::keeper::{Event, Refused, Seen, Sharing};
+use tiebeam_wire::{Atom, Pid};
 
 use super::singleton::SingletonHolder;
-use super::task::Task;
+use super::task::{SlotHolder, Task};
 use crate::cluster::leadership::Token;
 use crate::cluster::registry::{RegisterOptions, RegistryError};
 use crate::node::process::Signal;
+use crate::term::name::Name;
 use crate::util::time::core_duration;
 
 /// Placeholder token for applications. Without consensus, a token cannot fence anything.
 pub(super) const NO_TOKEN: Token = Token(0);
+
+/// Metadata key of Rust participants that rank by the bare name beside a BEAM participant.
+pub(super) const RANKS_BY_NAME: &str = "ranks_by_name";
 
 impl Task {
     /// Whether the claim is a registry name rather than a Raft claim.
@@ -31,6 +35,26 @@ impl Task {
             true => Sharing::Eventual { cooldown },
             false => Sharing::Standby { cooldown },
         };
+    }
+
+    /// Returns the key by which nodes rank for a free singleton. All participants need the same, or
+    /// each may wait for another.
+    ///
+    /// BEAM nodes use the bare name, and Rust nodes up to 0.2.0-i use `{singleton, Name}`. This node
+    /// follows the BEAM only if all Rust nodes do. Draining nodes do not count, so the key does not
+    /// change between their release of the name and their exit.
+    pub(super) fn ranking_key(&self, seen: &Seen) -> Name {
+        let candidates = seen.participants.iter().filter(|(_, it)| !it.draining);
+        let (beam, rust): (Vec<_>, Vec<_>) = candidates.partition(|(node, _)| self.is_beam(node));
+        let is_rust = |pid: &Pid| rust.iter().any(|(it, _)| pid.node == it.as_str());
+        let all_follow = || {
+            let mut participants = self.participant_metadata();
+            participants.all(|(pid, meta)| !is_rust(&pid) || meta.get_atom(RANKS_BY_NAME).is_some())
+        };
+        match !beam.is_empty() && all_follow() {
+            true => self.name.clone(),
+            false => self.task_name(),
+        }
     }
 
     /// Registers `own` under the name and returns the event for the slot reconciler. `token` is a
@@ -58,6 +82,18 @@ impl Task {
             token,
             done: true,
         }
+    }
+
+    pub(super) fn eventual_slot(&self, slot: u32) -> Name {
+        let [tiebeam, kind] = ["tiebeam", self.kind].map(|atom| Name::from(Atom::of(atom)));
+        Name::tuple(&[tiebeam, kind, self.name.clone(), slot.into()])
+    }
+
+    /// Returns the holder of a partition of a BEAM supervisor with `consistency: :eventual`.
+    pub(super) fn eventual_holder(&self, slot: u32) -> Option<SlotHolder> {
+        let pid = self.cluster.registry().whereis(self.eventual_slot(slot))?;
+        let token = NO_TOKEN;
+        Some(SlotHolder { pid, token })
     }
 
     /// Returns the active node, from a local table.

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::eventual::NO_TOKEN;
 use super::lease::Lease;
+use super::mismatch::Mismatches;
 use super::restart::is_orderly;
 use super::runner::{self, ReleaseReason, Report, RunnerId, Work};
 use super::task::Task;
@@ -83,6 +84,7 @@ struct Driver<W: Work> {
     /// Operators whose drain waits only for the detached runners.
     drains: Vec<ReplyTo>,
     stand_in: StandIn,
+    mismatches: Mismatches,
     /// Number of registration attempts for an eventual singleton. The reconciler uses it as the
     /// token.
     registered: u64,
@@ -134,6 +136,7 @@ impl<W: Work> Driver<W> {
             calls: 0,
             drains: Vec::new(),
             stand_in,
+            mismatches: Mismatches::default(),
             registered: 0,
             followed: None,
             failure: Term::atom("normal"),
@@ -310,6 +313,11 @@ impl<W: Work> Driver<W> {
                     // Peers of earlier releases rely on the resulting cordon.
                     (seen.able, seen.participants) = (false, BTreeMap::new());
                 }
+                if self.task.is_eventual() {
+                    let key = self.task.ranking_key(&seen);
+                    self.reconciler.rank_by(key.bytes());
+                }
+                self.mismatches.check(&self.task);
                 return Some(Event::Seen(seen));
             }
             Action::Publish(participant) => {
@@ -387,7 +395,7 @@ impl<W: Work> Driver<W> {
             Action::Warn(Warning::Unlike) => {
                 warn!(
                     task = %self.task.group(),
-                    "settings differ between nodes; no slots move until they match"
+                    "settings differ between nodes; no slots move until all use the same `partitions`"
                 );
             }
             Action::Warn(Warning::Denied(slot)) => {

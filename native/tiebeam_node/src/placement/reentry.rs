@@ -36,6 +36,23 @@ tokio::task_local! {
     static CAST: (Arc<Partition>, Term);
     /// Whether the running call is marked.
     static IS_MARKED: bool;
+    /// The ring and the partition of the running `on_own` or `on_release`.
+    static TRANSITION: (Name, u32);
+}
+
+/// Runs `on_own` or `on_release`, during which the partition handles no call.
+pub(super) fn transition_scope<F: Future>(
+    ring: &Name,
+    partition: u32,
+    callback: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    TRANSITION.scope((ring.clone(), partition), callback)
+}
+
+/// Whether this local partition handles no call until the current task's callback returns.
+pub(super) fn blocks(ring: &Name, partition: u32) -> bool {
+    let is_same = |(name, number): &(Name, u32)| *number == partition && name == ring;
+    TRANSITION.try_with(is_same).unwrap_or(false)
 }
 
 /// Runs a cast's handler.

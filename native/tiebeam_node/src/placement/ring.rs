@@ -1,6 +1,7 @@
 //! Rings: keys are hashed to numbered partitions, which are distributed across nodes.
 
 mod attempts;
+mod routing;
 
 use std::fmt;
 use std::future::Future;
@@ -21,7 +22,7 @@ use super::lease::Lease;
 use super::member::TaskMember;
 use super::poison::Poisoned;
 use super::reentry;
-use super::request::{CAST_WAITS, SlotRequest, failed};
+use super::request::{CAST_WAITS, SlotRequest, failed, tagged_error};
 use super::runner::{ReleaseReason, Slot, Work};
 use super::running_casts::RunningCasts;
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
@@ -36,9 +37,15 @@ use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::deferred_log;
 use crate::util::log::{debug, warn};
+use crate::util::log_throttle::LogThrottle;
 use crate::util::panic::{caught, is_poisoned};
 use crate::util::paused_clock::pace;
+use crate::util::sync::Mutex;
 pub(super) use attempts::Attempts;
+use routing::Counts;
+
+/// The metadata key of a participant's partition count.
+const PARTITIONS: &str = "partitions";
 
 /// Callbacks that serve the ring partitions owned by this node.
 ///
@@ -183,14 +190,15 @@ pub trait RingHandler: Send + Sync + 'static {
 /// Each partition has at most one owner, with the same guarantee as a
 /// [`Singleton`](crate::Singleton). An owner releases a partition before another node acquires it.
 /// An owner that loses a partition because it cannot reach a quorum is notified before another node
-/// can acquire it. Ownership changes require a quorum. All nodes must use the same partition count;
-/// nothing moves while they differ.
+/// can acquire it. Ownership changes require a quorum. All nodes must use the same partition count.
+/// While the counts differ, nothing moves, and requests are routed by the count of the owners.
 ///
 /// `on_own`, calls and casts are polled, and replies are sent, only while the owner's lease is
 /// valid.
 #[derive(Clone)]
 pub struct Ring {
     pub(super) task: Task,
+    counts: Arc<Counts>,
 }
 
 impl ClusterHandle {
@@ -203,9 +211,10 @@ impl ClusterHandle {
             task: Task {
                 slots: partitions,
                 max_per_node: MAX_SLOTS,
-                meta: vec![("partitions", Term::from(partitions))],
+                meta: vec![(PARTITIONS, Term::from(partitions))],
                 ..Task::new(self, "ring", name.into())
             },
+            counts: self.node().extension(),
         }
     }
 }
@@ -281,6 +290,7 @@ impl Ring {
             running_casts: RunningCasts::new(task.name.clone()),
             name: task.name.clone(),
             partitions: task.slots,
+            warnings: Mutex::default(),
         })
     }
 
@@ -295,20 +305,21 @@ impl Ring {
         self.task.slots
     }
 
-    /// Returns a key's zero-based partition number.
+    /// Returns a key's zero-based partition number, by this handle's partition count.
     pub fn partition_for(&self, key: impl Into<Name>) -> u32 {
         placement::partition(key.into().bytes(), self.task.slots)
     }
 
     /// Returns a partition's last known owner. Reads a local table without blocking.
     pub fn owner(&self, partition: u32) -> Option<SlotHolder> {
-        self.task.holder(partition)
+        let holder = self.task.holder(partition);
+        holder.or_else(|| self.task.eventual_holder(partition))
     }
 
     /// Returns the last known owner of a key's partition. Reads a local table without blocking.
     pub fn node_for(&self, key: impl Into<Name>) -> Option<Atom> {
-        let owner = self.owner(self.partition_for(key))?;
-        Some(owner.pid.node)
+        let (_partition, owner) = self.route(&key.into());
+        Some(owner?.pid.node)
     }
 
     /// Returns whether this node is the last known owner of a key's partition. Reads a local table
@@ -341,6 +352,8 @@ impl Ring {
     /// - [`RingError::Failed`], [`RingError::Call`]: the owner may have handled the request. If
     ///   it freezes, the call ends when another node takes over, with [`CallError::Exit`] and the
     ///   reason `{replaced, Text}`.
+    /// - [`CallError::CallingSelf`]: `on_own` or `on_release` called its own partition, which would
+    ///   wait for it. Nothing was sent.
     ///
     /// # Cancel safety
     /// Dropping the future discards the reply; the request may still be handled.
@@ -417,8 +430,7 @@ impl Ring {
         let request =
             typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
         let key = key.into();
-        let partition = self.partition_for(&key);
-        let Some(owner) = self.owner(partition) else {
+        let (partition, Some(owner)) = self.route(&key) else {
             return Ok(false);
         };
         let message = Term::tuple([
@@ -485,9 +497,26 @@ struct Partitions<H> {
     running_casts: RunningCasts,
     name: Name,
     partitions: u32,
+    warnings: Mutex<LogThrottle>,
 }
 
 impl<H> Partitions<H> {
+    /// Returns the reply to a request that was hashed with another partition count.
+    fn misrouted(&self, partition: u32, key: &Term, is_cast: bool) -> Term {
+        if is_cast && self.warnings.lock().is_due("misrouted") {
+            deferred_log::sync_scope(|| {
+                warn!(
+                    "the ring {} drops casts whose key belongs to another partition; use the same \
+                     `partitions` on all nodes",
+                    self.name
+                );
+            });
+        }
+        let count = self.partitions;
+        let reason = format!("key {key} does not belong to partition {partition} of {count}");
+        tagged_error("bad_request", Term::from(reason))
+    }
+
     /// Logs where a handler panicked, and returns the reply for its caller.
     fn panicked(&self, partition: u32, reason: &Term) -> Term {
         let text = self.inspect_panic(partition, reason);
@@ -509,7 +538,7 @@ impl<H> Partitions<H> {
 
     /// Runs a callback that sets up or discards a partition's state.
     async fn reset<T>(&self, partition: u32, callback: impl Future<Output = T>) -> Result<T, Term> {
-        let result = caught(callback).await;
+        let result = caught(reentry::transition_scope(&self.name, partition, callback)).await;
         match &result {
             Ok(_) => self.poisoned.remove(partition),
             Err(reason) => drop(self.inspect_panic(partition, reason)),
@@ -554,12 +583,7 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
             let kind = if from.is_some() { "call" } else { "cast" };
             crate::node::request::read::<H, _>(kind, &mut request).map_err(|error| error.to_reply())
         } else {
-            let reason = format!(
-                "key {key} does not belong to partition {slot} of {}",
-                self.partitions
-            );
-            let reason = Term::tuple([Term::atom("bad_request"), Term::from(reason)]);
-            Err(Term::tuple([Term::atom("error"), reason]))
+            Err(self.misrouted(slot, &key, from.is_none()))
         };
         let reply = match (call, &from) {
             (Ok(call), Some(from)) => match caught(self.handler.handle_call(slot, key, call)).await

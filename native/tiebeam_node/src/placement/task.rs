@@ -5,7 +5,9 @@
 //! | participant group | `{tiebeam, ring, Name}` or `{tiebeam, pool, Name}`; metadata is a map, with `draining => true` for nodes that accept no more slots |
 //! | slot claim | `{ring, Name, Slot}` or `{pool, Name, Slot}`; the value is `{Pid, #{}}`, where `Pid` handles requests for the slot |
 //! | singleton claim | the singleton's name; the value is `{Pid, Metadata}`. Without voters, see `eventual` |
-//! | task, for [`placement::View`] | `{ring, Name}` or `{pool, Name}` |
+//! | task, for [`placement::View`] | `{ring, Name}` or `{pool, Name}`. For a singleton, see `eventual` |
+//!
+//! `tests/vectors/task_names.txt` has the shared test vectors.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -16,6 +18,8 @@ use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
 
+use super::eventual::RANKS_BY_NAME;
+use super::mismatch::SETTINGS;
 use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant, weight_of};
 use super::singleton::SingletonHolder;
@@ -117,6 +121,14 @@ impl Task {
         self.retains_claims && !self.is_singleton()
     }
 
+    /// Describes the task in logs and health checks.
+    pub(super) fn label(&self) -> String {
+        match self.is_supervisor() {
+            true => format!("supervisor {}", self.name),
+            false => format!("{} {}", self.kind, self.name),
+        }
+    }
+
     pub(super) fn group(&self) -> Name {
         let (tiebeam, kind) = (Atom::of("tiebeam"), Atom::of(self.kind));
         Name::from((tiebeam, kind, &self.name))
@@ -125,6 +137,16 @@ impl Task {
     /// Returns the group of a pool's workers.
     pub(super) fn workers(pool: &Name) -> Name {
         Name::from((Atom::of("tiebeam"), Atom::of("workers"), pool))
+    }
+
+    /// Returns the group of a singleton's server.
+    pub(super) fn server(singleton: &Name) -> Name {
+        Name::from((Atom::of("tiebeam"), Atom::of("child"), singleton))
+    }
+
+    /// Returns the group of the replicas of a BEAM supervisor with `consistency: :eventual`.
+    pub(super) fn replicas(supervisor: &Name) -> Name {
+        Name::from((Atom::of("tiebeam"), Atom::of("replica"), supervisor))
     }
 
     pub(super) fn slot(&self, slot: u32) -> Name {
@@ -152,7 +174,7 @@ impl Task {
     }
 
     /// Returns the metadata of all participants. Metadata that is not a map is ignored.
-    fn participant_metadata(&self) -> impl Iterator<Item = (Pid, Map)> {
+    pub(super) fn participant_metadata(&self) -> impl Iterator<Item = (Pid, Map)> {
         let members = self.cluster.groups().members(self.group()).into_iter();
         members.filter_map(|member| match member.meta_term() {
             Ok(Term::Map(meta)) => Some((member.pid, meta)),
@@ -238,7 +260,7 @@ impl Task {
         self.needs_claims().then(|| self.claims.lease())
     }
 
-    fn task_name(&self) -> Name {
+    pub(super) fn task_name(&self) -> Name {
         Name::from((Atom::of(self.kind), &self.name))
     }
 
@@ -293,6 +315,10 @@ impl Task {
             let followers = Term::from(self.followers as u32);
             meta.insert(Term::atom("followers"), followers);
         }
+        match self.is_eventual() {
+            true => meta.insert(Term::atom(RANKS_BY_NAME), Term::atom("true")),
+            false => meta.insert(Term::atom(SETTINGS), Term::binary(self.settings_digest())),
+        };
         describe(participant, &mut meta);
         meta
     }
@@ -380,6 +406,35 @@ mod tests {
         let config = ClusterConfig::lan().expect(1);
         let cluster = node.cluster(config).await.unwrap();
         (node, cluster)
+    }
+
+    #[tokio::test]
+    async fn names_match_the_shared_vectors() {
+        let (node, cluster) = single_node().await;
+        let name = Name::from(Atom::of("jobs"));
+        let vectors = include_str!("../../tests/vectors/task_names.txt");
+        crate::vectors::replay(vectors, |words| {
+            let mut kinds = ["ring", "pool", "singleton"].into_iter();
+            let kind = kinds.find(|kind| *kind == words[1]).unwrap();
+            let mut task = Task::new(&cluster, kind, name.clone());
+            if kind == "singleton" {
+                let cooldown = Default::default();
+                task.sharing = Sharing::Eventual { cooldown };
+            }
+            let derived = match (words[0], kind) {
+                ("ranking_key", "singleton") => task.ranking_key(&Seen::default()),
+                ("ranking_key", _) => task.task_name(),
+                ("participants", _) | ("eventual_claim", "singleton") => task.group(),
+                ("claim", _) => task.slot(3),
+                ("eventual_claim", _) => task.eventual_slot(3),
+                ("workers", "pool") => Task::workers(&name),
+                ("workers", _) => Task::server(&name),
+                ("replicas", _) => Task::replicas(&name),
+                other => panic!("unknown operation {other:?}"),
+            };
+            derived.to_term().to_string()
+        });
+        node.stop().await;
     }
 
     /// Whether an operation notifies slot placement. Tables are updated before the reply.

@@ -1,6 +1,7 @@
 //! Placement patterns on real Rust nodes, with static addresses instead of epmd.
 
 mod busy_work;
+mod calling_self;
 mod casts;
 mod drains;
 mod dropped_handles;

@@ -30,10 +30,6 @@ impl Task {
         if self.needs_claims() && !self.claims.is_participant() {
             return Err(LeadershipError::NoGroup);
         }
-        let label = match self.is_supervisor() {
-            true => format!("supervisor {}", self.name),
-            false => format!("{} {}", self.kind, self.name),
-        };
         let task = Arc::new(self.clone());
         let stand_in = StandIn::new(Arc::clone(&task));
         let spec = Spec {
@@ -41,7 +37,7 @@ impl Task {
             work,
             stand_in,
         };
-        Supervised::start(&self.cluster, label, self.rejoins, spec).map(TaskMember)
+        Supervised::start(&self.cluster, self.label(), self.rejoins, spec).map(TaskMember)
     }
 }
 

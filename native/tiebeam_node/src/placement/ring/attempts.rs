@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Ring, RingError};
 use crate::node::error::CallError;
-use crate::placement::failover;
+use crate::placement::{failover, reentry};
 use crate::resilience::{Backoff, Delays};
 use crate::term::name::Name;
 use crate::util::time::deadline_in;
@@ -19,6 +19,7 @@ const LOOKUP_BACKOFF: Backoff =
 pub(in crate::placement) struct Attempts<'a> {
     ring: &'a Ring,
     key: &'a Name,
+    /// The key's partition at the last lookup.
     partition: u32,
     timeout: Duration,
     deadline: Instant,
@@ -37,7 +38,7 @@ impl<'a> Attempts<'a> {
         Ok(Self {
             ring,
             key,
-            partition: ring.partition_for(key),
+            partition: 0,
             timeout,
             deadline: deadline_in(timeout),
             mark: None,
@@ -56,16 +57,21 @@ impl<'a> Attempts<'a> {
 
     /// Returns the owner for the next attempt, after a backoff unless it is the first.
     pub(in crate::placement) async fn next_owner(&mut self) -> Result<Pid, RingError> {
-        let partition = self.partition;
         loop {
+            let partition = self.partition;
             match self.delays.as_mut().map(Delays::next_delay) {
                 None => self.delays = Some(LOOKUP_BACKOFF.start()),
                 Some(delay) if delay < self.remaining() => sleep(delay).await,
                 Some(_) => return Err(RingError::NoOwner { partition }),
             }
-            if let Some(owner) = self.ring.owner(partition) {
-                return Ok(owner.pid);
+            let (partition, owner) = self.ring.route(self.key);
+            self.partition = partition;
+            let Some(owner) = owner else { continue };
+            let task = &self.ring.task;
+            if owner.pid.node == *task.node().name() && reentry::blocks(&task.name, partition) {
+                return Err(CallError::CallingSelf.into());
             }
+            return Ok(owner.pid);
         }
     }
 
@@ -93,8 +99,8 @@ impl<'a> Attempts<'a> {
         let (tag, key) = (Term::atom("ring_call"), self.key.to_term());
         let message = Term::tuple([tag, partition.into(), key, request]);
         let has_successor = || {
-            task.holder(partition)
-                .is_some_and(|next| next.pid != *owner)
+            let next = self.ring.owner(partition);
+            next.is_some_and(|next| next.pid != *owner)
         };
         let (node, mark) = (task.node(), self.mark);
         let result = tokio::select! {

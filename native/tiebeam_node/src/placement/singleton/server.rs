@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_core::placement::keeper::Order;
-use tiebeam_wire::{Atom, Pid, Term};
+use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 
 use super::{Singleton, Standby, parse_request, publish_status};
@@ -25,7 +25,6 @@ use crate::placement::runner::{ReleaseReason, Slot, Work};
 use crate::placement::task::Task;
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
-use crate::term::name::Name;
 
 impl Singleton {
     /// Like [`Singleton::start`], but the work is a server, which Rust nodes reach with
@@ -46,7 +45,7 @@ impl Singleton {
     {
         let server = Arc::new(move |token: Option<Token>| server(token.unwrap_or(NO_TOKEN)));
         let (status, active) = watch::channel(None);
-        let group = self.server_group();
+        let group = Task::server(&self.task.name);
         let member = self.task.start(move |task| ServerWork {
             workers: Workers::new(task, group.clone(), Arc::clone(&server)),
             status: status.clone(),
@@ -83,16 +82,20 @@ impl Singleton {
         Ok(Node::read_reply(reply.ok_or(SingletonError::Unavailable)?)?)
     }
 
-    /// The process group of the server, which `Tiebeam.Singleton` also uses.
-    fn server_group(&self) -> Name {
-        Name::from((Atom::of("tiebeam"), Atom::of("child"), &self.task.name))
-    }
-
     /// Finds the server. During a failover the group can also list its predecessor.
     fn target(&self) -> Option<Target> {
-        let active = self.active().or_else(|| self.task.registered());
-        let active = active.map(|holder| holder.pid.node);
-        let servers = self.task.cluster.groups().members(self.server_group());
+        // Callers agree on one server even if the nodes' consistency differs.
+        let claimant = self
+            .task
+            .claims
+            .holder(&self.task.name)
+            .map(|held| held.pid);
+        let active = claimant.or_else(|| Some(self.task.registered()?.pid));
+        let active = active.map(|pid| pid.node);
+        let servers = self
+            .task
+            .cluster
+            .group_members(&Task::server(&self.task.name));
         let server = servers
             .into_iter()
             .max_by_key(|server| Some(&server.pid.node) == active.as_ref())?;

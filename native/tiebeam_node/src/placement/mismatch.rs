@@ -1,0 +1,62 @@
+//! Logs the settings that must be the same on all participants, and are not.
+
+use std::collections::BTreeSet;
+
+use tiebeam_core::placement::SharedSettings;
+use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_wire::Term;
+
+use super::task::Task;
+use crate::util::log::warn;
+
+/// The metadata key of a participant's [`SharedSettings::digest`].
+pub(super) const SETTINGS: &str = "settings";
+
+/// The settings that differed at the last check.
+#[derive(Default)]
+pub(super) struct Mismatches(BTreeSet<&'static str>);
+
+impl Mismatches {
+    /// Reads the local tables, and logs each setting that has begun to differ.
+    pub(super) fn check(&mut self, task: &Task) {
+        let differing = task.differing_settings();
+        for setting in differing.difference(&self.0) {
+            warn!(
+                "the setting `{setting}` of the {} differs between nodes; use the same on all",
+                task.label()
+            );
+        }
+        self.0 = differing;
+    }
+}
+
+impl Task {
+    pub(super) fn settings_digest(&self) -> Vec<u8> {
+        let mut settings = SharedSettings::default();
+        if self.kind == "pool" && self.sharing == Sharing::Spread {
+            settings.replicas = self.slots as usize;
+        }
+        settings.followers = self.followers;
+        settings.policy = self.policy.clone();
+        if let Some(name) = &self.anti_affinity {
+            settings.away_from = name.bytes().to_vec();
+        }
+        settings.digest()
+    }
+
+    fn differing_settings(&self) -> BTreeSet<&'static str> {
+        let mut differing = BTreeSet::new();
+        // The standbys of a strong singleton publish nothing, so only its claim reveals them.
+        if self.is_eventual() {
+            differing.extend(self.claims.holder(&self.name).map(|_| "consistency"));
+            return differing;
+        }
+        let own = self.settings_digest();
+        for (_pid, meta) in self.participant_metadata() {
+            if let Some(other) = meta.get_atom(SETTINGS).and_then(Term::as_binary) {
+                differing.extend(SharedSettings::differences(&own, other));
+            }
+        }
+        differing
+    }
+}
