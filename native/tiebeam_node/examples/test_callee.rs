@@ -1,6 +1,9 @@
 //! The Rust callee of `test/parity`. `Support.Parity.Callee` is the same application in Elixir, and
 //! documents the requests. The arguments name the features to offer.
 
+#[path = "support/sharing.rs"]
+mod sharing;
+
 use std::error::Error;
 use std::mem::take;
 use std::time::Duration;
@@ -175,6 +178,7 @@ fn offer(feature: &str, app: &Application) -> Result<Option<ChildSpec>, Box<dyn 
             let machine = cluster.machine(feature).snapshot_every(SNAPSHOT_EVERY);
             machine.process(feature).start(Items::default)?;
         }
+        "sharing" => {}
         _ => return Err(format!("unknown feature: {feature}").into()),
     }
     Ok(None)
@@ -205,6 +209,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let signal = shutdown_signal()?;
     let app = Application::from_env().await?;
     export_open(&app).await?;
+    sharing::start(&app).await?;
     let mut supervisor = Supervisor::new(Strategy::OneForOne);
     for feature in std::env::args().skip(1) {
         if let Some(child) = offer(&feature, &app)? {
