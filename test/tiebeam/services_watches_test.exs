@@ -62,12 +62,13 @@ defmodule Tiebeam.ServicesWatchesTest do
     )
   end
 
-  # Suspends the server right after the turn in which a provider exits.
-  defp exit_in_one_turn(pid) do
+  # Suspends the server right after the turn in which a provider exits, and any further messages.
+  defp exit_in_one_turn(pid, messages \\ []) do
     watcher = :sys.get_state(:tiebeam).names.holders.watcher
     server = Process.whereis(:tiebeam)
     :erlang.suspend_process(server)
     send(server, {:exited, watcher, [pid]})
+    Enum.each(messages, &send(server, &1))
     send(server, {:system, {self(), :suspended}, :suspend})
     :erlang.resume_process(server)
     assert_receive {:suspended, :ok}, 60_000
@@ -194,6 +195,27 @@ defmodule Tiebeam.ServicesWatchesTest do
     :ok = Services.unwatch(@cluster, watch(scope: :_))
     Process.exit(pid, :kill)
     eventually(fn -> changes(self()) == [down: 1] end)
+  end
+
+  for {others, filters} <- ["no watch": [], "a watch of another scope": [[scope: :other]]] do
+    test "a crash after a scope's last watch leaves nothing of it behind, beside #{others}" do
+      Enum.each(unquote(filters), &watch/1)
+      table = server_state().table
+      pid = provider(1..3_000)
+      provider(3_001..3_010)
+      last = watch([])
+      server = Process.whereis(:tiebeam)
+
+      # The burst defers both its changes and the deletion of the cached services.
+      exit_in_one_turn(pid, [{:"$gen_call", {self(), :unwatched}, {:unwatch_services, last}}])
+      assert cached() != []
+      Process.exit(server, :kill)
+
+      eventually(fn -> Process.whereis(:tiebeam) not in [nil, server] end)
+      eventually(fn -> not server_state().deferred? end)
+      assert cached() == []
+      assert :ets.match(table, {{:change, :_}, :_, :_}) == []
+    end
   end
 
   test "watches by name survive a crash of the server" do

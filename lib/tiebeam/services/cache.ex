@@ -68,6 +68,13 @@ defmodule Tiebeam.Services.Cache do
 
   defp head(table), do: :ets.lookup(table, :head)[:head] || 0
 
+  @doc "Returns the scopes that have a cached service. Reads all of them."
+  @spec scopes(t) :: [atom]
+  def scopes(cache) do
+    spec = [{{{:service, :"$1", :_, :_}, :_, :_}, [], [:"$1"]}]
+    cache.table |> :ets.select(spec) |> Enum.dedup()
+  end
+
   @doc """
   Returns the services that match a filter, and the index of the latest change that they may
   reflect. Runs in any process.

@@ -103,7 +103,11 @@ defmodule Tiebeam.Services.Watches do
     :ets.match_delete(table, {{:reply, :_}, :_, :_})
     state = %__MODULE__{cluster: cluster, table: table, cache: cache, slice_at: now()}
     state = Enum.reduce(WatchTable.restore(table), state, &count(&2, &1.scope, 1))
-    if state.count == 0, do: state, else: state |> defer() |> refresh()
+
+    # The crash may have interrupted the deletion of a scope that no longer has a watch.
+    scopes = Map.keys(state.counts) ++ Cache.scopes(cache)
+    state = Enum.reduce(scopes, state, &scan(&2, {&1, :any}))
+    if next_task(state), do: defer(state), else: state
   end
 
   @doc "Adds a watch for a process. Returns the reply for `request/2`."
