@@ -115,9 +115,12 @@ defmodule Tiebeam.Services.Cache do
         mask = Mask.new(service)
         change = {elem(key, 0), previous, service, Bitwise.bor(previous_mask, mask)}
         bytes = :erlang.external_size(change)
-        # The log comes first, so a crash in between loses no change.
-        :ets.insert(cache.table, [{{:change, head}, change, bytes}, {:head, head}])
-        put(cache, key, service, mask)
+        row = {row_key(key), service, mask}
+
+        # One insert is atomic, so no crash leaves the cache behind the log. A crash before the
+        # deletion leaves a row with `nil`, which counts as no row.
+        :ets.insert(cache.table, [{{:change, head}, change, bytes}, {:head, head}, row])
+        if service == nil, do: :ets.delete(cache.table, elem(row, 0))
         %{cache | head: head, bytes: cache.bytes + bytes}
     end
   end
@@ -125,18 +128,17 @@ defmodule Tiebeam.Services.Cache do
   @doc "Rereads a service without logging a change."
   @spec load(t, key) :: t
   def load(cache, key) do
-    service = current(cache, key)
-    put(cache, key, service, Mask.new(service))
+    if service = current(cache, key) do
+      :ets.insert(cache.table, {row_key(key), service, Mask.new(service)})
+      cache
+    else
+      delete(cache, key)
+    end
   end
 
   @spec delete(t, key) :: t
-  def delete(cache, key), do: put(cache, key, nil, 0)
-
-  defp put(cache, key, service, mask) do
-    if service,
-      do: :ets.insert(cache.table, {row_key(key), service, mask}),
-      else: :ets.delete(cache.table, row_key(key))
-
+  def delete(cache, key) do
+    :ets.delete(cache.table, row_key(key))
     cache
   end
 
