@@ -38,26 +38,31 @@ defmodule Tiebeam.GlobalRegistry.Match do
     case Selection.literal_names(spec) do
       {:ok, [key]} ->
         entries = for entry <- View.lookup(view, key), do: {key, entry}
-        :ets.match_spec_run(entries, compile(spec, & &1))
+        :ets.match_spec_run(entries, compile(spec))
 
       {:ok, keys} ->
-        view |> View.entries(keys) |> with_pids(spec).() |> Selection.listed()
+        view |> View.entries(keys) |> run(compile_with_pids(spec)) |> Selection.listed()
 
       :error ->
-        view |> View.flat_map_entries(with_pids(spec)) |> Selection.listed()
+        compiled = compile_with_pids(spec)
+        view |> View.flat_map_entries(&run(&1, compiled)) |> Selection.listed()
     end
   end
 
-  # Returns a function that maps entries to `{pid, result}`, so only matches are checked for exits.
-  defp with_pids(spec) do
-    compiled = compile(spec, &Selection.with_pid(&1, @pid))
-    &:ets.match_spec_run(for({key, pid, value} <- &1, do: {key, {pid, value}}), compiled)
-  end
+  defp run(entries, compiled),
+    do: :ets.match_spec_run(for({key, pid, value} <- entries, do: {key, {pid, value}}), compiled)
 
-  defp compile(spec, map_body) do
+  # Each result becomes `{pid, result}`, so only matches are checked for exits.
+  defp compile_with_pids(spec),
+    do:
+      compile(
+        for {head, guards, body} <- spec, do: {head, guards, Selection.with_pid(body, @pid)}
+      )
+
+  defp compile(spec) do
     :ets.match_spec_compile(
       for {{key, pid, value}, guards, body} <- spec,
-          do: {{key, {pid, value}}, guards, map_body.(body)}
+          do: {{key, {pid, value}}, guards, body}
     )
   end
 end
