@@ -316,7 +316,6 @@ impl Node {
     /// Returns a handle to a scope, if it was already started.
     fn running_pg_scope(&self, name: &Atom) -> Option<Pg> {
         let scopes = self.pg_scopes().0.lock();
-        let scopes = scopes;
         Some(Pg(Arc::clone(scopes.get(name)?)))
     }
 }
