@@ -165,10 +165,10 @@ defmodule Tiebeam.ServicesWatchesTest do
       :ok = Services.unwatch(@cluster, short)
     end
 
-    assert [%{} = topics] = Map.values(server_state().idle)
+    assert [%{} = topics] = Map.values(server_state().topics.idle)
     assert map_size(topics) == 1
     :ok = Services.unwatch(@cluster, long)
-    eventually(fn -> cached() == [] and server_state().idle == %{} end)
+    eventually(fn -> cached() == [] and server_state().topics.idle == %{} end)
     assert changes(self()) == []
   end
 

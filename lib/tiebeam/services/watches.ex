@@ -2,23 +2,22 @@ defmodule Tiebeam.Services.Watches do
   @moduledoc false
   # The local service watches, as part of the server's state. `Tiebeam.Services.Cache` logs the
   # changes of the watched topics, and each watch in `Tiebeam.Services.WatchTable` has a position in
-  # that log.
+  # that log. `Tiebeam.Services.Topics` decides what is cached.
   #
   # Changes are sent immediately until a time slice is used up. The rest is deferred to later
   # slices, between which the server handles its other messages. Meanwhile, a reply to a watching
   # process is held until that process has its changes, and such processes are served first. A held
   # reply is a row `{{:reply, number}, from, reply}` in the cache's table.
 
+  import Tiebeam.Services.Topics, only: [is_scanning: 1, is_watched: 2]
+
   alias Tiebeam.Registry.{Key, Listing}
   alias Tiebeam.Server.Calls
-  alias Tiebeam.Services.{Cache, Filter, WatchTable}
+  alias Tiebeam.Services.{Cache, Filter, Topics, WatchTable}
   alias Tiebeam.{Service, Table}
 
   # Maximum number of watches, because a change may concern all of them.
   @max_watches 4096
-
-  # Maximum number of idle topics per scope. Beyond it, caching the whole scope is cheaper.
-  @max_idle 1024
 
   # The work in a time slice, about 10 ms, in units of matching one change against one filter, and
   # the cost of sending a message, and of reading a watch, a change or a service.
@@ -41,18 +40,13 @@ defmodule Tiebeam.Services.Watches do
   # be lost.
   @max_log_bytes 64 * 1024 * 1024
 
-  # - `counts`: the number of watches per scope, and `count` in total.
-  # - `idle`: per watched scope, the topics that stay cached without a watch, for the next one.
-  # - `scans`: the topics that are being reread, each with its cursor. `loading` holds those whose
-  #   watchers have yet to get their first list.
+  # - `count`: the number of watches.
   # - `pass`: `{ids, served, index}` while these watches have yet to be served up to `index`. Those
   #   of the first process are served up to `served`.
   # - `reply_index`: the last change that precedes the oldest held reply.
   # - `budget`: the work left in the slice that began at `slice_at`.
-  @enforce_keys [:cluster, :table, :cache, :slice_at]
-  defstruct @enforce_keys ++
-              [:pass, :reply_index, count: 0, counts: %{}, scans: %{}, loading: %{}] ++
-              [idle: %{}, budget: @slice, deferred?: false]
+  @enforce_keys [:cluster, :table, :cache, :topics, :count, :slice_at]
+  defstruct @enforce_keys ++ [:pass, :reply_index, budget: @slice, deferred?: false]
 
   @doc "Implements `Tiebeam.Services.watch/2` in the caller, which lists the services itself."
   @spec request(Tiebeam.name(), Filter.t()) ::
@@ -101,12 +95,17 @@ defmodule Tiebeam.Services.Watches do
   def new(cluster) do
     %{table: table} = cache = Cache.new(cluster)
     :ets.match_delete(table, {{:reply, :_}, :_, :_})
-    state = %__MODULE__{cluster: cluster, table: table, cache: cache, slice_at: now()}
-    state = Enum.reduce(WatchTable.restore(table), state, &count(&2, &1.scope, 1))
+    scopes = Enum.map(WatchTable.restore(table), & &1.scope)
 
-    # The crash may have interrupted the deletion of a scope that no longer has a watch.
-    scopes = Map.keys(state.counts) ++ Cache.scopes(cache)
-    state = Enum.reduce(scopes, state, &scan(&2, {&1, :any}))
+    state = %__MODULE__{
+      cluster: cluster,
+      table: table,
+      cache: cache,
+      topics: Topics.new(cache, scopes),
+      count: length(scopes),
+      slice_at: now()
+    }
+
     if next_task(state), do: defer(state), else: state
   end
 
@@ -116,70 +115,24 @@ defmodule Tiebeam.Services.Watches do
     do: {{:error, {:busy, @max_watches}}, state}
 
   def watch(state, pid, {reference, filter}) do
-    topic = Cache.topic(filter)
-
-    state =
-      if cached?(state, topic),
-        do: state,
-        else: scan(%{state | loading: Map.put(state.loading, topic, true)}, topic)
-
+    topics = Topics.acquire(state.topics, Cache.topic(filter))
     WatchTable.add(state.table, {pid, reference}, filter, state.cache.head)
-    {{:ok, state.cache.head}, state |> count(filter.scope, 1) |> run_scans()}
+    {{:ok, state.cache.head}, run_scans(%{state | topics: topics, count: state.count + 1})}
   end
 
   @doc "Cancels a process's watch."
   @spec unwatch(struct, pid, reference) :: struct
   def unwatch(state, pid, reference) do
     if filter = WatchTable.remove(state.table, {pid, reference}) do
-      state |> count(filter.scope, -1) |> release(Cache.topic(filter)) |> run_scans()
+      topics = Topics.release(state.topics, Cache.topic(filter))
+      run_scans(%{state | topics: topics, count: state.count - 1})
     else
       state
     end
   end
 
-  defp release(state, {scope, _name} = topic) do
-    {idle, others} = Map.pop(state.idle, scope, %{})
-
-    cond do
-      not is_map_key(state.counts, scope) ->
-        Enum.reduce([topic | Map.keys(idle)], %{state | idle: others}, &scan(&2, &1))
-
-      cached?(state, topic) ->
-        state
-
-      map_size(idle) < @max_idle ->
-        %{state | idle: Map.put(others, scope, Map.put(idle, topic, true))}
-
-      true ->
-        scan(%{state | idle: Map.put(others, scope, %{{scope, :any} => true})}, {scope, :any})
-    end
-  end
-
-  defp run_scans(state) when map_size(state.scans) == 0, do: state
-  defp run_scans(state), do: state |> begin_turn() |> run()
-
-  defp count(state, scope, by) do
-    counts =
-      case Map.get(state.counts, scope, 0) + by do
-        0 -> Map.delete(state.counts, scope)
-        count -> Map.put(state.counts, scope, count)
-      end
-
-    %{state | count: state.count + by, counts: counts}
-  end
-
-  defp cached?(state, {scope, _name} = topic),
-    do:
-      idle?(state, topic) or watched?(state.table, topic) or watched?(state.table, {scope, :any})
-
-  defp idle?(state, {scope, _name} = topic) do
-    case state.idle do
-      %{^scope => idle} -> is_map_key(idle, topic) or is_map_key(idle, {scope, :any})
-      %{} -> false
-    end
-  end
-
-  defp watched?(table, topic), do: WatchTable.count(table, topic) > 0
+  defp run_scans(state) when is_scanning(state.topics), do: state |> begin_turn() |> run()
+  defp run_scans(state), do: state
 
   @doc "Removes a watch whose process has exited. Returns `nil` for any other monitor."
   @spec handle_down(struct, monitor :: reference) :: struct | nil
@@ -190,7 +143,7 @@ defmodule Tiebeam.Services.Watches do
 
   @doc "Handles a written or deleted row of the group table."
   @spec changed(struct, {scope :: atom, group :: term, pid}) :: struct
-  def changed(state, {scope, name, pid}) when is_map_key(state.counts, scope),
+  def changed(state, {scope, name, pid}) when is_watched(state.topics, scope),
     do: state |> reread(scope, [{scope, Key.from_name(name), pid}]) |> run()
 
   def changed(state, _key), do: state
@@ -198,32 +151,21 @@ defmodule Tiebeam.Services.Watches do
   @doc "Rereads all services, because a member's status, or any row, may have changed."
   @spec refresh(struct) :: struct
   def refresh(%{count: 0} = state), do: state
+  def refresh(state), do: run(%{state | topics: Topics.refresh(state.topics)})
 
-  def refresh(state),
-    do: state.counts |> Map.keys() |> Enum.reduce(state, &scan(&2, {&1, :any})) |> run()
-
-  defp scan(state, topic), do: %{state | scans: Map.put(state.scans, topic, nil)}
-
-  defp reread(state, scope, keys) do
-    nameless = WatchTable.count(state.table, {scope, :any})
-    named? = Map.get(state.counts, scope, 0) > nameless
-    broad = if nameless > 0, do: [{scope, :any}], else: []
+  defp reread(%{topics: topics} = state, scope, keys) do
+    demand = Topics.demand(topics, scope)
 
     # A scan of the scope `:_` also finds the keys of other scopes.
     for {^scope, group, _pid} = key <- keys, reduce: state do
       %{cache: cache} = state ->
-        name = {scope, {:name, group}}
-        topics = if named? and watched?(state.table, name), do: [name | broad], else: broad
-
-        cond do
-          topics == [] and not idle?(state, name) -> %{state | cache: Cache.delete(cache, key)}
-          loading?(state, topics) -> %{state | cache: Cache.load(cache, key)}
-          true -> limit_log(%{state | cache: Cache.update(cache, key)})
+        case Topics.action(topics, demand, scope, group) do
+          :delete -> %{state | cache: Cache.delete(cache, key)}
+          :load -> %{state | cache: Cache.load(cache, key)}
+          :update -> limit_log(%{state | cache: Cache.update(cache, key)})
         end
     end
   end
-
-  defp loading?(state, topics), do: Enum.all?(topics, &is_map_key(state.loading, &1))
 
   defp limit_log(state) when state.cache.bytes > @max_log_bytes,
     do: state |> start_slice() |> continue_pass() |> limit_log()
@@ -279,7 +221,7 @@ defmodule Tiebeam.Services.Watches do
   end
 
   # Scans come first, because a held reply must follow the changes that they find.
-  defp next_task(state) when map_size(state.scans) > 0, do: :scan
+  defp next_task(state) when is_scanning(state.topics), do: :scan
 
   # Passes get half of each slice, because each held reply has to search the whole log.
   defp next_task(state)
@@ -307,26 +249,13 @@ defmodule Tiebeam.Services.Watches do
   end
 
   defp continue_scan(state) do
-    {{scope, _name} = topic, cursor, _others} = :maps.next(:maps.iterator(state.scans))
+    case Topics.continue_scan(state.topics, state.cache) do
+      {:ended, topics} ->
+        spend(%{state | topics: topics}, @read_cost)
 
-    case Cache.next(state.cache, topic, cursor) do
-      nil ->
-        end_scan(state, topic)
-
-      # A scope without watches only needs its cached services deleted.
-      {_keys, _read, {source, _}} when source != :cached and not is_map_key(state.counts, scope) ->
-        end_scan(state, topic)
-
-      {keys, read, cursor} ->
-        %{state | scans: %{state.scans | topic => cursor}}
-        |> spend(@read_cost * read)
-        |> reread(scope, keys)
+      {scope, keys, read, topics} ->
+        %{state | topics: topics} |> spend(@read_cost * read) |> reread(scope, keys)
     end
-  end
-
-  defp end_scan(state, topic) do
-    scans = Map.delete(state.scans, topic)
-    spend(%{state | scans: scans, loading: Map.delete(state.loading, topic)}, @read_cost)
   end
 
   defp continue_reply(%{table: table} = state, key) do
