@@ -68,7 +68,7 @@ defmodule Tiebeam.ServicesPropertyTest do
   # - `crash`: when the server is killed: between two turns, or after a number of reductions.
   defp plan(crash?) do
     %{
-      burst: Enum.random([nil | @scopes]),
+      burst: Enum.random([nil, :services, :services, :other]),
       queued?: :rand.uniform(3) > 1,
       steps: for(_ <- 1..:rand.uniform(12), do: {:rand.uniform(@actors) - 1, operation()}),
       crash: if(crash?, do: Enum.random([:between_turns, :rand.uniform(100_000)]))
@@ -79,8 +79,10 @@ defmodule Tiebeam.ServicesPropertyTest do
     {name, scope} = {Enum.random(@names), Enum.random(@scopes)}
     options = [scope: scope, tags: some([:a, :b]), meta: Enum.random([nil | @metas])]
 
-    conditions = [name: name, tag: Enum.random([:a, [:a, :b]]), meta: Enum.random(@metas)]
-    filter = [scope: scope] ++ some(conditions)
+    # A watch without a name caches its whole scope, so one scope seldom has any.
+    nameless? = :rand.uniform(if scope == :other, do: 5, else: 2) == 1
+    topic = if nameless?, do: [scope: scope], else: [scope: scope, name: name]
+    filter = topic ++ some(tag: Enum.random([:a, [:a, :b]]), meta: Enum.random(@metas))
 
     Enum.random([
       {:register, [name], options},
@@ -88,8 +90,8 @@ defmodule Tiebeam.ServicesPropertyTest do
       {:register, @names, options},
       {:unregister, name, scope: scope},
       {:watch, filter, 1},
-      {:watch, filter, 1},
-      {:watch, [scope: scope] ++ some(name: name), 1},
+      {:watch, topic, 1},
+      {:watch, topic, 1},
       {:unwatch, :rand.uniform(100)},
       {:unwatch, :all},
       {:unwatch, :all},
