@@ -8,7 +8,7 @@ defmodule VectorsTest do
   alias Tiebeam.Placement.{Eventual, Manager, Strong}
   alias Tiebeam.Registry.{Key, SupervisedChild}
   alias Tiebeam.RustService.BusyPoll
-  alias Tiebeam.StateMachine.{Log, Writer}
+  alias Tiebeam.StateMachine.{Log, Snapshot, Writer}
 
   test "the state machine log matches the shared vectors" do
     replay("machine_log.txt", fn [operation | arguments], log ->
@@ -18,6 +18,16 @@ defmodule VectorsTest do
 
   test "the snapshot writer matches the shared vectors" do
     replay("machine_writer.txt", fn words, nil -> {writer_step(words), nil} end)
+  end
+
+  test "the leftovers of a snapshot match the shared vectors" do
+    replay("machine_leftovers.txt", fn
+      ["snapshot", at, revision, id], _snapshot ->
+        {:ok, %{at: String.to_integer(at), revision: String.to_integer(revision), id: id}}
+
+      [key, revision], snapshot ->
+        {Snapshot.fate("m", snapshot, {key, String.to_integer(revision)}), snapshot}
+    end)
   end
 
   test "the circuit breaker matches the shared vectors" do

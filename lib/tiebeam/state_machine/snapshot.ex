@@ -7,7 +7,8 @@ defmodule Tiebeam.StateMachine.Snapshot do
   # In a full store, the next writer has no room until the leftovers are deleted. A chunk that is
   # older than the `snapshot` key is safe to delete, because its writer can no longer win that key.
   # Rewriting the key therefore fences all current writers. Before the first snapshot there is no
-  # key to rewrite, so abandoned chunks stay until that snapshot is written.
+  # key to rewrite, so abandoned chunks stay until that snapshot is written. The shared test
+  # vectors are in `native/tiebeam_node/tests/vectors/machine_leftovers.txt`.
 
   alias Tiebeam.{KV, Leadership}
   alias Tiebeam.StateMachine.{Log, Writer}
@@ -57,7 +58,7 @@ defmodule Tiebeam.StateMachine.Snapshot do
   @spec clean_up(Tiebeam.name(), binary, Log.snapshot()) :: :ok | {:error, term}
   def clean_up(cluster, name, %{at: at} = latest) do
     with {:ok, keys} <- leftovers(cluster, name, latest),
-         [_ | _] = keys <- Enum.filter(keys, fn {_key, revision} -> revision < at end),
+         [_ | _] = keys <- Enum.filter(keys, &(fate(name, latest, &1) == :delete)),
          # A restore or a forced recovery may have undone the snapshot.
          {:ok, _value, ^at} <- KV.get(cluster, key(name), [consistency: :linear] ++ @timeout) do
       delete(cluster, keys)
@@ -72,11 +73,24 @@ defmodule Tiebeam.StateMachine.Snapshot do
     {prefix, parts} = Log.prefixes(name)
 
     with {:ok, batches} <- keys(cluster, prefix <> "c/"),
-         {:ok, chunks} <- keys(cluster, parts) do
-      covered = Enum.filter(batches, fn {_key, revision} -> revision <= snapshot.revision end)
+         {:ok, chunks} <- keys(cluster, parts),
+         do: {:ok, Enum.reject(batches ++ chunks, &(fate(name, snapshot, &1) == :keep))}
+  end
 
-      {:ok,
-       covered ++ Enum.reject(chunks, &String.starts_with?(elem(&1, 0), parts <> snapshot.id))}
+  @doc """
+  Returns what a snapshot means for a stored key. `:fence` is for a chunk whose writer may be
+  running: delete it only after rewriting the `snapshot` key.
+  """
+  @spec fate(binary, Log.snapshot(), {KV.key(), KV.revision()}) :: :keep | :delete | :fence
+  def fate(name, snapshot, {key, revision}) do
+    {prefix, parts} = Log.prefixes(name)
+
+    cond do
+      String.starts_with?(key, prefix <> "c/") and revision <= snapshot.revision -> :delete
+      not String.starts_with?(key, parts) -> :keep
+      String.starts_with?(key, parts <> snapshot.id <> "/") -> :keep
+      revision < snapshot.at -> :delete
+      true -> :fence
     end
   end
 

@@ -6,6 +6,7 @@
 //! older than the `snapshot` key is safe to delete, because its writer can no longer win that key.
 //! Rewriting the key therefore fences all current writers. Before the first snapshot there is no
 //! key to rewrite, so abandoned parts stay until that snapshot is written.
+//! `tests/vectors/machine_leftovers.txt` has the shared test vectors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +72,7 @@ pub(super) async fn clean_up(
 ) -> Result<(), LeadershipError> {
     let kv = kv.timeout(TIMEOUT);
     let mut keys = leftovers(&kv, &name, &latest).await?;
-    keys.retain(|(_, at)| *at < latest.at);
+    keys.retain(|(key, at)| fate(&name, &latest, key, *at) == Fate::Delete);
     if keys.is_empty() {
         return Ok(());
     }
@@ -90,12 +91,33 @@ async fn leftovers(
     snapshot: &Snapshot,
 ) -> Result<Vec<(Vec<u8>, u64)>, LeadershipError> {
     let (prefix, parts) = prefixes(name);
-    let own = format!("{parts}{}/", snapshot.id);
     let mut found = keys(kv, &format!("{prefix}c/")).await?;
-    found.retain(|(_, at)| *at <= snapshot.revision);
-    let parts = keys(kv, &parts).await?.into_iter();
-    found.extend(parts.filter(|(key, _)| !key.starts_with(own.as_bytes())));
+    found.extend(keys(kv, &parts).await?);
+    found.retain(|(key, at)| fate(name, snapshot, key, *at) != Fate::Keep);
     Ok(found)
+}
+
+/// What a snapshot means for a stored key.
+#[derive(Debug, PartialEq, Eq)]
+enum Fate {
+    Keep,
+    Delete,
+    /// A part whose writer may be running. Delete it only after rewriting the `snapshot` key.
+    Fence,
+}
+
+fn fate(name: &str, snapshot: &Snapshot, key: &[u8], revision: u64) -> Fate {
+    let (prefix, parts) = prefixes(name);
+    let is_under = |prefix: &str| key.starts_with(prefix.as_bytes());
+    if is_under(&format!("{prefix}c/")) && revision <= snapshot.revision {
+        Fate::Delete
+    } else if !is_under(&parts) || is_under(&format!("{parts}{}/", snapshot.id)) {
+        Fate::Keep
+    } else if revision < snapshot.at {
+        Fate::Delete
+    } else {
+        Fate::Fence
+    }
 }
 
 fn snapshot_key(name: &str) -> String {
@@ -219,4 +241,36 @@ pub(super) async fn read(
 pub(super) fn digest(bytes: &[u8]) -> Digest {
     use md5::Digest as _;
     md5::Md5::digest(bytes).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leftovers_match_shared_vectors() {
+        let mut latest = None;
+        let number = |word: &str| word.parse().unwrap();
+        let vectors = include_str!("../../../tests/vectors/machine_leftovers.txt");
+        crate::vectors::replay(vectors, |words| match *words {
+            ["snapshot", at, revision, id] => {
+                latest = Some(Snapshot {
+                    at: number(at),
+                    revision: number(revision),
+                    count: 1,
+                    id: id.into(),
+                    parts: 1,
+                    bytes: 1,
+                    digest: [1; 16],
+                });
+                "ok".into()
+            }
+            [key, revision] => {
+                let latest = latest.as_ref().unwrap();
+                let fate = fate("m", latest, key.as_bytes(), number(revision));
+                format!("{fate:?}").to_lowercase()
+            }
+            _ => panic!("invalid operation: {words:?}"),
+        });
+    }
 }
