@@ -163,6 +163,41 @@ defmodule Tiebeam.StateMachineTest do
     for pid <- [first, second], do: GenServer.stop(pid)
   end
 
+  defmodule Loads do
+    use Tiebeam.StateMachine
+
+    @impl true
+    def handle_command(:add, count), do: {:reply, count + 1, count + 1}
+
+    @impl true
+    def handle_query(:loads, _count), do: Process.get(:loads, 0)
+
+    @impl true
+    def restore(count) do
+      Process.put(:loads, Process.get(:loads, 0) + 1)
+      count
+    end
+  end
+
+  test "a rewritten snapshot key reloads no replica", %{name: name} do
+    start_supervised!({Loads, cluster: @cluster, name: name, argument: 0, snapshot_every: 3})
+    key = "tiebeam/machine/#{name}/snapshot"
+
+    for count <- 1..3, do: assert(Loads.command(:add) == {:ok, count})
+    eventually(fn -> StateMachine.info(Loads).snapshot == 3 end)
+
+    for count <- 4..5 do
+      {:ok, value, revision} = KV.get(@cluster, key)
+      {:ok, _revision} = KV.cas(@cluster, key, revision, value)
+      assert Loads.command(:add) == {:ok, count}
+    end
+
+    # The next writer expects the key's new revision.
+    assert Loads.command(:add) == {:ok, 6}
+    eventually(fn -> StateMachine.info(Loads).snapshot == 6 end)
+    assert Loads.query(:loads) == {:ok, 0}
+  end
+
   test "another replica takes over a stalled snapshot", %{name: name} do
     {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5)
 

@@ -165,6 +165,14 @@ defmodule Tiebeam.StateMachine.Log do
   # Whether this replica has applied, or is about to apply, all commands in the snapshot.
   defp complete?(%{snapshot: %{at: known}}, _batches, %{at: at}) when at <= known, do: true
 
+  # A writer in a full store has rewritten the key of the known snapshot.
+  defp complete?(
+         %{snapshot: %{revision: revision, count: count, digest: digest}},
+         _batches,
+         %{revision: revision, count: count, digest: digest}
+       ),
+       do: true
+
   defp complete?(%{revision: reached} = log, batches, %{revision: revision} = snapshot)
        when revision > reached,
        do: log.count + count(batches, revision) == snapshot.count

@@ -202,7 +202,7 @@ impl Log {
 
     /// Whether every command in the snapshot is already applied or in `batches`.
     fn covers<C>(&self, batches: &[Batch<C>], snapshot: &Snapshot) -> bool {
-        if !self.is_new(snapshot) {
+        if !self.is_new(snapshot) || self.is_rewritten(snapshot) {
             return true;
         }
         if snapshot.revision > self.revision {
@@ -220,6 +220,12 @@ impl Log {
     fn is_new(&self, snapshot: &Snapshot) -> bool {
         let known = self.snapshot.as_ref();
         known.is_none_or(|known| snapshot.at > known.at)
+    }
+
+    /// Whether this is the known snapshot, whose key a writer in a full store has rewritten.
+    fn is_rewritten(&self, snapshot: &Snapshot) -> bool {
+        let content = |snapshot: &Snapshot| (snapshot.revision, snapshot.count, snapshot.digest);
+        self.snapshot.as_ref().map(content) == Some(content(snapshot))
     }
 
     /// Records an applied batch, and returns whether a checkpoint follows it.
