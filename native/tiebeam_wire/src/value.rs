@@ -147,6 +147,7 @@ mod row_reader;
 mod row_writer;
 mod serde_check;
 mod serializer;
+mod sets;
 mod single_pass;
 mod stringify;
 pub mod unbuffered;
@@ -204,25 +205,37 @@ pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
 /// stack.
 #[doc(hidden)]
 pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Result<Term, Error> {
-    convert(value, max_depth, |_| None)
+    convert(value, max_depth, None, |_| None)
+}
+
+/// Like [`to_term`], but sorts the elements of each `HashSet` by `key`, so that equal values give
+/// equal terms.
+#[doc(hidden)]
+pub fn to_term_with_sorted_sets<T: Serialize + ?Sized>(
+    value: &T,
+    key: fn(&Term) -> Vec<u8>,
+) -> Result<Term, Error> {
+    convert(value, usize::MAX, Some(key), |_| None)
 }
 
 /// Like [`to_term`], but a large value stays encoded. The term must only be sent to another node.
 #[doc(hidden)]
 pub fn to_outgoing_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
-    convert(value, usize::MAX, Opaque::outgoing)
+    convert(value, usize::MAX, None, Opaque::outgoing)
 }
 
 /// Serializes a value, and decodes the bytes unless `keep` takes them.
 fn convert<T: Serialize + ?Sized>(
     value: &T,
     max_depth: usize,
+    set_order: Option<sets::SortKey>,
     keep: fn(&Bytes) -> Option<Opaque>,
 ) -> Result<Term, Error> {
     let mut out = Vec::new();
     // The writer of `encode_within`, so that a type's serializer is compiled once for both.
     let mut atoms = StructCounter::default();
     let mut serializer = Serializer::capturing(&mut out, &mut atoms, max_depth);
+    serializer.set_order = set_order;
     value.serialize(&mut serializer)?;
     if let Some(term) = serializer.into_term() {
         return Ok(term);

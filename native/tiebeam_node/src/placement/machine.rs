@@ -22,7 +22,6 @@ use super::restart::{Child, Supervised};
 use crate::cluster::leadership::{Consistency, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::process::Process;
-use crate::term::typed;
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
@@ -97,9 +96,13 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// # Requirements
 ///
 /// Commands run on every node and are replayed at startup, so [`StateMachine::handle_command`] must
-/// be deterministic and free of side effects: no clocks, random numbers or hash map iteration
-/// order. The serde representation must cover the whole state: at a fixed command interval, nodes
-/// compare digests of it and one stores it as a snapshot.
+/// be deterministic and free of side effects: no clocks or random numbers, and no dependence on the
+/// iteration order of a `HashMap` or `HashSet`. The serde representation must cover the whole
+/// state: at a fixed command interval, nodes compare digests of it and one stores it as a snapshot.
+///
+/// The state may contain a `HashMap` or a `HashSet`, whose entries are sorted for the comparison.
+/// Any other collection must serialize in the same order on all nodes. So must a set that your own
+/// `Serialize` code iterates, or that Elixir replicas keep as a sorted list: use a `BTreeSet`.
 ///
 /// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
 /// on all nodes. Its revision is logged. Return errors as replies instead.
@@ -440,6 +443,5 @@ impl MachineInfo {
 
 /// Encodes a state canonically, for snapshots and digests.
 fn state_bytes<M: StateMachine>(state: &M) -> Result<Arc<[u8]>, Term> {
-    let term = typed::to_term(state).map_err(|error| Term::from(error.to_string()))?;
-    Ok(encoding::encode(&term)?.into())
+    Ok(encoding::encode_state(state)?.into())
 }

@@ -16,6 +16,7 @@ use super::layouts::Layouts;
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::row_writer::{Field, RowWriter, is_unsearched};
+use super::sets::{self, SortKey, is_hash_set};
 use super::undefined::UNDEFINED;
 use super::variant::has_key;
 use super::{Error, from_term, passthrough, to_term};
@@ -53,6 +54,8 @@ pub struct Serializer<'a, A = InlineAtoms> {
     /// Records the Elixir structs, if enabled.
     pub(super) layouts: Option<Layouts>,
     pub(super) rows: RowWriter,
+    /// Sorts the elements of [hash sets](sets), if enabled.
+    pub(super) set_order: Option<SortKey>,
 }
 
 /// State of top-level term capture.
@@ -79,6 +82,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             max_depth: usize::MAX,
             layouts: None,
             rows: RowWriter::default(),
+            set_order: None,
         }
     }
 
@@ -479,6 +483,22 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
             serializer: self,
             len: 0,
         })
+    }
+
+    fn collect_seq<I>(self, elements: I) -> Result<(), Error>
+    where
+        I: IntoIterator<Item: Serialize>,
+    {
+        let mut list = self.serialize_seq(None)?;
+        let mut elements = elements.into_iter();
+        elements
+            .try_for_each(|element| ser::SerializeSeq::serialize_element(&mut list, &element))?;
+        if let Some(key) = list.serializer.set_order
+            && is_hash_set::<I>()
+        {
+            sets::sort(&mut list.serializer.out[list.start + 5..], key)?;
+        }
+        ser::SerializeSeq::end(list)
     }
 
     fn serialize_tuple(self, len: usize) -> Result<Elements<'s, 'a, A>, Error> {

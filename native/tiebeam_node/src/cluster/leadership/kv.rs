@@ -122,6 +122,9 @@ pub enum Expected {
 impl Expected {
     /// Expects the key to have this value.
     ///
+    /// A `HashSet` is encoded as a list in random order, so a value that contains one rarely
+    /// matches. Use a `BTreeSet`, or [`Expected::Revision`].
+    ///
     /// # Errors
     /// The value cannot be encoded as a term.
     pub fn value<T: Serialize + ?Sized>(value: &T) -> Result<Self, LeadershipError> {

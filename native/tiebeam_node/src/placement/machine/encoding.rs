@@ -4,10 +4,13 @@
 //!
 //! Each term uses the smallest tag that fits, as in OTP 26 and later. Atoms are UTF-8, lists are
 //! never encoded as strings, and map pairs are sorted by encoded key. Functions, ports, opaque
-//! terms and non-finite floats have no canonical encoding.
+//! terms and non-finite floats have no canonical encoding. A `HashSet` is a list, sorted by encoded
+//! element.
 
+use serde::Serialize;
 use tiebeam_wire::Term;
 use tiebeam_wire::encode::{InlineAtoms, write_term};
+use tiebeam_wire::value::to_term_with_sorted_sets;
 
 /// The version byte and tags of the external term format.
 const VERSION: u8 = 131;
@@ -15,11 +18,21 @@ const LIST: u8 = 108;
 const NIL: u8 = 106;
 const MAP: u8 = 116;
 
+/// Returns the canonical bytes of a state.
+///
+/// # Errors
+/// Returns serde's error message, or the part of the state that cannot be encoded.
+pub(super) fn encode_state(state: &impl Serialize) -> Result<Vec<u8>, Term> {
+    // An element without a key fails again as part of the whole term.
+    let term = to_term_with_sorted_sets(state, |element| encode(element).unwrap_or_default());
+    encode(&term.map_err(|error| Term::from(error.to_string()))?)
+}
+
 /// Returns the canonical bytes of a term.
 ///
 /// # Errors
 /// Returns the part of the term that cannot be encoded, such as a function.
-pub(super) fn encode(term: &Term) -> Result<Vec<u8>, Term> {
+fn encode(term: &Term) -> Result<Vec<u8>, Term> {
     let mut out = vec![VERSION];
     write(term, &mut out)?;
     Ok(out)
@@ -90,7 +103,101 @@ fn header(tag: u8, count: usize, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+    use std::hash::{BuildHasherDefault, DefaultHasher};
+
+    use serde::Deserialize;
+
     use super::*;
+
+    type Fixed = BuildHasherDefault<DefaultHasher>;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Sets {
+        bytes: HashSet<u8>,
+        tuples: HashSet<(i64, Option<String>)>,
+        fixed_hasher: HashSet<u64, Fixed>,
+        by_key: HashMap<String, HashSet<String>>,
+        in_list: Vec<Option<Box<HashSet<u64>>>>,
+        tagged: Tagged,
+        #[serde(flatten)]
+        flattened: Flattened,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Tagged {
+        Open { ids: HashSet<u64> },
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Flattened {
+        ids: HashSet<u64>,
+    }
+
+    fn sets(ids: &[u64], capacity: usize) -> Sets {
+        let set = || ids.iter().copied().collect::<HashSet<_>>();
+        let mut fixed_hasher = HashSet::with_capacity_and_hasher(capacity, Fixed::default());
+        fixed_hasher.extend(ids);
+        let tuple = |id: &u64| (-(*id as i64), Some(id.to_string()));
+        Sets {
+            bytes: ids.iter().map(|id| *id as u8).collect(),
+            tuples: ids.iter().map(tuple).collect(),
+            fixed_hasher,
+            by_key: [("a".into(), ids.iter().map(u64::to_string).collect())].into(),
+            in_list: vec![Some(set().into()), None, Some(Box::default())],
+            tagged: Tagged::Open { ids: set() },
+            flattened: Flattened { ids: set() },
+        }
+    }
+
+    #[test]
+    fn equal_hash_sets_encode_equally() {
+        for count in [0, 1, 2, 300] {
+            let mut ids: Vec<u64> = (0..count).collect();
+            let state = sets(&ids, 0);
+            let bytes = encode_state(&state).unwrap();
+            let restored: Sets = tiebeam_wire::value::from_bytes(&bytes).unwrap();
+            assert_eq!(restored, state);
+            assert_eq!(encode_state(&restored).unwrap(), bytes);
+            ids.reverse();
+            assert_eq!(encode_state(&sets(&ids, 4096)).unwrap(), bytes);
+            ids.push(count);
+            assert_ne!(encode_state(&sets(&ids, 0)).unwrap(), bytes);
+        }
+    }
+
+    /// Replicas of two releases may declare the same fields in different orders.
+    #[test]
+    fn set_order_ignores_the_order_of_fields() {
+        #[derive(PartialEq, Eq, Hash, Serialize)]
+        struct Old {
+            a: u8,
+            b: u8,
+        }
+        #[derive(PartialEq, Eq, Hash, Serialize)]
+        struct New {
+            b: u8,
+            a: u8,
+        }
+        let old: HashSet<_> = (0..9).map(|a| Old { a, b: 9 - a }).collect();
+        let new: HashSet<_> = (0..9).map(|a| New { a, b: 9 - a }).collect();
+        assert_eq!(encode_state(&old), encode_state(&new));
+    }
+
+    #[test]
+    fn other_collections_keep_their_order() {
+        let state = (
+            vec![3, 1, 2],
+            VecDeque::from([2, 1]),
+            BTreeSet::from([-1, 1]),
+            BTreeMap::from([(1, BTreeSet::from(["aa", "b"]))]),
+            vec![HashSet::from([2]), HashSet::from([1])],
+            HashSet::from([vec![2, 1]]),
+        );
+        let term = r#"{[3,1,2], [2,1], [-1,1], #{1 => [<<"aa">>,<<"b">>]}, [[2],[1]], [[2,1]]}"#;
+        assert_eq!(encode_state(&state), encode(&Term::parse(term).unwrap()));
+    }
 
     #[test]
     fn canonical_encoding_matches_elixir() {

@@ -390,8 +390,10 @@ impl<M: StateMachine> Replica<M> {
                 }
                 error!(
                     machine = %self.name,
-                    "state diverged from the snapshot after {count} commands; check that commands \
-                     are deterministic and that all nodes run the same code"
+                    "state diverged from the snapshot after {count} commands; check that all nodes \
+                     run the same code, and that commands are deterministic: the iteration order \
+                     of a map or set differs between nodes, so iterate a BTreeMap or BTreeSet \
+                     instead of a HashMap or HashSet, and sort a map's keys in Elixir"
                 );
                 return Err(Term::tuple([Term::atom("diverged"), Term::from(count)]));
             }

@@ -1,6 +1,6 @@
 //! Replicated state machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{Consistency, MachineHandle, MachineInfo, StateMachine};
@@ -187,6 +187,63 @@ async fn machine_requires_name_and_raft_group() {
     assert!(matches!(refused, Err(LeadershipError::Refused(_))));
     let refused = cluster.machine("a").start(Counters::default);
     assert!(matches!(refused, Err(LeadershipError::NoGroup)));
+    node.stop().await;
+}
+
+/// The ids of the applied commands.
+#[derive(Default, Serialize, Deserialize)]
+struct Ids {
+    seen: HashSet<u64>,
+    /// Nondeterministic on purpose.
+    iterated: Vec<u64>,
+}
+
+impl StateMachine for Ids {
+    type Command = Option<u64>;
+    type Reply = ();
+
+    fn handle_command(&mut self, id: Option<u64>) {
+        match id {
+            Some(id) => self.seen.extend([id]),
+            None => self.iterated = self.seen.iter().copied().collect(),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hash_set_diverges_only_if_its_order_is_used() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let start = || {
+        let machine = cluster.machine("hashed").snapshot_every(20);
+        machine.start(Ids::default).unwrap().timeout(DEADLINE)
+    };
+    let mut replicas = vec![start()];
+    // Each further replica starts from a snapshot.
+    for round in 0..2 {
+        replicas.push(start());
+        for id in 20 * round..20 * (round + 1) {
+            replicas[1].command(&Some(id)).await.unwrap();
+        }
+        for replica in &replicas {
+            await_snapshot(replica, 20 * (round + 1)).await;
+        }
+    }
+    let digest = replicas[0].info().await.unwrap().digest;
+    for replica in &replicas {
+        assert_eq!(replica.info().await.unwrap().digest, digest);
+    }
+    for level in [Level::WARN, Level::ERROR] {
+        assert_eq!(logs::containing(level, "hashed"), [""; 0]);
+    }
+
+    for _ in 0..20 {
+        replicas[0].command(&None).await.unwrap();
+    }
+    let error = async || logs::containing(Level::ERROR, "hashed").pop();
+    let error = testing::eventually("the divergence", error).await;
+    assert!(error.contains("diverged from the snapshot after 60 commands"));
+    assert!(error.contains("iteration order") && error.contains("HashSet"));
     node.stop().await;
 }
 
