@@ -65,6 +65,13 @@ defmodule Tiebeam.StateMachine do
   numbers, processes or `node/0`. Have the caller put such values into the command. The state must
   be plain data, without functions or ports.
 
+  **The order of a map's keys differs between nodes,** and so does that of a `MapSet`: it depends
+  on the OTP release and, for atoms, on the history of the VM. Sort first wherever the order affects
+  the state or a reply, as in `Enum.find/2`, `Enum.take/2` or `Map.keys/1`:
+
+      free = for {seat, nil} <- Enum.sort(seats), do: seat
+      seat = List.first(free)
+
   A replica runs one callback at a time, so a slow one delays all requests on its node. About 150 ms
   after its `:timeout`, a delayed command returns `{:error, :unknown}`, and a delayed query
   `{:error, {:busy, 1}}`, which `Tiebeam.Retry` retries.

@@ -154,6 +154,7 @@ defmodule Tiebeam.StateMachineTest do
       end)
 
     assert log =~ "diverged from the snapshot after 2 commands"
+    assert log =~ "the order of a map's keys differs between nodes"
 
     {:ok, second} =
       Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)

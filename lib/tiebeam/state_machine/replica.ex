@@ -790,8 +790,9 @@ defmodule Tiebeam.StateMachine.Replica do
   defp diverged(replica, snapshot) do
     Logger.error(
       "state machine #{replica.name} diverged from the snapshot after #{snapshot.count} " <>
-        "commands; check that commands are deterministic and that all nodes run the same code. " <>
-        "This replica restarts from the snapshot. " <>
+        "commands; check that all nodes run the same code, and that commands are deterministic: " <>
+        "the order of a map's keys differs between nodes, so sort a map or MapSet before " <>
+        "iterating it. This replica restarts from the snapshot. " <>
         "The leader is #{inspect(Leader.leader(replica.cluster))}"
     )
 
