@@ -1,5 +1,6 @@
 //! Command-line arguments.
 
+mod dashes;
 #[cfg(feature = "networking")]
 mod discover;
 mod environment;
@@ -46,12 +47,13 @@ impl Arguments {
     /// Parses the command line, falling back to environment variables. Exits on invalid arguments,
     /// or after printing help.
     pub(crate) fn read() -> Self {
-        let line: Vec<_> = std::env::args_os().collect();
-        let mut command = environment::bind(Self::command(), &line);
+        let command = Self::command();
+        let line = dashes::Line::new(&command, std::env::args_os());
+        let mut command = environment::bind(command, &line.words);
         let read = command
-            .try_get_matches_from_mut(line)
+            .try_get_matches_from_mut(&line.words)
             .and_then(|matches| Self::from_arg_matches(&matches));
-        read.unwrap_or_else(|error| error.format(&mut command).exit())
+        read.unwrap_or_else(|error| line.explain(error).format(&mut command).exit())
     }
 }
 

@@ -104,7 +104,8 @@ async fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Fa
         (None, KvAction::List) => request.push(Term::binary("")),
         (None, _) => {
             return Err(Failure::usage(format!(
-                "missing key; usage: kv NAME@HOST {verb} KEY"
+                "missing key; usage: kv NAME@HOST {verb} KEY, with -- before a key that is named \
+                 like an option"
             )));
         }
     }
@@ -112,7 +113,8 @@ async fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Fa
         (Some(text), KvAction::Put) => request.push(value::read(text, arguments).await?),
         (None, KvAction::Put) => {
             return Err(Failure::usage(
-                "missing value; usage: kv NAME@HOST put KEY VALUE",
+                "missing value; usage: kv NAME@HOST put KEY VALUE, with -- before a value that is \
+                 named like an option",
             ));
         }
         (Some(_), _) => return Err(Failure::usage(format!("{verb} takes no value"))),

@@ -103,6 +103,14 @@ fn dash_reads_a_file_or_a_pipe() {
 #[test]
 fn dash_stays_a_value_without_input() {
     let store = Store::start();
+    store.assert_stored(&store.put(&["-5", "--term"], Stdio::null()), "-5", false);
+    let misspelled = store.put(&["--trem"], Stdio::null());
+    let log = String::from_utf8_lossy(&misspelled.stderr);
+    assert_eq!(misspelled.status.code(), Some(2), "{log}");
+    assert!(
+        log.contains("'-- --trem', with all options before it"),
+        "{log}"
+    );
     let dash = r#"<<"-">>"#;
     store.assert_stored(&store.put(&["-"], Stdio::null()), dash, false);
     store.assert_stored(&store.put(&["--", "-"], store.file(b"x")), dash, false);
