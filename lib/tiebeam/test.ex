@@ -579,7 +579,8 @@ defmodule Tiebeam.Test do
 
   - `:within` - the timeout in milliseconds. Default: #{@default_timeout}.
   - `:scope` - as in `Tiebeam.Registry`.
-  - `:on` - the BEAM nodes that must all resolve the name to the same process. Default: this VM.
+  - `:on` - the nodes that must all resolve the name to the same process. A Rust node is queried
+    through a BEAM node in this list. Default: this VM.
 
       iex> :ok = Tiebeam.Registry.register(MyApp.Cluster, "asserted", self())
       iex> Tiebeam.Test.assert_registered(MyApp.Cluster, "asserted", within: 1_000) == self()
@@ -591,7 +592,7 @@ defmodule Tiebeam.Test do
 
     await_agreement(
       options,
-      {Registry, :whereis, [cluster, name, scope]},
+      whereis_query(cluster, name, scope),
       "on the holder of the name #{inspect(name)}",
       fn
         [pid] when is_pid(pid) -> {:ok, pid}
@@ -607,13 +608,21 @@ defmodule Tiebeam.Test do
 
     await_agreement(
       options,
-      {Registry, :whereis, [cluster, name, scope]},
+      whereis_query(cluster, name, scope),
       "that the name #{inspect(name)} is not registered",
       fn
         [nil] -> {:ok, nil}
         _ -> :wait
       end
     )
+  end
+
+  defp whereis_query(cluster, name, scope) do
+    %{
+      beam: {Registry, :whereis, [cluster, name, scope]},
+      rust: {:whereis, scope[:scope] || :default, name},
+      normalize: & &1
+    }
   end
 
   @doc """
@@ -626,10 +635,14 @@ defmodule Tiebeam.Test do
 
     await_agreement(
       options,
-      {Group, :members, [cluster, group, scope]},
+      %{
+        beam: {Group, :members, [cluster, group, scope]},
+        rust: {:members, scope[:scope] || :default, group},
+        normalize: &Enum.sort/1
+      },
       "on #{count} members of #{inspect(group)}",
       fn
-        [members] when length(members) == count -> {:ok, Enum.sort(members)}
+        [members] when length(members) == count -> {:ok, members}
         _ -> :wait
       end
     )
@@ -638,8 +651,7 @@ defmodule Tiebeam.Test do
   @doc """
   Waits until the alive members are exactly these nodes or node names.
 
-  Options: `:within`, and `:on`, the nodes that must all agree (default: this VM). Rust nodes are
-  queried through the first BEAM node in `:on`.
+  Accepts `:within` and `:on`, as in `assert_registered/3`.
   """
   @spec assert_members(Tiebeam.name(), [Node.t() | node], keyword) :: :ok
   def assert_members(cluster, nodes, options \\ []) do
@@ -647,7 +659,7 @@ defmodule Tiebeam.Test do
 
     await_agreement(
       options,
-      {__MODULE__, :alive, [cluster]},
+      %{beam: {Tiebeam, :members, [cluster]}, rust: :members, normalize: &alive/1},
       "that #{inspect(names)} are alive",
       fn
         [^names] -> {:ok, :ok}
@@ -656,19 +668,13 @@ defmodule Tiebeam.Test do
     )
   end
 
-  @doc false
-  def alive(cluster), do: alive_in(Tiebeam.members(cluster))
-
-  @doc false
-  def alive_at(node), do: alive_in(GenServer.call({:tiebeam, node}, :members))
-
-  defp alive_in(members), do: Enum.sort(for(%{status: :alive, node: node} <- members, do: node))
+  defp alive(members), do: Enum.sort(for(%{status: :alive, node: node} <- members, do: node))
 
   @doc """
   Waits until a leader is elected, and returns its node name.
 
-  Options: `:within`, and `:on`, the BEAM nodes that must all agree on a leader among them
-  (default: this VM).
+  Accepts `:within` and `:on`, as in `assert_registered/3`. The nodes in `:on` must agree on a
+  leader among them, so include the Rust nodes that may lead.
   """
   @spec assert_leader(Tiebeam.name(), keyword) :: node
   def assert_leader(cluster, options \\ []) do
@@ -676,7 +682,7 @@ defmodule Tiebeam.Test do
 
     await_agreement(
       options,
-      {Leader, :leader, [cluster]},
+      %{beam: {Leader, :leader, [cluster]}, rust: :leader, normalize: & &1},
       "on a leader among #{inspect(candidates)}",
       fn
         [{:ok, leader, _term}] -> if leader in candidates, do: {:ok, leader}, else: :wait
@@ -720,6 +726,8 @@ defmodule Tiebeam.Test do
     {options, scope}
   end
 
+  # A query has the function for a BEAM node, the request for a Rust node's cluster server, and a
+  # function that makes their results comparable.
   defp await_agreement(options, query, description, accept) do
     options = Arguments.options!(options, within: @default_timeout, on: nil)
     nodes = options.on && List.wrap(options.on)
@@ -741,29 +749,31 @@ defmodule Tiebeam.Test do
     result
   end
 
-  defp query_all(nil, {module, function, args}), do: [{node(), apply(module, function, args)}]
+  defp query_all(nil, %{beam: {module, function, args}} = query),
+    do: [{node(), query.normalize.(apply(module, function, args))}]
 
   defp query_all(nodes, query),
     do: for(node <- nodes, do: {node.node, query(node, nodes, query)})
 
-  defp query(%{kind: :beam} = node, _nodes, {module, function, args}),
-    do: call(node, module, function, args)
+  defp query(%{kind: :beam} = node, _nodes, %{beam: {module, function, args}} = query),
+    do: query.normalize.(call(node, module, function, args))
 
-  # A Rust node's members are queried through a BEAM node.
-  defp query(%{kind: :rust} = node, nodes, {__MODULE__, :alive, _args}) do
-    case Enum.find(nodes, &(&1.kind == :beam)) do
-      nil ->
-        raise ArgumentError, "#{node.node} is a Rust node: add a BEAM node to :on to query it"
-
-      beam ->
-        call(beam, __MODULE__, :alive_at, [node.node])
+  defp query(%{kind: :rust, node: node}, nodes, query) do
+    case call(proxy(node, nodes), GenServer, :call, [{:tiebeam, node}, query.rust]) do
+      {:error, _reason} = error -> error
+      reply -> query.normalize.(reply)
     end
   catch
     :exit, reason -> {:no_answer, reason}
   end
 
-  defp query(%{kind: :rust, node: node}, _nodes, _query),
-    do: raise(ArgumentError, "#{node} is a Rust node, which supports only assert_members/3")
+  # Returns the BEAM node through which a Rust node is queried. A partition may cut off some.
+  defp proxy(rust, nodes) do
+    case Enum.filter(nodes, &(&1.kind == :beam)) do
+      [] -> raise ArgumentError, "#{rust} is a Rust node: add a BEAM node to :on to query it"
+      [first | _] = beams -> Enum.find(beams, first, &(rust in connected(&1)))
+    end
+  end
 
   defp names(nodes) do
     case Arguments.nodes(for node <- List.wrap(nodes), do: with(%{node: name} <- node, do: name)) do

@@ -141,6 +141,43 @@ defmodule Tiebeam.TestTest do
     )
   end
 
+  test "every assertion accepts Rust nodes" do
+    options = [name: Kit, program: RustPeer.program(), options: [voters: :all]]
+    [a, rust] = nodes = start_cluster([:beam, :rust], options)
+
+    for %{node: leader} <- [rust, a] do
+      eventually(
+        fn ->
+          call(a, Tiebeam.Leader, :step_down, [Kit, leader])
+          assert_leader(Kit, seen(nodes)) == leader
+        end,
+        @timeout
+      )
+    end
+
+    [first, second] =
+      pids = for _ <- 1..2, do: call(a, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+
+    for scope <- [[], [scope: :other], [scope: :strong]] do
+      refute_registered(Kit, {"n", 1}, scope ++ seen(nodes))
+      :ok = call(a, Tiebeam.Registry, :register, [Kit, {"n", 1}, first, nil, scope])
+      assert assert_registered(Kit, {"n", 1}, scope ++ seen(nodes)) == first
+    end
+
+    for pid <- [second, first], do: :ok = call(a, Tiebeam.Group, :join, [Kit, "g", pid])
+    assert assert_group(Kit, "g", 2, seen(nodes)) == Enum.sort(pids)
+    assert assert_group(Kit, "g", 0, [scope: :other] ++ seen(nodes)) == []
+
+    assert_raise ArgumentError, ~r/add a BEAM node to :on/, fn -> assert_leader(Kit, on: rust) end
+
+    # A node that does not reply agrees with nothing.
+    kill_node(rust)
+
+    assert_raise ExUnit.AssertionError, ~r/no_answer/, fn ->
+      refute_registered(Kit, "nobody", on: nodes, within: 50)
+    end
+  end
+
   test "a node inherits application config and overrides" do
     Application.put_env(:tiebeam, :in_the_test, 1)
     on_exit(fn -> Application.delete_env(:tiebeam, :in_the_test) end)
