@@ -59,10 +59,16 @@ defmodule Tiebeam.Registry do
 
   A listing of names, groups or services also omits a local process that the caller has just
   killed. Like `Process.alive?/1`, it lets each process handle its pending signals first. On a
-  saturated node, it stops waiting for busy processes after 10 ms, plus the wait that is then in
-  progress. It may then include a process that has yet to handle its kill. To rule that out,
-  wait for the process's `:DOWN` message. With `scope: :global`, OTP's `:global` waits for each
-  local process.
+  saturated node, each such wait takes up to one pass of the run queue.
+
+  A listing stops waiting once busy processes have cost it 10 ms. It reads the clock at least every
+  eight processes, so up to eight waits can come on top of that. While at most 32 processes are
+  runnable, one reading counts for at most 5 ms, so this can happen twice. A wait for a process
+  that does exit is not counted, and neither are the waits since the last reading before it.
+
+  The listing may then include a process that has yet to handle its kill. To rule that out, wait
+  for the process's `:DOWN` message. With `scope: :global`, OTP's `:global` waits for each local
+  process.
 
   ## Conflicts
 
