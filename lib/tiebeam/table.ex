@@ -104,7 +104,7 @@ defmodule Tiebeam.Table do
   def ensure_instance!(_cluster, nil), do: :ok
 
   def ensure_instance!(cluster, instance),
-    do: if(instance(cluster) == instance, do: :ok, else: no_cluster!(cluster, []))
+    do: if(instance(cluster) == instance, do: :ok, else: instance_stopped!(cluster))
 
   @doc """
   Monitors the owner of one of the tables, or returns `nil` if they are gone. They can outlive their
@@ -141,10 +141,33 @@ defmodule Tiebeam.Table do
   def read(cluster, fun) when is_atom(cluster) do
     fun.()
   rescue
-    ArgumentError -> no_cluster!(cluster, __STACKTRACE__)
+    error in ArgumentError -> read_failed!(cluster, error, __STACKTRACE__)
   end
 
   def read(cluster, _fun), do: no_cluster!(cluster, [])
+
+  @doc "Raises the error of a read again, unless its cause is that the cluster is not running."
+  @spec read_failed!(term, Exception.t(), Exception.stacktrace()) :: no_return
+  def read_failed!(cluster, error, stacktrace) do
+    if running?(cluster), do: reraise(error, stacktrace), else: no_cluster!(cluster, stacktrace)
+  end
+
+  @doc "Raises the error for a call that began in an instance of the cluster that has stopped."
+  @spec instance_stopped!(atom) :: no_return
+  def instance_stopped!(cluster) do
+    if running?(cluster) do
+      raise ArgumentError, "cluster #{inspect(cluster)} restarted during the call; try again"
+    else
+      no_cluster!(cluster, [])
+    end
+  end
+
+  # The row `:observed` completes the tables. Those of an exiting owner vanish one by one.
+  defp running?(cluster) do
+    if_running(false, fn ->
+      :ets.member(cluster, :observed) and Process.alive?(:ets.info(cluster, :owner))
+    end)
+  end
 
   @doc "Runs `fun`. Returns `default` if the cluster's server or its tables go away meanwhile."
   @spec if_running(default, (-> result)) :: default | result when default: term, result: term

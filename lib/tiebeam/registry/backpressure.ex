@@ -78,7 +78,7 @@ defmodule Tiebeam.Registry.Backpressure do
     Process.sleep(@backoff)
     server = Process.whereis(name)
     # A restarted cluster lacks the entries that the request builds on.
-    if gate(cluster) != gate, do: Table.no_cluster!(cluster, [])
+    if gate(cluster) != gate, do: Table.instance_stopped!(cluster)
     server || await_server(cluster, gate, polls - 1)
   end
 

@@ -25,7 +25,7 @@ defmodule Tiebeam.Registry.Lookup do
       [] -> nil
     end
   rescue
-    ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
+    error in ArgumentError -> Table.read_failed!(cluster, error, __STACKTRACE__)
   end
 
   @doc "Returns `{name, pid, metadata}` for each name that has a holder, as one listing."

@@ -144,8 +144,17 @@ defmodule Tiebeam.Registry.Selection do
   defp select_rows(table, _rows, limit) when table == nil or limit == 0, do: []
   defp select_rows(table, rows, :infinity), do: listed(:ets.select(table, rows))
 
-  defp select_rows(table, rows, limit),
-    do: table |> :ets.select(rows, limit) |> collect(limit, Listing.budget(), [])
+  # The table is fixed, because a continuation repeats or skips rows if a hash table is resized, and
+  # may become invalid.
+  defp select_rows(table, rows, limit) do
+    :ets.safe_fixtable(table, true)
+
+    try do
+      table |> :ets.select(rows, limit) |> collect(limit, Listing.budget(), [])
+    after
+      :ets.safe_fixtable(table, false)
+    end
+  end
 
   # `:ets.select/1` may return fewer results than the limit although there are more.
   defp collect({found, continuation}, remaining, budget, results) do

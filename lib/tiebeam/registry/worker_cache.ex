@@ -26,7 +26,7 @@ defmodule Tiebeam.Registry.WorkerCache do
           else: []
     end
   rescue
-    ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
+    error in ArgumentError -> Table.read_failed!(cluster, error, __STACKTRACE__)
   end
 
   @doc "Returns the process group of a pool's workers, or of a singleton's child."

@@ -8,6 +8,7 @@ defmodule Tiebeam.Registry.LoadTest do
 
   @cluster __MODULE__.Cluster
   @supervisor {@cluster, "s"}
+  @names [{{:"$1", :_, :_}, [], [:"$1"]}]
 
   setup do
     start_supervised!({Tiebeam, name: @cluster, expect: 1})
@@ -132,6 +133,46 @@ defmodule Tiebeam.Registry.LoadTest do
         do: assert(Enum.sort(keys) == [1, 1_500, 2_000, 3_000])
 
     assert Registry.count(@cluster, scope: :s) == 4
+  end
+
+  test "a limited select survives a table that shrinks" do
+    {exited, monitor} = spawn_monitor(fn -> :ok end)
+    assert_receive {:DOWN, ^monitor, :process, _pid, :normal}
+    test = self()
+
+    # Rows of exited processes are skipped, so a select continues through the whole table.
+    for scope <- [:default, :other] do
+      :ok = Registry.register(@cluster, :live, test, nil, scope: scope)
+      table = Registry.Scopes.table(@cluster, scope)
+      for n <- 1..20_000, do: :ets.insert(table, {{scope, n}, exited, nil, node()})
+      select = fn -> Registry.select(@cluster, @names, scope: scope, limit: 2) end
+      selects = Stream.repeatedly(fn -> send(test, {:selected, scope, select.()}) end)
+      {reader, monitor} = spawn_monitor(fn -> Stream.run(selects) end)
+      assert_receive {:selected, ^scope, [:live]}, 60_000
+
+      # Stop the reader in the middle of the next select.
+      {:reductions, start} = Process.info(reader, :reductions)
+      eventually(fn -> elem(Process.info(reader, :reductions), 1) > start + 50_000 end)
+      :erlang.suspend_process(reader)
+      for n <- 1..20_000, do: :ets.delete(table, {scope, n})
+      flush_selected(scope)
+      :erlang.resume_process(reader)
+
+      assert_receive {:selected, ^scope, names}, 60_000
+      assert names == [:live]
+      Process.exit(reader, :kill)
+      assert_receive {:DOWN, ^monitor, :process, _pid, :killed}, 60_000
+      assert select.() == [:live]
+      refute :ets.info(table, :safe_fixed)
+    end
+  end
+
+  defp flush_selected(scope) do
+    receive do
+      {:selected, ^scope, _names} -> flush_selected(scope)
+    after
+      0 -> :ok
+    end
   end
 
   for {scope, count} <- [default: 100_000, strong: 20_000] do
