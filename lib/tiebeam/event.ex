@@ -8,6 +8,11 @@ defmodule Tiebeam.Event do
   arrive in the order in which this node observed them. To miss no change, subscribe first and
   then call `Tiebeam.members/1`.
 
+  When a member's `:down` or `:left` event arrives, its names and group memberships are no longer
+  listed, unless it has returned. Its strong names remain until its session ends. For a member with
+  many entries, the event waits for their removal, and up to 4,096 later events wait behind it.
+  `Tiebeam.members/1`, telemetry and the events of `Tiebeam.Leader` do not wait.
+
   A process on another BEAM or Rust node subscribes with
   `GenServer.call({:tiebeam, node}, {:subscribe, self()})`. In its messages, `name` is the cluster
   identity, a string. Events are dropped while the connection to it is busy, after which it

@@ -225,6 +225,7 @@ defmodule Tiebeam.Native do
           | {:sample, node}
           | {:check, id :: non_neg_integer, pid :: encoded}
           | {:names, [change]}
+          | {:purging, boolean}
           | {:leadership, group_report}
           | {:persist, token :: non_neg_integer, pending}
           | witness_call

@@ -42,8 +42,9 @@ defmodule Tiebeam.Registry do
     name: see [Conflicts](#module-conflicts). A name is thus unique in a connected cluster that
     has converged, but not at every instant.
   - A name is removed on all nodes when its process exits. A node's names are removed as soon as
-    it is known to be down, and restored when it returns. They are not restored when the cluster's
-    child in the supervision tree restarts: see `Tiebeam` for how to handle that.
+    it is known to be down, before subscribers get its `:down` [event](`Tiebeam.Event`), and
+    restored when it returns. They are not restored when the cluster's child in the supervision
+    tree restarts: see `Tiebeam` for how to handle that.
   - A process never loses its name to one that has exited: the other node first confirms that its
     process is alive.
   - A node monitors the remote holders of the `:via` names that it resolves, and confirms the first

@@ -18,7 +18,7 @@ defmodule Tiebeam.Server do
   # | service changes | `Services.Watches` | `:continue_services` | about 10 ms | to watchers |
   # | waiters for a name | `Registry.Waiters` | `{:continue_waiters, _}` | 256 waiters | to the remaining waiters |
   # | indexing a view | `Registry.Views` | `{:continue_view, _}` | 512 entries | to the view's owner |
-  # | purges | `Registry.Purge` | the core's `:wake` timer | 1,024 keys, listed by the core | none |
+  # | purges | `Registry.Purge` | the core's `:wake` timer | 1,024 keys, listed by the core | member events, in `Server.HeldEvents` |
   # | exports | this one | `:export` | one backup for all callers | to those callers |
   #
   # The `continue` messages pass through `Tiebeam.Registry.Driver.event/3` to
@@ -364,6 +364,7 @@ defmodule Tiebeam.Server do
 
     {core, state} = replace_core(state, settings)
     {registrations, names} = Driver.restart(state.names)
+    membership = Membership.set_purging(membership, false)
     pending = Calls.take(state.calls)
 
     state = %{state | core: core, membership: membership, names: names}
@@ -612,6 +613,9 @@ defmodule Tiebeam.Server do
       | names: Driver.change(state.names, Enum.map(changes, &Calls.with_row(state.calls, &1)))
     }
 
+  defp perform({:purging, purging?}, state),
+    do: update_in(state.membership, &Membership.set_purging(&1, purging?))
+
   defp perform(conflict, state) when elem(conflict, 0) in [:lost, :promoted, :resolve],
     do: %{state | names: Driver.perform(conflict, state.names)}
 
@@ -705,11 +709,9 @@ defmodule Tiebeam.Server do
 
   # This node no longer receives updates about its peers, so its view of them would become stale.
   defp forget_peers(state) do
-    %{
-      state
-      | membership: Membership.handle_leave(state.membership),
-        names: Driver.handle_leave(state.names)
-    }
+    membership = Membership.handle_leave(state.membership)
+    names = Driver.handle_leave(state.names)
+    %{state | membership: Membership.set_purging(membership, false), names: names}
   end
 
   # ---- notifications

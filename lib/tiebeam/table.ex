@@ -35,6 +35,7 @@ defmodule Tiebeam.Table do
   # | | `{:blind, _}`, `{:syncing, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
+  # | | `{:held_event, _}` | `Server.HeldEvents` |
   # | | `{:scope, _}` | `Registry.AmbiguousVia` |
   # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:standby, _, _}` | `Registry.Policies` |

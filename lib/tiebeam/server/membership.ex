@@ -5,12 +5,12 @@ defmodule Tiebeam.Server.Membership do
 
   alias Tiebeam.{Event, Member, Options, Table}
   alias Tiebeam.Net.{Connection, PortProbe}
-  alias Tiebeam.Server.{Connections, KernelProbes, Reporter, SendQueue, Subscribers}
+  alias Tiebeam.Server.{Connections, HeldEvents, KernelProbes, Reporter, SendQueue, Subscribers}
 
   # `process` is the server's registered name on all nodes. Each field after `reporter` is the
   # state of the module with that name.
   @enforce_keys [:cluster, :process, :reporter, :port_probe, :connections, :subscribers]
-  defstruct @enforce_keys ++ [kernel_probes: %{}, send_queue: %{}]
+  defstruct @enforce_keys ++ [:held_events, kernel_probes: %{}, send_queue: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter) do
@@ -25,13 +25,14 @@ defmodule Tiebeam.Server.Membership do
       reporter: reporter,
       port_probe: port_probe,
       connections: Connections.new(options, reporter),
-      subscribers: Subscribers.new(options)
+      subscribers: Subscribers.new(options),
+      held_events: HeldEvents.new(options.name)
     }
   end
 
   @doc """
   Clears the table for a new core. Reports the previous core's members as down, so that up and
-  down events stay balanced for subscribers.
+  down events stay balanced for subscribers. Call `set_purging/2` once their names are deleted.
   """
   @spec restart(struct) :: struct
   def restart(%{cluster: cluster} = state),
@@ -39,7 +40,7 @@ defmodule Tiebeam.Server.Membership do
 
   @doc """
   Clears the table after this node has left, except for its own row. Reports the other members as
-  left.
+  left. Call `set_purging/2` once their names are deleted.
   """
   @spec handle_leave(struct) :: struct
   def handle_leave(%{cluster: cluster} = state),
@@ -47,7 +48,7 @@ defmodule Tiebeam.Server.Membership do
       forget(state, Enum.reject(Table.Members.list(cluster), &(&1.node == node())), :left, :left)
 
   defp forget(state, members, change, status) do
-    for member <- members, reduce: state do
+    for member <- members, reduce: set_purging(state, true) do
       state ->
         Table.Members.delete(state.cluster, member)
         was_up? = member.status in [:alive, :suspect]
@@ -195,7 +196,17 @@ defmodule Tiebeam.Server.Membership do
 
     case Event.from_notice(notice) do
       nil -> state
-      event -> %{state | subscribers: Subscribers.notify(state.subscribers, event)}
+      event -> notify(state, HeldEvents.add(state.held_events, event))
     end
+  end
+
+  @doc "Records whether the tables still have names or memberships of departed members."
+  @spec set_purging(struct, boolean) :: struct
+  def set_purging(state, purging?),
+    do: notify(state, HeldEvents.set_purging(state.held_events, purging?))
+
+  defp notify(state, {events, held_events}) do
+    subscribers = Enum.reduce(events, state.subscribers, &Subscribers.notify(&2, &1))
+    %{state | subscribers: subscribers, held_events: held_events}
   end
 end

@@ -16,15 +16,16 @@ use crate::witness;
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
-        log, info, warning, error, event, node, term, singleton, backlog,
+        log, info, warning, error, event, node, term, singleton, backlog, purging,
     }
 }
 
-/// The state that the driver copies to its tables whenever it changes.
+/// The state that is reported to the driver whenever it changes.
 #[derive(Clone, Copy)]
 pub(crate) struct Published {
     lease: SessionLease,
     lagging: bool,
+    purging: bool,
 }
 
 impl Published {
@@ -33,6 +34,7 @@ impl Published {
         Self {
             lease: view.session_lease(),
             lagging: view.is_lagging(),
+            purging: cluster.is_purging(),
         }
     }
 }
@@ -73,14 +75,23 @@ fn encode<'a>(
     let after = Published::from_cluster(cluster);
     let ended = cluster.ended_watches();
     let mut list = terms(env, ready, &ended, &cluster.lease_updates(), requested)?;
+    let batches = cluster.purge_batches();
+    // A purge may also begin and end within the step.
+    let has_purge = before.purging || after.purging || !batches.is_empty();
+    if has_purge && !before.purging {
+        list.insert(0, (atoms::purging(), true).encode(env));
+    }
     if after.lease != before.lease {
         list.insert(0, leadership::session_lease(env, after.lease));
     }
     if after.lagging != before.lagging {
         list.push(leadership::lagging(env, after.lagging));
     }
-    for batch in cluster.purge_batches() {
+    for batch in batches {
         list.push((atoms::names(), vec![registry::purge_batch(env, &batch)?]).encode(env));
+    }
+    if has_purge && !after.purging {
+        list.push((atoms::purging(), false).encode(env));
     }
     for event in cluster.claim_events() {
         list.push(leadership::claim_event(env, &event)?);

@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.ClusterTest do
 
   import Support.Netsplit
 
-  alias Support.{Beam, BeamMember, Names, Net}
+  alias Support.{Beam, BeamMember, Departure, Names, Net}
   alias Tiebeam.{Group, Registry}
 
   @cluster BeamMember.cluster()
@@ -28,6 +28,43 @@ defmodule Tiebeam.Registry.ClusterTest do
 
   defp group(peer, function, arguments),
     do: Beam.on(peer, Group, function, [@cluster | arguments])
+
+  @tag :extended
+  test "a member's names and groups are gone at the event of its departure" do
+    [a, b] = start(2)
+    server = fn peer -> Beam.on(peer, Process, :whereis, [:tiebeam]) end
+    crash = fn peer -> Beam.on(peer, Process, :exit, [server.(peer), :kill]) end
+
+    depart = fn observer, owner, count, cause ->
+      listed = {count, div(count, 10)}
+
+      eventually(fn ->
+        Beam.on(observer, Departure, :listed, [@cluster, owner.node]) == listed
+      end)
+
+      subscriber = Beam.on(observer, Departure, :observe, [@cluster, owner.node])
+      cause.()
+      Beam.on(observer, Departure, :result, [subscriber])
+    end
+
+    # The core purges these in the same step, in the next one, and in batches.
+    for count <- [100, 230, 500, 5_000] do
+      c = BeamMember.start(Net.name("b"), join: [a.node])
+      :ok = Beam.on(c, Departure, :populate, [@cluster, count])
+      leave = fn -> :ok = Beam.on(c, Tiebeam, :leave, [@cluster]) end
+
+      {change, cause} =
+        if count == 500, do: {:left, leave}, else: {:down, fn -> BeamMember.kill(c) end}
+
+      assert depart.(a, c, count, cause) == {change, {0, 0}}
+    end
+
+    # The observer's own server crashes, or leaves.
+    :ok = Beam.on(b, Departure, :populate, [@cluster, 5_000])
+    assert depart.(a, b, 5_000, fn -> crash.(a) end) == {:down, {0, 0}}
+    leave = fn -> :ok = Beam.on(a, Tiebeam, :leave, [@cluster]) end
+    assert depart.(a, b, 5_000, leave) == {:left, {0, 0}}
+  end
 
   test "a name is visible cluster-wide until its holder exits" do
     [a, b, c] = members = start(3)

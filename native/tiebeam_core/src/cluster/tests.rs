@@ -124,6 +124,47 @@ fn large_purge_runs_in_separate_step() {
     assert!(!b.is_long());
 }
 
+/// A driver holds the notice of a departure back meanwhile.
+#[test]
+fn purge_is_pending_from_the_notice_to_the_last_batch() {
+    for count in [1, super::FEW_ENTRIES + 1, 1_500] {
+        let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
+        for number in 0..count {
+            step(&mut a, 1, register(&format!("{number}"), "p1"));
+        }
+        connect(&mut a, &mut b);
+        assert!(!b.is_purging());
+        let mut remaining = b.view().entries().count();
+        assert_eq!(remaining, count);
+
+        let leave = Event::Asked {
+            call: CallId(2),
+            command: Command::Leave,
+        };
+        let mut purged = |b: &mut Cluster, event| {
+            for change in step(b, 7, event).names {
+                if let Change::Purged { keys, .. } = change {
+                    remaining -= keys.len();
+                }
+            }
+            for batch in b.purge_batches() {
+                remaining -= batch.keys.len();
+            }
+            remaining == 0
+        };
+        let mut is_purged = false;
+        for (_, bytes) in step(&mut a, 7, leave).messages {
+            let from = name("a@h");
+            is_purged = purged(&mut b, Event::Received { from, bytes });
+        }
+        while !is_purged {
+            assert!(b.is_purging());
+            is_purged = purged(&mut b, Event::Woke);
+        }
+        assert!(!b.is_purging());
+    }
+}
+
 #[test]
 fn name_replicates_and_leaves_with_its_node() {
     let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));

@@ -89,6 +89,11 @@ impl Registry {
         batches
     }
 
+    /// Whether a purge has further batches.
+    pub(crate) fn is_purging(&self) -> bool {
+        !self.purges.is_empty()
+    }
+
     fn has_row_of(&self, slot: Slot, key: &Key) -> bool {
         let replica = self.replicas.get(&slot);
         replica.is_some_and(|replica| replica.is_visible(key) && replica.items.seq(key).is_some())

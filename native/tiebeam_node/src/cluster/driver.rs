@@ -236,6 +236,8 @@ impl Driver {
             if self.core.deadline().is_some_and(|at| at <= now) {
                 self.core.handle(now, Event::Woke);
             }
+            // A node's names must be gone when subscribers learn of its departure.
+            self.core.purge_departed(now);
             for diagnostic in self.core.diagnostics() {
                 diagnostics::log(&diagnostic);
             }
