@@ -34,6 +34,7 @@ defmodule Tiebeam.Server do
   use GenServer, shutdown: 23_000
 
   import Tiebeam.OTP, only: :macros
+  import Tiebeam.Registry.Request, only: :macros
 
   alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Standalone, Table, Witness}
   alias Tiebeam.Leadership.{Fanout, Subscribers, Watchdog, Watches}
@@ -157,7 +158,7 @@ defmodule Tiebeam.Server do
        do: submit(state, from, request)
 
   # For local callers only: the request, with the data that the tables need.
-  defp call({:registry, _command, _pid, _policy, _entry} = request, from, state) do
+  defp call(request() = request, from, state) do
     batch(state, [gen_call(from, request)])
   end
 
@@ -426,7 +427,7 @@ defmodule Tiebeam.Server do
   defp replay({_from, {:leadership, _command, _timeout}} = pending, state),
     do: {[], handle_reply(pending, {:leadership, :unknown}, state)}
 
-  defp replay({from, {:registry, _command, _pid, _policy, _entry} = request}, state),
+  defp replay({from, request() = request}, state),
     do: event({:checked, from, request}, state, [])
 
   defp replay({_from, command} = pending, state), do: track_call(state, pending, command)
@@ -696,7 +697,7 @@ defmodule Tiebeam.Server do
     state
   end
 
-  defp apply_result({:registry, _command, _pid, _policy, _entry} = request, :done, state) do
+  defp apply_result(request() = request, :done, state) do
     Driver.handle_accepted(state.names, request)
     state
   end

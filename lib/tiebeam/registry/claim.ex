@@ -23,6 +23,8 @@ defmodule Tiebeam.Registry.Claim do
   # A caller that is killed between the insert and the send leaves an orphaned row. This is
   # detected because the counter stays too high.
 
+  import Tiebeam.Registry.Request, only: :macros
+
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Registry.{Backpressure, Request, Scopes}
 
@@ -48,11 +50,13 @@ defmodule Tiebeam.Registry.Claim do
   Claims a free name for a process. Returns `:ask` if the caller must call the server. Given an
   instance of the cluster, raises instead of claiming the name in another.
   """
-  @spec try_register(Tiebeam.name(), request :: tuple, Table.instance() | nil) :: :ok | :ask
+  @spec try_register(Tiebeam.name(), Request.t(), Table.instance() | nil) :: :ok | :ask
   def try_register(
         cluster,
-        {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _policy,
-         row},
+        request(
+          command: {:register, scope, name, pid, meta_bytes, on_conflict, false},
+          entry: row
+        ),
         instance
       ) do
     with {process, counter, true} <- gate(cluster),

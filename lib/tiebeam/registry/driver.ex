@@ -6,6 +6,8 @@ defmodule Tiebeam.Registry.Driver do
   # Names are bytes to the core and terms to callers. The caller encodes a local name, and the NIF
   # decodes a remote one, once.
 
+  import Tiebeam.Registry.Request, only: :macros
+
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Table.Counts
 
@@ -238,19 +240,19 @@ defmodule Tiebeam.Registry.Driver do
   policy, or a remote process's group membership through this node. That process may have joined
   through several members, and the group table shows only one of them.
   """
-  @spec handle_accepted(struct, request :: tuple) :: boolean
-  def handle_accepted(
-        state,
-        {:registry, {:join, scope, group, pid, _meta}, _, _, _} = request
-      )
+  @spec handle_accepted(struct, Request.t()) :: boolean
+  def handle_accepted(state, request(command: {:join, scope, group, pid, _meta}) = request)
       when node(pid) != node(),
       do: :ets.insert(state.members, {{:guest, pid, scope, group}, request})
 
-  def handle_accepted(state, {:registry, {:leave, scope, group, pid}, _, _, _}),
+  def handle_accepted(state, request(command: {:leave, scope, group, pid})),
     do: :ets.delete(state.members, {:guest, pid, scope, group})
 
   # A later request in the same step may already have undone the registration.
-  def handle_accepted(state, {:registry, command, pid, policy, {key, _pid, _meta, _node}})
+  def handle_accepted(
+        state,
+        request(command: command, pid: pid, policy: policy, entry: {key, _pid, _meta, _node})
+      )
       when elem(command, 0) == :register do
     if policy != nil and registered?(state, pid, key),
       do: Policies.put(state.members, pid, policy),
@@ -258,7 +260,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   # Cancelling a standby changes no row.
-  def handle_accepted(state, {:registry, {:unregister, _scope, _name, pid}, _, _, {key}})
+  def handle_accepted(state, request(command: {:unregister, _scope, _name, pid}, entry: {key}))
       when is_pid(pid) do
     Policies.delete_standby(state.members, pid, key)
     Policies.delete(state.members, pid, key)
@@ -272,7 +274,7 @@ defmodule Tiebeam.Registry.Driver do
       Policies.standby(state.members, key) == pid
   end
 
-  defp replay({lost, {:registry, _command, pid, policy, row} = request}, state) do
+  defp replay({lost, request(pid: pid, policy: policy, entry: row) = request}, state) do
     case add_holder(state, pid) do
       {:ok, state} ->
         # The crashed server may not have received a claim's policy.
@@ -328,7 +330,7 @@ defmodule Tiebeam.Registry.Driver do
   @spec event(term, struct, [Native.event()]) ::
           {[Native.event()], struct} | {:ask, Calls.entry(), Native.command(), struct} | nil
   def event(
-        {:checked, from, {:registry, command, pid, _policy, entry} = request} = message,
+        {:checked, from, request(command: command, pid: pid, entry: entry) = request} = message,
         state,
         preceding
       ) do
@@ -353,7 +355,7 @@ defmodule Tiebeam.Registry.Driver do
         %{claims: %{counter: counter}} = state,
         preceding
       ) do
-    {:checked, _from, {:registry, _command, _pid, _policy, entry}} = request
+    {:checked, _from, request(entry: entry)} = request
 
     if dead? and in_flight(state, entry, preceding) != nil,
       do: Claim.drop(state.claims, elem(entry, 0))
@@ -416,10 +418,10 @@ defmodule Tiebeam.Registry.Driver do
 
   # Without a pid, `unregister` cancels the standby unless a local process holds the name. The reply
   # does not identify the standby, so the request must.
-  defp name_standby(state, {:registry, {:unregister, _, _, nil} = command, _, _, {key}} = request) do
+  defp name_standby(state, request(command: {:unregister, _, _, nil}, entry: {key}) = request) do
     with pid when pid != nil <- Policies.standby(state.members, key),
          false <- Enum.any?(Scopes.lookup(state.cluster, key), &local?(elem(&1, 1), elem(&1, 3))),
-         do: put_elem(request, 1, put_elem(command, 3, pid)),
+         do: Request.put_pid(request, pid),
          else: (_other -> request)
   end
 

@@ -6,6 +6,7 @@ defmodule Tiebeam.Registry.Eventual do
   # The option `:instance` is that of `Tiebeam.Registry.Backpressure.call/3`.
 
   import Tiebeam.OTP, only: :macros
+  import Tiebeam.Registry.Request, only: :macros
 
   alias Tiebeam.Registry.{Backpressure, Claim, Lookup, Name, Request}
 
@@ -70,7 +71,7 @@ defmodule Tiebeam.Registry.Eventual do
          {:ok, bytes} <- Name.encode(name),
          {:ok, meta} <- Name.encode_meta(metadata) do
       entry = {{scope, Name.normalize(name)}, expected}
-      request = {:registry, {:update, scope, bytes, meta}, nil, nil, entry}
+      request = request(command: {:update, scope, bytes, meta}, entry: entry)
       # Repeating a conditional update that took effect would apply its function twice.
       retries = if expected == :any, do: 1, else: 0
       Backpressure.call(cluster, request, retries: retries, instance: options[:instance])

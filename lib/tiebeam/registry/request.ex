@@ -3,14 +3,36 @@ defmodule Tiebeam.Registry.Request do
   # Requests that change names and groups. The caller validates and encodes them, and the cluster
   # server handles them.
 
+  require Record
+
   alias Tiebeam.{Codec, Native, Registry, Table}
-  alias Tiebeam.Registry.{Backpressure, Name}
+  alias Tiebeam.Registry.{Backpressure, Name, Scopes}
+
+  Record.defrecord(:request, :registry, [:command, :pid, :policy, :entry])
+
+  @typedoc """
+  `command` is a `t:Tiebeam.Native.registry_command/0` whose pid is not encoded yet: see
+  `command/1`. `pid` is the process that the server must monitor.
+  """
+  @type t ::
+          record(:request,
+            command: tuple,
+            pid: pid | nil,
+            policy: conflict_policy | nil,
+            entry: entry
+          )
+
+  @typedoc """
+  What a request does to the table of names: the row to register, the key to unregister, or the key
+  to update and its expected metadata. Each begins with the key. A request about a group has `nil`.
+  """
+  @type entry ::
+          Native.row() | {Scopes.key()} | {Scopes.key(), {:ok, Registry.metadata()} | :any} | nil
 
   @type conflict_policy ::
           {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
 
-  # Builds a validated request, with everything encoded except the pid: see `command/1`. In a
-  # request about a name, the last element is the resulting table row, or its key.
+  # Builds a validated request.
   def new(command, scope, name, pid, meta \\ nil, options \\ [])
 
   def new(:register, scope, name, pid, meta, options) do
@@ -23,41 +45,46 @@ defmodule Tiebeam.Registry.Request do
       command = {:register, scope, bytes, pid, meta_bytes, on_conflict, resolve != nil}
       name = Name.normalize(name)
       policy = conflict_policy(scope, name, on_conflict, resolve)
-      {:ok, {:registry, command, pid, policy, {{scope, name}, pid, meta, node()}}}
+      row = {{scope, name}, pid, meta, node()}
+      {:ok, request(command: command, pid: pid, policy: policy, entry: row)}
     end
   end
 
   def new(:unregister, scope, name, pid, _meta, _options) do
     with :ok <- Name.check_scope(scope),
-         {:ok, bytes} <- Name.encode(name),
-         do:
-           {:ok,
-            {:registry, {:unregister, scope, bytes, pid}, nil, nil,
-             {{scope, Name.normalize(name)}}}}
+         {:ok, bytes} <- Name.encode(name) do
+      key = {scope, Name.normalize(name)}
+      {:ok, request(command: {:unregister, scope, bytes, pid}, entry: {key})}
+    end
   end
 
   def new(:join, scope, group, pid, meta, _options) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(group),
          {:ok, meta} <- Name.encode_meta(meta),
-         do: {:ok, {:registry, {:join, scope, bytes, pid, meta}, pid, nil, nil}}
+         do: {:ok, request(command: {:join, scope, bytes, pid, meta}, pid: pid)}
   end
 
   def new(:leave, scope, group, pid, _meta, _options) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(group),
-         do: {:ok, {:registry, {:leave, scope, bytes, pid}, nil, nil, nil}}
+         do: {:ok, request(command: {:leave, scope, bytes, pid})}
   end
 
   @doc """
   Returns the core command for a request. The server encodes the pid, because distribution may
   have started since the request was built.
   """
-  @spec command(request :: tuple) :: Native.registry_command()
-  def command({:registry, command, _pid, _policy, _entry}) when is_pid(elem(command, 3)),
+  @spec command(t) :: Native.registry_command()
+  def command(request(command: command)) when is_pid(elem(command, 3)),
     do: put_elem(command, 3, Codec.encode(elem(command, 3)))
 
-  def command({:registry, command, _pid, _policy, _entry}), do: command
+  def command(request(command: command)), do: command
+
+  @doc "Sets the process that an `:unregister` command applies to. The server does not monitor it."
+  @spec put_pid(t, pid) :: t
+  def put_pid(request(command: {:unregister, scope, name, _pid}) = request, pid),
+    do: request(request, command: {:unregister, scope, name, pid})
 
   # Returns the conflict policy that the server stores for a name, or `nil` for the default.
   @spec conflict_policy(
@@ -74,7 +101,7 @@ defmodule Tiebeam.Registry.Request do
   Submits a request about a name or group. Those of rings, pools and singletons are neither queued
   nor retried, because their callers must react promptly when the server fails.
   """
-  @spec call(Tiebeam.name(), Registry.name(), request :: tuple, Table.instance() | nil) :: term
+  @spec call(Tiebeam.name(), Registry.name(), t, Table.instance() | nil) :: term
   def call(cluster, name, request, instance \\ nil)
 
   def call(cluster, name, request, nil) when elem(name, 0) == :tiebeam,

@@ -2,7 +2,10 @@ defmodule Tiebeam.Server.Calls do
   @moduledoc false
   # Tracks pending calls to the core, and converts its results to replies.
 
+  import Tiebeam.Registry.Request, only: :macros
+
   alias Tiebeam.{Codec, Native}
+  alias Tiebeam.Registry.Request
 
   # `row` is the table row that a registration requests; `nil` for other registry requests.
   #
@@ -13,7 +16,7 @@ defmodule Tiebeam.Server.Calls do
   #   that the process loses if the core rejects it
   @type entry ::
           {GenServer.from() | nil, Native.command()}
-          | {GenServer.from(), request :: tuple}
+          | {GenServer.from(), Request.t()}
           | {:replay, lost :: tuple | nil, row :: tuple | nil}
 
   @enforce_keys [:pending]
@@ -58,7 +61,7 @@ defmodule Tiebeam.Server.Calls do
         {:registered, row}
 
       # Distribution may have started since the request, changing the node name.
-      {_from, {:registry, _command, _pid, _policy, row}} ->
+      {_from, request(entry: row)} ->
         {:registered, put_elem(row, 3, node())}
     end
   end
@@ -66,7 +69,7 @@ defmodule Tiebeam.Server.Calls do
   def with_row(_calls, change), do: change
 
   @doc "Converts the core's result for a command or registry request to the caller's reply."
-  @spec reply(Native.command() | (request :: tuple), Native.reply()) :: term
+  @spec reply(Native.command() | Request.t(), Native.reply()) :: term
   def reply(:leave, :left), do: :ok
 
   def reply({:leadership, {:with, command, _options}, timeout}, reply),
@@ -80,8 +83,7 @@ defmodule Tiebeam.Server.Calls do
   def reply({:leadership, _command, _timeout}, {:leadership, reply}), do: reply
   def reply(_command, :done), do: :ok
 
-  def reply({:registry, _command, _pid, _policy, _entry}, reply),
-    do: {:error, error_reason(reply)}
+  def reply(request(), reply), do: {:error, error_reason(reply)}
 
   def reply(_command, reply), do: {:error, reply}
 

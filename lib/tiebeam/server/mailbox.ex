@@ -4,6 +4,7 @@ defmodule Tiebeam.Server.Mailbox do
   # messages stay queued.
 
   import Tiebeam.OTP, only: :macros
+  import Tiebeam.Registry.Request, only: :macros
 
   # Maximum number of messages per batch. Keeps a turn to a few hundred microseconds in a 100-node
   # cluster.
@@ -49,7 +50,7 @@ defmodule Tiebeam.Server.Mailbox do
         {:deferred, ^counter, _dead?, _request} = message ->
           message
 
-        gen_call(_from, {:registry, _command, _pid, _policy, _entry}) = message ->
+        gen_call(_from, request()) = message ->
           message
 
         gen_call(_from, {:leadership, _command, _timeout, _pid}) = message ->
