@@ -5,6 +5,27 @@ defmodule Tiebeam.Registry.Driver do
   #
   # Names are bytes to the core and terms to callers. The caller encodes a local name, and the NIF
   # decodes a remote one, once.
+  #
+  # ## The path of a registration
+  #
+  # In the caller, `eventual` builds a `request`, whose parts `name` validates and encodes. If the
+  # name is free, `claim` inserts the row into its table in `scopes`, and notifies the server.
+  # Otherwise the caller asks the server, through `backpressure`. There this module adds the process
+  # to the `holders`, and passes the command to the core. On every node, `change/2` then writes the
+  # rows that the core reports, and the `notifier` sends their events.
+  #
+  # | subject | files |
+  # |---|---|
+  # | the API | `options`, `reason`, `via`, `using`, `backoff`, `hints`, `ambiguous_via`, `remote_request` |
+  # | writes | `eventual`, `request`, `name`, `claim`, `backpressure`, `scopes`, `key` |
+  # | exits and departures | `holders`, `watcher`, `purge` |
+  # | reads | `lookup` (one name), `selection` (a match specification), `scan` (all scopes), `worker_cache` |
+  # | hiding exited processes | `listing` (local), `liveness` (remote) |
+  # | conflicts | `policies`, `resolvers`, `loser`, `supervised_child` |
+  # | subscribers | `notifier`, `subscriptions`, `waiters` |
+  # | strong names | `strong`, `guard` |
+  # | behind `Tiebeam.GlobalRegistry` | `view`, `views`, `view_scan`, `index`, `offline`, `restore` |
+  # | locks without voters | `mutex` |
 
   import Tiebeam.Registry.Request, only: :macros
 
