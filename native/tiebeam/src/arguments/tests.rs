@@ -51,7 +51,8 @@ fn words(text: &str) -> Vec<String> {
 
 /// Checks that the CLI accepts a command. Inline mentions may omit arguments and values.
 fn assert_accepted(words: &[String], is_inline: bool) -> Result<(), clap::Error> {
-    let Err(error) = Arguments::try_parse_from(words) else {
+    let line = dashes::Line::new(&Arguments::command(), words.iter().map(Into::into));
+    let Err(error) = Arguments::try_parse_from(line.words) else {
         return Ok(());
     };
     let no_value =
