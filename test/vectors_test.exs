@@ -210,6 +210,7 @@ defmodule VectorsTest do
     end
   end
 
+  defp log_step("lacks", [snapshot], log), do: {Log.lacks_checkpoint?(log, snapshot), log}
   defp log_step("full", [], log), do: {Log.full(log) != nil, log}
   defp log_step("accepts", [from, to, max], log), do: {Log.accepts?(log, from, to, max), log}
 

@@ -56,7 +56,7 @@ defmodule Parity.SharingTest do
       join(c, c.nodes, unquote(feature), c.name, Map.new(unquote(settings)))
       assert_shared(c, unquote(feature), c.nodes)
       leave(c, c.nodes, c.name)
-      refute logs(c) =~ ~r/#{c.name}\b.* differs/
+      refute warned?(c, c.nodes, "differs")
     end
   end
 
@@ -127,6 +127,20 @@ defmodule Parity.SharingTest do
           assert_shared(c, unquote(feature), c.nodes)
           leave(c, [odd | others], c.name)
         end
+      end
+
+      test "another snapshot_every of a state machine is logged", c do
+        {odd, others} = one_and_pair(c, c.odd)
+        join(c, others, :machine, c.name, %{snapshot_every: 7})
+        join(c, [odd], :machine, c.name, %{snapshot_every: 1_000})
+
+        await(fn ->
+          for key <- @keys, do: put(c, hd(others), :machine, key, key)
+          assert warned?(c, [odd], "snapshot_every")
+        end)
+
+        assert_found(c, :machine, [odd | others])
+        leave(c, [odd | others], c.name)
       end
 
       for {setting, changed} <- [placement: [avoid: "hdd"], rebalance: [threshold: 3]] do
@@ -293,17 +307,17 @@ defmodule Parity.SharingTest do
     end)
   end
 
-  defp logs(c, nodes \\ nil) do
-    Enum.map_join(nodes || c.nodes, fn
+  defp logs(nodes) do
+    Enum.map_join(nodes, fn
       %{kind: :beam} = node -> on(node, Sharing, :warnings, [])
       %{kind: :rust, process: process} -> Enum.join(List.wrap(OsProcess.output(process)), "\n")
     end)
   end
 
-  defp await_warning(c, nodes, pattern) do
-    await(fn ->
-      lines = c |> logs(nodes) |> String.split("\n") |> Enum.filter(&(&1 =~ ~r/#{c.name}\b/))
-      assert Enum.any?(lines, &(&1 =~ Regex.compile!(pattern))), Enum.join(lines, "\n")
-    end)
+  defp warned?(c, nodes, pattern) do
+    lines = nodes |> logs() |> String.split("\n")
+    Enum.any?(lines, &(&1 =~ ~r/#{c.name}\b/ and &1 =~ Regex.compile!(pattern)))
   end
+
+  defp await_warning(c, nodes, pattern), do: await(fn -> assert warned?(c, nodes, pattern) end)
 end

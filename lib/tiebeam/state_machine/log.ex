@@ -162,6 +162,11 @@ defmodule Tiebeam.StateMachine.Log do
     if snapshot == nil or complete?(log, batches, snapshot), do: {:ok, batches}, else: :behind
   end
 
+  @doc "Returns whether this replica has passed a new snapshot's position without a checkpoint."
+  @spec lacks_checkpoint?(t, snapshot) :: boolean
+  def lacks_checkpoint?(log, snapshot),
+    do: snapshot.revision <= log.revision and not complete?(log, [], snapshot)
+
   # Whether this replica has applied, or is about to apply, all commands in the snapshot.
   defp complete?(%{snapshot: %{at: known}}, _batches, %{at: at}) when at <= known, do: true
 

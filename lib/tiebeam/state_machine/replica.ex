@@ -70,7 +70,7 @@ defmodule Tiebeam.StateMachine.Replica do
                 queue_bytes: 0
               ] ++
               [readers: [], next_readers: [], catching_up?: true, initial: nil, oversized: nil] ++
-              [cleaned_up: nil]
+              [cleaned_up: nil, warned_of_interval?: false]
 
   @spec start_link(map) :: GenServer.on_start()
   def start_link(options), do: GenServer.start_link(__MODULE__, options, name: options.process)
@@ -591,7 +591,24 @@ defmodule Tiebeam.StateMachine.Replica do
           diverged(replica, snapshot)
       end
     else
-      _ -> %{replica | changes: []} |> load() |> fail_compacted()
+      :behind ->
+        %{replica | changes: []} |> warn_of_interval(snapshot) |> load() |> fail_compacted()
+
+      false ->
+        %{replica | changes: []} |> load() |> fail_compacted()
+    end
+  end
+
+  defp warn_of_interval(replica, snapshot) do
+    if not replica.warned_of_interval? and Log.lacks_checkpoint?(replica.log, snapshot) do
+      Logger.warning(
+        "state machine #{replica.name} reloads, because this replica expected no snapshot after " <>
+          "#{snapshot.count} commands; check that :snapshot_every is the same on all nodes"
+      )
+
+      %{replica | warned_of_interval?: true}
+    else
+      replica
     end
   end
 

@@ -200,6 +200,11 @@ impl Log {
         complete.then_some(batches).ok_or(MissingCommands)
     }
 
+    /// Whether this replica has passed a new snapshot's position without a checkpoint there.
+    pub(super) fn lacks_checkpoint(&self, snapshot: &Snapshot) -> bool {
+        snapshot.revision <= self.revision && !self.covers::<()>(&[], snapshot)
+    }
+
     /// Whether every command in the snapshot is already applied or in `batches`.
     fn covers<C>(&self, batches: &[Batch<C>], snapshot: &Snapshot) -> bool {
         if !self.is_new(snapshot) || self.is_rewritten(snapshot) {
@@ -387,6 +392,7 @@ mod tests {
                 Ok(()) => log.covered().to_string(),
                 Err(Diverged) => "diverged".into(),
             },
+            ("lacks", []) => log.lacks_checkpoint(&latest.unwrap()).to_string(),
             ("full", []) => log.full().is_some().to_string(),
             ("accepts", &[from, to, max]) => log.accepts(from, to, max).to_string(),
             _ => panic!("invalid operation: {words:?}"),

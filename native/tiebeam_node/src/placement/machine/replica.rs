@@ -79,6 +79,7 @@ pub(super) struct Replica<M: StateMachine> {
     /// The revision of the snapshot whose leftovers this replica has deleted.
     cleaned_up: Option<u64>,
     takeover: Option<Instant>,
+    has_warned_of_interval: bool,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -113,6 +114,7 @@ impl<M: StateMachine> Replica<M> {
             writing: false,
             cleaned_up: None,
             takeover: None,
+            has_warned_of_interval: false,
         }
     }
 
@@ -334,6 +336,18 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    fn warn_of_interval(&mut self, snapshot: &Snapshot) {
+        if !self.has_warned_of_interval && self.log.lacks_checkpoint(snapshot) {
+            self.has_warned_of_interval = true;
+            warn!(
+                machine = %self.name,
+                "reloading, because this replica expected no snapshot after {} commands; check \
+                 that `snapshot_every` is the same on all nodes",
+                snapshot.count
+            );
+        }
+    }
+
     /// Applies the changes that have arrived. Returns false if the replica must start over.
     fn catch_up(&mut self) -> Result<bool, Term> {
         if self.received.is_empty() {
@@ -372,6 +386,9 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         let Ok(batches) = self.log.next(batches, latest.as_ref()) else {
+            if let Some(snapshot) = &latest {
+                self.warn_of_interval(snapshot);
+            }
             return Ok(false);
         };
         let has_own = batches.iter().any(|batch| self.batches.is_own(&batch.key));
