@@ -61,7 +61,7 @@ defmodule Tiebeam.GlobalRegistry do
   import Kernel, except: [send: 2]
 
   alias Tiebeam.GlobalRegistry.{Match, Meta, Owner, Write}
-  alias Tiebeam.Registry.{Liveness, Lookup, Mutex, Name, Options, Reason, View}
+  alias Tiebeam.Registry.{Listing, Liveness, Lookup, Mutex, Name, Options, Reason, View}
   alias Tiebeam.Arguments
 
   @typedoc "The name of a registry."
@@ -267,7 +267,7 @@ defmodule Tiebeam.GlobalRegistry do
   @spec keys(registry, pid) :: [key]
   def keys(registry, pid) when is_pid(pid) do
     keys = Owner.with_view(registry, &View.keys(&1, pid))
-    if Lookup.listed?(pid), do: keys, else: []
+    if Listing.exited?(pid), do: [], else: keys
   end
 
   @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."

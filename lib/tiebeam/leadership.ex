@@ -52,10 +52,6 @@ defmodule Tiebeam.Leadership do
 
   defp outlasts_timeout?(_command), do: false
 
-  @doc "Returns whether a local process has exited. Remote processes count as alive."
-  @spec exited?(pid) :: boolean
-  def exited?(pid), do: node(pid) == node() and not Process.alive?(pid)
-
   @doc "Submits a command. On success, returns its revision, token or log index."
   @spec submit(atom, tuple | atom, timeout :: non_neg_integer) ::
           {:ok, non_neg_integer} | {:error, term}

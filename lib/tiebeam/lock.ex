@@ -27,7 +27,7 @@ defmodule Tiebeam.Lock do
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, OptionType, Registry, Table, Telemetry}
   alias Tiebeam.Leadership.{Guard, Leases}
   alias Tiebeam.Lock.Transaction
-  alias Tiebeam.Registry.{Key, Name}
+  alias Tiebeam.Registry.{Key, Listing, Name}
 
   @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
   @type name :: Registry.name()
@@ -156,7 +156,7 @@ defmodule Tiebeam.Lock do
 
   defp holder_exited?(value) do
     case Codec.decode(value) do
-      {:ok, {holder, _meta}} when is_pid(holder) -> Leadership.exited?(holder)
+      {:ok, {holder, _meta}} when is_pid(holder) -> Listing.exited?(holder)
       _ -> false
     end
   end

@@ -73,10 +73,10 @@ defmodule Tiebeam.Pool do
       :ok
   """
 
-  alias Tiebeam.{Arguments, Group, Leadership, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
-  alias Tiebeam.Registry.WorkerCache
+  alias Tiebeam.Registry.{Listing, WorkerCache}
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -329,7 +329,7 @@ defmodule Tiebeam.Pool do
         do: {pid, metadata, Participant.weight(nodes[node(pid)])}
   end
 
-  defp alive?({pid, _metadata, _weight}), do: not Leadership.exited?(pid)
+  defp alive?({pid, _metadata, _weight}), do: not Listing.exited?(pid)
 
   defp connected?({pid, _metadata, _weight}),
     do: node(pid) == node() or node(pid) in Node.list(:connected)

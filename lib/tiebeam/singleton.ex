@@ -113,10 +113,10 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Group, Leader, Leadership, Registry, Standalone, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Eventual, Gate, Manager, Strong, Worker}
-  alias Tiebeam.Registry.WorkerCache
+  alias Tiebeam.Registry.{Listing, WorkerCache}
 
   @defaults [
     cluster: nil,
@@ -316,7 +316,7 @@ defmodule Tiebeam.Singleton do
     read = fn -> Group.lookup(cluster, children(name)) end
     cached = WorkerCache.fetch(cluster, :singleton, name, read)
 
-    case Enum.reject(cached, fn {pid, _metadata} -> Leadership.exited?(pid) end) do
+    case Enum.reject(cached, fn {pid, _metadata} -> Listing.exited?(pid) end) do
       [] ->
         nil
 

@@ -4,10 +4,10 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Placement.Gate`. A possible copy also
   # has `:cluster`, for its resolver.
 
-  alias Tiebeam.{Leadership, Registry, Ring, Table}
+  alias Tiebeam.{Registry, Ring, Table}
   alias Tiebeam.DynamicSupervisor.Config
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Registry.Liveness
+  alias Tiebeam.Registry.{Listing, Liveness}
 
   @retry_delay 20
 
@@ -58,10 +58,10 @@ defmodule Tiebeam.DynamicSupervisor.Names do
     end
   end
 
-  defp exited?(_cluster, pid) when node(pid) == node(), do: Leadership.exited?(pid)
+  defp exited?(_cluster, pid) when node(pid) == node(), do: Listing.exited?(pid)
 
   defp exited?(cluster, pid),
-    do: node(pid) not in Node.list(:connected) or Liveness.exited?(cluster, pid)
+    do: node(pid) not in Node.list(:connected) or Liveness.remote_exited?(cluster, pid)
 
   @doc "Returns the number of a supervisor's registered children."
   @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer

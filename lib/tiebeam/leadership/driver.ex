@@ -194,7 +194,7 @@ defmodule Tiebeam.Leadership.Driver do
     with {:ok, name} <- Codec.decode(name),
          [{_key, _token, pid, _meta}] when is_pid(pid) <-
            :ets.lookup(state.raft_table, {kind, Key.from_name(name)}),
-         true <- Tiebeam.Leadership.exited?(pid) do
+         true <- Tiebeam.Registry.Listing.exited?(pid) do
       [{:exited, Codec.encode(pid)}]
     else
       _ -> []

@@ -42,9 +42,10 @@ defmodule Tiebeam.Placement.Runner do
   require Logger
   require Tiebeam.Descendants.Suspension
 
-  alias Tiebeam.{Descendants, Leadership, OTP}
+  alias Tiebeam.{Descendants, OTP}
   alias Tiebeam.Descendants.{FencedCall, Suspender, Suspension}
   alias Tiebeam.Placement.{Gate, Lease, Links}
+  alias Tiebeam.Registry.Listing
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
@@ -428,7 +429,7 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp drained(runner, handoff) do
-    if not match?({:state, _bytes}, handoff) and Leadership.exited?(runner.pid) do
+    if not match?({:state, _bytes}, handoff) and Listing.exited?(runner.pid) do
       exited(runner, await_exit(runner.pid))
     else
       send(runner.owner, {:drained, self(), handoff})

@@ -12,7 +12,7 @@ defmodule Tiebeam.Registry.Guard do
 
   alias Tiebeam.{Codec, Descendants, Leadership, Table}
   alias Tiebeam.Descendants.{Scanner, Suspension}
-  alias Tiebeam.Registry.{Key, Name, SupervisedChild}
+  alias Tiebeam.Registry.{Key, Listing, Name, SupervisedChild}
 
   # Added to the deadline for a suspension, in milliseconds. If the holder is placed work, its
   # runner uses this time to save its state.
@@ -217,7 +217,7 @@ defmodule Tiebeam.Registry.Guard do
       # The claim of a local process that has exited is about to be released.
       case holder && Codec.decode(elem(holder, 1)) do
         {:ok, {pid, _meta}} when is_pid(pid) ->
-          if Leadership.exited?(pid), do: :free, else: :taken
+          if Listing.exited?(pid), do: :free, else: :taken
 
         _none ->
           :free

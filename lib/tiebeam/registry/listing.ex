@@ -52,6 +52,13 @@ defmodule Tiebeam.Registry.Listing do
   defp drop([row | rows], [row | exited]), do: drop(rows, exited)
   defp drop([row | rows], exited), do: [row | drop(rows, exited)]
 
+  @doc """
+  Returns whether a local process has exited. Remote processes count as alive. It may wait for the
+  process, so check many with `filter/2`.
+  """
+  @spec exited?(pid) :: boolean
+  def exited?(pid), do: node(pid) == node() and not Process.alive?(pid)
+
   @doc "Returns `false` for an exited local process. Misses a pending kill, but never waits."
   @spec exists?(pid) :: boolean
   def exists?(pid), do: node(pid) != node() or Native.exists?(pid)

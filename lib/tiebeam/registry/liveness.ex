@@ -64,8 +64,8 @@ defmodule Tiebeam.Registry.Liveness do
     do: not connected?(pid) and Table.Members.get(cluster, node(pid)) == nil
 
   @doc "Returns whether a remote holder is known to have exited. Never blocks."
-  @spec exited?(Tiebeam.name(), pid) :: boolean
-  def exited?(cluster, pid), do: node(pid) != node() and elem(monitor(cluster, pid), 0)
+  @spec remote_exited?(Tiebeam.name(), pid) :: boolean
+  def remote_exited?(cluster, pid), do: node(pid) != node() and elem(monitor(cluster, pid), 0)
 
   # Returns whether the holder has exited, and how often `via_result/2` has asked its node.
   defp monitor(cluster, pid) do
@@ -98,7 +98,7 @@ defmodule Tiebeam.Registry.Liveness do
 
     cond do
       result -> result
-      exited?(cluster, pid) -> :exited
+      remote_exited?(cluster, pid) -> :exited
       connected?(pid) -> :alive
       true -> :unreachable
     end

@@ -2,8 +2,8 @@ defmodule Tiebeam.Registry.Lookup do
   @moduledoc false
   # Name lookups and counts, served from the local tables.
 
-  alias Tiebeam.{Leadership, Table}
   alias Tiebeam.Registry.{Claim, Listing, Name, Scopes, Strong}
+  alias Tiebeam.Table
 
   @doc "Returns the holder of a name, or `nil`."
   def find(cluster, scope, name), do: with({pid, _meta} <- entry(cluster, scope, name), do: pid)
@@ -21,7 +21,7 @@ defmodule Tiebeam.Registry.Lookup do
 
   def entry(cluster, scope, name) do
     case rows(cluster, scope, name) do
-      [{_key, pid, meta, _owner}] -> if listed?(pid), do: {pid, meta}
+      [{_key, pid, meta, _owner}] -> unless Listing.exited?(pid), do: {pid, meta}
       [] -> nil
     end
   rescue
@@ -53,12 +53,6 @@ defmodule Tiebeam.Registry.Lookup do
       name -> Scopes.lookup(cluster, {scope, name})
     end
   end
-
-  @doc """
-  Returns `false` for a local process that has exited, whose rows the server may still have. It may
-  wait for the process, so check many with `Tiebeam.Registry.Listing`.
-  """
-  def listed?(pid), do: not Leadership.exited?(pid)
 
   @doc "Returns whether the options hide a process because its node is suspect."
   def hidden?(cluster, pid, options),

@@ -26,7 +26,7 @@ defmodule Tiebeam.Registry.Selection do
   def names_of(cluster, scope, pid) do
     case read(cluster, fn -> Views.get(cluster, scope, :unique) end) do
       nil -> select(cluster, [{{:"$1", pid, :_}, [], [:"$1"]}], scope, :infinity)
-      view -> if Lookup.listed?(pid), do: View.keys(view, pid), else: []
+      view -> if Listing.exited?(pid), do: [], else: View.keys(view, pid)
     end
   end
 

@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Strong do
   # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
   alias Tiebeam.{Codec, Leadership, Table}
-  alias Tiebeam.Registry.{Guard, Key, Liveness, Mutex, Name}
+  alias Tiebeam.Registry.{Guard, Key, Listing, Liveness, Mutex, Name}
 
   # Maximum attempts to register a name that is held, but free a moment later. Each failed attempt
   # saw a different holder.
@@ -224,7 +224,7 @@ defmodule Tiebeam.Registry.Strong do
   def row(cluster, name) do
     case claim(cluster, name) do
       [{_key, token, pid, meta}] when is_pid(pid) ->
-        unless Leadership.exited?(pid), do: {pid, meta, token}
+        unless Listing.exited?(pid), do: {pid, meta, token}
 
       _ ->
         nil

@@ -113,7 +113,7 @@ defmodule Tiebeam.Registry.Via do
   @spec send(Registry.via(), message) :: message when message: term
   def send(name, message) do
     {cluster, pid} = find(name)
-    if pid == nil or Liveness.exited?(cluster, pid), do: exit({:badarg, {name, message}})
+    if pid == nil or Liveness.remote_exited?(cluster, pid), do: exit({:badarg, {name, message}})
     Kernel.send(pid, message)
   end
 

@@ -60,8 +60,11 @@ defmodule Tiebeam.Registry.View do
 
   defp holder(view, key) do
     case Lookup.entry(view.cluster, view.scope, key) do
-      {pid, _value} = entry -> if Liveness.exited?(view.cluster, pid), do: [], else: [entry]
-      nil -> []
+      {pid, _value} = entry ->
+        if Liveness.remote_exited?(view.cluster, pid), do: [], else: [entry]
+
+      nil ->
+        []
     end
   end
 
@@ -70,7 +73,7 @@ defmodule Tiebeam.Registry.View do
     do: for({^pid, value} <- lookup(view, key), do: value)
 
   def values(view, key, pid),
-    do: if(Lookup.listed?(pid), do: Index.values(index(view), view, key, pid), else: [])
+    do: if(Listing.exited?(pid), do: [], else: Index.values(index(view), view, key, pid))
 
   @spec entries(t) :: [{key :: term, pid, value :: term}]
   def entries(%{kind: :unique, offline: nil, scope: scope} = view) do

@@ -105,7 +105,7 @@ defmodule Tiebeam.Registry.StartsTest do
     a = BeamMember.start(Net.name("a"))
     hung = BeamMember.start_node(Net.name("p"))
     exited = Beam.on(a, :erpc, :call, [hung.node, :erlang, :self, []])
-    eventually(fn -> Beam.on(a, Registry.Liveness, :exited?, [@cluster, exited]) end)
+    eventually(fn -> Beam.on(a, Registry.Liveness, :remote_exited?, [@cluster, exited]) end)
 
     os_process = %{os_pid: Beam.os_pid(hung)}
     Support.Cluster.freeze(os_process)

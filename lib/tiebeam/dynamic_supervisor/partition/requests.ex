@@ -115,7 +115,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   # The caller may have seen the child's exit before its runner has reported it.
   defp already_started(pid),
-    do: if(Tiebeam.Leadership.exited?(pid), do: :retry, else: {:error, {:already_started, pid}})
+    do:
+      if(Tiebeam.Registry.Listing.exited?(pid),
+        do: :retry,
+        else: {:error, {:already_started, pid}}
+      )
 
   @doc "Replies to the remaining callers of a partition that exits."
   @spec reject_all(State.t()) :: :ok
