@@ -127,7 +127,7 @@ impl RingHandler for Stores {
 enum Participant {
     Standby(Standby),
     Member(TaskMember),
-    Replica(MachineHandle<Store>),
+    Replica(Box<MachineHandle<Store>>),
 }
 
 /// This node's participants, with their settings. It also calls with those.
@@ -177,7 +177,7 @@ impl Sharing {
             Feature::Machine => {
                 let every = settings.snapshot_every.unwrap_or(1_000);
                 let machine = cluster.machine(name).snapshot_every(every);
-                Participant::Replica(machine.start(Store::default)?)
+                Participant::Replica(Box::new(machine.start(Store::default)?))
             }
         };
         let pid = match &participant {
