@@ -4,10 +4,14 @@
 #
 # ADDRESS is the download URL for the NIFs. The result is an ordinary mix package: use it as a
 # `path:` dependency, or publish it with `mix hex.publish package`.
+unless Code.ensure_loaded?(Tiebeam.Native.Sources),
+  do: Code.require_file("lib/tiebeam/native/sources.ex")
+
 defmodule Tiebeam.Package do
   @moduledoc false
 
   alias Mix.Tasks.Compile.TiebeamNif.Prebuilt
+  alias Tiebeam.Native.Sources
 
   @list "native/tiebeam_nif/prebuilt.config"
 
@@ -24,9 +28,23 @@ defmodule Tiebeam.Package do
       File.cp!(file, copy)
     end
 
+    Enum.each(libraries, &check_sources(&1, Sources.digest(dir)))
     list = [{:address, address} | Enum.flat_map(libraries, &entries/1)]
     text = Enum.map(list, &:io_lib.format("~p.~n", [&1]))
     File.write!(Path.join(dir, @list), ["%% The native libraries of this release.\n" | text])
+  end
+
+  # The package would refuse to load it.
+  defp check_sources(library, digest) do
+    bytes = File.read!(library)
+    bytes = if Path.extname(library) == ".gz", do: :zlib.gunzip(bytes), else: bytes
+
+    unless String.contains?(bytes, Sources.stamp(digest)) do
+      Mix.raise(
+        "#{library} was built from other sources; run `cargo clean` in native/tiebeam_nif, " <>
+          "and then bin/release build"
+      )
+    end
   end
 
   defp entries(library) do

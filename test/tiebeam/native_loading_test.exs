@@ -5,13 +5,15 @@ defmodule Tiebeam.NativeLoadingTest do
   import Support.ServiceProject, only: [write: 3]
 
   alias Support.{Scratch, UserShell}
+  alias Tiebeam.Native.{Digest, Sources}
 
   @moduletag :extended
 
   @library "priv/native/tiebeam_nif.so"
   @rebuild "run `mix deps.compile tiebeam --force`"
-  # The header of a library for macOS on ARM64.
-  @foreign <<0xCF, 0xFA, 0xED, 0xFE, 0x0C, 0, 0, 1, 0::1024*8>>
+  @stamp Sources.stamp(Digest.value())
+  # A library of these sources, with the header for macOS on ARM64.
+  @foreign <<0xCF, 0xFA, 0xED, 0xFE, 0x0C, 0, 0, 1, 0::1024*8>> <> @stamp
 
   # The error goes to a file, whose encoding does not depend on the locale.
   @start """
@@ -45,6 +47,7 @@ defmodule Tiebeam.NativeLoadingTest do
       assert message =~ "failed to load Tiebeam's NIF: "
       assert message =~ "josé/tiebeam/#{@library}"
       assert message =~ @rebuild
+      assert message =~ "another platform"
       refute message =~ "compiled without"
     end
 
@@ -56,12 +59,50 @@ defmodule Tiebeam.NativeLoadingTest do
     end
   end
 
-  test "a release refuses a foreign NIF", %{dir: dir, library: library} do
-    File.write!(library, @foreign)
+  test "a NIF of other sources is refused, with or without a stamp", context do
+    for stamp <- [Sources.stamp("0badcafe"), String.duplicate("\0", byte_size(@stamp))] do
+      File.write!(context.library, restamp(stamp))
+      message = error(context.dir, "+fnu")
+      assert message =~ "josé/tiebeam/#{@library} was built from other sources"
+      assert message =~ @rebuild
+      assert message =~ "TIEBEAM_NIF_DIGEST=#{Digest.value()}"
+    end
+  end
 
+  test "the NIF refuses Elixir code that expects another one", %{dir: dir} do
+    # Code that checks nothing passes 0. The module replaces one that has loaded the NIF.
+    script = """
+    Code.ensure_loaded!(Tiebeam.Native)
+    Code.put_compiler_option(:ignore_module_conflict, true)
+    path = Application.app_dir(:tiebeam, "priv/native/tiebeam_nif")
+    {:ok, {_, [exports: exports]}} = :beam_lib.chunks(:code.which(Tiebeam.Native), [:exports])
+
+    defmodule Tiebeam.Native do
+      def load_with(path, info), do: {:loaded, :erlang.load_nif(to_charlist(path), info)}
+
+      for {name, arity} <- exports, name not in [:module_info, :__info__] do
+        def unquote(name)(unquote_splicing(List.duplicate(Macro.var(:_, nil), arity))), do: nil
+      end
+    end
+
+    for info <- [0, #{inspect(Sources.stamp("0badcafe"))}],
+        do: {:loaded, {:error, {:upgrade, _text}}} = Tiebeam.Native.load_with(path, info)
+
+    {:loaded, :ok} = Tiebeam.Native.load_with(path, #{inspect(@stamp)})
+    """
+
+    assert {_output, 0} =
+             run(
+               dir,
+               script,
+               "+fnu"
+             )
+  end
+
+  test "a release refuses a foreign NIF, and one of other sources", %{dir: dir} do
     # The boot script of a release loads every module, and then runs their `@on_load`.
     write(dir, "boot.exs", """
-    modules = [Tiebeam.Native, Tiebeam.Native.Loader]
+    modules = [Tiebeam.Native, Tiebeam.Native.Loader, Tiebeam.Native.Sources]
     spec = [description: [], vsn: ~c"1", modules: modules, registered: [], applications: []]
     app = :io_lib.format("~p.~n", [{:application, :tiebeam, spec}])
     File.write!("lib/tiebeam/ebin/tiebeam.app", app)
@@ -77,8 +118,14 @@ defmodule Tiebeam.NativeLoadingTest do
     File.rename!(Path.join(dir, "josé"), Path.join(dir, "lib"))
     UserShell.run!("elixir -pa lib/tiebeam/ebin boot.exs", dir)
 
-    assert {output, 1} = UserShell.run("erl -noshell -mode embedded -boot shop -s init stop", dir)
-    assert output =~ @rebuild
+    boot = fn -> UserShell.run("erl -noshell -mode embedded -boot shop -s init stop", dir) end
+    assert {_output, 0} = boot.()
+
+    for library <- [@foreign, restamp(Sources.stamp("0badcafe"))] do
+      write(dir, "lib/tiebeam/#{@library}", library)
+      assert {output, 1} = boot.()
+      assert output =~ @rebuild
+    end
   end
 
   test "a reload keeps the running NIF if the new one is foreign", %{dir: dir} do
@@ -97,6 +144,9 @@ defmodule Tiebeam.NativeLoadingTest do
     assert {output, 0} = run(dir, script, "+fnu")
     assert output =~ @rebuild
   end
+
+  defp restamp(stamp),
+    do: :tiebeam |> Application.app_dir(@library) |> File.read!() |> String.replace(@stamp, stamp)
 
   defp error(dir, encoding) do
     assert {_output, 0} = run(dir, @start, encoding)

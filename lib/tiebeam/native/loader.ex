@@ -38,18 +38,38 @@ defmodule Tiebeam.Native.Loader do
     :error
   end
 
-  @doc """
-  Returns the result of `@on_load` for a NIF that the VM has refused.
-
-  After an error, callers would only see an `UndefinedFunctionError`, so the module loads and its
-  functions raise. But a release must not boot with a broken NIF, and a reload must keep the
-  running one.
-  """
+  @doc "Returns the result of `@on_load` for a NIF that the VM has refused."
   @spec failed(module, charlist) :: :ok | {:error, String.t()}
   def failed(module, reason) do
-    message =
-      "failed to load Tiebeam's NIF: #{text(reason)}. If it was built for another platform, " <>
-        "#{@rebuild} on this one, with TIEBEAM_NIF unset, and then build any release again"
+    refuse(
+      module,
+      "#{text(reason)}. If it was built for another platform or for newer system libraries, " <>
+        "#{@rebuild} on this system, with TIEBEAM_NIF unset, and then build any release again"
+    )
+  end
+
+  @doc "Returns the result of `@on_load` for a NIF whose sources do not have this digest."
+  @spec other_sources(module, charlist, String.t()) :: :ok | {:error, String.t()}
+  def other_sources(module, file, digest) do
+    refuse(
+      module,
+      "#{text(file)} was built from other sources than this version of Tiebeam. Unset " <>
+        "TIEBEAM_NIF or rebuild the file that it names, #{@rebuild}, and then build any " <>
+        "release again. If you have edited the Hex package, also set TIEBEAM_BUILD=1. To load " <>
+        "a NIF that you have patched elsewhere, build it with TIEBEAM_NIF_DIGEST=#{digest}"
+    )
+  end
+
+  @doc "Returns the result of `@on_load` if the file is right, but the mapped library is not."
+  @spec replaced(module) :: :ok | {:error, String.t()}
+  def replaced(module),
+    do: refuse(module, "this VM has loaded another build from the same path; restart the VM")
+
+  # After an error, callers would only see an `UndefinedFunctionError`, so the module loads and its
+  # functions raise. But a release must not boot with a broken NIF, and a reload must keep the
+  # running one.
+  defp refuse(module, reason) do
+    message = "failed to load Tiebeam's NIF: " <> reason
 
     if :code.get_mode() == :embedded or :erlang.module_loaded(module) do
       # OTP truncates the result when it reports it.

@@ -28,6 +28,11 @@ use crate::replica::ReplicaResource;
 use crate::shared_binary::SharedBytes;
 use crate::store::Disk;
 
+/// Identifies the sources of this library. `Tiebeam.Native` searches the file for this text before
+/// it loads it, so it is exported, which keeps the linker from dropping it.
+#[unsafe(no_mangle)]
+static TIEBEAM_SOURCE_STAMP: &str = env!("SOURCE_STAMP");
+
 /// Called by the VM before each load.
 #[cfg(not(windows))]
 #[unsafe(no_mangle)]
@@ -63,10 +68,15 @@ fn entry() -> *const ErlNifEntry {
     &raw const ENTRY.0
 }
 
-unsafe extern "C" fn load(env: *mut ErlNifEnv, _: *mut *mut c_void, _: ErlNifTerm) -> c_int {
+/// Refuses Elixir code that expects other sources. Its own check reads the file, but the system
+/// reuses a library that was loaded from the same path.
+unsafe extern "C" fn load(env: *mut ErlNifEnv, _: *mut *mut c_void, stamp: ErlNifTerm) -> c_int {
     // SAFETY: the environment is valid for the duration of this call.
-    let opened = unsafe { open_types(Env::new_init_env(&env, env)) };
-    c_int::from(!opened)
+    let env = unsafe { Env::new_init_env(&env, env) };
+    // SAFETY: the term belongs to that environment.
+    let stamp = unsafe { Term::new(env, stamp) }.decode::<&str>();
+    let loaded = stamp.is_ok_and(|stamp| stamp == env!("SOURCE_STAMP")) && open_types(env);
+    c_int::from(!loaded)
 }
 
 unsafe extern "C" fn upgrade(

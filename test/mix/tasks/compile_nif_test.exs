@@ -61,6 +61,16 @@ defmodule Mix.Tasks.CompileNifTest do
     assert refused(context, from) =~ "is not the file that was published with this package"
   end
 
+  test "a NIF of other sources is not packaged", context do
+    dir = folder(context, "stale")
+    File.write!(Path.join(dir, "nif"), Tiebeam.Native.Sources.stamp("0badcafe"))
+    library = UserShell.publish(dir, Path.join(dir, "nif"))
+
+    assert_raise ExUnit.AssertionError, ~r/was built from other sources/, fn ->
+      UserShell.build_package(Path.join(dir, "package"), context.release, [library])
+    end
+  end
+
   test "a failed download suggests a fix", context do
     assert refused(context, context.release <> "/elsewhere") =~ "HTTP 404"
 
