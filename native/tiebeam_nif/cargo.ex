@@ -52,9 +52,35 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     :ok
   end
 
+  @doc "Returns the target directory, or `nil` if Cargo does not run."
+  def target_directory do
+    with cargo when cargo != nil <- System.find_executable("cargo"),
+         {text, 0} <- run(cargo, ~w(metadata --no-deps --format-version 1)),
+         [_, directory] <- Regex.run(~r/"target_directory":"([^"]+)"/, text) do
+      unescape(directory)
+    else
+      _unavailable -> nil
+    end
+  end
+
+  @doc "Removes the artifacts of these packages. Does nothing unless the NIF depends on them all."
+  def clean(packages, env) do
+    arguments = ~w(clean --release) ++ Enum.flat_map(packages, &["--package", &1])
+    env = for {name, value} <- env, do: {to_string(name), to_string(value)}
+    {text, status} = run(System.find_executable("cargo"), arguments, env)
+
+    if status != 0 and not (text =~ "did not match any packages"),
+      do: Mix.raise("tiebeam: failed to build the NIF (cargo clean failed): #{String.trim(text)}")
+
+    :ok
+  end
+
   @doc """
-  Builds the NIF, shows Cargo's progress, and returns the library path. The announcement precedes
-  that progress, of which a cached build has none.
+  Builds the NIF and shows Cargo's progress. The announcement precedes that progress, of which a
+  cached build has none.
+
+  Returns the path of the `:library`, its `:bytes`, whether it was `:cached?`, and the IDs of all
+  `:packages` in it.
   """
   def build(env \\ [], announcement \\ nil) do
     cargo =
@@ -73,7 +99,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         :hide,
         line: @line,
         cd: @crate,
-        env: [{~c"CARGO_TERM_COLOR", to_charlist(color)} | env],
+        env: [{~c"CARGO_TERM_COLOR", to_charlist(color)}, {~c"TIEBEAM_NIF_DIGEST", false} | env],
         args: ~w(build --release --message-format json-render-diagnostics)
       ])
 
@@ -83,12 +109,16 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
       output = %{
         started: System.monotonic_time(:second),
         announcement: announcement,
-        library: nil
+        library: nil,
+        bytes: nil,
+        cached?: false,
+        packages: []
       }
 
-      {status, library} = read_output(port, "", output)
+      {status, output} = read_output(port, "", output)
       notify(watchdog, "done")
-      library!(status, library)
+      check_result!(status, output.library)
+      Map.take(output, [:library, :bytes, :cached?, :packages])
     after
       if watchdog, do: Port.close(watchdog)
     end
@@ -104,19 +134,19 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   defp notify(watchdog, line), do: watchdog && Port.command(watchdog, "#{line}\n")
 
-  defp library!(0, nil) do
+  defp check_result!(0, nil) do
     Mix.raise(
       "tiebeam: cargo produced no loadable library; check that RUSTFLAGS does not " <>
         "enable crt-static"
     )
   end
 
-  defp library!(0, library), do: library
+  defp check_result!(0, _library), do: :ok
 
-  defp library!(status, _library) do
+  defp check_result!(status, _library) do
     Mix.raise(
       "tiebeam: failed to build the NIF (cargo exited with status #{status}); see the " <>
-        "output above"
+        "output above. If earlier builds come from another system, run `cargo clean` in #{@crate}"
     )
   end
 
@@ -131,7 +161,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         read_output(port, "", handle_line(partial <> rest, output))
 
       {^port, {:exit_status, status}} ->
-        {status, output.library}
+        {status, output}
     after
       @silence ->
         line = "    Building the NIF (#{System.monotonic_time(:second) - output.started} s)"
@@ -140,13 +170,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   end
 
   defp handle_line("{" <> _ = message, output) do
-    with true <- message =~ ~s("reason":"compiler-artifact"),
-         true <- message =~ ~s("crate_types":["cdylib"]),
-         [_, file] <- Regex.run(~r/"filenames":\["([^"]+)"/, message) do
-      %{output | library: String.replace(file, "\\\\", "\\")}
-    else
-      _ -> output
-    end
+    if message =~ ~s("reason":"compiler-artifact"),
+      do: output |> put_package(message) |> put_library(message),
+      else: output
   end
 
   # Even if it has nothing to do, Cargo repeats old warnings, and prints "Finished".
@@ -158,6 +184,27 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     end
   end
 
+  defp put_package(output, message) do
+    id = Regex.run(~r/"package_id":"([^"]+)"/, message, capture: :all_but_first)
+    %{output | packages: Enum.uniq(List.wrap(id) ++ output.packages)}
+  end
+
+  # Reads the file immediately, because another Mix process may be waiting to clean it.
+  defp put_library(output, message) do
+    with true <- message =~ ~s("crate_types":["cdylib"]),
+         [_, file] <- Regex.run(~r/"filenames":\["([^"]+)"/, message) do
+      file = unescape(file)
+      %{output | library: file, bytes: File.read!(file), cached?: message =~ ~s("fresh":true)}
+    else
+      _ -> output
+    end
+  end
+
+  defp unescape(path), do: String.replace(path, "\\\\", "\\")
+
+  defp run(program, arguments, env \\ []),
+    do: System.cmd(program, arguments, cd: @crate, env: env, stderr_to_stdout: true)
+
   defp show(line, output) do
     if output.announcement, do: Mix.shell().info(output.announcement)
     Mix.shell().info(line)
@@ -166,7 +213,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   defp version(program) do
     if path = System.find_executable(program) do
-      {text, status} = System.cmd(path, ["--version"], cd: @crate, stderr_to_stdout: true)
+      {text, status} = run(path, ["--version"])
 
       case status == 0 && Regex.run(~r/\d+\.\d+\.\d+/, text) do
         [version] -> {:ok, version}

@@ -1,5 +1,5 @@
-Code.require_file("fingerprint.ex", __DIR__)
-Code.require_file("receipt.ex", __DIR__)
+for part <- ~w(cache fingerprint permissions probe receipt),
+    do: Code.require_file("#{part}.ex", __DIR__)
 
 # Runs when Mix loads `mix.exs`, because it may never run the compiler below.
 Mix.Tasks.Compile.TiebeamNif.Receipt.invalidate_incomplete_builds(Path.expand("../..", __DIR__))
@@ -12,7 +12,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   use Mix.Task.Compiler
 
-  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Demand, Fingerprint, Prebuilt, Receipt, Target}
+  alias Mix.Tasks.Compile.TiebeamNif.{Cache, Cargo, Demand, Fingerprint, Permissions}
+  alias Mix.Tasks.Compile.TiebeamNif.{Prebuilt, Probe, Receipt, Target}
 
   @list Path.join(__DIR__, "prebuilt.config")
 
@@ -76,12 +77,13 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     end
   end
 
-  # Later Docker stages, cron and sudo often have no Rust, or only the system's old one.
   defp update_build(library, target, cause) do
-    inputs = Fingerprint.inputs(target)
+    sources = Fingerprint.sources()
+    inputs = Fingerprint.inputs(sources, target)
+    directory = Cargo.target_directory()
 
-    if Cargo.usable?() or not Fingerprint.current?(inputs, library) do
-      result = build(library, cause)
+    if can_build?(directory) or not Fingerprint.current?(inputs, library) do
+      result = build(library, directory, sources, cause)
       Fingerprint.save(inputs, library)
       result
     else
@@ -89,15 +91,42 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     end
   end
 
-  defp build(library, cause) do
+  # Later Docker stages, cron and sudo often have no Rust, or only the system's old one.
+  defp can_build?(directory) do
+    Permissions.can_build?(Path.join(directory || Path.join(__DIR__, "target"), "release")) and
+      Cargo.usable?()
+  end
+
+  defp build(library, directory, sources, cause) do
     announcement =
       if not File.exists?(library) do
         Cargo.check()
-        reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
-        "tiebeam: #{reason} with cargo, which takes a few minutes"
+        announcement(cause)
       end
 
-    install(read(Cargo.build(Target.cargo_env(), announcement)), library)
+    output = Cache.build(directory, sources, announcement)
+    result = install(output.bytes, library)
+
+    if result == {:ok, []} and output.cached? and native?(output.library, directory) and
+         not Probe.links?(library) do
+      # Build scripts and procedural macros were linked on the same system.
+      Cargo.clean(output.packages, Target.cargo_env())
+      announcement = announcement("the cached NIF does not load on this system")
+      install(Cache.build(directory, sources, announcement).bytes, library)
+    end
+
+    result
+  end
+
+  defp announcement(cause) do
+    reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
+    "tiebeam: #{reason} with cargo, which takes a few minutes"
+  end
+
+  # Cargo's configuration can select another platform too, which then names a directory.
+  defp native?(file, directory) do
+    not Target.cross?() and directory != nil and
+      hd(Path.split(Path.relative_to(file, directory))) in ["release", Target.system().target]
   end
 
   defp install(bytes, library) do

@@ -13,16 +13,23 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Fingerprint do
   @lock "native/tiebeam_nif/Cargo.lock"
 
   @doc """
-  Returns a digest of the sources and the platform. Take it before a build, so that a file that is
-  saved meanwhile does not count as built.
+  Returns the digest of each source file. Take them before a build, so that a file that is saved
+  meanwhile does not count as built.
   """
-  def inputs(target) do
-    sources =
-      for crate <- @crates,
-          file <- ["#{crate}/Cargo.toml", "#{crate}/build.rs" | rust_files(crate)],
-          do: file
+  def sources do
+    for crate <- @crates,
+        file <- ["#{crate}/build.rs" | Path.wildcard("#{crate}/src/**/*.rs")],
+        into: %{},
+        do: {file, digest(file)}
+  end
 
-    :erlang.md5([inspect(target) | Enum.map(@settings ++ sources, &[&1, digest(&1)])])
+  @doc "Returns a digest of these sources, the manifests and the platform."
+  def inputs(sources, target) do
+    settings =
+      for file <- @settings ++ Enum.map(@crates, &"#{&1}/Cargo.toml"), do: {file, digest(file)}
+
+    files = for {file, digest} <- settings ++ Enum.sort(sources), do: [file, digest]
+    :erlang.md5([inspect(target) | files])
   end
 
   @doc "Returns whether the library was built from these inputs."
@@ -40,8 +47,6 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Fingerprint do
 
   # Cargo may write the lock file during the build, so it is not among the inputs.
   defp fingerprint(inputs, library), do: Base.encode16(inputs <> digest(@lock) <> digest(library))
-
-  defp rust_files(crate), do: Path.wildcard("#{crate}/src/**/*.rs")
 
   defp digest(file) do
     case File.read(file) do

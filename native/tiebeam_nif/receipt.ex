@@ -10,12 +10,19 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Receipt do
   @doc "Records whether the build in `app_path` has this library."
   def update(app_path, library) do
     receipt = Path.join(app_path, @receipt)
+    path = Path.relative_to(library, app_path)
 
-    if File.exists?(library) do
-      File.mkdir_p!(Path.dirname(receipt))
-      File.write!(receipt, Path.relative_to(library, app_path))
-    else
-      File.rm(receipt)
+    cond do
+      not File.exists?(library) ->
+        File.rm(receipt)
+
+      # The build may be read-only.
+      File.read(receipt) == {:ok, path} ->
+        :ok
+
+      true ->
+        File.mkdir_p!(Path.dirname(receipt))
+        File.write!(receipt, path)
     end
   end
 

@@ -1,0 +1,222 @@
+# What `mix compile` reuses of earlier builds, with the real Cargo and crates of a few lines.
+defmodule Mix.Tasks.NifCacheTest do
+  use ExUnit.Case
+
+  import Support.ServiceProject, only: [write: 3, replace: 4, run: 3, run!: 3]
+
+  alias Support.{ReadOnly, Scratch, UserShell}
+  alias Tiebeam.Native.Sources
+
+  @moduletag :extended
+  @moduletag timeout: 300_000
+
+  @library "shop/_build/dev/lib/tiebeam/priv/native/tiebeam_nif.so"
+  @crate "tiebeam/native/tiebeam_nif"
+
+  setup do
+    dir = Scratch.dir()
+
+    for pattern <-
+          ~w(native/tiebeam_nif/{*.ex,*.sh,build.rs} lib/tiebeam/native/{digest,sources}.ex),
+        file <- Path.wildcard(pattern),
+        do: write(dir, "tiebeam/#{file}", File.read!(file))
+
+    write(dir, "tiebeam/mix.exs", """
+    for part <- ~w(cargo demand prebuilt target compile.tiebeam_nif),
+        do: Code.require_file("native/tiebeam_nif/\#{part}.ex", __DIR__)
+
+    defmodule Tiebeam.MixProject do
+      use Mix.Project
+      def project, do: [app: :tiebeam, version: "0.1.0", compilers: [:tiebeam_nif, :elixir, :app]]
+    end
+    """)
+
+    write(dir, "tiebeam/lib/native.ex", """
+    defmodule Tiebeam.Native do
+      @digest Tiebeam.Native.Digest.value()
+      def print, do: IO.puts("expects " <> @digest)
+    end
+    """)
+
+    for name <- ~w(core store nif) do
+      write(dir, "tiebeam/native/tiebeam_#{name}/Cargo.toml", """
+      [package]
+      name = "tiebeam_#{name}"
+      edition = "2024"
+      rust-version = "1.91"
+      """)
+
+      write(dir, "tiebeam/native/tiebeam_#{name}/src/lib.rs", "pub mod version;\n")
+      write(dir, source(name), ~s(pub const TEXT: &str = "#{name}=1";\n))
+    end
+
+    replace(dir, "#{@crate}/Cargo.toml", ~r/\z/, """
+    [workspace]
+    [lib]
+    crate-type = ["cdylib"]
+    [dependencies]
+    tiebeam_core = { path = "../tiebeam_core" }
+    tiebeam_store = { path = "../tiebeam_store" }
+    """)
+
+    write(dir, "#{@crate}/src/lib.rs", """
+    mod version;
+    #[unsafe(no_mangle)]
+    static TEXTS: [&str; 4] =
+        [env!("SOURCE_STAMP"), version::TEXT, tiebeam_core::version::TEXT, tiebeam_store::version::TEXT];
+    """)
+
+    write(dir, "shop/mix.exs", """
+    defmodule Shop.MixProject do
+      use Mix.Project
+
+      def project do
+        [app: :shop, version: "0.1.0", consolidate_protocols: false, deps: [tiebeam: [path: "../tiebeam"]]]
+      end
+    end
+    """)
+
+    %{dir: dir}
+  end
+
+  test "a backdated source rebuilds its crate, and the Elixir code expects the result", %{
+    dir: dir
+  } do
+    build(dir)
+    backdate(dir, "store", 2)
+    assert build(dir) == ~w(nif store)
+    assert build(dir) == []
+  end
+
+  @tag :full
+  test "an edit rebuilds only the crates that use it", %{dir: dir} do
+    write(dir, "tiebeam/native/tiebeam_core/src/tests.rs", "")
+    replace(dir, "tiebeam/native/tiebeam_core/src/lib.rs", ~r/\z/, "#[cfg(test)]\nmod tests;\n")
+    build(dir)
+
+    for {name, rebuilt} <- [{"core", ~w(core nif)}, {"nif", ~w(nif)}] do
+      backdate(dir, name, 2)
+      assert build(dir) == rebuilt
+      replace(dir, source(name), "=2", "=3")
+      assert build(dir) == rebuilt
+    end
+
+    for file <- ~w(tests.rs undeclared.rs),
+        do: write(dir, "tiebeam/native/tiebeam_core/src/#{file}", "// edited")
+
+    assert build(dir) == []
+    File.rm_rf!(Path.join(dir, "shop/_build"))
+    assert build(dir) == []
+  end
+
+  for {place, env} <- [default: [], configured: [{"CARGO_BUILD_TARGET_DIR", "../elsewhere"}]] do
+    @tag :full
+    test "a backdated source is noticed without _build (#{place} target directory)", %{dir: dir} do
+      build(dir, unquote(env))
+      File.rm_rf!(Path.join(dir, "shop/_build"))
+      backdate(dir, "core", 2)
+      assert build(dir, unquote(env)) == ~w(core nif)
+    end
+  end
+
+  @tag :full
+  test "the artifacts of a failed build are not trusted", %{dir: dir} do
+    build(dir)
+    replace(dir, source("core"), "=1", "=2")
+    replace(dir, source("nif"), "pub", "public")
+    assert {_output, 1} = run(Path.join(dir, "shop"), "mix compile", [])
+
+    replace(dir, source("nif"), "public", "pub")
+    backdate(dir, "core", 1)
+    assert build(dir) == ~w(core nif)
+  end
+
+  @tag :full
+  test "the artifacts of a build without Mix are not trusted", %{dir: dir} do
+    for version <- [2, 3] do
+      replace(dir, source("core"), ~r/=\d/, "=#{version}")
+      run!(Path.join(dir, @crate), "cargo build --release", [])
+      backdate(dir, "core", 1)
+      assert "core" in build(dir)
+    end
+  end
+
+  @tag :full
+  test "a patched NIF can stand for other sources, but Mix's own build does not", %{dir: dir} do
+    env = [{"TIEBEAM_NIF_DIGEST", "0badcafe"}]
+    build(dir, env)
+    run!(Path.join(dir, @crate), "cargo build --release", env: env)
+    [library] = Path.wildcard("#{dir}/#{@crate}/target/release/*.{so,dylib}")
+    assert File.read!(library) =~ Sources.stamp("0badcafe")
+  end
+
+  @tag skip: ReadOnly.skip()
+  test "a compiled project runs tasks without writing", %{dir: dir} do
+    build(dir)
+    assert read_only(dir, ~w(shop tiebeam)) == {"", 0}
+  end
+
+  @tag full: true, skip: ReadOnly.skip()
+  test "any part of a project can be read-only, until a source changes", %{dir: dir} do
+    build(dir)
+    # Cargo would build another library, and Mix would install it.
+    flags = [env: [{"RUSTFLAGS", "-C opt-level=1"}]]
+    assert read_only(dir, ~w(shop), flags) == {"", 0}
+    assert read_only(dir, ~w(tiebeam), flags) == {"", 0}
+
+    UserShell.program(Path.join(dir, "bin"), "cargo", "echo no toolchain; exit 1")
+    assert read_only(dir, ~w(shop tiebeam), programs: Path.join(dir, "bin")) == {"", 0}
+
+    File.rename!(Path.join(dir, "#{@crate}/target"), Path.join(dir, "target"))
+    assert read_only(dir, ~w(tiebeam)) == {"", 0}
+    moved = [env: [{"CARGO_TARGET_DIR", Path.join(dir, "target")}]]
+    assert read_only(dir, ~w(target), moved) == {"", 0}
+
+    backdate(dir, "core", 2)
+    assert {output, 1} = read_only(dir, ~w(target), moved)
+    assert output =~ "failed to build the NIF"
+  end
+
+  # A library that only the first linker has stands for a newer libc.
+  @tag full: true, skip: :os.type() != {:unix, :linux}
+  test "a forced build replaces artifacts that need other system libraries", %{dir: dir} do
+    newer = Path.join(dir, "newer")
+    cc = System.find_executable("cc")
+    UserShell.program(newer, "cc", ~s(exec #{cc} "$@" -L#{newer} -Wl,--no-as-needed -lnewer))
+    UserShell.run!("cc -shared -x c /dev/null -o libnewer.so", newer)
+    shop = Path.join(dir, "shop")
+    run!(shop, "mix compile", programs: newer, env: [{"LD_LIBRARY_PATH", newer}])
+    assert File.read!(Path.join(dir, @library)) =~ "libnewer.so"
+
+    output = run!(shop, "mix deps.compile tiebeam --force", [])
+    assert output =~ "the cached NIF does not load on this system"
+    refute File.read!(Path.join(dir, @library)) =~ "libnewer.so"
+    refute run!(shop, "mix deps.compile tiebeam --force", []) =~ "Compiling tiebeam_"
+  end
+
+  # Checks that the NIF and the Elixir code match the sources, and returns the rebuilt crates.
+  defp build(dir, env \\ []) do
+    output = run!(Path.join(dir, "shop"), "mix run -e Tiebeam.Native.print()", env: env)
+    library = File.read!(Path.join(dir, @library))
+    digest = Sources.digest(Path.join(dir, "tiebeam"))
+    assert output =~ "expects #{digest}"
+    assert library =~ Sources.stamp(digest)
+
+    for name <- ~w(core store nif),
+        do: assert(library =~ hd(Regex.run(~r/\w+=\d/, File.read!(Path.join(dir, source(name))))))
+
+    Enum.sort(for [_, name] <- Regex.scan(~r/Compiling tiebeam_(\w+)/, output), do: name)
+  end
+
+  defp read_only(dir, names, options \\ []) do
+    paths = Enum.map(names, &Path.join(dir, &1))
+    ReadOnly.run(paths, "mix run -e :ok", &run(Path.join(dir, "shop"), &1, options))
+  end
+
+  defp backdate(dir, name, version) do
+    replace(dir, source(name), ~r/=\d/, "=#{version}")
+    File.touch!(Path.join(dir, source(name)), 1_000_000_000)
+  end
+
+  defp source(name), do: "tiebeam/native/tiebeam_#{name}/src/version.rs"
+end
