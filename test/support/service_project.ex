@@ -88,7 +88,8 @@ defmodule Support.ServiceProject do
     fn main() {
         let version = include!("version.rs");
         if env::args().len() == 1 {
-            fs::write(format!("version.{}", process::id()), version.to_string()).unwrap();
+            // This fails in a read-only project, and so does `version/0`.
+            let _ = fs::write(format!("version.{}", process::id()), version.to_string());
         }
         let mut service = process::Command::new(#{inspect(RustService.executable())});
         panic!("{}", service.args(env::args().skip(1)).exec());

@@ -53,7 +53,11 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   `RUN apk add --no-cache build-base`. The final image needs `libgcc`. A `path:` dependency must
   be inside the Docker build context, and copied before `mix deps.get`.
 
-  Once the NIF is built, Mix tasks need no Rust until Tiebeam's Rust sources or the platform change.
+  Once the NIF and the services are built, Mix tasks need neither Rust nor write access. Rust is
+  needed again if the content of their sources or the platform changes, and whenever Mix compiles
+  a package from scratch: after `mix deps.compile --force`, with a new `MIX_ENV`, or with another
+  version of OTP or Elixir. Cargo then reuses its earlier build, except for a NIF that does not
+  load on this system.
 
   `mix compile` restores a NIF that was deleted from `_build`. A Hex dependency, or a git dependency
   with another build path, needs `mix deps.compile tiebeam --force` for that.
@@ -61,6 +65,11 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   To use a NIF that was built elsewhere, set `TIEBEAM_NIF` to its path, and run
   `mix deps.compile tiebeam --force`. One build works on OTP 25 and later. A rebar3 project can
   depend on the package through the rebar_mix plugin.
+
+  Tiebeam refuses to load a NIF that was built from other Rust sources than the dependency has. To
+  patch the NIF, edit the dependency, and set `TIEBEAM_BUILD=1` if it is from Hex. Or build your own
+  copy with `cargo build --release` in `native/tiebeam_nif`, and with `TIEBEAM_NIF_DIGEST` set to
+  the digest that the error names. The next version with other sources refuses that library again.
 
   ## Command line options
 

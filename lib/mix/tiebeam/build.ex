@@ -4,7 +4,7 @@ defmodule Mix.Tiebeam.Build do
   # libraries, and a manifest that tells without Cargo whether they match the sources.
 
   alias Mix.Tiebeam.{Cargo, Diagnostics, Files, Libraries, Origin, Overlay, Project}
-  alias Mix.Tiebeam.{Snapshot, Sources, Target}
+  alias Mix.Tiebeam.{Permissions, Snapshot, Sources, Target}
   alias Tiebeam.Arguments
   alias Tiebeam.RustService.{Executable, Server}
 
@@ -47,8 +47,8 @@ defmodule Mix.Tiebeam.Build do
   end
 
   @doc """
-  Brings the build up to date. Cargo runs whenever it is available, because only it knows about
-  the toolchain and the variables that build scripts read.
+  Brings the build up to date. Cargo runs whenever it is available and can write, because only it
+  knows about the toolchain and the variables that build scripts read.
   """
   @spec run(service) :: {:ok | :noop | :error, [Diagnostics.t()]}
   def run(service) do
@@ -79,9 +79,13 @@ defmodule Mix.Tiebeam.Build do
 
     with :ok <- check_crate(service),
          {:ok, workspace} <- Cargo.workspace(service),
+         :ok <- check_permissions(service, workspace),
          {:ok, output, sources} <- Sources.build(service, workspace) do
       {install(service, workspace, output, sources), output.diagnostics}
     else
+      :read_only ->
+        {:noop, diagnostics(service)}
+
       {:unavailable, reason} ->
         if current?(service),
           do: {:noop, diagnostics(service)},
@@ -146,6 +150,13 @@ defmodule Mix.Tiebeam.Build do
     manifest = Path.relative_to_cwd(Path.join(service.crate, "Cargo.toml"))
     reason = "#{manifest} does not exist; check :tiebeam_services in mix.exs"
     if File.regular?(manifest), do: :ok, else: {:error, [Diagnostics.failure(service, reason)]}
+  end
+
+  # If the build is outdated, the attempt to update it reports the error.
+  defp check_permissions(service, workspace) do
+    if Permissions.can_build?(workspace.private) or not current?(service),
+      do: :ok,
+      else: :read_only
   end
 
   defp install(service, workspace, output, sources) do

@@ -54,24 +54,22 @@ defmodule Mix.Tiebeam.Cargo do
     end
   end
 
-  @doc "Removes a package's artifacts. Does nothing if the crate no longer depends on it."
-  @spec clean(Build.service(), workspace, String.t()) :: :ok
+  @doc "Removes a package's artifacts. Returns `false` if it fails, or if the crate does not use it."
+  @spec clean(Build.service(), workspace, String.t()) :: boolean
   def clean(service, workspace, package) do
     flags =
       flags(service, ~w(--config --target --target-dir)) ++
         Enum.filter(service.cargo_args, &(&1 in ~w(--frozen --locked --offline)))
 
-    run(
-      service,
-      ~w(clean --package #{package} --profile #{service.profile}) ++ flags,
-      env(workspace)
-    )
-
-    :ok
+    arguments = ~w(clean --package #{package} --profile #{service.profile}) ++ flags
+    match?({_text, 0}, run(service, arguments, env(workspace)))
   end
 
-  @doc "Builds the executable and shows Cargo's progress. The caller prints the diagnostics."
-  @spec build(Build.service(), workspace) :: {:ok, output} | {:error, [Diagnostics.t()]}
+  @doc """
+  Builds the executable and shows Cargo's progress. The caller prints the diagnostics. An error has
+  the packages that were built before it.
+  """
+  @spec build(Build.service(), workspace) :: {:ok | :error, output}
   def build(service, workspace) do
     color = if IO.ANSI.enabled?(), do: "always", else: "never"
 
@@ -82,17 +80,19 @@ defmodule Mix.Tiebeam.Cargo do
     empty = %{executable: nil, bytes: nil, packages: %{}, link_paths: [], messages: [], error: []}
     {status, output} = reduce_lines(service, arguments, env(workspace), empty, &handle_line/2)
     diagnostics = Diagnostics.from_rustc(Enum.reverse(output.messages), workspace.root)
+    result = output |> Map.drop([:messages, :error]) |> Map.put(:diagnostics, diagnostics)
 
     cond do
       status == 0 and output.executable != nil ->
-        {:ok, output |> Map.drop([:messages, :error]) |> Map.put(:diagnostics, diagnostics)}
+        {:ok, result}
 
       Enum.any?(diagnostics, &(&1.severity == :error)) ->
-        {:error, diagnostics}
+        {:error, result}
 
       true ->
         lines = ["cargo exited with status #{status}" | Enum.reverse(output.error)]
-        {:error, diagnostics ++ [Diagnostics.failure(service, Enum.join(lines, "\n"))]}
+        failure = Diagnostics.failure(service, Enum.join(lines, "\n"))
+        {:error, %{result | diagnostics: diagnostics ++ [failure]}}
     end
   end
 

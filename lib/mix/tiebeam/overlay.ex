@@ -3,7 +3,7 @@ defmodule Mix.Tiebeam.Overlay do
   # Lets a dependency be built without changing its files. Cargo runs in a tree of links in
   # `_build`, where only the manifests and the lock file are copies.
 
-  alias Mix.Tiebeam.Files
+  alias Mix.Tiebeam.{Files, Permissions}
   alias Tiebeam.RustService.Executable
 
   # Entries that a build creates, or must not see.
@@ -14,6 +14,15 @@ defmodule Mix.Tiebeam.Overlay do
   @spec path(Path.t()) :: Path.t()
   def path(original),
     do: Path.join([Mix.Project.app_path(), Executable.build_root(), ".overlay", original])
+
+  @doc "Returns whether a path is a link to the directory that it is the counterpart of."
+  @spec linked_directory?(Path.t()) :: boolean
+  def linked_directory?(path) do
+    case File.read_link(path) do
+      {:ok, original} -> String.ends_with?(path, "/.overlay" <> original) and File.dir?(path)
+      {:error, _reason} -> false
+    end
+  end
 
   @doc "Creates the counterparts of Cargo packages. `manifests` has the `Cargo.toml` of each."
   @spec sync(%{Path.t() => String.t()}) :: :ok
@@ -64,7 +73,9 @@ defmodule Mix.Tiebeam.Overlay do
         not File.exists?(link),
         do: File.rm(link)
 
-    for {:ok, names} <- [File.ls(from)],
+    # A read-only build does without the files that have appeared since.
+    for true <- [Permissions.writable?(to)],
+        {:ok, names} <- [File.ls(from)],
         name <- names -- except,
         link = Path.join(to, name),
         not File.exists?(link) and File.exists?(Path.join(from, name)),

@@ -2,7 +2,7 @@ defmodule Mix.Tiebeam.Release do
   @moduledoc false
   # Copies executables and their libraries to `priv`, where `mix release` finds them.
 
-  alias Mix.Tiebeam.{Build, Files, Libraries, Overlay, Project}
+  alias Mix.Tiebeam.{Build, Files, Libraries, Overlay, Permissions, Project}
   alias Tiebeam.RustService.{Definition, Executable}
 
   @doc "Copies the builds of these services, and removes the copies of any others."
@@ -11,9 +11,7 @@ defmodule Mix.Tiebeam.Release do
     detach()
     old = Files.read_cache(path(".tiebeam")) || %{env: Mix.env(), files: %{}}
 
-    # All environments may share `priv`. An editor or a test run must not replace a production
-    # build between its compilation and its release.
-    if priority(Mix.env()) >= priority(old.env) or :erlang.module_loaded(Mix.Tasks.Release) do
+    if replaces?(old.env) or :erlang.module_loaded(Mix.Tasks.Release) do
       sources = Enum.flat_map(services, &Build.files/1)
       files = Enum.reduce(sources, %{}, &put_file!/2)
 
@@ -90,6 +88,13 @@ defmodule Mix.Tiebeam.Release do
     end
 
     Map.put(files, name, digest)
+  end
+
+  # All environments may share `priv`. An editor or a test run must not replace a production build
+  # between its compilation and its release. A read-only `priv` keeps another environment's.
+  defp replaces?(env) do
+    env == Mix.env() or
+      (priority(Mix.env()) >= priority(env) and Permissions.writable?(path("")))
   end
 
   defp priority(:test), do: 0

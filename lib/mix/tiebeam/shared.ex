@@ -1,6 +1,7 @@
 # Services are fetched and cross-compiled by the same code as the NIF. `mix.exs` loads that code
 # before anything is compiled, so it is compiled here under other names.
 for {module, file} <- [
+      {Mix.Tiebeam.Permissions, "permissions.ex"},
       {Mix.Tiebeam.Prebuilt, "prebuilt.ex"},
       {Mix.Tiebeam.Prebuilt.Download, "download.ex"},
       {Mix.Tiebeam.Target, "target.ex"}

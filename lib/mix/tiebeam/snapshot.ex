@@ -3,6 +3,8 @@ defmodule Mix.Tiebeam.Snapshot do
   # Content digests of files. Paths are relative to a root if they are inside it, so a snapshot
   # survives copying the project, as between the stages of a Dockerfile.
 
+  alias Mix.Tiebeam.Overlay
+
   @typedoc "Each file's digest, and the metadata under which it need not be computed again."
   @type t :: %{Path.t() => {binary | :missing | :unknown, tuple | nil}}
 
@@ -25,12 +27,22 @@ defmodule Mix.Tiebeam.Snapshot do
         do: path
   end
 
-  @doc "Returns a path and everything below it, except for hidden files and build output."
+  @doc """
+  Returns a path and everything below it, except for hidden files and build output. It follows only
+  the links of the `Overlay`, which cannot form a cycle.
+  """
   @spec tree(Path.t()) :: [Path.t()]
   def tree(path) do
+    if directory?(path),
+      do: [path | Enum.flat_map(list(path), &tree(Path.join(path, &1)))],
+      else: [path]
+  end
+
+  defp directory?(path) do
     case File.lstat(path) do
-      {:ok, %{type: :directory}} -> [path | Enum.flat_map(list(path), &tree(Path.join(path, &1)))]
-      _other -> [path]
+      {:ok, %{type: :symlink}} -> Overlay.linked_directory?(path)
+      {:ok, %{type: type}} -> type == :directory
+      {:error, _reason} -> false
     end
   end
 

@@ -5,6 +5,9 @@ defmodule Mix.Tiebeam.Sources do
   # Cargo compares modification times, so it misses a file that was replaced by an older one: after
   # a link moved to another checkout, or when two checkouts share a target directory. A record in
   # that directory finds such files, and their packages are cleaned before the build.
+  #
+  # Each service has a record. So has each path package outside its workspace, such as Tiebeam's,
+  # because all services and Mix environments share the artifacts of those.
 
   alias Mix.Tiebeam.{Build, Cargo, Diagnostics, Files, Snapshot}
 
@@ -19,30 +22,79 @@ defmodule Mix.Tiebeam.Sources do
     started_at = System.os_time(:second)
     before = Snapshot.retake(record.sources, root)
 
-    for package <- backdated_packages(record, before, root) do
-      Mix.shell().info("Rebuilding #{package}: a changed source is no newer than its last build")
-      Cargo.clean(service, workspace, package)
-    end
+    backdated = backdated_packages(record, before, root)
+    Enum.each(backdated, &clean(service, workspace, &1))
+    clean_shared(service, workspace, backdated)
 
     case Cargo.build(service, workspace) do
       {:ok, output} ->
         sources = snapshot(list(service, workspace, output), root, before, started_at)
-        packages = for {dir, name} <- output.packages, do: {Path.relative_to(dir, root), name}
-        save(path, %{record | packages: packages}, sources, root)
+        saved = save(path, packages(output, root), sources, root)
+        save_shared(service, workspace, packages(output, root), saved)
         # Cargo writes the lock file during the build.
         {:ok, output, Map.merge(sources, Snapshot.take(["Cargo.lock"], root, %{}))}
 
-      {:error, diagnostics} ->
-        if before != %{}, do: save(path, record, before, root)
-        {:error, diagnostics}
+      # Cargo lists no sources after an error, but keeps the packages that it has built.
+      {:error, output} ->
+        built = packages(output, root)
+        new = for {directory, _name} <- built -- record.packages, do: Path.expand(directory, root)
+        files = Enum.flat_map(new, &(Snapshot.tree("#{&1}/src") ++ ["#{&1}/build.rs"]))
+        sources = Map.merge(Snapshot.take(files, root, %{}), before)
+        saved = save(path, Enum.uniq(record.packages ++ built), sources, root)
+        save_shared(service, workspace, built, saved)
+        {:error, output.diagnostics}
     end
   end
 
+  defp packages(output, root),
+    do: for({directory, name} <- output.packages, do: {Path.relative_to(directory, root), name})
+
+  defp clean(service, workspace, package) do
+    cleaned? = Cargo.clean(service, workspace, package)
+
+    if cleaned?,
+      do:
+        Mix.shell().info(
+          "Rebuilding #{package}: a changed source is no newer than its last build"
+        )
+
+    cleaned?
+  end
+
+  # A package that this service does not use keeps its record, for one that does. The paths are
+  # absolute, and stay so because none is inside `directory`.
+  defp clean_shared(service, workspace, cleaned) do
+    directory = shared_directory(service, workspace)
+
+    for {:ok, names} <- [File.ls(directory)],
+        path <- Enum.map(names, &Path.join(directory, &1)),
+        record = Files.read_cache(path),
+        current = Snapshot.retake(record.sources, directory),
+        package <- backdated_packages(record, current, directory),
+        package in cleaned or clean(service, workspace, package),
+        do: File.rm(path)
+  end
+
+  defp save_shared(service, workspace, packages, record) do
+    for {directory, name} <- packages, Path.type(directory) == :absolute do
+      sources = Map.filter(record.sources, &String.starts_with?(elem(&1, 0), directory <> "/"))
+
+      path =
+        Path.join(shared_directory(service, workspace), "#{name}-#{:erlang.phash2(directory)}")
+
+      Files.write_cache(path, %{record | packages: [{directory, name}], sources: sources})
+    end
+  end
+
+  defp shared_directory(service, workspace),
+    do: Path.join(Path.dirname(workspace.private), "shared.#{service.profile}#{service.target}")
+
   # Cargo notices files that were saved during the build, so the record has their latest content.
-  defp save(path, record, sources, root) do
+  defp save(path, packages, sources, root) do
     built_at = System.os_time(:second)
-    sources = Snapshot.retake(sources, root)
-    Files.write_cache(path, %{record | sources: sources, built_at: built_at})
+    record = %{packages: packages, sources: Snapshot.retake(sources, root), built_at: built_at}
+    Files.write_cache(path, record)
+    record
   end
 
   defp backdated_packages(record, current, root) do

@@ -3,7 +3,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
 
   import Support.ServiceProject
 
-  alias Support.{Scratch, UserShell}
+  alias Support.{ReadOnly, Scratch, UserShell}
 
   @moduletag :extended
 
@@ -104,6 +104,17 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
       IEx.Helpers.recompile()
       assert Lab.version() == "2"
       """)
+    end
+
+    @tag :full
+    test "a backdated source is noticed after a failed first build", context do
+      %{folder: dir, project: project} = context
+      set_version(project, "tiebeam_node::NEWER")
+      assert {_output, 1} = run(project, "mix compile")
+
+      replace(dir, "one/native/tiebeam_node/src/lib.rs", "NAME", "NEWER")
+      File.touch!(Path.join(dir, "one/native/tiebeam_node/src/lib.rs"), 1_000_000_000)
+      script!(project, ~s[assert Lab.version() == "one"])
     end
 
     for layout <- [:path, :link] do
@@ -214,6 +225,24 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
       """,
       programs: Path.join(dir, "bin")
     )
+  end
+
+  @tag full: true, skip: ReadOnly.skip()
+  test "a compiled project runs tasks without writing, until a source changes", context do
+    %{project: project} = context
+    command = "mix run -e Lab.start_link();5=Lab.add(2,3)"
+    task = fn path -> ReadOnly.run([path], command, &run(project, &1)) end
+    replace(project, "mix.exs", ~r/\[lab: .*/, "[:lab],")
+
+    # `priv` then has the build of an environment that this one would replace.
+    run!(project, "mix compile")
+    run!(project, "mix release", env: [{"MIX_ENV", "test"}])
+
+    for path <- ~w(. _build/cargo _build/dev),
+        do: assert({_output, 0} = task.(Path.join(project, path)))
+
+    set_version(project, "2")
+    assert {_output, 1} = task.(project)
   end
 
   @tag full: true, skip: :os.type() != {:unix, :linux}

@@ -5,7 +5,7 @@ defmodule Mix.Tiebeam.LibraryTest do
   import Support.ServiceProject
 
   alias Mix.Tiebeam.Target
-  alias Support.{FileServer, Scratch, UserShell}
+  alias Support.{FileServer, ReadOnly, Scratch, UserShell}
 
   @moduletag :full
   @moduletag timeout: 600_000
@@ -60,6 +60,49 @@ defmodule Mix.Tiebeam.LibraryTest do
 
     set_version(geo, "2")
     script!(site, ~s[assert {Geo.version(), Maps.version()} == {"2", "mapsdata"}])
+  end
+
+  test "a backdated file rebuilds a library's service, whatever reads it", context do
+    %{geo: geo, site: site} = context
+    write(geo, "native/lab/schema/version.txt", "1")
+    set_version(geo, ~s[concat!(env!("SCHEMA"), "a")])
+
+    write(geo, "native/lab/build.rs", ~S"""
+    fn main() {
+        let schema = std::fs::read_to_string("schema/version.txt").unwrap();
+        println!("cargo::rerun-if-changed=schema\ncargo::rustc-env=SCHEMA={schema}");
+    }
+    """)
+
+    application(site, [:geo])
+    script!(site, ~s[assert Geo.version() == "1a"])
+    backdate(geo, "native/lab/schema/version.txt", "1", "2")
+    script!(site, ~s[assert Geo.version() == "2a"])
+    backdate(geo, "native/lab/src/version.rs", ~s("a"), ~s("b"))
+    script!(site, ~s[assert Geo.version() == "2b"])
+    refute run!(site, "mix compile") =~ "Compiling"
+  end
+
+  test "a backdated Tiebeam is noticed by a service's first build", context do
+    %{folder: dir, geo: geo, site: site} = context
+    set_version(geo, "tiebeam_node::NAME")
+    application(site, [:geo])
+    script!(site, ~s[assert Geo.version() == "one"])
+
+    backdate(dir, "one/native/tiebeam_node/src/lib.rs", ~s("one"), ~s("two"))
+    test = [env: [{"MIX_ENV", "test"}]]
+    script!(site, ~s[assert Geo.version() == "two"], test)
+    refute run!(site, "mix compile", test) =~ "Compiling"
+  end
+
+  @tag skip: ReadOnly.skip()
+  test "a compiled library runs without writing, even beside a new file", context do
+    %{geo: geo, site: site} = context
+    application(site, [:geo])
+    run!(site, "mix compile")
+    write(geo, "notes.txt", "")
+    command = "mix run -e 5=Geo.add(2,3)"
+    assert {_output, 0} = ReadOnly.run([geo, site], command, &run(site, &1))
   end
 
   test "a prebuilt or supplied executable needs no Cargo", context do
@@ -162,6 +205,11 @@ defmodule Mix.Tiebeam.LibraryTest do
       end
     end
     """)
+  end
+
+  defp backdate(directory, file, from, to) do
+    replace(directory, file, from, to)
+    File.touch!(Path.join(directory, file), 1_000_000_000)
   end
 
   defp files(directory) do
