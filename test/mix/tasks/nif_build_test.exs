@@ -39,6 +39,7 @@ defmodule Mix.Tasks.NifBuildTest do
 
     UserShell.program(Path.join(dir, "rust"), "cargo", """
     [ "$1" = --version ] && echo cargo 1.999.0 && exit
+    [ "$1" = build ] || exit
     [ -e '#{dir}/nif' ] || echo '   Compiling tiebeam_core' >&2
     echo library >'#{dir}/nif'
     echo '{"reason":"compiler-artifact","crate_types":["cdylib"],"filenames":["#{dir}/nif"]}'

@@ -101,7 +101,7 @@ defmodule Mix.Tiebeam.LibraryTest do
     application(site, [:geo])
     run!(site, "mix compile")
     write(geo, "notes.txt", "")
-    command = "mix run -e 5=Geo.add(2,3)"
+    command = "mix run -e Geo.start_link();5=Geo.add(2,3)"
     assert {_output, 0} = ReadOnly.run([geo, site], command, &run(site, &1))
   end
 
