@@ -1,5 +1,4 @@
-for part <- ~w(cache fingerprint permissions probe receipt),
-    do: Code.require_file("#{part}.ex", __DIR__)
+Code.require_file("receipt.ex", __DIR__)
 
 # Runs when Mix loads `mix.exs`, because it may never run the compiler below.
 Mix.Tasks.Compile.TiebeamNif.Receipt.invalidate_incomplete_builds(Path.expand("../..", __DIR__))
@@ -14,6 +13,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   alias Mix.Tasks.Compile.TiebeamNif.{Cache, Cargo, Demand, Fingerprint, Permissions}
   alias Mix.Tasks.Compile.TiebeamNif.{Prebuilt, Probe, Receipt, Target}
+
+  # Every Mix task compiles this file, so these are only loaded for a build from source.
+  @compile {:no_warn_undefined, [Cache, Fingerprint, Permissions, Probe]}
 
   @list Path.join(__DIR__, "prebuilt.config")
 
@@ -78,6 +80,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   defp update_build(library, target, cause) do
+    Enum.each(~w(cache fingerprint permissions), &Code.require_file("#{&1}.ex", __DIR__))
     sources = Fingerprint.sources()
     inputs = Fingerprint.inputs(sources, target)
     directory = Cargo.target_directory()
@@ -108,7 +111,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     result = install(output.bytes, library)
 
     if result == {:ok, []} and output.cached? and native?(output.library, directory) and
-         not Probe.links?(library) do
+         not links?(library) do
       # Build scripts and procedural macros were linked on the same system.
       Cargo.clean(output.packages, Target.cargo_env())
       announcement = announcement("the cached NIF does not load on this system")
@@ -116,6 +119,11 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     end
 
     result
+  end
+
+  defp links?(library) do
+    Code.require_file("probe.ex", __DIR__)
+    Probe.links?(library)
   end
 
   defp announcement(cause) do
