@@ -67,9 +67,9 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   depend on the package through the rebar_mix plugin.
 
   Tiebeam refuses to load a NIF that was built from other Rust sources than the dependency has. To
-  patch the NIF, edit the dependency, and set `TIEBEAM_BUILD=1` if it is from Hex. Or build your own
-  copy with `cargo build --release` in `native/tiebeam_nif`, and with `TIEBEAM_NIF_DIGEST` set to
-  the digest that the error names. The next version with other sources refuses that library again.
+  patch the NIF, edit the dependency, and set `TIEBEAM_BUILD=1` if it is from Hex. Or build your
+  own copy with `cargo build --release` in `native/tiebeam_nif`, and with `TIEBEAM_NIF_DIGEST` set
+  to the digest that the error names. The next version with other sources refuses it again.
 
   ## Command line options
 

@@ -54,7 +54,7 @@ defmodule Mix.Tiebeam.Cargo do
     end
   end
 
-  @doc "Removes a package's artifacts. Returns `false` if it fails, or if the crate does not use it."
+  @doc "Removes a package's artifacts. Returns `false` on failure, as for an unused package."
   @spec clean(Build.service(), workspace, String.t()) :: boolean
   def clean(service, workspace, package) do
     flags =
@@ -66,8 +66,8 @@ defmodule Mix.Tiebeam.Cargo do
   end
 
   @doc """
-  Builds the executable and shows Cargo's progress. The caller prints the diagnostics. An error has
-  the packages that were built before it.
+  Builds the executable and shows Cargo's progress. The caller prints the diagnostics. An error
+  has the packages that were built before it.
   """
   @spec build(Build.service(), workspace) :: {:ok | :error, output}
   def build(service, workspace) do

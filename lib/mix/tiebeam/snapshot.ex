@@ -28,8 +28,8 @@ defmodule Mix.Tiebeam.Snapshot do
   end
 
   @doc """
-  Returns a path and everything below it, except for hidden files and build output. It follows only
-  the links of the `Overlay`, which cannot form a cycle.
+  Returns a path and everything below it, except for hidden files and build output. It follows
+  only the links of the `Overlay`, which cannot form a cycle.
   """
   @spec tree(Path.t()) :: [Path.t()]
   def tree(path) do

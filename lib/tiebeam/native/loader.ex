@@ -65,8 +65,8 @@ defmodule Tiebeam.Native.Loader do
   def replaced(module),
     do: refuse(module, "this VM has loaded another build from the same path; restart the VM")
 
-  # After an error, callers would only see an `UndefinedFunctionError`, so the module loads and its
-  # functions raise. But a release must not boot with a broken NIF, and a reload must keep the
+  # After an error, callers would only see an `UndefinedFunctionError`, so the module loads and
+  # its functions raise. But a release must not boot with a broken NIF, and a reload must keep the
   # running one.
   defp refuse(module, reason) do
     message = "failed to load Tiebeam's NIF: " <> reason

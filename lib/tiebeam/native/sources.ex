@@ -1,7 +1,7 @@
 defmodule Tiebeam.Native.Sources do
   @moduledoc false
-  # Identifies the Rust sources of the NIF by a digest. The NIF's `build.rs` computes the same one,
-  # and embeds it in the library as a stamp.
+  # Identifies the Rust sources of the NIF by a digest. The NIF's `build.rs` computes the same
+  # one, and embeds it in the library as a stamp.
   #
   # Every copy of a release must have the same digest. So it ignores carriage returns and tests,
   # which the Hex package omits. It follows `mod` declarations instead of listing directories,

@@ -62,8 +62,12 @@ defmodule Mix.Tasks.NifCacheTest do
     write(dir, "#{@crate}/src/lib.rs", """
     mod version;
     #[unsafe(no_mangle)]
-    static TEXTS: [&str; 4] =
-        [env!("SOURCE_STAMP"), version::TEXT, tiebeam_core::version::TEXT, tiebeam_store::version::TEXT];
+    static TEXTS: [&str; 4] = [
+        env!("SOURCE_STAMP"),
+        version::TEXT,
+        tiebeam_core::version::TEXT,
+        tiebeam_store::version::TEXT,
+    ];
     """)
 
     write(dir, "shop/mix.exs", """
@@ -71,7 +75,8 @@ defmodule Mix.Tasks.NifCacheTest do
       use Mix.Project
 
       def project do
-        [app: :shop, version: "0.1.0", consolidate_protocols: false, deps: [tiebeam: [path: "../tiebeam"]]]
+        deps = [tiebeam: [path: "../tiebeam"]]
+        [app: :shop, version: "0.1.0", consolidate_protocols: false, deps: deps]
       end
     end
     """)
@@ -111,7 +116,7 @@ defmodule Mix.Tasks.NifCacheTest do
 
   for {place, env} <- [default: [], configured: [{"CARGO_BUILD_TARGET_DIR", "../elsewhere"}]] do
     @tag :full
-    test "a backdated source is noticed without _build (#{place} target directory)", %{dir: dir} do
+    test "a backdated source is noticed without _build (#{place} directory)", %{dir: dir} do
       build(dir, unquote(env))
       File.rm_rf!(Path.join(dir, "shop/_build"))
       backdate(dir, "core", 2)
