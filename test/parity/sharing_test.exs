@@ -180,6 +180,22 @@ defmodule Parity.SharingTest do
     end
   end
 
+  test "children that are left in Raft do not displace eventual ones", c do
+    [owner, odd] = of_kind(c, :beam)
+    join(c, [odd], :supervisor, c.name, %{})
+    start_stores(c, :beam)
+    leave(c, [odd], c.name)
+    await(fn -> assert on(c.voter, Ring, :owner, [{Parity, c.name}, 0]) == nil end)
+    join(c, [owner], :supervisor, c.name, %{consistency: :eventual})
+    start_stores(c, :beam)
+    put_all(c, :supervisor)
+
+    join(c, [odd], :supervisor, c.name, %{})
+    await_warning(c, [odd], "gets no partitions")
+    assert_found(c, :supervisor, c.nodes)
+    leave(c, [odd, owner], c.name)
+  end
+
   for kind <- @kinds do
     test "a #{kind} owner refuses a key of another partition, and logs such a cast", c do
       [owner, _] = of_kind(c, unquote(kind))

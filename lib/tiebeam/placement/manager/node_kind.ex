@@ -56,7 +56,8 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
   def only(participants, cluster, kind),
     do: Map.filter(participants, fn {node, _attributes} -> kind(cluster, node) == kind end)
 
-  # The eventual nodes are the BEAM's side of the core's rule, and so win a tie, also against Rust.
+  # Only a side without partitions yields, so no running child is stopped. The eventual nodes are
+  # the BEAM's side of the core's rule, and so win a tie, also against Rust.
   defp yields_consistency?(%{cluster: cluster, name: name} = manager) do
     {others, own} =
       cluster
@@ -66,14 +67,21 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
     strong? = manager.claims == Strong
     eventual = presence(manager, Eventual, if(strong?, do: others, else: own))
     strong = presence(manager, Strong, if(strong?, do: own, else: others))
-    Native.yields_supervisor(eventual, strong) != strong?
+    {_children?, held, _eligible?} = if strong?, do: strong, else: eventual
+    held == 0 and Native.yields_supervisor(eventual, strong) != strong?
   end
 
   defp presence(%{cluster: cluster, name: name} = manager, claims, members) do
-    children? = claims == Strong and manager.stored_kinds.(cluster, name) != []
-    held = claims.holders(cluster, :ring, name, manager.slots)
+    held = map_size(claims.holders(cluster, :ring, name, manager.slots))
     eligible? = Manager.eligible?(cluster, name, manager.policy, View.participants(members))
-    {children?, map_size(held), eligible?}
+
+    # Children in Raft may be left from an earlier deploy. Eventual ones show by their names.
+    children? =
+      if claims == Strong,
+        do: eligible? and manager.stored_kinds.(cluster, name) != [],
+        else: held > 0 and elem(Table.Counts.get(Table.index_of(cluster), name), 0) > 0
+
+    {children?, held, eligible?}
   end
 
   defp yields_to_rust?(%{cluster: cluster, name: name} = manager) do
