@@ -101,8 +101,9 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// state: at a fixed command interval, nodes compare digests of it and one stores it as a snapshot.
 ///
 /// The state may contain a `HashMap` or a `HashSet`, whose entries are sorted for the comparison.
-/// Any other collection must serialize in the same order on all nodes. So must a set that your own
-/// `Serialize` code iterates, or that Elixir replicas keep as a sorted list: use a `BTreeSet`.
+/// Any other collection must serialize in the same order on all nodes. So must a set that has a
+/// fixed hasher, such as `FxHashSet`, that your own `Serialize` code iterates, or that Elixir
+/// replicas keep as a sorted list: use a `BTreeSet`.
 ///
 /// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
 /// on all nodes. Its revision is logged. Return errors as replies instead.

@@ -16,7 +16,7 @@ use super::layouts::Layouts;
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::row_writer::{Field, RowWriter, is_unsearched};
-use super::sets::{self, SortKey, is_hash_set};
+use super::sets::{self, SortKey, is_random_set};
 use super::undefined::UNDEFINED;
 use super::variant::has_key;
 use super::{Error, from_term, passthrough, to_term};
@@ -494,7 +494,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         elements
             .try_for_each(|element| ser::SerializeSeq::serialize_element(&mut list, &element))?;
         if let Some(key) = list.serializer.set_order
-            && is_hash_set::<I>()
+            && is_random_set::<I>()
         {
             sets::sort(&mut list.serializer.out[list.start + 5..], key)?;
         }

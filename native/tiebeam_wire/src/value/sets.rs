@@ -10,11 +10,24 @@ use crate::decode::{Decoder, Limits};
 /// Returns the key by which an element of a set is sorted.
 pub(super) type SortKey = fn(&Term) -> Vec<u8>;
 
-/// Whether this is a `HashSet` of any crate and with any hasher, or a reference to one.
-pub(super) fn is_hash_set<T>() -> bool {
-    let path = type_name::<T>().split('<').next().unwrap_or_default();
+/// Whether this is a `HashSet` of any crate with a randomly seeded hasher, or a reference to one.
+/// With a fixed hasher, nodes that do not sort may agree on the order, so it must stay.
+pub(super) fn is_random_set<T>() -> bool {
+    let (path, arguments) = type_name::<T>().split_once('<').unwrap_or_default();
     // The name of a slice or an array begins with that of its elements.
-    !path.contains(['[', '(']) && path.rsplit([':', '&']).next() == Some("HashSet")
+    let is_set = !path.contains(['[', '(']) && path.rsplit([':', '&']).next() == Some("HashSet");
+    // The name omits a default hasher, which is random in std and in hashbrown.
+    is_set && second_argument(arguments).is_none_or(|hasher| hasher.contains("Random"))
+}
+
+/// Returns the generic arguments after the first, if there are any.
+fn second_argument(arguments: &str) -> Option<&str> {
+    let mut depth = 0_i32;
+    let comma = arguments.find(|character| {
+        depth += i32::from("<([".contains(character)) - i32::from(">)]".contains(character));
+        character == ',' && depth == 0
+    })?;
+    Some(&arguments[comma + 1..])
 }
 
 /// Sorts a sequence of encoded terms in place.
@@ -38,18 +51,25 @@ pub(super) fn sort(encoded: &mut [u8], key: SortKey) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeSet, HashSet, VecDeque};
+    use std::hash::{BuildHasherDefault, DefaultHasher};
 
     use super::*;
 
     #[test]
-    fn only_hash_sets_are_unordered() {
+    fn only_randomly_seeded_sets_are_unordered() {
         struct LinkedHashSet;
-        assert!(is_hash_set::<&HashSet<u8>>());
-        assert!(is_hash_set::<&HashSet<Vec<u8>, ()>>());
-        assert!(!is_hash_set::<&LinkedHashSet>());
-        assert!(!is_hash_set::<&BTreeSet<u8>>());
-        assert!(!is_hash_set::<&VecDeque<HashSet<u8>>>());
-        assert!(!is_hash_set::<&[HashSet<u8>]>());
-        assert!(!is_hash_set::<&[HashSet<u8>; 2]>());
+        /// Stands for the hashers of ahash and foldhash.
+        struct RandomState;
+        assert!(is_random_set::<&HashSet<u8>>());
+        assert!(is_random_set::<&HashSet<(u8, [Result<u8, u8>; 2])>>());
+        assert!(is_random_set::<&HashSet<Vec<u8>, RandomState>>());
+        assert!(!is_random_set::<
+            &HashSet<RandomState, BuildHasherDefault<DefaultHasher>>,
+        >());
+        assert!(!is_random_set::<&LinkedHashSet>());
+        assert!(!is_random_set::<&BTreeSet<u8>>());
+        assert!(!is_random_set::<&VecDeque<HashSet<u8>>>());
+        assert!(!is_random_set::<&[HashSet<u8>]>());
+        assert!(!is_random_set::<&[HashSet<u8>; 2]>());
     }
 }

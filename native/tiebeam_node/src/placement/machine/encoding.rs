@@ -4,8 +4,8 @@
 //!
 //! Each term uses the smallest tag that fits, as in OTP 26 and later. Atoms are UTF-8, lists are
 //! never encoded as strings, and map pairs are sorted by encoded key. Functions, ports, opaque
-//! terms and non-finite floats have no canonical encoding. A `HashSet` is a list, sorted by encoded
-//! element.
+//! terms and non-finite floats have no canonical encoding. A `HashSet` is a list, which is sorted by
+//! encoded element if its hasher is randomly seeded.
 
 use serde::Serialize;
 use tiebeam_wire::Term;
@@ -116,7 +116,6 @@ mod tests {
     struct Sets {
         bytes: HashSet<u8>,
         tuples: HashSet<(i64, Option<String>)>,
-        fixed_hasher: HashSet<u64, Fixed>,
         by_key: HashMap<String, HashSet<String>>,
         in_list: Vec<Option<Box<HashSet<u64>>>>,
         tagged: Tagged,
@@ -135,15 +134,12 @@ mod tests {
         ids: HashSet<u64>,
     }
 
-    fn sets(ids: &[u64], capacity: usize) -> Sets {
+    fn sets(ids: &[u64]) -> Sets {
         let set = || ids.iter().copied().collect::<HashSet<_>>();
-        let mut fixed_hasher = HashSet::with_capacity_and_hasher(capacity, Fixed::default());
-        fixed_hasher.extend(ids);
         let tuple = |id: &u64| (-(*id as i64), Some(id.to_string()));
         Sets {
             bytes: ids.iter().map(|id| *id as u8).collect(),
             tuples: ids.iter().map(tuple).collect(),
-            fixed_hasher,
             by_key: [("a".into(), ids.iter().map(u64::to_string).collect())].into(),
             in_list: vec![Some(set().into()), None, Some(Box::default())],
             tagged: Tagged::Open { ids: set() },
@@ -155,15 +151,15 @@ mod tests {
     fn equal_hash_sets_encode_equally() {
         for count in [0, 1, 2, 300] {
             let mut ids: Vec<u64> = (0..count).collect();
-            let state = sets(&ids, 0);
+            let state = sets(&ids);
             let bytes = encode_state(&state).unwrap();
             let restored: Sets = tiebeam_wire::value::from_bytes(&bytes).unwrap();
             assert_eq!(restored, state);
             assert_eq!(encode_state(&restored).unwrap(), bytes);
             ids.reverse();
-            assert_eq!(encode_state(&sets(&ids, 4096)).unwrap(), bytes);
+            assert_eq!(encode_state(&sets(&ids)).unwrap(), bytes);
             ids.push(count);
-            assert_ne!(encode_state(&sets(&ids, 0)).unwrap(), bytes);
+            assert_ne!(encode_state(&sets(&ids)).unwrap(), bytes);
         }
     }
 
@@ -183,6 +179,13 @@ mod tests {
         let old: HashSet<_> = (0..9).map(|a| Old { a, b: 9 - a }).collect();
         let new: HashSet<_> = (0..9).map(|a| New { a, b: 9 - a }).collect();
         assert_eq!(encode_state(&old), encode_state(&new));
+    }
+
+    /// Replicas of 0.2.0-i may agree on this order, and compare their digests with ours.
+    #[test]
+    fn set_with_a_fixed_hasher_keeps_its_order() {
+        let set: HashSet<u64, Fixed> = (0..300).collect();
+        assert_eq!(encode_state(&set), encode_state(&Vec::from_iter(&set)));
     }
 
     #[test]
