@@ -300,18 +300,6 @@ defmodule Tiebeam.Group do
     Table.read(cluster, fn -> find_after(groups, {:default, Key.from_name(group), 0}, fun) end)
   end
 
-  @doc false
-  # Returns the metadata of a member of a group in the default scope, or `nil`.
-  @spec metadata(Tiebeam.name(), Registry.name(), pid) :: Registry.metadata()
-  def metadata(cluster, group, pid) do
-    groups = Table.groups_of(cluster)
-
-    case Table.read(cluster, fn -> :ets.lookup(groups, {:default, Key.from_name(group), pid}) end) do
-      [{_key, metadata, _owner}] -> metadata
-      [] -> nil
-    end
-  end
-
   defp find_after(groups, {scope, group, _pid} = previous, fun) do
     case :ets.next(groups, previous) do
       {^scope, ^group, _pid} = key ->

@@ -97,11 +97,11 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Group, Leader, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Lease, Manager, View}
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Name, WorkerCache}
   alias Tiebeam.Ring.{Follower, Partition}
   alias Tiebeam.Server.Reporter
 
@@ -434,41 +434,35 @@ defmodule Tiebeam.Ring do
     with count when count != nil <- count(ring), do: Native.partition(encoded_key, count)
   end
 
-  defp count(ring), do: ring |> settings() |> setting(:partitions)
-
-  # Returns the metadata of the lowest partition's owner, or else of any participant. A node that
-  # joins with another count gets no partitions, so it must not decide how keys are hashed.
-  defp settings({cluster, name} = ring) do
-    with {owner, _token} <- holder(ring, 0),
-         metadata = Group.metadata(cluster, Manager.group(:ring, name), owner),
-         count when count != nil <- setting(metadata, :partitions) do
-      metadata
-    else
-      nil -> cluster |> Manager.all(:ring, name) |> find_settings(ring)
+  # A node that joins with another count gets no partitions, so it must not decide how keys are
+  # hashed. While the counts differ, that of the lowest partition's owner applies.
+  defp count({cluster, name} = ring) do
+    case WorkerCache.fetch(cluster, :ring, name, fn -> distinct_counts(ring) end) do
+      [] -> nil
+      [{_pid, count}] -> count
+      counts -> elem(find_owner(ring, counts) || hd(counts), 1)
     end
   end
 
-  defp find_settings(participants, {cluster, name}) do
-    valid = Enum.filter(participants, &setting(elem(&1, 1), :partitions))
-
-    owners =
-      case Enum.uniq(for {_pid, metadata} <- valid, do: metadata.partitions) do
-        [_, _ | _] = counts -> Enum.sort(Manager.holders(cluster, :ring, name, Enum.max(counts)))
-        _agreed -> []
-      end
-
-    owner = Enum.find_value(owners, fn {_partition, pid} -> List.keyfind(valid, pid, 0) end)
-    with {_pid, metadata} <- owner || List.first(valid), do: metadata
+  # Returns each participant's count, or only the first if they are all equal.
+  defp distinct_counts(ring) do
+    counts = setting(ring, :partitions)
+    with [_, _ | _] <- Enum.uniq_by(counts, &elem(&1, 1)), do: counts
   end
 
-  defp setting(metadata, key) do
-    case metadata do
-      %{^key => number} when is_integer(number) ->
-        if number in 1..Placement.max_slots(), do: number
+  defp find_owner(ring, counts) do
+    {_pid, max} = Enum.max_by(counts, &elem(&1, 1))
 
-      _invalid ->
-        nil
-    end
+    Enum.find_value(0..(max - 1), fn partition ->
+      with {pid, _token} <- holder(ring, partition), do: List.keyfind(counts, pid, 0)
+    end)
+  end
+
+  # Returns the participants that advertise a valid number for a setting, with that number.
+  defp setting({cluster, name}, key) do
+    for {pid, %{^key => number}} <- Manager.all(cluster, :ring, name),
+        is_integer(number) and number in 1..Placement.max_slots(),
+        do: {pid, number}
   end
 
   @doc """
@@ -512,11 +506,12 @@ defmodule Tiebeam.Ring do
   """
   @spec followers(t, partition) :: [node]
   def followers(ring, partition) when is_integer(partition) and partition >= 0 do
-    settings = settings(ring)
+    case {count(ring), setting(ring, :followers)} do
+      {count, followers} when count == nil or followers == [] or partition >= count ->
+        []
 
-    case {setting(settings, :partitions), setting(settings, :followers)} do
-      {count, followers} when count == nil or followers == nil or partition >= count -> []
-      {count, followers} -> Native.followers(view(ring, count), partition, followers)
+      {count, [{_pid, followers} | _]} ->
+        Native.followers(view(ring, count), partition, followers)
     end
   end
 

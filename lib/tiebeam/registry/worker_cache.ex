@@ -1,7 +1,8 @@
 defmodule Tiebeam.Registry.WorkerCache do
   @moduledoc false
-  # Caches the workers of each pool and the child of each singleton, until one of their groups
-  # changes. Callers fill it, so a change costs the server one deletion in a group of any size.
+  # Caches the workers of each pool, the child of each singleton and the partition counts of each
+  # ring, until one of their groups changes. Callers fill it, so a change costs the server one
+  # deletion in a group of any size.
   # Ordinary groups are not cached: with many small ones, that costs more than it saves.
   #
   # A caller marks the row before it reads the groups, and the server deletes the row after each
@@ -14,14 +15,14 @@ defmodule Tiebeam.Registry.WorkerCache do
   Returns the cached result of `read`, which may list local processes that have exited. Without a
   worker, returns `[]`. That is not cached, because no change might ever delete it.
   """
-  @spec fetch(Tiebeam.name(), :pool | :singleton, name :: term, (-> list)) :: list
+  @spec fetch(Tiebeam.name(), :pool | :singleton | :ring, name :: term, (-> list)) :: list
   def fetch(cluster, kind, name, read) do
     case :ets.lookup(cluster, {:workers, kind, name}) do
       [{_key, mark, {mark, value}}] ->
         value
 
       _missing ->
-        if Group.find_value(cluster, workers(kind, name), fn _metadata -> true end),
+        if Group.find_value(cluster, group(kind, name), fn _metadata -> true end),
           do: fill(:ets.whereis(cluster), {:workers, kind, Name.normalize(name)}, read),
           else: []
     end
@@ -33,6 +34,9 @@ defmodule Tiebeam.Registry.WorkerCache do
   @spec workers(:pool | :singleton, name :: term) :: tuple
   def workers(:pool, name), do: {:tiebeam, :workers, name}
   def workers(:singleton, name), do: {:tiebeam, :child, name}
+
+  defp group(:ring, name), do: {:tiebeam, :ring, name}
+  defp group(kind, name), do: workers(kind, name)
 
   # Concurrent callers share a mark. Otherwise they could keep invalidating each other's values.
   defp fill(table, key, read) do
@@ -56,6 +60,9 @@ defmodule Tiebeam.Registry.WorkerCache do
 
   def invalidate(cluster, {:tiebeam, :child, name}),
     do: :ets.delete(cluster, {:workers, :singleton, name})
+
+  def invalidate(cluster, {:tiebeam, :ring, name}),
+    do: :ets.delete(cluster, {:workers, :ring, name})
 
   def invalidate(_cluster, _group), do: true
 

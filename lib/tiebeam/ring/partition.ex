@@ -76,11 +76,12 @@ defmodule Tiebeam.Ring.Partition do
     end
   end
 
-  # A caller may have hashed the key with another partition count.
+  # A caller may have hashed the key with another partition count. A Rust node can also cast a key
+  # that is too long to be hashed here.
   defp own_key?(runner, key) do
     case Name.encode(key) do
       {:ok, bytes} -> Native.partition(bytes, runner.count) == runner.partition
-      {:error, _reason} -> false
+      {:error, _reason} -> true
     end
   end
 

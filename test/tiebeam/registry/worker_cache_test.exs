@@ -1,7 +1,7 @@
 defmodule Tiebeam.Registry.WorkerCacheTest do
   use Support.NodeCase
 
-  alias Tiebeam.{Group, Pool, Registry, Singleton}
+  alias Tiebeam.{Group, Pool, Registry, Ring, Singleton}
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.WorkerCache
 
@@ -19,6 +19,8 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
 
     for kind <- [:pool, :singleton],
         do: :ok = Group.join(@cluster, Manager.workers(kind, "p"), pid)
+
+    :ok = Group.join(@cluster, Manager.group(:ring, "p"), pid)
   end
 
   defp fetch(kind, value), do: WorkerCache.fetch(@cluster, kind, "p", fn -> value end)
@@ -32,7 +34,8 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
     for {kind, group} <- [
           pool: Manager.group(:pool, "p"),
           pool: Manager.workers(:pool, "p"),
-          singleton: Manager.workers(:singleton, "p")
+          singleton: Manager.workers(:singleton, "p"),
+          ring: Manager.group(:ring, "p")
         ],
         key = {:default, group, self()},
         joined = {:joined, {{:default, group}, self(), nil, :a@h}},
@@ -70,6 +73,35 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
     assert fetch(:pool, [:old]) == [:old]
     Process.exit(Process.whereis(:tiebeam), :kill)
     eventually(fn -> fetch(:pool, []) == [] end)
+  end
+
+  @tag :capture_log
+  test "a ring's cached count follows random changes and crashes" do
+    {group, key} = {Manager.group(:ring, "p"), "key"}
+    pids = for id <- 1..3, do: start_supervised!({Agent, fn -> nil end}, id: id)
+    :ok = Group.join(@cluster, group, self(), %{partitions: 4_096})
+
+    for step <- 1..200 do
+      pid = Enum.random(pids)
+
+      cond do
+        rem(step, 90) == 0 ->
+          server = Process.whereis(:tiebeam)
+          Process.exit(server, :kill)
+          eventually(fn -> Process.whereis(:tiebeam) not in [nil, server] end)
+          :sys.get_state(:tiebeam)
+
+        :rand.uniform(3) == 1 ->
+          Group.leave(@cluster, group, pid)
+
+        true ->
+          partitions = Enum.random(1..4_096)
+          :ok = Group.join(@cluster, group, Enum.random([self(), pid]), %{partitions: partitions})
+      end
+
+      [{_pid, %{partitions: count}} | _] = Manager.all(@cluster, :ring, "p")
+      assert Ring.partition_for(@target, key) == Tiebeam.Placement.partition(key, count)
+    end
   end
 
   test "a cached worker that has exited is not chosen" do

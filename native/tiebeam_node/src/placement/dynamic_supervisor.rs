@@ -191,6 +191,7 @@ impl ClusterHandle {
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
         let mut ring = self.ring(&name, PARTITIONS);
+        ring.may_be_eventual = true;
         ring.task.release_timeout = DEFAULT_RELEASE_TIMEOUT;
         DynamicSupervisor {
             settings: Settings {

@@ -198,6 +198,8 @@ pub trait RingHandler: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Ring {
     pub(super) task: Task,
+    /// Whether this may be a BEAM supervisor with `consistency: :eventual`.
+    pub(super) may_be_eventual: bool,
     counts: Arc<Counts>,
 }
 
@@ -214,6 +216,7 @@ impl ClusterHandle {
                 meta: vec![(PARTITIONS, Term::from(partitions))],
                 ..Task::new(self, "ring", name.into())
             },
+            may_be_eventual: false,
             counts: self.node().extension(),
         }
     }
@@ -312,8 +315,10 @@ impl Ring {
 
     /// Returns a partition's last known owner. Reads a local table without blocking.
     pub fn owner(&self, partition: u32) -> Option<SlotHolder> {
-        let holder = self.task.holder(partition);
-        holder.or_else(|| self.task.eventual_holder(partition))
+        match self.task.holder(partition) {
+            None if self.may_be_eventual => self.task.eventual_holder(partition),
+            holder => holder,
+        }
     }
 
     /// Returns the last known owner of a key's partition. Reads a local table without blocking.

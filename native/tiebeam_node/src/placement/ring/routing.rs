@@ -28,8 +28,12 @@ impl Ring {
     pub(super) fn route(&self, key: &Name) -> (u32, Option<SlotHolder>) {
         let expected = self.partition_for(key);
         let owner = self.owner(expected);
-        let count = owner.as_ref().and_then(|owner| self.count_of(&owner.pid));
-        match count.or_else(|| self.count_of_any_owner()) {
+        let count = match &owner {
+            Some(owner) => self.count_of(&owner.pid),
+            // With fewer partitions, the expected one may not exist.
+            None => self.owner(0).and_then(|first| self.count_of(&first.pid)),
+        };
+        match count {
             Some(count) if count != self.task.slots => {
                 self.warn_of_count(count);
                 let actual = partition(key.bytes(), count);
@@ -52,16 +56,6 @@ impl Ring {
             cache.insert(pid, count);
             Some(count)
         })
-    }
-
-    /// Returns the count of the lowest partition's owner, unless all participants have this
-    /// handle's count.
-    fn count_of_any_owner(&self) -> Option<u32> {
-        let participants = self.task.participant_metadata();
-        let counts = participants.filter_map(|(_, meta)| published_count(&meta));
-        let other = counts.filter(|count| *count != self.task.slots).max()?;
-        let mut owners = (0..other.max(self.task.slots)).filter_map(|slot| self.owner(slot));
-        owners.find_map(|owner| self.count_of(&owner.pid))
     }
 
     fn warn_of_count(&self, count: u32) {
