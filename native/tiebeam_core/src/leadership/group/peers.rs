@@ -186,9 +186,8 @@ impl Peers {
 
     /// The node, other than `node`, that has announced this member ID on its current connection.
     pub(super) fn rival(&self, member: MemberId, node: &NodeName) -> Option<&NodeName> {
-        let has_announced = |other| self.get(other).is_some_and(|peer| peer.has_announced);
         self.node_of(member)
-            .filter(|other| *other != node && has_announced(other))
+            .filter(|other| *other != node && self.get_announced(other).is_some())
     }
 
     /// The election timeouts that members have announced on their current connections.
