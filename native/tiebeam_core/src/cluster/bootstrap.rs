@@ -9,8 +9,9 @@
 //! - is known not to run, or not to run Tiebeam. With a voter range, that may only mean that it is
 //!   booting, so a listed node and a connected seed get time for that, unless the VM lacks
 //!   Tiebeam's code. If the listed node may hold the data, see [`outage`](super::outage); or
-//! - stays silent for [`TIMEOUT`](wait::TIMEOUT). There is no such timeout for a node that discovery still lists,
-//!   nor, with a voter range, for a seed or for discovery itself.
+//! - stays silent for [`Patience::TIMEOUT`](crate::leadership::group::Patience::TIMEOUT). There is
+//!   no such timeout for a node that discovery still lists, nor, with a voter range, for a seed or
+//!   for discovery itself.
 //!
 //! A seed or a listed node that keeps the keys of a group that has yielded is awaited until an
 //! operator resets it. A new group would be ready, and its rollout would stop the only copies.

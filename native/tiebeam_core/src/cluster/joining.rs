@@ -42,7 +42,7 @@ pub(super) struct Joining {
 
 impl Joining {
     pub(super) fn patience(&self, bootstrap_timeout: Option<Duration>) -> Patience {
-        let timeout = Some(bootstrap_timeout.unwrap_or(Duration::MAX));
+        let timeout = bootstrap_timeout.unwrap_or(Duration::MAX);
         match self.has_found_cluster {
             true => Patience::default(),
             false => Patience {

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::awaited::{KnownNode, Missing};
-use super::wait::{ANNOUNCE_TIMEOUT, Progress, TIMEOUT, Wait};
+use super::wait::{ANNOUNCE_TIMEOUT, Progress, Wait};
 use super::{Bootstrap, CHECK_PROBE, Cluster, MAX_DEFERRAL};
 use crate::cluster::joining::{self, Joining};
 use crate::diagnostic::Diagnostic;
@@ -148,7 +148,7 @@ impl Cluster {
             });
         bootstrap.unlisted = is_unlisted.then(|| bootstrap.unlisted.unwrap_or(Wait::new(now)));
         for wait in bootstrap.search.iter_mut().chain(&mut bootstrap.unlisted) {
-            wait.timeout = patience.configured.unwrap_or(TIMEOUT);
+            wait.timeout = patience.configured;
         }
         let lasts = |wait: Option<Wait>| wait.is_some_and(|wait| now < wait.expires_at());
         match (lasts(bootstrap.search), lasts(bootstrap.unlisted)) {

@@ -5,11 +5,8 @@ use crate::leadership::group::{Hold, Patience};
 use crate::membership::Reach;
 use crate::time::{Duration, Instant};
 
-/// Maximum wait for one silent node, or for discovery. It outlasts several connection attempts.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The same for the host that a sole voter has moved from. Discovery often lists that for a while,
-/// and the wait only guards against a copied data directory.
+/// Maximum wait for the host that a sole voter has moved from. Discovery often lists that for a
+/// while, and the wait only guards against a copied data directory.
 const FORMER_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a wait lasts before it is logged.
@@ -45,7 +42,7 @@ impl Wait {
     pub(super) const fn new(since: Instant) -> Self {
         Self {
             since,
-            timeout: TIMEOUT,
+            timeout: Patience::TIMEOUT,
             introduced: None,
             missing: Missing::Reply,
             down_since: None,
@@ -83,22 +80,22 @@ impl Wait {
             && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.name.host());
         let timeout = match self.missing {
             // It is down and may hold the data, or it waits for such nodes.
-            _ if self.is_extended => patience.listed.min(patience.outage),
+            _ if self.is_extended => patience.outage.map(|outage| outage.min(patience.listed)),
             // It is down, or has not started Tiebeam.
             Missing::Boot => patience.boot,
             // It holds the keys of a Raft group that has yielded.
             Missing::Reset => patience.reset,
             // It cannot be reached.
             Missing::Reply if is_former_host => Some(FORMER_HOST_TIMEOUT),
-            Missing::Reply if node.is_listed || node.has_log => patience.listed,
-            Missing::Reply if node.is_seed => patience.configured,
+            Missing::Reply if node.is_listed || node.has_log => Some(patience.listed),
+            Missing::Reply if node.is_seed => Some(patience.configured),
             Missing::Reply => None,
             // It is still waiting, or bootstraps without this node.
             Missing::Contacts => None,
             // It has replied, so `ANNOUNCE_TIMEOUT` applies instead.
             Missing::Announcement | Missing::Members => None,
         };
-        timeout.unwrap_or(TIMEOUT)
+        timeout.unwrap_or(Patience::TIMEOUT)
     }
 
     /// Returns who must not bootstrap while this wait for `node` lasts. Nodes that announced their

@@ -40,10 +40,9 @@ pub(crate) enum Announced {
 }
 
 /// What discovery must list before this node concludes that there is no Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// Nothing, because a bootstrap needs the consent of other nodes.
-    #[default]
     None,
     /// Any node.
     AnyNode,
@@ -52,18 +51,20 @@ pub(crate) enum Evidence {
     CurrentNode,
 }
 
-/// Which waits for other nodes differ from the default timeout, and for how long they last.
-#[derive(Debug, Clone, Default)]
+/// How long each wait for other nodes lasts.
+#[derive(Debug, Clone)]
 pub(crate) struct Patience {
     /// The wait for a node that discovery lists.
-    pub(crate) listed: Option<Duration>,
+    pub(crate) listed: Duration,
     /// The wait for a seed node, and for discovery itself.
-    pub(crate) configured: Option<Duration>,
-    /// The wait for a node that does not run Tiebeam yet. `None` if there is none.
+    pub(crate) configured: Duration,
+    /// The wait for a node that does not run Tiebeam yet. `None` if this wait does not apply.
     pub(crate) boot: Option<Duration>,
-    /// The wait for such a node if it is listed, and may hold the data. `None` if it is no longer.
+    /// The wait for such a node if it is listed, and may hold the data. `None` if this wait does
+    /// not apply.
     pub(crate) outage: Option<Duration>,
-    /// The wait for a node that keeps the keys of a group that has yielded. `None` if it is no longer.
+    /// The wait for a node that keeps the keys of a group that has yielded. `None` if this wait
+    /// does not apply.
     pub(crate) reset: Option<Duration>,
     /// Whether the wait for a peer that is also waiting starts only once this node has no
     /// other.
@@ -73,6 +74,27 @@ pub(crate) struct Patience {
     pub(crate) former_name: Option<NodeName>,
     /// Whether a Raft group starts with one voter.
     pub(crate) needs_no_consent: bool,
+}
+
+impl Patience {
+    /// Default wait for one silent node, or for discovery. It outlasts several connection attempts.
+    pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self {
+            listed: Self::TIMEOUT,
+            configured: Self::TIMEOUT,
+            boot: None,
+            outage: None,
+            reset: None,
+            stays_with_peers: false,
+            evidence: Evidence::None,
+            former_name: None,
+            needs_no_consent: false,
+        }
+    }
 }
 
 impl Stage {
@@ -126,10 +148,14 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
         awaits_boot && timeout > BOOT_TIMEOUT && !has_mutation(Mutation::BootstrapsInOutage);
     let down_timeout = timeout.min(cx.policy.down_node_timeout.unwrap_or(Duration::MAX));
     Patience {
-        listed: Some(timeout).filter(|_| !has_mutation(Mutation::BootstrapsUnasked)),
-        configured: cx
-            .range_start()
-            .map_or(cx.policy.bootstrap_timeout, |_| Some(timeout)),
+        listed: match has_mutation(Mutation::BootstrapsUnasked) {
+            true => Patience::TIMEOUT,
+            false => timeout,
+        },
+        configured: match cx.range_start() {
+            Some(_) => timeout,
+            None => cx.policy.bootstrap_timeout.unwrap_or(Patience::TIMEOUT),
+        },
         boot: awaits_boot.then(|| down_timeout.min(BOOT_TIMEOUT)),
         outage: (is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),
         reset: (!cx.policy.declines_vote)
