@@ -183,7 +183,8 @@ impl Cluster {
             let Some(missing) = self.missing(&node, patience) else {
                 continue;
             };
-            let mut wait = Wait::resume(bootstrap.waits.get(&node.name), now, &node, missing);
+            let known = bootstrap.waits.get(&node.name);
+            let mut wait = Wait::resume(known, now, &node, missing, patience);
             // Nodes that wait for the same hosts finish together. If they had given up on each other
             // by then, each would bootstrap.
             if missing == Missing::Contacts

@@ -57,9 +57,12 @@ impl Wait {
         now: Instant,
         node: &KnownNode,
         missing: Missing,
+        patience: &Patience,
     ) -> Self {
-        // These count from their own start, however long the node was awaited before.
-        let restarts = matches!(missing, Missing::Boot | Missing::Contacts | Missing::Reset);
+        // These count from their own start, however long the node was awaited before. Where a
+        // bootstrap needs consent, each host that arrives would only delay it again.
+        let restarts = matches!(missing, Missing::Boot | Missing::Reset)
+            || missing == Missing::Contacts && patience.needs_no_consent;
         let mut wait = match known {
             Some(known) if known.missing == missing || !restarts => *known,
             _ => Self::new(now),

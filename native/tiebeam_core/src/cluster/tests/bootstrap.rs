@@ -82,6 +82,24 @@ fn known_cluster_prevents_second_bootstrap() {
     assert_joins(world, &["a@h", "b@h", "c@h"], thaw);
 }
 
+#[test]
+fn arriving_seeds_do_not_delay_a_bootstrap_again() {
+    let nodes = ["a@h", "b@h", "c@h", "d@h", "e@h", "f@h", "g@h", "h@h"];
+    let (first, late) = nodes.split_at(3);
+    let mut world = World::default();
+    for node in late {
+        world.add(node, None);
+        world.node(node).frozen = true;
+    }
+    first.iter().for_each(|node| world.start(node, 3, &nodes));
+    for node in &late[..3] {
+        world.run(20_000);
+        world.start(node, 3, &nodes);
+    }
+    world.run(5_000);
+    assert!(first.iter().all(|node| world.is_ready(node)));
+}
+
 /// Runs `test` with enough nodes to defer checks, once with each way to configure the voters.
 fn with_many_nodes(test: impl Fn(&[&str], Voters)) {
     let nodes: Vec<String> = (10..26).map(|number| format!("n{number}@h")).collect();
