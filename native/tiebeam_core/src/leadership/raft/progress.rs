@@ -1,14 +1,30 @@
 //! The leader's per-member replication progress (3.5) and pipelining flow control (10.2.1).
 
 use alloc::collections::VecDeque;
+use core::ops::Range;
 
 use super::chunks::Sending;
 use super::entry::Index;
+use super::log::MAX_BATCH_BYTES;
 use super::snapshot::Snapshot;
 use crate::time::Instant;
 
 /// Maximum number of batches in flight: 4 MiB at 64 KiB each.
 pub(super) const MAX_IN_FLIGHT: usize = 64;
+
+/// A member whose disk stalls gets further batches up to this total, because it keeps its session
+/// by applying them. It gets one per reply, so that they cannot fill the connection.
+const MAX_UNPERSISTED_BYTES: u64 = (MAX_IN_FLIGHT * MAX_BATCH_BYTES) as u64;
+
+/// A batch that the member has not persisted yet.
+#[derive(Debug, Clone)]
+pub(super) struct Batch {
+    last: Index,
+    /// The round in which it was sent.
+    round: u64,
+    /// Its position among the bytes of the pipeline.
+    bytes: Range<u64>,
+}
 
 /// The leader's view of one other member.
 #[derive(Debug, Clone)]
@@ -54,8 +70,8 @@ pub(super) enum ProgressState {
         /// Whether a batch is in flight.
         waiting: bool,
     },
-    /// The logs match, so batches are pipelined. Holds the last index of each batch in flight.
-    Pipeline(VecDeque<Index>),
+    /// The logs match, so batches are pipelined. Holds those in flight.
+    Pipeline(VecDeque<Batch>),
     /// The member needs compacted entries. It receives a snapshot, and no entries meanwhile.
     Snapshot(Sending),
 }
@@ -85,17 +101,26 @@ impl Progress {
     pub(super) fn may_send(&self) -> bool {
         match &self.state {
             ProgressState::Probe { waiting } => !waiting,
-            ProgressState::Pipeline(batches) => batches.len() < MAX_IN_FLIGHT,
+            ProgressState::Pipeline(batches) => {
+                let awaits_only_disk = |(oldest, newest): (&Batch, &Batch)| {
+                    newest.round <= self.acked_round
+                        && newest.bytes.end - oldest.bytes.start < MAX_UNPERSISTED_BYTES
+                };
+                batches.len() < MAX_IN_FLIGHT
+                    || (batches.front().zip(batches.back())).is_some_and(awaits_only_disk)
+            }
             ProgressState::Snapshot(_) => false,
         }
     }
 
-    /// Records that a batch up to `last` was sent.
-    pub(super) fn sent(&mut self, last: Index) {
+    /// Records that a batch of `size` bytes up to `last` was sent in `round`.
+    pub(super) fn sent(&mut self, last: Index, round: u64, size: usize) {
         match &mut self.state {
             ProgressState::Probe { waiting } => *waiting = true,
             ProgressState::Pipeline(batches) => {
-                batches.push_back(last);
+                let start = batches.back().map_or(0, |batch| batch.bytes.end);
+                let bytes = start..start + size as u64;
+                batches.push_back(Batch { last, round, bytes });
                 self.next = last + 1;
             }
             ProgressState::Snapshot(_) => debug_assert!(false, "entries follow the snapshot"),
@@ -111,7 +136,7 @@ impl Progress {
         match &mut self.state {
             ProgressState::Probe { .. } => self.state = ProgressState::Pipeline(VecDeque::new()),
             ProgressState::Pipeline(batches) => {
-                while batches.front().is_some_and(|&last| last <= matched) {
+                while batches.front().is_some_and(|batch| batch.last <= matched) {
                     batches.pop_front();
                 }
             }
@@ -174,15 +199,42 @@ impl Progress {
 mod tests {
     use super::*;
 
+    /// The number of batches of `size` bytes that a member gets in 100 rounds without persisting.
+    fn unpersisted_batches(size: usize, replies: bool) -> Index {
+        let mut progress = Progress::new(0);
+        progress.accepted(0, 0);
+        for round in 1..=100 {
+            while progress.may_send() {
+                progress.sent(progress.next, round, size);
+            }
+            if replies {
+                progress.acked_round = round;
+            }
+        }
+        progress.next - 1
+    }
+
+    #[test]
+    fn full_window_grows_by_one_batch_per_reply() {
+        assert_eq!(unpersisted_batches(100, true), 64 + 99);
+        assert_eq!(unpersisted_batches(MAX_BATCH_BYTES / 2, true), 128);
+        assert_eq!(unpersisted_batches(MAX_BATCH_BYTES, true), 64);
+    }
+
+    #[test]
+    fn window_of_silent_member_does_not_grow() {
+        assert_eq!(unpersisted_batches(100, false), 64);
+    }
+
     #[test]
     fn probes_wait_and_pipelines_do_not() {
         let mut progress = Progress::new(10);
-        progress.sent(11);
+        progress.sent(11, 1, 0);
         assert!(!progress.may_send());
         progress.accepted(10, 1);
         for last in 0..MAX_IN_FLIGHT as Index {
             assert!(progress.may_send());
-            progress.sent(11 + last);
+            progress.sent(11 + last, 1, 0);
         }
         assert!(!progress.may_send(), "the window is full");
         progress.accepted(11, 2);

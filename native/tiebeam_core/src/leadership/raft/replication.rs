@@ -228,7 +228,9 @@ impl Replica {
             while progress.next <= last && progress.may_send() {
                 let (previous, mut batch) = (progress.next - 1, self.log.batch(progress.next));
                 batch.truncate((last - previous) as usize);
-                progress.sent(batch.last().map_or(previous, |entry| entry.index));
+                let end = batch.last().map_or(previous, |entry| entry.index);
+                let size = batch.iter().map(|entry| entry.payload.weight()).sum();
+                progress.sent(end, leader.round + 1, size);
                 out.push((to, AppendPayload::Entries(previous, batch)));
             }
             // The pending batch will carry the commit index.

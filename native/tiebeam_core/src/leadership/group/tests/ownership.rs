@@ -458,6 +458,24 @@ fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
 }
 
 #[test]
+fn follower_with_stalled_disk_has_time_to_hand_off_under_steady_writes() {
+    for interval in [2, 20, 100] {
+        let (mut net, leader) = Net::with_leader("abc");
+        let [follower, healthy] = followers(leader);
+        let token = retain(&mut net, follower, "x", Retention::Session);
+        net.slow.insert(follower, Duration::from_secs(20));
+        for _ in 0..5_500 / interval {
+            net.request(healthy, put("k", "v"));
+            net.pass(interval);
+        }
+        assert!(net.group(follower).is_disk_stalled());
+        assert_eq!(events(&net, follower, "x"), []);
+        done(net.call(follower, put("state", "v")));
+        done(net.call(follower, release("x", token)));
+    }
+}
+
+#[test]
 fn starting_node_lags_until_it_has_applied_the_log() {
     for keeps_disk in [true, false] {
         let (mut net, leader) = Net::with_leader("abc");
