@@ -23,6 +23,7 @@ use super::message::AdminRequest;
 use super::peers::Peer;
 use super::report::Stopped;
 use super::state::State;
+use super::voters::has_lingered;
 use super::{Context, Group, Timer};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
@@ -162,7 +163,9 @@ impl MemberStep<'_> {
             voters.majority(cx.mutations, &me.engine.lost, is_up)
                 && !voters.majority(cx.mutations, &me.engine.lost, is_staying)
         };
-        self.voters.has_stayer(cx, me) && (needs_own_vote(initial) || needs_own_vote(latest))
+        self.voters.has_stayer(cx, me)
+            && (needs_own_vote(initial) || needs_own_vote(latest))
+            && !has_lingered(cx, me)
     }
 
     /// Whether this node's claims are worth waiting for the next leader. A quorum has been working

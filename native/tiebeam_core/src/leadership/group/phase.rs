@@ -4,6 +4,7 @@ use super::member::Member;
 use super::state::State;
 use super::{Context, Group};
 use crate::identity::NodeName;
+use crate::leadership::raft::entry::MemberId;
 use crate::time::{Duration, Instant};
 
 /// How far the application that embeds a node is. A Raft group avoids depending on one that is not
@@ -49,6 +50,12 @@ impl Member {
             false => cx.peers.get(node).filter(|peer| peer.up)?.phase?,
         };
         Some((phase, cx.now.since(since)))
+    }
+
+    /// For how long the application of a connected member has been stopping.
+    pub(super) fn stopping_for(&self, cx: &Context, member: MemberId) -> Option<Duration> {
+        let (phase, duration) = self.phase_of(cx, &self.node_of(cx, member)?)?;
+        (phase == Phase::Stopping).then_some(duration)
     }
 
     /// Whether `node`, which may be this node, is leaving or its application is stopping.

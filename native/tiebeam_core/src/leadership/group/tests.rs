@@ -18,6 +18,7 @@ mod ownership;
 mod readiness;
 mod reads;
 mod seeds;
+mod slow_stops;
 mod snapshots;
 mod stray;
 mod token_floor;

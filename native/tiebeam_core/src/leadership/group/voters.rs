@@ -6,7 +6,9 @@ mod probation;
 mod reconfiguration;
 mod selection;
 mod slots;
+mod slow_stop;
 
+pub(super) use full_stop::{has_lingered, must_leave_vote_with};
 pub(super) use slots::is_replying;
 
 use super::Context;

@@ -11,7 +11,7 @@
 //!
 //! New voters start as learners (4.2.1). Any change may add or remove learners, because no quorum
 //! depends on them. A leader that is no longer a voter continues without counting itself until its
-//! removal is committed (4.2.2), and then transfers leadership.
+//! removal is committed (4.2.2), and then transfers leadership, unless it is told to continue.
 
 use alloc::vec::Vec;
 
@@ -116,8 +116,17 @@ impl Replica {
 
     /// Whether a member could vote immediately: it is responsive and nearly caught up.
     pub(crate) fn has_log(&self, member: MemberId) -> bool {
-        self.active_progress(member)
-            .is_some_and(|progress| progress.matched + MAX_LAG >= progress.expected)
+        let is_caught_up = |progress: &Progress| progress.matched + MAX_LAG >= progress.expected;
+        member == self.me() && matches!(self.role, RoleState::Leader(_))
+            || self.active_progress(member).is_some_and(is_caught_up)
+    }
+
+    /// Sets whether this leader continues in its term once it no longer votes. Its commits and its
+    /// lease then depend on the voters alone, as they do while its removal is uncommitted.
+    pub(crate) fn lead_without_vote(&mut self, continues: bool) {
+        if let RoleState::Leader(leader) = &mut self.role {
+            leader.leads_without_vote = continues;
+        }
     }
 
     fn append_configuration(&mut self, configuration: Configuration) -> Index {
@@ -179,7 +188,8 @@ impl Replica {
         if since > self.commit || self.commit < leader.first || leader.transfer.is_some() {
             return;
         }
-        let is_voter = configuration.votes(self.settings.me)
+        let may_lead = configuration.votes(self.settings.me)
+            || leader.leads_without_vote
             || self.mutations.contains(Mutation::RemovedLeaderStays);
         if configuration.is_joint() {
             let request = leader.changing.take();
@@ -190,7 +200,7 @@ impl Replica {
                 self.proposals
                     .insert(index, (self.hard_state.term, request));
             }
-        } else if !is_voter && self.start_transfer(None).is_err() {
+        } else if !may_lead && self.start_transfer(None).is_err() {
             self.follow(self.hard_state.term, None);
         }
     }

@@ -196,6 +196,12 @@ pub enum Mutation {
     ForkDropsWrites,
     /// A Raft group never replaces the expired record of another that had higher tokens.
     ForeignRecordPersists,
+    /// A voter keeps its vote until it resigns, however long its application takes to stop.
+    #[doc(hidden)]
+    SlowStopIgnored,
+    /// Diskless nodes that are shutting down take the votes of durable ones.
+    #[doc(hidden)]
+    FullStopLosesDisks,
 }
 
 #[cfg(feature = "mutants")]

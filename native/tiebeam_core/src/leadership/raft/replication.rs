@@ -58,6 +58,8 @@ pub(super) struct LeaderState {
     pub(super) changing: Option<RequestId>,
     /// The target of that request, if it has learners that still vote in the joint configuration.
     pub(super) demoting: Option<Configuration>,
+    /// See [`Replica::lead_without_vote`].
+    pub(super) leads_without_vote: bool,
 }
 
 /// The content of a message to one member.
@@ -123,6 +125,7 @@ impl Replica {
             transfer: None,
             changing: None,
             demoting: None,
+            leads_without_vote: false,
         };
         self.role = RoleState::Leader(Box::new(leader));
         self.leader = Some(me);

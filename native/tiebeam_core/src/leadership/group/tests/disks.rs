@@ -8,7 +8,7 @@ use crate::diagnostic::Diagnostic;
 use crate::leadership::group::{Command, Phase, Read, Voters};
 
 /// Starts nodes in turn, each once the previous one is ready.
-fn join(net: &mut Net, names: &str) {
+pub(super) fn join(net: &mut Net, names: &str) {
     for name in names.chars() {
         net.start_beside_group(name);
         net.until("it is ready", |net| net.is_ready(name).then_some(()));
@@ -16,7 +16,7 @@ fn join(net: &mut Net, names: &str) {
 }
 
 /// A group with `expect: 1..3` and a key, after all probations. Nodes from `x` on have no disk.
-fn cluster(first: char, others: &str) -> Net {
+pub(super) fn cluster(first: char, others: &str) -> Net {
     let mut net = Net::new(1);
     net.max_voters = Some(3);
     net.diskless.extend('x'..='z');
@@ -27,11 +27,11 @@ fn cluster(first: char, others: &str) -> Net {
     net
 }
 
-fn voters(net: &Net, name: char) -> String {
+pub(super) fn voters(net: &Net, name: char) -> String {
     members(net, name).0.into_iter().collect()
 }
 
-fn assert_works(net: &mut Net, name: char) {
+pub(super) fn assert_works(net: &mut Net, name: char) {
     net.until("there is a leader", Net::leader);
     assert_eq!(
         text(net.call(name, get("k", Read::Linear))),

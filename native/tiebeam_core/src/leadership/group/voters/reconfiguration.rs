@@ -129,6 +129,10 @@ impl VoterManager {
         }
         cx.timers
             .set(Timer::Reconfigure, cx.now + reconfiguration_period(cx));
+        // The application may still need its leadership after `slow_stop` has moved its vote.
+        let is_stopping = me.stopping_for(cx, cx.member).is_some();
+        me.engine
+            .lead_without_vote(is_stopping && !me.is_resigning());
         let is_stable = me.engine.has_applied_configuration() && !me.configuration().is_joint();
         if self.changes.change.is_some() || !is_stable {
             return;
@@ -151,6 +155,13 @@ impl VoterManager {
             if me.engine.change(cx.now, request, next).is_ok() {
                 self.changes.change = Some(request);
                 return;
+            }
+        }
+        if me.is_resigning() {
+            let learners = self.eligible_learners(cx, me, &present);
+            if let Some(successor) = full_stop::interim_leader(cx, me, &learners) {
+                // A refused transfer is retried on the next tick.
+                let _ = me.engine.transfer(cx.now, Some(successor));
             }
         }
     }

@@ -7,7 +7,8 @@
 //! The change needs a quorum, so a leader on the minority side of a netsplit replaces no voter.
 //!
 //! No change may make the group easier to break: a dead voter is replaced before a living one, and
-//! `probation` and `full_stop` hold other changes back.
+//! `probation` and `full_stop` hold other changes back. `slow_stop` moves votes before a platform
+//! kills their nodes.
 //!
 //! With [`Voters::Named`], voters are never replaced by other nodes. A named voter without a disk
 //! gives up its vote when it leaves, and requests it back when it returns.
@@ -23,7 +24,7 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use super::selection::{Candidate, Seniority, Storage, select};
-use super::{VoterManager, full_stop, probation};
+use super::{VoterManager, full_stop, probation, slow_stop};
 use crate::identity::NodeName;
 use crate::leadership::group::config::{Stored, Voters};
 use crate::leadership::group::member::Member;
@@ -81,10 +82,17 @@ impl VoterManager {
         let voters = match cx.voters {
             Voters::Named(_) => next_named(cx, me, staying, learners, outgoing.len()),
             Voters::Expect(_) => {
-                self.next_expected(cx, me, staying, learners, !outgoing.is_empty())
+                let without = |excluded: &BTreeSet<MemberId>| {
+                    let (staying, learners) = (&staying - excluded, &learners - excluded);
+                    self.next_expected(cx, me, staying, learners, !outgoing.is_empty())
+                };
+                let usual = without(&BTreeSet::new());
+                let candidates = &staying | &learners;
+                slow_stop::safer_voters(cx, me, &usual, &candidates, without).unwrap_or(usual)
             }
         };
-        if full_stop::defers_removal(cx, me, &outgoing, &voters) {
+        let voters = full_stop::with_stopped_voters(cx, me, &outgoing, voters);
+        if full_stop::defers_removal(cx, me, &(&outgoing - &voters), &voters) {
             return None;
         }
         // If all nodes stop, each keeps its vote for when they return.
@@ -139,12 +147,10 @@ impl VoterManager {
         let floor = floor.min(staying.len());
         voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
 
-        // Voters that are down must not outnumber the rest once the outgoing ones have gone.
-        let is_up = |voter: &MemberId| is_up(cx, me, *voter);
-        if has_outgoing && 2 * voters.iter().copied().filter(is_up).count() <= voters.len() {
-            voters.retain(is_up);
+        match has_outgoing {
+            true => with_living_quorum(cx, me, voters),
+            false => voters,
         }
-        voters
     }
 
     /// Selects the voters, without the candidates whose probation would put the quorum at risk.
@@ -213,8 +219,11 @@ impl VoterManager {
         me: &Member,
         present: &Present,
     ) -> BTreeSet<MemberId> {
+        let needs_disk = full_stop::keeps_votes_on_disks(cx, me);
         let eligible = present.iter().filter(|&(node, &member)| {
-            !me.configuration().votes(member) && self.may_vote(cx, node, member)
+            !me.configuration().votes(member)
+                && self.may_vote(cx, node, member)
+                && !(needs_disk && is_diskless(cx, member))
         });
         eligible.map(|(_, &member)| member).collect()
     }
@@ -239,7 +248,8 @@ impl VoterManager {
         if voters.len() >= *cx.voter_range().end() {
             return false;
         }
-        let learners = self.eligible_learners(cx, me, &me.present(cx));
+        let mut learners = self.eligible_learners(cx, me, &me.present(cx));
+        learners.retain(|&learner| me.stopping_for(cx, learner).is_none());
         let selected = self.select_proven(cx, me, &voters, &learners, cx.voter_range(), false);
         selected.len() > voters.len()
     }
@@ -271,7 +281,7 @@ impl VoterManager {
         self.wants_vote &= !configuration.votes(cx.member);
         if self.wants_vote
             && free
-            && !me.is_leaving()
+            && !me.is_shutting_down(cx, &cx.node)
             && !cx.policy.declines_vote
             && !self.admin_requests.change_vote_of(&cx.node)
         {
@@ -377,6 +387,37 @@ pub(super) fn is_durable(cx: &Context, member: MemberId) -> bool {
 
 pub(super) fn is_diskless(cx: &Context, member: MemberId) -> bool {
     storage(cx, member) == Storage::Diskless
+}
+
+/// Removes the voters that are down if the rest would have no quorum beside them. For a change that
+/// removes living voters.
+pub(super) fn with_living_quorum(
+    cx: &Context,
+    me: &Member,
+    mut voters: BTreeSet<MemberId>,
+) -> BTreeSet<MemberId> {
+    let is_up = |voter: &MemberId| is_up(cx, me, *voter);
+    if 2 * voters.iter().copied().filter(is_up).count() <= voters.len() {
+        voters.retain(is_up);
+    }
+    voters
+}
+
+/// Whether the members for which `counts` holds could elect a leader among these voters.
+pub(super) fn can_elect(
+    cx: &Context,
+    me: &Member,
+    voters: &BTreeSet<MemberId>,
+    counts: impl Fn(MemberId) -> bool,
+) -> bool {
+    let has_witness = voters.len() == 2 && me.allows_takeover(cx);
+    let votes = voters.iter().filter(|&&voter| counts(voter)).count();
+    2 * (votes + usize::from(has_witness)) > voters.len()
+}
+
+/// Whether these voters could restart the Raft group from their disks.
+pub(super) fn can_restart(cx: &Context, me: &Member, voters: &BTreeSet<MemberId>) -> bool {
+    can_elect(cx, me, voters, |voter| !is_diskless(cx, voter))
 }
 
 /// Whether a member is connected, and replies to this leader.

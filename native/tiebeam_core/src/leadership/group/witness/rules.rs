@@ -15,6 +15,7 @@ use crate::leadership::group::member::{Member, MemberStep};
 use crate::leadership::group::message::Tokens;
 use crate::leadership::group::position::Revision;
 use crate::leadership::group::state::State;
+use crate::leadership::group::voters::must_leave_vote_with;
 use crate::leadership::group::{Context, Group, tokens};
 use crate::leadership::machine::MAX_TOKEN;
 use crate::leadership::raft::consensus::Consensus;
@@ -224,7 +225,8 @@ impl Member {
         let (voter, since) = cx.witness.as_ref()?.missing?;
         let is_overdue = cx.now.since(since) >= cx.retry_delay()
             && self.engine.missing_voter(cx.now) == Some(voter);
-        (is_overdue && !self.is_leaving() && self.uses_witness(cx, voter)).then_some(voter)
+        let may_replace = || !self.is_leaving() && !must_leave_vote_with(cx, self, voter);
+        (is_overdue && may_replace() && self.uses_witness(cx, voter)).then_some(voter)
     }
 
     /// The highest token that this node knows of.

@@ -320,6 +320,22 @@ pub(super) fn removed_leader_transfers_leadership() {
     assert_eq!(group.term(leader[0]), term, "1 disturbs nobody");
 }
 
+#[test]
+fn removed_leader_may_continue_without_a_vote() {
+    let mut group = Group::with_leader(3);
+    group.replica(1).lead_without_vote(true);
+    group.change(1, &[2, 3], &[]).unwrap();
+    group.pass(5000);
+    group.propose(1, "a").unwrap();
+    group.pass(100);
+    assert!(group.token(1).is_some());
+    assert_eq!(group.applied(3), ["a"]);
+
+    group.replica(1).lead_without_vote(false);
+    group.pass(100);
+    assert!(matches!(leaders(&group)[..], [2 | 3]));
+}
+
 /// 4.2.2: no other member has the entry that removes member 1, so no other member can be elected.
 #[test]
 fn removed_voter_campaigns_until_removal_commits() {
