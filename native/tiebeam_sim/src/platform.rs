@@ -23,6 +23,7 @@
 //! | `accidents` | the scenarios of [`World::accident`] |
 //! | `workload`, `operators` | Kubernetes' controllers, and the scenarios of [`World::kubernetes`] |
 //! | `starts` | the sweep of [`World::first_start`] |
+//! | `stops` | the sweep of [`World::stopping`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
 
@@ -37,6 +38,7 @@ mod plan;
 mod pods;
 mod scenario;
 mod starts;
+mod stops;
 mod transitions;
 pub(crate) mod witness;
 mod workload;
@@ -45,6 +47,7 @@ mod world;
 pub use check::{Rule, Violation};
 pub use plan::CYCLE;
 pub use starts::STARTS;
+pub use stops::{critical_stops, stop_count};
 pub use world::World;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -80,14 +83,39 @@ pub fn run_kubernetes_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
 /// Runs every `step`-th first start, beginning with the seed `first`. Returns the violations, and a
 /// line for each start that says when its nodes got ready, in milliseconds.
 pub fn sweep_starts(first: u64, step: u64) -> (Vec<String>, Vec<String>) {
-    let results = crate::figures::seeds(STARTS.div_ceil(step), |number| {
+    sweep(STARTS.div_ceil(step), |number| {
         let seed = first + number * step;
         let mut world = World::first_start(seed);
         let failure = run_world(&mut world, " --start", seed);
         let (start, times) = (world.plan.scenario, world.history.ready_times);
         (failure, format!("{seed} {start:?} ready:{times}"))
-    });
-    let (failures, lines): (Vec<_>, _) = results.into_iter().unzip();
+    })
+}
+
+/// Runs every `step`-th stop, beginning with the seed `first`. Returns the violations, and a line
+/// for each stop with its longest leave and its times without a leader, in milliseconds.
+pub fn sweep_stops(first: u64, step: u64) -> (Vec<String>, Vec<String>) {
+    let seeds = (0..stop_count().div_ceil(step)).map(|number| first + number * step);
+    run_stops(&seeds.collect::<Vec<_>>())
+}
+
+/// Like [`sweep_stops`], with these seeds.
+pub fn run_stops(seeds: &[u64]) -> (Vec<String>, Vec<String>) {
+    sweep(seeds.len() as u64, |number| {
+        let seed = seeds[number as usize];
+        let mut world = World::stopping(seed);
+        let failure = run_world(&mut world, " --stop", seed);
+        let (stop, voters) = (world.plan.scenario, world.plan.voters);
+        let costs = world.history.stop_costs;
+        (failure, format!("{seed} {stop:?} {voters:?} {costs}"))
+    })
+}
+
+fn sweep(
+    count: u64,
+    run: impl Fn(u64) -> (Option<String>, String) + Sync,
+) -> (Vec<String>, Vec<String>) {
+    let (failures, lines): (Vec<_>, _) = crate::figures::seeds(count, run).into_iter().unzip();
     (failures.into_iter().flatten().collect(), lines)
 }
 

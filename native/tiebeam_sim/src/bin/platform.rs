@@ -7,8 +7,11 @@ use std::process::ExitCode;
 use clap::Parser;
 use tiebeam_sim::platform::{
     World, run_accident_seeds, run_kubernetes_seeds, run_mixed_seeds, run_seeds,
-    run_witnessed_seeds, sweep_starts,
+    run_witnessed_seeds, sweep_starts, sweep_stops,
 };
+
+/// The options that do not apply to a sweep.
+const UNSWEPT: [&str; 5] = ["witness", "mixed", "accident", "kubernetes", "seeds"];
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
 #[derive(Parser)]
@@ -31,11 +34,14 @@ struct Arguments {
     /// Let operators scale, deploy and roll back a StatefulSet or a Deployment.
     #[arg(long, conflicts_with_all = ["witness", "mixed", "accident"])]
     kubernetes: bool,
-    /// Start a new cluster, of which one node is late.
-    #[arg(long, conflicts_with_all = ["witness", "mixed", "accident", "kubernetes", "seeds"])]
+    /// Start a new cluster, of which some nodes are late.
+    #[arg(long, group = "swept", conflicts_with_all = UNSWEPT)]
     start: bool,
-    /// Run every STEP-th such start, and print when the nodes of each got ready.
-    #[arg(long, value_name = "STEP", requires = "start")]
+    /// Stop, replace or remove nodes whose applications are slow to stop.
+    #[arg(long, group = "swept", conflicts_with_all = UNSWEPT)]
+    stop: bool,
+    /// Run every STEP-th such start or stop, and print the times of each.
+    #[arg(long, value_name = "STEP", requires = "swept")]
     sweep: Option<NonZeroU64>,
 }
 
@@ -43,9 +49,13 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let violations = match (arguments.sweep, arguments.seeds) {
         (Some(step), _) => {
-            let (violations, lines) = sweep_starts(arguments.seed, step.get());
+            let sweep = match arguments.stop {
+                true => sweep_stops,
+                false => sweep_starts,
+            };
+            let (violations, lines) = sweep(arguments.seed, step.get());
             println!("{}", lines.join("\n"));
-            println!("{} starts, {} violations", lines.len(), violations.len());
+            println!("{} runs, {} violations", lines.len(), violations.len());
             violations
         }
         (None, Some(count)) => {
@@ -75,6 +85,8 @@ fn main() -> ExitCode {
                 World::kubernetes
             } else if arguments.start {
                 World::first_start
+            } else if arguments.stop {
+                World::stopping
             } else {
                 World::new
             };

@@ -9,6 +9,7 @@ use tiebeam_core::{Duration, Instant};
 use super::accidents::Accident;
 use super::plan::Scenario;
 use super::starts::ReadyTimes;
+use super::stops::StopCosts;
 use super::world::{Id, Outcome, World};
 
 /// A guarantee.
@@ -78,6 +79,7 @@ pub(super) struct History {
     /// The nodes that were connected to another when that bootstrapped a Raft group.
     pub(super) beside_bootstrap: BTreeSet<Id>,
     pub(super) ready_times: ReadyTimes,
+    pub(super) stop_costs: StopCosts,
 }
 
 impl World {

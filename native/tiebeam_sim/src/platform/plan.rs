@@ -8,6 +8,7 @@ use tiebeam_core::{Duration, NodeName, Random};
 
 use super::accidents::{ACCIDENTS, Accident};
 use super::starts::Start;
+use super::stops::Stop;
 use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
 use super::workload::Controller;
 
@@ -52,6 +53,7 @@ pub(super) enum Scenario {
     Accident(Accident),
     Workload(Controller),
     Start(Start),
+    Stop(Stop),
     Witness(WitnessScenario),
 }
 
@@ -208,6 +210,9 @@ impl Plan {
 
     /// Whether the rules hold across Raft groups.
     pub(super) const fn is_witnessed(&self) -> bool {
-        matches!(self.scenario, Scenario::Witness(_))
+        match self.scenario {
+            Scenario::Stop(_) => self.has_witness,
+            scenario => matches!(scenario, Scenario::Witness(_)),
+        }
     }
 }

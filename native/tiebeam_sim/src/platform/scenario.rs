@@ -38,6 +38,7 @@ impl World {
             Scenario::Accident(accident) => self.run_accident(accident),
             Scenario::Workload(controller) => self.run_workload(controller),
             Scenario::Start(start) => self.run_start(start),
+            Scenario::Stop(stop) => self.run_stop(stop),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()

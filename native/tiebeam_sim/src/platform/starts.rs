@@ -1,5 +1,6 @@
-//! A sweep over the first starts of a cluster. One node is late, by each delay up to 150 s, so that
-//! every wait of the bootstrap ends just before, at and just after its arrival.
+//! A sweep over the first starts of a cluster. A node is late, by each delay up to 150 s, so that
+//! every wait of the bootstrap ends just before, at and just after its arrival. Others may follow
+//! it.
 
 use std::fmt;
 
@@ -11,8 +12,25 @@ use super::plan::{Plan, Scenario};
 use super::world::{Id, Outcome, World};
 
 const DELAYS: u64 = 151;
-const SIZES: [usize; 4] = [2, 3, 4, 5];
-const LATE: [Late; 4] = [Late::Vm, Late::Application, Late::Exit, Late::Network];
+/// The number of nodes, and how many of them are late.
+const SIZES: [[usize; 2]; 9] = [
+    [2, 1],
+    [3, 1],
+    [4, 1],
+    [5, 1],
+    [6, 1],
+    [3, 2],
+    [5, 2],
+    [6, 3],
+    [6, 4],
+];
+const LATE: [Late; 5] = [
+    Late::Vm,
+    Late::Application,
+    Late::Exit,
+    Late::Network,
+    Late::Host,
+];
 const SETTINGS: [Setting; 5] = [
     Setting::Range,
     Setting::Expect(3),
@@ -30,9 +48,22 @@ pub const STARTS: u64 =
 /// for a peer, and DNS.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Maximum time between two late nodes. Just longer than the wait for one peer.
+const MAX_GAP: Duration = Duration::from_secs(35);
+
+/// How long the punctual nodes may take if they suffice for a bootstrap that needs consent. Covers
+/// the wait for silent seed nodes, and then that for one node that has arrived.
+const PUNCTUAL_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// How long a node waits for a listed host to boot.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum time from a change in DNS until a node has dialled the new host.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(9);
+
 const NEVER: Duration = Duration::from_secs(3_600);
 
-/// What comes late on one node.
+/// What comes late on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Late {
     Vm,
@@ -42,6 +73,8 @@ enum Late {
     Exit,
     /// The network of a node that runs Tiebeam.
     Network,
+    /// A host that drops packets until it starts.
+    Host,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +101,7 @@ pub(super) struct Start {
     delay: u64,
     late: Late,
     size: usize,
+    late_nodes: usize,
     setting: Setting,
     discovery: Discovery,
     /// Whether a further listed VM never starts Tiebeam, so that each node waits from its own start.
@@ -81,26 +115,59 @@ impl Start {
             seed /= base as u64;
             digit as usize
         };
+        let delay = digit(DELAYS as usize) as u64;
+        let late = LATE[digit(LATE.len())];
+        let [size, late_nodes] = SIZES[digit(SIZES.len())];
         Self {
-            delay: digit(DELAYS as usize) as u64,
-            late: LATE[digit(LATE.len())],
-            size: SIZES[digit(SIZES.len())],
+            delay,
+            late,
+            size,
+            late_nodes,
             setting: SETTINGS[digit(SETTINGS.len())],
             discovery: DISCOVERIES[digit(DISCOVERIES.len())],
             has_bystander: digit(2) == 1,
         }
     }
 
-    /// Whether the nodes must get ready. `late` is the index of the late node.
-    fn must_get_ready(&self, late: usize) -> bool {
-        let exits = self.late == Late::Exit;
-        let has_listed_bystander = self.has_bystander && self.discovery != Discovery::Join;
-        match self.setting {
-            // Two of up to four listed hosts that never start Tiebeam look like a crash loop.
-            Setting::Range => !(exits && has_listed_bystander && self.size <= 3),
-            Setting::Expect(count) => self.size - usize::from(exits) >= count,
-            Setting::Named => !exits || late >= 3,
+    /// Whether the nodes must get ready. `late` has the indices of the late nodes.
+    fn must_get_ready(&self, late: &[usize]) -> bool {
+        if self.late != Late::Exit {
+            return !matches!(self.setting, Setting::Expect(count) if count > self.size);
         }
+        match self.setting {
+            Setting::Range => !self.looks_like_crash_loop(),
+            _ => self.can_start_without(late),
+        }
+    }
+
+    /// Whether at least two and half of the listed hosts are down until the late ones arrive.
+    fn looks_like_crash_loop(&self) -> bool {
+        let down = self.late_nodes + usize::from(self.has_bystander);
+        self.setting == Setting::Range
+            && self.discovery != Discovery::Join
+            && down >= 2.max(self.size - self.late_nodes)
+    }
+
+    /// Whether a node that arrives at this time may look like a scale-up in a crash loop: the time
+    /// to boot has ended for the bystander, but not for this node, which was listed later.
+    fn looks_like_scale_up(&self, at: Instant, dns_lag: Duration) -> bool {
+        let from = Instant::ZERO + BOOT_TIMEOUT;
+        let until = from + dns_lag + MAX_POLL_INTERVAL;
+        self.has_bystander && self.looks_like_crash_loop() && (from..=until).contains(&at)
+    }
+
+    fn can_start_without(&self, late: &[usize]) -> bool {
+        match self.setting {
+            Setting::Range => true,
+            Setting::Expect(count) => self.size - late.len() >= count,
+            Setting::Named => late.iter().all(|&index| index >= 3),
+        }
+    }
+
+    /// Whether the punctual nodes must get ready in time, however the others arrive.
+    fn must_not_wait_for(&self, late: &[usize]) -> bool {
+        let needs_consent = !matches!(self.setting, Setting::Range | Setting::Expect(1));
+        needs_consent && self.discovery == Discovery::Join && self.can_start_without(late)
     }
 }
 
@@ -157,13 +224,13 @@ impl fmt::Display for ReadyTimes {
 
 impl World {
     pub(super) fn run_start(&mut self, start: Start) -> Outcome {
-        let late = self.pick(0..=start.size - 1);
-        let delay = Duration::from_secs(start.delay);
+        let mut late = self.shuffled((0..start.size).collect());
+        late.truncate(start.late_nodes);
         self.history.ready_times.times = vec![None; start.size];
         for index in 0..start.size + usize::from(start.has_bystander) {
             let boot = match start.late {
                 _ if index == start.size => NEVER,
-                Late::Vm | Late::Application | Late::Exit if index == late => NEVER,
+                kind if kind != Late::Network && late.contains(&index) => NEVER,
                 _ => self.up_to(self.plan.round_trip),
             };
             let machine = Machine {
@@ -172,30 +239,60 @@ impl World {
             };
             self.start_idle(machine, boot);
         }
-        match start.late {
-            Late::Vm => {
-                self.unpublish(late);
-                self.exit_container(late, start.discovery);
+        for &id in &late {
+            match start.late {
+                Late::Vm => {
+                    self.unpublish(id);
+                    self.exit_container(id, start.discovery);
+                }
+                Late::Network | Late::Host => drop(self.network.isolated.insert(id)),
+                Late::Application | Late::Exit => {}
             }
-            Late::Network => drop(self.network.isolated.insert(late)),
-            Late::Application | Late::Exit => {}
         }
 
-        let due = self.now + delay;
-        self.record_ready_times(delay, Some(late))?;
-        self.history.ready_times.skipped = due.since(self.now);
-        match start.late {
-            Late::Vm => self.start_idle(self.nodes[late].machine, Duration::ZERO),
-            Late::Application => self.start_application(late),
-            Late::Exit => self.exit_container(late, start.discovery),
-            Late::Network => self.network.isolated.clear(),
+        let exited = match start.late {
+            Late::Exit => &late[..],
+            _ => &[],
+        };
+        let mut delay = Duration::from_secs(start.delay);
+        let mut must_get_ready = start.must_get_ready(&late);
+        for (arrived, &id) in late.iter().enumerate() {
+            let due = self.now + delay;
+            let absent = if exited.is_empty() {
+                &late[arrived..]
+            } else {
+                exited
+            };
+            self.record_ready_times(delay, absent)?;
+            let skipped = &mut self.history.ready_times.skipped;
+            *skipped = skipped.plus(due.since(self.now));
+            must_get_ready &= !start.looks_like_scale_up(self.now, self.plan.dns_lag);
+            match start.late {
+                Late::Vm => self.start_idle(self.nodes[id].machine, Duration::ZERO),
+                Late::Application => self.start_application(id),
+                Late::Exit => self.exit_container(id, start.discovery),
+                Late::Network => drop(self.network.isolated.remove(&id)),
+                Late::Host => {
+                    self.network.isolated.remove(&id);
+                    self.start_application(id);
+                }
+            }
+            delay = self.up_to(MAX_GAP);
         }
-        let absent = (start.late == Late::Exit).then_some(late);
-        let are_ready = self.record_ready_times(READY_TIMEOUT, absent)?;
+        let are_ready = self.record_ready_times(READY_TIMEOUT, exited)?;
         self.require(
             Rule::Availability,
-            are_ready || !start.must_get_ready(late),
+            are_ready || !must_get_ready,
             "not all nodes got ready",
+        )?;
+        let times = &self.history.ready_times.times;
+        let is_timely = |index: usize| {
+            late.contains(&index) || times[index] <= Some(Instant::ZERO + PUNCTUAL_TIMEOUT)
+        };
+        self.require(
+            Rule::Availability,
+            (0..start.size).all(is_timely) || !start.must_not_wait_for(&late),
+            "late nodes delayed the others again and again",
         )
     }
 
@@ -213,11 +310,7 @@ impl World {
 
     /// Runs until all nodes but `absent` have been ready, and returns whether that took less than
     /// `limit`.
-    fn record_ready_times(
-        &mut self,
-        limit: Duration,
-        absent: Option<usize>,
-    ) -> Result<bool, Violation> {
+    fn record_ready_times(&mut self, limit: Duration, absent: &[usize]) -> Result<bool, Violation> {
         let end = self.now + limit;
         while self.now < end {
             self.pass(Duration::from_millis(100))?;
@@ -225,7 +318,7 @@ impl World {
             for node in self.nodes.iter().filter(|node| node.is_ready()) {
                 times[node.machine.address - 1].get_or_insert(self.now + *skipped);
             }
-            if (0..times.len()).all(|index| times[index].is_some() || Some(index) == absent) {
+            if (0..times.len()).all(|index| times[index].is_some() || absent.contains(&index)) {
                 return Ok(true);
             }
         }

@@ -101,6 +101,11 @@ impl World {
         Self::with_plan(seed, Plan::first_start)
     }
 
+    /// Creates the stop that a seed selects. See [`stop_count`](super::stop_count).
+    pub fn stopping(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::stop)
+    }
+
     fn with_plan(seed: u64, plan: fn(u64, &mut Random) -> Plan) -> Self {
         let mut random = Random::from_seed(seed);
         Self {

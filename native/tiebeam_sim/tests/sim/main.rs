@@ -18,4 +18,5 @@ mod scenarios;
 mod seed;
 mod smoke;
 mod starts;
+mod stops;
 mod witness;

@@ -9,8 +9,8 @@ fn check_every(step: u64) {
 
 #[test]
 fn connected_nodes_bootstrap_one_group_at_some_delays() {
-    // Each combination of settings gets two or three delays, and the next one gets others.
-    check_every(61);
+    // Most combinations of settings get one delay, and the next one gets another.
+    check_every(199);
 }
 
 #[test]

@@ -1,0 +1,47 @@
+//! The sweep over the stops of nodes.
+
+use tiebeam_core::Cluster;
+use tiebeam_core::leadership::Mutation;
+use tiebeam_sim::platform::{Rule, World, critical_stops, run_stops, sweep_stops};
+
+fn check_every(step: u64) {
+    let (violations, _) = sweep_stops(crate::seed::first(), step);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn quorum_and_keys_survive_the_critical_stop_times() {
+    let (violations, _) = run_stops(&critical_stops(crate::seed::first()));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn quorum_and_keys_survive_some_stop_times() {
+    check_every(997);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn quorum_and_keys_survive_every_stop_time() {
+    check_every(1);
+}
+
+fn is_caught(mutant: fn(&mut Cluster), mut seeds: impl Iterator<Item = u64>) -> bool {
+    seeds.any(|seed| {
+        let result = World::stopping(seed).mutated(mutant).run();
+        result.is_err_and(|violation| violation.rule == Rule::Availability)
+    })
+}
+
+#[test]
+fn votes_that_leave_the_disks_are_caught() {
+    let mutant = |core: &mut Cluster| core.switch_off(Mutation::FullStopLosesDisks);
+    assert!(is_caught(mutant, critical_stops(0).into_iter()));
+}
+
+#[test]
+fn votes_that_stay_until_the_kill_are_caught() {
+    let mutant = |core: &mut Cluster| core.switch_off(Mutation::SlowStopIgnored);
+    // The full stops come first.
+    assert!(is_caught(mutant, critical_stops(0).into_iter().rev()));
+}
