@@ -20,6 +20,12 @@ fn quorum_and_keys_survive_some_stop_times() {
     check_every(997);
 }
 
+/// A voter that never learns that its removal is committed.
+#[test]
+fn rules_hold_for_rare_seeds() {
+    assert_eq!(run_stops(&[13_363]).0, [""; 0]);
+}
+
 #[test]
 #[ignore = "full tier"]
 fn quorum_and_keys_survive_every_stop_time() {

@@ -19,7 +19,7 @@ use alloc::sync::Arc;
 use super::config::Voters;
 use super::life_cycle::{Departure, Flow};
 use super::member::{Member, MemberStep};
-use super::message::AdminRequest;
+use super::message::{Activity, AdminRequest};
 use super::peers::Peer;
 use super::report::Stopped;
 use super::state::State;
@@ -146,6 +146,15 @@ impl Member {
             has_named_voters && (cx.maintenance.durable || !cx.peers.present().all(can_request));
         votes && !will_return && !cx.mutations.contains(Mutation::VoteTakenAlong)
     }
+
+    /// Whether a node that stays leads without this one. A leader that is removed too may step down
+    /// before it has told this node that their removal is committed.
+    fn is_replaced(&self, cx: &Context) -> bool {
+        let leads = |(node, peer): (&NodeName, &Peer)| {
+            peer.activity() == Some(Activity::Leading) && !cx.peers.is_leaving(node)
+        };
+        !self.configuration().votes(cx.member) && cx.peers.present().any(leads)
+    }
 }
 
 impl MemberStep<'_> {
@@ -261,7 +270,7 @@ impl MemberStep<'_> {
             client.has_session() && may_reach_leader && !(is_removed && has_released);
         let is_done = !(is_resigning || has_successor && me.is_leader() || must_close_session);
         if is_done || timed_out && !(is_resigning && is_needed) {
-            if is_needed && is_overdue {
+            if is_needed && is_overdue && !me.is_replaced(cx) {
                 cx.log(Diagnostic::HandoverFailed);
             }
             let left = Departure::Stopped(Stopped::Left);
