@@ -52,6 +52,7 @@ impl Record {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Link {
     pub(super) to: Id,
+    pub(super) opened_at: Instant,
     /// The latest arrival, which keeps the connection in order.
     last_arrival: Instant,
     pub(super) received: u64,
@@ -228,6 +229,7 @@ impl World {
             let name = self.nodes[remote].name.clone();
             let link = Link {
                 to: remote,
+                opened_at: self.now,
                 last_arrival: self.now,
                 received: 0,
             };

@@ -337,7 +337,11 @@ impl World {
         let has_rival = self.nodes.iter().any(is_rival);
         let was_connected = self.history.beside_bootstrap.contains(&id);
         let fits_twice = matches!(start.setting, Setting::Expect(count) if 2 * count <= start.size);
-        let peers = node.links.values().map(|link| link.to);
+        // The node decided before it wrote to its disk.
+        let latency = (node.machine.volume).map_or(Duration::ZERO, |_| self.plan.disk_latency);
+        let links = node.links.values();
+        let earlier = links.filter(|link| link.opened_at + latency <= self.now);
+        let peers = earlier.map(|link| link.to);
         self.history.beside_bootstrap.extend(peers);
         self.history.has_second_group |= has_rival;
         self.require(
