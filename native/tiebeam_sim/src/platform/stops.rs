@@ -21,6 +21,9 @@ const LONGEST_STOP: u64 = 130;
 /// From this many seconds on, the last server may get all votes.
 const MUCH_SLOWER: u64 = 14;
 
+/// The seconds before its kill that a node needs to give up its vote.
+const LEAVE_MARGIN: u64 = 5;
+
 /// Maximum time between the signals to nodes that are stopped together.
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
 
@@ -158,6 +161,14 @@ impl Stop {
             Disks::Console => 1,
             Disks::Persistent | Disks::Ephemeral | Disks::None => 0,
         }
+    }
+
+    /// Shortens the stop if only one diskless node remains, which gets no vote before it ends.
+    fn leaving(mut self, remaining: usize) -> Self {
+        if self.disks == Disks::None && remaining == 1 {
+            self.time = self.time.min(self.grace_period - LEAVE_MARGIN);
+        }
+        self
     }
 
     /// Whether a node's data outlasts it.
@@ -368,6 +379,7 @@ impl World {
     }
 
     fn replace_in_turn(&mut self, stop: Stop, nodes: &[Id]) -> Outcome {
+        let stop = stop.leaving(stop.size);
         let slow = self.pick_slow(stop, nodes);
         let interval = Duration::from_secs([0, 1, 5][self.pick(0..=2)]);
         for &id in nodes {
@@ -404,12 +416,12 @@ impl World {
     fn scale_down(&mut self, stop: Stop, nodes: &[Id]) -> Outcome {
         let mut nodes = nodes.to_vec();
         // The last server gives its vote to workers only if it has the time to leave.
-        if stop.time + 5 > stop.grace_period {
+        if stop.time + LEAVE_MARGIN > stop.grace_period {
             let server = (nodes.iter()).position(|&id| self.nodes[id].machine.volume.is_some());
             nodes.swap(server.unwrap_or(0), stop.size - 1);
         }
         let count = self.pick(stop.slow.min_stopping()..=stop.size - 1);
-        self.stop_together(stop, &nodes[..count])?;
+        self.stop_together(stop.leaving(stop.size - count), &nodes[..count])?;
         self.watch_stops("the remaining nodes have no leader", Self::has_leader)
     }
 }

@@ -102,7 +102,7 @@ fn quorum_survives_the_kill_of_stopping_nodes() {
         ("ab", "de"),
         ("abc", "def"),
         ("abc", "d"),
-        ("x", "y"),
+        ("x", "yz"),
     ];
     for (old, new) in stories {
         let mut net = cluster(old.chars().next().unwrap(), &old[1..]);
@@ -133,6 +133,19 @@ fn only_node_keeps_its_quorum_if_its_successor_crashes_on_probation() {
     net.crash('d');
     net.pass(5_000);
     done(net.call('a', put("last", "batch")));
+}
+
+#[test]
+fn only_diskless_successor_may_crash_during_a_slow_stop() {
+    let mut net = cluster('x', "");
+    join(&mut net, "y");
+    signal(&mut net, "x");
+    net.pass(20_000);
+    net.crash('y');
+    join(&mut net, "y");
+    assert_works(&mut net, 'x');
+    leave(&mut net, "x");
+    assert_works(&mut net, 'y');
 }
 
 #[test]

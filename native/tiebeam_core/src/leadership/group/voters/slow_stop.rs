@@ -63,8 +63,12 @@ pub(super) fn safer_voters(
     // A stopping application may need its quorum for a while, so even the only other candidate
     // must complete its probation.
     let current = me.configuration().voters().collect();
+    // The crash of a sole voter without a disk would end a group that can still survive it.
+    let is_fragile =
+        |voters: &BTreeSet<MemberId>| voters.len() == 1 && !can_restart(cx, me, voters);
     let is_safer = |voters: &BTreeSet<MemberId>| {
         can_elect(cx, me, voters, is_running)
+            && !is_fragile(voters)
             && (!needs_disks || can_restart(cx, me, voters))
             && probation::weakest(cx, me, voters, &current, false).is_none()
     };
