@@ -117,7 +117,7 @@ mod tests {
         bytes: HashSet<u8>,
         tuples: HashSet<(i64, Option<String>)>,
         by_key: HashMap<String, HashSet<String>>,
-        in_list: Vec<Option<Box<HashSet<u64>>>>,
+        in_list: Vec<Option<HashSet<u64>>>,
         tagged: Tagged,
         #[serde(flatten)]
         flattened: Flattened,
@@ -141,7 +141,7 @@ mod tests {
             bytes: ids.iter().map(|id| *id as u8).collect(),
             tuples: ids.iter().map(tuple).collect(),
             by_key: [("a".into(), ids.iter().map(u64::to_string).collect())].into(),
-            in_list: vec![Some(set().into()), None, Some(Box::default())],
+            in_list: vec![Some(set()), None, Some(HashSet::new())],
             tagged: Tagged::Open { ids: set() },
             flattened: Flattened { ids: set() },
         }
