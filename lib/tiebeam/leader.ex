@@ -57,14 +57,14 @@ defmodule Tiebeam.Leader do
 
   To tell a stop of all nodes from a scale-down, the voter waits 2 s for the other nodes to stop
   too, if their quorum depends on it. A voter with a data directory also waits 1 s or 2 s before a
-  diskless node takes its vote. The wait lasts up to 15 s if all other nodes that may vote are
-  shutting down, and diskless nodes then take no vote. A node counts as shutting down after
-  SIGTERM on the BEAM, or after `Node::drain` in Rust.
+  diskless node takes its vote. The wait lasts up to 15 s if all other nodes are shutting down. If
+  all that may vote are shutting down, diskless nodes take no vote. A node counts as shutting down
+  after SIGTERM on the BEAM, or after `Node::drain` in Rust.
 
   With `:expect`, a voter that has been shutting down for 2 s loses its vote early, if only that
-  lets the quorum survive a kill of all such nodes. A new node must have been up for 10 s to
-  become the only voter this way. A leader still leads until it leaves, although `members/2` no
-  longer lists it as a voter.
+  lets the quorum survive a kill of all such nodes, and adds no single point of failure. A new
+  node must have been up for 10 s to become the only voter this way. A leader still leads until it
+  leaves, although `members/2` no longer lists it as a voter.
 
   If the node still holds a lock, singleton or partition, other nodes can acquire that claim after
   an eighth of `:session_ttl`, which gives the holder time to stop. With a TTL above 20 s, they

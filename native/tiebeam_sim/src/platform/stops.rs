@@ -163,9 +163,10 @@ impl Stop {
         }
     }
 
-    /// Shortens the stop if only one diskless node remains, which gets no vote before it ends.
+    /// Shortens the stop if one node remains that gets the only vote no earlier than its end: a
+    /// diskless node, or the last of three or more.
     fn leaving(mut self, remaining: usize) -> Self {
-        if self.disks == Disks::None && remaining == 1 {
+        if remaining == 1 && (self.disks == Disks::None || self.size >= 3) {
             self.time = self.time.min(self.grace_period - LEAVE_MARGIN);
         }
         self
@@ -352,7 +353,9 @@ impl World {
         };
         // A minority that is much slower than the others has taken their votes.
         slow.retain(|id| servers.contains(id));
-        if stop.time.min(stop.grace_period) >= MUCH_SLOWER && 2 * slow.len() <= voters {
+        // Beside a node that runs on, the others wait only as long as in a scale-down.
+        let is_much_slower = console.is_some() || stop.time.min(stop.grace_period) >= MUCH_SLOWER;
+        if is_much_slower && 2 * slow.len() <= voters {
             match slow[..] {
                 [] => {}
                 [last] => servers.sort_by_key(|&id| id == last),

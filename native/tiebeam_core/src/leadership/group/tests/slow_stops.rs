@@ -101,7 +101,7 @@ fn quorum_survives_the_kill_of_stopping_nodes() {
         ("a", "d"),
         ("ab", "de"),
         ("abc", "def"),
-        ("abc", "d"),
+        ("abc", "de"),
         ("x", "yz"),
     ];
     for (old, new) in stories {
@@ -150,7 +150,13 @@ fn only_diskless_successor_may_crash_during_a_slow_stop() {
 
 #[test]
 fn stopping_leader_leads_until_it_leaves() {
-    for (old, new) in [("a", "d"), ("abc", "d"), ("abc", "def")] {
+    // The last story is a scale-down to one node, for which the voters linger.
+    for (old, new, seconds) in [
+        ("a", "d", 1),
+        ("abc", "de", 1),
+        ("abc", "def", 1),
+        ("abc", "d", 3),
+    ] {
         let mut net = cluster('a', &old[1..]);
         join(&mut net, new);
         signal(&mut net, old);
@@ -159,7 +165,7 @@ fn stopping_leader_leads_until_it_leaves() {
             assert_eq!(net.leader(), Some('a'));
         }
         done(net.call('a', put("last", "batch")));
-        assert!(leave(&mut net, old) < Duration::from_secs(1));
+        assert!(leave(&mut net, old) < Duration::from_secs(seconds));
         assert_works(&mut net, 'd');
     }
 }
@@ -212,13 +218,24 @@ fn server_that_waits_for_a_diskless_successor_does_not_keep_its_leadership() {
 }
 
 #[test]
-fn votes_return_if_the_last_node_stops_too() {
+fn last_running_node_may_crash_during_the_slow_stop_of_the_others() {
+    let mut net = cluster('a', "bc");
+    signal(&mut net, "ab");
+    net.pass(30_000);
+    net.crash('c');
+    done(net.call('a', put("last", "batch")));
+    leave(&mut net, "ab");
+    assert_restarts(&mut net, "ab");
+}
+
+#[test]
+fn any_majority_restarts_if_the_last_node_stops_late() {
     let mut net = cluster('a', "bc");
     signal(&mut net, "ab");
     net.pass(5_000);
-    assert_eq!(voters(&net, 'c'), "c");
+    assert_eq!(voters(&net, 'c'), "abc");
     signal(&mut net, "c");
     net.pass(2_000);
     kill(&mut net, "abc");
-    assert_restarts(&mut net, "ab");
+    assert_restarts(&mut net, "ac");
 }

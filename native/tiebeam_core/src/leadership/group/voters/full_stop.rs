@@ -183,7 +183,9 @@ pub(super) fn defers_removal(
         };
         return (loses_disks || promotes_diskless) && outgoing.iter().any(may_precede_news);
     }
-    let linger = match is_full_stop(cx, me) {
+    // A platform may kill a node that lingers, so any node that runs on shortens the wait.
+    let is_shutting_down = |node| me.is_shutting_down(cx, node);
+    let linger = match me.present(cx).keys().all(is_shutting_down) {
         true => FULL_STOP_LINGER,
         false => LINGER,
     };

@@ -2,8 +2,8 @@
 //!
 //! A node resigns only after its application has stopped, and a platform may kill it before then.
 //! Its vote may be useful until that moment, for example to its zone. So it gives way only if the
-//! quorum would not survive the kill of all stopping nodes, and other voters would. A leader that
-//! gives way continues to lead until it resigns.
+//! quorum would not survive the kill of all stopping nodes, and other voters would, without
+//! adding a single point of failure. A leader that gives way continues to lead until it resigns.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -63,12 +63,9 @@ pub(super) fn safer_voters(
     // A stopping application may need its quorum for a while, so even the only other candidate
     // must complete its probation.
     let current = me.configuration().voters().collect();
-    // The crash of a sole voter without a disk would end a group that can still survive it.
-    let is_fragile =
-        |voters: &BTreeSet<MemberId>| voters.len() == 1 && !can_restart(cx, me, voters);
     let is_safer = |voters: &BTreeSet<MemberId>| {
         can_elect(cx, me, voters, is_running)
-            && !is_fragile(voters)
+            && !is_more_fragile(cx, me, voters, usual)
             && (!needs_disks || can_restart(cx, me, voters))
             && probation::weakest(cx, me, voters, &current, false).is_none()
     };
@@ -76,4 +73,19 @@ pub(super) fn safer_voters(
         .map(|count| without(&stopping.iter().copied().take(count).collect()))
         .map(|voters| with_living_quorum(cx, me, voters))
         .find(is_safer)
+}
+
+/// Whether one crash would cost these voters a quorum that the `usual` ones would keep or regain.
+/// The stopping nodes may well exit in time, and return with their disks.
+fn is_more_fragile(
+    cx: &Context,
+    me: &Member,
+    voters: &BTreeSet<MemberId>,
+    usual: &BTreeSet<MemberId>,
+) -> bool {
+    let survives = |set, lost| can_elect(cx, me, set, |it| it != lost && is_up(cx, me, it));
+    let is_new_risk = |&voter: &MemberId| survives(usual, voter) && !survives(voters, voter);
+    // A diskless node can return to a pair, but a sole voter takes the data with it.
+    let is_sole_diskless = voters.len() == 1 && !can_restart(cx, me, voters);
+    is_sole_diskless || voters.iter().any(is_new_risk)
 }

@@ -100,9 +100,9 @@ impl Member {
     /// Whether this node leads, and a record of its group names only voters that it does not have.
     pub(super) fn is_of_other_branch(&self, cx: &Context, record: &Record) -> bool {
         let mut named = record.voters.iter().chain(&record.taker);
-        self.leased_term(cx).is_some()
-            && !record.voters.is_empty()
-            && !named.any(|&voter| self.configuration().votes(voter))
+        // A stopping leader may have given up its vote.
+        let is_own = |&voter| voter == cx.member || self.configuration().votes(voter);
+        self.leased_term(cx).is_some() && !record.voters.is_empty() && !named.any(is_own)
     }
 
     /// Records when the leader lease of a term begins.
