@@ -21,18 +21,45 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
     record = read(directory)
     sources = Map.reject(sources, fn {file, _digest} -> test?(file) end)
 
+    target = Target.requested() || record[:target]
+
     if File.dir?(directory),
-      do: Enum.each(outdated(record, sources, directory), &Cargo.clean([&1], Target.cargo_env())),
+      do: clean(outdated(record, sources, directory), target),
       else: create(directory)
 
     # A build that fails or is interrupted also leaves artifacts.
-    if record[:sources] != sources, do: write(directory, %{sources: sources, library: nil})
+    if record[:sources] != sources,
+      do: write(directory, %{sources: sources, target: target, library: nil})
 
     output = Cargo.build(Target.cargo_env(), announcement)
+    built_for = target(output.library, directory)
+
+    # Only a build reveals which target Cargo's configuration selects.
+    unknown = for {name, %{cached?: true}} <- output.crates, built_for != target, do: name
+    output = rebuild(output, unknown, built_for)
+
     library = {Path.relative_to(output.library, directory), :erlang.md5(output.bytes)}
-    write(directory, %{sources: sources, library: library})
+    write(directory, %{sources: sources, target: built_for, library: library})
     output
   end
+
+  @doc "Returns the target that a library was built for, or `nil` if Cargo was given none."
+  def target(library, directory) do
+    case Path.split(Path.relative_to(library, directory)) do
+      [configured, "release", _name] -> Target.requested() || configured
+      _other -> Target.requested()
+    end
+  end
+
+  defp rebuild(output, [], _target), do: output
+
+  defp rebuild(_output, crates, target) do
+    clean([@nif | crates], target)
+    Cargo.build(Target.cargo_env())
+  end
+
+  defp clean(crates, target),
+    do: Enum.each(crates, &Cargo.clean([&1], target, Target.cargo_env()))
 
   defp test?(file), do: file =~ ~r"/(tests|simulation|properties)(\.rs|/)"
 
@@ -70,7 +97,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
 
   defp read(directory) do
     with {:ok, bytes} <- File.read(path(directory)),
-         %{sources: _sources, library: _library} = record <- :erlang.binary_to_term(bytes) do
+         %{sources: _, target: _, library: _} = record <- :erlang.binary_to_term(bytes) do
       record
     else
       _other -> nil

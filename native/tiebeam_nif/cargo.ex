@@ -63,9 +63,13 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     end
   end
 
-  @doc "Removes the artifacts of these packages. Does nothing unless the NIF depends on them all."
-  def clean(packages, env) do
-    arguments = ~w(clean --release) ++ Enum.flat_map(packages, &["--package", &1])
+  @doc """
+  Removes the artifacts of these packages. Does nothing unless the NIF depends on them all. Unlike
+  a build, this ignores the target in Cargo's environment and configuration.
+  """
+  def clean(packages, target, env) do
+    target = if target, do: ["--target", target], else: []
+    arguments = ~w(clean --release) ++ target ++ Enum.flat_map(packages, &["--package", &1])
     env = for {name, value} <- env, do: {to_string(name), to_string(value)}
     {text, status} = run(System.find_executable("cargo"), arguments, env)
 
@@ -80,7 +84,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   cached build has none.
 
   Returns the path of the `:library`, its `:bytes`, whether it was `:cached?`, and the IDs of all
-  `:packages` in it.
+  `:packages` in it. `:crates` has the `:file` of each of Tiebeam's other crates, and `:cached?`.
   """
   def build(env \\ [], announcement \\ nil) do
     cargo =
@@ -112,13 +116,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         library: nil,
         bytes: nil,
         cached?: false,
-        packages: []
+        packages: [],
+        crates: %{}
       }
 
       {status, output} = read_output(port, "", output)
       notify(watchdog, "done")
       check_result!(status, output.library)
-      Map.take(output, [:library, :bytes, :cached?, :packages])
+      Map.take(output, [:library, :bytes, :cached?, :packages, :crates])
     after
       if watchdog, do: Port.close(watchdog)
     end
@@ -171,7 +176,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   defp handle_line("{" <> _ = message, output) do
     if message =~ ~s("reason":"compiler-artifact"),
-      do: output |> put_package(message) |> put_library(message),
+      do: output |> put_package(message) |> put_crate(message) |> put_library(message),
       else: output
   end
 
@@ -189,12 +194,24 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     %{output | packages: Enum.uniq(List.wrap(id) ++ output.packages)}
   end
 
+  defp put_crate(output, message) do
+    case Regex.run(~r/"filenames":\["([^"]+lib(tiebeam_\w+)-\w+\.rlib)"/, message) do
+      [_, file, name] ->
+        put_in(output.crates[name], %{file: unescape(file), cached?: cached?(message)})
+
+      nil ->
+        output
+    end
+  end
+
+  defp cached?(message), do: message =~ ~s("fresh":true)
+
   # Reads the file immediately, because another Mix process may be waiting to clean it.
   defp put_library(output, message) do
     with true <- message =~ ~s("crate_types":["cdylib"]),
          [_, file] <- Regex.run(~r/"filenames":\["([^"]+)"/, message) do
       file = unescape(file)
-      %{output | library: file, bytes: File.read!(file), cached?: message =~ ~s("fresh":true)}
+      %{output | library: file, bytes: File.read!(file), cached?: cached?(message)}
     else
       _ -> output
     end

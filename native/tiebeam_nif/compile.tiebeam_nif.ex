@@ -113,7 +113,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     if result == {:ok, []} and output.cached? and native?(output.library, directory) and
          not links?(library) do
       # Build scripts and procedural macros were linked on the same system.
-      Cargo.clean(output.packages, Target.cargo_env())
+      Cargo.clean(output.packages, Cache.target(output.library, directory), Target.cargo_env())
       announcement = announcement("the cached NIF does not load on this system")
       install(Cache.build(directory, sources, announcement).bytes, library)
     end
@@ -134,7 +134,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   # Cargo's configuration can select another platform too, which then names a directory.
   defp native?(file, directory) do
     not Target.cross?() and directory != nil and
-      hd(Path.split(Path.relative_to(file, directory))) in ["release", Target.system().target]
+      Cache.target(file, directory) in [nil, Target.system().target]
   end
 
   defp install(bytes, library) do

@@ -115,6 +115,17 @@ defmodule Support.ServiceProject do
   @doc "Sets the Rust expression whose value `Lab.version/0` returns."
   def set_version(project, code), do: write(project, "native/lab/src/version.rs", code)
 
+  @doc "Gives Cargo this machine's target in and below a directory. Returns the variables for it."
+  def select_target(_directory, :none), do: []
+  def select_target(_directory, :variable), do: [{"CARGO_BUILD_TARGET", host()}]
+
+  def select_target(directory, :configuration) do
+    write(directory, ".cargo/config.toml", ~s([build]\ntarget = "#{host()}"\n))
+    []
+  end
+
+  defp host, do: Mix.Tiebeam.Target.system().target
+
   @doc "Runs a script with ExUnit's assertions in the project."
   def script!(project, code, options \\ []) do
     write(project, "script.exs", """

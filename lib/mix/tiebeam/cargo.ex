@@ -13,14 +13,20 @@ defmodule Mix.Tiebeam.Cargo do
   # milliseconds of silence.
   @silence 10_000
 
+  @profile_directories %{"dev" => "debug", "test" => "debug", "bench" => "release"}
+
   @typedoc "`:private` is the workspace's own directory within the target directory."
   @type workspace :: %{root: Path.t(), target: Path.t(), private: Path.t()}
 
-  @typedoc "`:packages` maps the directories of path packages to their names."
+  @typedoc """
+  `:packages` maps the directories of path packages to their names. `:target` is the platform that
+  Cargo was given, which its configuration may have selected.
+  """
   @type output :: %{
           executable: Path.t() | nil,
           bytes: binary | nil,
           packages: %{Path.t() => String.t()},
+          target: String.t() | nil,
           link_paths: [Path.t()],
           diagnostics: [Diagnostics.t()]
         }
@@ -54,11 +60,18 @@ defmodule Mix.Tiebeam.Cargo do
     end
   end
 
-  @doc "Removes a package's artifacts. Returns `false` on failure, as for an unused package."
-  @spec clean(Build.service(), workspace, String.t()) :: boolean
-  def clean(service, workspace, package) do
+  @doc """
+  Removes a package's artifacts. Returns `false` on failure, as for an unused package. `built_for`
+  is the target of their build: `cargo clean` ignores that of the environment and configuration.
+  """
+  @spec clean(Build.service(), workspace, String.t(), String.t() | nil) :: boolean
+  def clean(service, workspace, package, built_for) do
+    target = service.target || built_for
+    given = flags(service, ["--target"])
+
     flags =
-      flags(service, ~w(--config --target --target-dir)) ++
+      if(given == [] and target != nil, do: ["--target", target], else: given) ++
+        flags(service, ~w(--config --target-dir)) ++
         Enum.filter(service.cargo_args, &(&1 in ~w(--frozen --locked --offline)))
 
     arguments = ~w(clean --package #{package} --profile #{service.profile}) ++ flags
@@ -77,10 +90,23 @@ defmodule Mix.Tiebeam.Cargo do
       ~w(build --bin #{service.name} --profile #{service.profile} --color #{color}) ++
         ~w(--message-format json-diagnostic-rendered-ansi) ++ service.cargo_args
 
-    empty = %{executable: nil, bytes: nil, packages: %{}, link_paths: [], messages: [], error: []}
+    empty = %{
+      executable: nil,
+      bytes: nil,
+      packages: %{},
+      link_paths: [],
+      files: [],
+      messages: [],
+      error: []
+    }
+
     {status, output} = reduce_lines(service, arguments, env(workspace), empty, &handle_line/2)
     diagnostics = Diagnostics.from_rustc(Enum.reverse(output.messages), workspace.root)
-    result = output |> Map.drop([:messages, :error]) |> Map.put(:diagnostics, diagnostics)
+
+    result =
+      output
+      |> Map.drop([:files, :messages, :error])
+      |> Map.merge(%{diagnostics: diagnostics, target: target(service, workspace, output.files)})
 
     cond do
       status == 0 and output.executable != nil ->
@@ -94,6 +120,18 @@ defmodule Mix.Tiebeam.Cargo do
         failure = Diagnostics.failure(service, Enum.join(lines, "\n"))
         {:error, %{result | diagnostics: diagnostics ++ [failure]}}
     end
+  end
+
+  # A target's artifacts are in a directory of its name, above that of the profile.
+  defp target(service, workspace, files) do
+    profile = Map.get(@profile_directories, "#{service.profile}", "#{service.profile}")
+
+    Enum.find_value(files, fn file ->
+      case Path.split(Path.relative_to(file, workspace.target)) do
+        [target, ^profile, _name | _rest] when target not in ["/", profile] -> target
+        _host -> nil
+      end
+    end)
   end
 
   # Cargo tells the members of a workspace apart by their relative paths, so in a shared target
@@ -206,6 +244,7 @@ defmodule Mix.Tiebeam.Cargo do
     # The ID omits a name that equals the directory's.
     [name] = Regex.run(~r/(?<=#)[^#@]+(?=@)/, id) || [Path.basename(directory)]
     output = put_in(output.packages[directory], name)
+    output = %{output | files: List.wrap(message["filenames"]) ++ output.files}
 
     # Read it immediately: a build with other features, which may be waiting for Cargo's lock,
     # replaces this file.

@@ -23,13 +23,13 @@ defmodule Mix.Tiebeam.Sources do
     before = Snapshot.retake(record.sources, root)
 
     backdated = backdated_packages(record, before, root)
-    Enum.each(backdated, &clean(service, workspace, &1))
+    Enum.each(backdated, &clean(service, workspace, &1, record))
     clean_shared(service, workspace, backdated)
 
     case Cargo.build(service, workspace) do
       {:ok, output} ->
         sources = snapshot(list(service, workspace, output), root, before, started_at)
-        saved = save(path, packages(output, root), sources, root)
+        saved = save(path, packages(output, root), sources, output.target, root)
         save_shared(service, workspace, packages(output, root), saved)
         # Cargo writes the lock file during the build.
         {:ok, output, Map.merge(sources, Snapshot.take(["Cargo.lock"], root, %{}))}
@@ -40,7 +40,8 @@ defmodule Mix.Tiebeam.Sources do
         new = for {directory, _name} <- built -- record.packages, do: Path.expand(directory, root)
         files = Enum.flat_map(new, &(Snapshot.tree("#{&1}/src") ++ ["#{&1}/build.rs"]))
         sources = Map.merge(Snapshot.take(files, root, %{}), before)
-        saved = save(path, Enum.uniq(record.packages ++ built), sources, root)
+        target = output.target || record[:target]
+        saved = save(path, Enum.uniq(record.packages ++ built), sources, target, root)
         save_shared(service, workspace, built, saved)
         {:error, output.diagnostics}
     end
@@ -49,8 +50,8 @@ defmodule Mix.Tiebeam.Sources do
   defp packages(output, root),
     do: for({directory, name} <- output.packages, do: {Path.relative_to(directory, root), name})
 
-  defp clean(service, workspace, package) do
-    cleaned? = Cargo.clean(service, workspace, package)
+  defp clean(service, workspace, package, record) do
+    cleaned? = Cargo.clean(service, workspace, package, record[:target])
 
     if cleaned?,
       do:
@@ -71,7 +72,7 @@ defmodule Mix.Tiebeam.Sources do
         record = Files.read_cache(path),
         current = Snapshot.retake(record.sources, directory),
         package <- backdated_packages(record, current, directory),
-        package in cleaned or clean(service, workspace, package),
+        package in cleaned or clean(service, workspace, package, record),
         do: File.rm(path)
   end
 
@@ -90,9 +91,10 @@ defmodule Mix.Tiebeam.Sources do
     do: Path.join(Path.dirname(workspace.private), "shared.#{service.profile}#{service.target}")
 
   # Cargo notices files that were saved during the build, so the record has their latest content.
-  defp save(path, packages, sources, root) do
+  defp save(path, packages, sources, target, root) do
     built_at = System.os_time(:second)
-    record = %{packages: packages, sources: Snapshot.retake(sources, root), built_at: built_at}
+    sources = Snapshot.retake(sources, root)
+    record = %{packages: packages, sources: sources, target: target, built_at: built_at}
     Files.write_cache(path, record)
     record
   end

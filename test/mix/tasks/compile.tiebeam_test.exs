@@ -117,6 +117,20 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
       script!(project, ~s[assert Lab.version() == "one"])
     end
 
+    for origin <- [:variable, :configuration] do
+      @tag :full
+      test "a backdated source is noticed with a target from a #{origin}", context do
+        %{folder: dir, project: project} = context
+        options = [env: select_target(dir, unquote(origin))]
+        set_version(project, "tiebeam_node::NAME")
+        script!(project, ~s[assert Lab.version() == "one"], options)
+
+        replace(dir, "one/native/tiebeam_node/src/lib.rs", "one", "two")
+        File.touch!(Path.join(dir, "one/native/tiebeam_node/src/lib.rs"), 1_000_000_000)
+        script!(project, ~s[assert Lab.version() == "two"], options)
+      end
+    end
+
     for layout <- [:path, :link] do
       @tag full: true, layout: layout
       test "a dependency downgrade triggers a rebuild (#{layout})", context do

@@ -2,7 +2,7 @@
 defmodule Mix.Tasks.NifCacheTest do
   use ExUnit.Case
 
-  import Support.ServiceProject, only: [write: 3, replace: 4, run: 3, run!: 3]
+  import Support.ServiceProject, only: [write: 3, replace: 4, run: 3, run!: 3, select_target: 2]
 
   alias Support.{ReadOnly, Scratch, UserShell}
   alias Tiebeam.Native.Sources
@@ -124,6 +124,21 @@ defmodule Mix.Tasks.NifCacheTest do
     end
   end
 
+  for origin <- [:variable, :configuration] do
+    @tag :full
+    test "a backdated source is noticed with a target from a #{origin}", %{dir: dir} do
+      env = select_target(dir, unquote(origin))
+      assert build(dir, env) == ~w(core nif store)
+      backdate(dir, "core", 2)
+      assert build(dir, env) == ~w(core nif)
+
+      Enum.each(Path.wildcard("#{dir}/#{@crate}/target/.tiebeam*", match_dot: true), &File.rm!/1)
+      backdate(dir, "core", 3)
+      assert "core" in build(dir, env)
+      assert build(dir, env) == []
+    end
+  end
+
   @tag :full
   test "the artifacts of a failed build are not trusted", %{dir: dir} do
     build(dir)
@@ -183,20 +198,25 @@ defmodule Mix.Tasks.NifCacheTest do
   end
 
   # A library that only the first linker has stands for a newer libc.
-  @tag full: true, skip: :os.type() != {:unix, :linux}
-  test "a forced build replaces artifacts that need other system libraries", %{dir: dir} do
-    newer = Path.join(dir, "newer")
-    cc = System.find_executable("cc")
-    UserShell.program(newer, "cc", ~s(exec #{cc} "$@" -L#{newer} -Wl,--no-as-needed -lnewer))
-    UserShell.run!("cc -shared -x c /dev/null -o libnewer.so", newer)
-    shop = Path.join(dir, "shop")
-    run!(shop, "mix compile", programs: newer, env: [{"LD_LIBRARY_PATH", newer}])
-    assert File.read!(Path.join(dir, @library)) =~ "libnewer.so"
+  for origin <- [:none, :variable, :configuration] do
+    @tag full: true, skip: :os.type() != {:unix, :linux}
+    test "a forced build replaces artifacts that need other libraries (target: #{origin})", %{
+      dir: dir
+    } do
+      env = select_target(dir, unquote(origin))
+      newer = Path.join(dir, "newer")
+      cc = System.find_executable("cc")
+      UserShell.program(newer, "cc", ~s(exec #{cc} "$@" -L#{newer} -Wl,--no-as-needed -lnewer))
+      UserShell.run!("cc -shared -x c /dev/null -o libnewer.so", newer)
+      shop = Path.join(dir, "shop")
+      run!(shop, "mix compile", programs: newer, env: [{"LD_LIBRARY_PATH", newer} | env])
+      assert File.read!(Path.join(dir, @library)) =~ "libnewer.so"
 
-    output = run!(shop, "mix deps.compile tiebeam --force", [])
-    assert output =~ "the cached NIF does not load on this system"
-    refute File.read!(Path.join(dir, @library)) =~ "libnewer.so"
-    refute run!(shop, "mix deps.compile tiebeam --force", []) =~ "Compiling tiebeam_"
+      output = run!(shop, "mix deps.compile tiebeam --force", env: env)
+      assert output =~ "the cached NIF does not load on this system"
+      refute File.read!(Path.join(dir, @library)) =~ "libnewer.so"
+      refute run!(shop, "mix deps.compile tiebeam --force", env: env) =~ "Compiling tiebeam_"
+    end
   end
 
   # Checks that the NIF and the Elixir code match the sources, and returns the rebuilt crates.
