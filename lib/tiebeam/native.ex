@@ -7,11 +7,7 @@ defmodule Tiebeam.Native do
   # The compiler must not load the NIF, which may be built for another platform.
   @compile {:autoload, false}
 
-  alias Tiebeam.Native.{Digest, Loader, Sources}
-
-  # Constants of this module, so that they stay with its functions during a code reload.
-  @digest Digest.value()
-  @stamp Sources.stamp(@digest)
+  alias Tiebeam.Native.{Loader, Sources}
 
   @opaque cluster :: reference
 
@@ -290,15 +286,18 @@ defmodule Tiebeam.Native do
 
   @doc false
   def load do
+    digest = Loader.digest()
+    stamp = Sources.stamp(digest)
+
     with {:ok, path} <- Loader.find(),
-         :ok <- Sources.check(path, @stamp),
-         :ok <- :erlang.load_nif(path, @stamp) do
+         :ok <- Sources.check(path, stamp),
+         :ok <- :erlang.load_nif(path, stamp) do
       :ok
     else
       # Without the NIF, the functions below raise. A release loads every module, so an error here
       # would keep it from booting.
       :error -> :ok
-      {:other_sources, file} -> Loader.other_sources(__MODULE__, file, @digest)
+      {:other_sources, file} -> Loader.other_sources(__MODULE__, file, digest)
       {:error, {reason, _text}} when reason in [:load, :upgrade] -> Loader.replaced(__MODULE__)
       {:error, {_reason, text}} -> Loader.failed(__MODULE__, text)
     end

@@ -102,7 +102,7 @@ defmodule Tiebeam.NativeLoadingTest do
   test "a release refuses a foreign NIF, and one of other sources", %{dir: dir} do
     # The boot script of a release loads every module, and then runs their `@on_load`.
     write(dir, "boot.exs", """
-    modules = [Tiebeam.Native, Tiebeam.Native.Loader, Tiebeam.Native.Sources]
+    modules = [Tiebeam.Native, Tiebeam.Native.Digest, Tiebeam.Native.Loader, Tiebeam.Native.Sources]
     spec = [description: [], vsn: ~c"1", modules: modules, registered: [], applications: []]
     app = :io_lib.format("~p.~n", [{:application, :tiebeam, spec}])
     File.write!("lib/tiebeam/ebin/tiebeam.app", app)
@@ -143,6 +143,24 @@ defmodule Tiebeam.NativeLoadingTest do
 
     assert {output, 0} = run(dir, script, "+fnu")
     assert output =~ @rebuild
+  end
+
+  test "a hot upgrade loads its NIF before the module with the digest", %{dir: dir} do
+    write(dir, "next/tiebeam/#{@library}", restamp(Sources.stamp("0badcafe")))
+    source = File.read!("lib/tiebeam/native/digest.ex")
+    write(dir, "digest.ex", String.replace(source, ~r/@digest Sources.*/, ~s(@digest "0badcafe")))
+    File.mkdir_p!(Path.join(dir, "next/tiebeam/ebin"))
+    UserShell.run!("elixirc -o next/tiebeam/ebin digest.ex", dir)
+
+    script = """
+    Code.ensure_loaded!(Tiebeam.Native.Digest)
+    {:ok, _pid} = Tiebeam.start_link(name: Cluster)
+    {module, beam, file} = :code.get_object_code(Tiebeam.Native)
+    true = :code.add_patha(~c"next/tiebeam/ebin")
+    {:module, _module} = :code.load_binary(module, file, beam)
+    """
+
+    assert {_output, 0} = run(dir, script, "+fnu")
   end
 
   defp restamp(stamp),

@@ -1,10 +1,11 @@
 defmodule Tiebeam.Native.Digest do
   @moduledoc false
-  # Makes Mix compile `Tiebeam.Native` again when the content of the NIF's sources has changed.
-  # That module cannot answer `__mix_recompile__?/0` itself, because asking it would load the NIF.
+  # The digest that the NIF must have. Mix compiles this module again, and no other, when the
+  # content of the NIF's sources has changed: IEx would unload a recompiled `Tiebeam.Native`.
 
   alias Tiebeam.Native.Sources
 
+  Module.register_attribute(__MODULE__, :digest, persist: true)
   @digest Sources.digest(Path.expand("../../..", __DIR__))
 
   @doc "Returns the digest of the NIF's sources at compile time."

@@ -4,6 +4,24 @@ defmodule Tiebeam.Native.Loader do
 
   @failure {__MODULE__, :failure}
   @rebuild "run `mix deps.compile tiebeam --force`"
+  # Not an alias, which would make Mix recompile every module that needs this one at compile time.
+  @digest_module :"Elixir.Tiebeam.Native.Digest"
+
+  @doc """
+  Returns the digest that the code in the code path expects. During a hot upgrade, the loaded
+  module that has the digest may still be the old one.
+  """
+  @spec digest :: String.t()
+  def digest do
+    with true <- :erlang.module_loaded(@digest_module),
+         {_module, beam, _file} <- :code.get_object_code(@digest_module),
+         {:ok, {_module, [attributes: attributes]}} <- :beam_lib.chunks(beam, [:attributes]),
+         {:digest, [digest]} <- :lists.keyfind(:digest, 1, attributes) do
+      digest
+    else
+      _unavailable -> apply(@digest_module, :value, [])
+    end
+  end
 
   @doc """
   Returns the path for `:erlang.load_nif/2`, unless the file is missing. The path stays a charlist,

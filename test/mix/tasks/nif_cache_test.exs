@@ -17,7 +17,7 @@ defmodule Mix.Tasks.NifCacheTest do
     dir = Scratch.dir()
 
     for pattern <-
-          ~w(native/tiebeam_nif/{*.ex,*.sh,build.rs} lib/tiebeam/native/{digest,sources}.ex),
+          ~w(native/tiebeam_nif/{*.ex,*.sh,build.rs} lib/tiebeam/{native,native/*}.ex),
         file <- Path.wildcard(pattern),
         do: write(dir, "tiebeam/#{file}", File.read!(file))
 
@@ -31,10 +31,10 @@ defmodule Mix.Tasks.NifCacheTest do
     end
     """)
 
-    write(dir, "tiebeam/lib/native.ex", """
-    defmodule Tiebeam.Native do
-      @digest Tiebeam.Native.Digest.value()
-      def print, do: IO.puts("expects " <> @digest)
+    write(dir, "tiebeam/lib/user.ex", """
+    defmodule Tiebeam.User do
+      @loader Tiebeam.Native.Loader.module_info(:module)
+      def print, do: IO.puts("expects " <> @loader.digest())
     end
     """)
 
@@ -90,6 +90,16 @@ defmodule Mix.Tasks.NifCacheTest do
     build(dir)
     backdate(dir, "store", 2)
     assert build(dir) == ~w(nif store)
+    assert build(dir) == []
+  end
+
+  # IEx unloads the modules that another process has compiled, and a NIF cannot be loaded again.
+  @tag :full
+  test "an edit of Rust code recompiles only the module with the digest", %{dir: dir} do
+    build(dir)
+    replace(dir, source("store"), "=1", "=2")
+    output = run!(Path.join(dir, "shop"), "mix compile", [])
+    assert Regex.scan(~r/Compiling \d+ file/, output) == [["Compiling 1 file"]]
     assert build(dir) == []
   end
 
@@ -221,7 +231,7 @@ defmodule Mix.Tasks.NifCacheTest do
 
   # Checks that the NIF and the Elixir code match the sources, and returns the rebuilt crates.
   defp build(dir, env \\ []) do
-    output = run!(Path.join(dir, "shop"), "mix run -e Tiebeam.Native.print()", env: env)
+    output = run!(Path.join(dir, "shop"), "mix run -e Tiebeam.User.print()", env: env)
     library = File.read!(Path.join(dir, @library))
     digest = Sources.digest(Path.join(dir, "tiebeam"))
     assert output =~ "expects #{digest}"
