@@ -117,12 +117,13 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         bytes: nil,
         cached?: false,
         packages: [],
-        crates: %{}
+        crates: %{},
+        error: []
       }
 
       {status, output} = read_output(port, "", output)
       notify(watchdog, "done")
-      check_result!(status, output.library)
+      check_result!(status, output)
       Map.take(output, [:library, :bytes, :cached?, :packages, :crates])
     after
       if watchdog, do: Port.close(watchdog)
@@ -139,24 +140,25 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   defp notify(watchdog, line), do: watchdog && Port.command(watchdog, "#{line}\n")
 
-  defp check_result!(0, nil) do
+  defp check_result!(0, %{library: nil}) do
     Mix.raise(
       "tiebeam: cargo produced no loadable library; check that RUSTFLAGS does not " <>
         "enable crt-static"
     )
   end
 
-  defp check_result!(0, _library), do: :ok
+  defp check_result!(0, _output), do: :ok
 
-  defp check_result!(status, _library) do
+  defp check_result!(status, output) do
     Mix.raise(
-      "tiebeam: failed to build the NIF (cargo exited with status #{status}); see the " <>
-        "output above. If earlier builds come from another system, run `cargo clean` in #{@crate}"
+      "tiebeam: failed to build the NIF (cargo exited with status #{status}). If earlier builds " <>
+        "come from another system, run `cargo clean` in #{@crate}\n\n" <>
+        Enum.join(Enum.reverse(output.error), "\n")
     )
   end
 
   # Cargo's JSON lines name the built files, whose location depends on its configuration. All
-  # other lines are shown to the user.
+  # other lines are shown to the user, or from the first error on, kept for the exception.
   defp read_output(port, partial, output) do
     receive do
       {^port, {:data, {:noeol, part}}} ->
@@ -184,6 +186,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   defp handle_line(line, output) do
     case line |> String.replace(~r/\e\[[\d;]*m/, "") |> String.trim_leading() do
       "Finished" <> _rest -> output
+      _text when output.error != [] -> %{output | error: [line | output.error]}
+      "error" <> _rest -> %{output | error: [line]}
       "warning" <> _rest -> show(line, %{output | announcement: nil})
       _progress -> show(line, output)
     end

@@ -85,12 +85,23 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     inputs = Fingerprint.inputs(sources, target)
     directory = Cargo.target_directory()
 
-    if can_build?(directory) or not Fingerprint.current?(inputs, library) do
-      result = build(library, directory, sources, cause)
-      Fingerprint.save(inputs, library)
-      result
-    else
-      {:noop, []}
+    current? = fn -> Fingerprint.current?(inputs, library) end
+
+    try do
+      if can_build?(directory) or not current?.() do
+        result = build(library, directory, sources, cause)
+        Fingerprint.save(inputs, library)
+        result
+      else
+        {:noop, []}
+      end
+    rescue
+      error in Mix.Error ->
+        unless Permissions.denied?(error.message) and current?.(),
+          do: reraise(error, __STACKTRACE__)
+
+        Permissions.warn_kept("the NIF")
+        {:noop, []}
     end
   end
 

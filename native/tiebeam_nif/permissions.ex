@@ -3,10 +3,21 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Permissions do
   # Detects a read-only file system, or a project of another user. Cargo needs to write even if it
   # has nothing to build.
 
-  @doc "Returns whether Cargo can build in this directory, and Mix can install the result."
-  def can_build?(directory) do
-    home = System.get_env("CARGO_HOME") || Path.join(System.user_home() || "/", ".cargo")
-    Enum.all?([directory, home, Mix.Project.app_path()], &writable?/1)
+  @doc """
+  Returns whether Cargo can build in this directory, and Mix can install the result. Cargo's home
+  may be read-only, unless a crate is missing there.
+  """
+  def can_build?(directory), do: writable?(directory) and writable?(Mix.Project.app_path())
+
+  @doc "Returns whether an error of Cargo is `EPERM`, `EACCES` or `EROFS`."
+  def denied?(text), do: text =~ ~r/\(os error (1|13|30)\)/
+
+  @doc "Warns that a build stays in use although its variables or the toolchain may have changed."
+  def warn_kept(subject) do
+    Mix.shell().error(
+      "tiebeam: keeping the last build of #{subject}, because cargo cannot write; to rebuild " <>
+        "it, make CARGO_HOME and the target directory writable"
+    )
   end
 
   @doc "Returns whether this user can write to a directory, or create it."

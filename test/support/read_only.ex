@@ -19,5 +19,16 @@ defmodule Support.ReadOnly do
     System.cmd("chmod", ["-R", "u+w" | paths])
   end
 
+  @doc "Creates a `cargo` in `directory` that fails to build like one that cannot download a crate."
+  def denied_cargo(directory) do
+    Support.UserShell.program(directory, "cargo", """
+    [ "$1" = build ] || exec '#{System.find_executable("cargo")}' "$@"
+    printf 'error: failed to download\\n\\nCaused by:\\n  Read-only file system (os error 30)\\n' >&2
+    exit 101
+    """)
+
+    directory
+  end
+
   defp prefix, do: if(System.cmd("id", ["-u"]) == {"0\n", 0}, do: @unprivileged <> " ", else: "")
 end

@@ -92,7 +92,12 @@ defmodule Mix.Tiebeam.Build do
           else: {:error, [Diagnostics.failure(service, unavailable(cause, reason))]}
 
       {:error, diagnostics} ->
-        {:error, diagnostics}
+        if Enum.any?(diagnostics, &Permissions.denied?(&1.message)) and current?(service) do
+          Permissions.warn_kept("the service #{service.name}")
+          {:noop, diagnostics(service)}
+        else
+          {:error, diagnostics}
+        end
     end
   end
 

@@ -259,6 +259,26 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     assert {_output, 1} = task.(project)
   end
 
+  @tag full: true, skip: ReadOnly.skip()
+  test "a read-only home of Cargo keeps a current build only if Cargo cannot write", context do
+    %{folder: dir, project: project} = context
+    home = Path.join(dir, "home")
+    File.mkdir!(home)
+    set_version(project, ~s[env!("REV")])
+
+    for revision <- ~w(first-revision second-revision) do
+      options = [env: [{"CARGO_HOME", home}, {"REV", revision}]]
+      ReadOnly.run([home], "mix compile", &run!(project, &1, options))
+      assert File.read!(Path.join(project, "priv/native/lab")) =~ revision
+    end
+
+    denied = [programs: ReadOnly.denied_cargo(Path.join(dir, "bin"))]
+    assert run!(project, "mix compile", denied) =~ "keeping the last build"
+    set_version(project, "2")
+    assert {output, 1} = run(project, "mix compile", denied)
+    assert output =~ "Read-only file system"
+  end
+
   @tag full: true, skip: :os.type() != {:unix, :linux}
   test "a moved release has its shared libraries, built or prebuilt", %{project: project} do
     write(project, "native/lab/model.c", "int model(void) { return 7; }")

@@ -207,6 +207,23 @@ defmodule Mix.Tasks.NifCacheTest do
     assert output =~ "failed to build the NIF"
   end
 
+  @tag full: true, skip: ReadOnly.skip()
+  test "a read-only home of Cargo keeps a current NIF only if Cargo cannot write", %{dir: dir} do
+    File.mkdir!(Path.join(dir, "home"))
+    home = {"CARGO_HOME", Path.join(dir, "home")}
+    build(dir, [home])
+    assert {output, 0} = read_only(dir, ~w(home), env: [home, {"RUSTFLAGS", "-C opt-level=1"}])
+    assert output =~ "Compiling tiebeam_nif"
+    assert {output, 1} = read_only(dir, ~w(home), env: [home, {"RUSTFLAGS", "-C invalid"}])
+    assert output =~ "unknown codegen option"
+
+    denied = [programs: ReadOnly.denied_cargo(Path.join(dir, "bin"))]
+    assert run!(Path.join(dir, "shop"), "mix compile", denied) =~ "keeping the last build"
+    backdate(dir, "core", 2)
+    assert {output, 1} = run(Path.join(dir, "shop"), "mix compile", denied)
+    assert output =~ "Read-only file system"
+  end
+
   # A library that only the first linker has stands for a newer libc.
   for origin <- [:none, :variable, :configuration] do
     @tag full: true, skip: :os.type() != {:unix, :linux}
