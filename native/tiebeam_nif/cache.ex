@@ -18,28 +18,34 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
   def build(nil, _sources, announcement), do: Cargo.build(Target.cargo_env(), announcement)
 
   def build(directory, sources, announcement) do
-    record = read(directory)
     sources = Map.reject(sources, fn {file, _digest} -> test?(file) end)
+    last = read(directory)
+    replaced? = replaced?(last[:library], directory)
+    outdated = outdated(last, sources, replaced?)
+    target = Target.requested() || last[:target]
 
-    target = Target.requested() || record[:target]
-
-    if File.dir?(directory),
-      do: clean(outdated(record, sources, directory), target),
-      else: create(directory)
+    if File.dir?(directory), do: clean(outdated, target), else: create(directory)
 
     # A build that fails or is interrupted also leaves artifacts.
-    if record[:sources] != sources,
-      do: write(directory, %{sources: sources, target: target, library: nil})
+    record = %{
+      sources: sources,
+      target: target,
+      library: if(replaced?, do: :replaced, else: if(outdated == [], do: last.library)),
+      crates: Map.drop(last[:crates] || %{}, outdated)
+    }
 
+    write(directory, record)
     output = Cargo.build(Target.cargo_env(), announcement)
-    built_for = target(output.library, directory)
-
-    # Only a build reveals which target Cargo's configuration selects.
-    unknown = for {name, %{cached?: true}} <- output.crates, built_for != target, do: name
-    output = rebuild(output, unknown, built_for)
+    target = target(output.library, directory)
+    output = rebuild(output, unknown(output, record, target), target)
 
     library = {Path.relative_to(output.library, directory), :erlang.md5(output.bytes)}
-    write(directory, %{sources: sources, target: built_for, library: library})
+
+    if library != record.library do
+      crates = Map.new(output.crates, fn {name, crate} -> {name, digest(crate.file)} end)
+      write(directory, %{record | target: target, library: library, crates: crates})
+    end
+
     output
   end
 
@@ -49,6 +55,16 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
       [configured, "release", _name] -> Target.requested() || configured
       _other -> Target.requested()
     end
+  end
+
+  # Returns the reused crates that may come from a build without a record. Only a build reveals
+  # which artifacts Cargo's configuration selects.
+  defp unknown(output, record, target) do
+    for {name, %{cached?: true, file: file}} <- output.crates,
+        target != record.target or
+          (record.library == :replaced and is_map_key(record.crates, name) and
+             record.crates[name] != digest(file)),
+        do: name
   end
 
   defp rebuild(output, [], _target), do: output
@@ -63,28 +79,30 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
 
   defp test?(file), do: file =~ ~r"/(tests|simulation|properties)(\.rs|/)"
 
-  defp outdated(record, sources, directory) do
-    if record == nil or replaced?(record.library, directory) do
-      @crates
-    else
-      # A new file counts only once another one declares it, and Cargo notices a deleted one.
-      changed =
-        for {file, digest} <- sources,
-            Map.get(record.sources, file, digest) != digest,
-            do: Enum.at(Path.split(file), 1)
+  defp outdated(nil, _sources, _replaced?), do: @crates
 
-      # The NIF's build script reads the sources of all crates.
-      if changed == [], do: [], else: Enum.uniq([@nif | changed])
-    end
+  defp outdated(record, sources, replaced?) do
+    # A new file counts only once another one declares it, and Cargo notices a deleted one.
+    changed =
+      for {file, digest} <- sources,
+          Map.get(record.sources, file, digest) != digest,
+          do: Enum.at(Path.split(file), 1)
+
+    # The NIF's build script reads the sources of all crates.
+    if changed != [] or replaced?, do: Enum.uniq([@nif | changed]), else: []
   end
 
-  # Cargo was run by hand, or by a release of Tiebeam that keeps no record.
+  # Cargo was run by hand, for another checkout, or by a release of Tiebeam that keeps no record.
   defp replaced?(nil, _directory), do: false
+  defp replaced?(:replaced, _directory), do: true
 
-  defp replaced?({file, digest}, directory) do
-    case File.read(Path.expand(file, directory)) do
-      {:ok, bytes} -> :erlang.md5(bytes) != digest
-      {:error, _reason} -> false
+  defp replaced?({file, digest}, directory),
+    do: digest(Path.expand(file, directory)) not in [nil, digest]
+
+  defp digest(file) do
+    case File.read(file) do
+      {:ok, bytes} -> :erlang.md5(bytes)
+      {:error, _reason} -> nil
     end
   end
 
@@ -97,7 +115,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
 
   defp read(directory) do
     with {:ok, bytes} <- File.read(path(directory)),
-         %{sources: _, target: _, library: _} = record <- :erlang.binary_to_term(bytes) do
+         %{sources: _, target: _, library: _, crates: _} = record <- :erlang.binary_to_term(bytes) do
       record
     else
       _other -> nil
@@ -115,5 +133,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
     end
   end
 
-  defp path(directory), do: Path.join(directory, ".tiebeam_nif.#{Target.requested() || "host"}")
+  # Cargo keeps the core and the store of each checkout apart. Mix compiles in the package's root.
+  defp path(directory) do
+    key = :erlang.md5([File.cwd!(), 0, Target.requested() || ""])
+    Path.join(directory, ".tiebeam_nif.#{Base.encode16(key, case: :lower)}")
+  end
 end

@@ -172,6 +172,26 @@ defmodule Mix.Tasks.NifCacheTest do
   end
 
   @tag :full
+  test "a build without Mix leaves the crates that it has reused", %{dir: dir} do
+    build(dir)
+    replace(dir, source("nif"), "=1", "=2")
+    run!(Path.join(dir, @crate), "cargo build --release", [])
+    assert build(dir) == ~w(nif)
+  end
+
+  @tag :full
+  test "checkouts that share a target directory keep their own core", %{dir: dir} do
+    other = Scratch.dir()
+    for name <- ~w(shop tiebeam), do: File.cp_r!(Path.join(dir, name), Path.join(other, name))
+    backdate(other, "core", 2)
+    env = [{"CARGO_TARGET_DIR", Path.join(dir, "target")}]
+
+    # A first build cleans the crates of every checkout.
+    for checkout <- [dir, other, dir], do: build(checkout, env)
+    for checkout <- [other, dir], do: assert(build(checkout, env) == ~w(nif))
+  end
+
+  @tag :full
   test "a patched NIF can stand for other sources, but Mix's own build does not", %{dir: dir} do
     env = [{"TIEBEAM_NIF_DIGEST", "0badcafe"}]
     build(dir, env)
