@@ -24,7 +24,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
     outdated = outdated(last, sources, replaced?)
     target = Target.requested() || last[:target]
 
-    if File.dir?(directory), do: clean(outdated, target), else: create(directory)
+    # Without a target directory, a separate build directory may still have artifacts.
+    unless File.dir?(directory), do: create(directory)
+    clean(outdated, target)
 
     # A build that fails or is interrupted also leaves artifacts.
     record = %{

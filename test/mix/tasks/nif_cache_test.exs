@@ -150,6 +150,45 @@ defmodule Mix.Tasks.NifCacheTest do
   end
 
   @tag :full
+  test "a backdated source is noticed if only a build directory is left", %{dir: dir} do
+    env = [{"CARGO_BUILD_BUILD_DIR", Path.join(dir, "build")}]
+    build(dir, env)
+    File.rm_rf!(Path.join(dir, "#{@crate}/target"))
+    backdate(dir, "core", 2)
+    assert "core" in build(dir, env)
+  end
+
+  @tag :full
+  test "bin/release builds a backdated source", %{dir: dir} do
+    package = Path.join(dir, "tiebeam")
+    write(package, "bin/release", File.read!("bin/release"))
+    write(package, "mix.exs", ~s(@version "0.1.0"))
+    write(package, "LICENSE", "")
+    write(package, "cli.rs", "fn main() {}")
+
+    write(package, "Cargo.toml", """
+    [package]
+    name = "tiebeam"
+    version = "0.1.0"
+    edition = "2024"
+    [[bin]]
+    name = "tiebeam"
+    path = "cli.rs"
+    [profile.compact]
+    inherits = "dev"
+    """)
+
+    for root <- [package, Path.join(dir, @crate)], do: run!(root, "cargo generate-lockfile", [])
+
+    for version <- [2, 3] do
+      backdate(dir, "core", version)
+      run!(package, "sh bin/release build", [])
+      [library] = Path.wildcard("#{package}/dist/*.so.gz")
+      assert :zlib.gunzip(File.read!(library)) =~ "core=#{version}"
+    end
+  end
+
+  @tag :full
   test "the artifacts of a failed build are not trusted", %{dir: dir} do
     build(dir)
     replace(dir, source("core"), "=1", "=2")
