@@ -17,7 +17,7 @@ defmodule Mix.Tasks.NifCacheTest do
     dir = Scratch.dir()
 
     for pattern <-
-          ~w(native/tiebeam_nif/{*.ex,*.sh,build.rs} lib/tiebeam/{native,native/*}.ex),
+          ~w(native/tiebeam_nif/{*.ex,*.sh,build.rs} lib/tiebeam/native.ex lib/tiebeam/native/*.ex),
         file <- Path.wildcard(pattern),
         do: write(dir, "tiebeam/#{file}", File.read!(file))
 
