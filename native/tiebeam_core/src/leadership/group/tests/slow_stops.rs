@@ -115,6 +115,27 @@ fn quorum_survives_the_kill_of_stopping_nodes() {
 }
 
 #[test]
+fn quorum_survives_a_rollout_that_kills_each_node_in_turn() {
+    for interval in [1, 3, 5, 8] {
+        for grace_period in [7, 12, 20] {
+            let mut net = cluster('a', "bc");
+            for second in 0..=2 * interval + grace_period {
+                for (turn, (old, new)) in (0..).zip([("a", "d"), ("b", "e"), ("c", "f")]) {
+                    if second == turn * interval {
+                        join(&mut net, new);
+                        signal(&mut net, old);
+                    } else if second == turn * interval + grace_period {
+                        kill(&mut net, old);
+                    }
+                }
+                net.pass(1_000);
+            }
+            assert_works(&mut net, 'f');
+        }
+    }
+}
+
+#[test]
 fn last_running_voter_outlasts_a_dead_and_a_stopping_one() {
     let mut net = cluster('a', "bc");
     net.crash('c');

@@ -83,9 +83,12 @@ fn is_more_fragile(
     voters: &BTreeSet<MemberId>,
     usual: &BTreeSet<MemberId>,
 ) -> bool {
-    let survives = |set, lost| can_elect(cx, me, set, |it| it != lost && is_up(cx, me, it));
-    let is_new_risk = |&voter: &MemberId| survives(usual, voter) && !survives(voters, voter);
+    let tolerates_a_crash = |set: &BTreeSet<MemberId>| {
+        let survives = |&lost| can_elect(cx, me, set, |it| it != lost && is_up(cx, me, it));
+        set.iter().all(survives)
+    };
     // A diskless node can return to a pair, but a sole voter takes the data with it.
-    let is_sole_diskless = voters.len() == 1 && !can_restart(cx, me, voters);
-    is_sole_diskless || voters.iter().any(is_new_risk)
+    let is_new_sole_risk =
+        voters.len() == 1 && !(voters.is_subset(usual) && can_restart(cx, me, voters));
+    is_new_sole_risk || tolerates_a_crash(usual) && !tolerates_a_crash(voters)
 }
