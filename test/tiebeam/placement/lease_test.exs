@@ -78,7 +78,7 @@ defmodule Tiebeam.Placement.LeaseTest do
 
   test "a lost partition withholds replies and rejects calls", %{lease: lease} do
     Process.flag(:trap_exit, true)
-    partition = Ring.Partition.start_link(Handler, nil, 0, lease)
+    partition = Ring.Partition.start_link(Handler, nil, 0, 1, lease)
     call = {:ring_call, 0, "key", expiring_request(lease)}
     for tag <- [:first, :second], do: send(partition, {:"$gen_call", {self(), tag}, call})
     send(partition, {:release, :lost})

@@ -60,7 +60,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
 
     for message <- [call, cast, :tick] do
       {:ok, token} = Lock.acquire(@cluster, make_ref())
-      partition = Ring.Partition.start_link(Handler, self(), 0, Lease.new(@cluster, token))
+      partition = Ring.Partition.start_link(Handler, self(), 0, 1, Lease.new(@cluster, token))
       assert_receive {:handled, :on_own}
       lose_claims()
       send(partition, message)
@@ -78,7 +78,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
     worker = %Worker{cluster: @cluster, kind: :singleton, child: nil}
 
     for runner <- [
-          Ring.Partition.start_link(Handler, test, 0, Lease.new(@cluster, token)),
+          Ring.Partition.start_link(Handler, test, 0, 1, Lease.new(@cluster, token)),
           Worker.start_link(%{worker | on_active: report, on_passive: report}, 0, token)
         ] do
       send(runner, {:release, :lost})
