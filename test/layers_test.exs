@@ -56,18 +56,18 @@ defmodule LayersTest do
 
     File.write!(
       graph,
-      ~s|"lib/tiebeam/pool.ex" -> "lib/tiebeam/server/calls.ex" [label="(export)"]\n|
+      ~s|"lib/tiebeam/pool.ex" -> "lib/tiebeam/server/reporter.ex" [label="(export)"]\n|
     )
 
     assert xref.() == {"", 0}
 
     File.write!(graph, """
-    "lib/tiebeam/server/calls.ex" -> "lib/tiebeam/server.ex"
+    "lib/tiebeam/server/reporter.ex" -> "lib/tiebeam/server.ex"
     "lib/tiebeam/stray.ex" -> "lib/tiebeam/codec.ex"
     """)
 
     assert {output, 1} = xref.()
-    assert output =~ "server/calls.ex (layer 2) refers to lib/tiebeam/server.ex (layer 3)"
+    assert output =~ "server/reporter.ex (layer 2) refers to lib/tiebeam/server.ex (layer 3)"
     assert output =~ "stray.ex is in no layer"
   end
 
