@@ -59,8 +59,8 @@ defmodule Support.Parity.Sharing do
   @doc "Starts the participants' supervisor, and records this node's warnings instead of printing."
   def start_link do
     {:ok, _pid} = Agent.start(fn -> "" end, name: @log)
-    Enum.each(:logger.get_handler_ids(), &:logger.remove_handler/1)
     Logger.configure(level: :warning)
+    Enum.each(:logger.get_handler_ids(), &:logger.remove_handler/1)
     :ok = :logger.add_handler(@log, __MODULE__, %{})
     Supervisor.start_link([], strategy: :one_for_one, name: __MODULE__)
   end
