@@ -75,7 +75,9 @@ unsafe extern "C" fn load(env: *mut ErlNifEnv, _: *mut *mut c_void, stamp: ErlNi
     let env = unsafe { Env::new_init_env(&env, env) };
     // SAFETY: the term belongs to that environment.
     let stamp = unsafe { Term::new(env, stamp) }.decode::<&str>();
-    let loaded = stamp.is_ok_and(|stamp| stamp == env!("SOURCE_STAMP")) && open_types(env);
+    // An inlined comparison would be a second copy of the stamp, which a search cannot find.
+    let own = std::hint::black_box(TIEBEAM_SOURCE_STAMP);
+    let loaded = stamp.is_ok_and(|stamp| stamp == own) && open_types(env);
     c_int::from(!loaded)
 }
 
