@@ -67,7 +67,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer
   def count(cluster, name) do
     Registry.Claim.sync(cluster)
-    elem(Table.Counts.get(Table.index_of(cluster), name), 0)
+    Table.Counts.names(cluster, name)
   end
 
   @doc "Returns the ids that a process has in a supervisor, according to its own node."

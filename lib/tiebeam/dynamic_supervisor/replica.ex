@@ -233,7 +233,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   # Unlike `Names.count/2`, this does not wait for the cluster's server.
   defp count_names(%{cluster: cluster, name: name}),
-    do: Table.if_running(nil, fn -> elem(Table.Counts.get(Table.index_of(cluster), name), 0) end)
+    do: Table.if_running(nil, fn -> Table.Counts.names(cluster, name) end)
 
   # After a crash, the successor continues from the mirror.
   @impl true

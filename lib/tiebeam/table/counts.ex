@@ -3,7 +3,7 @@ defmodule Tiebeam.Table.Counts do
   # Running totals of a supervisor's children, so that counting reads no specifications. The
   # writer of a table keeps them in it, as a row with the key `{{:children}, name}`.
 
-  alias Tiebeam.Codec
+  alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.Key
 
   @type t :: {total :: non_neg_integer, supervisors :: non_neg_integer}
@@ -15,6 +15,10 @@ defmodule Tiebeam.Table.Counts do
       [] -> {0, 0}
     end
   end
+
+  @doc "Returns how many children of a supervisor have a name in the registry."
+  @spec names(Tiebeam.name(), supervisor :: term) :: non_neg_integer
+  def names(cluster, supervisor), do: elem(get(Table.index_of(cluster), supervisor), 0)
 
   @spec clear(:ets.table()) :: true
   def clear(table), do: :ets.match_delete(table, {{{:children}, :_}, :_, :_})

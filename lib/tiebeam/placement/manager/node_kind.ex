@@ -79,7 +79,7 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
     children? =
       if claims == Strong,
         do: eligible? and manager.stored_kinds.(cluster, name) != [],
-        else: held > 0 and elem(Table.Counts.get(Table.index_of(cluster), name), 0) > 0
+        else: held > 0 and Table.Counts.names(cluster, name) > 0
 
     {children?, held, eligible?}
   end
