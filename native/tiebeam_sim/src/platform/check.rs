@@ -76,6 +76,8 @@ pub(super) struct History {
     pub(super) may_fork: bool,
     /// Whether a stray node, an old volume or an unconnected node has added a second Raft group.
     pub(super) has_second_group: bool,
+    /// The Raft groups that were bootstrapped in a first start.
+    pub(super) bootstrapped: BTreeSet<u64>,
     /// The nodes that were connected to another when that bootstrapped a Raft group.
     pub(super) beside_bootstrap: BTreeSet<Id>,
     pub(super) ready_times: ReadyTimes,

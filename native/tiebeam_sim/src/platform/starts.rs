@@ -329,10 +329,11 @@ impl World {
     /// suffices for two groups, nodes trust an incomplete listing. Only those count then that were
     /// connected to this one when they bootstrapped.
     pub(super) fn check_single_group(&mut self, id: Id, start: Start) -> Outcome {
-        if !self.has_bootstrapped(id) {
+        let node = &self.nodes[id];
+        // A node is also alone in a group if it joins one that all others have just left.
+        if !(node.group).is_some_and(|group| self.history.bootstrapped.insert(group)) {
             return Ok(());
         }
-        let node = &self.nodes[id];
         let is_rival = |other: &Node| other.group.is_some() && other.group != node.group;
         let has_rival = self.nodes.iter().any(is_rival);
         let was_connected = self.history.beside_bootstrap.contains(&id);
