@@ -8,7 +8,7 @@ use tiebeam_core::{Duration, Instant};
 
 use super::accidents::Accident;
 use super::plan::Scenario;
-use super::starts::ReadyTimes;
+use super::starts::{Proposal, ReadyTimes};
 use super::stops::StopCosts;
 use super::world::{Id, Outcome, World};
 
@@ -76,10 +76,8 @@ pub(super) struct History {
     pub(super) may_fork: bool,
     /// Whether a stray node, an old volume or an unconnected node has added a second Raft group.
     pub(super) has_second_group: bool,
-    /// The Raft groups that were bootstrapped in a first start.
-    pub(super) bootstrapped: BTreeSet<u64>,
-    /// The nodes that were connected to another when that bootstrapped a Raft group.
-    pub(super) beside_bootstrap: BTreeSet<Id>,
+    /// The Raft groups that were proposed in a first start, in order.
+    pub(super) proposals: Vec<Proposal>,
     pub(super) ready_times: ReadyTimes,
     pub(super) stop_costs: StopCosts,
 }
@@ -136,9 +134,9 @@ impl World {
 
     /// Requires that neither a first start nor a witness lets a second Raft group start, even one
     /// that does no work.
-    pub(super) fn check_bootstrap(&mut self, id: Id) -> Outcome {
+    pub(super) fn check_bootstrap(&mut self, id: Id, group: u64) -> Outcome {
         if let Scenario::Start(start) = self.plan.scenario {
-            return self.check_single_group(id, start);
+            return self.check_single_group(id, group, start);
         }
         if matches!(self.plan.scenario, Scenario::Workload(_)) && self.has_bootstrapped(id) {
             return self.check_empty_store(id);

@@ -275,7 +275,7 @@ impl World {
         let token = disk.write.token;
         if let Some(record) = &disk.founding {
             self.nodes[id].group = record.agreed.then_some(record.group);
-            self.check_bootstrap(id)?;
+            self.check_bootstrap(id, record.group)?;
         }
         if let Some(volume) = self.nodes[id].machine.volume {
             crate::disk::persist(&mut self.volumes[volume].stored, disk);

@@ -205,6 +205,17 @@ fn name_at(address: usize) -> NodeName {
     NodeName::parse(&format!("app-0@10.0.0.{address}")).expect("the name is valid")
 }
 
+/// A Raft group that a node has proposed in a first start.
+#[derive(Debug)]
+pub(super) struct Proposal {
+    group: u64,
+    initiator: Id,
+    /// The nodes whose replies could reach the initiator before it decided.
+    contacts: Vec<Id>,
+    /// Whether the group was bootstrapped.
+    is_agreed: bool,
+}
+
 /// When each node of a first start got ready, in the order of their names.
 #[derive(Debug, Default)]
 pub(super) struct ReadyTimes {
@@ -325,30 +336,48 @@ impl World {
         Ok(false)
     }
 
-    /// Requires that a node which bootstraps is the first to do so. If `expect:` is a number that
-    /// suffices for two groups, nodes trust an incomplete listing. Only those count then that were
-    /// connected to this one when they bootstrapped.
-    pub(super) fn check_single_group(&mut self, id: Id, start: Start) -> Outcome {
+    /// Requires that a node which bootstraps is the first to do so, when it has written a record of
+    /// `group`. If `expect:` is a number that suffices for two groups, nodes trust an incomplete
+    /// listing. Two groups then count only if the first was proposed while its initiator was in
+    /// contact with that of the second.
+    pub(super) fn check_single_group(&mut self, id: Id, group: u64, start: Start) -> Outcome {
+        let known = (self.history.proposals.iter()).position(|proposal| proposal.group == group);
+        let index = known.unwrap_or_else(|| self.record_proposal(id, group));
         let node = &self.nodes[id];
-        // A node is also alone in a group if it joins one that all others have just left.
-        if !(node.group).is_some_and(|group| self.history.bootstrapped.insert(group)) {
+        let proposals = &mut self.history.proposals;
+        if node.group.is_none() || std::mem::replace(&mut proposals[index].is_agreed, true) {
             return Ok(());
         }
         let is_rival = |other: &Node| other.group.is_some() && other.group != node.group;
         let has_rival = self.nodes.iter().any(is_rival);
-        let was_connected = self.history.beside_bootstrap.contains(&id);
+        let was_in_contact = (0..proposals.len()).any(|other| {
+            let first = &proposals[other.min(index)];
+            let second = &proposals[other.max(index)];
+            proposals[other].is_agreed && first.contacts.contains(&second.initiator)
+        });
         let fits_twice = matches!(start.setting, Setting::Expect(count) if 2 * count <= start.size);
-        // The node decided before it wrote to its disk.
-        let latency = (node.machine.volume).map_or(Duration::ZERO, |_| self.plan.disk_latency);
-        let links = node.links.values();
-        let earlier = links.filter(|link| link.opened_at + latency <= self.now);
-        let peers = earlier.map(|link| link.to);
-        self.history.beside_bootstrap.extend(peers);
         self.history.has_second_group |= has_rival;
         self.require(
             Rule::OneGroup,
-            !has_rival || fits_twice && !was_connected,
+            !has_rival || fits_twice && !was_in_contact,
             "a second group was bootstrapped",
         )
+    }
+
+    /// Returns the index of the new proposal.
+    fn record_proposal(&mut self, initiator: Id, group: u64) -> usize {
+        let node = &self.nodes[initiator];
+        // The node decided before it wrote to its disk. A peer replies to its hello in a round trip.
+        let latency = (node.machine.volume).map_or(Duration::ZERO, |_| self.plan.disk_latency);
+        let min_age = latency.plus(self.plan.round_trip);
+        let links = node.links.values();
+        let contacts = links.filter(|link| link.opened_at + min_age <= self.now);
+        self.history.proposals.push(Proposal {
+            group,
+            initiator,
+            contacts: contacts.map(|link| link.to).collect(),
+            is_agreed: false,
+        });
+        self.history.proposals.len() - 1
     }
 }

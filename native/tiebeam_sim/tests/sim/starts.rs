@@ -13,10 +13,16 @@ fn connected_nodes_bootstrap_one_group_at_some_delays() {
     check_every(199);
 }
 
-/// Three or more groups meet, and a node joins one whose last member has just yielded.
 #[test]
 fn rules_hold_for_rare_seeds() {
-    for seed in [100_644, 200_204] {
+    let joins_an_abandoned_group = 100_644;
+    let keeps_a_proposal_from_an_incomplete_listing = 57_363;
+    let connects_just_before_it_decides = 33_690;
+    for seed in [
+        joins_an_abandoned_group,
+        keeps_a_proposal_from_an_incomplete_listing,
+        connects_just_before_it_decides,
+    ] {
         let violation = World::first_start(seed).run().err();
         assert!(violation.is_none(), "seed {seed}: {violation:?}");
     }
