@@ -87,10 +87,12 @@ impl Server {
             };
             while connections.try_join_next().is_some() {}
             oldest.retain(|connection: &AbortHandle| !connection.is_finished());
-            if oldest.len() >= MAX_CONNECTIONS
-                && let Some(connection) = oldest.pop_front()
-            {
-                connection.abort();
+            if connections.len() >= MAX_CONNECTIONS {
+                if let Some(connection) = oldest.pop_front() {
+                    connection.abort();
+                }
+                // An aborted task keeps its socket until the runtime next schedules it.
+                connections.join_next().await;
             }
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
