@@ -1,11 +1,13 @@
-//! The endpoints in an application's router. The CLI's tests cover their content and the server.
+//! The endpoints in an application's router, and the server's limit. The CLI's tests cover the rest.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::Router;
 use tiebeam_node::Term;
-use tiebeam_node::http::Endpoints;
+use tiebeam_node::http::{Endpoints, Server};
 use tiebeam_node::testing::{TestCluster, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -108,4 +110,31 @@ async fn health_fails_after_a_system_process_exits() {
         expect(app, "/health", 503, text).await;
         expect(app, "/ready", 503, text).await;
     }
+}
+
+/// The runtime has one thread, so no evicted connection closes while the server keeps accepting.
+#[tokio::test]
+async fn burst_of_connections_stays_within_the_limit() {
+    const LIMIT: usize = 64;
+    let cluster = TestCluster::start(1).await;
+    let server = Server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let mut clients = Vec::new();
+    for _ in 0..LIMIT + 36 {
+        clients.push(TcpStream::connect(server.address()).await.unwrap());
+    }
+
+    let metrics = tokio::runtime::Handle::current().metrics();
+    let mut serving = pin!(server.serve(Endpoints::for_node(cluster.node(0))));
+    let (other_tasks, mut peak) = (metrics.num_alive_tasks(), 0);
+    let measuring = poll_fn(|cx| {
+        let poll = serving.as_mut().poll(cx);
+        peak = peak.max(metrics.num_alive_tasks());
+        poll
+    });
+    let (last_evicted, mut response) = (&mut clients[35], Vec::new());
+    tokio::select! {
+        never = measuring => match never {},
+        _closed = last_evicted.read_to_end(&mut response) => {}
+    }
+    assert_eq!(peak - other_tasks, LIMIT);
 }
