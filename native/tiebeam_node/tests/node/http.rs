@@ -1,4 +1,4 @@
-//! The endpoints in an application's router, and the server's limit. The CLI's tests cover the rest.
+//! The endpoints in an application's router, and the connection limit. CLI tests cover the rest.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

@@ -271,6 +271,12 @@ impl World {
         }
     }
 
+    /// How long a node's write takes: no time without a volume.
+    pub(super) fn write_latency(&self, id: Id) -> Duration {
+        let volume = self.nodes[id].machine.volume;
+        volume.map_or(Duration::ZERO, |_| self.plan.disk_latency)
+    }
+
     pub(super) fn written(&mut self, id: Id, disk: Disk) -> Outcome {
         let token = disk.write.token;
         if let Some(record) = &disk.founding {
@@ -376,11 +382,8 @@ impl World {
             self.report(id, report)?;
         }
         for disk in ready.writes {
+            let latency = self.write_latency(id);
             let node = &mut self.nodes[id];
-            let latency = node
-                .machine
-                .volume
-                .map_or(Duration::ZERO, |_| self.plan.disk_latency);
             node.disk_busy_until = node.disk_busy_until.max(self.now + latency);
             let at = node.disk_busy_until;
             self.schedule(at, id, Due::Written(Box::new(disk)));

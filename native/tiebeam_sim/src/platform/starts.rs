@@ -366,11 +366,9 @@ impl World {
 
     /// Returns the index of the new proposal.
     fn record_proposal(&mut self, initiator: Id, group: u64) -> usize {
-        let node = &self.nodes[initiator];
-        // The node decided before it wrote to its disk. A peer replies to its hello in a round trip.
-        let latency = (node.machine.volume).map_or(Duration::ZERO, |_| self.plan.disk_latency);
-        let min_age = latency.plus(self.plan.round_trip);
-        let links = node.links.values();
+        // The node decided before it wrote to its disk, and a reply takes a round trip.
+        let min_age = self.write_latency(initiator).plus(self.plan.round_trip);
+        let links = self.nodes[initiator].links.values();
         let contacts = links.filter(|link| link.opened_at + min_age <= self.now);
         self.history.proposals.push(Proposal {
             group,
