@@ -91,8 +91,7 @@ defmodule Tiebeam.MixProject do
             ~w(troubleshooting upgrading)
         ),
       Reference: pages(~w(configuration command_line bootstrap_waits limits benchmarks)),
-      Internals: pages(~w(architecture design protocol)),
-      Archive: pages(~w(upgrading_from_0_1))
+      Internals: pages(~w(architecture design protocol))
     ]
 
     [

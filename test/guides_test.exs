@@ -316,20 +316,19 @@ defmodule GuidesTest do
     end
   end
 
-  test "the README links to each page by its title, except those for unpublished builds" do
+  test "the README links to each page by its title" do
     readme = File.read!(Path.join(@root, "README.md"))
-    archive = Mix.Project.config()[:docs][:groups_for_extras][:Archive]
 
-    for path <- @guides, Path.relative_to(path, @root) not in archive do
+    for path <- @guides do
       [_, title] = Regex.run(~r/\A# (.*)/, File.read!(path))
       assert String.contains?(readme, "[#{title}](docs/#{Path.basename(path)})"), path
     end
   end
 
-  test "the upgrading page lists the builds that the tests upgrade" do
+  test "the upgrading page names the release that the tests upgrade" do
     page = File.read!(Path.join(@root, "docs/upgrading.md"))
-    listed = for [_, commit] <- Regex.scan(~r/^\| \[.*?\] \| `(\w+)` \|/m, page), do: commit
-    assert listed == Support.ReleasedBuilds.all()
+    assert [commit] = Support.ReleasedBuilds.all()
+    assert page =~ "The last release is commit `#{commit}`."
   end
 
   test "the limits page matches the code" do

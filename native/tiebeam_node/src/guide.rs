@@ -47,7 +47,6 @@ macro_rules! guide {
         #[doc = "[bootstrap_waits]: crate::guide::bootstrap_waits"]
         #[doc = "[limits]: crate::guide::limits"]
         #[doc = "[benchmarks]: crate::guide::benchmarks"]
-        #[doc = "[upgrading_from_0_1]: crate::guide::upgrading_from_0_1"]
         #[doc = "[architecture]: crate::guide::architecture"]
         #[doc = "[design]: crate::guide::design"]
         #[doc = "[protocol]: crate::guide::protocol"]
@@ -61,23 +60,10 @@ macro_rules! guide {
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
         #[doc = "[eval_tasks]: crate::guide::deploying#tasks-and-short-lived-clones"]
-        #[doc = "[eventual_children]: crate::guide::distributing_work#eventual-children"]
         #[doc = "[failover]: crate::guide::operations#failover-times"]
         #[doc = "[first_deploy]: crate::guide::deploying#the-first-deploy"]
         #[doc = "[fly]: crate::guide::deploying#recipes"]
         #[doc = "[forks]: crate::guide::witness#failover-of-the-database"]
-        #[doc = "[from_0d8b5fa]: crate::guide::upgrading_from_0_1#from-0d8b5fa"]
-        #[doc = "[from_191a89a]: crate::guide::upgrading_from_0_1#from-191a89a"]
-        #[doc = "[from_44e6c1f]: crate::guide::upgrading_from_0_1#from-44e6c1f"]
-        #[doc = "[from_4f43c36]: crate::guide::upgrading_from_0_1#from-4f43c36"]
-        #[doc = "[from_6f8c8b7]: crate::guide::upgrading_from_0_1#from-6f8c8b7"]
-        #[doc = "[from_77c38e8]: crate::guide::upgrading_from_0_1#from-77c38e8"]
-        #[doc = "[from_7ef2e78]: crate::guide::upgrading_from_0_1#from-7ef2e78"]
-        #[doc = "[from_82f0277]: crate::guide::upgrading_from_0_1#from-82f0277"]
-        #[doc = "[from_a29e387]: crate::guide::upgrading_from_0_1#from-a29e387"]
-        #[doc = "[from_a4d6042]: crate::guide::upgrading_from_0_1#from-a4d6042"]
-        #[doc = "[from_a5d079c]: crate::guide::upgrading_from_0_1#from-a5d079c"]
-        #[doc = "[from_b9a3cb9]: crate::guide::upgrading_from_0_1#from-b9a3cb9"]
         #[doc = "[groups]: crate::guide::operations#two-groups"]
         #[doc = "[http_hosts]: crate::guide::networking#a-client-without-the-cookie"]
         #[doc = "[identity]: crate::guide::raft#voters"]
@@ -90,7 +76,6 @@ macro_rules! guide {
         #[doc = "[remote_services]: crate::guide::services#remote-services"]
         #[doc = "[replace_voter]: crate::guide::operations#replacing-a-voter"]
         #[doc = "[reset]: crate::guide::operations#resetting-a-node"]
-        #[doc = "[restore_state]: crate::guide::services#restore-state-after-a-restart"]
         #[doc = "[rings]: crate::guide::distributing_work#rings"]
         #[doc = "[rollbacks]: crate::guide::kubernetes#rollbacks"]
         #[doc = "[second_voter]: crate::guide::raft#when-a-node-joins"]
@@ -98,10 +83,8 @@ macro_rules! guide {
         #[doc = "[stateful_set]: crate::guide::kubernetes#kubernetes-statefulset"]
         #[doc = "[status]: crate::guide::operations#status"]
         #[doc = "[strong_names]: crate::guide::registry#strong-names"]
-        #[doc = "[struct_tags]: crate::guide::messages#struct-tags"]
         #[doc = "[supervision_tree]: crate::guide::deploying#the-supervision-tree"]
         #[doc = "[suspension]: crate::guide::distributing_work#suspension"]
-        #[doc = "[the_endpoint]: crate::guide::phoenix#the-endpoint"]
         #[doc = "[traffic]: crate::guide::monitoring#when-a-node-gets-traffic"]
         #[doc = "[unready]: crate::guide::operations#platforms-that-list-only-ready-nodes"]
         #[doc = "[values]: crate::guide::configuration#values-from-the-environment"]
@@ -146,7 +129,6 @@ guide!(command_line, "guide/command_line.md");
 guide!(bootstrap_waits, "guide/bootstrap_waits.md");
 guide!(limits, "guide/limits.md");
 guide!(benchmarks, "guide/benchmarks.md");
-guide!(upgrading_from_0_1, "guide/upgrading_from_0_1.md");
 guide!(architecture, "guide/architecture.md");
 guide!(design, "guide/design.md");
 guide!(protocol, "guide/protocol.md");
