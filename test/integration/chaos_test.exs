@@ -24,7 +24,6 @@ defmodule Integration.ChaosTest do
 
   @moduletag :extended
 
-  @released "_build/upgrade/82f0277/_build/dev/lib/tiebeam/ebin"
   @seeds if seed = System.get_env("TIEBEAM_SEED"), do: [String.to_integer(seed)], else: 1..4
 
   test "invariants hold through a deploy, slow starts and a crash" do
@@ -67,15 +66,7 @@ defmodule Integration.ChaosTest do
     end
   end
 
-  @tag :upgrade
-  test "a rolling upgrade from 82f0277 preserves child state" do
-    assert File.dir?(@released)
-    # Those servers stop a child without answering the calls in its mailbox.
-    options = [expect: 3, ebin: Path.expand(@released), tolerated: [{:down, :shutdown}]]
-    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, options)
-  end
-
-  for commit <- Support.ReleasedBuilds.since("77c38e8") -- ~w(a29e387 a5d079c) do
+  for commit <- Support.ReleasedBuilds.all() do
     @tag :upgrade
     test "a rolling upgrade from #{commit} preserves child state" do
       ebin = Path.expand("_build/upgrade/#{unquote(commit)}/_build/dev/lib/tiebeam/ebin")

@@ -1,4 +1,4 @@
-# Rolling upgrades from the released versions, which `bin/test upgrade` builds.
+# Rolling upgrades from the last release, which `bin/test upgrade` builds.
 defmodule Integration.UpgradeTest do
   use ExUnit.Case
 
@@ -40,7 +40,7 @@ defmodule Integration.UpgradeTest do
         @deadline
       )
 
-  for commit <- ReleasedBuilds.since("44e6c1f") -- ["82f0277"],
+  for commit <- ReleasedBuilds.all(),
       {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
     test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
@@ -88,7 +88,7 @@ defmodule Integration.UpgradeTest do
     end
   end
 
-  for commit <- ReleasedBuilds.since("a5d079c"), size <- 1..3 do
+  for commit <- ReleasedBuilds.all(), size <- 1..3 do
     test "#{size} #{commit} node(s) with a voter range hand over to new ones" do
       count = 1..unquote(size)
       {old, new} = {for(_ <- count, do: Net.name("r")), for(_ <- count, do: Net.name("n"))}
@@ -109,52 +109,6 @@ defmodule Integration.UpgradeTest do
       assert {:ok, "first", _} = RustMember.call(last, {:kv, :get, "first"})
       eventually(fn -> Enum.sort(voters(last)) == Enum.sort(new) end, @deadline)
     end
-  end
-
-  test "new nodes fill the slots of removed voters" do
-    {old, new} = {for(_ <- 1..3, do: Net.name("r")), for(_ <- 1..3, do: Net.name("n"))}
-    start = fn name, program -> start_with(name, program, old ++ new, ["--expect", "3"]) end
-    nodes = for name <- old, do: start.(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"))
-    put(hd(nodes), "first")
-
-    for {node, name} <- Enum.zip(nodes, new) do
-      stop(node)
-      successor = start.(name, RustPeer.program())
-
-      eventually(
-        fn -> match?({:ok, _}, RustMember.call(successor, {:remove_voter, node.node})) end,
-        @deadline
-      )
-
-      await_ready(successor)
-    end
-
-    last = %{node: List.last(new)}
-    assert {:ok, "first", _} = RustMember.call(last, {:kv, :get, "first"})
-    assert Enum.sort(voters(last)) == Enum.sort(new)
-  end
-
-  test "two in-memory voters survive a rolling upgrade" do
-    names = for _ <- 1..2, do: Net.name("r")
-
-    nodes =
-      for name <- names, do: start(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"), names, [])
-
-    put(hd(nodes), "first")
-    third = start(Net.name("n"), RustPeer.program(), names, [])
-
-    for node <- nodes do
-      eventually(
-        fn -> match?({:ok, _}, RustMember.call(third, {:remove_voter, node.node})) end,
-        @deadline
-      )
-
-      stop(node)
-      await_ready(start(node.node, RustPeer.program(), names, []))
-    end
-
-    assert {:ok, "first", _} = RustMember.call(third, {:kv, :get, "first"})
-    assert Enum.sort(voters(third)) == Enum.sort(names)
   end
 
   defp voters(node) do
