@@ -35,8 +35,6 @@ pub(super) struct Outside {
     pub(super) since: Instant,
     /// Whether this node's member ID may have been used in another Raft group.
     has_history: bool,
-    /// The Raft group that this node has left since it started, if any.
-    former_group: Option<u64>,
 }
 
 /// This node's progress towards a persisted bootstrap record. `agreement` has the diagram.
@@ -87,7 +85,6 @@ impl Outside {
         let Stored { founding, restored } = stored;
         Self {
             has_history: founding.is_some(),
-            former_group: None,
             since: Instant::ZERO,
             stage: match founding {
                 None => Stage::Searching,
@@ -109,11 +106,10 @@ impl Outside {
     }
 
     /// A node that leaves its Raft group. That group's data stays on disk until it enters another.
-    pub(super) fn after(state: &State, now: Instant) -> Self {
+    pub(super) fn after(now: Instant) -> Self {
         Self {
             stage: Stage::Searching,
             since: now,
-            former_group: state.record().map(|record| record.group),
             has_history: true,
         }
     }

@@ -135,12 +135,12 @@ impl Group {
                 self.join(record);
             }
             Departure::Forced(entered) => {
-                let mut outside = Outside::after(&self.state, self.cx.now);
+                let mut outside = Outside::after(self.cx.now);
                 bootstrap::persist_entry(&mut self.cx, &mut outside, *entered);
                 self.state = State::Outside(outside);
             }
             Departure::Ended => {
-                self.state = State::Outside(Outside::after(&self.state, self.cx.now));
+                self.state = State::Outside(Outside::after(self.cx.now));
                 self.abandon_group();
                 bootstrap::start_over(&mut self.cx);
             }
@@ -154,7 +154,7 @@ impl Group {
 
     /// Moves from a Raft group that was superseded or has yielded to the one of `record`.
     pub(super) fn join(&mut self, record: Founding) {
-        let mut outside = Outside::after(&self.state, self.cx.now);
+        let mut outside = Outside::after(self.cx.now);
         bootstrap::agree(&mut self.cx, &mut outside, record);
         self.state = State::Outside(outside);
     }

@@ -369,10 +369,10 @@ fn promise(cx: &mut Context, outside: &mut Outside, record: Founding) {
 
 /// Enters a Raft group that exists.
 pub(crate) fn agree(cx: &mut Context, outside: &mut Outside, record: Founding) {
-    // This node may have voted in that group before, and has forgotten it.
-    let needs_new_id = outside.has_history && !record.configuration.votes(cx.member)
-        || outside.former_group == Some(record.group)
-        || cx.member != cx.original_member;
+    // This node may have voted in that group before, and has forgotten it. Only a pending promise
+    // to that group shows that it has not.
+    let is_promised = promised(&outside.stage).is_some_and(|own| own.group == record.group);
+    let needs_new_id = outside.has_history && !is_promised || cx.member != cx.original_member;
     let restored = match needs_new_id {
         true => Restored::default(),
         false => origin::initial_state(cx, &record),

@@ -3,6 +3,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use super::super::life_cycle::Departure;
 use super::net::{Net, Recorded, get, named_voters, node, put, text};
 use crate::leadership::group::{Answer, Command, Condition, Missing, Read, Report, Voters};
 use crate::notice::Notice;
@@ -286,4 +287,26 @@ fn group_survives_full_restart() {
         text(net.call('c', get("k", Read::Linear))),
         Some("v".into())
     );
+}
+
+/// Its log and its vote in the first group were deleted when it entered the second.
+#[test]
+fn initial_voter_returns_from_another_group_as_a_new_member() {
+    let (mut net, leader) = Net::with_leader("abc");
+    let [voter, _] = super::net::followers(leader);
+    let first_id = net.group(voter).cx.member;
+    net.isolate(voter);
+    for voters in [Voters::Expect(1), named_voters("abc")] {
+        net.with_group(voter, |group, _| {
+            group.cx.voters = voters;
+            group.leave_group(Departure::Ended);
+        });
+        net.pass(2_000);
+    }
+    net.heal();
+    net.until("it has joined", |net| {
+        net.group(voter).hears_leader().then_some(())
+    });
+    assert_eq!(groups(&net).len(), 1);
+    assert_ne!(net.group(voter).cx.member, first_id);
 }
