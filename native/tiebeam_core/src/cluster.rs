@@ -774,13 +774,6 @@ impl<'a> View<'a> {
         self.group?.witness_status()
     }
 
-    /// Increases whenever this node discards its replica to join another Raft group. All watches
-    /// have then ended, because revisions of two groups are unrelated.
-    #[deprecated(note = "use `Cluster::ended_watches`")]
-    pub fn replica_generation(&self) -> u64 {
-        self.group.map_or(0, Group::replica_generation)
-    }
-
     /// This node's session lease. Publish it before performing the effects of [`Cluster::ready`].
     pub fn session_lease(&self) -> SessionLease {
         self.group.map(Group::session_lease).unwrap_or_default()

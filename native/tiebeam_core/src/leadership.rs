@@ -43,8 +43,6 @@ pub use raft::chunks::MAX_SNAPSHOT_BYTES;
 pub use raft::codec::{DecodeError, MAX_MESSAGE_BYTES};
 pub use raft::configuration::{Configuration, ConfigurationError, MAX_MEMBERS, MAX_VOTERS};
 pub use raft::consensus::{Consensus, Effect, Refusal, RequestId, Role, Standing, Status};
-#[allow(deprecated)]
-pub use raft::entry::Term;
 pub use raft::entry::{
     Entry, HardState, Index, MAX_COMMAND_BYTES, MemberId, Payload, PersistToken, RaftTerm,
 };

@@ -5,8 +5,7 @@
 //! in a GenServer behind a NIF, and in a simulator with many nodes on a virtual clock.
 //!
 //! **This crate is internal to Tiebeam.** Applications use `tiebeam_node`, which re-exports the
-//! types that they need. The items documented here keep working. New items that only the drivers
-//! need are hidden from this documentation, and can change in any release.
+//! types that they need. Everything else can change in any release.
 //!
 //! # The driver's contract
 //!
@@ -82,7 +81,6 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod action;
 mod activity;
 mod bytes;
 mod call_id;
@@ -108,8 +106,6 @@ mod setting;
 mod time;
 mod timers;
 
-#[allow(deprecated)]
-pub use action::Action;
 pub use activity::Activity;
 pub use bytes::DecodeError;
 pub use call_id::CallId;

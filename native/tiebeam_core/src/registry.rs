@@ -57,7 +57,6 @@ mod local;
 mod log;
 mod message;
 pub mod name;
-mod output;
 mod packed_map;
 mod prefixes;
 mod purge;
@@ -105,8 +104,6 @@ pub use items::MAX_ENTRIES;
 pub use key::{Key, MAX_META_BYTES, MAX_NAME_BYTES, MAX_PID_BYTES, MAX_SCOPE_BYTES, What};
 pub use log::MAX_LOG;
 pub use message::Malformed;
-#[allow(deprecated)]
-pub use output::{Output, Outputs};
 #[doc(hidden)]
 pub use purge::PurgeBatch;
 pub use resolver::Keep;
@@ -284,10 +281,10 @@ impl Registry {
 
     /// Reports that a node with a registry is alive and reachable. A different creation retires the
     /// previous instance.
-    pub fn up(&mut self, now: Instant, node: &NodeName, creation: u32, ready: &mut impl Outputs) {
+    pub fn up(&mut self, now: Instant, node: &NodeName, creation: u32, ready: &mut Ready) {
         self.now = self.now.max(now);
         if *node != self.me {
-            ready.with(|ready| self.peer_up(node, creation, ready));
+            self.peer_up(node, creation, ready);
         }
     }
 
@@ -299,84 +296,64 @@ impl Registry {
     }
 
     /// Reports that a node has departed. Its rows are removed from the table immediately.
-    pub fn down(
-        &mut self,
-        now: Instant,
-        node: &NodeName,
-        departure: Departure,
-        ready: &mut impl Outputs,
-    ) {
+    pub fn down(&mut self, now: Instant, node: &NodeName, departure: Departure, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.peer_down(node, departure, ready));
+        self.peer_down(node, departure, ready);
     }
 
     /// Reports a new connection to a node. If the node was never reported down, the registry
     /// immediately requests any missed operations.
-    pub fn connected(&mut self, now: Instant, node: &NodeName, ready: &mut impl Outputs) {
+    pub fn connected(&mut self, now: Instant, node: &NodeName, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.peer_connected(node, ready));
+        self.peer_connected(node, ready);
     }
 
     /// Handles a message from a peer's registry. Ignored unless that peer is up.
-    pub fn received(
-        &mut self,
-        now: Instant,
-        from: &NodeName,
-        bytes: &[u8],
-        ready: &mut impl Outputs,
-    ) {
+    pub fn received(&mut self, now: Instant, from: &NodeName, bytes: &[u8], ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| match message::decode(bytes) {
+        match message::decode(bytes) {
             Ok(message) => self.handle_message(from, message, ready),
             Err(reason) => ready.notices.push(Notice::Ignored {
                 from: from.clone(),
                 why: Why::MalformedEntry(reason),
             }),
-        });
+        }
     }
 
     /// Handles a local command. It gets exactly one reply, possibly in a later step.
-    pub fn asked(
-        &mut self,
-        now: Instant,
-        call: CallId,
-        command: Command,
-        ready: &mut impl Outputs,
-    ) {
+    pub fn asked(&mut self, now: Instant, call: CallId, command: Command, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.command(call, command, ready));
+        self.command(call, command, ready);
     }
 
     /// Reports that a local process exited. Has no effect if the process has no entries.
-    pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>, ready: &mut impl Outputs) {
+    pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.on_process_exit(pid, ready));
+        self.on_process_exit(pid, ready);
     }
 
     /// Handles the reply to [`Question::Check`](crate::Question::Check).
-    pub fn checked(&mut self, now: Instant, id: u64, alive: bool, ready: &mut impl Outputs) {
+    pub fn checked(&mut self, now: Instant, id: u64, alive: bool, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.process_checked(id, alive, ready));
+        self.process_checked(id, alive, ready);
     }
 
     /// Handles the result of [`Task::Resolve`]. A late result is ignored.
-    pub fn resolved(&mut self, now: Instant, id: u64, keep: Keep, ready: &mut impl Outputs) {
+    pub fn resolved(&mut self, now: Instant, id: u64, keep: Keep, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.verdict(id, keep, ready));
+        self.verdict(id, keep, ready);
     }
 
     /// Fires due timers, and flushes pending work at the end of the driver's turn.
-    pub fn wake(&mut self, now: Instant, ready: &mut impl Outputs) {
+    pub fn wake(&mut self, now: Instant, ready: &mut Ready) {
         self.now = self.now.max(now);
-        ready.with(|ready| {
-            while let Some(timer) = self.timers.take_due(self.now) {
-                self.due(timer, ready);
-            }
-            self.purge_exited(ready);
-            self.continue_purge();
-            self.sweep(ready);
-            self.flush(ready);
-        });
+        while let Some(timer) = self.timers.take_due(self.now) {
+            self.due(timer, ready);
+        }
+        self.purge_exited(ready);
+        self.continue_purge();
+        self.sweep(ready);
+        self.flush(ready);
     }
 
     fn due(&mut self, timer: Timer, ready: &mut Ready) {

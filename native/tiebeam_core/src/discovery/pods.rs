@@ -46,14 +46,6 @@ pub trait Json: Sized {
     fn elements(&self) -> Vec<Self>;
     /// Returns the value if it is a string.
     fn text(&self) -> Option<String>;
-    /// Whether this is `false`.
-    #[deprecated(
-        since = "0.2.0",
-        note = "pods are listed whether or not they are ready"
-    )]
-    fn is_false(&self) -> bool {
-        false
-    }
 }
 
 /// The annotation and value with which Kubernetes marks truncated endpoints.

@@ -133,8 +133,6 @@ use voters::VoterManager;
 use witness::Witness;
 use writes::{Purpose, Writes};
 
-#[allow(deprecated)]
-pub use crate::action::Output;
 pub(crate) use bootstrap::{Announced, Evidence, Hold, Patience};
 pub(crate) use client::holder_node;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
@@ -729,11 +727,6 @@ impl Group {
 
     pub(crate) fn patience(&self) -> Patience {
         bootstrap::patience(&self.cx, &self.state)
-    }
-
-    /// See [`View::replica_generation`](crate::View::replica_generation).
-    pub(crate) fn replica_generation(&self) -> u64 {
-        self.cx.copy.generation
     }
 
     /// The other voters and the longest round trip that the timeouts allow, if this node votes.

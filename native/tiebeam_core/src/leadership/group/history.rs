@@ -34,7 +34,6 @@ pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {
     cx.logged.clear();
     cx.copy.watches.end_if(|_prefix| true);
     cx.copy.applied = LogIndex(0);
-    cx.copy.generation += 1;
     install(cx, client, Machine::new(), LogIndex(0));
     cx.timers.cancel(&Timer::Tick);
     client.serve_reads(cx);

@@ -19,8 +19,6 @@ pub(super) struct MachineCopy {
     /// Index of the last applied entry, whether or not it was a command.
     pub(super) applied: LogIndex,
     pub(super) watches: Watches,
-    /// How often this node has discarded its replica to join another Raft group.
-    pub(super) generation: u64,
 }
 
 impl MachineCopy {
@@ -29,7 +27,6 @@ impl MachineCopy {
             machine: Machine::new(),
             applied: LogIndex(0),
             watches: Watches::default(),
-            generation: 0,
         }
     }
 

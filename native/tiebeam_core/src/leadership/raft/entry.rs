@@ -15,10 +15,6 @@ pub type Index = u64;
 /// A Raft term, starting at 1. Each term has at most one leader (3.4).
 pub type RaftTerm = u64;
 
-/// Deprecated alias of [`RaftTerm`].
-#[deprecated(note = "use `RaftTerm`, to avoid confusion with Erlang terms")]
-pub type Term = u64;
-
 /// Identifies a Raft member for the lifetime of its persisted state. A member that loses that state
 /// returns with a new ID, because it may have voted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
