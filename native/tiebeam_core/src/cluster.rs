@@ -26,7 +26,7 @@ use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::Index;
-use crate::leadership::group::{self, ClaimEvent, Group, Request, RequestOptions, SessionLease};
+use crate::leadership::group::{self, Group, Request, RequestOptions, SessionLease};
 use crate::membership::message::{self, Body};
 use crate::membership::{Health, Kind, Member, Membership, Metrics, Status};
 use crate::notice::{Notice, Why};
@@ -47,9 +47,6 @@ pub use listing::Contact;
 /// Maximum number of a departed node's entries to remove in the current step. Removing this many
 /// takes under half a millisecond.
 const FEW_ENTRIES: usize = 250;
-
-/// Maximum number of diagnostics to buffer if the driver does not drain them.
-const MAX_DIAGNOSTICS: usize = 1024;
 
 /// The state machine of one cluster member. See the [crate documentation](crate) for the driver
 /// contract.
@@ -78,7 +75,6 @@ pub struct Cluster {
     latency: Latency,
     unresponsive: Unresponsive,
     broken_link: BrokenLink,
-    diagnostics: Vec<Diagnostic>,
     activity: ActivityLog,
 }
 
@@ -126,7 +122,6 @@ impl Cluster {
             latency: Latency::default(),
             unresponsive: Unresponsive::new(),
             broken_link: BrokenLink::default(),
-            diagnostics: Vec::new(),
             activity: ActivityLog::default(),
             membership: Membership::new(config),
         })
@@ -400,6 +395,10 @@ impl Cluster {
         if let Some(group) = &mut self.group {
             ready.append(group.ready());
         }
+        self.registry.drain_purges(&mut ready);
+        ready.diagnostics.extend(self.membership.warning.take());
+        let activity = self.activity.take().into_iter();
+        ready.diagnostics.extend(activity.map(Diagnostic::Activity));
         // A message to an unconnected node only triggers a dial, so drop it while that node is in
         // backoff or unlisted.
         ready.messages.retain(|(to, _)| {
@@ -407,14 +406,6 @@ impl Cluster {
                 && self.may_dial(to)
         });
         ready
-    }
-
-    /// Takes the changes to local claims that belong to the last [`Cluster::ready`]. Pass them to
-    /// the watchdog after its reports of lost claims, and before its replies.
-    pub fn lease_updates(&mut self) -> Vec<group::LeaseUpdate> {
-        self.group
-            .as_mut()
-            .map_or_else(Vec::new, Group::lease_updates)
     }
 
     /// Handles an expiry that the watchdog has reported to the holders. Follow it with
@@ -425,50 +416,11 @@ impl Cluster {
         }
     }
 
-    /// Drains the notifications for the holders of retained claims. Deliver them after the effects
-    /// of [`Cluster::ready`].
-    pub fn claim_events(&mut self) -> Vec<ClaimEvent> {
-        self.group
-            .as_mut()
-            .map_or_else(Vec::new, Group::claim_events)
-    }
-
-    /// Takes the watches that have ended, because this node has moved to another Raft group. Notify
-    /// their owners after the reports of [`Cluster::ready`], and before its replies.
-    #[doc(hidden)]
-    pub fn ended_watches(&mut self) -> Vec<crate::leadership::machine::WatchId> {
-        self.group
-            .as_mut()
-            .map_or_else(Vec::new, Group::ended_watches)
-    }
-
-    /// Takes the next keys of large purges. Apply them after the table changes of
-    /// [`Cluster::ready`].
-    #[doc(hidden)]
-    pub fn purge_batches(&mut self) -> Vec<registry::PurgeBatch> {
-        self.registry.purge_batches()
-    }
-
-    /// Takes the next call to the [witness](group::Policy::witness_timeout). Perform it after the
-    /// effects of [`Cluster::ready`].
-    pub fn witness_call(&mut self) -> Option<group::WitnessCall> {
-        self.group.as_mut()?.witness_call()
-    }
-
-    /// Handles the result of a [`Cluster::witness_call`]. Follow it with [`Event::Woke`].
+    /// Handles the result of a [witness call](Ready::witness_calls). Follow it with [`Event::Woke`].
     pub fn witness_replied(&mut self, now: Instant, id: u64, reply: group::WitnessReply) {
         if let Some(group) = &mut self.group {
             group.witness_replied(self.now.max(now), id, reply);
         }
-    }
-
-    /// Drains the log messages accumulated since the last call.
-    pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
-        let mut diagnostics = core::mem::take(&mut self.diagnostics);
-        diagnostics.extend(self.membership.warning.take());
-        diagnostics.extend(self.group.iter_mut().flat_map(Group::diagnostics));
-        diagnostics.extend(self.activity.take().into_iter().map(Diagnostic::Activity));
-        diagnostics
     }
 
     fn has_left(&self) -> bool {
@@ -476,13 +428,11 @@ impl Cluster {
     }
 
     fn log(&mut self, diagnostic: Diagnostic) {
-        if self.diagnostics.len() < MAX_DIAGNOSTICS {
-            self.diagnostics.push(diagnostic);
-        }
+        self.ready.diagnostics.push(diagnostic);
     }
 
     /// Whether a departed node's rows are yet to be reported, in table changes or
-    /// [batches](Cluster::purge_batches). The notice of its departure does not wait for them.
+    /// [batches](Ready::purge_batches). The notice of its departure does not wait for them.
     #[doc(hidden)]
     pub fn is_purging(&self) -> bool {
         self.phase != Phase::Left && (!self.departed.is_empty() || self.registry.is_purging())

@@ -18,7 +18,7 @@ const UNREACHED_ADVICE: &str = "check the connection, or remove what is not part
 const EXPORT_ADVICE: &str = "export the keys with `tiebeam kv NODE export --local FILE` or \
     `Tiebeam.KV.export(cluster, consistency: :local)`";
 
-/// A message for the log, from [`Cluster::diagnostics`](crate::Cluster::diagnostics).
+/// A message for the log, from [`Ready::diagnostics`](crate::Ready::diagnostics).
 ///
 /// Unlike a [`Notice`](crate::Notice), it needs no handling: drivers log its `Display` text,
 /// with [`event`](Self::event), [`node`](Self::node) and [`term`](Self::term) as metadata. If there

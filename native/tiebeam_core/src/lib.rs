@@ -32,10 +32,9 @@
 //!    way, the driver reports [`Event::Disconnected`] as usual.
 //! 8. The driver represents the liveness of its host process, so it must not keep running when the
 //!    rest of the node is unresponsive. Both drivers run alongside their node's workload.
-//! 9. The driver logs [`Cluster::diagnostics`], and reports discovered nodes, and nodes that are
-//!    not running, to [`Cluster::contact`].
+//! 9. The driver reports discovered nodes, and nodes that are not running, to [`Cluster::contact`].
 //! 10. The driver has a watchdog, which notifies the holders of claims when a lease ends, even if
-//!     the driver has stalled. See [`Cluster::lease_updates`] and [`Cluster::lease_expired`].
+//!     the driver has stalled. See [`Ready::lease_updates`] and [`Cluster::lease_expired`].
 //!
 //! # Two nodes
 //!

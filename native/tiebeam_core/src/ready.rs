@@ -5,10 +5,12 @@ use alloc::vec::Vec;
 
 use crate::call_id::CallId;
 use crate::command::Answer;
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::group;
+use crate::leadership::machine::WatchId;
 use crate::notice::Notice;
-use crate::registry::{Change, Entry, Key, Loss};
+use crate::registry::{Change, Entry, Key, Loss, PurgeBatch};
 use crate::time::Duration;
 
 /// Effects for the driver to perform in field order, and in list order within each field.
@@ -18,12 +20,19 @@ use crate::time::Duration;
 /// transfers leadership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ready {
+    /// Messages for the log. A reply may end the program, so they come first.
+    pub diagnostics: Vec<Diagnostic>,
     /// Local queries. The driver replies immediately, with events in the same turn.
     pub questions: Vec<Question>,
     /// Changes to the registry table that callers read. Each is also an event for users.
     pub names: Vec<Change>,
     /// Reports from the Raft group.
     pub reports: Vec<group::Report>,
+    /// Watches that have ended, because the revisions that they reported no longer apply. The
+    /// driver notifies their owners.
+    pub ended_watches: Vec<WatchId>,
+    /// Changes to local claims, for the driver's watchdog.
+    pub lease_updates: Vec<group::LeaseUpdate>,
     /// Disk writes. Acknowledge each with [`Event::Persisted`](crate::Event::Persisted), which is
     /// cumulative. A driver without a disk acknowledges immediately, and uses a new
     /// [`MemberId`](crate::leadership::MemberId) at each start.
@@ -38,41 +47,67 @@ pub struct Ready {
     pub notices: Vec<Notice>,
     /// Replies to [`Event::Asked`](crate::Event::Asked).
     pub answers: Vec<(CallId, Answer)>,
+    /// The next keys of large purges. Deleting their rows is slow, so messages and replies come
+    /// first.
+    pub purge_batches: Vec<PurgeBatch>,
+    /// Notifications for the holders of retained claims.
+    pub claim_events: Vec<group::ClaimEvent>,
+    /// Calls to the [witness](group::Policy::witness_timeout). Report each result to
+    /// [`Cluster::witness_replied`](crate::Cluster::witness_replied).
+    pub witness_calls: Vec<group::WitnessCall>,
 }
 
 impl Ready {
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
         let Self {
+            diagnostics,
             questions,
             names,
             reports,
+            ended_watches,
+            lease_updates,
             writes,
             messages,
             tasks,
             notices,
             answers,
+            purge_batches,
+            claim_events,
+            witness_calls,
         } = self;
-        questions.is_empty()
+        diagnostics.is_empty()
+            && questions.is_empty()
             && names.is_empty()
             && reports.is_empty()
+            && ended_watches.is_empty()
+            && lease_updates.is_empty()
             && writes.is_empty()
             && messages.is_empty()
             && tasks.is_empty()
             && notices.is_empty()
             && answers.is_empty()
+            && purge_batches.is_empty()
+            && claim_events.is_empty()
+            && witness_calls.is_empty()
     }
 
     /// Appends the effects of later events in the same turn.
     pub fn append(&mut self, mut other: Self) {
+        self.diagnostics.append(&mut other.diagnostics);
         self.questions.append(&mut other.questions);
         self.names.append(&mut other.names);
         self.reports.append(&mut other.reports);
+        self.ended_watches.append(&mut other.ended_watches);
+        self.lease_updates.append(&mut other.lease_updates);
         self.writes.append(&mut other.writes);
         self.messages.append(&mut other.messages);
         self.tasks.append(&mut other.tasks);
         self.notices.append(&mut other.notices);
         self.answers.append(&mut other.answers);
+        self.purge_batches.append(&mut other.purge_batches);
+        self.claim_events.append(&mut other.claim_events);
+        self.witness_calls.append(&mut other.witness_calls);
     }
 }
 

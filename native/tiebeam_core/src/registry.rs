@@ -104,7 +104,6 @@ pub use items::MAX_ENTRIES;
 pub use key::{Key, MAX_META_BYTES, MAX_NAME_BYTES, MAX_PID_BYTES, MAX_SCOPE_BYTES, What};
 pub use log::MAX_LOG;
 pub use message::Malformed;
-#[doc(hidden)]
 pub use purge::PurgeBatch;
 pub use resolver::Keep;
 

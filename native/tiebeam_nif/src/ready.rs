@@ -1,8 +1,7 @@
 //! Encodes the core's effects as one list of Elixir terms, in execution order.
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
-use tiebeam_core::leadership::group::{LeaseUpdate, Readiness, Report, SessionLease};
-use tiebeam_core::leadership::machine::WatchId;
+use tiebeam_core::leadership::group::{Readiness, Report, SessionLease};
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
 use crate::backlog::{self, Backlog, CHUNK};
@@ -48,13 +47,14 @@ pub(crate) fn drain<'a>(
     requested: &Requested<'_>,
 ) -> NifResult<Vec<Term<'a>>> {
     let ready = cluster.ready();
+    let after = Published::from_cluster(cluster);
     if ready.names.len() + ready.reports.len() + ready.answers.len() + ready.tasks.len()
         <= 2 * CHUNK
     {
-        return encode(env, cluster, ready, before, requested);
+        return encode(env, ready, before, after, requested);
     }
     let backlog = Backlog::new(|env| {
-        let effects = encode(env, cluster, ready, before, requested)?;
+        let effects = encode(env, ready, before, after, requested)?;
         let is_names = |term: &Term<'_>| matches!(term.decode::<(Atom, Term<'_>)>(), Ok((tag, _)) if tag == atoms::names());
         let runs = effects.split_inclusive(is_names);
         Ok(runs
@@ -67,57 +67,46 @@ pub(crate) fn drain<'a>(
 
 fn encode<'a>(
     env: Env<'a>,
-    cluster: &mut Cluster,
     ready: Ready,
     before: Published,
+    after: Published,
     requested: &Requested<'_>,
 ) -> NifResult<Vec<Term<'a>>> {
-    let after = Published::from_cluster(cluster);
-    let ended = cluster.ended_watches();
-    let mut list = terms(env, ready, &ended, &cluster.lease_updates(), requested)?;
-    let batches = cluster.purge_batches();
-    // A purge may also begin and end within the step.
-    let has_purge = before.purging || after.purging || !batches.is_empty();
-    if has_purge && !before.purging {
-        list.insert(0, (atoms::purging(), true).encode(env));
-    }
-    if after.lease != before.lease {
-        list.insert(0, leadership::session_lease(env, after.lease));
-    }
-    if after.lagging != before.lagging {
-        list.push(leadership::lagging(env, after.lagging));
-    }
-    for batch in batches {
-        list.push((atoms::names(), vec![registry::purge_batch(env, &batch)?]).encode(env));
-    }
-    if has_purge && !after.purging {
-        list.push((atoms::purging(), false).encode(env));
-    }
-    for event in cluster.claim_events() {
-        list.push(leadership::claim_event(env, &event)?);
-    }
-    list.extend(cluster.witness_call().map(|call| witness::call(env, call)));
-    for message in cluster.diagnostics() {
-        list.push(diagnostic(env, &message)?);
-    }
-    Ok(list)
-}
-
-fn terms<'a>(
-    env: Env<'a>,
-    ready: Ready,
-    ended: &[WatchId],
-    leases: &[LeaseUpdate],
-    requested: &Requested<'_>,
-) -> NifResult<Vec<Term<'a>>> {
+    let Ready {
+        diagnostics,
+        questions,
+        names,
+        reports,
+        ended_watches,
+        lease_updates,
+        writes,
+        messages,
+        tasks,
+        notices,
+        answers,
+        purge_batches,
+        claim_events,
+        witness_calls,
+    } = ready;
     let mut list = Vec::new();
-    for query in &ready.questions {
+    if after.lease != before.lease {
+        list.push(leadership::session_lease(env, after.lease));
+    }
+    // A purge may also begin and end within the step.
+    let has_purge = before.purging || after.purging || !purge_batches.is_empty();
+    if has_purge && !before.purging {
+        list.push((atoms::purging(), true).encode(env));
+    }
+    for message in &diagnostics {
+        list.push(diagnostic(env, message)?);
+    }
+    for query in &questions {
         list.push(match query {
             Question::Sample { node } => (atoms::sample(), node_atom(env, node)?).encode(env),
             Question::Check { id, pid } => (atoms::check(), id, binary(env, pid)).encode(env),
         });
     }
-    for changes in backlog::split(&ready.names) {
+    for changes in backlog::split(&names) {
         let mut names = Vec::with_capacity(changes.len());
         for change in changes {
             names.extend(registry::change(env, change, requested)?);
@@ -126,31 +115,31 @@ fn terms<'a>(
             list.push((atoms::names(), names).encode(env));
         }
     }
-    for report in &ready.reports {
+    for report in &reports {
         list.push(leadership::report(env, report)?);
         if matches!(report, Report::Readiness(Readiness::Ready)) {
             list.push(leadership::caught_up(env));
         }
     }
-    if !ended.is_empty() {
-        list.push(leadership::unwatched(env, ended));
+    if !ended_watches.is_empty() {
+        list.push(leadership::unwatched(env, &ended_watches));
     }
-    if !leases.is_empty() {
-        list.push(watchdog::updates(env, leases));
+    if !lease_updates.is_empty() {
+        list.push(watchdog::updates(env, &lease_updates));
     }
-    for disk in ready.writes {
+    for disk in writes {
         list.push(leadership::persist(env, disk));
     }
-    for (to, bytes) in &ready.messages {
+    for (to, bytes) in &messages {
         list.push((atoms::send(), node_atom(env, to)?, binary(env, bytes)).encode(env));
     }
-    for task in &ready.tasks {
+    for task in &tasks {
         list.extend(self::task(env, task)?);
     }
-    for notice in &ready.notices {
+    for notice in &notices {
         list.push((atoms::notify(), terms::notice(env, notice)?).encode(env));
     }
-    for (call, reply) in &ready.answers {
+    for (call, reply) in &answers {
         let term = || terms::encode_reply(env, reply);
         match requested.claimed(env, *call) {
             None => list.push((atoms::answer(), call.0, term()?).encode(env)),
@@ -159,6 +148,23 @@ fn terms<'a>(
             Some(row) => list.push((atoms::unclaimed(), row, term()?).encode(env)),
         }
     }
+    if after.lagging != before.lagging {
+        list.push(leadership::lagging(env, after.lagging));
+    }
+    for batch in &purge_batches {
+        list.push((atoms::names(), vec![registry::purge_batch(env, batch)?]).encode(env));
+    }
+    if has_purge && !after.purging {
+        list.push((atoms::purging(), false).encode(env));
+    }
+    for event in &claim_events {
+        list.push(leadership::claim_event(env, event)?);
+    }
+    list.extend(
+        witness_calls
+            .into_iter()
+            .map(|call| witness::call(env, call)),
+    );
     Ok(list)
 }
 

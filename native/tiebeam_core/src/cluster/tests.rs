@@ -142,12 +142,13 @@ fn purge_is_pending_from_the_notice_to_the_last_batch() {
             command: Command::Leave,
         };
         let mut purged = |b: &mut Cluster, event| {
-            for change in step(b, 7, event).names {
+            let ready = step(b, 7, event);
+            for change in ready.names {
                 if let Change::Purged { keys, .. } = change {
                     remaining -= keys.len();
                 }
             }
-            for batch in b.purge_batches() {
+            for batch in ready.purge_batches {
                 remaining -= batch.keys.len();
             }
             remaining == 0

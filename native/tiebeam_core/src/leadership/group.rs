@@ -109,7 +109,6 @@ use super::raft::entry::{Index, PersistToken};
 use super::raft::mutation::{Mutation, Mutations};
 use super::raft::replica::Replica;
 use crate::call_id::CallId;
-use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::ready::Ready;
@@ -261,7 +260,6 @@ impl Group {
             logged: Logged::default(),
             last_reported: LastReported::default(),
             ready: Ready::default(),
-            diagnostics: Vec::new(),
             mutations: Mutations::NONE,
         };
         let voters = VoterManager::new(&cx, &stored);
@@ -596,12 +594,13 @@ impl Group {
             },
         );
         self.client.finish_turn();
-        core::mem::take(&mut self.cx.ready)
-    }
-
-    /// See [`Cluster::lease_updates`](crate::Cluster::lease_updates).
-    pub fn lease_updates(&mut self) -> Vec<LeaseUpdate> {
-        self.client.take_lease_updates()
+        Ready {
+            ended_watches: self.cx.copy.watches.take_ended(),
+            lease_updates: self.client.take_lease_updates(),
+            claim_events: self.client.take_events(),
+            witness_calls: self.take_witness_call().into_iter().collect(),
+            ..core::mem::take(&mut self.cx.ready)
+        }
     }
 
     /// See [`Cluster::lease_expired`](crate::Cluster::lease_expired).
@@ -620,19 +619,9 @@ impl Group {
         }
     }
 
-    /// Takes the notifications for the holders of retained claims. Deliver them after the effects
-    /// of [`Group::ready`].
-    pub fn claim_events(&mut self) -> Vec<ClaimEvent> {
-        self.client.take_events()
-    }
-
     /// Whether this node's disk has stalled while the Raft group commits without it.
     pub fn is_disk_stalled(&self) -> bool {
         self.cx.disk.is_bypassed()
-    }
-
-    pub(crate) fn diagnostics(&mut self) -> Vec<Diagnostic> {
-        core::mem::take(&mut self.cx.diagnostics)
     }
 
     /// Appends the pending effects to `ready`. Most events produce none.

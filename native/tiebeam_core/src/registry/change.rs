@@ -53,8 +53,8 @@ pub enum Change {
         /// The reason.
         departure: Departure,
         /// Keys of all possibly affected rows, which saves the driver a table scan. Some may now
-        /// map to another owner's row. Empty if there are many: they then follow in batches, from
-        /// `Cluster::purge_batches`.
+        /// map to another owner's row. Empty if there are many: they then follow in
+        /// [`Ready::purge_batches`](crate::Ready::purge_batches).
         keys: Vec<Key>,
     },
 }

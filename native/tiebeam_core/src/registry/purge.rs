@@ -26,8 +26,6 @@ const BATCH_FACTOR: usize = 8;
 /// Keys for a [`Change::Purged`] that had none. The driver deletes those of the rows that belong to
 /// `node`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct PurgeBatch {
     /// The purged owner.
     pub node: NodeName,
@@ -77,16 +75,16 @@ impl Purges {
 }
 
 impl Registry {
-    /// Takes the next keys of large purges. Apply them after all of [`Ready::names`] so far.
-    #[doc(hidden)]
-    pub fn purge_batches(&mut self) -> Vec<PurgeBatch> {
+    /// Moves the next keys of large purges to `ready`. Call it last, because the keys of rows that
+    /// have returned since are left out.
+    pub(crate) fn drain_purges(&mut self, ready: &mut Ready) {
         let mut batches = core::mem::take(&mut self.purges.batches);
         for batch in &mut batches {
             if let Some(slot) = self.peers.get(&batch.node).and_then(|peer| peer.slot) {
                 batch.keys.retain(|key| !self.has_row_of(slot, key));
             }
         }
-        batches
+        ready.purge_batches.append(&mut batches);
     }
 
     /// Whether a purge has further batches.

@@ -238,58 +238,63 @@ impl Driver {
             }
             // A node's names must be gone when subscribers learn of its departure.
             self.core.purge_departed(now);
-            for diagnostic in self.core.diagnostics() {
-                diagnostics::log(&diagnostic);
-            }
             let ready = self.core.ready();
             // Update the health first, so that it is current when subscribers get an event.
             self.status.set(CoreStatus::from_core(&self.core));
             self.leadership.replica.publish(&self.core);
             events = self.execute(now, ready, process);
-            self.notify_holders();
-            self.witness_calls.start_next(&self.node, &mut self.core);
         }
     }
 
     /// Executes the core's effects in order. Returns the events that they produce synchronously.
     fn execute(&mut self, now: Instant, ready: Ready, process: &Process) -> Vec<Event> {
+        let Ready {
+            diagnostics,
+            questions,
+            names,
+            reports,
+            ended_watches,
+            lease_updates,
+            writes,
+            messages,
+            tasks,
+            notices,
+            answers,
+            purge_batches,
+            claim_events,
+            witness_calls,
+        } = ready;
         let mut events = Vec::new();
         // Update `members` before subscribers are notified.
-        self.members.show(now, &ready.notices, &self.core);
-        for query in ready.questions {
+        self.members.show(now, &notices, &self.core);
+        diagnostics.iter().for_each(diagnostics::log);
+        for query in questions {
             events.push(self.handle_query(query, process));
         }
-        for change in &ready.names {
+        for change in &names {
             self.table(change);
         }
-        for batch in self.core.purge_batches() {
-            self.registry.table.add_purged(batch.keys, batch.is_last);
-        }
-        for report in ready.reports {
+        for report in reports {
             events.extend(self.report(report, process));
         }
-        for watch in self.core.ended_watches() {
+        for watch in ended_watches {
             self.watches.close(watch);
         }
-        self.watchdog.update(self.core.lease_updates());
-        for disk in ready.writes {
+        self.watchdog.update(lease_updates);
+        for disk in writes {
             events.extend(self.writer.write(disk));
         }
-        for (to, bytes) in ready.messages {
+        for (to, bytes) in messages {
             self.send(&to, bytes, process);
         }
-        for task in ready.tasks {
+        for task in tasks {
             self.perform(task, process);
         }
-        for notice in ready.notices {
+        for notice in notices {
             self.notify(notice, process);
         }
         self.watches.wake_slice();
-        if ready
-            .answers
-            .iter()
-            .any(|(_, reply)| *reply == Answer::Left)
-        {
+        if answers.iter().any(|(_, reply)| *reply == Answer::Left) {
             // This node receives no more updates from peers.
             self.registry.table.clear();
             // A Raft replica that already stopped on a disk failure does not report the leave.
@@ -297,7 +302,17 @@ impl Driver {
                 self.leadership.replica.clear();
             }
         }
-        self.calls.reply_all(ready.answers, &self.core);
+        self.calls.reply_all(answers, &self.core);
+        for batch in purge_batches {
+            self.registry.table.add_purged(batch.keys, batch.is_last);
+        }
+        for event in claim_events {
+            self.notify_holder(event);
+        }
+        for call in witness_calls {
+            let cluster = self.core.view().cluster();
+            self.witness_calls.start(&self.node, cluster, call);
+        }
         events
     }
 

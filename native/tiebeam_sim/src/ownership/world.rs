@@ -252,8 +252,6 @@ impl World {
         while let Some((node, output)) = self.cluster.next_output() {
             match output {
                 Output::Ready(ready) => self.on_ready(node, *ready),
-                Output::Claim(event) => self.send(Pid::decode(&event.pid), Message::Claim(event)),
-                Output::Witness(call) => self.call_witness(node, call),
                 Output::Signal(signal) => {
                     let (to, message) = self.in_flight.remove(&signal).expect("it was sent");
                     self.send(to, message);

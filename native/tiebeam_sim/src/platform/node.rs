@@ -358,10 +358,10 @@ impl World {
         let Some(core) = &mut self.nodes[id].core else {
             return Ok(());
         };
-        let (ready, diagnostics, deadline) = (core.ready(), core.diagnostics(), core.deadline());
-        let witness_call = core.witness_call();
+        let ready = core.ready();
+        let deadline = core.deadline();
         let has_left = ready.reports.contains(&Report::Stopped(Stopped::Left));
-        for diagnostic in diagnostics {
+        for diagnostic in ready.diagnostics {
             self.counters.count(diagnostic.event());
             self.trace(id, format_args!("{diagnostic}"));
             if diagnostic.is_warning() {
@@ -409,7 +409,7 @@ impl World {
                 _ => {}
             }
         }
-        if let Some(call) = witness_call {
+        for call in ready.witness_calls {
             self.call_witness(id, call);
         }
         self.check_owner(id)?;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use tiebeam_core::leadership::group::{ClaimEvent, Policy, WitnessCall};
+use tiebeam_core::leadership::group::Policy;
 use tiebeam_core::{Cluster, Instant, Ready, View};
 
 use super::World;
@@ -15,8 +15,6 @@ use crate::plan::{ConfigHook, Plan};
 #[derive(Debug)]
 pub(crate) enum Output {
     Ready(Box<Ready>),
-    Claim(ClaimEvent),
-    Witness(Box<WitnessCall>),
     /// A message from [`World::send_signal`] has arrived.
     Signal(u64),
     Connected(usize),
@@ -38,22 +36,19 @@ impl World {
         };
         // The driver and the application each pick out the requests and tasks that they handle.
         let retained = Ready {
+            diagnostics: take(&mut ready.diagnostics),
             questions: ready.questions.clone(),
             tasks: ready.tasks.clone(),
             names: take(&mut ready.names),
             reports: take(&mut ready.reports),
             writes: take(&mut ready.writes),
             answers: take(&mut ready.answers),
+            claim_events: take(&mut ready.claim_events),
+            witness_calls: take(&mut ready.witness_calls),
             ..Ready::default()
         };
         if !retained.is_empty() {
             outputs.push_back((node, Output::Ready(Box::new(retained))));
-        }
-        if let Some(core) = &mut self.machines[node].core {
-            let events = core.cluster.claim_events().into_iter();
-            outputs.extend(events.map(|event| (node, Output::Claim(event))));
-            let call = core.cluster.witness_call();
-            outputs.extend(call.map(|call| (node, Output::Witness(Box::new(call)))));
         }
     }
 

@@ -4,7 +4,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::activity::Activity;
-use crate::cluster::MAX_DIAGNOSTICS;
 use crate::time::{Duration, Instant};
 
 /// Maximum number of messages per topic and [`WINDOW`]: enough for a rolling restart of 15 nodes.
@@ -26,7 +25,7 @@ impl RateLimit {
         let (_, count) = self.windows.entry(topic(&activity)).or_insert((now, 0));
         *count += 1;
         if *count <= MAX_MESSAGES {
-            pass(&mut self.admitted, activity);
+            self.admitted.push(activity);
         }
     }
 
@@ -36,7 +35,7 @@ impl RateLimit {
             let open = now.since(*start) < WINDOW;
             if !open && *count > MAX_MESSAGES {
                 let count = *count - MAX_MESSAGES;
-                pass(&mut self.admitted, Activity::Suppressed { topic, count });
+                self.admitted.push(Activity::Suppressed { topic, count });
             }
             open
         });
@@ -44,12 +43,6 @@ impl RateLimit {
 
     pub(super) fn take(&mut self) -> Vec<Activity> {
         core::mem::take(&mut self.admitted)
-    }
-}
-
-fn pass(admitted: &mut Vec<Activity>, activity: Activity) {
-    if admitted.len() < MAX_DIAGNOSTICS {
-        admitted.push(activity);
     }
 }
 

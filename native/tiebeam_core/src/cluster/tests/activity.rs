@@ -118,16 +118,17 @@ fn duplicate_warnings(instances: &[(u32, u64)], order: &[usize]) -> usize {
     let mut instances: Vec<Cluster> = instances.iter().map(start).collect();
     let connected = |to| Event::Connected { to, visible: true };
     let disconnected = |from| Event::Disconnected { from };
+    let mut logged = Vec::new();
     for (millis, index) in (100..).step_by(100).zip(order) {
         let instance = &mut instances[*index];
         let hello = step(instance, millis, connected(a.clone()));
         observer.handle(Instant::from_millis(millis), connected(x.clone()));
-        exchange(instance, &mut observer, millis, hello);
+        let [_, mut ready] = exchange(instance, &mut observer, millis, hello);
         step(instance, millis, disconnected(a.clone()));
-        step(&mut observer, millis, disconnected(x.clone()));
+        ready.append(step(&mut observer, millis, disconnected(x.clone())));
+        logged.append(&mut ready.diagnostics);
     }
     let warning = Diagnostic::Activity(Activity::DuplicateName(x));
-    let logged = observer.diagnostics();
     logged.iter().filter(|line| **line == warning).count()
 }
 

@@ -39,8 +39,8 @@ fn successor(reply: impl Fn(u64) -> WitnessReply) -> Option<u64> {
     while world.now < 60_000 && !accepts_traffic(&mut world, "new@h") {
         world.run(10);
         let now = world.now;
-        let cluster = world.cluster("new@h");
-        if let Some(call) = cluster.witness_call() {
+        if let Some(call) = world.node("new@h").witness_call.take() {
+            let cluster = world.cluster("new@h");
             cluster.witness_replied(Instant::from_millis(now), call.id, reply(now));
         }
     }
@@ -187,8 +187,8 @@ fn run_without_witness(world: &mut World, nodes: &[&str], millis: u64) {
         world.run(10);
         let now = Instant::from_millis(world.now);
         for node in nodes {
-            let cluster = world.cluster(node);
-            if let Some(call) = cluster.witness_call() {
+            if let Some(call) = world.node(node).witness_call.take() {
+                let cluster = world.cluster(node);
                 cluster.witness_replied(now, call.id, WitnessReply::Failed("down".into()));
             }
         }

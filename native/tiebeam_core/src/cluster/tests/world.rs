@@ -45,6 +45,8 @@ pub(super) struct Node {
     pub(super) diagnostics: Vec<Diagnostic>,
     pub(super) activity: Vec<Activity>,
     pub(super) tasks: Vec<Task>,
+    /// The latest call to the witness, until a test takes it.
+    pub(super) witness_call: Option<group::WitnessCall>,
 }
 
 impl World {
@@ -88,6 +90,7 @@ impl World {
             diagnostics: Vec::new(),
             activity: Vec::new(),
             tasks: Vec::new(),
+            witness_call: None,
         };
         self.nodes.insert(name(node), new);
     }
@@ -209,13 +212,15 @@ impl World {
         if cluster.deadline().is_some_and(|at| at <= now) {
             cluster.handle(now, Event::Woke);
         }
-        for diagnostic in cluster.diagnostics() {
+        let mut ready = cluster.ready();
+        for diagnostic in ready.diagnostics.drain(..) {
             match diagnostic {
                 Diagnostic::Activity(activity) => node.activity.push(activity),
                 other => node.diagnostics.push(other),
             }
         }
-        cluster.ready()
+        node.witness_call = ready.witness_calls.pop().or(node.witness_call.take());
+        ready
     }
 
     fn execute(&mut self, local: &str, ready: Ready) {

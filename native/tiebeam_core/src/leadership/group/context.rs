@@ -1,7 +1,6 @@
 //! The state and effects that all parts of a [`Group`](super::Group) share.
 
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use super::bootstrap::Hold;
 use super::client::JobId;
@@ -30,9 +29,6 @@ use crate::random::Random;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
-
-/// Maximum number of diagnostics to buffer if the driver does not drain them.
-const MAX_DIAGNOSTICS: usize = 16;
 
 /// Lent to the client and the voter manager, which cannot reach one another. It holds what outlasts
 /// any one Raft group; the rest belongs to the [`State`](super::state::State).
@@ -74,7 +70,6 @@ pub(super) struct Context {
     pub(super) last_reported: LastReported,
     /// Pending effects for the driver.
     pub(super) ready: Ready,
-    pub(super) diagnostics: Vec<Diagnostic>,
     pub(super) mutations: Mutations,
 }
 
@@ -112,9 +107,7 @@ impl Context {
     }
 
     pub(super) fn log(&mut self, diagnostic: Diagnostic) {
-        if self.diagnostics.len() < MAX_DIAGNOSTICS {
-            self.diagnostics.push(diagnostic);
-        }
+        self.ready.diagnostics.push(diagnostic);
     }
 
     /// Adds a node to the peer table. Returns false if the table is full. Members that are down are

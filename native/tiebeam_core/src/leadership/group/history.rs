@@ -12,22 +12,14 @@
 use alloc::vec::Vec;
 
 use super::Context;
+use super::Timer;
 use super::client::{Client, holder_node, is_singleton};
 use super::machine_copy::MachineCopy;
 use super::position::{LogIndex, Revision};
 use super::report::Report;
 use super::snapshots::install;
-use super::{Group, Timer};
 use crate::leadership::backup::{is_child_key, reset_key};
-use crate::leadership::machine::{Kind, Machine, WatchId};
-
-impl Group {
-    /// See [`Cluster::ended_watches`](crate::Cluster::ended_watches).
-    #[doc(hidden)]
-    pub fn ended_watches(&mut self) -> Vec<WatchId> {
-        self.cx.copy.watches.take_ended()
-    }
-}
+use crate::leadership::machine::{Kind, Machine};
 
 /// Empties the replica and ends its watches, before it follows an unrelated log from the start.
 pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {

@@ -41,7 +41,7 @@ pub struct Policy {
     /// second Raft group, or let a rollout stop the last node of the first. Without voters, the
     /// node accepts traffic immediately.
     pub ready_when_alone: bool,
-    /// Enables the witness, whose [calls](crate::Cluster::witness_call) the driver must perform.
+    /// Enables the witness, whose [calls](crate::Ready::witness_calls) the driver must perform.
     /// The Raft group serves for this long without it, or for a sixth of that with one member. See
     /// [`DEFAULT_WITNESS_TIMEOUT`](super::DEFAULT_WITNESS_TIMEOUT).
     pub witness_timeout: Option<Duration>,

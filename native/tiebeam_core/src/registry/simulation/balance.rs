@@ -59,7 +59,11 @@ pub(super) fn apply(host: &mut Host, change: Change) {
 
 /// The batches of a purge list only rows that are gone.
 pub(super) fn apply_purge_batches(host: &mut Host) {
-    for batch in host.registry.iter_mut().flat_map(Registry::purge_batches) {
+    let mut ready = Ready::default();
+    if let Some(registry) = &mut host.registry {
+        registry.drain_purges(&mut ready);
+    }
+    for batch in ready.purge_batches {
         for key in &batch.keys {
             let row = host.table.get(key);
             assert!(

@@ -75,7 +75,8 @@ impl Survivor {
         }
     }
 
-    fn apply(&mut self, ready: Ready) {
+    fn apply(&mut self, mut ready: Ready) {
+        self.node.registry.drain_purges(&mut ready);
         assert!(ready.names.len() <= MAX_KEYS);
         for change in ready.names {
             match change {
@@ -86,7 +87,7 @@ impl Survivor {
                 other => panic!("{other:?}"),
             }
         }
-        let batches = self.node.registry.purge_batches();
+        let batches = ready.purge_batches;
         assert!(batches.iter().map(|it| it.keys.len()).sum::<usize>() <= MAX_KEYS);
         for batch in batches {
             for key in &batch.keys {

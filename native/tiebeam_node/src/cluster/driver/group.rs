@@ -86,16 +86,14 @@ impl Driver {
         None
     }
 
-    /// Notifies the holders of claims that were suspended or resumed.
-    pub(super) fn notify_holders(&mut self) {
-        for event in self.core.claim_events() {
-            let status = match event.status {
-                ClaimStatus::Resumed => Status::Resumed,
-                _ => Status::Suspended,
-            };
-            let key = (event.kind, event.name);
-            self.watchdog.notify(key, &event.pid, event.token, status);
-        }
+    /// Notifies the holder of a claim that was suspended or resumed.
+    pub(super) fn notify_holder(&mut self, event: group::ClaimEvent) {
+        let status = match event.status {
+            ClaimStatus::Resumed => Status::Resumed,
+            _ => Status::Suspended,
+        };
+        let key = (event.kind, event.name);
+        self.watchdog.notify(key, &event.pid, event.token, status);
     }
 
     /// Builds an internal command whose reply is discarded.

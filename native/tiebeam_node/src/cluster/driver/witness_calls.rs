@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tiebeam_core::Cluster;
-use tiebeam_core::leadership::group::WitnessReply;
+use tiebeam_core::leadership::group::{WitnessCall, WitnessReply};
 use tokio::task::JoinSet;
 
 use crate::cluster::leadership::witness::AnyWitness;
@@ -25,13 +24,12 @@ impl WitnessCalls {
         Self { witness, running }
     }
 
-    /// Starts the core's next call, if it has one.
-    pub(super) fn start_next(&mut self, node: &Node, core: &mut Cluster) {
-        let (Some(witness), Some(call)) = (&self.witness, core.witness_call()) else {
+    pub(super) fn start(&mut self, node: &Node, cluster: &str, call: WitnessCall) {
+        let Some(witness) = &self.witness else {
             return;
         };
         let (id, timeout) = (call.id, std_duration(call.timeout));
-        let reply = caught(witness.call(core.view().cluster(), call.swap));
+        let reply = caught(witness.call(cluster, call.swap));
         let runtime = Arc::clone(node.runtime());
         self.running.spawn(async move {
             let reply = tokio::time::timeout(timeout, runtime.work(reply))

@@ -300,7 +300,10 @@ impl World {
             return;
         }
         if self.plan.is_on_platform() {
-            self.log_diagnostics(node);
+            for diagnostic in ready.diagnostics {
+                self.counters.count(diagnostic.event());
+                self.trace(format_args!("n{node} {diagnostic}"));
+            }
         }
         for query in ready.questions {
             if let Question::Check { id, pid } = query {
@@ -337,13 +340,11 @@ impl World {
                 }
             }
         }
-    }
-
-    fn log_diagnostics(&mut self, node: usize) {
-        let core = self.cluster.core_mut(node);
-        for diagnostic in core.map(|(core, _)| core.diagnostics()).unwrap_or_default() {
-            self.counters.count(diagnostic.event());
-            self.trace(format_args!("n{node} {diagnostic}"));
+        for event in ready.claim_events {
+            self.send(Pid::decode(&event.pid), Message::Claim(event));
+        }
+        for call in ready.witness_calls {
+            self.call_witness(node, Box::new(call));
         }
     }
 

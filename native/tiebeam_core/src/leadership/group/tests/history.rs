@@ -31,10 +31,12 @@ fn delete(key: &str) -> Command {
     }
 }
 
-fn ended(net: &mut Net, name: char) -> Vec<u64> {
-    let mut ended = Vec::new();
-    net.with_group(name, |group, _| ended = group.ended_watches());
-    ended.into_iter().map(|watch| watch.0).collect()
+fn ended(net: &Net, name: char) -> Vec<u64> {
+    let watch = |output: &Recorded| match output {
+        Recorded::WatchEnded(watch) => Some(*watch),
+        _ => None,
+    };
+    net.outputs(name).filter_map(watch).collect()
 }
 
 /// The key, whether it exists, and the revision of each change that a watch has reported.
@@ -139,8 +141,8 @@ fn forced_recovery_ends_only_the_watches_of_undone_keys() {
     done(net.call('d', put("created/key", "lost")));
     force(&mut net, survivor);
 
-    assert_eq!(ended(&mut net, 'd'), [0, 1, 2, 3]);
-    assert_eq!(ended(&mut net, survivor), []);
+    assert_eq!(ended(&net, 'd'), [0, 1, 2, 3]);
+    assert_eq!(ended(&net, survivor), []);
     for id in 0..3 {
         assert_eq!(changes(&net, 'd', id).len(), 1, "only the lost change");
     }
@@ -158,7 +160,7 @@ fn learner_that_was_behind_keeps_its_watches_in_a_forced_group() {
     done(net.call(leader, delete("key/deleted")));
     force(&mut net, leader);
 
-    assert_eq!(ended(&mut net, 'd'), []);
+    assert_eq!(ended(&net, 'd'), []);
     let seen = changes(&net, 'd', 1);
     assert_eq!(seen[0], ("key/created", true, created));
     assert!(matches!(seen[1..], [("key/deleted", false, at)] if at > created && created > since));
@@ -177,7 +179,7 @@ fn state_machine_reloads_if_a_forced_recovery_undoes_a_command() {
     force(&mut net, survivor);
 
     for name in [survivor, 'd'] {
-        assert_eq!(ended(&mut net, name), []);
+        assert_eq!(ended(&net, name), []);
     }
     assert_eq!(changes(&net, survivor, 1), []);
     let mut resets = changes(&net, 'd', 1);

@@ -66,6 +66,7 @@ pub(super) enum Recorded {
     Notice(Notice),
     Claim(ClaimEvent),
     Lease(LeaseUpdate),
+    WatchEnded(u64),
     Log(Diagnostic),
 }
 
@@ -371,10 +372,10 @@ impl Net {
         };
         action(&mut member.group, now);
         let ready = member.group.ready();
-        let claims = member.group.claim_events().into_iter().map(Recorded::Claim);
-        let leases = member.group.lease_updates().into_iter();
+        let claims = ready.claim_events.into_iter().map(Recorded::Claim);
+        let leases = ready.lease_updates.into_iter();
         let claims = leases.map(Recorded::Lease).chain(claims);
-        let logs = member.group.diagnostics().into_iter().map(Recorded::Log);
+        let logs = ready.diagnostics.into_iter().map(Recorded::Log);
         for report in ready.reports {
             let report = match report {
                 Report::Lease { term, until } => {
@@ -384,6 +385,10 @@ impl Net {
                 other => other,
             };
             self.seen.push((self.now, name, Recorded::Report(report)));
+        }
+        for watch in ready.ended_watches {
+            let ended = Recorded::WatchEnded(watch.0);
+            self.seen.push((self.now, name, ended));
         }
         for notice in ready.notices {
             self.seen.push((self.now, name, Recorded::Notice(notice)));

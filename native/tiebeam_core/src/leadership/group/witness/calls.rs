@@ -155,8 +155,7 @@ impl Calls {
 }
 
 impl Group {
-    /// Takes the next call to the witness. Call this after every event.
-    pub fn witness_call(&mut self) -> Option<WitnessCall> {
+    pub(in crate::leadership::group) fn take_witness_call(&mut self) -> Option<WitnessCall> {
         self.cx.witness.as_mut()?.calls.outbox.take()
     }
 
