@@ -12,7 +12,7 @@ defmodule DeployingTest do
       {:ok, _leader, _term} = Tiebeam.Leader.await(MyApp.Cluster, :infinity)
       :ok = Tiebeam.Registry.register(MyApp.Cluster, node(), self(), nil, scope: :nodes)
       await(fn -> Tiebeam.Registry.count(MyApp.Cluster, scope: :nodes) == 3 end)
-      await(fn -> Tiebeam.Singleton.whereis(MyApp.Cluster, "counter") end)
+      await(fn -> Tiebeam.Singleton.owner({MyApp.Cluster, "counter"}) end)
       IO.puts("cluster is up")
       Process.sleep(:infinity)
     end

@@ -52,7 +52,6 @@ defmodule Tiebeam.Arguments do
   @spec work_options!(keyword, keyword) :: map
   def work_options!(options, defaults) do
     options
-    |> resolve_alias!(:promise, :consistency)
     |> options!(defaults)
     |> check!(:consistency, ":strong or :eventual", &(&1 in [:strong, :eventual]))
   end

@@ -92,7 +92,6 @@ defmodule Tiebeam.CircuitBreaker do
   def start_link(options) do
     options =
       options
-      |> Arguments.rename_deprecated(pause: :cooldown)
       |> Arguments.options!(@defaults)
       |> Arguments.check!(:name, "an atom", &(is_atom(&1) and &1 not in [nil, true, false]))
       |> Arguments.check!(

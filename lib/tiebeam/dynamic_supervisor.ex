@@ -282,7 +282,7 @@ defmodule Tiebeam.DynamicSupervisor do
   ## Options
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
-  - `:consistency` - `:strong` or `:eventual`. `:promise` is an alias. Default: `:strong`.
+  - `:consistency` - `:strong` or `:eventual`. Default: `:strong`.
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.

@@ -50,7 +50,7 @@ defmodule Tiebeam.Options do
        "How long members that are dead or have left stay listed, and dead members are dialled."}
   ]
 
-  # The core still uses the deprecated names.
+  # The core's names of these options.
   @renamed_timing [greet_first: :reconnect_min, greet_max: :reconnect_max]
 
   @schema [
@@ -210,7 +210,7 @@ defmodule Tiebeam.Options do
   @doc "Validates the options and applies the defaults. Raises a descriptive `ArgumentError`."
   @spec validate!(keyword) :: t
   def validate!(options) do
-    options = options |> resolve_alias!() |> rename_deprecated() |> validate!(@schema, "")
+    options = options |> resolve_alias!() |> validate!(@schema, "")
     # The core calls the identity `cluster`.
     options = options |> rename_keys(cluster_id: :cluster) |> apply_profile() |> split_range()
     options = Map.update!(options, :witness, &Witness.Caller.new!/1)
@@ -357,15 +357,6 @@ defmodule Tiebeam.Options do
     if Keyword.keyword?(options),
       do: Arguments.resolve_alias!(options, :cluster, :cluster_id),
       else: options
-  end
-
-  defp rename_deprecated(options) do
-    if Keyword.keyword?(options) and Keyword.keyword?(options[:timing]) do
-      timing = Arguments.rename_deprecated(options[:timing], @renamed_timing)
-      List.keyreplace(options, :timing, 0, {:timing, timing})
-    else
-      options
-    end
   end
 
   defp validate!(options, schema, path) do

@@ -57,8 +57,7 @@ defmodule Tiebeam.Outbox do
   """
   @type error :: {:full, String.t()} | :not_started | Registry.invalid()
 
-  @typedoc "`:keep` is the deprecated name of `:retention`."
-  @type option :: {:retention | :keep, pos_integer}
+  @type option :: {:retention, pos_integer}
 
   # An hour, in milliseconds.
   @default_retention 3_600_000
@@ -135,7 +134,6 @@ defmodule Tiebeam.Outbox do
   defp enqueue(cluster, target, copies, message, options) do
     %{retention: retention} =
       options
-      |> Arguments.rename_deprecated(keep: :retention)
       |> Arguments.options!(retention: @default_retention)
       |> Arguments.check!(:retention, "milliseconds", &(is_integer(&1) and &1 > 0))
 

@@ -76,11 +76,6 @@ defmodule Tiebeam.Retry do
     delays
   end
 
-  @doc "Returns the retry delays, like `delays/2`."
-  @doc deprecated: "Use delays/2 instead"
-  @spec pauses(t, (-> float)) :: [non_neg_integer]
-  def pauses(policy, random \\ &:rand.uniform/0), do: delays(policy, random)
-
   defp delay(%{jitter: :decorrelated} = policy, _count, last, random) do
     high = 3 * max(last, policy.delay)
     min(policy.max, between(policy.delay, high, random))

@@ -86,7 +86,7 @@ defmodule Tiebeam.Singleton do
     token and returns one of these. Its `:restart` is ignored: when the child exits for any
     reason, the node steps down so that another can try. Default: no child, if you only need the
     callbacks below.
-  - `:consistency` - `:strong` or `:eventual`. `:promise` is an alias. Default: `:strong`.
+  - `:consistency` - `:strong` or `:eventual`. Default: `:strong`.
   - `:on_active` - called with the token before the child starts. If it fails, the node steps
     down.
   - `:on_passive` - called with the reason after the child has stopped or failed to start: `:lost`
@@ -198,11 +198,6 @@ defmodule Tiebeam.Singleton do
   def owner({cluster, name}) do
     with {pid, token} <- holder(cluster, name), do: {node(pid), token}
   end
-
-  @doc "Like `owner/1`. Unlike other functions of this name, it returns no pid."
-  @doc deprecated: "Use owner/1 instead"
-  @spec whereis(Tiebeam.name(), Registry.name()) :: {node, Leader.token() | nil} | nil
-  def whereis(cluster, name), do: owner({cluster, name})
 
   defp holder(cluster, name) do
     Strong.holder(cluster, :singleton, name, 0) ||

@@ -145,7 +145,7 @@ defmodule Integration.CodeReloadTest do
       )
 
     ring = fn -> Beam.on(a, Ring, :owner, [{@cluster, "r"}, 3]) end
-    singleton = fn -> on(a, Singleton, :whereis, ["s"]) end
+    singleton = fn -> Beam.on(a, Singleton, :owner, [{@cluster, "s"}]) end
     before = for held <- [ring, singleton], do: eventually(held)
     # An operator's settings survive the reload.
     assert Beam.on(a, Placement, :weight, [@cluster, a.node, 200]) == :ok

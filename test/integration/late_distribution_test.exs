@@ -78,7 +78,7 @@ defmodule Integration.LateDistributionTest do
     for child <- [
           FollowerHandler.ring(cluster: @cluster, name: "ring", partitions: 4, settle: 10),
           Heartbeat.singleton(@cluster, "strong", Path.join(Scratch.dir(), "beats")),
-          {Singleton, cluster: @cluster, name: "eventual", promise: :eventual, settle: 10}
+          {Singleton, cluster: @cluster, name: "eventual", consistency: :eventual, settle: 10}
         ],
         do: {:ok, _pid} = Beam.start_child(a, child)
 
@@ -112,8 +112,14 @@ defmodule Integration.LateDistributionTest do
     assert on(a, Registry, :whereis, ["gone"]) == nil
     assert Task.await(put, 60_000) == :unknown
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", 2, []])) end)
-    eventually(fn -> match?({^name, _token}, on(a, Singleton, :whereis, ["strong"])) end)
-    eventually(fn -> match?({^name, nil}, on(a, Singleton, :whereis, ["eventual"])) end)
+
+    eventually(fn ->
+      match?({^name, _token}, Beam.on(a, Singleton, :owner, [{@cluster, "strong"}]))
+    end)
+
+    eventually(fn ->
+      match?({^name, nil}, Beam.on(a, Singleton, :owner, [{@cluster, "eventual"}]))
+    end)
 
     eventually(fn ->
       match?({^name, _token}, Beam.on(a, Ring, :owner, [{@cluster, "ring"}, 3]))

@@ -54,9 +54,9 @@ defmodule Integration.LoggingTest do
   test "an eventual singleton's move is logged" do
     first = start_beam(Net.name("b"), [])
     second = start_beam(Net.name("b"), join: [first.node])
-    {:ok, _} = Beam.start_child(first, singleton(promise: :eventual, settle: 0))
+    {:ok, _} = Beam.start_child(first, singleton(consistency: :eventual, settle: 0))
     await(second, :singleton_active, &(&1.node == first.node))
-    {:ok, _} = Beam.start_child(second, singleton(promise: :eventual, settle: 0))
+    {:ok, _} = Beam.start_child(second, singleton(consistency: :eventual, settle: 0))
     BeamMember.kill(first)
     moved = ~s(singleton {:job, "mail"} moved from #{first.node} to #{second.node})
     await(second, :singleton_active, &(&1.text =~ moved))

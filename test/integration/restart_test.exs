@@ -28,7 +28,7 @@ defmodule Integration.RestartTest do
     children = [
       {Tiebeam, name: @cluster, process: :tiebeam_restarted, voters: [node()]},
       {Bank, cluster: @cluster, name: "bank"},
-      {DynamicSupervisor, cluster: @cluster, name: "s", promise: :eventual, settle: 100}
+      {DynamicSupervisor, cluster: @cluster, name: "s", consistency: :eventual, settle: 100}
     ]
 
     # Not a single restart is allowed.
@@ -69,7 +69,7 @@ defmodule Integration.RestartTest do
       {Singleton,
        cluster: @cluster,
        name: "db",
-       promise: :eventual,
+       consistency: :eventual,
        settle: 10,
        child: child,
        on_passive: &send(parent, {:passive, &1})}
@@ -105,7 +105,7 @@ defmodule Integration.RestartTest do
   @tag :extended
   test "work started after a leave idles until rejoin" do
     supervisor =
-      &{DynamicSupervisor, cluster: @cluster, name: &1, promise: :eventual, settle: 100}
+      &{DynamicSupervisor, cluster: @cluster, name: &1, consistency: :eventual, settle: 100}
 
     children = [
       {Tiebeam, name: @cluster, process: :tiebeam_restarted},

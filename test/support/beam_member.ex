@@ -12,9 +12,8 @@ defmodule Support.BeamMember do
   @cluster Test.Cluster
 
   # Shorter than the defaults, so that tests wait less than a second. They cause no evictions.
-  # Old releases get them too, and know only the deprecated names.
   @timing [probe_interval: 250, probe_timeout: 100, gossip_interval: 50] ++
-            [greet_first: 100, greet_max: 500, sync_interval: 500]
+            [reconnect_min: 100, reconnect_max: 500, sync_interval: 500]
 
   @cluster_options [:join, :discovery, :cluster, :profile, :timing, :evict, :metadata] ++
                      [

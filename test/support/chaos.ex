@@ -112,7 +112,7 @@ defmodule Support.Chaos do
     start_child(server, cluster(chaos, seeds))
 
     for promise <- promises(chaos) do
-      options = [cluster: @cluster, name: promise, promise: promise, settle: 100]
+      options = [cluster: @cluster, name: promise, consistency: promise, settle: 100]
       start_child(server, {DynamicSupervisor, options})
     end
 

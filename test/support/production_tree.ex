@@ -13,8 +13,8 @@ defmodule Support.ProductionTree do
         for promise <- [:strong, :eventual],
             child <- [
               {Singleton,
-               cluster: cluster, name: promise, promise: promise, child: {Agent, &slow_init/0}},
-              {DynamicSupervisor, cluster: cluster, name: promise, promise: promise}
+               cluster: cluster, name: promise, consistency: promise, child: {Agent, &slow_init/0}},
+              {DynamicSupervisor, cluster: cluster, name: promise, consistency: promise}
             ],
             do: child
 

@@ -58,25 +58,17 @@ defmodule Tiebeam.AliasesTest do
     end
 
     for module <- [Singleton, DynamicSupervisor] do
-      test "lets #{inspect(module)} run without voters under either name" do
-        for {mode, name} <-
-              Enum.with_index([
-                [consistency: :eventual],
-                [promise: :eventual],
-                [consistency: :eventual, promise: :eventual],
-                [consistency: nil, promise: :eventual]
-              ]) do
-          options = [cluster: @cluster, name: name, settle: 0] ++ mode
-          start_supervised!({unquote(module), options}, id: name)
-          assert_works(unquote(module), {@cluster, name})
-        end
+      test "lets #{inspect(module)} run without voters" do
+        options = [cluster: @cluster, name: "s", settle: 0, consistency: :eventual]
+        start_supervised!({unquote(module), options})
+        assert_works(unquote(module), {@cluster, "s"})
       end
 
       test "of #{inspect(module)} requires voters if it is :strong" do
         Process.flag(:trap_exit, true)
 
         # Before OTP 26, a process can outlive its failed start, so each has its own name.
-        for {mode, name} <- Enum.with_index([[], [consistency: :strong], [promise: :strong]]) do
+        for {mode, name} <- Enum.with_index([[], [consistency: :strong]]) do
           assert {:error, {:no_group, text}} =
                    unquote(module).start_link([cluster: @cluster, name: name] ++ mode)
 
@@ -84,14 +76,12 @@ defmodule Tiebeam.AliasesTest do
         end
       end
 
-      test "of #{inspect(module)} rejects invalid and conflicting values" do
+      test "of #{inspect(module)} rejects invalid values" do
         invalid = "the option :consistency must be :strong or :eventual, got: :local"
 
         for {mode, message} <- [
               {[consistency: :local], invalid},
-              {[promise: :local], invalid},
-              {[consistency: :strong, promise: :eventual],
-               ~r/^conflicting options consistency: :strong and promise: :eventual/}
+              {[promise: :eventual], ~r/^unknown option :promise; .*:consistency/}
             ] do
           assert_raise ArgumentError, message, fn ->
             unquote(module).start_link([cluster: @cluster, name: "s"] ++ mode)

@@ -118,10 +118,4 @@ defmodule Tiebeam.CircuitBreakerTest do
       CircuitBreaker.call(NoSuchBreaker, fn -> :ok end)
     end
   end
-
-  test "the deprecated :pause sets the cooldown" do
-    breaker = start(failures: 1, pause: 0)
-    fail(breaker)
-    assert CircuitBreaker.state(breaker) == :half_open
-  end
 end

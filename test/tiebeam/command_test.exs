@@ -419,7 +419,7 @@ defmodule Tiebeam.CommandTest do
     )
 
     token = context |> written("token") |> String.to_integer()
-    assert {node(), token} == Tiebeam.Singleton.whereis(Commanded, "db")
+    assert {node(), token} == Tiebeam.Singleton.owner({Commanded, "db"})
     assert Tiebeam.Singleton.step_down(Commanded, "db") == :ok
     assert read(context, "stopped") == "1"
   end

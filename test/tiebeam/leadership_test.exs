@@ -101,7 +101,7 @@ defmodule Tiebeam.LeadershipTest do
                Singleton.start_link(cluster: @cluster, name: "s", child: child)
 
       assert or_else =~ "consistency: :eventual"
-      eventual = [cluster: @cluster, name: "s", child: child, promise: :eventual, settle: 0]
+      eventual = [cluster: @cluster, name: "s", child: child, consistency: :eventual, settle: 0]
       singleton = start_supervised!({Singleton, eventual})
       eventually(fn -> Singleton.status(singleton) == {:active, nil} end)
       assert {:error, {:already_started, ^singleton}} = Singleton.start_link(eventual)
@@ -777,7 +777,7 @@ defmodule Tiebeam.LeadershipTest do
       singleton = singleton(child: child)
       token = active()
       assert_receive {:child, pid, ^token}, 30_000
-      eventually(fn -> Singleton.whereis(@cluster, "s") == {node(), token} end)
+      eventually(fn -> Singleton.owner({@cluster, "s"}) == {node(), token} end)
       assert Singleton.owner({@cluster, "s"}) == {node(), token}
       assert Singleton.status(singleton) == {:active, token}
 
@@ -791,7 +791,7 @@ defmodule Tiebeam.LeadershipTest do
       stop_supervised!({Singleton, @cluster, "s"})
       assert_received {:passive, :shutdown}
       refute Process.alive?(pid)
-      eventually(fn -> Singleton.whereis(@cluster, "s") == nil end)
+      eventually(fn -> Singleton.owner({@cluster, "s"}) == nil end)
       assert Singleton.step_down(@cluster, "s") == {:error, :passive}
     end
 

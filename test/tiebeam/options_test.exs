@@ -125,14 +125,12 @@ defmodule Tiebeam.OptionsTest do
     end
   end
 
-  test "deprecated timing names still reach the core" do
-    for timing <- [
-          [reconnect_min: 7, reconnect_max: 9],
-          [greet_first: 7, greet_max: 9],
-          [greet_first: 1, reconnect_min: 7, reconnect_max: nil, greet_max: 9]
-        ] do
-      options = Options.validate!(name: A, timing: timing)
-      assert %{greet_first: 7, greet_max: 9} = Options.settings(options).timing
+  test "the reconnect delays reach the core under its names" do
+    options = Options.validate!(name: A, timing: [reconnect_min: 7, reconnect_max: 9])
+    assert %{greet_first: 7, greet_max: 9} = Options.settings(options).timing
+
+    assert_raise ArgumentError, ~r/^unknown .*:greet_first/, fn ->
+      Options.validate!(name: A, timing: [greet_first: 7])
     end
   end
 end

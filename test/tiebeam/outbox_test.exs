@@ -162,9 +162,4 @@ defmodule Tiebeam.OutboxTest do
     stop_supervised!({Outbox, @cluster})
     assert Outbox.send(@cluster, "later", :tea) == {:error, :not_started}
   end
-
-  test "the deprecated :keep sets the retention" do
-    :ok = Outbox.send(@cluster, "absent", :message, keep: 1)
-    eventually(fn -> Outbox.count(@cluster) == 0 end)
-  end
 end

@@ -180,10 +180,10 @@ defmodule Tiebeam.PoolTest do
   end
 
   for promise <- [:strong, :eventual] do
-    test "away_from follows a singleton with promise: #{promise}" do
+    test "away_from follows a singleton with consistency: #{promise}" do
       start(replicas: 1, away_from: "db")
       monitor = monitor_alive(worker())
-      options = [cluster: @cluster, name: "db", promise: unquote(promise), settle: 0]
+      options = [cluster: @cluster, name: "db", consistency: unquote(promise), settle: 0]
       start_supervised!({Tiebeam.Singleton, options}, id: :db)
       assert_receive {:DOWN, ^monitor, :process, _worker, :shutdown}
       stop_supervised!(:db)

@@ -186,7 +186,6 @@ defmodule Tiebeam.ReadCostTest do
         {Pool, :call, [@pool, :request]},
         {Placement, :participants, [{@cluster, {:pool, "pool"}}]},
         {Singleton, :owner, [@singleton]},
-        {Singleton, :whereis, [@cluster, "singleton"]},
         {Singleton, :whereis_name, [@singleton]},
         {Singleton, :call, [@singleton, :request]}
       ]

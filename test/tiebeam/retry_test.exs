@@ -48,8 +48,4 @@ defmodule Tiebeam.RetryTest do
       end
     end
   end
-
-  test "the deprecated pauses/1 returns the delays" do
-    assert Retry.pauses(Retry.new(jitter: :none)) == [100, 200]
-  end
 end

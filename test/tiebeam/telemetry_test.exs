@@ -180,7 +180,7 @@ defmodule Tiebeam.TelemetryTest do
     assert_receive {[:tiebeam, :singleton, :active, :start], _,
                     %{singleton: "ordered", token: token}}
 
-    eventually(fn -> Singleton.whereis(@cluster, "ordered") == {node(), token} end)
+    eventually(fn -> Singleton.owner({@cluster, "ordered"}) == {node(), token} end)
     :ok = Singleton.step_down(@cluster, "ordered")
 
     assert_receive {[:tiebeam, :singleton, :active, :stop], %{duration: _},

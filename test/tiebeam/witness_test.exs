@@ -68,7 +68,7 @@ defmodule Tiebeam.WitnessTest do
           {[witness: {Postgres, repo: String}], "must be an Ecto repo"},
           {[witness: {Postgres, connection: [password: "secret"]}], "not its options"},
           {[witness: {Postgres, repo: Repo, password: "secret"}], "unknown option :password"},
-          {[witness: {Postgres, repo: Repo, shared_pool: 1}], "must be true or false"},
+          {[witness: {Postgres, repo: Repo, shared_pool: true}], "unknown option :shared_pool"},
           {[witness: {Postgres, repo: Repo, prefix: ~s(a"b)}], "without quotes"},
           {[witness: Scripted, witness_timeout: 5_999], "from 6 seconds to one day"}
         ] do

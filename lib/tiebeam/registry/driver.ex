@@ -459,20 +459,9 @@ defmodule Tiebeam.Registry.Driver do
   @doc "Applies table changes, in order."
   @spec change(struct, [Native.change()]) :: struct
   def change(state, changes) do
-    changes = Enum.reject(changes, &reserved?/1)
     state = changes |> keep_rows() |> apply_changes(state) |> notify_managers()
     emit_telemetry(state.reporter, changes)
     state
-  end
-
-  # `:strong` is reserved for names granted through Raft, and `:global` for OTP's. Rust nodes of
-  # earlier releases may have ordinary scopes with these names.
-  defp reserved?({:purged, _node, _creation, _reason, _keys}), do: false
-  defp reserved?({:purge_batch, _node, _keys, _last?}), do: false
-
-  defp reserved?(change) do
-    scope = with {scope, _name} <- elem(elem(change, 1), 0), do: scope
-    scope in [:strong, :global]
   end
 
   # Callers claim any name without a row, so a name that is freed and re-registered within one

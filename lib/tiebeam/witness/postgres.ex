@@ -21,8 +21,6 @@ defmodule Tiebeam.Witness.Postgres do
 
   - `:repo` - an Ecto repo for the primary database. While it runs, the witness keeps one more
     connection with the same settings, and uses the repo's pool only if that one is down.
-  - `:shared_pool` - with `:repo`, whether to use only the repo's pool. That saves a connection,
-    but an exhausted pool prevents a takeover. Default: `false`.
   - `:connection` - the name or pid of a Postgrex connection.
   - `:prefix` - the schema of the table. By default, the search path decides.
   """
@@ -34,7 +32,7 @@ defmodule Tiebeam.Witness.Postgres do
   # The package depends on neither Ecto nor Postgrex.
   @compile {:no_warn_undefined, Postgrex}
 
-  @options [:repo, :shared_pool, :connection, :prefix]
+  @options [:repo, :connection, :prefix]
 
   # For all statements of a call, in milliseconds. Shorter than the cluster's limit, so that the
   # driver cleans up and explains the failure.
@@ -55,21 +53,14 @@ defmodule Tiebeam.Witness.Postgres do
       invalid!("unknown option #{inspect(key)}; the options are #{known}")
     end
 
-    unless options[:shared_pool] in [nil, true, false],
-      do: invalid!(":shared_pool must be true or false")
-
-    %{
-      target: target(options[:repo], options[:connection]),
-      shared_pool?: options[:shared_pool] == true,
-      table: table(options[:prefix])
-    }
+    %{target: target(options[:repo], options[:connection]), table: table(options[:prefix])}
   end
 
   @doc false
   # Returns the processes for the supervisor of `cluster`, and the config that uses them.
   @spec children(config, Tiebeam.name()) :: {[{module, term}], config} when config: map
   def children(config, cluster) do
-    with %{target: {:repo, repo}, shared_pool?: false} <- config,
+    with %{target: {:repo, repo}} <- config,
          true <- function_exported?(repo, :get_dynamic_repo, 0) do
       name = :"#{cluster}.WitnessConnection"
       {[{Connection, {repo, name}}], %{config | target: {:dedicated, name, repo}}}

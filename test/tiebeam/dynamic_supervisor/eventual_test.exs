@@ -1,4 +1,4 @@
-# `Tiebeam.DynamicSupervisor` with `promise: :eventual`, on three real nodes.
+# `Tiebeam.DynamicSupervisor` with `consistency: :eventual`, on three real nodes.
 defmodule Tiebeam.DynamicSupervisor.EventualTest do
   use Support.NodeCase
 
@@ -22,7 +22,7 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
   end
 
   defp start(node, options) do
-    options = [cluster: @cluster, name: "s", promise: :eventual] ++ options
+    options = [cluster: @cluster, name: "s", consistency: :eventual] ++ options
     {:ok, _} = Beam.start_child(node, {DynamicSupervisor, options})
   end
 
@@ -263,7 +263,7 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
       options = [
         cluster: @cluster,
         name: "only",
-        promise: :eventual,
+        consistency: :eventual,
         settle: 200,
         placement: [on: [one.node]]
       ]

@@ -186,7 +186,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
     @tag nodes: 3
     test "#{promise}: a thawed node carries out no late request", %{nodes: nodes} do
       [one, _two, three] = nodes
-      for node <- nodes, do: start(node, promise: unquote(promise))
+      for node <- nodes, do: start(node, consistency: unquote(promise))
       await_settled(nodes)
       ids = Enum.filter(@ids, &(Beam.on(one, Ring, :node_for, [@supervisor, &1]) == three.node))
       {ended, replaced} = Enum.split(ids, div(length(ids), 2))
@@ -214,9 +214,9 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
 
     @tag full: promise == :eventual
     test "#{promise}: a move deletes no linked transient child", %{nodes: [one, two] = nodes} do
-      start(one, promise: unquote(promise))
+      start(one, consistency: unquote(promise))
       pids = start_counters(one, @ids, restart: :transient)
-      start(two, promise: unquote(promise))
+      start(two, consistency: unquote(promise))
       await_settled(nodes)
 
       # Chains of four children, across partitions and nodes.
@@ -257,7 +257,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
   for promise <- [:strong, :eventual] do
     @tag full: promise == :eventual
     test "#{promise}: a busy child calls a neighbour that has moved", %{nodes: nodes} do
-      for node <- nodes, do: start(node, promise: unquote(promise), release_timeout: 60_000)
+      for node <- nodes, do: start(node, consistency: unquote(promise), release_timeout: 60_000)
       await_settled(nodes)
 
       [busy, idle] =
@@ -282,7 +282,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
 
     @tag full: promise == :strong
     test "#{promise}: a joining node stops no temporary child", %{nodes: [one, two] = nodes} do
-      start(one, promise: unquote(promise))
+      start(one, consistency: unquote(promise))
       start_counters(one, @ids, restart: :temporary)
 
       agents =
@@ -292,7 +292,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
           pid
         end
 
-      start(two, promise: unquote(promise))
+      start(two, consistency: unquote(promise))
       await_settled(nodes)
       for id <- @ids, do: assert(call(one, id, :get) == {:ok, 1})
       assert {:ok, two.node} in Enum.map(@ids, &call(one, &1, {:apply, :erlang, :node, []}))

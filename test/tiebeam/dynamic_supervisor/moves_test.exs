@@ -35,14 +35,14 @@ defmodule Tiebeam.DynamicSupervisor.MovesTest do
 
   @tag :full
   test "eventual: a deploy neither fails nor repeats calls", %{nodes: [one, two] = nodes} do
-    for node <- nodes, do: start(node, promise: :eventual)
+    for node <- nodes, do: start(node, consistency: :eventual)
     for node <- nodes, do: await_share(node, 128..128)
     start_children(one, @ids)
     callers = Beam.on(one, Counter, :start_load, [@supervisor, @ids])
 
     for node <- [two, one] do
       Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
-      start(node, promise: :eventual)
+      start(node, consistency: :eventual)
       await_share(node, 128..128)
     end
 
@@ -57,7 +57,7 @@ defmodule Tiebeam.DynamicSupervisor.MovesTest do
     test "#{promise}: children move off a failing node with their state", %{
       nodes: [one, two]
     } do
-      options = [promise: unquote(promise), max_restarts: 0]
+      options = [consistency: unquote(promise), max_restarts: 0]
       start(one, options)
       start_children(one, @ids)
       for id <- @ids, do: {:ok, 1} = call(one, id, :up)
@@ -82,10 +82,10 @@ defmodule Tiebeam.DynamicSupervisor.MovesTest do
     nodes: [one, two] = nodes
   } do
     ids = for id <- @ids, do: {:named, @cluster, id}
-    start(two, promise: :eventual)
+    start(two, consistency: :eventual)
     await_share(two, 256..256)
     start_children(two, ids, restart: :transient)
-    start(one, promise: :eventual)
+    start(one, consistency: :eventual)
     for node <- nodes, do: await_share(node, 128..128)
     for id <- ids, do: {:ok, 1} = call(one, id, :up)
 

@@ -36,7 +36,7 @@ defmodule Tiebeam.DynamicSupervisor.OptionsTest do
 
   for promise <- [:strong, :eventual] do
     test "#{promise}: :max_children rejects new children, but no restart" do
-      start(promise: unquote(promise), max_children: 3)
+      start(consistency: unquote(promise), max_children: 3)
       {:ok, first} = start_child(0, :supervisor)
       results = Task.async_stream(1..20, &start_child/1, max_concurrency: 20, timeout: :infinity)
       assert Enum.count(results, &(&1 == {:ok, {:error, :max_children}})) == 18

@@ -1,4 +1,4 @@
-# The replica of a supervisor with `promise: :eventual`: restarts, and the format of its messages.
+# The replica of a supervisor with `consistency: :eventual`: restarts, and the format of its messages.
 defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
   use Support.NodeCase
 
@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
 
   @cluster __MODULE__.Cluster
   @supervisor {@cluster, "s"}
-  @options [cluster: @cluster, name: "s", promise: :eventual, settle: 50]
+  @options [cluster: @cluster, name: "s", consistency: :eventual, settle: 50]
 
   setup do
     start_supervised!({Tiebeam, name: @cluster})

@@ -14,7 +14,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
 
   setup %{test: name} = context do
     on_exit(fn -> Counter.hook(nil) end)
-    options = [cluster: @cluster, name: name, promise: context[:promise], settle: 0]
+    options = [cluster: @cluster, name: name, consistency: context[:consistency], settle: 0]
     start_supervised!({DynamicSupervisor, options ++ Map.get(context, :options, [])})
     %{supervisor: {@cluster, name}}
   end
@@ -50,9 +50,9 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
 
   defp unblock(pid, function \\ fn -> :ok end), do: send(pid, {:go, function})
 
-  for promise <- [:strong, :eventual] do
-    describe "#{promise}:" do
-      @describetag promise: promise
+  for consistency <- [:strong, :eventual] do
+    describe "#{consistency}:" do
+      @describetag consistency: consistency
 
       test "a slow start blocks only its child", %{supervisor: supervisor} do
         [slow, quick] = neighbours(2)
@@ -167,7 +167,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     end
   end
 
-  @tag promise: :eventual
+  @tag consistency: :eventual
   test "the older copy's state wins in either order", %{supervisor: supervisor} do
     {cluster, name} = supervisor
     {:ok, _pid} = start(supervisor, 1)

@@ -26,7 +26,7 @@ defmodule Tiebeam.GlobalRegistry.SupervisedTest do
       start_supervised!({Tiebeam, name: @cluster, expect: 1})
 
       start_supervised!(
-        {DynamicSupervisor, cluster: @cluster, name: "s", promise: unquote(promise)}
+        {DynamicSupervisor, cluster: @cluster, name: "s", consistency: unquote(promise)}
       )
 
       start_supervised!(@registry)

@@ -357,7 +357,10 @@ defmodule Tiebeam.Leadership.ClusterTest do
     {one, token} = active.(nodes, 0)
 
     for node <- nodes,
-        do: eventually(fn -> on(node, Singleton, :whereis, ["s"]) == {one.node, token} end)
+        do:
+          eventually(fn ->
+            Beam.on(node, Singleton, :owner, [{@cluster, "s"}]) == {one.node, token}
+          end)
 
     # The active node steps down gracefully.
     assert on(one, Singleton, :step_down, ["s"]) == :ok

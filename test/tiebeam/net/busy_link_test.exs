@@ -72,7 +72,7 @@ defmodule Tiebeam.Net.BusyLinkTest do
     list = %{id: :list, start: {Agent, :start_link, [List, :wrap, [nil]]}}
 
     for child <- [
-          {DynamicSupervisor, cluster: @cluster, name: "s", promise: :eventual, settle: 100},
+          {DynamicSupervisor, cluster: @cluster, name: "s", consistency: :eventual, settle: 100},
           {Pool, cluster: @cluster, name: "p", child: list}
         ] do
       start_supervised!(child)
@@ -81,7 +81,7 @@ defmodule Tiebeam.Net.BusyLinkTest do
 
     singleton =
       start_supervised!(
-        {Singleton, cluster: @cluster, name: "one", promise: :eventual, settle: 100}
+        {Singleton, cluster: @cluster, name: "one", consistency: :eventual, settle: 100}
       )
 
     eventually(fn ->

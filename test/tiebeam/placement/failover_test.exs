@@ -17,8 +17,10 @@ defmodule Tiebeam.Placement.FailoverTest do
   # Well below the 45 seconds after which net ticks may close the connection.
   defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 30_000)
 
-  defp start(kinds, promise, options) do
-    supervisor = {DynamicSupervisor, cluster: @cluster, name: "s", promise: promise, settle: 50}
+  defp start(kinds, consistency, options) do
+    supervisor =
+      {DynamicSupervisor, cluster: @cluster, name: "s", consistency: consistency, settle: 50}
+
     options = [evict: false] ++ options
 
     nodes =
@@ -63,18 +65,21 @@ defmodule Tiebeam.Placement.FailoverTest do
 
   defp active(node), do: call(node, DynamicSupervisor, :count_children, [@supervisor]).active
 
-  for {promise, tags} <- [strong: [], eventual: [:full]] do
+  for {consistency, tags} <- [strong: [], eventual: [:full]] do
     for tag <- tags, do: @tag(tag)
 
-    @tag promise: promise
-    test "a frozen node's children and singletons fail over (#{promise})", %{promise: promise} do
-      raft = if promise == :strong, do: [voters: :all, session_ttl: 1_500], else: []
-      [survivor, frozen, _rust] = start([:beam, :beam, :rust], promise, raft)
+    @tag consistency: consistency
+    test "a frozen node's children and singletons fail over (#{consistency})", %{
+      consistency: consistency
+    } do
+      raft = if consistency == :strong, do: [voters: :all, session_ttl: 1_500], else: []
+      [survivor, frozen, _rust] = start([:beam, :beam, :rust], consistency, raft)
       start_children(survivor)
       child = NamedChild.spec(@cluster, :single)
 
       singleton =
-        {Singleton, cluster: @cluster, name: "one", child: child, promise: promise, settle: 50}
+        {Singleton,
+         cluster: @cluster, name: "one", child: child, consistency: consistency, settle: 50}
 
       start_child(frozen, singleton)
       await_running(survivor, [:single], [frozen])
@@ -92,7 +97,7 @@ defmodule Tiebeam.Placement.FailoverTest do
       eventually(fn -> active(survivor) == length(@ids) and active(frozen) == length(@ids) end)
 
       # The stale registration of the thawed node did not displace the new singleton.
-      if promise == :strong,
+      if consistency == :strong,
         do: assert(await_running(frozen, [:single], [survivor]).single == moved.single)
     end
   end

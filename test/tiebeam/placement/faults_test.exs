@@ -50,7 +50,7 @@ defmodule Tiebeam.Placement.FaultsTest do
     assert Task.await(call, 60_000) == {:ok, 2}
     eventually(fn -> child(a, "callback") not in [nil, callback] end)
     eventually(fn -> child(a, "program") not in [nil, program] end)
-    eventually(fn -> Beam.on(a, Singleton, :whereis, [@cluster, "stopped"]) == nil end)
+    eventually(fn -> Beam.on(a, Singleton, :owner, [{@cluster, "stopped"}]) == nil end)
   end
 
   test "a resumed singleton's calls go to its successor", %{members: [a, b, _c]} do

@@ -13,7 +13,7 @@ defmodule Tiebeam.Placement.GateTest do
 
   defp start(:child) do
     start_supervised!(
-      {DynamicSupervisor, cluster: @cluster, name: "n", promise: :eventual, settle: 0},
+      {DynamicSupervisor, cluster: @cluster, name: "n", consistency: :eventual, settle: 0},
       id: :host
     )
   end

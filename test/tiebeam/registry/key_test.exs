@@ -79,7 +79,8 @@ defmodule Tiebeam.Registry.KeyTest do
       name = %{games: 1.5}
 
       start_supervised!(
-        {DynamicSupervisor, cluster: @cluster, name: name, promise: unquote(promise), settle: 0}
+        {DynamicSupervisor,
+         cluster: @cluster, name: name, consistency: unquote(promise), settle: 0}
       )
 
       supervisor = {@cluster, name}

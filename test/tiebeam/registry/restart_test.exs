@@ -30,7 +30,7 @@ defmodule Tiebeam.Registry.RestartTest do
 
   defp start_child(promise) do
     start_supervised!(
-      {DynamicSupervisor, cluster: @cluster, name: "s", promise: promise, settle: 10}
+      {DynamicSupervisor, cluster: @cluster, name: "s", consistency: promise, settle: 10}
     )
 
     child = %{id: 1, start: {Agent, :start_link, [Map, :new, []]}}

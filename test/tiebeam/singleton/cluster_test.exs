@@ -28,7 +28,8 @@ defmodule Tiebeam.Singleton.ClusterTest do
     }
 
     options =
-      [cluster: @cluster, name: "db", promise: :eventual, settle: 300, child: child] ++ options
+      [cluster: @cluster, name: "db", consistency: :eventual, settle: 300, child: child] ++
+        options
 
     children = [{Singleton, options}]
 
@@ -64,7 +65,7 @@ defmodule Tiebeam.Singleton.ClusterTest do
     end)
   end
 
-  defp whereis(member), do: Beam.on(member, Singleton, :whereis, [@cluster, "db"])
+  defp whereis(member), do: Beam.on(member, Singleton, :owner, [{@cluster, "db"}])
 
   # Waits until every node is eligible to take over. One that just started or stepped down is not.
   defp ready(members) do
@@ -189,7 +190,14 @@ defmodule Tiebeam.Singleton.ClusterTest do
   if :rust in Target.kinds() do
     test "a BEAM and a Rust node call each other's singleton" do
       beam = BeamMember.start(Net.name("a"), [])
-      options = [cluster: @cluster, name: "beam", promise: :eventual, child: Support.PoolWorker]
+
+      options = [
+        cluster: @cluster,
+        name: "beam",
+        consistency: :eventual,
+        child: Support.PoolWorker
+      ]
+
       {:ok, _} = Beam.start_child(beam, {Singleton, options})
       rust = Support.RustMember.start(Net.name("r"), join: [beam.node], args: ["--fixture"])
       fixture = &Beam.on(beam, :erpc, :call, [rust.node, :fixture, &1, &2])

@@ -46,10 +46,12 @@ if :rust in Support.Target.kinds() do
 
       for child <- [
             {Singleton, [name: "mailer"] ++ worker},
-            {Singleton, [name: :cron, promise: :eventual] ++ worker},
+            {Singleton, [name: :cron, consistency: :eventual] ++ worker},
             {Pool, cluster: @cluster, name: "api", child: {PoolWorker, nil}},
-            {DynamicSupervisor, cluster: @cluster, name: "games", promise: :eventual, settle: 0},
-            {DynamicSupervisor, cluster: @cluster, name: "idle", promise: :eventual, settle: 0}
+            {DynamicSupervisor,
+             cluster: @cluster, name: "games", consistency: :eventual, settle: 0},
+            {DynamicSupervisor,
+             cluster: @cluster, name: "idle", consistency: :eventual, settle: 0}
           ],
           do: {:ok, _} = Beam.start_child(beam, child)
 

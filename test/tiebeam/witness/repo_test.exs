@@ -19,7 +19,7 @@ defmodule Tiebeam.Witness.RepoTest do
   setup context do
     server = Server.start()
     Server.create_witness_table(server)
-    witness = {Postgres, [repo: Test.Repo] ++ Map.get(context, :witness, [])}
+    witness = {Postgres, repo: Test.Repo}
     %{server: server, options: [witness: witness, session_ttl: 1_000, node: context.node]}
   end
 
@@ -126,13 +126,6 @@ defmodule Tiebeam.Witness.RepoTest do
 
     refute File.read!(log) =~ "secret"
     refute inspect(call(node, :sys, :get_status, [Test.Cluster.WitnessConnection])) =~ "secret"
-  end
-
-  @tag witness: [shared_pool: true]
-  test "shared_pool: true opens no connection", %{server: server} = context do
-    await_owner(Repo.start(start(context.options), server))
-    await_renewal(server)
-    await_connections(server, 2)
   end
 
   test "the witness stays inside the SQL sandbox", %{server: server} = context do

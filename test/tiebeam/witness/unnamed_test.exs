@@ -17,7 +17,7 @@ defmodule Tiebeam.Witness.UnnamedTest do
   end
 
   defp record(witness), do: Witness.read(witness.port, "default")
-  defp active?(peer, name), do: Beam.on(peer, Singleton, :whereis, [C, name]) != nil
+  defp active?(peer, name), do: Beam.on(peer, Singleton, :owner, [{C, name}]) != nil
 
   test "it leaves the record alone, runs no singleton, and says what to set", context do
     %{peer: peer} = context

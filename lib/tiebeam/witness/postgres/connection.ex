@@ -115,7 +115,7 @@ defmodule Tiebeam.Witness.Postgres.Connection do
       _other ->
         Logger.warning(
           "the witness shares the pool of #{inspect(repo)}, whose connection settings it cannot " <>
-            "reuse; give it a :connection, or set `shared_pool: true`"
+            "reuse; give it a :connection"
         )
 
         nil
