@@ -227,10 +227,6 @@ impl Node {
 #[must_use = "dropping the handle stops discovery; keep it, or call detach()"]
 pub struct DiscoveryHandle(Option<AbortHandle>);
 
-/// Former name of [`DiscoveryHandle`].
-#[deprecated(since = "0.2.0", note = "renamed to `DiscoveryHandle`")]
-pub type Discovering = DiscoveryHandle;
-
 impl DiscoveryHandle {
     /// Lets the search run as long as the node.
     pub fn detach(mut self) {

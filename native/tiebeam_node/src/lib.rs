@@ -148,7 +148,7 @@ pub use self::{
         BackupError, Consistency, Expected, GroupCondition, ImportError, Kv, KvChange, KvChanges,
         KvEntry, KvValue, Leader, LeaderChange, LeaderChanges, LeadershipError, LeadershipTiming,
         Limit, LockGuard, LockHolder, Locks, MAX_KEY_BYTES, MAX_LIST, MAX_MEMBERS, MAX_VALUE_BYTES,
-        MAX_VOTERS, MissingVoters, OnFollower, RaftMemberStatus, Readiness, Standing, StrongEvent,
+        MAX_VOTERS, MissingVoters, OnFollower, RaftMemberStatus, Readiness, StrongEvent,
         StrongEvents, StrongNames, StrongRegistration, Token, Voters,
     },
     membership::{
@@ -169,7 +169,7 @@ pub use self::{
         SingletonError, SingletonHolder, SlotHolder, Standby, StateMachine, TaskMember,
     },
     registry::{
-        Conflict, Departure, Gone, Groups, Keep, MAX_META_BYTES, MAX_NAME_BYTES, MAX_NAME_DEPTH,
+        Conflict, Departure, Groups, Keep, MAX_META_BYTES, MAX_NAME_BYTES, MAX_NAME_DEPTH,
         MAX_SCOPES, Name, NameError, OnConflict, Refusal, RegisterOptions, Registration, Registry,
         RegistryError, RegistryEvent, RegistryEvents, RegistryLimits, RemovalReason, Service,
         ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
@@ -184,15 +184,10 @@ pub use self::{
     },
     term::{
         Atom, Binary, Correlated, DecodeError, FromTerm, Map, Message, MessageVersion, Migration,
-        Misfit, Pid, Reference, Term, TypeError, VersionMismatch, Versioned, elixir, from_term,
-        to_term,
+        Pid, Reference, Term, TypeError, VersionMismatch, Versioned, elixir, from_term, to_term,
     },
 };
 
 #[cfg(feature = "store")]
 #[doc(hidden, no_inline)]
 pub use self::leadership::StoreError;
-
-#[allow(deprecated)]
-#[doc(hidden, no_inline)]
-pub use self::resilience::Pauses;

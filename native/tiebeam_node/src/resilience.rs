@@ -7,7 +7,3 @@ mod retry;
 pub use backoff::{Backoff, Delays, Jitter};
 pub use circuit_breaker::{BreakerError, BreakerSettings, BreakerState, CircuitBreaker};
 pub use retry::{Failure, RetryPolicy};
-
-/// Former name of [`Delays`].
-#[deprecated(since = "0.2.0", note = "renamed to `Delays`")]
-pub type Pauses = Delays;

@@ -13,7 +13,3 @@ pub use message::{
 pub use tiebeam_wire::elixir;
 pub use tiebeam_wire::{Atom, Binary, Map, Pid, Reference, Term};
 pub use typed::{Error as TypeError, from_term, to_term};
-
-// The former name. A deprecated type alias would break imports of the variants.
-#[doc(hidden)]
-pub use message::DecodeError as Misfit;

@@ -153,7 +153,6 @@ fn documented_variables_exist() {
         "MAX_HANDLES",
         "INIT_ARG",
         "DRAIN_TIMEOUT",
-        "DRAINING_REPLY",
         "STUCK_TIMEOUT",
         "CHANNEL",
         "PROCESS",

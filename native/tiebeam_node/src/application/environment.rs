@@ -100,7 +100,13 @@ impl Variables {
         self.set(&mut config.epmd, "EPMD", epmd)?;
         self.set(&mut config.hidden, "HIDDEN", flag)?;
         self.set(&mut config.rejoin, "REJOIN", flag)?;
-        self.set(&mut config.draining_reply, "DRAINING_REPLY", flag)?;
+        if self.is_on("DRAINING_REPLY")? {
+            return Err(
+                "TIEBEAM_DRAINING_REPLY is not supported; unset it, and have callers \
+                        handle the exit with `noproc` by which a draining node refuses a call"
+                    .to_owned(),
+            );
+        }
         self.set(&mut config.connect_all, "CONNECT_ALL", flag)?;
         let prevent = &mut config.prevent_overlapping_partitions;
         self.set(prevent, "PREVENT_OVERLAPPING_PARTITIONS", flag)?;

@@ -44,8 +44,6 @@ pub use leader::{Leader, LeaderChange, LeaderChanges};
 pub(crate) use lease::{Cover, LeaseReader};
 pub use lock::{LockGuard, LockHolder, Locks};
 pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
-#[doc(hidden)]
-pub use tiebeam_core::leadership::group::Standing;
 pub use tiebeam_core::leadership::group::{
     Condition as GroupCondition, MAX_LIST, Missing as MissingVoters, Readiness,
     Standing as RaftMemberStatus, Timing as LeadershipTiming, WitnessState, WitnessStatus,

@@ -49,8 +49,6 @@ pub use resolvers::Conflict;
 pub use services::{
     Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
 };
-#[doc(hidden)]
-pub use tiebeam_core::registry::Gone;
 pub use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError};
 pub use tiebeam_core::registry::{
     Departure, Gone as RemovalReason, Keep, Limits as RegistryLimits, MAX_META_BYTES,

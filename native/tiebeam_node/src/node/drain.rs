@@ -47,8 +47,7 @@ impl Node {
     /// queued calls and deferred replies. A refused function raises `{:draining, text}`. A refused
     /// server call exits with `noproc`, as if the server had stopped, which is
     /// [`CallError::NoProcess`](crate::CallError::NoProcess) in Rust. Both are safe to retry on
-    /// another node, and calls to pools do so. See also
-    /// [`Config::draining_reply`](crate::Config::draining_reply).
+    /// another node, and calls to pools do so.
     ///
     /// A server call without a monitor, such as a forwarded one, cannot exit. It is served, and the
     /// drain waits for it. If such calls are still running a second after the earlier calls have
@@ -165,7 +164,6 @@ pub(crate) struct Gate {
     is_sealed: AtomicBool,
     /// When the latest drain times out.
     deadline: Mutex<Option<Instant>>,
-    refuses_with_reply: AtomicBool,
     on_zero: Notify,
 }
 
@@ -182,15 +180,6 @@ impl Gate {
     /// Reports the start of a drain. The gate then stays open until the receiver is dropped.
     pub(crate) fn subscribe(&self) -> watch::Receiver<bool> {
         self.draining.subscribe()
-    }
-
-    /// Sets [`Config::draining_reply`](crate::Config::draining_reply).
-    pub(crate) fn set_refuses_with_reply(&self, refuses_with_reply: bool) {
-        self.refuses_with_reply.store(refuses_with_reply, SeqCst);
-    }
-
-    pub(crate) fn refuses_with_reply(&self) -> bool {
-        self.refuses_with_reply.load(SeqCst)
     }
 
     /// Admits a call, unless it comes from another node while this one is draining.

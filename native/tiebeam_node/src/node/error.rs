@@ -90,11 +90,6 @@ pub enum CallError {
         /// The decoding error.
         reason: String,
     },
-    /// The server's node is [draining](crate::Node::drain), and has
-    /// [`Config::draining_reply`](crate::Config::draining_reply) set, or runs an earlier release.
-    /// The request was not handled.
-    #[error("the server's node is shutting down; retry on another node")]
-    Draining,
     /// The server dropped its [`ReplyTo`](crate::ReplyTo) without a reply. The request may have
     /// been handled.
     #[error("the server dropped the call without a reply")]
@@ -106,7 +101,6 @@ impl fmt::Debug for CallError {
         match self {
             Self::NoProcess => f.write_str("NoProcess"),
             Self::CallingSelf => f.write_str("CallingSelf"),
-            Self::Draining => f.write_str("Draining"),
             Self::NoReply => f.write_str("NoReply"),
             Self::NodeDown(node) => write!(f, "NodeDown({node:?})"),
             Self::Timeout(timeout) => write!(f, "Timeout({timeout:?})"),
@@ -215,7 +209,7 @@ impl Failure for CallError {
     /// [`RetryPolicy::run_while`](crate::RetryPolicy::run_while).
     fn is_retryable(&self) -> bool {
         match self {
-            Self::NoProcess | Self::Connect(_) | Self::Draining => true,
+            Self::NoProcess | Self::Connect(_) => true,
             Self::Send(error) => error.is_retryable(),
             Self::Exit(_)
             | Self::NodeDown(_)
@@ -235,8 +229,7 @@ impl Failure for CallError {
             | Self::Exit(_)
             | Self::NodeDown(_)
             | Self::Timeout(_)
-            | Self::NoReply
-            | Self::Draining => true,
+            | Self::NoReply => true,
             Self::Send(error) => error.is_outage(),
             // The server replied, or the request was never sent.
             Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {

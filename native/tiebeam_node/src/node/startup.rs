@@ -38,7 +38,6 @@ impl Node {
             config.limits.clone(),
             rand::random(),
         );
-        router.gate().set_refuses_with_reply(config.draining_reply);
         let node = Self(Arc::new(Inner {
             begin: Instant::now(),
             router,

@@ -150,13 +150,6 @@ impl ClusterPool {
         self
     }
 
-    /// Former name of [`release_timeout`](Self::release_timeout).
-    #[deprecated(since = "0.2.0", note = "renamed to `release_timeout`")]
-    #[must_use]
-    pub fn handover(self, release_timeout: Duration) -> Self {
-        self.release_timeout(release_timeout)
-    }
-
     /// Joins the pool on this node, until [`ClusterPoolMember::drain`] or until the node leaves the
     /// cluster. `worker` is called whenever this node needs a worker. With
     /// [`ClusterPool::replicas`], it receives the claim's fencing token.

@@ -268,13 +268,6 @@ impl Ring {
         self
     }
 
-    /// Former name of [`release_timeout`](Self::release_timeout).
-    #[deprecated(since = "0.2.0", note = "renamed to `release_timeout`")]
-    #[must_use]
-    pub fn handover(self, release_timeout: Duration) -> Self {
-        self.release_timeout(release_timeout)
-    }
-
     /// Joins the ring on this node, which owns a share of the partitions until
     /// [`RingMember::drain`] or until it leaves the cluster.
     ///

@@ -98,12 +98,6 @@ impl Backoff {
         self.max
     }
 
-    /// Former name of [`max_delay`](Self::max_delay).
-    #[deprecated(since = "0.2.0", note = "renamed to `max_delay`")]
-    pub const fn longest(&self) -> Duration {
-        self.max_delay()
-    }
-
     /// Starts a sequence of delays, drawing jitter from `random`.
     pub const fn delays(self, random: Random) -> Delays {
         Delays {
@@ -112,12 +106,6 @@ impl Backoff {
             count: 0,
             last: Duration::ZERO,
         }
-    }
-
-    /// Former name of [`delays`](Self::delays).
-    #[deprecated(since = "0.2.0", note = "renamed to `delays`")]
-    pub const fn pauses(self, random: Random) -> Delays {
-        self.delays(random)
     }
 
     /// Starts a sequence of delays with a random seed.
@@ -173,12 +161,6 @@ impl Delays {
         self.last = self.backoff.delay(self.count, self.last, &mut self.random);
         self.count = self.count.saturating_add(1);
         self.last
-    }
-
-    /// Former name of [`next_delay`](Self::next_delay).
-    #[deprecated(since = "0.2.0", note = "renamed to `next_delay`")]
-    pub fn next_pause(&mut self) -> Duration {
-        self.next_delay()
     }
 
     /// Resets to the initial delay. Call this after a success.

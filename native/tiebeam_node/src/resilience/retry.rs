@@ -102,12 +102,6 @@ impl RetryPolicy {
         (1..self.attempts).map(move |_| delays.next_delay())
     }
 
-    /// Former name of [`delays`](Self::delays).
-    #[deprecated(since = "0.2.0", note = "renamed to `delays`")]
-    pub fn pauses(&self, random: Random) -> impl Iterator<Item = Duration> {
-        self.delays(random)
-    }
-
     /// Runs `attempt`, retrying while the error is [retryable](Failure::is_retryable) and attempts
     /// remain. Returns the last result.
     ///

@@ -222,11 +222,6 @@ pub struct Config {
     /// that share a small pool of node names. Default none: the peer treats the other node as an
     /// earlier instance of this one, and replaces its connection.
     pub gives_way_at: Option<String>,
-    /// Whether a server call that a [draining](crate::Node::drain) node refuses returns
-    /// `{:error, {:draining, text}}`, which is [`CallError::Draining`](crate::CallError::Draining)
-    /// in Rust. Set it only if all callers check for that reply: it is truthy, so
-    /// `if GenServer.call(..)` takes it for a yes. Default false: the call exits with `noproc`.
-    pub draining_reply: bool,
     /// Resource limits; see [`Limits`].
     pub limits: Limits,
 }
@@ -317,7 +312,6 @@ impl Config {
             prevent_overlapping_partitions: true,
             rejoin: false,
             gives_way_at: None,
-            draining_reply: false,
             limits: Limits::default(),
         }
     }

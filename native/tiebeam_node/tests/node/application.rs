@@ -161,9 +161,14 @@ async fn drain_timeout_of_zero_serves_calls_during_the_cleanup() {
 }
 
 #[test]
-fn variable_restores_the_draining_reply() {
-    let replies = |variables| settings("a@127.0.0.1", variables).node.draining_reply;
-    assert!(!replies(&[]) && replies(&[("TIEBEAM_DRAINING_REPLY", "true")]));
+fn draining_reply_variable_is_refused() {
+    let variables = [
+        ("TIEBEAM_NAME", "a@127.0.0.1"),
+        ("TIEBEAM_COOKIE", "application"),
+        ("TIEBEAM_DRAINING_REPLY", "true"),
+    ];
+    let error = Settings::from_variables(variables).err().unwrap();
+    assert!(error.to_string().contains("unset it"), "{error}");
 }
 
 #[tokio::test]

@@ -12,7 +12,6 @@ mod discovery;
 #[cfg(feature = "discovery")]
 mod dns_server;
 mod elixir;
-mod former_names;
 mod global;
 #[cfg(feature = "http")]
 mod http;

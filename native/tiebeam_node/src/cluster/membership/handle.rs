@@ -203,12 +203,6 @@ impl ClusterHandle {
         self.requests.is_closed()
     }
 
-    /// Former name of [`is_stopped`](Self::is_stopped).
-    #[deprecated(since = "0.2.0", note = "renamed to `is_stopped`")]
-    pub fn has_ended(&self) -> bool {
-        self.is_stopped()
-    }
-
     /// Returns this node's local health. Does not block.
     pub fn health(&self) -> Health {
         self.status.get().health

@@ -179,7 +179,7 @@ impl Node {
             return Err(CallError::Version(mismatch));
         }
         if drain::is_refusal(&reply) {
-            return Err(CallError::Draining);
+            return Err(CallError::NoProcess);
         }
         if is_no_reply(&reply) {
             return Err(CallError::NoReply);

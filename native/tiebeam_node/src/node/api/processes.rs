@@ -153,12 +153,6 @@ impl Node {
         }
     }
 
-    /// Former name of [`wait_for_exit`](Self::wait_for_exit).
-    #[deprecated(since = "0.2.0", note = "renamed to `wait_for_exit`")]
-    pub async fn wait_for_end(&self, pid: &Pid) -> Term {
-        self.wait_for_exit(pid).await
-    }
-
     /// The number of signals queued in a local process's mailbox.
     pub fn mailbox_len(&self, pid: &Pid) -> Option<usize> {
         Some(self.router().process(pid)?.mailbox.len())

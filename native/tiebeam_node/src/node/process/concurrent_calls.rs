@@ -137,16 +137,6 @@ impl Process {
         Answer::Later
     }
 
-    /// Former name of [`reply_concurrently`](Self::reply_concurrently).
-    #[deprecated(since = "0.2.0", note = "renamed to `reply_concurrently`")]
-    pub async fn answer_beside<R, F>(&self, from: &ReplyTo, future: F) -> Answer<R>
-    where
-        R: Serialize + Send + 'static,
-        F: Future<Output = R> + Send + 'static,
-    {
-        self.reply_concurrently(from, future).await
-    }
-
     /// Sets the concurrency limit, unless it is already set.
     pub(crate) fn set_concurrency(&self, calls: usize) {
         self.concurrent_calls

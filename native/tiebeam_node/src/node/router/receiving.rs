@@ -366,13 +366,11 @@ impl Router {
         if let Some(permit) = self.gate.admit(is_remote) {
             return Some(permit);
         }
-        if !self.gate.refuses_with_reply() {
-            if self.refuse_with_exit(server, tag) {
-                return None;
-            }
-            if let Some(permit) = self.gate.admit_forwarded() {
-                return Some(permit);
-            }
+        if self.refuse_with_exit(server, tag) {
+            return None;
+        }
+        if let Some(permit) = self.gate.admit_forwarded() {
+            return Some(permit);
         }
         let to = reply_destination(tag, from.clone());
         let refusal = Term::tuple([Term::atom("error"), drain::refusal()]);

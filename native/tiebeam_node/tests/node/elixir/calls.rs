@@ -191,19 +191,6 @@ async fn multi_call_is_served_or_lists_the_draining_node_as_bad() {
 }
 
 #[tokio::test]
-async fn option_turns_a_refusal_into_a_reply() {
-    let epmd = free_port();
-    let mut config = config("b", epmd);
-    config.draining_reply = true;
-    let a = start("a", epmd).await;
-    let b = Node::start(config).await.unwrap();
-    let server = b.start_server("slow", Slow::new().0).await.unwrap();
-    b.drain(DEADLINE).await.unwrap();
-    let error = a.call::<_, i64>(&server, &(), DEADLINE).await.unwrap_err();
-    assert!(matches!(error, CallError::Draining), "{error}");
-}
-
-#[tokio::test]
 async fn abandoned_call_cancels_function() {
     let beam = Beam::start().await;
     let (slow, mut starts) = Slow::new();
