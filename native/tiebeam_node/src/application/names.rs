@@ -51,6 +51,9 @@ const KEYWORDS: &[(&str, &str)] = &[
     ("ERLANGCOOKIE", "COOKIE"),
 ];
 
+/// The variables that are read only to be refused.
+const REFUSED: &str = "DRAINING_REPLY";
+
 fn lists(names: &str, name: &str) -> bool {
     names.split(' ').any(|listed| listed == name)
 }
@@ -60,7 +63,7 @@ pub(super) fn is_setting(name: &str) -> bool {
 }
 
 pub(super) fn is_known(name: &str) -> bool {
-    is_setting(name) || lists(INTERNAL, name) || lists(BUILD, name)
+    is_setting(name) || lists(INTERNAL, name) || lists(BUILD, name) || lists(REFUSED, name)
 }
 
 /// Whether Kubernetes sets this variable for a Service named `tiebeam` or `tiebeam-*`.
