@@ -7,7 +7,7 @@ defmodule Mix.Tiebeam.Overlay do
   alias Tiebeam.RustService.Executable
 
   # Entries that a build creates, or must not see.
-  @excluded ~w(.git .tiebeam _build target)
+  @excluded ~w(.git _build target)
   @copied ~w(Cargo.toml Cargo.lock)
 
   @doc "Returns the counterpart of an absolute path."

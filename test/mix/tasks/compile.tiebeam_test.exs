@@ -131,24 +131,14 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
       end
     end
 
-    for layout <- [:path, :link] do
-      @tag full: true, layout: layout
-      test "a dependency downgrade triggers a rebuild (#{layout})", context do
-        %{folder: dir, project: project} = context
-        package(Path.join(dir, "two"))
-        set_version(project, "tiebeam_node::NAME")
-
-        if context.layout == :link do
-          manifest = "native/lab/Cargo.toml"
-          replace(project, manifest, "../../../one", ".tiebeam")
-          replace(project, manifest, "[workspace]", ~s([workspace]\nexclude = [".tiebeam"]))
-        end
-
-        script!(project, ~s[assert Lab.version() == "one"])
-        replace(project, "mix.exs", "../one", "../two")
-        File.rm_rf!(Path.join(project, "_build"))
-        script!(project, ~s[assert Lab.version() == "two"])
-      end
+    @tag :full
+    test "a dependency downgrade triggers a rebuild", %{folder: dir, project: project} do
+      package(Path.join(dir, "two"))
+      set_version(project, "tiebeam_node::NAME")
+      script!(project, ~s[assert Lab.version() == "one"])
+      replace(project, "mix.exs", "../one", "../two")
+      File.rm_rf!(Path.join(project, "_build"))
+      script!(project, ~s[assert Lab.version() == "two"])
     end
   end
 
