@@ -16,8 +16,8 @@ defmodule Mix.Tiebeam.ContractFile do
     else
       _invalid ->
         {:error,
-         "failed to read #{path}: it is damaged or from a newer Tiebeam; upgrade Tiebeam, or " <>
-           "run `mix tiebeam.contract`"}
+         "failed to read #{path}: it is damaged, or from an older or newer Tiebeam; rebuild " <>
+           "the service and run `mix tiebeam.contract`, or upgrade Tiebeam"}
     end
   end
 

@@ -41,22 +41,25 @@ defmodule Tiebeam.RustService.Call do
   @doc "Like `run/3`, for a route that has a channel."
   @spec run_local(Route.t(), atom, [term], map, Router.deadline()) :: Router.result()
   def run_local(route, function, arguments, metadata, deadline) do
+    as_given = {arguments, arguments}
+
     case Rows.pack(route, function, arguments) do
       nil ->
-        run_local(route, :call, function, {arguments, arguments}, metadata, deadline)
+        run_local(route, {:rows, :reply}, function, as_given, metadata, deadline)
 
       rows ->
-        # The method has not run. The error must describe the caller's own terms.
+        # The method has not run. The error must describe the caller's own terms. The service
+        # decodes a request without rows before it queues it, so the error does not wait twice.
         with {:failed, :bad_rows} <-
-               run_local(route, :rows, function, {rows, arguments}, metadata, deadline),
-             do: run_local(route, :repeat, function, {arguments, arguments}, metadata, deadline)
+               run_local(route, {:rows, :both}, function, {rows, arguments}, metadata, deadline),
+             do: run_local(route, :request, function, as_given, metadata, deadline)
     end
   end
 
   defp run_local(%Route{channel: owner} = route, kind, function, terms, metadata, deadline) do
     {sent, arguments} = terms
     id = System.unique_integer([:positive])
-    {_bytes, size} = frame = encode(route, kind, id, function, sent, metadata)
+    {_bytes, size} = frame = encode(kind, id, function, sent, metadata)
 
     with :ok <- check_size(size) do
       reply = exchange(owner, id, function, frame, Router.remaining(deadline))
@@ -86,10 +89,9 @@ defmodule Tiebeam.RustService.Call do
   def open(route, request, demand, deadline) do
     {buffer, call} = StreamBuffer.start(fn -> new_stream(route) end)
     call = Map.put(call, :buffer, buffer)
-    kind = if route.batches?, do: :batches, else: :stream
 
     first =
-      with :ok <- send_request(route, call, request, kind, deadline) do
+      with :ok <- send_request(route, call, request, :batches, deadline) do
         demand(call, demand)
         next(call, Router.remaining(deadline))
       end
@@ -203,9 +205,9 @@ defmodule Tiebeam.RustService.Call do
          do: send_remote(route.dispatcher, message, deadline)
   end
 
-  defp send_request(%Route{channel: owner} = route, call, request, kind, _deadline) do
+  defp send_request(%Route{channel: owner}, call, request, :batches, _deadline) do
     %{function: function, arguments: arguments, metadata: metadata} = request
-    {_bytes, size} = frame = encode(route, kind, call.id, function, arguments, metadata)
+    {_bytes, size} = frame = encode(:stream, call.id, function, arguments, metadata)
 
     with :ok <- check_size(size) do
       send(owner, {:request, call.id, {call.alias, self(), function}, frame})
@@ -213,20 +215,8 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  defp encode(route, kind, id, function, arguments, metadata) do
-    case frame_kind(kind, route.version) do
-      :call -> Frame.encode(:call, id, {kind, id, self(), function, arguments, metadata})
-      frame -> Frame.encode(frame, id, List.to_tuple([function, self(), metadata | arguments]))
-    end
-  end
-
-  defp frame_kind(:rows, _version), do: {:rows, :both}
-  # The service decodes such a request before it queues it, so an error does not wait twice.
-  defp frame_kind(:repeat, _version), do: :request
-  defp frame_kind(:call, version) when version >= 7, do: {:rows, :reply}
-  defp frame_kind(:call, version) when version >= 3, do: :request
-  defp frame_kind(:batches, version) when version >= 4, do: :stream
-  defp frame_kind(_kind, _version), do: :call
+  defp encode(kind, id, function, arguments, metadata),
+    do: Frame.encode(kind, id, List.to_tuple([function, self(), metadata | arguments]))
 
   # An instance that is not connected has exited.
   defp send_remote(dispatcher, message, deadline) do

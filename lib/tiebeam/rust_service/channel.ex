@@ -14,10 +14,8 @@ defmodule Tiebeam.RustService.Channel do
   # A request passes `admission`, and then enters `uploads` if it is large, or else `queue`.
   #
   # `queue` holds the unwritten frames as `{id, :request | :signal, frame, size}`. The socket takes
-  # at least `room` more bytes. `version` is that of the service's protocol, and `node` the name of
-  # this node that the service knows.
+  # at least `room` more bytes. `node` is the name of this node that the service knows.
   defstruct socket: nil,
-            version: 2,
             node: nil,
             max_calls: nil,
             accepting?: false,
@@ -114,7 +112,7 @@ defmodule Tiebeam.RustService.Channel do
       :overloaded -> refuse(channel, call, :overloaded)
       :exempt -> enqueue(accepted, id, :request, frame)
       :held -> accepted
-      admitted -> transmit(accepted, function, admitted)
+      admitted -> transmit(accepted, admitted)
     end
   end
 
@@ -133,9 +131,7 @@ defmodule Tiebeam.RustService.Channel do
 
   defp uploaded(channel, id) do
     {_alias, _caller, function} = channel.calls[id]
-    channel = admit(channel, function, Admission.uploaded(channel.admission, function))
-    # An older service does not report the start.
-    if channel.version < 5, do: started(channel, id), else: channel
+    admit(channel, function, Admission.uploaded(channel.admission, function))
   end
 
   # Stores a changed admission, and transmits the method's requests that it now admits.
@@ -145,28 +141,22 @@ defmodule Tiebeam.RustService.Channel do
         %{channel | admission: admission}
 
       {admitted, admission} ->
-        channel = transmit(%{channel | admission: admission}, function, admitted)
+        channel = transmit(%{channel | admission: admission}, admitted)
         admit(channel, function, channel.admission)
     end
   end
 
-  defp transmit(channel, function, {id, {_binaries, size} = frame, signals, report?}) do
+  defp transmit(channel, {id, {_binaries, size} = frame, signals, report?}) do
     channel =
       cond do
         not report? ->
           enqueue(channel, id, :request, frame)
 
-        Uploads.is_large(size) and channel.version >= 4 ->
+        Uploads.is_large(size) ->
           %{channel | uploads: Uploads.put(channel.uploads, id, frame)}
 
-        channel.version >= 6 ->
-          enqueue(channel, id, :request, Frame.report_start(frame))
-
-        # An older service does not report the start of a request that arrives whole.
         true ->
-          admission = Admission.uploaded(channel.admission, function)
-          admission = Admission.started(admission, id, function)
-          enqueue(%{channel | admission: admission}, id, :request, frame)
+          enqueue(channel, id, :request, Frame.report_start(frame))
       end
 
     enqueue_signals(channel, id, signals)

@@ -53,7 +53,7 @@ defmodule Tiebeam.RustService.Collector do
 
   defp key(handle), do: {handle.instance, handle.id}
 
-  # The handles of older services lack the field.
+  # An owned handle arrives without the field.
   defp map_reduce(%{__struct__: Handle, id: _, instance: _} = handle, acc, fun),
     do: fun.(Map.put_new(handle, :guard, nil), acc)
 

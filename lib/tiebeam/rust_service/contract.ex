@@ -6,7 +6,7 @@ defmodule Tiebeam.RustService.Contract do
   alias Tiebeam.RustService.{Client, Definition, Executable, Handle, Keywords, Output}
   alias Tiebeam.RustService.{RowCompiler, Streaming}
 
-  @versions 1..2
+  @version 2
 
   @type t :: %{version: pos_integer, name: String.t(), functions: [map]}
 
@@ -74,8 +74,8 @@ defmodule Tiebeam.RustService.Contract do
   end
 
   @spec supported?(term) :: boolean
-  def supported?(%{version: version, name: _name, functions: _functions}),
-    do: version in @versions
+  def supported?(%{version: @version, name: _name, functions: functions}) when is_list(functions),
+    do: Enum.all?(functions, &match?(%{handles: _names}, &1))
 
   def supported?(_other), do: false
 
@@ -140,10 +140,9 @@ defmodule Tiebeam.RustService.Contract do
 
     keys = for {name, type} <- arguments, do: {name, Keywords.keys(type)}
 
-    # Older contracts do not say which arguments can contain a handle.
     with_handles =
       for {{name, _type}, variable} <- Enum.zip(arguments, variables),
-          name in Map.get(function, :handles, [name]),
+          name in function.handles,
           do: variable
 
     quote do

@@ -28,8 +28,11 @@ defmodule Tiebeam.RustService.Instance do
   alias Tiebeam.RustService.Uploads
   alias Tiebeam.Telemetry.Emitter
 
-  # The version of the protocol on the channel.
+  # The version of the protocol on the channel. An executable of a lower version is refused.
   @version 7
+
+  @too_old {:start_failed,
+            "its executable was built with an older Tiebeam; rebuild it with this project's version"}
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
   @exit_timeout 5_000
@@ -69,6 +72,7 @@ defmodule Tiebeam.RustService.Instance do
       service: definition.module,
       options: options,
       phase: :starting,
+      version_accepted?: false,
       channel: %Channel{max_calls: options.max_calls},
       loop: %Loop{},
       log: Log.attach(log),
@@ -215,26 +219,19 @@ defmodule Tiebeam.RustService.Instance do
     %{state | command: nil} |> put_cause(reason) |> withdraw()
   end
 
-  # An executable of version 1 has no channel. It reports on stdout, and is called as a node.
-  defp handle({:record, :ready, pid}, %{phase: :starting} = state) do
-    Listener.close(state.listener)
-    Process.monitor(pid)
-    publish(state, %Route{dispatcher: pid, local?: true, batches?: false})
-  end
-
-  defp handle({:record, :failed, message}, state), do: handle_control({:failed, message}, state)
-
-  defp handle({:DOWN, _monitor, :process, _pid, _reason}, %{phase: :ready} = state),
-    do: handle({:tcp_closed, nil}, state)
-
   defp handle(_message, state), do: state
+
+  defp handle_control(
+         {:ready, _dispatcher},
+         %{phase: :starting, version_accepted?: false} = state
+       ),
+       do: kill(state, @too_old)
 
   defp handle_control({:ready, dispatcher}, %{phase: :starting, options: options} = state) do
     publish(schedule_ping(%{state | channel: Channel.accept(state.channel)}), %Route{
       channel: self(),
       dispatcher: dispatcher,
       local?: true,
-      version: state.channel.version,
       service: state.service,
       plans: state.plans,
       # Each call to a service that was started on demand checks its configuration.
@@ -242,11 +239,12 @@ defmodule Tiebeam.RustService.Instance do
     })
   end
 
-  defp handle_control({:version, version, cpus}, %{phase: :starting, options: options} = state) do
+  defp handle_control({:version, version, cpus}, %{phase: :starting, options: options} = state)
+       when version >= @version do
     poll = if options.busy_poll, do: BusyPoll.new(cpus)
-    if version >= 4, do: control(state, {:version, @version, options.max_memory})
-    if version >= 5 and poll != nil, do: control(state, :busy_poll)
-    %{state | channel: %{state.channel | version: version}, loop: %{state.loop | poll: poll}}
+    control(state, {:version, @version, options.max_memory})
+    if poll, do: control(state, :busy_poll)
+    %{state | version_accepted?: true, loop: %{state.loop | poll: poll}}
   end
 
   defp handle_control({:plans, [_ | _] = plans}, state), do: %{state | plans: Rows.digest(plans)}
@@ -312,7 +310,6 @@ defmodule Tiebeam.RustService.Instance do
       state.options.drain_timeout + @exit_timeout
     )
 
-    if state.channel.socket == nil, do: signal(state, :term)
     request_stop(withdraw(state), reason, Router.deadline(state.options.drain_timeout))
   end
 
@@ -332,12 +329,12 @@ defmodule Tiebeam.RustService.Instance do
   end
 
   defp kill(state, cause) do
-    signal(state, :kill)
+    signal_kill(state)
     %{state | channel: Channel.abort(state.channel)} |> put_cause(cause) |> withdraw()
   end
 
-  defp signal(state, signal) do
-    if state.command, do: Command.signal(state.command, signal)
+  defp signal_kill(state) do
+    if state.command, do: Command.signal(state.command, :kill)
   catch
     # The process has just exited.
     :exit, _reason -> :ok

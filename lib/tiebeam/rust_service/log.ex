@@ -14,7 +14,6 @@ defmodule Tiebeam.RustService.Log do
   @type t :: %{
           pid: pid,
           counters: :atomics.atomics_ref(),
-          owner: pid | nil,
           tail: Tail.t() | nil
         }
 
@@ -52,12 +51,12 @@ defmodule Tiebeam.RustService.Log do
   def start_link(service) do
     counters = :atomics.new(4, [])
     {:ok, pid} = GenServer.start_link(__MODULE__, {service, counters})
-    %{pid: pid, counters: counters, owner: nil, tail: nil}
+    %{pid: pid, counters: counters, tail: nil}
   end
 
   @doc "Returns the handle through which the calling instance logs."
   @spec attach(t) :: t
-  def attach(log), do: %{log | owner: self(), tail: Tail.new()}
+  def attach(log), do: %{log | tail: Tail.new()}
 
   @doc "Stops the process. Returns when every entry is logged, or reported as dropped."
   @spec stop(t) :: :ok
@@ -74,7 +73,7 @@ defmodule Tiebeam.RustService.Log do
     enqueue(log, if(error?, do: @errors, else: @events), :event, :binary.copy(term))
   end
 
-  @doc "Queues a line of output. Other records than events go to the owner."
+  @doc "Queues a line of output."
   @spec line(t, binary) :: term
   def line(log, line) do
     for part <- Output.split(line) do
@@ -86,8 +85,8 @@ defmodule Tiebeam.RustService.Log do
         {:log, event} ->
           event(log, :erlang.term_to_binary(event), elem(event, 0) == :error)
 
-        {kind, term} ->
-          send(log.owner, {:record, kind, term})
+        {:contract, _contract} ->
+          :ok
       end
     end
   end

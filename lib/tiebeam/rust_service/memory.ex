@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.Memory do
   # `RLIMIT_AS` also counts address space that is only reserved, and cgroups need privileges.
   #
   # A service takes that over once it is initialized, in `tiebeam_node/src/service/memory.rs`. Until
-  # then, and for an executable before version 4 of the protocol, a process of this VM polls.
+  # then, a process of this VM polls.
 
   # Time between two measurements, in milliseconds. Without `/proc`, each one runs `ps`.
   @proc_interval 50

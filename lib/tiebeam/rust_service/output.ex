@@ -4,9 +4,9 @@ defmodule Tiebeam.RustService.Output do
   # whatever else it prints.
 
   @marker "\x1Etiebeam "
-  @kinds %{"contract" => :contract, "ready" => :ready, "failed" => :failed, "log" => :log}
+  @kinds %{"contract" => :contract, "log" => :log}
 
-  @spec parse(binary) :: {:contract | :ready | :failed | :log, term} | {:text, binary}
+  @spec parse(binary) :: {:contract | :log, term} | {:text, binary}
   def parse(line) do
     # Output without a line break may precede a record.
     with [_text, record] <- :binary.split(line, @marker),

@@ -32,8 +32,6 @@ defmodule Tiebeam.RustService.Proxy do
   defp loop(instance, id, alias) do
     receive do
       {_proxy, tag, value} ->
-        # The caller's version may not expect a reply in parts.
-        value = if tag == :encoded, do: IO.iodata_to_binary(value), else: value
         Process.send(alias, {alias, tag, value}, [:noconnect])
         if tag != :failed, do: loop(instance, id, alias)
 

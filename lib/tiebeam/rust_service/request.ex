@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Request do
   # An in-flight call: its options, metadata and errors.
 
   alias Tiebeam.Arguments
-  alias Tiebeam.RustService.{Definition, Error, Exit, OnDemand, Route, Server}
+  alias Tiebeam.RustService.{Definition, Error, Exit, OnDemand, Route, Router, Server}
 
   @enforce_keys [:definition, :function, :arguments, :metadata, :cluster, :timeout, :max_demand]
   # `:with_handles` has the arguments whose types can contain a handle. `:local` is the route to
@@ -95,12 +95,17 @@ defmodule Tiebeam.RustService.Request do
       service: request.definition.module,
       function: request.function,
       arity: length(request.arguments),
-      node: route && node(route.dispatcher || route.channel),
+      node: instance_node(request, route, reason),
       detail: exit && Exit.describe(exit),
       application: application,
       reason: reason
     }
   end
+
+  defp instance_node(request, nil, :unavailable), do: Router.too_old(request)
+
+  defp instance_node(_request, route, _reason),
+    do: route && node(route.dispatcher || route.channel)
 
   # An instance stops accepting calls before its server learns why.
   defp last_exit(service),

@@ -1,23 +1,13 @@
 defmodule Tiebeam.RustService.Route do
   @moduledoc false
   # How to reach an instance: through the owner of its channel, or else through the process on its
-  # node. `:local?` says that this VM supervises it, and `:batches?` that it can batch a stream.
-  # Calls have compact requests since `:version` 3 of the protocol, and streams since 4. A route has
-  # the default `:timeout` if calls may take it without asking the `Router`.
+  # node. `:local?` says that this VM supervises it. A route has the default `:timeout` if calls may
+  # take it without asking the `Router`.
   #
-  # Since version 7, structs are `Rows`. The module `:service` converts them, and `:plans` is the
+  # On the channel, structs are `Rows`. The module `:service` converts them, and `:plans` is the
   # digest of the executable's plans, if it has any.
 
-  defstruct [
-    :channel,
-    :dispatcher,
-    :timeout,
-    :service,
-    :plans,
-    local?: false,
-    batches?: true,
-    version: 2
-  ]
+  defstruct [:channel, :dispatcher, :timeout, :service, :plans, local?: false]
 
   @type t :: %__MODULE__{
           channel: pid | nil,
@@ -25,8 +15,6 @@ defmodule Tiebeam.RustService.Route do
           timeout: timeout | nil,
           service: module | nil,
           plans: non_neg_integer | nil,
-          local?: boolean,
-          batches?: boolean,
-          version: pos_integer
+          local?: boolean
         }
 end

@@ -18,6 +18,9 @@ defmodule Tiebeam.RustService.Router do
   @final [:overloaded, :undefined_function]
   @refusals [:draining, :not_sent | @final]
 
+  # The tag of the instances that understand this version's calls between nodes.
+  @version_tag "rust_service_v2"
+
   @unavailable {nil, {:failed, :unavailable}}
 
   @type result :: {tag :: atom, value :: term}
@@ -56,6 +59,16 @@ defmodule Tiebeam.RustService.Router do
 
   defp library_tags(%{library?: true, otp_app: app}), do: ["library:#{app}"]
   defp library_tags(_definition), do: []
+
+  @doc "Returns the node of an instance that calls skip because it is too old, if there is one."
+  @spec too_old(Request.t()) :: node | nil
+  def too_old(%{cluster: nil}), do: nil
+
+  def too_old(%{cluster: cluster, definition: definition}) do
+    cluster
+    |> Services.list(name: definition.name, tag: "rust_service", status: :any)
+    |> Enum.find_value(&(@version_tag not in &1.tags and &1.node))
+  end
 
   @spec deadline(timeout) :: deadline
   def deadline(:infinity), do: :infinity
@@ -128,7 +141,7 @@ defmodule Tiebeam.RustService.Router do
   defp find_remote(%{cluster: nil}, _refused), do: nil
 
   defp find_remote(%{cluster: cluster, definition: definition} = request, refused) do
-    services = Services.list(cluster, name: definition.name, tag: "rust_service", status: :any)
+    services = Services.list(cluster, name: definition.name, tag: @version_tag, status: :any)
 
     {alive, suspect} =
       services
@@ -143,7 +156,7 @@ defmodule Tiebeam.RustService.Router do
       candidates ->
         # This leaves the caller's random number generator alone.
         service = Enum.at(candidates, :erlang.phash2(make_ref(), length(candidates)))
-        %Route{dispatcher: service.pid, batches?: "rust_service_v2" in service.tags}
+        %Route{dispatcher: service.pid}
     end
   end
 

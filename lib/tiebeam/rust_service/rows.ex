@@ -4,8 +4,7 @@ defmodule Tiebeam.RustService.Rows do
   # encode and look up each key of each struct. `RowCompiler` generates the code for a service's
   # types, and `tiebeam_wire/src/value/row_{reader,writer}.rs` are the other side.
   #
-  # Local calls have rows since format 7. Streams, calls between nodes and structs inside maps have
-  # none.
+  # Local calls have rows. Streams, calls between nodes and structs inside maps have none.
   #
   # - An argument has a row for each map with exactly the fields of its Rust struct, if only lists
   #   and other rows enclose it. The caller sends maps instead if its contract differs from the

@@ -65,8 +65,6 @@ defmodule Tiebeam.RustService.Streaming do
     next(%{state | result: Call.next(state.call, state.request.timeout)})
   end
 
-  defp next(%{result: {:item, item}} = state), do: next(%{state | result: {:items, [item]}})
-
   # These have neither handles nor incomplete structs.
   defp next(%{result: {:checked_items, items}} = state) do
     count = length(items)
@@ -97,13 +95,10 @@ defmodule Tiebeam.RustService.Streaming do
       else: {items, %{state | emitted: state.emitted + count}}
   end
 
-  # A batch is always acknowledged, and single items when half of the demand is consumed.
-  defp renew_demand(state) when not state.route.batches? and state.consumed * 2 < state.window,
-    do: state
-
+  # The demand also acknowledges the batch.
   defp renew_demand(%{consumed: consumed} = state) do
     grow? =
-      state.request.max_demand == nil and state.route.batches? and
+      state.request.max_demand == nil and
         consumed * 2 >= @initial_demand and
         now() - state.since < consumed * @fast_consumer_threshold
 

@@ -7,7 +7,7 @@ defmodule Tiebeam.RustService.ChannelTest do
     {:ok, %{path: path}} = Listener.open()
     {:ok, service} = :gen_tcp.connect({:local, path}, 0, [:binary, packet: 4, active: false])
     assert_receive {:accepted, ^path, socket}
-    channel = Channel.attach(%Channel{version: 6, node: node(), accepting?: true}, socket)
+    channel = Channel.attach(%Channel{node: node(), accepting?: true}, socket)
     %{channel: channel, service: service}
   end
 
@@ -117,24 +117,5 @@ defmodule Tiebeam.RustService.ChannelTest do
     channel = context.channel |> request(1, 3_000_000) |> request(2, 3_000_000)
     {_frames, channel} = transfer(channel, context.service)
     assert Map.keys(Channel.close(channel).calls) == [1]
-  end
-
-  test "a service of version 5 gets small requests unmarked", context do
-    channel = Enum.reduce(1..12, %{context.channel | version: 5}, &request(&2, &1, 250_000))
-    {frames, _channel} = transfer(channel, context.service)
-    assert frames == Enum.map(1..12, &{:request, &1})
-  end
-
-  test "a service of version 4 need not report starts", context do
-    channel = %{context.channel | version: 4} |> request(1, 2_200_000) |> request(2, 300_000)
-    {_frames, channel} = transfer(channel, context.service)
-    assert {[part: 1, part: 2, part: 2], _channel} = transfer(channel, context.service)
-  end
-
-  test "a service before version 4 gets whole requests", context do
-    channel = request(%{context.channel | version: 3}, 1, 3_000_000)
-
-    assert {[request: 1, request: 2], _channel} =
-             transfer(request(channel, 2, 9), context.service)
   end
 end

@@ -67,15 +67,6 @@ defmodule Tiebeam.RustService.ClusterTest do
     run = &elem(Beam.on(peer, Code, :eval_string, [&1, [service: Service]]), 0)
     assert run.(~s|Enum.to_list(service.numbers(1_000, "/"))|) == Enum.to_list(1..1_000)
 
-    # A caller of version 1 gets single items.
-    assert run.("""
-           [%{pid: pid}] = Tiebeam.Services.list(#{inspect(@cluster)}, tag: "rust_service")
-           id = :erlang.alias()
-           send(pid, {:stream, id, self(), :numbers, [2, "/"], %{}})
-           send(pid, {:demand, id, 32})
-           for _ <- 1..3, do: receive(do: ({^id, tag, value} -> {tag, value}))
-           """) == [item: 1, item: 2, ok: nil]
-
     # The calls must follow the signal closely, before the cluster detects the failure.
     run.(~s|:persistent_term.put(:image, :binary.copy("0123456789", 2_000_000))|)
     OsProcess.signal(remote.process, :STOP)
@@ -87,6 +78,22 @@ defmodule Tiebeam.RustService.ClusterTest do
            """) == [:timeout, :timeout, :timeout]
 
     OsProcess.signal(remote.process, :KILL)
+  end
+
+  test "calls skip an instance that is too old, and name it" do
+    peer = start_member(node = Net.name("b"), [])
+    old = Beam.on(peer, Process, :whereis, [:init])
+    options = [pid: old, tags: ["rust_service"]]
+    :ok = Beam.on(peer, Tiebeam.Services, :register, [@cluster, "test_service", options])
+
+    code = "try do: s.node(), rescue: (error -> error)"
+    {error, _binding} = Beam.on(peer, Code, :eval_string, [code, [s: Service]])
+    assert error.reason == :unavailable
+    assert Exception.message(error) =~ "#{node} was built with an older Tiebeam; rebuild it"
+
+    remote = RustService.start_standalone(node)
+    await_instances(peer, 2)
+    assert Enum.uniq(for _ <- 1..20, do: called(peer)) == [remote.node]
   end
 
   test "an init argument restricts an instance to its module" do

@@ -122,7 +122,7 @@ defmodule Tiebeam.RustService.CollectorTest do
     assert Service.sum([kept]) == 7
   end
 
-  test "a handle in the format of older services is an owned one" do
+  test "a handle without the field :guard is an owned one" do
     counter = Service.counter(1)
     assert in_task(fn -> Service.echo(Map.delete(counter, :guard)) end) == counter
     assert Service.sum([Map.delete(counter, :guard)]) == 1

@@ -4,7 +4,18 @@ defmodule Tiebeam.RustService.RowsTest do
   import Support.Eventually
 
   alias __MODULE__.Service
-  alias Tiebeam.RustService.{Call, Contract, Frame, Handle, RowCompiler, Rows, Server}
+
+  alias Tiebeam.RustService.{
+    Call,
+    Contract,
+    Frame,
+    Handle,
+    Request,
+    Route,
+    RowCompiler,
+    Rows,
+    Server
+  }
 
   @executable Path.join(Path.dirname(Support.RustService.executable()), "test_structs")
   Support.RustService.define(Service, executable: @executable, threads: 1, timeout: 30_000)
@@ -133,12 +144,14 @@ defmodule Tiebeam.RustService.RowsTest do
 
   test "invalid replies fail as with maps", %{route: route} do
     for {function, argument, text} <- [
-          {:duplicate, @line, "duplicate map keys"},
+          {:duplicate, @line, "duplicate map key"},
           {:incomplete, 1, "%URI{} lacks the fields"},
           {:incomplete, 0, "non-finite float"}
         ] do
-      assert {:failed, {:bad_reply, message}} = same(route, function, [argument])
-      assert message =~ text
+      for result <- in_both_formats(route, function, [argument]) do
+        assert {:failed, {:bad_reply, message}} = result
+        assert message =~ text
+      end
     end
   end
 
@@ -169,22 +182,26 @@ defmodule Tiebeam.RustService.RowsTest do
     assert same(%{route | service: Unloaded}, :points, [[@point]]) == {:ok, [@point]}
   end
 
-  test "a caller of format 6 gets the recorded replies" do
+  test "the recorded calls of the current release get the recorded replies" do
     service = __MODULE__.Recorded
     Support.RustService.define(service)
     start_supervised!(service)
-    {:ok, [_ | _] = calls} = :file.consult("test/fixture/service_calls_6.terms")
+    {:ok, [_ | _] = calls} = :file.consult("test/fixture/service_calls_7.terms")
 
     for {function, request, reply} <- calls,
         do: assert(send_frame(Server.instance(service), function, request) == reply)
   end
 
-  # Makes a call in the current format and in format 6, which has no rows.
-  defp same(route, function, arguments) do
-    [rows, maps] =
-      for route <- [route, %{route | version: 6, plans: nil}],
-          do: Call.run_local(route, function, arguments, %{}, :infinity)
+  # Makes a call on the channel, and in the format of calls between nodes, which has no rows.
+  defp in_both_formats(route, function, arguments) do
+    request = Request.new!(Service.__service__(), function, arguments, [], [])
 
+    for route <- [route, %Route{dispatcher: route.channel}],
+        do: Call.run(route, request, :infinity)
+  end
+
+  defp same(route, function, arguments) do
+    [rows, maps] = in_both_formats(route, function, arguments)
     assert {arguments, rows} === {arguments, maps}
     rows
   end

@@ -4,10 +4,10 @@
 //! | from the VM | from the service | |
 //! |---|---|---|
 //! | the init argument | | comes first, if `TIEBEAM_INIT_ARG_FOLLOWS` is set |
-//! | | `{:version, 6, cpus}` | precedes `:ready`, unless the service is of version 2 |
-//! | `{:version, 6, max_memory \| nil}` | | the answer to version 4 or later, unless the VM is older |
-//! | `:busy_poll` | | lets the service poll for [input](super::input) (since version 5) |
-//! | | `{:started, id}` | the method of a large or marked request runs (since version 5); see `Tiebeam.RustService.Admission` |
+//! | | `{:version, 7, cpus}` | precedes `:ready`; the VM refuses a lower version |
+//! | `{:version, 7, max_memory \| nil}` | | the reply to it |
+//! | `:busy_poll` | | lets the service poll for [input](super::input) |
+//! | | `{:started, id}` | the method of a large or marked request runs; see `Tiebeam.RustService.Admission` |
 //! | | `:watching_memory`, `:memory_exceeded` | see [`memory`](super::memory) |
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
@@ -16,7 +16,6 @@
 //! | | `{:handles, count}` | the number of open handles has changed |
 //! | `:ping` | `:pong` | the liveness check, and the acknowledgement of a part |
 //! | | `{:fault, reason}` | asks to be replaced |
-//! | `{:connect, id, path, poll?}`, `{:disconnect, id}` | | ignored; a VM of version 3 or 4 offers further sockets, but works without them |
 //! | `:stop`, `:restart` | | drain and exit; no call follows on the channel |
 //!
 //! Writes block, so nothing queues up here and a log record survives an abort that follows it. The
@@ -30,7 +29,6 @@ pub(super) use std::net::TcpStream as Socket;
 #[cfg(unix)]
 pub(super) use std::os::unix::net::UnixStream as Socket;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use socket2::SockRef;
 
@@ -61,8 +59,6 @@ pub(super) struct Channel {
     /// Collects frames while another packet is being written.
     next: Mutex<Packet>,
     writing: Mutex<Packet>,
-    /// Whether the VM can join the parts of a frame.
-    pub(super) accepts_parts: AtomicBool,
     /// Held while a large reply is written, so that each is freed as early as possible.
     large_reply: tokio::sync::Mutex<()>,
 }
@@ -79,7 +75,6 @@ impl Channel {
             barrier: Barrier::default(),
             next: Mutex::default(),
             writing: Mutex::default(),
-            accepts_parts: AtomicBool::new(false),
             large_reply: tokio::sync::Mutex::default(),
         });
         Ok(())
@@ -98,7 +93,7 @@ impl Channel {
     /// Sends a frame that is already encoded, and lets other frames pass a large one. If this is
     /// cancelled, the call must be too.
     pub(super) async fn reply(&self, kind: Kind, call: i64, reply: Packet) {
-        match reply.frames().len() > MAX_PART && self.accepts_parts.load(Ordering::Relaxed) {
+        match reply.frames().len() > MAX_PART {
             true => Box::pin(self.send_parts(call, reply)).await,
             false => self.enqueue(kind, |next| next.append(reply)),
         }

@@ -28,20 +28,19 @@
 //!
 //! | to the service | |
 //! |---|---|
-//! | `{:call \| :stream \| :batches, id, caller, function, arguments, metadata}` | starts a call |
-//! | `{function, caller, metadata, argument...}` | starts a call, in a [`Kind::Request`](super::frame::Kind::Request) frame (since version 3), or a stream in a `Stream` frame (since version 4) |
+//! | `{:call \| :batches, id, caller, function, arguments, metadata}` | starts a call or a stream from another node |
+//! | `{function, caller, metadata, argument...}` | starts a call, in a [`Kind::Request`](super::frame::Kind::Request) frame, or a stream in a `Stream` frame |
 //! | `{:demand, id, count}` | asks for more items, and acknowledges a batch |
 //! | `{:cancel, id}` | the caller no longer waits, and has received no handle |
 //! | `{:cancel, id, count}` | the same, but it keeps the handles in the first `count` items |
 //!
 //! | to the caller | |
 //! |---|---|
-//! | `{id, :item, value}` | an item, for `:stream` |
-//! | `{id, :items, values}` | several items, for `:batches` (since version 2) |
+//! | `{id, :items, values}` | several items, for `:batches` |
 //! | `{id, :items, values, [{module, fields}] \| nil}` | the same for a `Stream` frame, with their structs if they are known |
 //! | `{id, :ok, value}` | the result, or the end of a stream |
 //! | `{id, :ok, value, [{module, fields}] \| nil}` | the result of a request, with its structs if they are known |
-//! | `{id, :ok, value, [{module, fields}] \| nil, shapes}` | the same, if it has [`Rows`] (since version 7) |
+//! | `{id, :ok, value, [{module, fields}] \| nil, shapes}` | the same, if it has [`Rows`] |
 //! | `{id, :failed, reason}` | a [`Failure`] |
 
 mod execution;
@@ -205,7 +204,7 @@ impl<S: Interface> Dispatcher<S> {
         };
         match (tag.as_str(), rest) {
             (
-                kind @ ("call" | "stream" | "batches"),
+                kind @ ("call" | "batches"),
                 [
                     Term::Pid(caller),
                     Term::Atom(function),

@@ -15,7 +15,7 @@ use crate::term::Term;
 /// Size of a frame without its term.
 pub(super) const HEADER: usize = 13;
 
-/// Asks for `{:started, id}`, which a large request always gets (since version 6).
+/// Asks for `{:started, id}`, which a large request always gets.
 const REPORTS_START: u8 = 0x80;
 
 const KIND_MASK: u8 = 0x1F;
@@ -31,15 +31,15 @@ pub(super) enum Kind {
     Control = 2,
     Log = 3,
     ErrorLog = 4,
-    /// A call whose arguments are decoded straight into their types (since version 3).
+    /// A call whose arguments are decoded straight into their types.
     Request = 5,
-    /// A part of a large frame (since version 4). See [`parts`](super::parts).
+    /// A part of a large frame. See [`parts`](super::parts).
     Part = 6,
-    /// Like `Request`, for a stream whose items are sent in batches (since version 4).
+    /// Like `Request`, for a stream whose items are sent in batches.
     Stream = 7,
 }
 
-/// Where the structs of a request's call may be rows (since version 7).
+/// Where the structs of a request's call may be rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rows {
     Nowhere,

@@ -81,7 +81,7 @@ fn receive(channel: &Channel) -> Result<Term, InitError> {
 }
 
 /// Whether this is what the VM sends when it starts the service without its supervisor, whose
-/// options it cannot see. The reference keeps older executables from decoding it.
+/// options it cannot see. The reference distinguishes it from a configured value.
 fn is_unknown(term: &Term) -> bool {
     matches!(term.as_tuple(), Some([tag, Term::Reference(_)]) if tag.is_atom("$unknown"))
 }

@@ -33,7 +33,7 @@ pub type InitError = Box<dyn Error + Send + Sync>;
 /// The tag that distinguishes these services from other entries of `Tiebeam.Services`.
 const TAG: &str = "rust_service";
 
-/// The tag of instances that understand version 2 of the call protocol.
+/// The version of the calls between nodes. Callers skip an instance without this tag.
 const VERSION_TAG: &str = "rust_service_v2";
 
 /// How long streams and abandoned calls may delay a restart, for which new calls are waiting.

@@ -163,7 +163,6 @@ impl<S: Interface> Reader<S> {
         match (tag.as_str(), rest) {
             ("ping", []) => self.channel.report(Kind::Control, &Term::atom("pong")),
             ("version", [_, max_memory]) => {
-                self.channel.accepts_parts.store(true, Ordering::Relaxed);
                 let runtime = self.dispatcher.schedulers.runtime().clone();
                 if let Term::Integer(limit) = max_memory
                     && let Err(error) =
@@ -179,7 +178,6 @@ impl<S: Interface> Reader<S> {
                 *handles.channel.lock() = Some(pid.clone());
             }
             ("busy_poll", []) => self.may_poll.store(true, Ordering::Relaxed),
-            ("connect" | "disconnect", _) => {}
             ("down", [Term::Integer(owner)]) => handles.owner_exited(owner.unsigned_abs()),
             ("synced", [Term::Integer(count)]) => barrier.confirm(count.unsigned_abs()),
             _ if handles.handle(Transport::Channel, message) => {}

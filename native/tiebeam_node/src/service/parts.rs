@@ -3,8 +3,6 @@
 //!
 //! The parts of a call concatenate to one whole frame, whose header is in the first. Any other
 //! frame of that call, such as a cancellation, discards an incomplete one.
-//!
-//! The VM sends one large request at a time. A VM of version 4 interleaves them.
 
 use std::io::{self, ErrorKind, Read};
 

@@ -77,7 +77,7 @@ impl<S: Interface> Dispatcher<S> {
             method.arguments.iter().any(|(_, ty)| ty.may_hold_handle)
                 && *self.handles.count().borrow() > 0
         };
-        // Since version 7, only the repetition of a request with refused rows allows no rows.
+        // Only the repetition of a request with refused rows allows no rows.
         let is_repeated = matches!(invocation.arguments, Arguments::Encoded { rows, .. } if rows == Rows::Nowhere);
         match &mut invocation.ticket {
             _ if method.is_stream => Start::Task,
