@@ -10,7 +10,6 @@ defmodule Tiebeam.Leadership.Leases do
   # | `{{:armed, token}, key}` | an index of the claims whose holders may act |
   # | `{{:ttl, until, token}}` | those of them that have a TTL |
   # | `{{:held, token}, observer}` | the locks and slots that are not lost; see `observe/3` |
-  # | `{:lock_version, integer}` | see `lock_version/1` |
 
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Net.Forwarder
@@ -28,11 +27,8 @@ defmodule Tiebeam.Leadership.Leases do
   @type observer :: {pid, message :: term} | nil
 
   @spec new(Tiebeam.name(), watchdog :: pid | atom) :: t
-  def new(cluster, watchdog) do
-    table = Table.leases_of(cluster)
-    :ets.insert_new(table, {:lock_version, System.unique_integer()})
-    %__MODULE__{cluster: cluster, table: table, watchdog: watchdog}
-  end
+  def new(cluster, watchdog),
+    do: %__MODULE__{cluster: cluster, table: Table.leases_of(cluster), watchdog: watchdog}
 
   @doc "Applies the changes from a core that was created at `origin`."
   @spec update(t, [Native.lease_update()], origin :: integer) :: :ok
@@ -166,13 +162,6 @@ defmodule Tiebeam.Leadership.Leases do
     Table.if_running(false, write)
   end
 
-  @doc "Returns a term that changes before any lock holder is notified, and with the cluster."
-  @spec lock_version(Tiebeam.name()) :: term
-  def lock_version(cluster) do
-    read = fn -> :ets.lookup_element(Table.leases_of(cluster), :lock_version, 2) end
-    Table.if_running(nil, read) || make_ref()
-  end
-
   defp reduce(leases, acc, fun, previous \\ {:claim, 0, 0}) do
     case :ets.next(leases.table, previous) do
       {:claim, _kind, _name} = key ->
@@ -197,8 +186,7 @@ defmodule Tiebeam.Leadership.Leases do
     insert(leases.table, {key, lease, if(status != :resumed, do: status)})
   end
 
-  defp deliver(%{cluster: cluster} = leases, pid, status, kind, name, token) do
-    if kind == :lock, do: :ets.insert(leases.table, {:lock_version, System.unique_integer()})
+  defp deliver(%{cluster: cluster}, pid, status, kind, name, token) do
     if status == :lost, do: unlist(cluster, kind, name, token)
     # This fixes the deadline, however late the holder reads the notification.
     if status == :suspended, do: Table.Raft.suspension_deadline(cluster)

@@ -22,6 +22,7 @@ defmodule Tiebeam.Leadership.Watchdog do
     Descendants.SharedServer,
     Descendants.Suspender,
     Descendants.Suspension,
+    Tiebeam.Lock.Pauser,
     Tiebeam.Net.Forwarder,
     Tiebeam.OTP,
     Tiebeam.Registry.Guard,

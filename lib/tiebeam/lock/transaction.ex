@@ -1,11 +1,11 @@
 defmodule Tiebeam.Lock.Transaction do
   @moduledoc false
-  # Runs a function in the caller while it holds a lock: see `Tiebeam.Lock.trans/4`.
-
-  require Logger
+  # Runs a function in the caller while it holds a lock: see `Tiebeam.Lock.trans/4`. The
+  # claim belongs to a `Tiebeam.Lock.Guard`, so the caller gets no notification.
 
   alias Tiebeam.{Codec, Leadership, Lock, Telemetry}
   alias Tiebeam.Leadership.Leases
+  alias Tiebeam.Lock.Guard
   alias Tiebeam.Registry.{Name, Reason}
 
   # Maximum timeout of one request, in milliseconds. The caller loses its place in the node's queue
@@ -20,58 +20,79 @@ defmodule Tiebeam.Lock.Transaction do
         when result: term
   def run(cluster, name, timeout, metadata, fun) do
     bytes = with {:ok, bytes} <- Name.encode(name), do: bytes, else: (error -> raise!(error))
-    # The process dictionary has the token of each lock that the caller holds this way.
-    key = {__MODULE__, cluster, bytes}
+    lock = %{cluster: cluster, name: name, bytes: bytes, metadata: metadata}
 
-    with nil <- Process.get(key),
-         version = Leases.lock_version(cluster),
-         {:ok, token} <- acquire(cluster, name, bytes, timeout, metadata) do
-      Process.put(key, token)
-
-      try do
-        fun.(token)
-      after
-        Process.delete(key)
-        release(cluster, name, token, version)
-      end
-    else
-      {:error, :timeout} -> :aborted
+    case Process.get(key(lock)) do
+      nil -> attempt(lock, if(timeout != :infinity, do: now() + timeout), fun)
       token -> fun.(token)
     end
   end
 
-  defp acquire(cluster, name, bytes, timeout, metadata) do
-    value = Leadership.holder(self(), metadata)
-    command = {:acquire, :lock, bytes, value, nil, Codec.encode(self()), true}
-    deadline = if timeout != :infinity, do: now() + timeout
+  # The process dictionary has the token of each lock that the caller holds this way.
+  defp key(lock), do: {__MODULE__, lock.cluster, lock.bytes}
+
+  defp attempt(lock, deadline, fun) do
+    guard = Guard.start(lock.cluster, lock.name)
+
+    outcome =
+      try do
+        # A slow telemetry handler can delay the grant beyond the lease.
+        with {:ok, token} <- acquire(lock, guard, deadline),
+             true <- Leases.held?(lock.cluster, :lock, lock.bytes, token),
+             do: {:ok, hold(lock, guard, token, fun)}
+      after
+        Guard.stop(guard)
+      end
+
+    case outcome do
+      {:ok, result} -> result
+      {:error, :timeout} -> :aborted
+      false -> if expired?(deadline), do: :aborted, else: attempt(lock, deadline, fun)
+    end
+  end
+
+  defp hold(lock, guard, token, fun) do
+    Guard.enter(guard, token)
+    Process.put(key(lock), token)
+    fun.(token)
+  after
+    Process.delete(key(lock))
+    Guard.leave(guard)
+    # The node keeps retrying a release that timed out. An exit must not replace the result.
+    Tiebeam.Table.if_running(:ok, fn -> Lock.release(lock.cluster, lock.name, token) end)
+  end
+
+  defp acquire(%{cluster: cluster, name: name} = lock, guard, deadline) do
+    value = Leadership.holder(self(), lock.metadata)
+    command = {:acquire, :lock, lock.bytes, value, nil, Codec.encode(guard), true}
 
     Telemetry.span([:lock, :request], %{cluster: cluster, operation: :acquire, name: name}, fn ->
-      request(cluster, {:with, command, %{retention: :restore}}, deadline)
+      request(cluster, {:with, command, %{retention: :reacquire}}, guard, deadline)
     end)
   end
 
-  defp request(cluster, command, deadline) do
+  defp request(cluster, command, guard, deadline) do
     timeout = if deadline, do: min(max(deadline - now(), 1), @max_wait), else: @max_wait
 
-    case call(cluster, command, timeout) do
+    case call(cluster, command, guard, timeout) do
       {:done, token} ->
         {:ok, token}
 
       reply ->
         unless retryable?(reply), do: raise!(Leadership.error(reply))
 
-        if deadline && now() >= deadline do
+        if expired?(deadline) do
           {:error, :timeout}
         else
           Process.sleep(@retry_delay)
-          request(cluster, command, deadline)
+          request(cluster, command, guard, deadline)
         end
     end
   end
 
   # The cluster's server may crash and restart.
-  defp call(cluster, command, timeout) do
-    Leadership.request(cluster, command, timeout, self())
+  defp call(cluster, command, guard, timeout) do
+    Leadership.request(cluster, command, timeout, guard)
   catch
     :exit, _reason -> :unknown
   end
@@ -83,29 +104,7 @@ defmodule Tiebeam.Lock.Transaction do
   defp raise!({:error, reason}),
     do: raise(ArgumentError, "failed to acquire the lock: #{Reason.describe(reason)}")
 
-  # The node keeps retrying a release that timed out. An exit must not replace the result.
-  defp release(cluster, name, token, version) do
-    Tiebeam.Table.if_running(:ok, fn -> Lock.release(cluster, name, token) end)
-
-    # The mailbox is scanned only if it may have a notification.
-    if Leases.lock_version(cluster) != version and
-         last_status(cluster, name, token, :resumed) == :lost do
-      Logger.warning(
-        "#{inspect(cluster)}: #{inspect(self())} lost the lock #{inspect(name)} before it had " <>
-          "finished; use Tiebeam.Lock.with/4 for work that must then stop"
-      )
-    end
-  end
-
-  # A lower token belongs to a grant whose reply was lost.
-  defp last_status(cluster, name, token, last) do
-    receive do
-      {:tiebeam, ^cluster, {status, :lock, ^name, other}} ->
-        last_status(cluster, name, token, if(other < token, do: last, else: status))
-    after
-      0 -> last
-    end
-  end
+  defp expired?(deadline), do: deadline != nil and now() >= deadline
 
   defp now, do: System.monotonic_time(:millisecond)
 end

@@ -56,6 +56,18 @@ defmodule Tiebeam.Table.Raft do
     end
   end
 
+  @doc """
+  Returns for how many more milliseconds the holder of a token may act, if it can be stopped at
+  once: until half of the margin after the lease's end has passed.
+  """
+  @spec exclusive_for(atom, token :: pos_integer) :: non_neg_integer
+  def exclusive_for(cluster, token) do
+    with until when until > 0 <- covered_until(cluster, token) do
+      margin = div(Tiebeam.Table.Config.session_ttl(cluster), @margin_divisor)
+      max(div(until - Tiebeam.Native.now(), 1000) + div(margin, 2), 0)
+    end
+  end
+
   @doc "Returns how long the session lease still lasts, in milliseconds."
   @spec session_remaining(atom) :: non_neg_integer
   def session_remaining(cluster) do

@@ -1,8 +1,6 @@
 defmodule Tiebeam.Lock.TransactionTest do
   use Support.NodeCase
 
-  import ExUnit.CaptureLog
-
   alias Support.{Holder, SingleVoter}
   alias Tiebeam.Lock
 
@@ -64,10 +62,57 @@ defmodule Tiebeam.Lock.TransactionTest do
     assert :counters.get(counter, 1) == 50
   end
 
-  test "logs a lost lock, and leaves no message behind" do
-    stop = fn -> stop_supervised!({Tiebeam, @cluster}) end
-    assert capture_log(fn -> :ok = Lock.trans(@cluster, "a", stop) end) =~ ~s(lost the lock "a")
-    refute_received _message
+  test "leaves no message, link, monitor or process behind" do
+    Process.flag(:trap_exit, true)
+    before = Process.info(self(), [:messages, :links, :monitors])
+    {:monitored_by, watchers} = Process.info(self(), :monitored_by)
+    monitored_by = fn -> elem(Process.info(self(), :monitored_by), 1) -- watchers end
+
+    [guard] =
+      Lock.trans(@cluster, "a", fn ->
+        eventually(fn -> with [] <- monitored_by.(), do: nil end)
+      end)
+
+    assert Process.info(self(), [:messages, :links, :monitors]) == before
+    refute Process.alive?(guard)
+  end
+
+  test "the exit of the caller releases the lock" do
+    {caller, _monitor} = hold(false)
+    Process.exit(caller, :kill)
+    assert Lock.trans(@cluster, "a", fn -> :ran end) == :ran
+  end
+
+  for {traps?, reason} <- [{false, {:lock_lost, "a"}}, {true, :killed}] do
+    test "the caller exits with #{inspect(reason)} if the cluster stops" do
+      {_caller, monitor} = hold(unquote(traps?))
+      stop_supervised!({Tiebeam, @cluster})
+      assert_receive {:DOWN, ^monitor, :process, _caller, unquote(reason)}
+    end
+  end
+
+  test "the caller exits if the cluster is killed" do
+    {_caller, monitor} = hold(false)
+    Process.exit(Process.whereis(Tiebeam.Leadership.Watchdog.process(@cluster)), :kill)
+    Process.exit(Process.whereis(@cluster), :kill)
+    assert_receive {:DOWN, ^monitor, :process, _caller, {:lock_lost, "a"}}
+  end
+
+  defp hold(traps?) do
+    test = self()
+
+    caller =
+      spawn_monitor(fn ->
+        Process.flag(:trap_exit, traps?)
+
+        Lock.trans(@cluster, "a", fn ->
+          send(test, :holding)
+          Process.sleep(:infinity)
+        end)
+      end)
+
+    assert_receive :holding
+    caller
   end
 
   test "raises on an invalid name" do
