@@ -24,7 +24,7 @@
 //!
 //! | stage | files |
 //! |---|---|
-//! | finding a group | `config`, `policy`, `announcement`, `identity`, `bootstrap`, `orphan` |
+//! | finding a group | `config`, `policy`, `announcement`, `too_old`, `identity`, `bootstrap`, `orphan` |
 //! | joining it | `member`, `voters`, `phase`, `readiness`, `traffic` |
 //! | watching it | `quorum`, `capacity`, `last_reported` |
 //! | replacing it | `merge`, `witness`, `history`, `tokens`, `position` |
@@ -93,6 +93,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod too_old;
 mod traffic;
 mod voters;
 mod watchdog;
@@ -124,7 +125,7 @@ use life_cycle::Flow;
 use machine_copy::MachineCopy;
 use member::MemberStep;
 use message::{AdminRequest, Message, Tokens};
-use peers::Peers;
+use peers::{Peer, Peers};
 use position::LogIndex;
 use snapshots::Logged;
 use state::State;
@@ -812,6 +813,8 @@ impl Group {
         let Self { cx, state, .. } = self;
         match message {
             Message::Announce(announce) => self.on_announce(from, announce),
+            Message::ShortAnnounce => self.on_short_announce(from),
+            _ if cx.peers.get(from).is_some_and(Peer::is_too_old) => {}
             Message::Prepare(record) => bootstrap::on_prepare(cx, state, from, record),
             Message::Promise { group } => {
                 if let State::Outside(outside) = state {

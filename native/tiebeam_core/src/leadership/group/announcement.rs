@@ -5,15 +5,14 @@ use alloc::collections::BTreeSet;
 
 use super::bootstrap::{self, Announced, Hold, Outside, Stage};
 use super::config::{Founding, Voters};
-use super::life_cycle::{Departure, Flow};
+use super::life_cycle::Departure;
 use super::member::{Member, MemberStep};
-use super::message::{Activity, Announce, Details, Extension, LEAVING, Message, NAMED, WAITING};
+use super::message::{Activity, Announce, Details, LEAVING, Message, NAMED, RELEASE, WAITING};
 use super::peers::Peer;
 use super::report::Report;
 use super::state::State;
 use super::{Context, Group, Timer};
 use crate::identity::NodeName;
-use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// Interval at which a member repeats its announcement, in case peers missed it.
@@ -44,13 +43,10 @@ impl Context {
             activity: Activity::Leaderless,
             former_tokens: self.former_tokens,
             offer: self.lease_offer(group, to),
-            extension: Extension {
-                phase: self.phase.0,
-                is_stranger: !self.is_listed_with_group(to, record.map(|record| record.group)),
-                awaits_traffic: !self.accepts_traffic,
-                has_children: Some(false),
-                ..Extension::default()
-            },
+            phase: self.phase.0,
+            is_stranger: !self.is_listed_with_group(to, record.map(|record| record.group)),
+            awaits_traffic: !self.accepts_traffic,
+            release: RELEASE,
             ..Details::default()
         }
     }
@@ -65,7 +61,7 @@ impl Context {
         reply: Reply,
     ) {
         let peer = self.peers.get(to);
-        let announce = |details| Announce {
+        let announce = Announce {
             member: self.member,
             record: record.cloned(),
             expects: status.unwrap_or(match self.voters {
@@ -75,10 +71,7 @@ impl Context {
             acknowledged: reply == Reply::IfUnknown && peer.is_some_and(|peer| peer.has_announced),
             details,
         };
-        let plain = (!peer.is_some_and(|peer| peer.has_details)).then(|| announce(None));
-        for announce in [announce(Some(details))].into_iter().chain(plain) {
-            self.send(to, Message::Announce(announce));
-        }
+        self.send(to, Message::Announce(announce));
     }
 
     /// All connected peers, and the `expected` nodes, which an announcement makes the driver dial.
@@ -100,12 +93,11 @@ impl Member {
             details.activity = Activity::Following;
         }
         (details.rank, details.prevails) = (self.conflict.rank, self.conflict.has_defeated(other));
-        details.extension.branch = self.leased_term(cx).filter(|_| self.may_serve(cx));
-        details.extension.has_children = Some(self.conflict.has_children);
-        let has_mutation = cx.mutations.contains(Mutation::ChildrenOutrankKeys);
-        details.extension.voters = (!has_mutation).then_some(self.conflict.voters);
-        details.extension.unreached_voters = self.unreached_voters(cx).collect();
-        details.extension.knows_name = self.has_predecessor_of(cx, to);
+        details.branch = self.leased_term(cx).filter(|_| self.may_serve(cx));
+        details.has_children = self.conflict.has_children;
+        details.voters = self.conflict.voters;
+        details.unreached_voters = self.unreached_voters(cx).collect();
+        details.knows_name = self.has_predecessor_of(cx, to);
         let status = self.is_leaving().then_some(LEAVING);
         cx.send_announcement(to, Some(&self.record), status, details, reply);
         if self.is_full_for(cx, to) {
@@ -145,7 +137,7 @@ impl State {
             }
             Self::Yielded(yielded) => {
                 (details.activity, details.rank) = (Activity::Yielded, yielded.rank);
-                details.extension.branch = yielded.branch;
+                details.branch = yielded.branch;
             }
             Self::SigningOff(sign_off) => details.resigning = sign_off.has_resigned,
             _ => {}
@@ -172,6 +164,7 @@ impl Group {
     pub(super) fn on_connected(&mut self, node: &NodeName) {
         if let Some(peer) = self.cx.peers.get_mut(node).filter(|peer| !peer.up) {
             (peer.up, peer.disconnected_at) = (true, None);
+            peer.short_announcements = 0;
             self.state.announce(&mut self.cx, node, Reply::IfUnknown);
         }
     }
@@ -181,7 +174,7 @@ impl Group {
         let Self { cx, state, .. } = self;
         let (member, mut must_reply) = (announce.member, !announce.acknowledged);
         let peer = cx.peers.get_announced(from);
-        let timeout = announce.details.as_ref().map(|details| details.election);
+        let timeout = Some(announce.details.election);
         let is_news = peer
             .is_none_or(|peer| peer.details().map(|details| details.election) != timeout)
             || cx.peers.member_of(from) != Some(member);
@@ -210,13 +203,7 @@ impl Group {
     }
 
     pub(super) fn on_announce(&mut self, from: &NodeName, announce: Announce) {
-        let Some(peer) = self.cx.peers.get_mut(from) else {
-            return;
-        };
-        // A node repeats its announcement without details until it knows that they are understood.
-        peer.has_details |= announce.details.is_some();
-        if peer.has_details && announce.details.is_none() || !self.verify_identity(from, &announce)
-        {
+        if !self.verify_identity(from, &announce) {
             return;
         }
         let is_newly_bound = self.cx.accept_lease_offer(self.state.group(), &announce);
@@ -235,13 +222,7 @@ impl Group {
         self.as_member(|MemberStep { me, cx, .. }| {
             me.record_former_tokens(cx.peers.details(from));
             me.check_branch(cx, from)?;
-            me.resolve_conflict(cx)?;
-            if me.is_leader() && (cx.peers.get(from)).is_some_and(|peer| !cx.can_replicate(peer)) {
-                let reason =
-                    "its version cannot join a Raft group that has absorbed another; upgrade it";
-                cx.ignore(from, reason.into());
-            }
-            Flow::Continue(())
+            me.resolve_conflict(cx)
         });
         self.join_prevailing_group();
     }

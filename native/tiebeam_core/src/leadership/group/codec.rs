@@ -4,18 +4,18 @@
 //! Integers are unsigned and big-endian.
 //!
 //! message   = 1:8 32:8  version:8 (1)  tag:8  cluster:64  body
-//! body      tag 1  Announce   member:64  expects:8  acknowledged:8 (0 | 1)  0:8 | 1:8 bootstrap
+//! body      tag 1  ShortAnnounce, the rest: ignored
 //!           tag 2  Prepare    bootstrap
 //!           tag 3  Promise    group:64
 //!           tag 4  Withdraw   group:64
 //!           tag 5  Packet     group:64  from:64  to:64  the rest: a message of the engine
 //!                  Announce   0:64  member:64  0:64  expects:8  acknowledged:8  0:8 | 1:8 bootstrap
 //!                             details
-//!                             no Raft group has the ID 0, so older nodes ignore it
+//!                             no Raft group has the ID 0
 //!           tag 6  Propose    group:64  attempt:64  the rest: a command
 //!           tag 7  Declined   session:64  number:64  attempt:64
 //!                  Superseded session:64  0:64  token:64
-//!                             no command has the number 0, so older nodes ignore it
+//!                             no command has the number 0
 //!           tag 8  ReadIndex  group:64  id:64
 //!           tag 9  ReadAt     id:64  0:8 | 1:8 index:64
 //!           tag 10 AdminRequest
@@ -24,7 +24,7 @@
 //!           tag 11 AdminReply id:64  1:8 (in progress) | 2:8 (done) at:64 | 3:8 (no member)
 //!                             | 4:8 (refused) reason:8 | 5:8 (not leader)
 //!           tag 12 Full       group:64  limit:64
-//! expects   = the voter count, or: 254 (0 from older nodes) if the voters are named,
+//! expects   = the voter count, or: 254 if the voters are named,
 //!             255 if the sender is about to leave the Raft group,
 //!             253 if it is still waiting for nodes that may be in a Raft group
 //! bootstrap = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)
@@ -32,12 +32,12 @@
 //! details   = election:64  started_at:64  (0:8 | 1:8 zone)  (0:8 | 1:8 range_start:8)
 //!             declines_vote:8  durable:8  resigning:8  has_log:8  activity:8
 //!             has_keys:8  has_leader:8  age:64  prevails:8  revision:64  term:64
-//!             nothing, or: (0:8 | 1:8 offer)  (nothing, or: extension)
-//! extension = phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
-//!             nothing, or: awaits_traffic:8  knows_name:8
-//!             nothing, or: has_children:8  count:8  unreached_voter:64*
-//!             nothing, or: voters:8
-//!             the rest is ignored, and reserved for later versions
+//!             (0:8 | 1:8 offer)  phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
+//!             awaits_traffic:8  knows_name:8  has_children:8  count:8  unreached_voter:64*
+//!             voters:8  release:8
+//!             the rest is ignored, and reserved for later releases
+//!             release e005deb ends after `voters`, or before it on a node that is no member
+//!             details that end before `has_children` make a ShortAnnounce
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
 //!             only from a node with a witness
 //! stamp     = instance:64  at:64
@@ -52,14 +52,14 @@ use alloc::vec::Vec;
 use super::PREFIX;
 use super::config::Founding;
 use super::message::{
-    Activity, AdminRequest, Announce, Details, Envelope, Extension, Message, Outcome, Rank,
-    RejectReason, Tokens,
+    Activity, AdminRequest, Announce, Details, Envelope, Message, Outcome, Rank, RejectReason,
+    Tokens,
 };
 use super::phase::Phase;
 use super::policy::MAX_ZONE_BYTES;
 use super::position::Revision;
 use super::witness::{Binding, LeaseOffer, Stamp};
-use crate::bytes::{DecodeError, Reader, Writer};
+use crate::bytes::{DecodeError, ErrorKind, Reader, Writer};
 use crate::identity::NodeName;
 use crate::leadership::machine::SessionId;
 use crate::leadership::raft::codec::MAX_MESSAGE_BYTES;
@@ -79,6 +79,7 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
     out.put_u64(envelope.cluster);
     match &envelope.message {
         Message::Announce(announce) => put_announce(&mut out, announce),
+        Message::ShortAnnounce => {}
         Message::Prepare(record) => put_bootstrap(&mut out, record),
         Message::Promise { group } | Message::Withdraw { group } => out.put_u64(*group),
         Message::Packet {
@@ -161,7 +162,7 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
 
 const fn tag(message: &Message) -> u8 {
     match message {
-        Message::Announce(Announce { details: None, .. }) => 1,
+        Message::ShortAnnounce => 1,
         Message::Prepare(_) => 2,
         Message::Promise { .. } => 3,
         Message::Withdraw { .. } => 4,
@@ -177,18 +178,13 @@ const fn tag(message: &Message) -> u8 {
 }
 
 fn put_announce(out: &mut Vec<u8>, announce: &Announce) {
-    match announce.details {
-        Some(_) => [0, announce.member.0, 0]
-            .into_iter()
-            .for_each(|number| out.put_u64(number)),
-        None => out.put_u64(announce.member.0),
+    for number in [0, announce.member.0, 0] {
+        out.put_u64(number);
     }
     out.put_u8(announce.expects);
     out.put_flag(announce.acknowledged);
     out.put_option(announce.record.as_ref(), put_bootstrap);
-    if let Some(details) = &announce.details {
-        put_details(out, details);
-    }
+    put_details(out, &announce.details);
 }
 
 fn put_details(out: &mut Vec<u8>, details: &Details) {
@@ -207,26 +203,19 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
     out.put_flag(details.prevails);
     out.put_u64(details.former_tokens.revision.0);
     out.put_u64(details.former_tokens.term);
-    let is_extended = details.extension != Extension::default();
-    if details.offer.is_some() || is_extended {
-        out.put_option(details.offer, put_offer);
+    out.put_option(details.offer, put_offer);
+    out.put_u8(details.phase as u8);
+    out.put_flag(details.is_stranger);
+    out.put_option(details.branch, Vec::put_u64);
+    out.put_flag(details.awaits_traffic);
+    out.put_flag(details.knows_name);
+    out.put_flag(details.has_children);
+    out.put_u8(details.unreached_voters.len() as u8);
+    for voter in &details.unreached_voters {
+        out.put_u64(voter.0);
     }
-    if is_extended {
-        out.put_u8(details.extension.phase as u8);
-        out.put_flag(details.extension.is_stranger);
-        out.put_option(details.extension.branch, Vec::put_u64);
-        out.put_flag(details.extension.awaits_traffic);
-        out.put_flag(details.extension.knows_name);
-        if let Some(has_children) = details.extension.has_children {
-            out.put_flag(has_children);
-            let voters = &details.extension.unreached_voters;
-            out.put_u8(voters.len() as u8);
-            voters.iter().for_each(|voter| out.put_u64(voter.0));
-            if let Some(count) = details.extension.voters {
-                out.put_u8(count);
-            }
-        }
-    }
+    out.put_u8(details.voters);
+    out.put_u8(details.release);
 }
 
 fn put_offer(out: &mut Vec<u8>, offer: LeaseOffer) {
@@ -320,8 +309,8 @@ fn read_bootstrap(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
 fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError> {
     Ok(match tag {
         1 => {
-            let member = MemberId(input.u64()?);
-            Message::Announce(read_announce(input, member)?)
+            let _ignored = input.rest();
+            Message::ShortAnnounce
         }
         2 => Message::Prepare(read_bootstrap(input)?),
         3 => Message::Promise {
@@ -331,14 +320,7 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
             group: input.u64()?,
         },
         5 => match (input.u64()?, MemberId(input.u64()?), MemberId(input.u64()?)) {
-            (0, member, MemberId(0)) => {
-                let announce = read_announce(input, member)?;
-                let details = Some(read_details(input)?);
-                Message::Announce(Announce {
-                    details,
-                    ..announce
-                })
-            }
+            (0, member, MemberId(0)) => read_announce(input, member)?,
             (group, from, to) => Message::Packet {
                 group,
                 from,
@@ -385,14 +367,24 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
     })
 }
 
-fn read_announce(input: &mut Reader<'_>, member: MemberId) -> Result<Announce, DecodeError> {
-    Ok(Announce {
-        member,
-        expects: input.u8()?,
-        acknowledged: input.flag("heard")?,
-        record: input.option("founding", read_bootstrap)?,
-        details: None,
-    })
+fn read_announce(input: &mut Reader<'_>, member: MemberId) -> Result<Message, DecodeError> {
+    let expects = input.u8()?;
+    let acknowledged = input.flag("heard")?;
+    let record = input.option("founding", read_bootstrap)?;
+    let details = match read_details(input) {
+        Err(error) if error.kind == ErrorKind::Short => None,
+        details => Some(details?),
+    };
+    let _reserved = input.rest();
+    Ok(details.map_or(Message::ShortAnnounce, |details| {
+        Message::Announce(Announce {
+            member,
+            record,
+            expects,
+            acknowledged,
+            details,
+        })
+    }))
 }
 
 fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
@@ -400,7 +392,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         let bytes = input.short("bytes in a zone", MAX_ZONE_BYTES)?.to_vec();
         String::from_utf8(bytes).map_err(|_| input.invalid("zone is not UTF-8"))
     };
-    let details = Details {
+    Ok(Details {
         election: Duration::from_micros(input.u64()?),
         started_at: input.u64()?,
         zone: input.option("zone", read_zone)?,
@@ -420,33 +412,19 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
             revision: Revision(input.u64()?),
             term: input.u64()?,
         },
-        offer: match input.is_empty() {
-            true => None,
-            false => input.option("witness", read_offer)?,
-        },
-        extension: match input.is_empty() {
-            true => Extension::default(),
-            false => Extension {
-                phase: input.one_of("phase", &Phase::ALL)?,
-                is_stranger: input.flag("stranger")?,
-                branch: input.option("branch", Reader::u64)?,
-                awaits_traffic: !input.is_empty() && input.flag("awaits traffic")?,
-                knows_name: !input.is_empty() && input.flag("knows name")?,
-                has_children: (!input.is_empty())
-                    .then(|| input.flag("has children"))
-                    .transpose()?,
-                unreached_voters: match input.is_empty() {
-                    true => Vec::new(),
-                    false => (0..input.u8()?)
-                        .map(|_| input.u64().map(MemberId))
-                        .collect::<Result<_, _>>()?,
-                },
-                voters: (!input.is_empty()).then(|| input.u8()).transpose()?,
-            },
-        },
-    };
-    let _reserved = input.rest();
-    Ok(details)
+        offer: input.option("witness", read_offer)?,
+        phase: input.one_of("phase", &Phase::ALL)?,
+        is_stranger: input.flag("stranger")?,
+        branch: input.option("branch", Reader::u64)?,
+        awaits_traffic: input.flag("awaits traffic")?,
+        knows_name: input.flag("knows name")?,
+        has_children: input.flag("has children")?,
+        unreached_voters: (0..input.u8()?)
+            .map(|_| input.u64().map(MemberId))
+            .collect::<Result<_, _>>()?,
+        voters: if input.is_empty() { 0 } else { input.u8()? },
+        release: if input.is_empty() { 0 } else { input.u8()? },
+    })
 }
 
 fn read_offer(input: &mut Reader<'_>) -> Result<LeaseOffer, DecodeError> {
@@ -538,19 +516,30 @@ mod tests {
                 term: 5,
             },
             offer: None,
-            extension: Extension::default(),
+            phase: Phase::Stopping,
+            is_stranger: true,
+            branch: Some(7),
+            awaits_traffic: true,
+            knows_name: false,
+            has_children: true,
+            unreached_voters: vec![MemberId(5)],
+            voters: 3,
+            release: 1,
         }
+    }
+
+    fn announce(details: Details) -> Message {
+        Message::Announce(Announce {
+            member: MemberId(1),
+            record: Some(record()),
+            expects: 3,
+            acknowledged: true,
+            details,
+        })
     }
 
     /// One message of each kind.
     fn messages() -> Vec<Message> {
-        let announce = |record, acknowledged| Announce {
-            member: MemberId(1),
-            record,
-            expects: 3,
-            acknowledged,
-            details: None,
-        };
         let request = |request| Message::AdminRequest {
             group: 1,
             id: 2,
@@ -559,8 +548,6 @@ mod tests {
         };
         let admin_reply = |outcome| Message::AdminReply { id: 1, outcome };
         let mut all = vec![
-            Message::Announce(announce(None, false)),
-            Message::Announce(announce(Some(record()), true)),
             Message::Prepare(record()),
             Message::Promise { group: 1 },
             Message::Withdraw { group: 1 },
@@ -599,10 +586,7 @@ mod tests {
             Message::Full { group: 1, limit: 2 },
         ];
         all.extend(RejectReason::ALL.map(|reason| admin_reply(Outcome::Refused(reason))));
-        all.push(Message::Announce(Announce {
-            details: Some(details()),
-            ..announce(Some(record()), true)
-        }));
+        all.push(announce(details()));
         all
     }
 
@@ -619,74 +603,45 @@ mod tests {
         assert_unchanged(vectors, messages().into_iter().map(bytes_of));
     }
 
-    /// Versions without a witness ignore whatever follows the details that they know.
     #[test]
-    fn lease_offer_only_extends_an_announcement() {
-        let Some(Message::Announce(mut announce)) = messages().pop() else {
-            panic!("the last message is an announcement with details");
-        };
-        let plain = bytes_of(Message::Announce(announce.clone()));
+    fn lease_offer_round_trips() {
         let stamp = |instance, at| Stamp {
             instance,
             at: Instant::from_micros(at),
         };
-        announce.details.as_mut().unwrap().offer = Some(LeaseOffer {
+        let offer = Some(LeaseOffer {
             binding: Binding::Bound,
             sent: stamp(3, 4),
             echo: Some(stamp(5, 6)),
             remaining: Duration::from_micros(7),
         });
-        let bytes = bytes_of(Message::Announce(announce.clone()));
+        let message = announce(Details { offer, ..details() });
+        let bytes = bytes_of(message.clone());
         let [a, b, c, d, e] = [3, 4, 5, 6, 7].map(u64::to_be_bytes);
-        assert_eq!(
-            bytes,
-            [&plain[..], &[1, 2], &a, &b, &[1], &c, &d, &e].concat()
-        );
-        assert_eq!(decode(&bytes).unwrap().message, Message::Announce(announce));
-        assert!((plain.len() + 1..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
+        let expected = [&[1, 2][..], &a, &b, &[1], &c, &d, &e].concat();
+        assert!(bytes.windows(expected.len()).any(|part| part == expected));
+        assert_eq!(decode(&bytes).unwrap().message, message);
     }
 
     #[test]
-    fn extension_follows_the_details_that_older_versions_read() {
-        let Some(Message::Announce(mut announce)) = messages().pop() else {
-            panic!("the last message is an announcement with details");
-        };
-        let plain = bytes_of(Message::Announce(announce.clone()));
-        announce.details.as_mut().unwrap().extension = Extension {
-            phase: Phase::Stopping,
-            is_stranger: true,
-            branch: Some(7),
-            ..Extension::default()
-        };
-        let older = [&plain[..], &[0], &[2, 1, 1], &7_u64.to_be_bytes()].concat();
-        assert_eq!(
-            decode(&older).unwrap().message,
-            Message::Announce(announce.clone())
-        );
-        announce.details.as_mut().unwrap().extension.awaits_traffic = true;
-        let bytes = bytes_of(Message::Announce(announce.clone()));
-        assert_eq!(bytes, [&older[..], &[1, 0]].concat());
-        assert_eq!(
-            decode(&bytes).unwrap().message,
-            Message::Announce(announce.clone())
-        );
-        let extension = &mut announce.details.as_mut().unwrap().extension;
-        extension.has_children = Some(true);
-        extension.unreached_voters.push(MemberId(5));
-        let previous = [&bytes[..], &[1, 1], &5_u64.to_be_bytes()].concat();
-        assert_eq!(bytes_of(Message::Announce(announce.clone())), previous);
-        assert_eq!(
-            decode(&previous).unwrap().message,
-            Message::Announce(announce.clone())
-        );
-        announce.details.as_mut().unwrap().extension.voters = Some(3);
-        let latest = bytes_of(Message::Announce(announce.clone()));
-        assert_eq!(latest, [&previous[..], &[3]].concat());
-        let longer = [&latest[..], &[9, 9]].concat();
-        assert_eq!(
-            decode(&longer).unwrap().message,
-            Message::Announce(announce)
-        );
+    fn details_of_other_releases_are_shorter_or_longer() {
+        let bytes = bytes_of(announce(details()));
+        let read = |bytes: &[u8]| decode(bytes).unwrap().message;
+        assert_eq!(read(&[&bytes[..], &[9, 9]].concat()), announce(details()));
+
+        let member_end = bytes.len() - 1;
+        let mut previous = details();
+        previous.release = 0;
+        assert_eq!(read(&bytes[..member_end]), announce(previous.clone()));
+        previous.voters = 0;
+        assert_eq!(read(&bytes[..member_end - 1]), announce(previous));
+
+        // The details once ended after `term`, `offer`, `branch` and `knows_name`.
+        for missing in [25, 24, 13, 11] {
+            assert_eq!(read(&bytes[..member_end - missing]), Message::ShortAnnounce);
+        }
+        let plain = [&bytes_of(Message::ShortAnnounce)[..], &[0; 11]].concat();
+        assert_eq!(read(&plain), Message::ShortAnnounce);
     }
 
     #[test]
@@ -704,17 +659,16 @@ mod tests {
     fn truncated_messages_are_rejected() {
         for message in messages() {
             let open = matches!(message, Message::Packet { .. } | Message::Propose { .. });
-            let is_extensible = matches!(
-                message,
-                Message::Announce(Announce {
-                    details: Some(_),
-                    ..
-                })
-            );
+            let is_extensible = matches!(message, Message::Announce(_));
             let description = format!("{message:?}");
             let bytes = bytes_of(message);
             for end in 0..bytes.len() - if open { 2 } else { 0 } {
-                assert!(decode(&bytes[..end]).is_err(), "{description} at {end}");
+                let is_rejected = match decode(&bytes[..end]).map(|it| it.message) {
+                    Ok(Message::Announce(announce)) => announce.details.release == 0,
+                    Ok(message) => is_extensible && message == Message::ShortAnnounce,
+                    Err(_) => true,
+                };
+                assert!(is_rejected, "{description} at {end}");
             }
             assert!(
                 open || is_extensible || decode(&[&bytes[..], &[0]].concat()).is_err(),

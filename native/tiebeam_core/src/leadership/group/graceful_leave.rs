@@ -139,11 +139,7 @@ impl Member {
             Voters::Expect(_) => true,
         } && !cx.mutations.contains(Mutation::LearnerLeavesSilently);
         let votes = self.configuration().votes(cx.member) || may_be_promoted;
-        // This node may restart on an older version, which would not request the vote back.
-        let can_request = |(node, _): (&NodeName, &Peer)| !cx.peers.may_never_request_vote(node);
-        let has_named_voters = matches!(cx.voters, Voters::Named(_));
-        let will_return =
-            has_named_voters && (cx.maintenance.durable || !cx.peers.present().all(can_request));
+        let will_return = matches!(cx.voters, Voters::Named(_)) && cx.maintenance.durable;
         votes && !will_return && !cx.mutations.contains(Mutation::VoteTakenAlong)
     }
 

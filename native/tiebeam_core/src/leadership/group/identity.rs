@@ -45,11 +45,7 @@ impl Group {
     /// Handles a node that has this node's member ID.
     fn on_duplicate(&mut self, from: &NodeName, announce: &Announce) {
         let cx = &mut self.cx;
-        let is_copy = match &announce.details {
-            Some(details) => (cx.started_at, &cx.node) > (details.started_at, from),
-            // An older version only opens a directory under the name that created it.
-            None => true,
-        };
+        let is_copy = (cx.started_at, &cx.node) > (announce.details.started_at, from);
         if is_copy {
             self.stop(Stopped::Disk(format!(
                 "{COPIED} {from} is running on, and each node needs its own; point this node at an \

@@ -60,7 +60,7 @@ pub(super) struct Conflict {
     pub(super) voters: u8,
     /// The connected groups that this node, as a leader, has told to yield.
     defeated: BTreeSet<u64>,
-    /// Whether a connected node of another group outranks this one, or cannot say.
+    /// Whether a connected node of another group outranks this one.
     pub(super) is_outranked: bool,
     /// Since when this node has had no leader while another group has one.
     leaderless_since: Option<Instant>,
@@ -113,7 +113,7 @@ impl Conflict {
 
     /// Warns once if another group keeps working beside this one.
     fn check_split(&mut self, cx: &mut Context) {
-        let working = || foreign_peers(cx).filter(|(_, peer)| peer.is_old() || is_working(peer));
+        let working = || foreign_peers(cx).filter(|(_, peer)| is_working(peer));
         let has_met = cx.peers.any_foreign() && working().next().is_some();
         self.met_at = has_met.then(|| self.met_at.unwrap_or(cx.now));
         let is_split = (self.met_at).is_some_and(|at| cx.now.since(at) >= MERGE_TIMEOUT);
@@ -125,26 +125,24 @@ impl Conflict {
 
     /// Whether the group of `peer` is preferred to this one, whose ID is `group`.
     fn is_outranked_by(&self, peer: &Peer, group: u64) -> bool {
-        peer.details().is_none_or(|details| {
+        peer.details().is_some_and(|details| {
             let order = self.compare(self.rank, details);
             let order = order.then(Some(group).cmp(&peer.group()));
             details.activity != Activity::Yielded && order.is_lt()
         })
     }
 
-    /// Compares this group's rank with another's. An older node does not announce its children or
-    /// its voters, so then those of neither side count, and both sides reach the same result.
+    /// Compares this group's rank with another's. Both sides reach the same result.
     fn compare(&self, rank: Rank, other: &Details) -> Ordering {
         let key = |rank: Rank, has_children: bool, rival: Rank, is_smaller: bool| {
             let is_outvoted = is_smaller && rival.has_keys && rival.has_leader;
             let has_data = rank.has_keys || has_children && rank.has_leader && !is_outvoted;
             (has_data, rank.has_leader, rank.age)
         };
-        let voters = other.extension.voters.unwrap_or(self.voters);
-        let own_children = self.has_children && other.announces_children();
-        let other_children = other.extension.has_children == Some(true);
-        let own = key(rank, own_children, other.rank, self.voters < voters);
-        own.cmp(&key(other.rank, other_children, rank, voters < self.voters))
+        let voters = other.voters;
+        let own = key(rank, self.has_children, other.rank, self.voters < voters);
+        let other = key(other.rank, other.has_children, rank, voters < self.voters);
+        own.cmp(&other)
     }
 
     /// Whether this group has children that survive the meeting if it has a leader.
@@ -212,7 +210,7 @@ impl Group {
         });
         let record = rivals(cx, yielded.record.group)
             .chain(own)
-            .filter(|(_, peer)| peer.is_old() || is_working(peer))
+            .filter(|(_, peer)| is_working(peer))
             .find_map(|(_, peer)| peer.record().cloned());
         if let Some(record) = record {
             history::clear_replica(&mut self.cx, &mut self.client);
@@ -241,7 +239,9 @@ impl Member {
         let is_news =
             core::mem::replace(&mut self.conflict.rank, rank).has_leader != rank.has_leader;
         self.conflict.has_children = self.holds_key(cx, is_child_key);
-        self.conflict.voters = self.configuration().voters().count() as u8;
+        if !cx.mutations.contains(Mutation::ChildrenOutrankKeys) {
+            self.conflict.voters = self.configuration().voters().count() as u8;
+        }
         let outranks = |(_, peer): (&NodeName, &Peer)| self.conflict.is_outranked_by(peer, group);
         let witnessed = self
             .yields_to_witnessed_group(cx)
@@ -316,11 +316,10 @@ impl Member {
     /// | 6 | the same with children as data on a disk, and has not left its group | a rival works | is stranded |
     /// | 7 | has had no leader for 10 s | a rival works | yields |
     /// | 8 | does not lead | any | stays |
-    /// | 9 | leads, and has no data | only the rival runs 0.2.0-a or older, and this group was not forced from its | yields |
-    /// | 10 | leads | no leader of a group with a higher ID has ranked itself | stays |
-    /// | 11 | leads, and is outranked | that leader is a rival, and is not shutting down | yields |
-    /// | 12 | leads, is not outranked, and is not shutting down | that leader | prevails |
-    /// | 13 | leads | any | stays |
+    /// | 9 | leads | no leader of a group with a higher ID has ranked itself | stays |
+    /// | 10 | leads, and is outranked | that leader is a rival, and is not shutting down | yields |
+    /// | 11 | leads, is not outranked, and is not shutting down | that leader | prevails |
+    /// | 12 | leads | any | stays |
     fn must_yield(&mut self, cx: &Context) -> bool {
         let (group, rank) = (self.group(), self.conflict.rank);
         let has_data = rank.has_keys || self.conflict.can_keep_children(cx, group);
@@ -355,8 +354,6 @@ impl Member {
         if !self.is_leader() {
             return false;
         }
-        // Older nodes never yield, so a group without them does, if that loses no data.
-        let may_yield_to_old = !has_data && !own_peers().any(|(_, peer)| peer.is_old());
         let mut defeated = Vec::new();
         for (node, peer) in foreign_peers(cx) {
             let may_yield = is_rival(cx, group, node, peer);
@@ -364,17 +361,13 @@ impl Member {
             let Some(other) = peer.group().filter(|_| !is_defeated) else {
                 continue;
             };
-            match peer.details() {
-                None if may_yield && may_yield_to_old && !succeeds(group, other) => return true,
-                Some(_) if is_ranked_leader(peer) && group < other => {
-                    // A leader that shuts down may be the last of its group, so it does not prevail.
-                    match self.conflict.is_outranked_by(peer, group) {
-                        true if may_yield && !self.is_shutting_down(cx, node) => return true,
-                        false if !self.is_shutting_down(cx, &cx.node) => defeated.push(other),
-                        _ => {}
-                    }
+            if is_ranked_leader(peer) && group < other {
+                // A leader that shuts down may be the last of its group, so it does not prevail.
+                match self.conflict.is_outranked_by(peer, group) {
+                    true if may_yield && !self.is_shutting_down(cx, node) => return true,
+                    false if !self.is_shutting_down(cx, &cx.node) => defeated.push(other),
+                    _ => {}
                 }
-                _ => {}
             }
         }
         self.conflict.defeated.extend(defeated);
@@ -437,7 +430,7 @@ fn is_rival(cx: &Context, group: u64, node: &NodeName, peer: &Peer) -> bool {
 
 /// Whether the peer's discovery lists no node of this group.
 fn is_stranger(peer: &Peer) -> bool {
-    peer.details().is_some_and(|it| it.extension.is_stranger)
+    peer.details().is_some_and(|it| it.is_stranger)
 }
 
 /// Whether the peer leads, and knew of this group when it ranked its own.
@@ -459,7 +452,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_agree_on_the_order_whatever_their_versions() {
+    fn both_sides_agree_on_the_order() {
         let sides = (0..16).map(|bits| Conflict {
             rank: Rank {
                 has_keys: bits & 1 != 0,
@@ -471,33 +464,16 @@ mod tests {
             ..Conflict::default()
         });
         let sides: Vec<Conflict> = sides.collect();
-        let announced = |side: &Conflict, is_current: bool| {
-            let mut details = Details {
-                rank: side.rank,
-                ..Details::default()
-            };
-            details.extension.has_children = is_current.then_some(side.has_children);
-            details.extension.voters = is_current.then_some(side.voters);
-            details
+        let announced = |side: &Conflict| Details {
+            rank: side.rank,
+            has_children: side.has_children,
+            voters: side.voters,
+            ..Details::default()
         };
         for a in &sides {
             for b in &sides {
-                let on_current_node = b.compare(b.rank, &announced(a, true));
-                assert_eq!(
-                    a.compare(a.rank, &announced(b, true)),
-                    on_current_node.reverse()
-                );
-                let mut without_voters = announced(b, true);
-                without_voters.extension.voters = None;
-                let key =
-                    |side: &Conflict| (side.rank.has_keys || side.has_children, side.rank.age);
-                assert_eq!(a.compare(a.rank, &without_voters), key(a).cmp(&key(b)));
-                let on_older_node =
-                    (b.rank.has_keys, b.rank.age).cmp(&(a.rank.has_keys, a.rank.age));
-                assert_eq!(
-                    a.compare(a.rank, &announced(b, false)),
-                    on_older_node.reverse()
-                );
+                let on_b = b.compare(b.rank, &announced(a));
+                assert_eq!(a.compare(a.rank, &announced(b)), on_b.reverse());
             }
         }
     }

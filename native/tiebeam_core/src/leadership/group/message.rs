@@ -27,6 +27,9 @@ pub(super) struct Envelope {
 pub(super) enum Message {
     /// Advertises the sender's member ID and bootstrap state.
     Announce(Announce),
+    /// An announcement without complete [`Details`], whose content is ignored. See
+    /// [`too_old`](super::too_old).
+    ShortAnnounce,
     /// Requests a promise not to bootstrap another Raft group. Sent by the voter with the lowest
     /// name.
     Prepare(Founding),
@@ -72,17 +75,18 @@ pub(super) enum Message {
     Full { group: u64, limit: u64 },
 }
 
-/// Value of [`Announce::expects`] for a node that is about to leave. Older nodes read it as a voter
-/// count, with which no bootstrap succeeds.
+/// This build's value of [`Details::release`]. Raise it in a release whose peers must tell it from
+/// the one before.
+pub(super) const RELEASE: u8 = 1;
+
+/// Value of [`Announce::expects`] for a node that is about to leave.
 pub(super) const LEAVING: u8 = u8::MAX;
 
-/// Value of [`Announce::expects`] for a node with named voters that requests its vote back when it
-/// restarts without a disk. Older nodes send 0 and may never request it. They also read this value
-/// as a voter count. A node that declines to vote sends it too, so that older leaders skip it.
+/// Value of [`Announce::expects`] for a node that has named voters, or declines to vote.
 pub(super) const NAMED: u8 = u8::MAX - 1;
 
 /// Value of [`Announce::expects`] for a node that is waiting for its seeds or for discovery, and
-/// asks its peers not to bootstrap yet. Older nodes also read it as a voter count.
+/// asks its peers not to bootstrap yet.
 pub(super) const WAITING: u8 = u8::MAX - 2;
 
 /// A node's member ID and bootstrap state.
@@ -91,16 +95,15 @@ pub(super) struct Announce {
     pub(super) member: MemberId,
     /// The bootstrap record that the sender agreed to or promised.
     pub(super) record: Option<Founding>,
-    /// The maximum voter count that the sender expects; [`NAMED`] or 0 if its voters are
-    /// named, [`LEAVING`] if it is about to leave, [`WAITING`] if no node may bootstrap yet.
+    /// The maximum voter count that the sender expects; [`NAMED`] if its voters are named,
+    /// [`LEAVING`] if it is about to leave, [`WAITING`] if no node may bootstrap yet.
     pub(super) expects: u8,
     /// Whether the sender has the receiver's announcement. If not, the receiver replies with one.
     pub(super) acknowledged: bool,
-    /// `None` from a node that runs version 0.2.0-a or older.
-    pub(super) details: Option<Details>,
+    pub(super) details: Details,
 }
 
-/// The part of an announcement that older nodes neither send nor read.
+/// A node's settings, and its role in its Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Details {
     /// The sender's minimum election timeout.
@@ -125,21 +128,6 @@ pub(super) struct Details {
     pub(super) former_tokens: Tokens,
     /// `None` from a node without a witness.
     pub(super) offer: Option<LeaseOffer>,
-    pub(super) extension: Extension,
-}
-
-impl Details {
-    /// Whether the sender runs version 0.2.0-f or later. It then announces its children and the
-    /// voters that it does not reach, and gives up its locks in a merge.
-    pub(super) const fn announces_children(&self) -> bool {
-        self.extension.has_children.is_some()
-    }
-}
-
-/// The part of the details that is only sent if it differs from the default, which is what older
-/// nodes would have meant.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Extension {
     pub(super) phase: Phase,
     /// Whether the sender's discovery lists neither the receiver nor any node of its Raft group.
     pub(super) is_stranger: bool,
@@ -150,14 +138,15 @@ pub(super) struct Extension {
     pub(super) awaits_traffic: bool,
     /// Whether the sender's configuration has an earlier member under the receiver's name.
     pub(super) knows_name: bool,
-    /// Whether the sender's Raft group stores children, as of its [`Rank`]. `None` from an older
-    /// node, which ranks groups without their children, and keeps its locks in a merge.
-    pub(super) has_children: Option<bool>,
-    /// The voters that the sender does not reach. Only sent with `has_children`.
+    /// Whether the sender's Raft group stores children, as of its [`Rank`].
+    pub(super) has_children: bool,
+    /// The voters that the sender does not reach.
     pub(super) unreached_voters: Vec<MemberId>,
-    /// The number of voters in the sender's Raft group, as of its [`Rank`]. `None` from a node that
-    /// is no member, or runs version 0.2.0-f or older. Only sent with `has_children`.
-    pub(super) voters: Option<u8>,
+    /// The number of voters in the sender's Raft group, as of its [`Rank`]. 0 from a node that is
+    /// no member.
+    pub(super) voters: u8,
+    /// The sender's [`RELEASE`]. 0 from release `e005deb`.
+    pub(super) release: u8,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.
@@ -184,8 +173,8 @@ impl Activity {
     }
 }
 
-/// Decides which of two Raft groups yields, together with [`Extension::has_children`] and
-/// [`Extension::voters`].
+/// Decides which of two Raft groups yields, together with [`Details::has_children`] and
+/// [`Details::voters`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Rank {
     /// Whether it holds keys of the application.

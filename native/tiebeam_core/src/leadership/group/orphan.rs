@@ -46,10 +46,9 @@ impl Member {
         let (group, sources) = (Some(self.group()), &mut self.log_sources);
         let mut has_source = false;
         for (node, peer) in cx.peers.announcements() {
-            let details = peer.details();
             if peer.carries(group) {
                 has_source |= !cx.peers.is_leaving(node);
-                sources.is_durable |= details.is_none_or(|details| details.durable);
+                sources.is_durable |= peer.details().is_some_and(|it| it.durable);
             }
         }
         if has_source {

@@ -23,8 +23,9 @@ pub(super) struct Peer {
     pub(super) announcement: Option<Announce>,
     /// Whether the node has announced itself since it connected.
     pub(super) has_announced: bool,
-    /// Whether it has sent [`Details`] since it connected, and so reads them too.
-    pub(super) has_details: bool,
+    /// How many announcements it has sent on its latest connection, if all were short. See
+    /// [`too_old`](super::too_old).
+    pub(super) short_announcements: u8,
     /// Whether the node was reported as belonging to another Raft group.
     pub(super) foreign: bool,
     /// When the node disconnected. `None` if it is connected or never was.
@@ -57,13 +58,9 @@ impl Peer {
         Some(record.group)
     }
 
+    /// `None` if the node has never announced itself.
     pub(super) fn details(&self) -> Option<&Details> {
-        self.announcement.as_ref()?.details.as_ref()
-    }
-
-    /// Whether the node is known to run version 0.2.0-a or older.
-    pub(super) fn is_old(&self) -> bool {
-        self.announcement.is_some() && self.details().is_none()
+        Some(&self.announcement.as_ref()?.details)
     }
 
     pub(super) fn activity(&self) -> Option<Activity> {
@@ -73,15 +70,14 @@ impl Peer {
     /// Whether the node was on the branch of its Raft group that has lost a fork.
     pub(super) fn has_lost_fork(&self) -> bool {
         (self.details()).is_some_and(|details| {
-            details.activity == Activity::Yielded && details.extension.branch.is_some()
+            details.activity == Activity::Yielded && details.branch.is_some()
         })
     }
 
-    /// Whether the node can pass its Raft group on: it has the log, and has not yielded. An older
-    /// node does not say, and is trusted.
+    /// Whether the node can pass its Raft group on: it has the log, and has not yielded.
     pub(super) fn carries_group(&self) -> bool {
         let carries = |details: &Details| details.has_log && details.activity != Activity::Yielded;
-        self.group().is_some() && self.details().is_none_or(carries)
+        self.group().is_some() && self.details().is_some_and(carries)
     }
 
     /// Whether the node can pass on this particular group.
@@ -147,15 +143,10 @@ impl Peers {
         let Some(peer) = self.nodes.get_mut(node) else {
             return;
         };
-        peer.has_announced = true;
-        let extension = announce
-            .details
-            .as_ref()
-            .map(|details| details.extension.clone());
-        let extension = extension.unwrap_or_default();
-        peer.awaited_traffic |= extension.awaits_traffic;
-        peer.knew_name |= extension.knows_name;
-        let phase = extension.phase;
+        (peer.has_announced, peer.short_announcements) = (true, 0);
+        peer.awaited_traffic |= announce.details.awaits_traffic;
+        peer.knew_name |= announce.details.knows_name;
+        let phase = announce.details.phase;
         let is_same_member = (peer.announcement.as_ref()).is_some_and(|last| last.member == member);
         let known = peer
             .phase
@@ -222,11 +213,6 @@ impl Peers {
     /// The value of [`Announce::expects`] that a node sent last.
     pub(super) fn expects(&self, node: &NodeName) -> Option<u8> {
         Some(self.nodes.get(node)?.announcement.as_ref()?.expects)
-    }
-
-    /// Whether a node has named voters and runs an older version that may never request its vote.
-    pub(super) fn may_never_request_vote(&self, node: &NodeName) -> bool {
-        self.expects(node) == Some(0)
     }
 
     /// Whether a node announced that it is about to leave the Raft group.
@@ -301,7 +287,7 @@ impl Peers {
             return false;
         };
         (peer.up, peer.has_announced, peer.disconnected_at) = (false, false, Some(now));
-        (peer.has_details, peer.ignored, peer.phase) = (false, None, None);
+        (peer.ignored, peer.phase) = (None, None);
         (peer.awaited_traffic, peer.knew_name) = (false, false);
         self.foreign -= usize::from(core::mem::replace(&mut peer.foreign, false));
         true
@@ -323,11 +309,14 @@ impl Peers {
         self.nodes.iter().filter(|(_, peer)| peer.up)
     }
 
-    /// The disconnected nodes that last announced a Raft group's log, and did not leave.
+    /// The disconnected nodes that last announced a Raft group's log and did not leave, or that
+    /// were too old to say.
     pub(super) fn lost_log_holders(&self) -> impl Iterator<Item = &NodeName> {
         let lost = self.nodes.iter().filter(|(_, peer)| !peer.up);
-        lost.filter(|(node, peer)| peer.carries_group() && !self.is_leaving(node))
-            .map(|(node, _)| node)
+        lost.filter(|(node, peer)| {
+            peer.is_too_old() || peer.carries_group() && !self.is_leaving(node)
+        })
+        .map(|(node, _)| node)
     }
 
     /// The nodes that have announced themselves on their current connections.

@@ -123,6 +123,9 @@ impl Group {
         if let Some(reason) = self.obstacle_reason() {
             return Some(reason);
         }
+        if let Some(reason) = cx.too_old_reason().filter(|_| !self.hears_leader()) {
+            return Some(reason);
+        }
         match (self.condition(), self.state.member()) {
             (Condition::Led | Condition::Foreign(_), Some(me)) if me.hears_leader(cx) => None,
             (Condition::Led | Condition::Leaderless, me) => me.map(|me| me.no_leader_reason(cx)),
@@ -188,17 +191,15 @@ impl Member {
         })
     }
 
-    /// Whether this voter still waits to reach another that its leader reaches. An older leader
-    /// does not announce which voters it reaches, so the missing one may be down.
+    /// Whether this voter still waits to reach another that its leader reaches.
     fn awaits_voter_link(&self, cx: &Context) -> bool {
         let Some(leader) = self
             .leader(cx)
             .and_then(|(_, node)| cx.peers.details(&node))
-            .filter(|leader| leader.announces_children())
         else {
             return false;
         };
-        let is_reachable = |voter| !leader.extension.unreached_voters.contains(&voter);
+        let is_reachable = |voter| !leader.unreached_voters.contains(&voter);
         self.configuration().votes(cx.member)
             && cx.now.since(self.since) < VOTER_LINK_TIMEOUT
             && self.unreached_voters(cx).any(is_reachable)

@@ -7,7 +7,6 @@ use super::Context;
 use super::command::Standing;
 use super::config::Voters;
 use super::member::Member;
-use super::peers::Peer;
 use super::report::Report;
 use crate::identity::NodeName;
 use crate::leadership::raft::consensus::Consensus;
@@ -63,12 +62,6 @@ impl Context {
     pub(super) fn is_connected(&self, member: MemberId) -> bool {
         let node = self.peers.node_of(member);
         member == self.member || node.is_some_and(|node| self.peers.is_up(node))
-    }
-
-    /// Whether a node would apply the log as the others do. An older version cannot once the
-    /// revisions have been advanced.
-    pub(super) fn can_replicate(&self, peer: &Peer) -> bool {
-        !peer.is_old() || self.copy.revision() == self.copy.applied.min_revision()
     }
 }
 
@@ -194,7 +187,7 @@ impl Member {
     pub(super) fn present(&self, cx: &Context) -> Present {
         let present = cx.peers.present().filter_map(|(node, peer)| {
             let in_group = peer.group() == Some(self.group()) && !peer.foreign;
-            let is_staying = in_group && !cx.peers.is_leaving(node) && cx.can_replicate(peer);
+            let is_staying = in_group && !cx.peers.is_leaving(node);
             is_staying.then_some((node.clone(), peer.announcement.as_ref()?.member))
         });
         let own = (!self.is_leaving()).then(|| (cx.node.clone(), cx.member));

@@ -22,6 +22,7 @@ mod slow_stops;
 mod snapshots;
 mod stray;
 mod token_floor;
+mod too_old;
 mod voter_slots;
 mod watchdog;
 mod writes;

@@ -126,30 +126,15 @@ impl Member {
         }
         let former = cx.former_tokens.max(self.conflict.former_tokens);
         let revision = former.revision.min(Revision(MAX_TOKEN - ADVANCE_MARGIN));
-        // An older node would count revisions differently.
-        let has_old_member = || {
-            cx.peers
-                .announcements()
-                .any(|(_, peer)| peer.is_old() && peer.group() == Some(self.group()))
-        };
-        // An older node keeps its locks, so every new leader would advance again for them.
-        let all_give_up_locks = || {
-            let mut details = cx
-                .peers
-                .announcements()
-                .filter_map(|(_, peer)| peer.details());
-            details.all(Details::announces_children)
-        };
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();
             claims.any(|(kind, name, claim)| {
                 Revision(claim.token) <= revision
-                    && (is_singleton(kind, name) || kind == Kind::Lock && all_give_up_locks())
+                    && (is_singleton(kind, name) || kind == Kind::Lock)
             })
         };
         if revision > Revision(0)
             && (revision > cx.copy.revision() || has_lower_token())
-            && !has_old_member()
             && self.may_serve(cx)
         {
             let target = Revision(revision.0 + ADVANCE_MARGIN);

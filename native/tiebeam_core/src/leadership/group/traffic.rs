@@ -75,7 +75,7 @@ impl Group {
 
     /// Whether such a node has also announced that it accepts traffic.
     pub(crate) fn serves_without_data(&self, node: &NodeName) -> bool {
-        let serves = |it: &Details| it.announces_children() && !it.extension.awaits_traffic;
+        let serves = |it: &Details| !it.awaits_traffic;
         self.is_empty_peer(node) && self.cx.peers.details(node).is_some_and(serves)
     }
 
@@ -101,7 +101,10 @@ impl Group {
             _ => return false,
         }
         let lacks_witness = (self.witness_status()).is_some_and(|status| status.error.is_some());
-        if self.awaits_running_group() || self.is_led_elsewhere() && !lacks_witness {
+        if self.awaits_running_group()
+            || self.is_led_elsewhere() && !lacks_witness
+            || cx.too_old_peer().is_some()
+        {
             return false;
         }
         // Nodes that wait together do not count as serving for one another, or the first to accept

@@ -113,7 +113,8 @@ impl Stage {
 
     /// The hold that applies now: none once this node has decided.
     pub(crate) fn hold(&self, cx: &Context) -> Hold {
-        let hold = cx.hold.filter(|_| self.may_bootstrap());
+        let hold = cx.too_old_peer().map(|_| Hold::All).or(cx.hold);
+        let hold = hold.filter(|_| self.may_bootstrap());
         hold.unwrap_or(Hold::None)
     }
 }

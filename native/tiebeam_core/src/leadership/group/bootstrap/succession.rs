@@ -1,10 +1,9 @@
 //! Succession: a forcibly bootstrapped Raft group replaces one that lost its quorum.
 //!
 //! The new group ID is derived from the old one, so every node can distinguish a successor from an
-//! unrelated Raft group, without a message that older versions lack. Nodes switch to the successor
-//! automatically, with two exceptions that are left to an operator: nodes that still see a quorum
-//! of the old group, and voters that restarted with their disks, which may hold entries that the
-//! successor lacks.
+//! unrelated Raft group. Nodes switch to the successor automatically, with two exceptions that are
+//! left to an operator: nodes that still see a quorum of the old group, and voters that restarted
+//! with their disks, which may hold entries that the successor lacks.
 
 use crate::hash::siphash;
 use crate::leadership::group::Context;

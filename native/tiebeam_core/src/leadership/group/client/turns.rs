@@ -83,7 +83,7 @@ impl Client {
         let Some(contention) = self.turns.get_mut(key) else {
             return;
         };
-        // Each rival gets one turn, even a node of version 0.2.0-g or older, which never yields.
+        // Each rival gets one turn.
         let was_rival = contention.rivals.remove(&freed.owner).is_some();
         contention.rivals.retain(|_, found| *found == freed.token);
         let may_yield = if self.session.id() == Some(freed.owner) {

@@ -1,7 +1,7 @@
 //! The rows of the table on `Member::must_yield`. The other Raft group exists only as the
 //! announcement of its node `x`.
 
-use super::super::message::{Activity, Details, Extension, Rank};
+use super::super::message::{Activity, Details, Rank};
 use super::super::{Founding, Phase, Voters};
 use super::net::{Net, Recorded, done, followers, node, put};
 use super::stray::{announce, announcement, stray};
@@ -93,14 +93,14 @@ impl Meeting {
         let mut details = leader_of(Nothing, YOUNGER, 3);
         details.activity = Activity::Yielded;
         details.rank.has_leader = had_leader;
-        let yielded = announcement(member, self.record.clone(), Some(details));
+        let yielded = announcement(member, self.record.clone(), details);
         announce(&mut self.net, name, self.subject, yielded);
         self
     }
 
     /// Lets `x` announce these details, and returns the outcome after 12 s.
-    fn meet(mut self, details: impl Into<Option<Details>>) -> Outcome {
-        let rival = stray(self.other, details.into());
+    fn meet(mut self, details: Details) -> Outcome {
+        let rival = stray(self.other, details);
         announce(&mut self.net, 'x', self.subject, rival);
         self.net.pass(12_000);
         let logged = self.net.outputs(self.subject).find_map(|it| match it {
@@ -123,11 +123,8 @@ fn leader_of(data: Data, age: u64, voters: u8) -> Details {
             has_leader: true,
             age,
         },
-        extension: Extension {
-            has_children: Some(data == Children),
-            voters: Some(voters),
-            ..Extension::default()
-        },
+        has_children: data == Children,
+        voters,
         ..Details::default()
     }
 }
@@ -217,14 +214,7 @@ fn row_8_follower_leaves_the_decision_to_its_leader() {
 }
 
 #[test]
-fn row_9_only_a_group_without_data_yields_to_the_oldest_versions() {
-    for (data, outcome) in [(Nothing, Yields), (Children, Stays), (Keys, Stays)] {
-        assert_eq!(Meeting::leader(data).meet(None), outcome, "{data:?}");
-    }
-}
-
-#[test]
-fn row_10_only_two_ranked_leaders_compare_and_the_lower_id_decides() {
+fn row_9_only_two_ranked_leaders_compare_and_the_lower_id_decides() {
     let mut following = strong_leader();
     following.activity = Activity::Following;
     let mut unranked = strong_leader();
@@ -240,7 +230,7 @@ fn row_10_only_two_ranked_leaders_compare_and_the_lower_id_decides() {
 }
 
 #[test]
-fn rows_11_and_12_data_outranks_age_and_children_do_not_outrank_more_voters_with_keys() {
+fn rows_10_and_11_data_outranks_age_and_children_do_not_outrank_more_voters_with_keys() {
     for (data, rival, age, voters, outcome) in [
         (Nothing, Nothing, OLDER, 1, Yields),
         (Nothing, Nothing, YOUNGER, 5, Prevails),
@@ -266,9 +256,9 @@ fn rows_11_and_12_data_outranks_age_and_children_do_not_outrank_more_voters_with
 }
 
 #[test]
-fn row_13_no_group_loses_to_a_stranger_or_to_a_leader_that_shuts_down() {
+fn row_12_no_group_loses_to_a_stranger_or_to_a_leader_that_shuts_down() {
     let mut stopping = strong_leader();
-    stopping.extension.phase = Phase::Stopping;
+    stopping.phase = Phase::Stopping;
     assert_eq!(Meeting::leader(Nothing).meet(stopping), Stays);
 
     let mut meeting = Meeting::leader(Nothing);

@@ -5,8 +5,6 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::super::codec::{decode, encode};
-use super::super::message::Message;
 use super::super::{
     Answer, ClaimEvent, Command, Config, Disk, Group, Hold, LeaseUpdate, Lost, Policy, Read,
     Readiness, Report, Request, RequestOptions, Stored, Timing, Upkeep, Voters,
@@ -99,8 +97,6 @@ pub(super) struct Net {
     pub(super) slow: BTreeMap<char, Duration>,
     /// Nodes without a disk.
     pub(super) diskless: BTreeSet<char>,
-    /// Nodes that announce neither their children nor their unreached voters.
-    pub(super) older: BTreeSet<char>,
     /// The upper end of the voter range.
     pub(super) max_voters: Option<usize>,
     /// The outputs of all nodes, except for messages and writes, with their times.
@@ -137,7 +133,6 @@ impl Net {
             delay: Duration::from_millis(1),
             slow: BTreeMap::new(),
             diskless: BTreeSet::new(),
-            older: BTreeSet::new(),
             max_voters: None,
             seen: Vec::new(),
             timing: Timing::LAN,
@@ -409,15 +404,7 @@ impl Net {
             .extend(claims.chain(logs).map(|seen| (self.now, name, seen)));
     }
 
-    fn send(&mut self, name: char, to: &NodeName, mut bytes: Vec<u8>) {
-        if self.older.contains(&name)
-            && let Ok(mut envelope) = decode(&bytes)
-            && let Message::Announce(announce) = &mut envelope.message
-            && let Some(details) = &mut announce.details
-        {
-            details.extension.has_children = None;
-            bytes = encode(&envelope);
-        }
+    fn send(&mut self, name: char, to: &NodeName, bytes: Vec<u8>) {
         let to = to.as_str().chars().next().unwrap();
         let lost = self.cut.contains(&(name, to)) || self.random.below(1000) < self.loss;
         // A message is lost if either node stops before it arrives.

@@ -4,15 +4,9 @@ use super::net::{Net, followers};
 
 #[test]
 fn restarted_voter_waits_only_for_a_voter_that_its_leader_is_known_to_reach() {
-    for (is_leader_older, is_third_down, waits) in [
-        (false, false, true),
-        (false, true, false),
-        (true, false, false),
-        (true, true, false),
-    ] {
+    for is_third_down in [false, true] {
         let (mut net, leader) = Net::with_leader("abc");
         let [restarted, third] = followers(leader);
-        net.older.extend(is_leader_older.then_some(leader));
         net.pass(2_000);
         match is_third_down {
             true => net.crash(third),
@@ -22,10 +16,6 @@ fn restarted_voter_waits_only_for_a_voter_that_its_leader_is_known_to_reach() {
         net.restart(restarted);
         net.pass(2_000);
         assert_eq!(net.leader(), Some(leader));
-        assert_eq!(
-            net.is_ready(restarted),
-            !waits,
-            "older leader: {is_leader_older}, third voter down: {is_third_down}"
-        );
+        assert_eq!(net.is_ready(restarted), is_third_down);
     }
 }

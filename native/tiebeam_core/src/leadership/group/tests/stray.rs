@@ -9,7 +9,7 @@ use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::entry::MemberId;
 
 /// The announcement of `x`, which has bootstrapped `group` alone.
-pub(super) fn stray(group: u64, details: Option<Details>) -> Announce {
+pub(super) fn stray(group: u64, details: Details) -> Announce {
     let member = MemberId(7);
     let configuration = Configuration::new([member], []).unwrap();
     let record = Founding {
@@ -20,11 +20,7 @@ pub(super) fn stray(group: u64, details: Option<Details>) -> Announce {
     announcement(member, record, details)
 }
 
-pub(super) fn announcement(
-    member: MemberId,
-    record: Founding,
-    details: Option<Details>,
-) -> Announce {
+pub(super) fn announcement(member: MemberId, record: Founding, details: Details) -> Announce {
     Announce {
         member,
         record: Some(record),
@@ -35,10 +31,12 @@ pub(super) fn announcement(
 }
 
 pub(super) fn announce(net: &mut Net, from: char, to: char, announce: Announce) {
-    let bytes = encode(&Envelope {
-        cluster: number_of("test"),
-        message: Message::Announce(announce),
-    });
+    send(net, from, to, Message::Announce(announce));
+}
+
+pub(super) fn send(net: &mut Net, from: char, to: char, message: Message) {
+    let cluster = number_of("test");
+    let bytes = encode(&Envelope { cluster, message });
     net.with_group(to, |group, now| group.received(now, &node(from), &bytes));
 }
 
@@ -52,6 +50,6 @@ pub(super) fn announce_yield(net: &mut Net, to: char, token: u64) {
         },
         ..Details::default()
     };
-    announce(net, 'x', to, stray(7, Some(details)));
+    announce(net, 'x', to, stray(7, details));
     net.with_group(to, |group, now| group.down(now, &node('x')));
 }

@@ -210,37 +210,7 @@ fn absent_diskless_voter_loses_vote() {
     until_members(&mut net, 'd', "abc", "d");
 }
 
-/// Nodes running the first release never request their votes.
-#[test]
-fn named_voter_regains_slot_without_request() {
-    let mut net = Net::new(5);
-    start_diskless(&mut net, "abc", &named_voters("abc"));
-    net.stop('b');
-    net.pass(500);
-    net.restart('b');
-    net.with_group('b', |group, _| group.voters.wants_vote = false);
-    net.pass(5_000);
-    assert_eq!(members(&net, 'a').0, ['a', 'c']);
-    let leader = net.leader().unwrap();
-    make_old(&mut net, 'b', leader);
-    until_members(&mut net, 'a', "abc", "");
-    // A node keeps its vote while it might restart on the first release.
-    let leaver = if leader == 'a' { 'c' } else { 'a' };
-    make_old(&mut net, 'b', leaver);
-    net.stop(leaver);
-    net.pass(500);
-    assert_eq!(members(&net, leader).0, ['a', 'b', 'c']);
-}
-
-/// Makes `at` treat `old` as running the first release, until its next announcement.
-fn make_old(net: &mut Net, old: char, at: char) {
-    net.with_group(at, |group, _| {
-        let peer = group.cx.peers.get_mut(&node(old)).unwrap();
-        peer.announcement.as_mut().unwrap().expects = 0;
-    });
-}
-
-/// A leader with named voters fills no slots, like a leader running the first release.
+/// A leader with named voters fills no slots.
 #[test]
 fn node_requests_unfilled_voter_slot() {
     let mut net = Net::new(5);

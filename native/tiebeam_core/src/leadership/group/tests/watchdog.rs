@@ -92,6 +92,7 @@ fn reported_ttl_ends_only_that_claim() {
     });
     assert_eq!(events(&net, 'a', "timed"), [("lost", token)]);
     assert_eq!(events(&net, 'a', "other"), Vec::new());
+    net.pass(100);
     assert_eq!(net.call('a', holder("timed")), Answer::Holder(None));
 }
 

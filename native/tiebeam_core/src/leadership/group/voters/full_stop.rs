@@ -77,7 +77,7 @@ pub(crate) fn has_lingered(cx: &Context, me: &Member) -> bool {
 /// Whether this node must not use the witness to take over from `voter`, which has shut down too.
 pub(crate) fn must_leave_vote_with(cx: &Context, me: &Member, voter: MemberId) -> bool {
     let has_shut_down = |node| {
-        let phase = cx.peers.details(node).map(|it| it.extension.phase);
+        let phase = cx.peers.details(node).map(|it| it.phase);
         cx.peers.is_leaving(node) || phase == Some(Phase::Stopping)
     };
     is_diskless(cx, cx.member)

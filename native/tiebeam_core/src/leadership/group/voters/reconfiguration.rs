@@ -37,8 +37,8 @@ pub(super) enum Requester {
 pub(super) struct Reconfiguration {
     /// Members demoted by an admin request. The leader never promotes them automatically.
     pub(super) demoted: BTreeSet<MemberId>,
-    /// Members that this node has promoted on request. They keep their votes without a disk: an
-    /// operator wants that, or they run an older version, which is not ready without its vote.
+    /// Members that this node has promoted on request. They keep their votes without a disk,
+    /// because an operator wants that.
     pub(super) promoted: BTreeSet<MemberId>,
     pub(super) last_voters: BTreeSet<MemberId>,
     /// The change in progress.
@@ -166,8 +166,8 @@ impl VoterManager {
         }
     }
 
-    /// Whether a node is leaving and ready to be removed. An older node shows that only by its
-    /// request.
+    /// Whether a node is leaving and ready to be removed. Its announcement may be lost, so its
+    /// request counts too.
     pub(super) fn is_resigning(&self, cx: &Context, me: &Member, node: &NodeName) -> bool {
         let requests = |pending: &PendingChange| {
             pending.is_resignation

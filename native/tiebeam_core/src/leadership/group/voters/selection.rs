@@ -29,7 +29,8 @@ pub(super) struct Candidate<'a> {
 pub(super) enum Storage {
     Durable,
     Diskless,
-    /// It neither gains nor loses a vote because of disks.
+    /// The node has not announced itself, or an operator has promoted it. It neither gains nor loses
+    /// a vote because of disks.
     Unknown,
 }
 
@@ -129,8 +130,8 @@ mod tests {
     use super::*;
 
     /// Selects among nodes in these zones, one letter each, of which the first `voters` vote.
-    /// A capital has a disk, and `?` is an older node in zone `a`. Returns the letters of the
-    /// selected nodes, with a dot for each other.
+    /// A capital has a disk, and `?` has unknown storage in zone `a`. Returns the letters of
+    /// the selected nodes, with a dot for each other.
     fn selected(zones: &str, voters: usize, count: RangeInclusive<usize>) -> String {
         let names = zones.to_lowercase().replace('?', "a");
         let candidate = |at: usize| Candidate {
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn older_node_neither_gains_nor_loses_by_disks() {
+    fn unknown_storage_neither_gains_nor_loses_by_disks() {
         assert_eq!(selected("???A", 3, 1..=3), "???.");
         assert_eq!(selected("AAa?", 3, 1..=3), "AAa.");
         assert_eq!(selected("A?", 1, 1..=3), "A?");

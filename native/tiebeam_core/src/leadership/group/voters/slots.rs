@@ -13,9 +13,7 @@
 //! With [`Voters::Named`], voters are never replaced by other nodes. A named voter without a disk
 //! gives up its vote when it leaves, and requests it back when it returns.
 //!
-//! Versions are mixed during an upgrade. Older leaders do not fill vacant slots, so a node requests
-//! a slot that stays vacant. Older nodes never send that request, so the leader promotes them
-//! unasked.
+//! The leader may leave a slot vacant, so a learner with a disk requests one that stays so.
 //!
 //! [`Upkeep::replace_after`]: crate::leadership::group::Upkeep::replace_after
 
@@ -40,8 +38,7 @@ use crate::time::{Duration, Instant};
 /// How long a node waits for its promotion before requesting it again.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a node waits for the leader to fill a vacant slot. A leader that supports this needs
-/// far less.
+/// How long a node waits for the leader to fill a vacant slot, which normally takes far less.
 const VACANCY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// With a range, how long a voter without a disk may be silent. It cannot return from a restart.
@@ -258,9 +255,8 @@ impl VoterManager {
     pub(crate) fn request_promotion(&mut self, cx: &mut Context, me: &mut Member) {
         let configuration = me.configuration();
         let voters = configuration.voters().count();
-        // A request overrides the leader's preference for disks, and only older leaders need one.
-        let may_request =
-            cx.maintenance.durable || cx.peers.present().any(|(_, peer)| peer.is_old());
+        // A request overrides the leader's preference for disks.
+        let may_request = cx.maintenance.durable;
         let free = match &cx.voters {
             Voters::Named(names) => voters < names.len(),
             Voters::Expect(_) if self.wants_vote && may_request && self.has_vacancy(cx, me) => {
@@ -335,8 +331,8 @@ fn declines_vote(cx: &Context, node: &NodeName) -> bool {
 }
 
 /// Gives a named voter's slot to its node's new member ID, or that of a leaving voter to another
-/// named node. Also promotes a named learner that may never request it, because of its version or
-/// because a takeover removed it.
+/// named node. Also promotes a named learner that may never request it, because a takeover removed
+/// it.
 fn next_named(
     cx: &Context,
     me: &Member,
@@ -353,10 +349,7 @@ fn next_named(
     }
     let successors = voters.len() + vacated;
     for learner in learners {
-        let is_silent = me
-            .node_of(cx, learner)
-            .is_some_and(|node| cx.peers.may_never_request_vote(&node));
-        let is_unasked = is_silent || me.allows_takeover(cx);
+        let is_unasked = me.allows_takeover(cx);
         if voters.len() < successors || is_unasked && voters.len() < *cx.voter_range().end() {
             voters.insert(learner);
         }

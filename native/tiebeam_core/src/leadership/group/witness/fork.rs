@@ -122,7 +122,7 @@ impl Member {
         let (Some(witness), Some(peer)) = (&cx.witness, cx.peers.get(from)) else {
             return Flow::Continue(());
         };
-        let branch = peer.details().and_then(|details| details.extension.branch);
+        let branch = peer.details().and_then(|details| details.branch);
         let Some(term) = branch.filter(|_| peer.group() == Some(self.record.group)) else {
             return Flow::Continue(());
         };

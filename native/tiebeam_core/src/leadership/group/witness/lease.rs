@@ -202,11 +202,10 @@ impl Context {
             return false;
         };
         witness.lease.enter(group);
-        let details = announce.details.as_ref();
-        let offer = details.and_then(|details| details.offer);
+        let offer = announce.details.offer;
         let binding = match offer {
             Some(offer) => offer.binding,
-            None if details.is_none_or(|details| details.has_log) => Binding::Exempt,
+            None if announce.details.has_log => Binding::Exempt,
             None => Binding::Unknown,
         };
         if let Some(LeaseOffer {
