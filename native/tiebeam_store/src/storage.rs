@@ -135,19 +135,14 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 
 /// Opens and locks a file, creating it if needed.
 fn lock(path: &Path) -> Result<File, StoreError> {
-    loop {
-        let file = options().open(path).map_err(StoreError::io_at(path))?;
-        file.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => StoreError::InUse {
-                path: path.to_owned(),
-            },
-            TryLockError::Error(error) => StoreError::io_at(path)(error),
-        })?;
-        // An older release may have replaced the file before releasing the lock.
-        if is_same_file(&file, path).map_err(StoreError::io_at(path))? {
-            return Ok(file);
-        }
-    }
+    let file = options().open(path).map_err(StoreError::io_at(path))?;
+    file.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => StoreError::InUse {
+            path: path.to_owned(),
+        },
+        TryLockError::Error(error) => StoreError::io_at(path)(error),
+    })?;
+    Ok(file)
 }
 
 /// Opens a directory, and locks it if the file system can do that.
@@ -208,20 +203,3 @@ fn restrict_permissions(path: &Path, mode: u32) {
 
 #[cfg(not(unix))]
 fn restrict_permissions(_path: &Path, _mode: u32) {}
-
-/// Whether `path` still refers to this file, which may have been replaced since it was opened.
-#[cfg(unix)]
-fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
-    use std::os::unix::fs::MetadataExt as _;
-    let opened = file.metadata()?;
-    match std::fs::metadata(path) {
-        Ok(at_path) => Ok((at_path.dev(), at_path.ino()) == (opened.dev(), opened.ino())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
-#[cfg(not(unix))]
-fn is_same_file(_file: &File, _path: &Path) -> io::Result<bool> {
-    Ok(true)
-}
