@@ -49,6 +49,10 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// polls of discovery, and the merge that follows.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a leader does not yield after it has withdrawn a decision. The other group may have
+/// acted on it, and that news may still be on its way.
+const WITHDRAWAL_DELAY: Duration = Duration::from_secs(5);
+
 /// A member's part in a meeting with other Raft groups.
 #[derive(Debug, Default)]
 pub(super) struct Conflict {
@@ -60,6 +64,8 @@ pub(super) struct Conflict {
     pub(super) voters: u8,
     /// The connected groups that this node, as a leader, has told to yield.
     defeated: BTreeSet<u64>,
+    /// When it last withdrew such a decision from a group that was still connected.
+    withdrawn_at: Option<Instant>,
     /// Whether a connected node of another group outranks this one.
     pub(super) is_outranked: bool,
     /// Since when this node has had no leader while another group has one.
@@ -250,6 +256,10 @@ impl Member {
         let defeated = core::mem::take(&mut self.conflict.defeated);
         let is_kept = |other: &u64| self.conflict.keeps_decision(cx, group, *other);
         self.conflict.defeated = defeated.iter().copied().filter(is_kept).collect();
+        let is_connected = |&other: &u64| foreign_peers(cx).any(|it| it.1.group() == Some(other));
+        if (defeated.difference(&self.conflict.defeated)).any(is_connected) {
+            self.conflict.withdrawn_at = Some(cx.now);
+        }
         // A node that has yielded with keys waits for an operator. This one may still follow the
         // successor of its group, once it has detected the loss of the other voters.
         let may_follow = rank.has_keys && sees_successor(cx, group);
@@ -317,7 +327,7 @@ impl Member {
     /// | 7 | has had no leader for 10 s | a rival works | yields |
     /// | 8 | does not lead | any | stays |
     /// | 9 | leads | no leader of a group with a higher ID has ranked itself | stays |
-    /// | 10 | leads, and is outranked | that leader is a rival, and is not shutting down | yields |
+    /// | 10 | leads, is outranked, and has withdrawn no decision for 5 s | that leader is a rival, and is not shutting down | yields |
     /// | 11 | leads, is not outranked, and is not shutting down | that leader | prevails |
     /// | 12 | leads | any | stays |
     fn must_yield(&mut self, cx: &Context) -> bool {
@@ -354,9 +364,11 @@ impl Member {
         if !self.is_leader() {
             return false;
         }
+        let is_settled =
+            (self.conflict.withdrawn_at).is_none_or(|at| cx.now.since(at) >= WITHDRAWAL_DELAY);
         let mut defeated = Vec::new();
         for (node, peer) in foreign_peers(cx) {
-            let may_yield = is_rival(cx, group, node, peer);
+            let may_yield = is_settled && is_rival(cx, group, node, peer);
             let is_defeated = self.conflict.has_defeated(peer.group());
             let Some(other) = peer.group().filter(|_| !is_defeated) else {
                 continue;

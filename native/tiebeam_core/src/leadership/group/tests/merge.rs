@@ -256,6 +256,28 @@ fn rows_10_and_11_data_outranks_age_and_children_do_not_outrank_more_voters_with
 }
 
 #[test]
+fn row_10_leader_that_withdraws_its_decision_waits_for_the_news_of_the_other_group() {
+    for has_other_yielded in [false, true] {
+        let mut meeting = Meeting::leader(Children);
+        let mut overtaking = strong_leader();
+        overtaking.is_stranger = true;
+        for details in [weak_leader(), overtaking, strong_leader()] {
+            let rival = stray(meeting.other, details);
+            announce(&mut meeting.net, 'x', meeting.subject, rival);
+            meeting.net.pass(1_000);
+        }
+        assert!(meeting.net.group(meeting.subject).state.member().is_some());
+        let (activity, outcome) = match has_other_yielded {
+            true => (Activity::Yielded, Stays),
+            false => (Activity::Leading, Yields),
+        };
+        let mut latest = strong_leader();
+        latest.activity = activity;
+        assert_eq!(meeting.meet(latest), outcome);
+    }
+}
+
+#[test]
 fn row_12_no_group_loses_to_a_stranger_or_to_a_leader_that_shuts_down() {
     let mut stopping = strong_leader();
     stopping.phase = Phase::Stopping;

@@ -7,10 +7,13 @@ use super::super::{Founding, Readiness, Voters};
 use super::net::{Net, Recorded, named_voters, node};
 use super::stray::{announce, send, stray};
 use crate::leadership::{Configuration, MemberId};
+use crate::notice::Notice;
 
 fn warnings(net: &Net, name: char) -> usize {
     let is_warning = |output: &&Recorded| match output {
-        Recorded::Notice(notice) => notice.to_string().contains("to e005deb first"),
+        Recorded::Notice(Notice::Ignored { why, .. }) => {
+            why.to_string().contains("to e005deb first")
+        }
         _ => false,
     };
     net.outputs(name).filter(is_warning).count()
