@@ -497,10 +497,6 @@ defmodule Tiebeam.Native do
   @spec score(key :: binary, node) :: non_neg_integer
   def score(_key, _node), do: :erlang.nif_error(missing())
 
-  @doc "Returns the nodes ordered by their score for the key, the highest first."
-  @spec rank(key :: binary, [node]) :: [node]
-  def rank(_key, _nodes), do: :erlang.nif_error(missing())
-
   @doc "Selects the node for a key, in proportion to the weights."
   @spec route(key :: binary, [{node, weight :: pos_integer}]) :: node | nil
   def route(_key, _nodes), do: :erlang.nif_error(missing())
@@ -536,19 +532,6 @@ defmodule Tiebeam.Native do
            pinned :: [non_neg_integer]}
 
   @type label :: {key :: binary, value :: binary}
-
-  @typedoc "The state kept between rebalancing rounds. The time is in milliseconds."
-  @type moves ::
-          {last :: non_neg_integer | nil, in_progress :: [non_neg_integer], manual? :: boolean}
-
-  @doc """
-  Runs a rebalancing round on a dirty scheduler. Returns the slots to release and acquire, the
-  time of the next round, and the new state.
-  """
-  @spec turn(view, local_node :: node, now :: non_neg_integer, moves, manual? :: boolean) ::
-          {release :: [non_neg_integer], acquire :: [non_neg_integer],
-           retry_at :: non_neg_integer | nil, moves}
-  def turn(_view, _local_node, _now, _moves, _manual?), do: :erlang.nif_error(missing())
 
   @doc """
   Returns how many slots still have to move, including slots without a holder. Runs on a dirty

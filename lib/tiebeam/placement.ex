@@ -402,30 +402,9 @@ defmodule Tiebeam.Placement do
     do: Native.partition(encode!(key), partitions)
 
   @doc false
-  # Ranks nodes for a key by rendezvous hashing. When a node joins or leaves, only the keys that
-  # it gains or loses get a different first node.
-  @spec rank(Registry.name(), [node]) :: [node]
-  def rank(key, nodes), do: Native.rank(encode!(key), nodes)
-
-  @doc false
   # Selects the node for a key by weighted rendezvous hashing.
   @spec route(Registry.name(), [{node, weight :: pos_integer}]) :: node | nil
   def route(key, nodes), do: Native.route(encode!(key), nodes)
-
-  @doc false
-  # Returns the slots that `local_node` should release, and the free slots that it should acquire.
-  # `holders` lists each slot's holder, and `nodes` the eligible nodes, which are treated equally.
-  # Released applications may call this, with the option `:max_per_node`.
-  @spec plan(Registry.name(), [node | nil], [node], local_node :: node, keyword) ::
-          {release :: [non_neg_integer], acquire :: [non_neg_integer]}
-  def plan(name, holders, nodes, local_node, options \\ []) when length(holders) <= @max_slots do
-    participants = for node <- Enum.uniq(nodes), do: Participant.to_native(node, %Participant{})
-    options = Arguments.rename_deprecated(options, most: :max_per_node)
-    max_per_node = Keyword.get(options, :max_per_node, @max_slots)
-    view = {encode!(name), max_per_node, Policy.to_native(%Policy{}), holders, participants}
-    {release, acquire, nil, _moves} = Native.turn(view, local_node, 0, {nil, [], false}, false)
-    {release, acquire}
-  end
 
   defp encode!(name) do
     case Name.encode(name) do

@@ -68,55 +68,33 @@ defmodule Tiebeam.PlacementTest do
     end
   end
 
-  test "weights and policies reach the core's planner" do
+  test "weights and policies reach the core" do
     [a, b, c] = nodes = [:a@h, :b@h, :c@h]
 
-    plan = fn policy, participant ->
-      participants =
-        for node <- nodes,
-            into: %{},
-            do: {node, Participant.from_metadata(participant[node] || %{})}
-
-      view = View.new({:ring, "r"}, 8, 8, Policy.new!(policy, []), %{0 => b}, participants)
-
-      for node <- nodes do
-        {release, acquire, retry_at, {last, in_progress, manual?}} =
-          Native.turn(view, node, 1_000, {nil, [], false}, false)
-
-        assert {retry_at, last, manual?} == {nil, nil, false}
-        assert in_progress == release
-        {length(release), length(acquire)}
-      end
+    settled? = fn counts, policy, metadata ->
+      holders = for {node, count} <- Enum.zip(nodes, counts), _slot <- 1..count//1, do: node
+      held = Map.new(Enum.with_index(holders, &{&2, &1}))
+      participants = Map.new(nodes, &{&1, Participant.from_metadata(metadata[&1] || %{})})
+      view = View.new({:ring, "r"}, 8, 8, Policy.new!(policy, []), held, participants)
+      Native.unsettled(view) == 0
     end
 
-    assert plan.([], %{a => %{weight: 300}, b => %{weight: 400}}) == [{0, 3}, {0, 3}, {0, 1}]
-    assert plan.([on: [a, c]], %{}) == [{0, 4}, {1, 0}, {0, 3}]
+    [x, y] = for zone <- ["x", "y"], do: %{labels: %{"zone" => zone}}
+    assert settled?.([3, 3, 2], [], %{})
 
-    assert plan.([label: [zone: "x"]], %{b => %{labels: %{"zone" => "x"}}}) == [
-             {0, 0},
-             {0, 7},
-             {0, 0}
-           ]
+    for {counts, policy, metadata} <- [
+          {[3, 4, 1], [], %{a => %{weight: 300}, b => %{weight: 400}}},
+          {[4, 0, 4], [on: [a, c]], %{}},
+          {[0, 8, 0], [label: [zone: "x"]], %{b => x}},
+          {[0, 8, 0], [label: [zone: "x", zone: "y"]], %{b => y}},
+          {[4, 0, 4], [avoid: %{"zone" => "x"}], %{b => x}},
+          {[0, 8, 0], [], %{a => %{cordoned: true}, c => %{draining: true}}}
+        ] do
+      assert settled?.(counts, policy, metadata), inspect({policy, metadata})
+      refute settled?.([3, 3, 2], policy, metadata), inspect({policy, metadata})
+    end
 
-    assert plan.([label: [zone: "x", zone: "y"]], %{b => %{labels: %{"zone" => "y"}}}) == [
-             {0, 0},
-             {0, 7},
-             {0, 0}
-           ]
-
-    # The result is the same as with only the other nodes.
-    assert plan.([avoid: %{"zone" => "x"}], %{b => %{labels: %{"zone" => "x"}}}) ==
-             plan.([on: [a, c]], %{})
-
-    assert plan.([], %{a => %{cordoned: true}, c => %{draining: true}}) == [
-             {0, 0},
-             {0, 7},
-             {0, 0}
-           ]
-
-    assert [_, {1, _}, _] = plan.([], %{c => %{pinned: [0]}})
-    two = %{a => %{labels: %{"zone" => "x"}}, c => %{labels: %{"zone" => "x"}}}
-    assert plan.([prefer: [zone: "x"]], two) == [{0, 3}, {0, 1}, {0, 3}]
+    refute settled?.([3, 3, 2], [], %{c => %{pinned: [0]}})
   end
 
   test "a concurrent duplicate start returns :already_started" do
@@ -309,34 +287,5 @@ defmodule Tiebeam.PlacementTest do
 
     twice = [replicas: 1, away_from: "a", placement: [away_from: "b"]]
     assert_raise ArgumentError, ~r/twice/, fn -> Pool.start_link(twice ++ pool) end
-  end
-
-  test "rank/2 is stable, and keeps the order of the nodes that remain" do
-    nodes = [:n1@host, :n2@host, :n3@host]
-    assert Placement.rank("user:4", nodes) == [:n2@host, :n1@host, :n3@host]
-    [_first, second, third] = Placement.rank(:key, nodes)
-    assert Placement.rank(:key, [third, second]) == [second, third]
-  end
-
-  test "plan/5 converges on even shares without unnecessary moves" do
-    follow = fn holders, nodes ->
-      Enum.reduce(nodes, holders, fn me, holders ->
-        {_release, acquire} = Placement.plan("ring", holders, nodes, me)
-        Enum.reduce(acquire, holders, &List.replace_at(&2, &1, me))
-      end)
-    end
-
-    three = follow.(List.duplicate(nil, 12), [:n1@host, :n2@host, :n3@host])
-    assert Enum.frequencies(three) == %{n1@host: 4, n2@host: 4, n3@host: 4}
-    left = Enum.map(three, &if(&1 != :n3@host, do: &1))
-    two = follow.(left, [:n1@host, :n2@host])
-    assert Enum.frequencies(two) == %{n1@host: 6, n2@host: 6}
-    for {before, now} <- Enum.zip(left, two), do: assert(before in [nil, now])
-  end
-
-  test "plan/5 honours :max_per_node and the deprecated :most" do
-    for options <- [[max_per_node: 1], [most: 1]] do
-      assert {[], [_slot]} = Placement.plan("pool", [nil, nil], [:a@h], :a@h, options)
-    end
   end
 end

@@ -72,12 +72,10 @@ pub use route::route;
 pub use shared_settings::SharedSettings;
 pub use turn::{Moves, Turn, View};
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::hash::siphash;
 use crate::identity::NodeName;
-use crate::time::Instant;
 
 /// Maximum number of slots per task. Each is a claim, and every node scans all of them when a node
 /// joins or leaves.
@@ -124,43 +122,5 @@ impl Task<'_> {
         key.extend_from_slice(&(slot as u32).to_be_bytes());
         key.extend_from_slice(self.name);
         score(&key, node)
-    }
-}
-
-/// The slots that a node should release and claim.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// The slots to release, because other nodes have too few.
-    pub release: Vec<usize>,
-    /// The free slots to claim.
-    pub acquire: Vec<usize>,
-}
-
-/// Plans the slots of `me`: a [`View::turn`] with default properties for all nodes. `holders` lists
-/// each slot's holder, and `nodes` the eligible nodes. An ineligible node releases everything, and
-/// the others leave its slots alone until they are free.
-///
-/// Each node gets an even share, capped at [`Task::most`]. Where shares differ by one, nodes that
-/// already hold more keep more. If all nodes follow their plans, they converge quickly with minimal
-/// movement.
-#[deprecated(note = "use `View::turn`, which supports weights, labels and pins")]
-pub fn plan(
-    task: Task<'_>,
-    holders: &[Option<NodeName>],
-    nodes: &BTreeSet<NodeName>,
-    me: &NodeName,
-) -> Plan {
-    let with_defaults = |node: &NodeName| (node.clone(), Participant::default());
-    let participants: BTreeMap<NodeName, Participant> = nodes.iter().map(with_defaults).collect();
-    let view = View {
-        task,
-        policy: &Policy::default(),
-        holders,
-        participants: &participants,
-    };
-    let turn = view.turn(me, Instant::ZERO, &Moves::default(), false);
-    Plan {
-        release: turn.release,
-        acquire: turn.acquire,
     }
 }

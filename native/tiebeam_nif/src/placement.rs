@@ -1,14 +1,13 @@
 //! Stateless placement functions on Elixir terms. Keys and names are binaries in the registry's
 //! encoding.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rustler::{Atom, Binary, Env, Error, NifResult, Term};
 use tiebeam_core::placement::{
-    self, Label, MAX_SLOTS, Moves, Participant, Policy, Presence, Rebalance, SharedSettings, Task,
-    View,
+    self, Label, MAX_SLOTS, Participant, Policy, Presence, Rebalance, SharedSettings, Task, View,
 };
-use tiebeam_core::{Duration, Instant, Kind, NodeName};
+use tiebeam_core::{Duration, Kind, NodeName};
 
 use crate::terms::{binary, node_atom, node_name};
 
@@ -28,13 +27,6 @@ fn partition(key: Binary<'_>, partitions: u32) -> u32 {
 #[rustler::nif]
 fn score(key: Binary<'_>, node: Term<'_>) -> NifResult<u64> {
     Ok(placement::score(key.as_slice(), &node_name(node)?))
-}
-
-/// `rank(key, nodes) :: nodes`
-#[rustler::nif]
-fn rank(env: Env<'_>, key: Binary<'_>, nodes: Vec<Term<'_>>) -> NifResult<Vec<Atom>> {
-    let nodes: BTreeSet<NodeName> = nodes.into_iter().map(node_name).collect::<NifResult<_>>()?;
-    atoms_of(env, &placement::rank(key.as_slice(), nodes))
 }
 
 /// `route(key, [{node, weight}]) :: node | nil`
@@ -104,12 +96,6 @@ type ViewTerm<'a> = (
     Vec<ParticipantTerm<'a>>,
 );
 
-/// `{last | nil, under_way, by_hand}`; times are milliseconds.
-type MovesTerm = (Option<u64>, Vec<usize>, bool);
-
-/// `{release, acquire, again | nil, moves}`
-type TurnTerm = (Vec<usize>, Vec<usize>, Option<u64>, MovesTerm);
-
 /// The data that a [`View`] borrows.
 struct ViewData<'a> {
     name: Binary<'a>,
@@ -153,37 +139,10 @@ impl<'a> ViewData<'a> {
     }
 }
 
-/// `turn(view, me, now, moves, by_hand) :: {release, acquire, again | nil, moves}`
-///
-/// Runs on a dirty scheduler: hashing thousands of free slots for a hundred nodes takes on the
-/// order of 10 ms.
-#[rustler::nif(schedule = "DirtyIo")]
-fn turn(
-    view: ViewTerm<'_>,
-    me: Term<'_>,
-    now: u64,
-    moves: MovesTerm,
-    manual: bool,
-) -> NifResult<TurnTerm> {
-    let seen = ViewData::from_term(view)?;
-    let (last, in_flight, requested) = moves;
-    let moves = Moves {
-        last: last.map(Instant::from_millis),
-        under_way: in_flight.into_iter().collect(),
-        by_hand: requested,
-    };
-    let turn = seen
-        .view()
-        .turn(&node_name(me)?, Instant::from_millis(now), &moves, manual);
-    let moves = (
-        turn.moves.last.map(millis),
-        turn.moves.under_way.into_iter().collect(),
-        turn.moves.by_hand,
-    );
-    Ok((turn.release, turn.acquire, turn.again.map(millis), moves))
-}
-
 /// `unsettled(view) :: slots`
+///
+/// Runs on a dirty scheduler: hashing thousands of slots for a hundred nodes takes on the order of
+/// 10 ms.
 #[rustler::nif(schedule = "DirtyIo")]
 fn unsettled(view: ViewTerm<'_>) -> NifResult<usize> {
     Ok(ViewData::from_term(view)?.view().unsettled())
@@ -237,10 +196,6 @@ pub(crate) fn participant(term: ParticipantTerm<'_>) -> NifResult<(NodeName, Par
 pub(crate) fn labels(terms: Vec<LabelTerm<'_>>) -> Vec<Label> {
     let label = |(key, value): LabelTerm<'_>| (key.as_slice().into(), value.as_slice().into());
     terms.into_iter().map(label).collect()
-}
-
-fn millis(instant: Instant) -> u64 {
-    instant.as_micros() / 1000
 }
 
 pub(crate) fn atoms_of(env: Env<'_>, nodes: &[NodeName]) -> NifResult<Vec<Atom>> {

@@ -58,7 +58,6 @@ mod tests {
         assert_eq!(distances, [64 << 32, 2 << 32, 1 << 32, 1]);
     }
 
-    /// Nodes of earlier releases route by rank.
     #[test]
     fn equal_weights_agree_with_rank() {
         let first = |key: u32| rank(&key.to_be_bytes(), nodes()).remove(0);

@@ -1,9 +1,9 @@
-//! Tests of key placement, and of plans for equal nodes.
-
-#![expect(deprecated, reason = "the released function must go on working")]
+//! Tests of key placement, and of turns among equal nodes.
 
 use super::*;
 use crate::random::Random;
+use crate::time::Instant;
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec;
 use std::println;
@@ -16,20 +16,36 @@ fn nodes(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<NodeName> {
     numbers.into_iter().map(node).collect()
 }
 
-/// Applies each node's plan in turn until they converge. Returns the number of slots that changed
+fn turn(
+    task: Task<'_>,
+    holders: &[Option<NodeName>],
+    nodes: &BTreeSet<NodeName>,
+    me: &NodeName,
+) -> Turn {
+    let with_defaults = |node: &NodeName| (node.clone(), Participant::default());
+    let view = View {
+        task,
+        policy: &Policy::default(),
+        holders,
+        participants: &nodes.iter().map(with_defaults).collect(),
+    };
+    view.turn(me, Instant::ZERO, &Moves::default(), false)
+}
+
+/// Applies each node's turn until they converge. Returns the number of slots that changed
 /// holder.
 fn settle(task: Task<'_>, holders: &mut [Option<NodeName>], nodes: &BTreeSet<NodeName>) -> usize {
     let before = holders.to_vec();
     for _ in 0..16 {
         let mut idle = true;
         for me in nodes {
-            let plan = plan(task, holders, nodes, me);
-            idle &= plan == Plan::default();
-            for slot in plan.release {
+            let turn = turn(task, holders, nodes, me);
+            idle &= turn.release.is_empty() && turn.acquire.is_empty();
+            for slot in turn.release {
                 assert_eq!(holders[slot].as_ref(), Some(me), "slot {slot} is its own");
                 holders[slot] = None;
             }
-            for slot in plan.acquire {
+            for slot in turn.acquire {
                 assert_eq!(holders[slot], None, "slot {slot} is free");
                 holders[slot] = Some(me.clone());
             }
@@ -104,8 +120,8 @@ fn ineligible_node_releases_slots() {
     let mut holders = vec![None; 8];
     settle(RING, &mut holders, &nodes(1..=2));
     let local = counts(&holders, &nodes([1]))[0];
-    let plan = plan(RING, &holders, &nodes([2]), &node(1));
-    assert_eq!((plan.release.len(), plan.acquire.len()), (local, 0));
+    let turn = turn(RING, &holders, &nodes([2]), &node(1));
+    assert_eq!((turn.release.len(), turn.acquire.len()), (local, 0));
 }
 
 #[test]
