@@ -81,23 +81,14 @@ defmodule Tiebeam.DynamicSupervisor.Child do
       else: :error
   end
 
+  # Stored descriptions may have the id under `:key`.
   def parse(%{key: id} = spec), do: parse(Map.put(spec, :id, id))
   def parse(_other), do: :error
 
-  @doc """
-  Returns the description for other nodes. An id that the earliest releases cannot store goes
-  under `:key`, so that they reject or skip the child instead of crashing its partition.
-  """
+  @doc "Returns the description for other nodes."
   @spec describe(t) :: map
-  def describe(%__MODULE__{id: id} = child) do
-    fields =
-      Map.drop(
-        child,
-        [:__struct__, :id] ++ if(child.failed_on == [], do: [:failed_on], else: [])
-      )
-
-    Map.put(fields, if(Tiebeam.Registry.Name.legacy?(id), do: :id, else: :key), id)
-  end
+  def describe(%__MODULE__{failed_on: []} = child), do: Map.drop(child, [:__struct__, :failed_on])
+  def describe(%__MODULE__{} = child), do: Map.from_struct(child)
 
   defp start?({:factory, name, _argument}) when is_binary(name), do: true
 

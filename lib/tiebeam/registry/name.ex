@@ -12,9 +12,6 @@ defmodule Tiebeam.Registry.Name do
   @max_meta_bytes 4096
   @max_scope_bytes 255
 
-  # Larger integers need `LARGE_BIG_EXT`.
-  @max_small_big Bitwise.bsl(1, 8 * 255) - 1
-
   @type invalid :: Tiebeam.Registry.invalid()
 
   @spec encode(term) :: {:ok, binary} | {:error, invalid}
@@ -43,18 +40,6 @@ defmodule Tiebeam.Registry.Name do
   def normalize([first | rest]), do: [normalize(first) | normalize(rest)]
   def normalize(%{} = name), do: name |> Map.to_list() |> normalize() |> Map.new()
   def normalize(name), do: name
-
-  @doc """
-  Returns whether every release accepts a name. Early releases support only atoms, UTF-8 binaries,
-  integers, and tuples and proper lists of these.
-  """
-  @spec legacy?(term) :: boolean
-  def legacy?(name) when is_atom(name), do: true
-  def legacy?(name) when is_binary(name), do: String.valid?(name)
-  def legacy?(name) when is_integer(name), do: abs(name) <= @max_small_big
-  def legacy?(name) when is_tuple(name), do: name |> Tuple.to_list() |> legacy?()
-  def legacy?([first | rest]) when is_list(rest), do: legacy?(first) and legacy?(rest)
-  def legacy?(name), do: name == []
 
   @spec encode_meta(term) :: {:ok, binary} | {:error, invalid}
   def encode_meta(meta), do: meta |> Codec.encode() |> check_size(:metadata, @max_meta_bytes)

@@ -53,7 +53,6 @@ enum EventTerm<'a> {
     PeerSilent(Term<'a>, u64),
     PeerDown(Term<'a>),
     Message(Term<'a>, MessageTerm<'a>),
-    Differs(Term<'a>, Vec<u32>),
     Recover(u32, Vec<EntryTerm<'a>>),
     Stop,
     PeerExpected(Term<'a>),
@@ -141,7 +140,6 @@ fn decode_event(event: EventTerm<'_>) -> NifResult<Event> {
         }
         EventTerm::PeerDown(node) => Event::PeerDown(node_name(node)?),
         EventTerm::Message(node, term) => Event::Message(node_name(node)?, decode_message(term)?),
-        EventTerm::Differs(node, partitions) => Event::Differs(node_name(node)?, partitions),
         EventTerm::Recover(partition, terms) => Event::Recover(partition, decode_entries(terms)?),
         EventTerm::Stop => Event::Stop,
         EventTerm::PeerExpected(node) => Event::PeerExpected(node_name(node)?),

@@ -81,7 +81,7 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
         {partition, ids} <- Enum.group_by(1..10_000, &rem(&1, 256)) do
       {replica, _policy} = Beam.on(node, Tiebeam.Table.Managers, :get, [@cluster, :replica, "s"])
       tombstones = for id <- ids, do: {"ended#{id}", {1, :ended, :old@host}, nil}
-      Beam.on(node, :erlang, :send, [replica, {:merge, partition, tombstones, nil}])
+      Beam.on(node, :erlang, :send, [replica, {:merge, partition, tombstones, {self(), :tag}}])
     end
 
     count = fn node ->

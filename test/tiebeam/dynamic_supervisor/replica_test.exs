@@ -161,23 +161,18 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
     assert {:ok, _pid} = start(21)
   end
 
-  test "version 0.1 messages decode, and malformed ones are skipped" do
+  test "malformed messages and entries are skipped" do
     {replica, version} = {process(:replica), {5, 0, :old@host}}
     send(replica, {:digests, 2, self(), {:check, :malformed}})
     send(replica, {{:no_node, -1}, :merged})
     malformed = [:unknown, {1, {-1, 0, :old@host}, nil}, {1, version, {%{}, nil}}]
     merge(1, malformed ++ [{1, version, {child(1), [List, :wrap, [:state]]}}])
     assert Agent.get(eventually(fn -> whereis(1) end), & &1) == [:state]
-
-    merge(2, [{2, version, {child(2), nil}}])
-    send(replica, {:digests, self(), %{}})
-    assert_receive {:digests, ^replica, digests}
-    assert digests[Placement.partition(2, 256)] == :erlang.phash2(%{2 => version})
   end
 
-  test "entries of format 2 are read whole" do
-    {:ok, entries} = :file.consult("test/fixture/replica_entries_2.terms")
-    assert [_child, _exit, _termination] = decoded = Wire.decode_entries(entries)
+  test "the last release's entries are read whole" do
+    {:ok, entries} = :file.consult("test/fixture/replica_entries_3.terms")
+    assert [_child, _float_id, _exit, _termination] = decoded = Wire.decode_entries(entries)
     assert {:merge, 0, ^entries, _from} = Wire.encode({:merge, 1, 0, decoded}, self(), :b@host)
   end
 

@@ -44,7 +44,6 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
           | {:peer_up | :peer_down | :peer_expected, node}
           | {:peer_silent, node, timeout :: non_neg_integer}
           | {:message, node, message}
-          | {:differs, node, [Ring.partition()]}
           | {:recover, Ring.partition(), [entry]}
 
   @type effect ::

@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   alias Tiebeam.Server.Reporter
   alias Tiebeam.Table
 
-  # Maximum number of replicas in `former` and in `legacy`. Above the size of any cluster.
+  # Maximum number of replicas in `former`. Above the size of any cluster.
   @max_remembered 1_000
 
   # Maximum number of queued messages per peer. The core limits their size, and repeats what is
@@ -24,13 +24,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   # milliseconds.
   @failover_period 30_000
 
-  # `former` lists the replicas that left the group without exiting, and `legacy` those of version
-  # 0.1, latest first. `silent` has the former peers that are still connected, and `suspects` the
-  # time at which each current suspicion began. `check_round` selects the next partitions to check
-  # their names.
+  # `former` lists the replicas that left the group without exiting, latest first. `silent` has the
+  # former peers that are still connected, and `suspects` the time at which each current suspicion
+  # began. `check_round` selects the next partitions to check their names.
   @enforce_keys [:config, :mirror]
   defstruct @enforce_keys ++
-              [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false] ++
+              [:core, peers: %{}, former: [], callers: %{}, stopped?: false] ++
               [silent: %{}, suspects: %{}, pacer: %Pacer{}, check_round: 0, synced?: false]
 
   @type t :: %__MODULE__{
@@ -43,7 +42,6 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
           pacer: Pacer.t(),
           check_round: non_neg_integer,
           former: [pid],
-          legacy: [pid],
           callers: %{pos_integer => GenServer.from()},
           synced?: boolean,
           stopped?: boolean
@@ -201,15 +199,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def handle_info(driver, {:pacer, message}),
     do: %{driver | pacer: Pacer.handle(driver.pacer, driver.config, message)}
 
-  # The sender's tag is opaque, so the core gets a placeholder for it. Version 0.1 may send none.
-  def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF do
-    node =
-      case from do
-        {pid, _tag} when is_pid(pid) -> node(pid)
-        _anonymous -> node()
-      end
-
-    step(driver, {:message, node, {:merge, 0, partition, Wire.decode_entries(entries)}}, from)
+  # The sender's tag is opaque, so the core gets a placeholder for it.
+  def handle_info(driver, {:merge, partition, entries, {pid, _tag} = from})
+      when partition in 0..0xFFFF and is_pid(pid) do
+    message = {:merge, 0, partition, Wire.decode_entries(entries)}
+    step(driver, {:message, node(pid), message}, from)
   end
 
   def handle_info(driver, {{node, sequence}, :merged}),
@@ -218,20 +212,6 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def handle_info(driver, {:digests, 2, replica, {_kind, _digests} = message})
       when is_pid(replica),
       do: step(driver, {:message, node(replica), message}, replica)
-
-  def handle_info(driver, {:digests, replica, %{} = remote}) when is_pid(replica) do
-    local = Wire.legacy_digests(driver.mirror)
-    if local != remote, do: deliver(driver, replica, {:digests, self(), local})
-    differing = Enum.filter(Mirror.partitions(driver.mirror), &(local[&1] != Map.get(remote, &1)))
-
-    step(
-      %{driver | legacy: remember(driver.legacy, replica)},
-      {:differs, node(replica), differing}
-    )
-  end
-
-  def handle_info(driver, {:resend, node}),
-    do: step(driver, {:differs, node, Mirror.partitions(driver.mirror)})
 
   def handle_info(driver, _message), do: driver
 
@@ -318,23 +298,15 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     driver
   end
 
-  defp send_message(driver, _node, {:ack, _placeholder}, sender) do
-    with {pid, tag} when is_pid(pid) <- sender, do: deliver(driver, pid, {tag, :merged})
-  end
+  defp send_message(driver, _node, {:ack, _placeholder}, {pid, tag}),
+    do: deliver(driver, pid, {tag, :merged})
 
   defp send_message(driver, node, {:sync_reply, _digests} = message, sender),
     do: deliver(driver, sender, Wire.encode(message, self(), node))
 
   defp send_message(driver, node, message, _sender) do
-    {replica, forwarder} = Map.fetch!(driver.peers, node)
-
-    if elem(message, 0) != :merge and replica in driver.legacy do
-      forward(forwarder, node, {:digests, self(), Wire.legacy_digests(driver.mirror)})
-      # Version 0.1 cannot be asked for its digests.
-      if elem(message, 0) == :sync_request, do: send(self(), {:resend, node})
-    else
-      forward(forwarder, node, Wire.encode(message, self(), node))
-    end
+    {_replica, forwarder} = Map.fetch!(driver.peers, node)
+    forward(forwarder, node, Wire.encode(message, self(), node))
   end
 
   defp deliver(driver, pid, message) do

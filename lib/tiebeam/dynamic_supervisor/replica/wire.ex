@@ -4,18 +4,19 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
   #
   # | message | meaning |
   # |---|---|
-  # | `{:merge, partition, entries, {pid, tag} or nil}` | `pid` receives `{tag, :merged}` |
+  # | `{:merge, partition, entries, {pid, tag}}` | `pid` receives `{tag, :merged}` |
   # | the same without entries | a probe, or with a partition near 65,535 one of the core's signals |
-  # | `{:digests, 2, pid, message}` | the core's digests, also for the first sync; version 0.1 ignores them |
-  # | `{:digests, pid, digests}` | version 0.1 requests the partitions that differ |
+  # | `{:digests, 2, pid, message}` | the core's digests, also for the first sync |
   #
   # An entry is `{id, {generation, counter or :ended, node}, {description, arguments or nil}}`,
   # with `nil` as the value of a tombstone. The description also carries the state's `:age`, and
-  # `history: {supersedes, max_age}`, which version 0.1 preserves. A tombstone's history precedes
-  # it as `{:history, history}`, which version 0.1 skips. An entry's origin precedes both as
-  # `{:origin, milliseconds}`, which the releases that do not know it skip. Since format 3, its
-  # exits come first, as `{:history, {:exits, [{generation, origin}]}}`: under this key, earlier
-  # releases ignore them without a log line.
+  # `history: {supersedes, max_age}`. These prefixes precede an entry, in this order:
+  #
+  # | prefix | precedes |
+  # |---|---|
+  # | `{:history, {:exits, [{generation, origin}]}}` | an entry with exits |
+  # | `{:origin, milliseconds}` | an entry with an origin |
+  # | `{:history, {supersedes, max_age}}` | a tombstone, unless its counter is `:ended` |
 
   alias Tiebeam.Codec
   alias Tiebeam.DynamicSupervisor.Child
@@ -124,20 +125,4 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
        when is_u64(supersedes) and is_age(age), do: history
 
   defp decode_history(_none, generation), do: {max(generation - 1, 0), 0}
-
-  @doc "Returns the digests as version 0.1 computes them."
-  @spec legacy_digests(Mirror.t()) :: %{Tiebeam.Ring.partition() => non_neg_integer}
-  def legacy_digests(mirror) do
-    for partition <- Mirror.partitions(mirror),
-        versions = versions(Mirror.children(mirror, partition)),
-        versions != %{},
-        into: %{},
-        do: {partition, :erlang.phash2(versions)}
-  end
-
-  defp versions(entries) do
-    for {id, version, _history, _spec, _state} <- entries,
-        into: %{},
-        do: {Child.decode_id(id), version}
-  end
 end

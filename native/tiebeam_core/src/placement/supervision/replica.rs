@@ -164,12 +164,6 @@ impl Replica {
                 all_answered,
             } => self.check_first_sync(now, &replicas, all_answered, effects),
             Event::KeepInPlace => self.catch_up.keeps_in_place = true,
-            Event::Differs(node, partitions) => {
-                self.catch_up.forget(now, &node);
-                if let Some(peer) = self.peers.get_mut(&node) {
-                    peer.on_legacy_digests(partitions);
-                }
-            }
             Event::Recover(partition, entries) => {
                 self.children_download.on_local_entry();
                 self.merge(now, None, partition, entries, effects);
@@ -237,7 +231,7 @@ impl Replica {
         // Random sequence numbers keep a late acknowledgement from matching a new message.
         let mut peer = Peer::new(node.clone(), self.random.bits() >> 8);
         if !self.has_mutation(mutation::Mutation::NoSync) {
-            peer.begin_handshake(self.catch_up.is_new());
+            peer.begin_handshake();
         }
         for (&partition, writes) in &self.writes {
             for id in writes.iter().flat_map(PendingWrite::ids) {

@@ -1,10 +1,10 @@
 //! Tracks what this replica may lack after a join, a netsplit or a pause.
 //!
 //! It has caught up with a peer once that peer signals that it has sent all its children, or once
-//! each of the peer's partitions has had the same digest here, which is all that version 0.2.0-f
-//! and older reveal. They need not match at the same time, which might never happen while children
-//! start and stop. Until then, the owner of such a partition cannot tell that an id is free, and a
-//! new node must not accept traffic: a rollout could stop the last node that has the children.
+//! each of the peer's partitions has had the same digest here. They need not match at the same
+//! time, which might never happen while children start and stop. Until then, the owner of such a
+//! partition cannot tell that an id is free, and a new node must not accept traffic: a rollout
+//! could stop the last node that has the children.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -113,7 +113,7 @@ impl CatchUp {
         self.lags.contains_key(node)
     }
 
-    pub(super) fn is_new(&self) -> bool {
+    fn is_new(&self) -> bool {
         !self.is_established || self.first_sync_deadline.is_some()
     }
 

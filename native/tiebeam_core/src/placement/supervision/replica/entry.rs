@@ -57,10 +57,10 @@ pub struct Entry {
     /// state that has been used.
     pub max_age: Duration,
     /// When the copy that left this entry's state, or whose exit left this tombstone, started from
-    /// its specification: the wall clock in milliseconds. Version 0.2.0-d and older drop it.
+    /// its specification: the wall clock in milliseconds.
     pub origin: Option<u64>,
     /// The generation and the origin of the latest copies that exited by themselves before this
-    /// generation started, oldest first. Version 0.2.0-e and older drop them.
+    /// generation started, oldest first.
     pub exits: Vec<(u64, u64)>,
 }
 
@@ -177,13 +177,10 @@ impl Entry {
     pub(super) fn adopt_state(&self, loser: &Self, me: &NodeName) -> Option<Self> {
         let state = loser.state.as_ref()?;
         let generation = loser.version.generation;
-        // Version 0.1 does not raise `max_age`, so this entry may be what removed its state.
-        let may_be_used =
-            generation == self.version.generation && replaces(state.age, loser.max_age);
         let revived = loser.spec.as_ref().filter(|_| self.yields_to(loser.origin));
         let spec = self.spec.as_ref().or(revived)?;
         let is_copy = !self.follows(generation, loser.origin);
-        (is_copy && !may_be_used && replaces(state.age, self.highest_age())).then(|| Self {
+        (is_copy && replaces(state.age, self.highest_age())).then(|| Self {
             spec: Some(spec.clone()),
             origin: loser.origin,
             ..self.next(Some(state.clone()), me)

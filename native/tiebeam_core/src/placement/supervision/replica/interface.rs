@@ -31,9 +31,6 @@ pub enum Event {
     PeerDown(NodeName),
     /// A message from another replica.
     Message(NodeName, Message),
-    /// These partitions may differ at a peer. Replaces [`Message::SyncReply`] and
-    /// [`Message::Check`] for a peer of version 0.1, whose digests only the host can compute.
-    Differs(NodeName, Vec<u32>),
     /// Entries of a partition that a predecessor reported as [`Effect::Stored`].
     Recover(u32, Vec<Entry>),
     /// Sync with all peers, then report [`Effect::Stopped`]. Events are still handled.

@@ -83,11 +83,6 @@ pub(super) struct Peer {
     unconfirmed: Option<BTreeSet<u32>>,
     /// The partitions in which the handshake has found only the tombstones to differ.
     differing_tombstones: BTreeSet<u32>,
-    may_lack_history: bool,
-    /// Whether this replica was new when it met the peer.
-    is_first: bool,
-    /// Whether the peer is known to run version 0.2.0-g or later.
-    sends_signals: bool,
 }
 
 impl Peer {
@@ -110,14 +105,10 @@ impl Peer {
             expedited: None,
             unconfirmed: None,
             differing_tombstones: BTreeSet::new(),
-            may_lack_history: false,
-            is_first: false,
-            sends_signals: false,
         }
     }
 
-    pub(super) fn begin_handshake(&mut self, is_first: bool) {
-        self.is_first = is_first;
+    pub(super) fn begin_handshake(&mut self) {
         self.expedited = Some(BTreeSet::new());
         self.request_digests(true);
     }
@@ -125,10 +116,6 @@ impl Peer {
     /// Whether a handshake is under way.
     pub(super) fn is_joining(&self) -> bool {
         self.expedited.is_some() || self.handshake != Handshake::Idle
-    }
-
-    pub(super) fn sends_signals(&self) -> bool {
-        self.sends_signals
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -210,7 +197,7 @@ impl Peer {
         };
         self.bytes_in_flight -= message.bytes;
         if message.kind == Kind::Signal(Signal::ChildrenSent) {
-            self.on_handshake_acknowledged();
+            self.send_latest_tombstones();
         }
         for id in message.ids {
             let key = (message.partition, id);

@@ -1,7 +1,7 @@
 //! Control messages between replicas.
 //!
 //! A signal travels as a [`Message::Merge`](super::Message::Merge) without entries, for a partition
-//! that no supervisor has. Version 0.2.0-f and older acknowledge it like a probe, and send none.
+//! that no supervisor has.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Signal {

@@ -129,9 +129,6 @@ impl Replica {
         signal: Signal,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(peer) = self.peers.get_mut(from) {
-            peer.on_signal(signal);
-        }
         match signal {
             Signal::ChildrenSent => {
                 self.catch_up.on_caught_up(now, from);
@@ -142,7 +139,12 @@ impl Replica {
             }
             Signal::HistorySent => self.fill_gap(now, from),
             Signal::RepeatCheck if self.peers.contains_key(from) => self.send_check(from, effects),
-            Signal::RepeatCheck | Signal::SendHistory => {}
+            Signal::RepeatCheck => {}
+            Signal::SendHistory => {
+                if let Some(peer) = self.peers.get_mut(from) {
+                    peer.send_history();
+                }
+            }
         }
     }
 
@@ -180,7 +182,7 @@ impl Replica {
         if self.history_download.source(now) != Some(removed) {
             return;
         }
-        let next = self.peers.iter().find(|(_, peer)| peer.sends_signals());
+        let next = self.peers.iter().min_by_key(|(_, peer)| peer.is_joining());
         let next = next.map(|(node, _)| node.clone());
         self.history_download.set_source(now, next.clone());
         if let Some(node) = next {

@@ -85,11 +85,9 @@ impl Peer {
     fn start_handshake(&mut self, table: &Table, theirs: &Digests) {
         let mut differences = table.differences(theirs);
         let is_missing = |partition: &u32| !theirs.partitions.contains_key(partition);
-        let with_history = differences.iter().filter(|at| table.has_history(**at));
-        let (missing, outdated): (Vec<u32>, Vec<u32>) = with_history.partition(|at| is_missing(at));
-        // A new replica has no tombstones that an established peer lacks.
-        self.may_lack_history |= !missing.is_empty() || !(outdated.is_empty() || self.is_first);
-        self.differing_tombstones.extend(outdated);
+        let is_outdated = |at: &&u32| table.has_history(**at) && !is_missing(at);
+        self.differing_tombstones
+            .extend(differences.iter().filter(is_outdated));
         differences.retain(|at| is_missing(at) || !table.has_history(*at));
         self.handshake = Handshake::Comparing;
         // This also replaces a pending request with tombstones, whose answer is known now.
@@ -111,18 +109,10 @@ impl Peer {
         self.repair.add(differences);
     }
 
-    /// A peer of version 0.1 may lack these partitions.
-    pub(in super::super) fn on_legacy_digests(&mut self, partitions: Vec<u32>) {
-        self.comparison = None;
-        self.expedited = None;
-        self.repair.add(partitions);
-    }
-
     pub(in super::super) fn on_check(&mut self, differences: Vec<u32>) {
         let differences = BTreeSet::from_iter(differences);
         match self.unconfirmed.take() {
             Some(earlier) => self.repair.add(earlier.intersection(&differences).copied()),
-            None if !self.sends_signals => self.repair.add(differences),
             None if differences.is_empty() => {}
             None => {
                 self.unconfirmed = Some(differences);
@@ -131,36 +121,15 @@ impl Peer {
         }
     }
 
-    pub(in super::super) fn on_signal(&mut self, signal: Signal) {
-        // The peer was taken for version 0.2.0-f or older, but can ask for what it needs.
-        if !core::mem::replace(&mut self.sends_signals, true)
-            && self.history.take_if(|history| history.is_whole()).is_some()
-        {
-            self.send_latest_tombstones();
-        }
-        if signal == Signal::SendHistory {
-            self.send_history();
-        }
-    }
-
-    fn send_history(&mut self) {
+    pub(in super::super) fn send_history(&mut self) {
         if !self.history.as_ref().is_some_and(History::is_whole) {
             self.history = Some(History::whole());
         }
     }
 
     /// Children that started and ended in a peer's absence leave only tombstones. The latest of
-    /// them show the peer whether to ask for the history, which version 0.2.0-f and older
-    /// cannot do.
-    pub(super) fn on_handshake_acknowledged(&mut self) {
-        if core::mem::take(&mut self.may_lack_history) && !self.sends_signals {
-            self.send_history();
-        } else {
-            self.send_latest_tombstones();
-        }
-    }
-
-    fn send_latest_tombstones(&mut self) {
+    /// them show the peer whether to ask for the history.
+    pub(super) fn send_latest_tombstones(&mut self) {
         let partitions = core::mem::take(&mut self.differing_tombstones);
         if !partitions.is_empty() {
             self.history.get_or_insert_default().add_latest(partitions);

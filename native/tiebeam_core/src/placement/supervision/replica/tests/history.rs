@@ -13,8 +13,6 @@ struct Cluster {
     net: Network,
     /// The number of entries that each node has received.
     received: [usize; 3],
-    /// The node that neither sends nor understands signals.
-    earlier_release: Option<usize>,
     next_child: usize,
 }
 
@@ -32,7 +30,6 @@ impl Cluster {
         Self {
             net: Network::disconnected(),
             received: [0; 3],
-            earlier_release: None,
             next_child: ENDED + LIVE,
         }
     }
@@ -87,16 +84,13 @@ impl Cluster {
 
     fn round(&mut self) {
         self.net.now = self.net.now + Duration::from_millis(5);
-        for (from, to, mut message) in core::mem::take(&mut self.net.messages) {
+        for (from, to, message) in core::mem::take(&mut self.net.messages) {
             let pair = [Some(from), Some(to)];
             if pair.contains(&self.net.isolated) {
                 continue;
             }
-            if let Message::Merge(_, partition, entries) = &mut message {
+            if let Message::Merge(_, _, entries) = &message {
                 self.received[to] += entries.len();
-                if entries.is_empty() && pair.contains(&self.earlier_release) {
-                    *partition = 0;
-                }
             }
             self.net.handle(to, Event::Message(node(from), message));
         }
@@ -272,17 +266,6 @@ fn stalled_source_is_replaced() {
 }
 
 #[test]
-fn earlier_release_receives_the_history_unasked() {
-    let mut cluster = Cluster::aged();
-    cluster.earlier_release = Some(2);
-    cluster.join();
-    cluster.run_until_caught_up(2);
-    cluster.run(1_000);
-    let has_ended = |entry: &&Entry| entry.spec.is_none() && entry.id < id(ENDED);
-    assert_eq!(cluster.entries(2).filter(has_ended).count(), ENDED);
-}
-
-#[test]
 fn child_that_starts_before_the_history_arrives_follows_its_predecessor() {
     let last = ENDED + LIVE - 1;
     for ending in [Delete(id(last)), Finish(id(last), Duration::ZERO)] {
@@ -316,7 +299,7 @@ fn child_that_starts_before_the_history_arrives_follows_its_predecessor() {
 
 #[test]
 fn returning_replica_learns_of_children_that_started_and_ended_in_its_absence() {
-    for (count, earlier_release) in [(20, None), (2_000, None), (2_000, Some(2))] {
+    for count in [20, 2_000] {
         let mut cluster = Cluster::aged();
         cluster.join();
         cluster.run(1_000);
@@ -326,16 +309,14 @@ fn returning_replica_learns_of_children_that_started_and_ended_in_its_absence() 
             cluster.request(0, number, Delete(id(number)));
         }
         cluster.run(10);
-        cluster.earlier_release = earlier_release;
         cluster.heal();
         cluster.assert_converged();
     }
 }
 
 #[test]
-fn earlier_release_receives_the_history_of_a_single_partition() {
+fn new_replica_receives_the_history_of_a_single_partition() {
     let mut cluster = Cluster::new();
-    cluster.earlier_release = Some(1);
     for number in (0..PARTITIONS).chain((1..100).map(|n| n * PARTITIONS)) {
         cluster.request(0, number, Delete(id(number)));
     }
