@@ -33,9 +33,9 @@ defmodule Tiebeam.DynamicSupervisor.Client do
         expired? = fn -> now() > received + validity and replaced?.() end
         Forwarder.call_one(pid, expiring, remaining, expired?)
 
-      # The owner runs an earlier release.
-      {:error, {:bad_request, _request}} ->
-        Forwarder.call_one(pid, call, remaining, replaced?)
+      # The name belongs to a ring.
+      {:error, {:bad_request, _request}} = error ->
+        error
 
       _not_sent ->
         {:error, :noproc}

@@ -42,7 +42,7 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
       {:ok, pid, metadata} -> {pid, metadata}
       {:error, {:no_group, _text}} = error -> error
       {:error, :not_found} when child == nil -> {:error, :not_found}
-      # An owner on an older release does not support the request.
+      # The id is unknown, so the child starts on demand.
       {:error, _reason} when child != nil -> start(supervisor, child, deadline)
       _moving -> nil
     end

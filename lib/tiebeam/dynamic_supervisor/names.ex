@@ -80,8 +80,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
       end
     end
 
-    # Rust nodes and earlier releases have no index. The last step finds a name that has not
-    # replicated yet.
+    # Rust nodes have no index. The last step finds a name that has not replicated yet.
     names =
       with nil <- call.({:child_names, pid}, min(timeout, @index_timeout)),
            [] <- Registry.names_of(cluster, pid, scope: scope()),

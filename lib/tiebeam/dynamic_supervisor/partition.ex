@@ -186,14 +186,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   end
 
   defp put_peers(%{config: %{cluster: cluster, name: name}} = state) do
-    event =
-      Table.if_running({:peers, [], false}, fn ->
-        participants = Manager.all(cluster, :ring, name)
-        reservations? = Enum.all?(participants, &match?({_pid, %{reservations: true}}, &1))
-        {:peers, Manager.peers(cluster, :ring, name), reservations?}
-      end)
-
-    step(state, event)
+    step(state, {:peers, Table.if_running([], fn -> Manager.peers(cluster, :ring, name) end)})
   end
 
   defp step(state, event, cause \\ nil) do

@@ -6,7 +6,7 @@ defmodule Tiebeam.Placement.Eventual do
   #
   # | name | holder | metadata |
   # |---|---|---|
-  # | `{:tiebeam, kind, name, slot}` | the manager that holds the slot | when it claimed the slot, in milliseconds |
+  # | `{:tiebeam, kind, name, slot}` | the manager that holds the slot | `%{}` |
   # | `{:tiebeam, :singleton, name}` | the active node's manager | the singleton's metadata |
 
   alias Tiebeam.{Native, Registry, Table}
@@ -64,23 +64,9 @@ defmodule Tiebeam.Placement.Eventual do
     {reply_to_self(reply), {:give_back, slot, token}}
   end
 
-  @doc false
-  # Resolves a slot conflict in favour of the earlier holder, by the nodes' clocks. The registry's
-  # default would favour a node of an earlier release, whose registrations have no timestamp.
-  def resolve_conflict(_scope, _name, {_older, since}, {younger, other_since})
-      when is_integer(since) and other_since < since,
-      do: younger
-
-  def resolve_conflict(_scope, _name, {older, _since}, _younger), do: older
-
   defp claim(manager, key) do
-    {metadata, resolve} =
-      if manager.kind == :singleton,
-        do: {manager.claim_metadata, nil},
-        else: {System.os_time(:millisecond), {__MODULE__, :resolve_conflict}}
-
-    options = [on_conflict: :notify, resolve: resolve]
-    Registry.register_async(manager.cluster, key, self(), metadata, options)
+    options = [on_conflict: :notify, resolve: nil]
+    Registry.register_async(manager.cluster, key, self(), manager.claim_metadata, options)
   rescue
     # There is no server.
     ArgumentError -> reply_to_self(:unknown)

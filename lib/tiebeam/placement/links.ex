@@ -31,7 +31,7 @@ defmodule Tiebeam.Placement.Links do
   defp warn(node, pids, duration) do
     Enum.filter(:erpc.call(node, __MODULE__, :warn, [pids, duration], @timeout), &is_pid/1)
   catch
-    # The node is unreachable, or runs an earlier release.
+    # The node is unreachable, or is a Rust node without children.
     _kind, _reason -> []
   end
 

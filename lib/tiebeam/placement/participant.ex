@@ -13,7 +13,7 @@ defmodule Tiebeam.Placement.Participant do
   # | `:pinned` | up to 256 slots that an operator moved here, or that declined to move | `[]` |
   # | `:partitions`, `:followers` | rings only: the number of partitions, and of followers per partition | |
   # | `:settings` | rings and pools: see `Tiebeam.Placement.Manager.Settings` | |
-  # | `:ranks_by_name` | `true` for an eventual singleton in Rust that can rank nodes as the BEAM does | |
+  # | `:ranks_by_name` | `true` for an eventual singleton in Rust; only `e005deb` reads it | |
 
   @default_weight 100
   @max_weight 1000

@@ -36,12 +36,11 @@ defmodule Tiebeam.Status.Inventory do
 
   defp failing(cluster) do
     children =
-      for {name, id, node, metadata} <- Scan.failing(cluster), String.valid?(metadata.reason) do
+      for {name, id, node, %{since: since, failures: failures} = metadata} <-
+            Scan.failing(cluster),
+          is_integer(since) and is_integer(failures) and String.valid?(metadata.reason) do
         row = %{supervisor: Names.text(name), id: Names.text(id), node: node}
-
-        for key <- [:since, :failures],
-            into: Map.put(row, :reason, metadata.reason),
-            do: {key, if(is_integer(metadata[key]), do: metadata[key])}
+        Map.merge(row, Map.take(metadata, [:reason, :since, :failures]))
       end
 
     children |> Enum.sort_by(&{&1.supervisor, &1.id}) |> rows()
@@ -135,9 +134,7 @@ defmodule Tiebeam.Status.Inventory do
   end
 
   defp placement_row({kind, name, shares}) do
-    # On earlier releases, only its children distinguish a supervisor from a ring.
-    supervisor? =
-      kind == :ring and Enum.any?(Map.values(shares), &(&1.supervisor? or &1.processes > 0))
+    supervisor? = Enum.any?(Map.values(shares), & &1.supervisor?)
 
     nodes =
       for {node, share} <- Enum.sort(shares),

@@ -34,7 +34,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:store, Store.reply() | :rejected}
           | {:complete, boolean}
           | {:changed, [id] | nil}
-          | {:peers, [node], reservations? :: boolean}
+          | {:peers, [node]}
           | {:started, id, hands_off? :: boolean}
           | {:runs_elsewhere, id}
           | {:drained, id, {:state, binary} | :stateless | :failed}

@@ -112,7 +112,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
     has_leader? =
       has_leader? and not (kind == :singleton and Standalone.without_singletons?(cluster))
 
-    # Peers of earlier releases rely on the resulting cordon.
+    # The resulting cordon publishes that this node is unable.
     available? = available? and not state.excluded?
 
     consistent? = consistent?(members, state)

@@ -17,7 +17,7 @@ pub(super) enum EventTerm<'a> {
     Request(u64, Binary<'a>, RequestTerm<'a>),
     Store(ReplyTerm<'a>),
     Changed(Option<Vec<Binary<'a>>>),
-    Peers(Term<'a>, bool),
+    Peers(Term<'a>),
     Started(Binary<'a>, bool),
     RunsElsewhere(Binary<'a>),
     Drained(Binary<'a>, HandoffTerm<'a>),
@@ -58,10 +58,7 @@ impl From<EventTerm<'_>> for Event {
             }
             EventTerm::Store(reply) => Self::Store(decode_reply(reply)),
             EventTerm::Changed(ids) => Self::Changed(ids.map(decode_ids)),
-            EventTerm::Peers(nodes, reservations) => Self::Peers {
-                nodes: decode_nodes(nodes),
-                reservations,
-            },
+            EventTerm::Peers(nodes) => Self::Peers(decode_nodes(nodes)),
             EventTerm::Started(id, hands_off) => Self::Started {
                 id: decode_id(id),
                 hands_off,

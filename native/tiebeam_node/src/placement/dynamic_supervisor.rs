@@ -62,7 +62,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default for [`Ring::release_timeout`], matching `:release_timeout` in Elixir.
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Metadata key of participants that do not start children that a previous owner has reserved.
+/// Metadata key by which the status tells a supervisor from a ring. A peer of `e005deb` paces its
+/// handoffs only if all participants have it.
 const RESERVATIONS: &str = "reservations";
 
 /// Backoff after a failed registration or watch.

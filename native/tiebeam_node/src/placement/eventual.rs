@@ -20,7 +20,8 @@ use crate::util::time::core_duration;
 /// Placeholder token for applications. Without consensus, a token cannot fence anything.
 pub(super) const NO_TOKEN: Token = Token(0);
 
-/// Metadata key of Rust participants that rank by the bare name beside a BEAM participant.
+/// Metadata key of Rust participants. A peer of `e005deb` ranks as [`Task::ranking_key`] does only
+/// if all of them have it.
 pub(super) const RANKS_BY_NAME: &str = "ranks_by_name";
 
 impl Task {
@@ -40,18 +41,12 @@ impl Task {
     /// Returns the key by which nodes rank for a free singleton. All participants need the same, or
     /// each may wait for another.
     ///
-    /// BEAM nodes use the bare name, and Rust nodes up to 0.2.0-i use `{singleton, Name}`. This node
-    /// follows the BEAM only if all Rust nodes do. Draining nodes do not count, so the key does not
-    /// change between their release of the name and their exit.
+    /// It is the bare name beside a BEAM node, and `{singleton, Name}` among Rust nodes alone.
+    /// Draining nodes do not count, so the key does not change between their release of the name
+    /// and their exit.
     pub(super) fn ranking_key(&self, seen: &Seen) -> Name {
-        let candidates = seen.participants.iter().filter(|(_, it)| !it.draining);
-        let (beam, rust): (Vec<_>, Vec<_>) = candidates.partition(|(node, _)| self.is_beam(node));
-        let is_rust = |pid: &Pid| rust.iter().any(|(it, _)| pid.node == it.as_str());
-        let all_follow = || {
-            let mut participants = self.participant_metadata();
-            participants.all(|(pid, meta)| !is_rust(&pid) || meta.get_atom(RANKS_BY_NAME).is_some())
-        };
-        match !beam.is_empty() && all_follow() {
+        let mut candidates = seen.participants.iter().filter(|(_, it)| !it.draining);
+        match candidates.any(|(node, _)| self.is_beam(node)) {
             true => self.name.clone(),
             false => self.task_name(),
         }

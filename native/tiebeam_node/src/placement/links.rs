@@ -90,7 +90,7 @@ pub(super) async fn warn(node: &Node, stopping: &Pid, shutdown: Duration) {
                 .await
             {
                 Ok(Term::List(met)) => pending.extend(met.iter().filter_map(Term::as_pid).cloned()),
-                // Earlier releases, and nodes without children, lack the function.
+                // The node is unreachable, or has no children and lacks the function.
                 _ => drop(unreachable.insert(peer)),
             }
         }

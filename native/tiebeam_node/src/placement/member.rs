@@ -310,7 +310,7 @@ impl<W: Work> Driver<W> {
             Action::Look => {
                 let mut seen = self.task.seen();
                 if self.work.is_excluded() {
-                    // Peers of earlier releases rely on the resulting cordon.
+                    // The resulting cordon publishes that this node is unable.
                     (seen.able, seen.participants) = (false, BTreeMap::new());
                 }
                 if self.task.is_eventual() {

@@ -6,8 +6,8 @@
 //!
 //! Only a call that a cast waits for can be part of a cycle. Such calls are *marked*, and overtake
 //! first. The others follow after [`DEADLOCK_TIMEOUT`], because a spawned task or another server
-//! does not pass the mark on. Nor does a participant in Elixir or of an earlier release, so in its
-//! ring all calls overtake together.
+//! does not pass the mark on. Nor does a participant in Elixir, so in its ring all calls overtake
+//! together.
 
 use std::convert::Infallible;
 use std::future::pending;

@@ -16,8 +16,6 @@ pub(super) struct Faults {
     pub(super) is_database_down: bool,
     /// A node that lacks the code of the transient children.
     pub(super) missing_code: Option<usize>,
-    /// Whether a participant of an earlier release rules out reservations.
-    pub(super) has_old_participant: bool,
     pub(super) has_late_writes: bool,
     /// Whether workers crash and hang, and replies of the Raft group are late.
     pub(super) has_churn: bool,

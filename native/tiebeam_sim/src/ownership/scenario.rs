@@ -380,7 +380,6 @@ impl World {
         self.history.tolerance = Tolerance::Anything;
         self.faults.has_late_writes = self.one_in(2);
         self.cluster.set_loss(pick(&mut self.random, &[0, 0, 50]));
-        self.faults.has_old_participant = self.one_in(8);
         for _ in 0..4 + self.random.below(12) {
             self.run_to_random_step()?;
             self.inject_random_fault();

@@ -1,7 +1,7 @@
 //! Backoff for a node that cannot run its slots' work.
 //!
-//! The node releases such a slot and publishes itself as cordoned, so that other nodes, including
-//! those on older releases, take it over. After the backoff, it regains its share.
+//! The node releases such a slot and publishes itself as cordoned, so that other nodes take it
+//! over. After the backoff, it regains its share.
 
 use alloc::vec::Vec;
 

@@ -1,8 +1,7 @@
 //! Slots whose runners decline to move for balance.
 //!
-//! The node publishes such a slot as pinned. All nodes, including those on older releases, then
-//! compute the same shares and see a settled task. Beyond [`MAX_PINS`], a declined slot still
-//! stays, but counts as unsettled.
+//! The node publishes such a slot as pinned. All nodes then compute the same shares and see a
+//! settled task. Beyond [`MAX_PINS`], a declined slot still stays, but counts as unsettled.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

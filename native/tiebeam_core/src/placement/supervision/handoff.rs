@@ -39,7 +39,7 @@ impl ReleasePlan {
 /// stays, and the current one wins a tie.
 ///
 /// The arguments are the ages of the copies: how long they have run since they started from their
-/// specification, across handoffs. Earlier releases offer states without an age, which never win.
+/// specification, across handoffs. A state without an age, as Raft stores it, never wins.
 pub fn replaces(offered: Option<Duration>, current: Duration) -> bool {
     offered.is_some_and(|offered| offered > current)
 }

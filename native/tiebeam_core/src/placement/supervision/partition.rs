@@ -127,7 +127,6 @@ pub struct Partition {
     /// The children that the next load must read. `None` stands for all.
     stale: Option<BTreeSet<ChildId>>,
     peers: Vec<NodeName>,
-    peers_respect_reservations: bool,
     release: Option<Releasing>,
     is_loaded: bool,
     is_complete: bool,
@@ -170,7 +169,6 @@ impl Partition {
             states: StoredStates::default(),
             stale: None,
             peers: Vec::new(),
-            peers_respect_reservations: false,
             release: None,
             is_loaded: false,
             is_complete: true,
@@ -222,10 +220,7 @@ impl Partition {
             Event::Request(request, id, kind) => self.on_request(request, &id, kind),
             Event::Store(reply) => self.on_store_reply(reply),
             Event::Changed(ids) => self.reload(ids),
-            Event::Peers {
-                nodes,
-                reservations,
-            } => (self.peers, self.peers_respect_reservations) = (nodes, reservations),
+            Event::Peers(nodes) => self.peers = nodes,
             Event::Started { id, hands_off } => self.on_started(&id, hands_off),
             Event::RunsElsewhere(id) => self.on_runs_elsewhere(&id),
             Event::Drained(id, handoff) => self.on_drained(&id, handoff),

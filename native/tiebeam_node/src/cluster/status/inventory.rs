@@ -56,9 +56,9 @@ struct Failing {
     id: String,
     node: String,
     reason: String,
-    /// In milliseconds since the Unix epoch. Earlier releases publish neither this nor `failures`.
-    since: Option<i64>,
-    failures: Option<i64>,
+    /// In milliseconds since the Unix epoch.
+    since: i64,
+    failures: i64,
 }
 
 /// A supervisor, a ring or a pool.
@@ -172,9 +172,7 @@ impl Holder {
 
 impl Placed {
     fn new(((kind, name), shares): ((&'static str, String), BTreeMap<String, Share>)) -> Self {
-        // On earlier releases, only its children distinguish a supervisor from a ring.
-        let supervises = |share: &Share| share.is_supervisor || share.processes > 0;
-        let supervisor = kind == "ring" && shares.values().any(supervises);
+        let supervisor = shares.values().any(|share| share.is_supervisor);
         Self {
             kind: if supervisor { "supervisor" } else { kind },
             name,
@@ -269,8 +267,8 @@ fn failing(cluster: &ClusterHandle) -> Rows<Failing> {
             id: text(id),
             node: row.pid.node.as_str().to_owned(),
             reason: str::from_utf8(reason.as_slice()).ok()?.to_owned(),
-            since: number("since"),
-            failures: number("failures"),
+            since: number("since")?,
+            failures: number("failures")?,
         })
     });
     let mut children: Vec<_> = children.collect();

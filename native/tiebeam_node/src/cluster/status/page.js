@@ -141,10 +141,9 @@ function showHolders(id, holders, placeholder, details = () => []) {
   )), placeholder);
 }
 
-const stateCell = ({ state = "–" }) => [cell(state, state === "active" ? "" : "warning")];
+const stateCell = ({ state }) => [cell(state, state === "active" ? "" : "warning")];
 
 function sinceCell(milliseconds) {
-  if (!milliseconds) return cell("–");
   const date = new Date(milliseconds);
   const isToday = date.toDateString() === new Date().toDateString();
   return cell(date.toLocaleString(undefined, {
@@ -152,13 +151,12 @@ function sinceCell(milliseconds) {
   }));
 }
 
-// Behind a load balancer, the data may come from an earlier release, which lacks this list.
-function showFailing(failing = { count: 0, list: [] }) {
+function showFailing(failing) {
   at("failing-card").hidden = failing.count === 0;
   put("failing-note", truncation(failing));
   fill("failing", failing.list.map(({ supervisor, id, node, since, failures, reason }) => row(
     cell(supervisor, "term id"), cell(id, "term id"), cell(node, "node"), sinceCell(since),
-    cell(failures ? number(failures) : "–", "number"), cell(reason, "term reason"),
+    cell(number(failures), "number"), cell(reason, "term reason"),
   )), "None");
 }
 

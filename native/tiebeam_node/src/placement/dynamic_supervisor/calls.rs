@@ -131,7 +131,7 @@ impl DynamicSupervisor {
             Ok(target) => return Ok(target),
             Err(error) => error,
         };
-        // Any other error comes from an owner on an older release that does not support `locate`.
+        // An unknown id starts its child on demand. The caller retries after other errors.
         match (&self.on_demand, error) {
             (None, error @ ClusterChildError::Child(ChildError::NotFound)) => Err(error),
             (None, _) => Ok(None),

@@ -77,7 +77,7 @@ impl ClusterChild {
 /// by a BEAM node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Child {
-    /// BEAM nodes use the field `key` for ids that early releases cannot store.
+    /// Stored descriptions may have the id under `key`.
     #[serde(alias = "key")]
     pub(super) id: Term,
     /// `{factory, Name, Argument}`, or a BEAM start function.
@@ -87,7 +87,7 @@ pub(super) struct Child {
     #[serde(rename = "type")]
     kind: Term,
     modules: Term,
-    /// The nodes that could not run the child. Earlier releases ignore the key.
+    /// The nodes that could not run the child.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     failed_on: Vec<Atom>,
 }

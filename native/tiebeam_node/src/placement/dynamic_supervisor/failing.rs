@@ -19,18 +19,14 @@ use crate::node::runtime::Work;
 use crate::term::name::Name;
 use crate::util::log::debug;
 
-/// Earlier releases publish only the reason.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Metadata {
     reason: String,
     /// When the child was first listed, in milliseconds since the Unix epoch.
-    #[serde(default)]
     since: u64,
     /// How often it has failed since then.
-    #[serde(default)]
     failures: u64,
     /// Whether its node lacks the factory, or cannot decode the stored argument.
-    #[serde(default)]
     missing_code: bool,
 }
 

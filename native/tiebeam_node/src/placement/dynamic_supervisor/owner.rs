@@ -61,14 +61,11 @@ impl DynamicSupervisor {
             .call(owner, tagged("ticket", Term::atom("nil")), sent)
             .await
         {
-            Ok(Some(reply)) => parse_ticket(reply),
-            Err(RingError::BadRequest(_)) => None,
-            Err(error @ RingError::Call(CallError::Send(_))) => return Err(error),
+            Ok(Some(reply)) => parse_ticket(&reply).ok_or(RingError::BadRequest(reply))?,
+            Err(error @ (RingError::BadRequest(_) | RingError::Call(CallError::Send(_)))) => {
+                return Err(error);
+            }
             Ok(None) | Err(_) => return Ok(None),
-        };
-        // Earlier releases have no tickets.
-        let Some(ticket) = ticket else {
-            return Ok(Some((request, sent)));
         };
         let [round_trip, remaining] = [sent.elapsed(), attempts.remaining()].map(core_duration);
         let validity = std_duration(Ticket::validity(round_trip, remaining));
@@ -89,8 +86,8 @@ pub(super) fn unwrap_answer(reply: Term) -> Result<Term, ClusterChildError> {
     }
 }
 
-fn parse_ticket(reply: Term) -> Option<Term> {
-    match unwrap_answer(reply).ok()?.as_tuple()? {
+fn parse_ticket(reply: &Term) -> Option<Term> {
+    match unwrap_answer(reply.clone()).ok()?.as_tuple()? {
         [tag, ticket] if tag.is_atom("ticket") => Some(ticket.clone()),
         _ => None,
     }

@@ -16,7 +16,7 @@ use super::exclusion::Exclusion;
 use super::node_kind::KindCheck;
 use super::partition::Driver;
 use super::warnings::Warnings;
-use super::{Factory, RESERVATIONS, RETRY_DELAY, SCOPE};
+use super::{Factory, RETRY_DELAY, SCOPE};
 use crate::cluster::leadership::Overflow;
 use crate::cluster::registry::Registry;
 use crate::node::Node;
@@ -117,11 +117,7 @@ impl Partitions {
     pub(super) fn peers(&self) -> partition::Event {
         let mut nodes = self.settings.task.eligible();
         nodes.retain(|node| *node != self.me && !self.settings.task.is_beam(node));
-        let reservations = self.settings.task.all_support(RESERVATIONS);
-        partition::Event::Peers {
-            nodes,
-            reservations,
-        }
+        partition::Event::Peers(nodes)
     }
 }
 

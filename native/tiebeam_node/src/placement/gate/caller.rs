@@ -65,7 +65,7 @@ impl Envelope {
     }
 }
 
-/// A server, with its gate if it has one. Servers on nodes of earlier releases do not.
+/// A server, with its gate if it has one. A worker in Elixir may not.
 pub(in crate::placement) struct Target {
     pub(in crate::placement) pid: Pid,
     gate: Option<Pid>,

@@ -192,10 +192,7 @@ impl Runner {
         let managers = world.nodes[self.pid.node].tables.names.managers.iter();
         let eligible =
             managers.filter(|(node, index)| **node != me && !world.participants[**index].draining);
-        Event::Peers {
-            nodes: eligible.map(|(node, _)| node.clone()).collect(),
-            reservations: !world.faults.has_old_participant,
-        }
+        Event::Peers(eligible.map(|(node, _)| node.clone()).collect())
     }
 
     fn step(&mut self, world: &mut World, event: Event) {

@@ -24,13 +24,9 @@ pub enum Event {
     Store(StoreReply),
     /// An import or another replica has changed these children (`None`: any).
     Changed(Option<Vec<ChildId>>),
-    /// The current participants. Must precede [`Event::Release`] and the exit of a failed child.
-    Peers {
-        /// The other nodes that may own the partition.
-        nodes: Vec<NodeName>,
-        /// Whether all participants respect reservations.
-        reservations: bool,
-    },
+    /// The other nodes that may own the partition. Must precede [`Event::Release`] and the exit of
+    /// a failed child.
+    Peers(Vec<NodeName>),
     /// A child has started.
     Started {
         /// The child.

@@ -89,9 +89,7 @@ impl Partition {
         if reason == Release::Balance && self.is_immovable() {
             return self.decline(MOVABLE_INTERVAL);
         }
-        let may_detach = self.peers_respect_reservations
-            && !self.peers.is_empty()
-            && !self.has_mutation(Mutation::NeverDetaches);
+        let may_detach = !self.peers.is_empty() && !self.has_mutation(Mutation::NeverDetaches);
         self.release = Some(Releasing {
             reason,
             window: Window::default(),
@@ -384,7 +382,7 @@ impl Partition {
                 release.is_paced = false;
                 // Even the last node detaches now, because a slow shutdown may outlast the slot
                 // reconciler's timeout.
-                release.may_detach |= self.peers_respect_reservations && self.peers.is_empty();
+                release.may_detach |= self.peers.is_empty();
             }
             ReleaseTimer::AbortStarts => {
                 for id in self.starting.clone() {

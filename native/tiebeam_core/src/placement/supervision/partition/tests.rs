@@ -65,10 +65,7 @@ impl Host {
         for number in 0..count {
             host.started(number);
         }
-        host.send(Event::Peers {
-            nodes: vec![NodeName::parse("b@host").unwrap()],
-            reservations: true,
-        });
+        host.send(Event::Peers(vec![NodeName::parse("b@host").unwrap()]));
         host
     }
 
@@ -320,37 +317,23 @@ fn request_expires_while_it_waits() {
 }
 
 #[test]
-fn release_waits_for_a_shutdown_timeout_or_reports_the_cut() {
-    for (shutdown, exits_after) in [(None, 9..11), (Some(30), 30..31)] {
+fn last_node_detaches_and_waits_for_a_shutdown_timeout_or_reports_the_cut() {
+    for (shutdown, exits_after) in [(None, 14..16), (Some(30), 30..31)] {
         let mut host = Host::running(1, Restart::Permanent);
-        host.send(Event::Peers {
-            nodes: Vec::new(),
-            reservations: false,
-        });
+        host.send(Event::Peers(Vec::new()));
         host.send(Event::Release(Release::Shutdown));
         let stop = [Effect::WarnLinks(id(0)), Effect::Stop(id(0))];
         assert_eq!(host.send(Event::Drained(id(0), Handoff::Stateless)), stop);
         if let Some(seconds) = shutdown {
             host.send(Event::Stopping(id(0), Duration::from_secs(seconds)));
         }
+        while store_request(&host.wake()).is_none() {}
+        assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
         let effects = core::iter::repeat_with(|| host.wake()).find(|all| !all.is_empty());
         let cut = Effect::Notify(id(0), Notice::ShutdownCutShort);
         assert_eq!(effects.unwrap(), [cut, Effect::Exit]);
         assert!(exits_after.contains(&(host.now.as_micros() / 1_000_000)));
     }
-}
-
-#[test]
-fn last_node_detaches_for_a_slow_shutdown() {
-    let mut host = Host::running(1, Restart::Permanent);
-    host.send(Event::Peers {
-        nodes: Vec::new(),
-        reservations: true,
-    });
-    host.send(Event::Release(Release::Shutdown));
-    host.send(Event::Drained(id(0), Handoff::Stateless));
-    while store_request(&host.wake()).is_none() {}
-    assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
 }
 
 #[test]
@@ -389,10 +372,10 @@ fn stop_without_handoff_is_reported_unless_node_is_last() {
             hands_off: false,
         });
         assert!(effects.contains(&Effect::Notify(id(0), Notice::StartedWithoutState)));
-        host.send(Event::Peers {
-            nodes: vec![NodeName::parse("b@host").unwrap(); peers],
-            reservations: true,
-        });
+        host.send(Event::Peers(vec![
+            NodeName::parse("b@host").unwrap();
+            peers
+        ]));
         host.send(event);
         host.send(Event::Drained(id(0), Handoff::Stateless));
         let expected = Vec::from_iter(expected.map(|notice| Effect::Notify(id(0), notice)));
