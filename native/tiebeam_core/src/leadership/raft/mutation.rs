@@ -128,6 +128,10 @@ pub enum Mutation {
     BootstrapsBesideBooting,
     /// A node bootstraps after a minute, although the listed nodes that are down may hold the data.
     BootstrapsInOutage,
+    /// A node with a disk bootstraps beside a listed node that has another cluster ID.
+    BootstrapsBesideOtherCluster,
+    /// An initiator keeps its proposal when it meets a lower one that needs other members.
+    RivalProposalKept,
     /// A node that cannot join the working Raft group beside it accepts traffic.
     StrandedNodeServes,
     /// Children outrank the keys of a Raft group with more voters.

@@ -20,7 +20,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::candidates::{candidates, waiting_peers};
-use super::{Bootstrapped, Hold, Origin, Outside, Stage, origin};
+use super::{Bootstrapped, Hold, Origin, Outside, Stage, hold_until_review, origin};
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
 use crate::leadership::group::announcement::Reply;
@@ -164,12 +164,16 @@ pub(crate) fn on_promised_elsewhere(
         }
         return;
     }
-    // If two initiators need the same member, the one with the lower node name wins.
+    // Of two initiators that meet, or need the same member, the one with the lower node name wins.
+    // The other one joins its group afterwards.
     if let State::Outside(outside) = state
-        && promised(&outside.stage).is_some_and(|own| own.configuration.contains(member))
-        && initiator(record).is_some_and(|(_, node)| *node < cx.node)
+        && let Some(own) = promised(&outside.stage).filter(|own| is_initiator(cx, own))
+        && let Some((_, rival)) = initiator(record).filter(|(_, rival)| **rival < cx.node)
+        && (own.configuration.contains(member)
+            || rival == from && !cx.mutations.contains(Mutation::RivalProposalKept))
     {
         withdraw(cx, outside);
+        hold_until_review(cx);
     }
 }
 
