@@ -1,5 +1,6 @@
 //! Messages for the operator's log.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -14,6 +15,10 @@ const MAX_NAMED: usize = 8;
 
 const UNREACHED_ADVICE: &str = "check the connection, or remove what is not part of this cluster \
                                 from the seed nodes and from discovery";
+
+const FORCE_ADVICE: &str = "If you are sure that no node has data, end the wait on one voter, with \
+    `Tiebeam.Leader.force_new_cluster(cluster, i_know: true)` or \
+    `tiebeam voters NODE --force-new-cluster`";
 
 const EXPORT_ADVICE: &str = "export the keys with `tiebeam kv NODE export --local FILE` or \
     `Tiebeam.KV.export(cluster, consistency: :local)`";
@@ -142,6 +147,10 @@ pub enum Diagnostic {
     /// yielded.
     #[doc(hidden)]
     BootstrapAwaitsReset(Vec<NodeName>),
+    /// This node does not bootstrap a Raft group while these listed nodes have another cluster ID.
+    BootstrapAwaitsClusterId(Vec<NodeName>),
+    /// This node does not bootstrap a Raft group while these peers look for one, or bootstrap one.
+    BootstrapAwaitsPeers(Vec<NodeName>),
     /// This node keeps the data of a leaderless Raft group, and so cannot join that of these nodes.
     #[doc(hidden)]
     GroupStranded(Vec<NodeName>),
@@ -175,6 +184,7 @@ impl Diagnostic {
                     | Self::DiskRecovered
                     | Self::BootstrapDelayed { .. }
                     | Self::BootstrapAwaitsData(_)
+                    | Self::BootstrapAwaitsPeers(_)
                     | Self::BootstrapUnlisted
                     | Self::JoinDelayed { .. }
                     | Self::WitnessRecovered
@@ -194,8 +204,12 @@ impl Diagnostic {
             Self::LeaseConfirmed => "lease_confirmed",
             Self::DiskStalled(_) => "disk_stalled",
             Self::DiskRecovered => "disk_recovered",
-            Self::BootstrapDelayed { .. } | Self::BootstrapAwaitsData(_) => "bootstrap_delayed",
-            Self::BootstrapAwaitsReset(_) => "bootstrap_blocked",
+            Self::BootstrapDelayed { .. }
+            | Self::BootstrapAwaitsData(_)
+            | Self::BootstrapAwaitsPeers(_) => "bootstrap_delayed",
+            Self::BootstrapAwaitsReset(_) | Self::BootstrapAwaitsClusterId(_) => {
+                "bootstrap_blocked"
+            }
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
             Self::BootstrapUnlisted => "bootstrap_unlisted",
             Self::BootstrapStalled(_) => "bootstrap_stalled",
@@ -307,13 +321,17 @@ impl fmt::Display for Diagnostic {
                     Awaited(nodes, *discovery)
                 )?;
                 match *timeout {
-                    Duration::MAX if nodes.is_empty() => advise(f, UNREACHED_ADVICE),
+                    Duration::MAX if nodes.is_empty() => {
+                        advise(f, &format!("{UNREACHED_ADVICE}. {FORCE_ADVICE}"))
+                    }
                     Duration::MAX => {
                         advise(f, UNREACHED_ADVICE)?;
-                        f.write_str(
+                        write!(
+                            f,
                             ". If they run a release without Tiebeam, follow \"The first deploy\" \
                              in the Deploying guide. If they run Tiebeam, they hold your data: \
-                             correct this node's cookie, or follow \"Changing the cookie\"",
+                             correct this node's cookie, or follow \"Changing the cookie\". \
+                             {FORCE_ADVICE}"
                         )
                     }
                     timeout => write!(
@@ -337,6 +355,26 @@ impl fmt::Display for Diagnostic {
                      the boot. If they are gone for good or never start Tiebeam, use a DNS name \
                      that lists only the nodes that run Tiebeam. Or set down_node_timeout, at the \
                      risk of an empty Raft group without their data",
+                )?;
+                write!(f, ". {FORCE_ADVICE}")
+            }
+            Self::BootstrapAwaitsClusterId(nodes) => write!(
+                f,
+                "not bootstrapping a Raft group yet, as listed nodes with another cluster ID may \
+                 hold the data: {}. Give this node their ID. If they are a separate cluster, \
+                 remove them from the seed nodes and from discovery. {FORCE_ADVICE}",
+                Awaited(nodes, false)
+            ),
+            Self::BootstrapAwaitsPeers(nodes) => {
+                write!(
+                    f,
+                    "not bootstrapping a Raft group yet, as these nodes are still looking for \
+                     one: {}",
+                    Awaited(nodes, false)
+                )?;
+                advise(
+                    f,
+                    &format!("their logs say what they await. {FORCE_ADVICE}"),
                 )
             }
             Self::BootstrapAwaitsReset(nodes) => write!(
@@ -354,8 +392,10 @@ impl fmt::Display for Diagnostic {
                 )?;
                 advise(
                     f,
-                    "check that the query returns every node under its name, even before it is \
-                     ready, or turn discovery off on a single machine",
+                    &format!(
+                        "check that the query returns every node under its name, even before it \
+                         is ready, or turn discovery off on a single machine. {FORCE_ADVICE}"
+                    ),
                 )
             }
             Self::BootstrappedWithout(nodes) => write!(

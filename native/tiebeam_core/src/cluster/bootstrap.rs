@@ -6,9 +6,18 @@
 //! - announces its Raft state. If it is in a group, this node joins that group. If it is
 //!   bootstrapping one without this node, the wait lasts until that group exists;
 //! - replies to the hello and to a ping but announces nothing, so it does not run Raft;
+//! - is a VM that lacks Tiebeam's code.
+//!
+//! **In a cluster with disks, no seed or listed node is given up on.** One that is down, cannot be
+//! reached or has another cluster ID may hold the data. That applies to a node with a data
+//! directory, and to one without that has met such a node. Only discovery, a configured timeout or
+//! an operator's [forced start](crate::leadership::group::Command::ForceNewGroup) ends the wait.
+//!
+//! Without disks, the wait for a node also ends when it:
+//!
 //! - is known not to run, or not to run Tiebeam. With a voter range, that may only mean that it is
-//!   booting, so a listed node and a connected seed get time for that, unless the VM lacks
-//!   Tiebeam's code. If the listed node may hold the data, see [`outage`](super::outage); or
+//!   booting, so a listed node and a connected seed get time for that. If many are down, see
+//!   [`outage`](super::outage); or
 //! - stays silent for [`Patience::TIMEOUT`](crate::leadership::group::Patience::TIMEOUT). There is
 //!   no such timeout for a node that discovery still lists, nor, with a voter range, for a seed or
 //!   for discovery itself.
@@ -71,14 +80,18 @@ pub(super) struct Bootstrap {
     not_running: BTreeSet<NodeName>,
     /// The same for those among them that lack Tiebeam's code.
     without_tiebeam: BTreeSet<NodeName>,
+    /// Whether this node or another was seen with a data directory.
+    has_seen_disk: bool,
+    /// Whether an operator was ending the wait at the last check.
+    is_forced: bool,
     waits: BTreeMap<NodeName, Wait>,
     outage: Outage,
     /// Since when this node has asked its peers to wait, if it did at the last check.
     holds_peers_since: Option<Instant>,
     /// Until when peers that had given up on this node may announce a bootstrap of their own.
     grace_until: Instant,
-    /// Whether the hold is due to the outage or to yielded keys, and to nothing that a sound release
-    /// would overcome.
+    /// Whether the hold is due to nodes that are down or to yielded keys, and to nothing that a
+    /// sound release would overcome.
     pub(super) only_awaits_data: bool,
     /// The current hold, if checks may be deferred: there are many peers, and this node cannot take
     /// part in a bootstrap before the next check.
@@ -121,7 +134,7 @@ impl Bootstrap {
 
     /// Whether `node` is listed, and does not run Tiebeam.
     pub(super) fn is_down(&self, node: &NodeName) -> bool {
-        self.outage.is_down(node)
+        self.outage.is_down(node) || self.waits.get(node).is_some_and(Wait::is_for_data)
     }
 
     /// What has been delaying the bootstrap for long enough to be logged.
@@ -130,36 +143,33 @@ impl Bootstrap {
             |wait: &&Wait| wait.logged == Progress::Delayed && wait.introduced.is_none();
         let search = self.search.as_ref().filter(is_delayed);
         let waits = || self.waits.iter().filter(|(_, wait)| is_delayed(wait));
-        let yielded = waits().filter(|(_, wait)| wait.missing == Missing::Reset);
-        let yielded: Vec<NodeName> = yielded.map(|(node, _)| node.clone()).collect();
-        if !yielded.is_empty() {
+        let nodes = |is_match: fn(&Wait) -> bool| {
+            let matching = waits().filter(|(_, wait)| is_match(wait));
+            let nodes: Vec<NodeName> = matching.map(|(node, _)| node.clone()).collect();
+            (!nodes.is_empty()).then_some(nodes)
+        };
+        if let Some(yielded) = nodes(|wait| wait.missing == Missing::Reset) {
             return Some(Diagnostic::BootstrapAwaitsReset(yielded));
         }
-        let is_unreached = |wait: &Wait| !wait.is_extended && wait.timeout == Duration::MAX;
-        let is_down = |wait: &Wait| wait.is_extended && wait.missing == Missing::Boot;
-        if search.is_none()
-            && waits().any(|(_, wait)| is_down(wait))
-            && !waits().any(|(_, wait)| is_unreached(wait))
-        {
-            let down = waits().filter(|(_, wait)| is_down(wait));
-            let down = down.map(|(node, _)| node.clone());
-            return Some(Diagnostic::BootstrapAwaitsData(down.collect()));
+        if let Some(foreign) = nodes(|wait| wait.missing == Missing::ClusterId) {
+            return Some(Diagnostic::BootstrapAwaitsClusterId(foreign));
         }
-        let timeouts = waits()
-            .map(|(_, wait)| wait)
-            .chain(search)
-            .map(|wait| wait.timeout);
-        match timeouts.max() {
-            Some(timeout) => Some(Diagnostic::BootstrapDelayed {
-                nodes: waits().map(|(node, _)| node.clone()).collect(),
+        let unreached = nodes(|it| it.missing == Missing::Reply && it.timeout == Duration::MAX);
+        if let (None, None, Some(down)) = (search, unreached, nodes(Wait::is_for_data)) {
+            return Some(Diagnostic::BootstrapAwaitsData(down));
+        }
+        let silent = || waits().filter(|(_, wait)| wait.missing != Missing::Contacts);
+        let silent_waits = silent().map(|(_, wait)| wait).chain(search);
+        if let Some(timeout) = silent_waits.map(|wait| wait.timeout).max() {
+            return Some(Diagnostic::BootstrapDelayed {
+                nodes: silent().map(|(node, _)| node.clone()).collect(),
                 discovery: search.is_some(),
                 timeout,
-            }),
-            None => self
-                .unlisted
-                .as_ref()
-                .filter(is_delayed)
-                .map(|_| Diagnostic::BootstrapUnlisted),
+            });
+        }
+        match self.unlisted.as_ref().filter(is_delayed) {
+            Some(_) => Some(Diagnostic::BootstrapUnlisted),
+            None => nodes(|_| true).map(Diagnostic::BootstrapAwaitsPeers),
         }
     }
 

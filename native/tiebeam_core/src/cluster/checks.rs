@@ -106,7 +106,7 @@ impl Cluster {
     /// | 1 | has not been without Raft for 5 s | waits |
     /// | 2 | has not been connected to its peers for 10 s, is not overdue, and has not resumed and outlasted `bootstrap_timeout` | waits |
     /// | 3 | has seen another group work within 10 s, unless it is overdue and a peer is down | waits |
-    /// | 4 | is no member and may not bootstrap yet, unless it is overdue and held only by an [outage](super::outage) or by yielded keys | waits |
+    /// | 4 | is no member and may not bootstrap yet, unless it is overdue and held only by nodes that are down or by yielded keys | waits |
     /// | 5 | can expect a running group to admit it | waits |
     /// | 6 | has resumed from its disk, or has a name that the group knew | serves |
     /// | 7 | has a peer in its rollout that may serve. Once it is overdue, peers that are down or empty do not count | waits |

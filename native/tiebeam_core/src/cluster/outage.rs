@@ -1,4 +1,8 @@
-//! Delays a bootstrap beyond the time to boot, while listed nodes that are down may hold the data.
+//! Delays the bootstrap of nodes without disks beyond the time to boot, while listed nodes that are
+//! down may have disks with the data.
+//!
+//! A cluster without any disk must restart by itself, so these nodes cannot await every listed
+//! node, as [those with disks](super::bootstrap) do.
 //!
 //! A first start and a crash loop look alike: discovery lists nodes that do not run. In a first
 //! start most of them come up, so a few that stay down get only their time to boot. If too many are
@@ -14,16 +18,14 @@
 //! | 1, and 2 of another application | 2 | waits: half of this application's are down |
 //! | 1 | 2 of another application | waits: most are down |
 //! | 2 | 2 of another application | bootstraps |
-//! | 3, with disks | 4 of another application | bootstraps: see [`ENOUGH_DISKS`] |
 //!
 //! Outside a widespread outage, a listed node that is down is still awaited if:
 //!
 //! - an outage was widespread at some point after the node's time to boot had run out. Otherwise a
 //!   scale-up, or a rollout that replaces the crashing nodes one by one, would outnumber the nodes
 //!   with the data. If one of these nodes starts without data, it was a slow first start after all;
-//! - this node has seen it with a Raft log on its disk; or
-//! - a peer is waiting for such a reason. That peer shows it by accepting traffic while it waits,
-//!   or by being in a Raft group whose log it cannot pass on.
+//!   or
+//! - a peer [is waiting](awaits_data) for that reason.
 //!
 //! A VM that has Tiebeam's code, but has not started Tiebeam, counts as down.
 //!
@@ -39,11 +41,6 @@ use super::listing::Listing;
 use crate::discovery::Basename;
 use crate::identity::NodeName;
 use crate::leadership::group::{Announced, Group, Hold};
-use crate::membership::{Membership, Reach};
-
-/// How many empty disks of this application show that another application has no data either. The
-/// votes follow the disks, so with this many the other one would have had no quorum.
-const ENOUGH_DISKS: usize = 3;
 
 /// What a node that looks for its Raft group knows about the listed nodes that are down.
 #[derive(Debug, Default)]
@@ -65,20 +62,11 @@ impl Outage {
     pub(super) fn review(
         &mut self,
         listing: &Listing,
-        membership: &Membership,
+        me: &NodeName,
         group: &Group,
         not_running: &BTreeSet<NodeName>,
-        without_tiebeam: &BTreeSet<NodeName>,
+        hosts_in_use: &BTreeSet<&str>,
     ) {
-        let me = &membership.me().node;
-        // Discovery guesses names for each address, of which only one may ever run.
-        let connected = membership.reach().filter_map(|(node, reach)| {
-            let is_booting = reach == Reach::Silent
-                && not_running.contains(node)
-                && !without_tiebeam.contains(node);
-            (membership.is_connected(node) && !is_booting).then_some(node)
-        });
-        let hosts_in_use: BTreeSet<&str> = connected.chain([me]).map(NodeName::host).collect();
         let listed: Vec<&NodeName> = (listing.awaited(me))
             .filter(|node| listing.may_drop(node))
             .collect();
@@ -91,8 +79,7 @@ impl Outage {
         let down = count_hosts(self.down.iter());
         let own_down = count_hosts(self.down.iter().filter(is_own));
         let own = count_hosts(listed.iter().copied().filter(is_own));
-        let is_self_sufficient = group.is_durable() && own_down == 0 && own >= ENOUGH_DISKS;
-        let are_most_down = 2 * down > count_hosts(listed.iter().copied()) && !is_self_sufficient;
+        let are_most_down = 2 * down > count_hosts(listed.iter().copied());
         let is_half_of_own_down = own_down >= 2 && 2 * own_down >= own;
         self.is_widespread = are_most_down || is_half_of_own_down;
 
@@ -103,12 +90,16 @@ impl Outage {
         {
             self.presumed_holders.clear();
         }
-        let is_waiting = |node: &&NodeName| {
-            !self.down.is_empty()
-                && group.announced(node) == Announced::Waiting
-                && (group.serves_without_data(node) || !group.is_outside(node))
-        };
+        let is_waiting = |node: &&NodeName| !self.down.is_empty() && awaits_data(group, node);
         self.waiting_peers = listed.into_iter().filter(is_waiting).cloned().collect();
+    }
+
+    /// Stops counting the nodes that are down, because each of them is awaited.
+    pub(super) fn end(&mut self) {
+        *self = Self {
+            overdue: core::mem::take(&mut self.overdue),
+            ..Self::default()
+        };
     }
 
     /// Stops waiting with the peers, if the wait for every node that is down has timed out. A peer
@@ -127,7 +118,6 @@ impl Outage {
     /// whether its time to boot has run out.
     pub(super) fn hold(
         &mut self,
-        group: &Group,
         node: &NodeName,
         missing: Missing,
         is_overdue: bool,
@@ -138,8 +128,8 @@ impl Outage {
         }
         let is_down = self.down.contains(node);
         let follows_peer = is_down && !self.waiting_peers.is_empty();
-        let has_own_reason = group.had_data(node)
-            || is_down && (self.is_widespread || self.presumed_holders.contains(node));
+        let has_own_reason =
+            is_down && (self.is_widespread || self.presumed_holders.contains(node));
         if !has_own_reason && !follows_peer {
             return None;
         }
@@ -155,6 +145,13 @@ impl Outage {
             false => Hold::Local,
         })
     }
+}
+
+/// Whether a peer shows that it waits only for nodes that are down: it accepts traffic while it
+/// waits, or is in a Raft group whose log it cannot pass on.
+pub(super) fn awaits_data(group: &Group, node: &NodeName) -> bool {
+    group.announced(node) == Announced::Waiting
+        && (group.serves_without_data(node) || !group.is_outside(node))
 }
 
 fn count_hosts<'a>(nodes: impl Iterator<Item = &'a NodeName>) -> usize {

@@ -4,6 +4,8 @@
 mod activity;
 mod bootstrap;
 mod capacity;
+mod disks;
+mod forced_start;
 mod joining;
 mod meetings;
 mod outage;

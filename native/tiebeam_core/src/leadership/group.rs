@@ -442,15 +442,19 @@ impl Group {
             Command::StepDown { to } => admin(cx, me, AdminRequest::StepDown { to }),
             Command::AddVoter(node) => admin(cx, me, AdminRequest::AddVoter(node)),
             Command::RemoveVoter(node) => admin(cx, me, AdminRequest::RemoveVoter(node)),
-            Command::ForceNewGroup => self.force(call),
+            Command::ForceNewGroup => self.force(call, until),
             command => self.client.submit_write(cx, call, until, command, options),
         }
         self.settle();
     }
 
-    fn force(&mut self, call: CallId) {
+    fn force(&mut self, call: CallId, until: Instant) {
         // If this is the node's first call, its persisted state has not been applied yet.
         self.as_member(|step| step.drive());
+        let may_vote = self.may_be_initial_voter();
+        if let State::Outside(outside) = &mut self.state {
+            return bootstrap::force_start(&mut self.cx, outside, may_vote, call, until);
+        }
         let State::Member(me) = &self.state else {
             return self.cx.reply(call, Answer::NoLeader);
         };
@@ -715,8 +719,8 @@ impl Group {
         }
     }
 
-    pub(crate) fn patience(&self) -> Patience {
-        bootstrap::patience(&self.cx, &self.state)
+    pub(crate) fn patience(&self, has_seen_disk: bool) -> Patience {
+        bootstrap::patience(&self.cx, &self.state, has_seen_disk)
     }
 
     /// The other voters and the longest round trip that the timeouts allow, if this node votes.

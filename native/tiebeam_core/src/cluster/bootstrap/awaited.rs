@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::{Bootstrap, Cluster};
 use crate::identity::NodeName;
 use crate::leadership::group::{Announced, Group, Patience};
-use crate::membership::{Reach, Status};
+use crate::membership::{Membership, Reach, Status};
 
 /// The outstanding response from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub(in crate::cluster) enum Missing {
     Members,
     /// Its reset, because it keeps the keys of a Raft group that has yielded.
     Reset,
+    /// The same cluster ID. With another one, it does not say whether it has data.
+    ClusterId,
 }
 
 /// What this node knows about another.
@@ -36,10 +38,29 @@ pub(super) struct KnownNode {
     pub(super) is_listed: bool,
     /// Whether it is listed, and discovery will drop it once it is gone.
     pub(super) may_drop: bool,
+    /// Whether discovery has probably guessed its name, because another node runs on its host.
+    pub(super) is_guess: bool,
+    /// See [`Group::is_stuck`].
+    pub(super) is_stuck: bool,
     /// Whether it is a seed, was discovered at some time, or had the log.
     pub(super) is_configured: bool,
     is_not_running: bool,
     lacks_tiebeam: bool,
+}
+
+impl Bootstrap {
+    /// The hosts of this node, and of the connected nodes that are not booting. Discovery guesses
+    /// names for each address, of which only one may ever run.
+    pub(super) fn hosts_in_use<'a>(&self, membership: &'a Membership) -> BTreeSet<&'a str> {
+        let running = membership.reach().filter_map(|(node, reach)| {
+            let is_booting = reach == Reach::Silent
+                && self.not_running.contains(node)
+                && !self.without_tiebeam.contains(node);
+            (membership.is_connected(node) && !is_booting).then_some(node)
+        });
+        let me = &membership.me().node;
+        running.chain([me]).map(NodeName::host).collect()
+    }
 }
 
 impl Cluster {
@@ -68,6 +89,7 @@ impl Cluster {
                 nodes.insert(node, Reach::Unconnected);
             }
         }
+        let hosts_in_use = bootstrap.hosts_in_use(membership);
         let describe = |(node, reach): (&NodeName, Reach)| KnownNode {
             name: node.clone(),
             reach,
@@ -75,6 +97,11 @@ impl Cluster {
             is_seed: membership.is_seed(node),
             is_listed: listing.contains(node),
             may_drop: listing.may_drop(node),
+            is_guess: listing.may_drop(node)
+                && !membership.is_seed(node)
+                && !membership.is_connected(node)
+                && hosts_in_use.contains(node.host()),
+            is_stuck: self.group.as_ref().is_some_and(|it| it.is_stuck(node)),
             is_configured: log_holders.contains(node)
                 || bootstrap.is_configured(node, listing, membership),
             is_not_running: bootstrap.not_running.contains(node),
@@ -97,14 +124,17 @@ impl Cluster {
         if is_current && patience.reset.is_some() && group.awaits_reset(&node.name) {
             return Some(Missing::Reset);
         }
-        // A seed that refuses connections may not exist at all.
-        let may_be_booting = patience.boot.is_some()
-            && (node.is_listed || node.is_seed && node.reach == Reach::Silent)
-            && !node.lacks_tiebeam;
+        // A seed that refuses connections may not exist at all, and without disks it has no data.
+        let is_awaited_seed = node.is_seed && (patience.has_disks || node.reach == Reach::Silent);
+        let may_be_booting =
+            patience.boot.is_some() && (node.is_listed || is_awaited_seed) && !node.lacks_tiebeam;
         let boot = may_be_booting.then_some(Missing::Boot);
         match (group.announced(&node.name), node.reach) {
-            (_, Reach::Left) => boot,
-            (_, Reach::Absent) => None,
+            (_, Reach::Absent) if self.membership.is_connected(&node.name) => {
+                let is_awaited = node.is_listed || node.is_seed;
+                (is_awaited && patience.other_cluster.is_some()).then_some(Missing::ClusterId)
+            }
+            (_, Reach::Left | Reach::Absent) => boot,
             (Announced::Yes, _) => patience.needs_no_consent.then_some(Missing::Members),
             (Announced::Waiting, _) => Some(Missing::Contacts),
             // It may have stalled between its hello and its announcement.

@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 
 use super::awaited::{KnownNode, Missing};
 use super::wait::{ANNOUNCE_TIMEOUT, Progress, Wait};
-use super::{Bootstrap, CHECK_PROBE, Cluster, MAX_DEFERRAL};
+use super::{Bootstrap, CHECK_PROBE, Cluster, MAX_DEFERRAL, insert};
 use crate::cluster::joining::{self, Joining};
+use crate::cluster::outage;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::group::{Evidence, Group, Hold, Patience};
@@ -35,6 +36,8 @@ struct Pending {
     hold: Hold,
     /// Whether anything is awaited besides nodes that are down, have yielded, or wait themselves.
     has_other_reason: bool,
+    /// Whether a peer awaits only nodes that are down, and this node awaits that peer.
+    follows_peer: bool,
     /// Whether more than [`FEW_PEERS`] nodes are known.
     has_many_peers: bool,
     /// The connected nodes that may not run Tiebeam at all.
@@ -55,11 +58,15 @@ impl Cluster {
             return self.finish_bootstrap(now, bootstrap);
         }
         let group = self.group.as_ref();
+        let nodes = self.known_nodes(&bootstrap);
+        let has_disk =
+            |it: &Group| it.sees_disk() || nodes.iter().any(|node| it.had_data(&node.name));
+        bootstrap.has_seen_disk = bootstrap.has_seen_disk || group.is_some_and(has_disk);
+        bootstrap.is_forced = group.is_some_and(Group::is_forced);
         let patience = match &self.joining {
             Some(joining) => joining.patience(self.checks.bootstrap_timeout),
-            None => group.map(Group::patience).unwrap_or_default(),
+            None => group.map_or_else(Patience::default, |it| it.patience(bootstrap.has_seen_disk)),
         };
-        let nodes = self.known_nodes(&bootstrap);
         self.review_outage(now, &mut bootstrap, &patience);
         let pending = self.review_waits(now, &mut bootstrap, nodes, &patience);
         let hold = bootstrap.extend_long_hold(now, pending.hold, group);
@@ -68,8 +75,8 @@ impl Cluster {
         let may_defer = bootstrap.started && pending.has_many_peers && is_passive;
         bootstrap.deferring = may_defer.then_some(hold);
         let awaits_data = |wait: &Wait| wait.is_extended || wait.missing == Missing::Reset;
-        bootstrap.only_awaits_data =
-            !pending.has_other_reason && bootstrap.waits.values().any(awaits_data);
+        bootstrap.only_awaits_data = !pending.has_other_reason
+            && (pending.follows_peer || bootstrap.waits.values().any(awaits_data));
         self.probe(now, &mut bootstrap, &pending);
         bootstrap.deadline = bootstrap.next_deadline(now, &pending);
 
@@ -94,9 +101,13 @@ impl Cluster {
         // The hold applies if this node ever starts over.
         group.hold_bootstrap(now, Hold::All);
         let mut abandoned = bootstrap.outage.overdue;
+        let is_abandoned = |wait: &Wait| match wait.logged {
+            Progress::Recent => false,
+            Progress::Delayed => bootstrap.is_forced && wait.introduced.is_none(),
+            Progress::TimedOut => true,
+        };
         let waits = bootstrap.waits.into_iter();
-        let timed_out = waits.filter(|(_, wait)| wait.logged == Progress::TimedOut);
-        abandoned.extend(timed_out.map(|(node, _)| node));
+        abandoned.extend(waits.filter_map(|(node, wait)| is_abandoned(&wait).then_some(node)));
         abandoned.retain(|node| !group.is_empty_peer(node));
         if group.has_bootstrapped() && !abandoned.is_empty() {
             self.log(Diagnostic::BootstrappedWithout(Vec::from_iter(abandoned)));
@@ -107,12 +118,17 @@ impl Cluster {
         let Some((group, timeout)) = self.group.as_ref().zip(patience.outage) else {
             return;
         };
+        (bootstrap.outage.overdue).retain(|node| !group.is_empty_peer(node));
+        if patience.has_disks {
+            return bootstrap.outage.end();
+        }
+        let hosts_in_use = bootstrap.hosts_in_use(&self.membership);
         bootstrap.outage.review(
             &self.listing,
-            &self.membership,
+            &self.membership.me().node,
             group,
             &bootstrap.not_running,
-            &bootstrap.without_tiebeam,
+            &hosts_in_use,
         );
         let has_timed_out =
             |wait: &Wait| now.since(wait.down_since.unwrap_or(wait.since)) >= timeout;
@@ -169,15 +185,17 @@ impl Cluster {
         patience: &Patience,
     ) -> Pending {
         let hold = self.review_discovery(now, bootstrap, patience);
+        let cautious_group = self.group.as_ref().filter(|_| patience.outage.is_some());
+        let awaits_data = |group| nodes.iter().any(|it| outage::awaits_data(group, &it.name));
         let mut pending = Pending {
             hold,
             has_other_reason: hold != Hold::None,
+            follows_peer: patience.has_disks && cautious_group.is_some_and(awaits_data),
             has_many_peers: nodes.len() > FEW_PEERS,
             silent: Vec::new(),
             unacked: Vec::new(),
             postpones_probe: false,
         };
-        let cautious_group = self.group.as_ref().filter(|_| patience.outage.is_some());
         let mut waits = BTreeMap::new();
         for node in nodes {
             let Some(missing) = self.missing(&node, patience) else {
@@ -196,10 +214,16 @@ impl Cluster {
             let is_booting = missing == Missing::Boot;
             let is_overdue =
                 is_booting && (patience.boot).is_some_and(|boot| now.since(wait.since) >= boot);
-            let outage_hold = (cautious_group.filter(|_| node.may_drop)).and_then(|group| {
-                bootstrap
-                    .outage
-                    .hold(group, &node.name, missing, is_overdue)
+            let outage = &mut bootstrap.outage;
+            let outage_hold = cautious_group.and_then(|group| match patience.has_disks {
+                true if is_booting && (!node.is_guess || group.had_data(&node.name)) => {
+                    if is_overdue || pending.follows_peer {
+                        insert(&mut outage.overdue, node.name.clone());
+                    }
+                    Some(Hold::All)
+                }
+                false if node.may_drop => outage.hold(&node.name, missing, is_overdue),
+                _ => None,
             });
             wait.is_extended = outage_hold.is_some();
             wait.timeout = wait.timeout_for(&node, patience);
@@ -208,11 +232,15 @@ impl Cluster {
                 pending.hold = (pending.hold).max(outage_hold.unwrap_or(wait.hold(&node)));
                 let is_down = is_overdue
                     || node.reach == Reach::Unconnected
+                    || wait.is_extended
                     || bootstrap.outage.is_down(&node.name);
                 pending.has_other_reason |= match missing {
                     Missing::Boot => !is_down,
                     Missing::Contacts | Missing::Reset => false,
-                    Missing::Reply | Missing::Announcement | Missing::Members => true,
+                    Missing::Reply
+                    | Missing::Announcement
+                    | Missing::Members
+                    | Missing::ClusterId => true,
                 };
                 if pending.has_many_peers && now < wait.since + PROBE_DELAY {
                     pending.postpones_probe = true;

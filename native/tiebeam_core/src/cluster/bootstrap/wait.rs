@@ -26,7 +26,7 @@ pub(super) struct Wait {
     pub(super) missing: Missing,
     /// When the node was first known to be down. A crash loop does not renew its time to boot.
     pub(super) down_since: Option<Instant>,
-    /// Whether the [`Outage`] has extended the wait.
+    /// Whether the wait outlasts the time to boot, because the node may hold the data.
     pub(super) is_extended: bool,
     pub(super) logged: Progress,
 }
@@ -88,13 +88,14 @@ impl Wait {
             Missing::Boot => patience.boot,
             // It holds the keys of a Raft group that has yielded.
             Missing::Reset => patience.reset,
+            Missing::ClusterId => patience.other_cluster,
             // It cannot be reached.
             Missing::Reply if is_former_host => Some(FORMER_HOST_TIMEOUT),
             Missing::Reply if node.is_listed || node.has_log => Some(patience.listed),
             Missing::Reply if node.is_seed => Some(patience.configured),
             Missing::Reply => None,
             // It is still waiting, or bootstraps without this node.
-            Missing::Contacts => None,
+            Missing::Contacts => (!node.is_stuck).then_some(patience.peer),
             // It has replied, so `ANNOUNCE_TIMEOUT` applies instead.
             Missing::Announcement | Missing::Members => None,
         };
@@ -109,6 +110,11 @@ impl Wait {
             _ if node.is_configured => Hold::All,
             _ => Hold::Local,
         }
+    }
+
+    /// Whether the node does not run Tiebeam, and may hold the data.
+    pub(super) fn is_for_data(&self) -> bool {
+        self.is_extended && self.missing == Missing::Boot
     }
 
     /// When the wait ends, unless a reply ends it sooner.

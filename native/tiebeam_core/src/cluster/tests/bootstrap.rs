@@ -9,9 +9,9 @@ use super::world::World;
 use crate::leadership::group::{Condition, Readiness, Voters};
 use crate::{Contact, Diagnostic, Event};
 
-/// A world in which `old@h` has a group of its own, and is frozen.
+/// A world without disks in which `old@h` has a group of its own, and is frozen.
 fn frozen_cluster() -> World {
-    let mut world = World::default();
+    let mut world = World::default().diskless();
     world.start("old@h", 1, &[]);
     world.await_ready(&["old@h"]);
     world.node("old@h").frozen = true;
@@ -86,7 +86,7 @@ fn known_cluster_prevents_second_bootstrap() {
 fn arriving_seeds_do_not_delay_a_bootstrap_again() {
     let nodes = ["a@h", "b@h", "c@h", "d@h", "e@h", "f@h", "g@h", "h@h"];
     let (first, late) = nodes.split_at(3);
-    let mut world = World::default();
+    let mut world = World::default().diskless();
     for node in late {
         world.add(node, None);
         world.node(node).frozen = true;
@@ -112,7 +112,7 @@ fn with_many_nodes(test: impl Fn(&[&str], Voters)) {
 #[test]
 fn many_nodes_bootstrap_one_group_promptly() {
     with_many_nodes(|nodes, voters| {
-        let mut world = World::default();
+        let mut world = World::default().diskless();
         world.add("plain@h", None);
         world.start("client@h", 0, &[]);
         let seeds = [nodes, &["plain@h", "client@h", "absent@h"]].concat();
@@ -185,7 +185,7 @@ fn voter_lost_during_bootstrap_is_replaced() {
     for new in ["a@h", "z@h"] {
         for delay in (0..150).step_by(10) {
             let mut world = World::default();
-            world.disk_latency = 40;
+            (world.disk_latency, world.is_diskless) = (40, true);
             old.iter().for_each(|node| world.start(node, 3, &old));
             world.run(delay);
             world.kill("d@h");
@@ -233,8 +233,8 @@ fn non_raft_member_does_not_delay_bootstrap() {
 }
 
 #[test]
-fn bootstrap_ignores_plain_and_absent_nodes() {
-    let mut world = World::default();
+fn diskless_nodes_ignore_plain_and_absent_nodes() {
+    let mut world = World::default().diskless();
     world.add("plain@h", None);
     let nodes = ["a@h", "b@h", "c@h"];
     for node in nodes {
@@ -298,7 +298,7 @@ fn wait_for_listed_node_lasts_until_it_is_unlisted() {
 
 #[test]
 fn empty_discovery_delays_a_lone_bootstrap() {
-    let mut world = World::default();
+    let mut world = World::default().diskless();
     world.policy.ready_when_alone = true;
     world.start("new@h", 1, &[]);
     world.contact("new@h", Contact::Listed(Vec::new()));
@@ -361,14 +361,14 @@ fn nodes_that_only_list_each_other_bootstrap_one_group() {
 }
 
 #[test]
-fn node_that_may_be_booting_gets_a_minute() {
+fn diskless_node_gives_a_booting_one_a_minute() {
     for (is_listed, has_vm, waits) in [
         (true, true, true),
         (true, false, true),
         (false, true, true),
         (false, false, false),
     ] {
-        let mut world = World::with_range();
+        let mut world = World::with_range().diskless();
         if has_vm {
             world.add("other@h", None);
         }

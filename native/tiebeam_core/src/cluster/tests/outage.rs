@@ -1,4 +1,5 @@
-//! No Raft group is bootstrapped while listed nodes that are down may hold the data.
+//! No Raft group is bootstrapped during an outage of the listed nodes. Where nodes with disks wait
+//! for longer than those without, see [`disks`](super::disks).
 
 use alloc::format;
 use alloc::string::String;
@@ -21,12 +22,14 @@ fn add(world: &mut World, added: usize, running: &[&str], down: &[&str]) {
     }
 }
 
-fn has_group(world: &mut World, node: &str) -> bool {
-    !world.cluster(node).wants_contacts()
+/// Runs `test` in a world with a voter range, with and without disks.
+fn with_any_storage(test: impl Fn(World)) {
+    test(World::with_range());
+    test(World::with_range().diskless());
 }
 
 #[test]
-fn bootstrap_waits_unless_few_listed_hosts_are_down() {
+fn diskless_nodes_wait_unless_few_listed_hosts_are_down() {
     for (running, down, waits) in [
         (&NEW[..1], &OLD[..1], false),
         (&NEW[..1], &OLD[..2], true),
@@ -38,22 +41,25 @@ fn bootstrap_waits_unless_few_listed_hosts_are_down() {
         (&["app@new1", "api@a", "api@b"][..], &OLD[..2], true),
         (&NEW[..2], &["api@a", "api@b"][..], false),
         (&NEW[..1], &["api@a", "api@b"][..], true),
-        (&NEW[..3], &["api@a", "api@b", "api@c", "api@d"][..], false),
+        (&NEW[..3], &["api@a", "api@b", "api@c", "api@d"][..], true),
         // Discovery has guessed these names.
         (&["api@a", "api@b"][..], &["x@a", "x@b", "y@a"][..], false),
     ] {
-        let mut world = World::with_range();
+        let mut world = World::with_range().diskless();
         add(&mut world, running.len(), running, down);
         world.run(100_000);
         let context = format!("{running:?} beside {down:?}");
-        assert_eq!(has_group(&mut world, running[0]), !waits, "{context}");
+        assert_eq!(world.has_group(running[0]), !waits, "{context}");
         assert!(world.serves(running[0]), "{context}");
     }
 }
 
 #[test]
 fn rollback_takes_one_minute_and_ends_with_the_bootstrap() {
-    let mut world = World::with_range();
+    with_any_storage(roll_back);
+}
+
+fn roll_back(mut world: World) {
     for count in 1..=3 {
         let new = NEW[count - 1];
         add(&mut world, 1, &NEW[..count], &OLD[count - 1..]);
@@ -86,48 +92,50 @@ fn nodes_that_have_waited_together_bootstrap_one_group() {
         (&OLD[..], 100_000),
         (&OLD[..1], 100_000),
     ] {
-        let mut world = World::with_range();
-        add(&mut world, 3, &NEW[..3], down);
-        world.run(millis);
-        add(&mut world, 0, &NEW[..3], &[]);
-        world.await_ready(&NEW[..3]);
-        for node in &NEW[..3] {
-            let logged = &world.node(node).diagnostics;
-            let has_yielded = |it: &Diagnostic| matches!(it, Diagnostic::GroupYielded { .. });
-            assert!(!logged.iter().any(has_yielded), "{down:?}, {millis} ms");
-        }
+        with_any_storage(|mut world| {
+            add(&mut world, 3, &NEW[..3], down);
+            world.run(millis);
+            add(&mut world, 0, &NEW[..3], &[]);
+            world.await_ready(&NEW[..3]);
+            for node in &NEW[..3] {
+                let logged = &world.node(node).diagnostics;
+                let has_yielded = |it: &Diagnostic| matches!(it, Diagnostic::GroupYielded { .. });
+                assert!(!logged.iter().any(has_yielded), "{down:?}, {millis} ms");
+            }
+        });
     }
 }
 
 #[test]
 fn added_nodes_do_not_outvote_an_outage_that_has_lasted() {
-    let mut world = World::with_range();
+    let mut world = World::with_range().diskless();
     add(&mut world, 1, &NEW[..1], &OLD);
     world.run(61_000);
     add(&mut world, 3, &NEW, &OLD);
     world.run(100_000);
-    assert!(NEW.iter().all(|node| !has_group(&mut world, node)));
+    assert!(NEW.iter().all(|node| !world.has_group(node)));
 }
 
 #[test]
 fn vm_that_hangs_in_its_boot_is_down_unless_it_lacks_tiebeam() {
     for has_code in [true, false] {
-        let mut world = World::with_range();
-        OLD.iter().for_each(|node| world.add(node, None));
-        add(&mut world, 1, &NEW[..1], &OLD);
-        world.run(2_000);
-        for node in OLD.iter().filter(|_| !has_code) {
-            world.contact(NEW[0], Contact::WithoutTiebeam(name(node)));
-        }
-        world.run(70_000);
-        assert_eq!(has_group(&mut world, NEW[0]), !has_code);
-        assert!(world.serves(NEW[0]));
+        with_any_storage(|mut world| {
+            OLD.iter().for_each(|node| world.add(node, None));
+            add(&mut world, 1, &NEW[..1], &OLD);
+            world.run(2_000);
+            for node in OLD.iter().filter(|_| !has_code) {
+                world.contact(NEW[0], Contact::WithoutTiebeam(name(node)));
+            }
+            world.run(70_000);
+            assert_eq!(world.has_group(NEW[0]), !has_code);
+            assert!(world.serves(NEW[0]));
+        });
     }
 }
 
 #[test]
-fn slow_first_start_needs_only_most_nodes() {
-    let mut world = World::with_range();
+fn slow_first_start_without_disks_needs_only_most_nodes() {
+    let mut world = World::with_range().diskless();
     add(&mut world, 1, &NEW[..1], &NEW[1..3]);
     world.run(100_000);
     add(&mut world, 1, &NEW[..2], &NEW[2..3]);
@@ -141,9 +149,10 @@ fn node_that_was_seen_with_data_on_its_disk_is_awaited() {
         world.is_diskless = is_diskless;
         add(&mut world, 1, &OLD[..1], &[]);
         world.await_ready(&OLD[..1]);
+        world.is_diskless = true;
         world.start(NEW[0], 1, &[]);
         world.list(NEW[0], &[NEW[0], OLD[0]]);
-        world.run_until(1_000, |world| has_group(world, NEW[0]));
+        world.run_until(1_000, |world| world.has_group(NEW[0]));
         world.kill(OLD[0]);
         // A driver repeats its dials.
         for round in 0..25 {
@@ -156,16 +165,17 @@ fn node_that_was_seen_with_data_on_its_disk_is_awaited() {
             world.run(10_000);
         }
         for node in &NEW[..3] {
-            assert_eq!(has_group(&mut world, node), is_diskless, "{node}");
+            assert_eq!(world.has_group(node), is_diskless, "{node}");
             assert!(world.serves(node), "{node}");
         }
     }
 }
 
 #[test]
-fn static_list_and_bootstrap_timeout_limit_the_wait() {
+fn bootstrap_timeout_or_a_static_list_without_disks_limits_the_wait() {
     for (is_static, timeout, seconds) in [(true, None, 60), (false, Some(90), 90)] {
         let mut world = World::with_range();
+        world.is_diskless = is_static;
         world.policy.bootstrap_timeout = timeout.map(Duration::from_secs);
         add(&mut world, 1, &NEW[..1], &OLD);
         if is_static {
@@ -207,7 +217,7 @@ fn down_node_timeout_limits_the_wait_for_nodes_without_tiebeam_running() {
                 world.add(node, None);
             }
             add(&mut world, 2, &NEW[..2], &OLD);
-            let elapsed = world.run_until(100_000, |world| has_group(world, NEW[0]));
+            let elapsed = world.run_until(100_000, |world| world.has_group(NEW[0]));
             assert_eq!(elapsed / 1_000, seconds, "{context}");
             world.await_ready(&NEW[..2]);
 
@@ -232,7 +242,7 @@ fn down_node_timeout_applies_beside_a_peer_that_has_none() {
         world.policy.down_node_timeout = Some(Duration::from_secs(seconds));
         add(&mut world, 1, &NEW[..2], &OLD);
         // The peer gets 30 s to finish its own wait.
-        let elapsed = world.run_until(130_000, |world| has_group(world, NEW[1]));
+        let elapsed = world.run_until(130_000, |world| world.has_group(NEW[1]));
         assert!((seconds..=seconds + 30).contains(&(elapsed / 1_000)));
         world.await_ready(&NEW[..2]);
     }
@@ -247,7 +257,7 @@ fn down_node_timeout_excuses_neither_a_wrong_cookie_nor_a_stale_listing() {
         world.start(NEW[0], 1, &[]);
         world.list(NEW[0], listed);
         world.run(100_000);
-        assert!(!has_group(&mut world, NEW[0]), "{listed:?}");
+        assert!(!world.has_group(NEW[0]), "{listed:?}");
         assert!(!world.serves(NEW[0]), "{listed:?}");
     }
 }

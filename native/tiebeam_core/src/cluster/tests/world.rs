@@ -1,13 +1,14 @@
 //! Whole members on a virtual clock, with the default timing. Nodes can freeze, as with `SIGSTOP`.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::name;
 use crate::leadership::{MemberId, group};
 use crate::{
-    Activity, Cluster, Config, Contact, Diagnostic, Event, Instant, Kind, NodeName, Question,
-    Ready, Task,
+    Activity, Answer, CallId, Cluster, Config, Contact, Diagnostic, Event, Instant, Kind, NodeName,
+    Question, Ready, Task,
 };
 
 /// The resolution of the clock, and the latency of a message, in milliseconds.
@@ -24,6 +25,8 @@ pub(super) struct World {
     pub(super) is_beam: bool,
     /// Whether the nodes that start next have no data directory.
     pub(super) is_diskless: bool,
+    /// Their cluster ID, if it is not the default.
+    pub(super) cluster_id: Option<&'static str>,
     /// The nodes with a second cookie, which connect only to each other.
     pub(super) other_cookie: BTreeSet<NodeName>,
     nodes: BTreeMap<NodeName, Node>,
@@ -45,6 +48,7 @@ pub(super) struct Node {
     pub(super) diagnostics: Vec<Diagnostic>,
     pub(super) activity: Vec<Activity>,
     pub(super) tasks: Vec<Task>,
+    pub(super) answers: Vec<(CallId, Answer)>,
     /// The latest call to the witness, until a test takes it.
     pub(super) witness_call: Option<group::WitnessCall>,
 }
@@ -72,6 +76,7 @@ impl World {
             }),
             ..Config::new(name(node), creation.count() as u32, kind)
         };
+        config.cluster = self.cluster_id.map_or(config.cluster, Into::into);
         config.upkeep.durable = !self.is_diskless;
         let cluster = Cluster::new(config).unwrap();
         self.add(
@@ -90,6 +95,7 @@ impl World {
             diagnostics: Vec::new(),
             activity: Vec::new(),
             tasks: Vec::new(),
+            answers: Vec::new(),
             witness_call: None,
         };
         self.nodes.insert(name(node), new);
@@ -178,6 +184,22 @@ impl World {
         world
     }
 
+    /// Starts the nodes without data directories from now on.
+    pub(super) fn diskless(mut self) -> Self {
+        self.is_diskless = true;
+        self
+    }
+
+    pub(super) fn has_group(&mut self, node: &str) -> bool {
+        !self.cluster(node).wants_contacts()
+    }
+
+    /// Why keys and locks are unavailable on a node, as `/ready` reports it.
+    pub(super) fn reason(&mut self, node: &str) -> String {
+        let reason = self.cluster(node).view().unavailable_reason();
+        reason.unwrap_or_default()
+    }
+
     pub(super) fn run(&mut self, millis: u64) {
         let end = self.now + millis;
         self.run_until(millis + TICK, |world| world.now >= end);
@@ -224,6 +246,7 @@ impl World {
     }
 
     fn execute(&mut self, local: &str, ready: Ready) {
+        self.node(local).answers.extend(ready.answers);
         for query in ready.questions {
             let reply = match query {
                 Question::Check { id, .. } => Event::Checked { id, alive: true },

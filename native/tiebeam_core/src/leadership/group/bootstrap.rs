@@ -3,6 +3,7 @@
 mod agreement;
 mod candidates;
 mod force;
+mod forced_start;
 mod hold;
 mod origin;
 mod succession;
@@ -18,11 +19,13 @@ use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::restored::Restored;
 use crate::time::Instant;
+use forced_start::ForcedStart;
 
 pub(super) use agreement::{
     advance, agree, check, missing, on_existing_group, on_prepare, on_promise,
     on_promised_elsewhere, on_withdraw, persist_entry, proposal, saved,
 };
+pub(super) use forced_start::force_start;
 pub(crate) use hold::{Announced, Evidence, Hold, Patience};
 pub(super) use hold::{announced, hold_until_review, patience};
 pub(super) use succession::succeeds;
@@ -49,6 +52,8 @@ pub(super) enum Stage {
         saved: bool,
         /// Members that have promised. Only the initiator counts them.
         promises: BTreeSet<MemberId>,
+        /// Set if an operator has forced this node to propose the group.
+        forced: Option<ForcedStart>,
     },
     /// The Raft group exists, and this node is persisting that fact.
     Agreed(Box<Bootstrapped>),
@@ -100,6 +105,7 @@ impl Outside {
                     record,
                     saved: true,
                     promises: BTreeSet::new(),
+                    forced: None,
                 },
             },
         }

@@ -181,6 +181,9 @@ impl Group {
         {
             self.cx.reply(call, Answer::Unknown);
         }
+        if let Some(forced) = self.state.stage().and_then(Stage::forced_start) {
+            self.cx.reply(forced.call, Answer::Stopped);
+        }
         self.state = State::Stopped(reason.clone());
         self.abandon_all();
         self.cx.report_lease(None);

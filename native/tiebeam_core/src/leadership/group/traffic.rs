@@ -31,11 +31,6 @@ impl Group {
         self.cx.accepts_traffic = true;
     }
 
-    /// Whether this node has a data directory.
-    pub(crate) const fn is_durable(&self) -> bool {
-        self.cx.maintenance.durable
-    }
-
     /// The voters that the settings name.
     pub(crate) fn named_voters(&self) -> &[NodeName] {
         self.cx.named_voters()

@@ -20,10 +20,12 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::candidates::{candidates, waiting_peers};
+use super::forced_start::{self, ForcedStart};
 use super::{Bootstrapped, Hold, Origin, Outside, Stage, hold_until_review, origin};
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
 use crate::leadership::group::announcement::Reply;
+use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::{Founding, Voters};
 use crate::leadership::group::message::Message;
 use crate::leadership::group::peers::Peer;
@@ -61,6 +63,7 @@ fn awaited_promises<'a>(
         record,
         saved: true,
         promises,
+        ..
     } = stage
     else {
         return None;
@@ -115,7 +118,10 @@ pub(crate) fn missing(cx: &Context, stage: &Stage) -> Option<Missing> {
 /// The group that this initiator is about to agree to, and its first token.
 pub(crate) fn proposal(cx: &Context, stage: &Stage) -> Option<(u64, Index)> {
     let (record, awaited) = awaited_promises(cx, stage)?;
-    let is_complete = awaited.is_empty() && stage.hold(cx) == Hold::None;
+    let is_complete = match stage.forced_start() {
+        Some(forced) => forced.is_unopposed(cx.now),
+        None => awaited.is_empty() && stage.hold(cx) == Hold::None,
+    };
     is_complete.then(|| (record.group, origin::first_token(record.group)))
 }
 
@@ -203,7 +209,15 @@ fn awaited_initiators(cx: &Context, stage: &Stage) -> Vec<NodeName> {
 }
 
 /// Withdraws this node's own bootstrap proposal, unless it is already agreed.
-fn withdraw(cx: &mut Context, outside: &mut Outside) {
+pub(super) fn withdraw(cx: &mut Context, outside: &mut Outside) {
+    withdraw_because(cx, outside, forced_start::BOOTSTRAPS_ELSEWHERE);
+}
+
+/// Like [`withdraw`]. An operator who has forced the proposal gets `reason`.
+pub(super) fn withdraw_because(cx: &mut Context, outside: &mut Outside, reason: &'static str) {
+    if let Some(forced) = outside.stage.forced_start() {
+        cx.reply(forced.call, Answer::Refused(reason));
+    }
     let own = promised(&outside.stage).filter(|own| is_initiator(cx, own));
     let Some(record) = own.cloned() else {
         return;
@@ -218,6 +232,7 @@ fn withdraw(cx: &mut Context, outside: &mut Outside) {
 /// Advances the bootstrap by one step.
 pub(crate) fn advance(cx: &mut Context, outside: &mut Outside) {
     match &outside.stage {
+        stage if stage.forced_start().is_some() => forced_start::advance(cx, outside),
         stage if stage.hold(cx) != Hold::None => {}
         Stage::Searching => {
             if let Some(configuration) = candidates(cx).filter(|_| cx.may_propose()) {
@@ -226,7 +241,7 @@ pub(crate) fn advance(cx: &mut Context, outside: &mut Outside) {
                     configuration,
                     agreed: false,
                 };
-                promise(cx, outside, record);
+                promise(cx, outside, record, None);
             }
         }
         Stage::Promised { record, .. } if is_initiator(cx, record) => {
@@ -325,7 +340,7 @@ pub(crate) fn on_prepare(cx: &mut Context, state: &mut State, from: &NodeName, r
     };
     if is_free {
         withdraw(cx, outside);
-        promise(cx, outside, record);
+        promise(cx, outside, record, None);
     } else {
         state.announce(cx, from, Reply::IfUnknown);
     }
@@ -362,12 +377,18 @@ pub(crate) fn on_withdraw(outside: &mut Outside, from: &NodeName, group: u64) ->
     is_released
 }
 
-fn promise(cx: &mut Context, outside: &mut Outside, record: Founding) {
+pub(super) fn promise(
+    cx: &mut Context,
+    outside: &mut Outside,
+    record: Founding,
+    forced: Option<ForcedStart>,
+) {
     origin::save(cx, record.clone(), &Restored::default());
     outside.stage = Stage::Promised {
         record,
         saved: false,
         promises: BTreeSet::new(),
+        forced,
     };
 }
 
@@ -389,7 +410,7 @@ pub(crate) fn agree(cx: &mut Context, outside: &mut Outside, record: Founding) {
     let entered = Bootstrapped {
         record,
         restored,
-        origin: Origin::Agreed,
+        origin: (outside.stage.forced_start()).map_or(Origin::Agreed, |it| Origin::Forced(it.call)),
     };
     persist_entry(cx, outside, entered);
 }
@@ -416,12 +437,16 @@ pub(crate) fn saved(
             return Some(*entered);
         }
         Stage::Promised {
-            record, promises, ..
+            record,
+            promises,
+            forced,
+            ..
         } if record.group == group && !agreed => {
             outside.stage = Stage::Promised {
                 record,
                 saved: true,
                 promises,
+                forced,
             };
             send_promise(cx, &outside.stage);
             advance(cx, outside);

@@ -1,17 +1,17 @@
 //! Lets the cluster delay the bootstrap while other nodes may already be in a Raft group.
 
 use super::Stage;
-use super::agreement::is_in_progress_elsewhere;
+use super::agreement::{initiator, is_in_progress_elsewhere};
 use crate::identity::NodeName;
-use crate::leadership::group::Context;
-use crate::leadership::group::config::Voters;
-use crate::leadership::group::message::WAITING;
+use crate::leadership::group::config::{Founding, Voters};
+use crate::leadership::group::message::{Activity, WAITING};
 use crate::leadership::group::state::State;
+use crate::leadership::group::{Context, Group};
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// How long a silent node delays the bootstrap if the previous Raft group is known to have ended.
-/// Nodes with disks wait as usual, because it may return with its data.
+/// A cluster with disks waits as usual, because it may return with its data.
 const ENDED_GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node that is expected to run Tiebeam may take to start it. Covers the start of a
@@ -54,6 +54,8 @@ pub(crate) enum Evidence {
 /// How long each wait for other nodes lasts.
 #[derive(Debug, Clone)]
 pub(crate) struct Patience {
+    /// Whether the cluster uses data directories, so that every listed node may hold the data.
+    pub(crate) has_disks: bool,
     /// The wait for a node that discovery lists.
     pub(crate) listed: Duration,
     /// The wait for a seed node, and for discovery itself.
@@ -66,6 +68,10 @@ pub(crate) struct Patience {
     /// The wait for a node that keeps the keys of a group that has yielded. `None` if this wait
     /// does not apply.
     pub(crate) reset: Option<Duration>,
+    /// The wait for a listed node with another cluster ID. `None` if this wait does not apply.
+    pub(crate) other_cluster: Option<Duration>,
+    /// The wait for a peer that is also waiting, or bootstraps without this node.
+    pub(crate) peer: Duration,
     /// Whether the wait for a peer that is also waiting starts only once this node has no
     /// other.
     pub(crate) stays_with_peers: bool,
@@ -84,11 +90,14 @@ impl Patience {
 impl Default for Patience {
     fn default() -> Self {
         Self {
+            has_disks: false,
             listed: Self::TIMEOUT,
             configured: Self::TIMEOUT,
             boot: None,
             outage: None,
             reset: None,
+            other_cluster: None,
+            peer: Self::TIMEOUT,
             stays_with_peers: false,
             evidence: Evidence::None,
             former_name: None,
@@ -119,25 +128,50 @@ impl Stage {
     }
 }
 
-pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
+impl Group {
+    /// Whether this node or a connected one has a data directory.
+    pub(crate) fn sees_disk(&self) -> bool {
+        let mut peers = self.cx.peers.announcements();
+        self.cx.maintenance.durable
+            || peers.any(|(_, peer)| peer.details().is_some_and(|it| it.durable))
+    }
+
+    /// Whether a waiting peer may never get a Raft group by itself: its group has yielded, or it
+    /// has given a promise to a node that is gone.
+    pub(crate) fn is_stuck(&self, node: &NodeName) -> bool {
+        let cx = &self.cx;
+        let is_abandoned = |record: &Founding| {
+            !record.agreed && initiator(record).is_none_or(|(_, node)| !cx.peers.is_up(node))
+        };
+        cx.peers.get_announced(node).is_some_and(|peer| {
+            peer.activity() == Some(Activity::Yielded) || peer.record().is_some_and(is_abandoned)
+        })
+    }
+}
+
+/// `has_seen_disk` says whether this node, or any that it has met, has a data directory.
+pub(crate) fn patience(cx: &Context, state: &State, has_seen_disk: bool) -> Patience {
     if let Some(name) = state.stage().and_then(Stage::former_name) {
         return Patience {
             former_name: Some(name.clone()),
             ..Patience::default()
         };
     }
-    let default = match cx.has_predecessor_ended() && !cx.maintenance.durable {
+    let default = match cx.has_predecessor_ended() && !has_seen_disk {
         true => ENDED_GROUP_TIMEOUT,
         false => Duration::MAX,
     };
     let timeout = cx.policy.bootstrap_timeout.unwrap_or(default);
     let needs_no_consent = cx.voters == Voters::Expect(1);
-    let is_cautious =
-        cx.range_start().is_some() && !cx.policy.ready_when_alone && !cx.policy.declines_vote;
+    let has_disks = has_seen_disk && !cx.policy.declines_vote;
+    let expects_data = has_disks || cx.range_start().is_some();
+    let is_cautious = expects_data && !cx.policy.ready_when_alone && !cx.policy.declines_vote;
+    // Named voters dial each other, and all consent, whatever discovery lists.
+    let needs_listing = is_cautious && matches!(cx.voters, Voters::Expect(_));
     let has_mutation = |mutation| cx.mutations.contains(mutation);
     let evidence = if cx.policy.declines_vote || has_mutation(Mutation::BootstrapsUnlisted) {
         Evidence::None
-    } else if is_cautious && !has_mutation(Mutation::ReadyWithoutGroup) {
+    } else if needs_listing && !has_mutation(Mutation::ReadyWithoutGroup) {
         Evidence::CurrentNode
     } else if needs_no_consent && cx.peers.announcements().next().is_none() {
         Evidence::AnyNode
@@ -148,19 +182,27 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
     let is_patient =
         awaits_boot && timeout > BOOT_TIMEOUT && !has_mutation(Mutation::BootstrapsInOutage);
     let down_timeout = timeout.min(cx.policy.down_node_timeout.unwrap_or(Duration::MAX));
+    let awaits_other_cluster = has_disks && !has_mutation(Mutation::BootstrapsBesideOtherCluster);
     Patience {
+        has_disks,
         listed: match has_mutation(Mutation::BootstrapsUnasked) {
             true => Patience::TIMEOUT,
             false => timeout,
         },
-        configured: match cx.range_start() {
-            Some(_) => timeout,
-            None => cx.policy.bootstrap_timeout.unwrap_or(Patience::TIMEOUT),
+        configured: match expects_data {
+            true => timeout,
+            false => cx.policy.bootstrap_timeout.unwrap_or(Patience::TIMEOUT),
         },
         boot: awaits_boot.then(|| down_timeout.min(BOOT_TIMEOUT)),
         outage: (is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),
         reset: (!cx.policy.declines_vote)
             .then(|| cx.policy.bootstrap_timeout.unwrap_or(Duration::MAX)),
+        other_cluster: awaits_other_cluster.then_some(timeout),
+        // A node with a timeout must not wait forever for a peer that has none.
+        peer: match has_disks && down_timeout == Duration::MAX {
+            true => Duration::MAX,
+            false => Patience::TIMEOUT,
+        },
         stays_with_peers: is_patient,
         evidence,
         former_name: None,
