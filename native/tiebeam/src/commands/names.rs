@@ -29,13 +29,11 @@ pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
 
 /// Requests the names of the given scope, or else of all scopes.
 async fn query(arguments: &RegistryArguments) -> Result<Vec<Term>, Failure> {
-    if arguments.scope.is_none() {
-        let member = &arguments.member;
-        if let Term::List(rows) = member::call(member, Term::atom("all_names")).await? {
-            return Ok(rows);
-        }
-        let node = &member.node;
-        eprintln!("tiebeam: {node} runs an earlier release; listing only the default scope");
+    if arguments.scope.is_some() {
+        return registry::query("names", arguments).await;
     }
-    registry::query("names", arguments).await
+    match member::call(&arguments.member, Term::atom("all_names")).await? {
+        Term::List(rows) => Ok(rows),
+        reply => Err(registry::unexpected(&arguments.member.node, &reply)),
+    }
 }

@@ -7,7 +7,7 @@ use super::placement;
 use crate::arguments::{MemberArguments, seconds};
 use crate::client::{self, Client};
 use crate::failure::Failure;
-use crate::member;
+use crate::{member, registry};
 
 /// An active singleton.
 struct Singleton {
@@ -77,11 +77,9 @@ async fn active(
     member: &MemberArguments,
     is_wanted: impl Fn(&Term, &Pid) -> bool,
 ) -> Result<Vec<Singleton>, Failure> {
-    let Term::List(claims) = &member::call(member, Term::atom("singletons")).await? else {
-        return Err(Failure::new(format!(
-            "failed to list the singletons: {} runs an earlier release",
-            member.node
-        )));
+    let reply = member::call(member, Term::atom("singletons")).await?;
+    let Term::List(claims) = &reply else {
+        return Err(registry::unexpected(&member.node, &reply));
     };
     let mut active: Vec<_> = claims.iter().filter_map(parse_claim).collect();
     active.retain(|singleton| is_wanted(&singleton.name, &singleton.pid));

@@ -4,13 +4,14 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 
 use tiebeam_node::MAX_VALUE_BYTES;
 
 use super::{Directory, Host, Running, assert_usage_error, stdout, succeeds};
 
 const NODE: &str = "a@127.0.0.1";
+const ESCAPE: &str = "put KEY -- -";
 
 struct Store {
     host: Host,
@@ -53,17 +54,13 @@ impl Store {
         child.wait_with_output().unwrap()
     }
 
-    /// Prepares a shell script, in which `PUT` stands for a put of standard input.
-    fn shell(&self, script: &str) -> Command {
+    /// Runs a shell script, in which `PUT` stands for a put of standard input.
+    fn script(&self, script: &str) -> Output {
         let put = format!(r#""$0" kv {NODE} --cookie secret put k -"#);
         let script = script.replace("PUT", &put);
         let mut command = self.host.command("sh");
         command.args(["-c", &script, env!("CARGO_BIN_EXE_tiebeam")]);
-        command
-    }
-
-    fn script(&self, script: &str) -> Output {
-        self.shell(script).output().unwrap()
+        command.output().unwrap()
     }
 
     /// Asserts that a put failed with these words, and kept the key.
@@ -74,12 +71,10 @@ impl Store {
         assert_eq!(stdout(&get), "old\n");
     }
 
-    /// Asserts that a put stored this term, and whether it warned. Then resets the key.
+    /// Asserts that a put stored this term. Then resets the key.
     #[track_caller]
-    fn assert_stored(&self, put: &Output, term: &str, warns: bool) {
+    fn assert_stored(&self, put: &Output, term: &str) {
         assert!(put.status.success(), "{put:?}");
-        let log = String::from_utf8_lossy(&put.stderr);
-        assert_eq!(log.contains("the value is a dash"), warns, "{log}");
         let get = succeeds(&self.host, &["kv", NODE, "get", "k", "--term"]);
         assert_eq!(stdout(&get).trim_end(), term);
         succeeds(&self.host, &["kv", NODE, "put", "k", "old"]);
@@ -94,16 +89,16 @@ fn dash_reads_a_file_or_a_pipe() {
         (&["-"], &[255, 0, 1], "<<255,0,1>>"),
         (&["-", "--term"], b"{a, 1}\n", "{a,1}"),
     ] {
-        store.assert_stored(&store.put(args, store.file(bytes)), term, false);
-        store.assert_stored(&store.put_piped(args, bytes), term, false);
+        store.assert_stored(&store.put(args, store.file(bytes)), term);
+        store.assert_stored(&store.put_piped(args, bytes), term);
     }
-    store.assert_stored(&store.put(&["-"], store.file(b"")), "<<>>", false);
+    store.assert_stored(&store.put(&["-"], store.file(b"")), "<<>>");
 }
 
 #[test]
-fn dash_stays_a_value_without_input() {
+fn dash_is_a_value_only_after_two_dashes() {
     let store = Store::start();
-    store.assert_stored(&store.put(&["-5", "--term"], Stdio::null()), "-5", false);
+    store.assert_stored(&store.put(&["-5", "--term"], Stdio::null()), "-5");
     let misspelled = store.put(&["--trem"], Stdio::null());
     let log = String::from_utf8_lossy(&misspelled.stderr);
     assert_eq!(misspelled.status.code(), Some(2), "{log}");
@@ -112,16 +107,16 @@ fn dash_stays_a_value_without_input() {
         "{log}"
     );
     let dash = r#"<<"-">>"#;
-    store.assert_stored(&store.put(&["-"], Stdio::null()), dash, false);
-    store.assert_stored(&store.put(&["--", "-"], store.file(b"x")), dash, false);
-    store.assert_stored(&store.put_piped(&["--", "-"], b""), dash, false);
+    store.assert_stored(&store.put(&["--", "-"], store.file(b"x")), dash);
+    store.assert_stored(&store.put_piped(&["--", "-"], b""), dash);
+    store.assert_refused(&store.put(&["-"], Stdio::null()), &["is empty", ESCAPE]);
 
     let write_only = File::create(store.directory.0.join("output")).unwrap();
-    store.assert_stored(&store.put(&["-"], write_only), dash, true);
+    store.assert_refused(&store.put(&["-"], write_only), &[ESCAPE]);
 
     let mut lines = store.file(b"a\nb\n");
     lines.read_exact(&mut [0; 2]).unwrap();
-    store.assert_stored(&store.put(&["-"], lines.try_clone().unwrap()), dash, true);
+    store.assert_refused(&store.put(&["-"], lines.try_clone().unwrap()), &[ESCAPE]);
     assert_eq!(std::io::read_to_string(lines).unwrap(), "b\n");
 }
 
@@ -131,7 +126,7 @@ fn input_of_an_option_is_not_the_value() {
     let mut command = store.host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command.args(["kv", NODE, "put", "k", "-", "--cookie-file=/dev/stdin"]);
     let put = command.stdin(store.file(b"secret\n")).output().unwrap();
-    store.assert_stored(&put, r#"<<"-">>"#, false);
+    store.assert_refused(&put, &["an option reads it"]);
 }
 
 #[test]
@@ -147,42 +142,17 @@ fn extended_non_blocking_input_is_read_to_its_end() {
     assert!(warning.contains("still waiting"), "{warning}");
     writer.write_all(b"b").unwrap();
     drop(writer);
-    store.assert_stored(&child.wait_with_output().unwrap(), r#"<<"ab">>"#, false);
+    store.assert_stored(&child.wait_with_output().unwrap(), r#"<<"ab">>"#);
 }
-
-#[test]
-#[cfg(target_os = "linux")]
-fn reading_the_pipe_of_a_loop_gets_a_warning() {
-    let store = Store::start();
-    for (reader, warns) in [("while read x; do PUT; done", true), ("PUT", false)] {
-        let output = store.script(&format!(r"printf 'a\nb\n' | {reader}"));
-        assert!(output.status.success(), "{output:?}");
-        let log = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(log.contains("bytes of standard input"), warns, "{log}");
-    }
-}
-
-/// Like `timeout` and `sudo`, it runs its arguments as a child, and keeps standard input open.
-const WRAPPER: &str = r#"sh -c '"$@"; exit' wrapper"#;
 
 #[test]
 fn empty_pipe_keeps_the_key() {
     let store = Store::start();
-    for script in ["false | PUT", &format!("false | {WRAPPER} PUT")] {
-        store.assert_refused(&store.script(script), &["is empty", "put KEY -- -"]);
+    for script in ["false | PUT", "false | { PUT; exit; }"] {
+        store.assert_refused(&store.script(script), &["is empty", ESCAPE]);
     }
     let (_, socket) = UnixStream::pair().unwrap();
     store.assert_refused(&store.put(&["-"], OwnedFd::from(socket)), &["is empty"]);
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn script_stores_a_dash_under_an_inherited_empty_pipe() {
-    let store = Store::start();
-    for wrapper in ["", WRAPPER] {
-        let put = store.script(&format!("true | {{ {wrapper} PUT; exit; }}"));
-        store.assert_stored(&put, r#"<<"-">>"#, true);
-    }
 }
 
 #[test]
@@ -191,16 +161,7 @@ fn extended_silent_pipe_keeps_the_key() {
     let mut child = store.spawn(&["-", "--timeout", "1"], Stdio::piped());
     let _open = child.stdin.take();
     let put = child.wait_with_output().unwrap();
-    store.assert_refused(&put, &["raise --timeout", "put KEY -- -"]);
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn extended_inherited_silent_pipe_does_not_block_a_dash() {
-    let store = Store::start();
-    let (reader, _open) = std::io::pipe().unwrap();
-    let put = store.shell("PUT; exit").stdin(reader).output().unwrap();
-    store.assert_stored(&put, r#"<<"-">>"#, true);
+    store.assert_refused(&put, &["raise --timeout", ESCAPE]);
 }
 
 #[test]

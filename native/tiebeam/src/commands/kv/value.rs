@@ -2,7 +2,7 @@
 
 use tiebeam_node::{MAX_VALUE_BYTES, Term};
 
-use super::input;
+use super::input::{self, ESCAPE};
 use crate::arguments::{KvArguments, seconds};
 use crate::failure::Failure;
 
@@ -15,10 +15,11 @@ pub(super) async fn read(text: &str, arguments: &KvArguments) -> Result<Term, Fa
         true => MAX_TERM_BYTES,
         false => MAX_VALUE_BYTES,
     };
+    let failed =
+        |error| Failure::usage(format!("failed to read standard input: {error}; {ESCAPE}"));
+    let wait = seconds(arguments.member.timeout);
     let input = match text == "-" && !is_escaped() {
-        true => input::read(limit + 1, seconds(arguments.member.timeout))
-            .await
-            .map_err(|error| Failure::usage(format!("failed to read standard input: {error}")))?,
+        true => Some(input::read(limit + 1, wait).await.map_err(failed)?),
         false => None,
     };
     if input.as_ref().is_some_and(|bytes| bytes.len() > limit) {
