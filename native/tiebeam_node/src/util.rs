@@ -16,5 +16,4 @@ pub(crate) mod publisher;
 pub(crate) mod resolver;
 pub(crate) mod stream;
 pub(crate) mod sync;
-pub(crate) mod text_file;
 pub(crate) mod time;

@@ -7,7 +7,6 @@ use tiebeam_wire::Term;
 
 use super::{Discovery, DiscoveryError, EpmdHosts, Found};
 use crate::node::Node;
-use crate::util::text_file;
 
 /// The file name that OTP uses.
 const NAME: &str = ".hosts.erlang";
@@ -66,7 +65,7 @@ impl ErlangHosts {
             return Ok(path.clone());
         }
         let in_cwd = PathBuf::from(NAME);
-        let in_home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(NAME));
+        let in_home = std::env::home_dir().map(|home| home.join(NAME));
         let mut paths = [Some(in_cwd), in_home].into_iter().flatten();
         paths
             .find(|path| path.is_file())
@@ -75,33 +74,19 @@ impl ErlangHosts {
 
     fn hosts(&self) -> Result<Vec<String>, DiscoveryError> {
         let path = self.path()?;
-        let read = || -> Result<_, DiscoveryError> { Ok(Term::consult(&text(&path)?)?) };
-        let terms = read().map_err(|error| format!("{}: {error}", path.display()))?;
+        let terms = consult(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(terms.iter().filter_map(host).collect())
     }
 }
 
-/// Reads the text like `file:consult/1`: UTF-8 without a byte-order mark, or Latin-1 if a coding
-/// comment declares it. The file is small, so a blocking read is acceptable.
-fn text(path: &Path) -> Result<String, DiscoveryError> {
-    let bytes = std::fs::read(path)?;
-    // Source: `epp:read_encoding/1`.
-    let mut head = bytes.split(|byte| *byte == b'\n').take(2);
-    let latin1 = head.any(|line| {
-        let line = String::from_utf8_lossy(line)
-            .to_lowercase()
-            .replace(' ', "");
-        line.starts_with('%')
-            && (line.contains("coding:latin-1") || line.contains("coding=latin-1"))
-    });
-    if latin1 {
-        return Ok(bytes.into_iter().map(char::from).collect());
-    }
-    let text = text_file::decode(bytes)?;
-    match text.starts_with(text_file::MARK) {
-        true => Err("OTP cannot read a byte-order mark; save the file as UTF-8 without one".into()),
-        false => Ok(text),
-    }
+/// Reads the terms like `file:consult/1`. Host names are ASCII, so the encoding of a comment does
+/// not matter. The file is small, so a blocking read is acceptable.
+fn consult(path: &Path) -> Result<Vec<Term>, DiscoveryError> {
+    let text = String::from_utf8_lossy(&std::fs::read(path)?).into_owned();
+    Term::consult(&text).map_err(|error| match text.is_ascii() {
+        true => error.into(),
+        false => format!("{error}; save the file as UTF-8 without a byte-order mark").into(),
+    })
 }
 
 /// Converts a term to a host name, if it is one.
@@ -149,10 +134,10 @@ mod tests {
     /// must not be read as three hosts.
     #[test]
     fn hosts_file_parsing_matches_otp() {
-        let path = std::env::temp_dir().join(format!("tiebeam_hosts_{}", std::process::id()));
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let hosts = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
-            let hosts = ErlangHosts::new().file(&path).hosts();
+            let hosts = ErlangHosts::new().file(&*path).hosts();
             hosts.map_err(|error| error.to_string())
         };
         let two = Ok(vec!["h1".to_owned(), "h2".to_owned()]);
@@ -164,8 +149,7 @@ mod tests {
         ] {
             assert_eq!(hosts(same.as_bytes()), two, "{same}");
         }
-        let declared = hosts(b"%% coding: latin-1\n'caf\xe9'.\n");
-        assert_eq!(declared, Ok(vec!["caf\u{e9}".to_owned()]));
+        assert_eq!(hosts(b"%% coding: latin-1\n'h1'. % caf\xe9\nh2."), two);
         for (bytes, cause) in [
             // {1,erl_parse,["syntax error before: ","'.'"]}
             (&b"127.0.0.1.\n"[..], "quotes"),
@@ -176,12 +160,10 @@ mod tests {
             // {1,erl_scan,{illegal,character}}
             (b"\xef\xbb\xbf'h1'.\n", "byte-order mark"),
             // {1,file_io_server,invalid_unicode}
-            (b"'caf\xe9'.\n", "UTF-8"),
-            (b"\xff\xfe'\0h\0", "UTF-16"),
+            (b"\xff\xfe'\0h\0", "UTF-8"),
         ] {
             let error = hosts(bytes).unwrap_err();
             assert!(error.contains(cause), "{error}");
         }
-        std::fs::remove_file(path).unwrap();
     }
 }

@@ -11,14 +11,21 @@ mod json;
 use std::path::{Path, PathBuf};
 
 use hyper::Uri;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{Discovery, DiscoveryError, Found, PodNames, kubernetes};
 use crate::node::Node;
-use crate::util::text_file;
 use json::Json;
 
 /// Mount point of a pod's service account files.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The characters that a URL component must escape (RFC 3986, section 2.3).
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// The Kubernetes resource to list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -143,7 +150,8 @@ impl KubernetesApi {
             KubernetesResource::EndpointSlices => ("apis/discovery.k8s.io/v1", "endpointslices"),
             KubernetesResource::Pods => ("api/v1", "pods"),
         };
-        let (namespace, selector) = (encoded(namespace), encoded(&self.selector));
+        let namespace = utf8_percent_encode(namespace, RESERVED);
+        let selector = utf8_percent_encode(&self.selector, RESERVED);
         format!("/{api}/namespaces/{namespace}/{resource}?labelSelector={selector}")
     }
 }
@@ -198,25 +206,11 @@ fn account(directory: &Path, file: &str) -> Result<String, DiscoveryError> {
         let path = path.display();
         format!("failed to read the service account's {path}: {error}")
     };
-    let text = text_file::read(&path).map_err(|error| account(&error))?;
-    match text.trim() {
+    let text = std::fs::read_to_string(&path).map_err(|error| account(&error))?;
+    match text.trim_start_matches('\u{feff}').trim() {
         "" => Err(account(&"it is empty").into()),
         text => Ok(text.to_owned()),
     }
-}
-
-/// Percent-encodes a URL component (RFC 3986, section 2).
-fn encoded(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                encoded.push(byte.into())
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]
@@ -245,17 +239,16 @@ mod tests {
     /// A manually created file may have a byte-order mark and a trailing newline.
     #[test]
     fn service_account_files_parse() {
-        let dir = std::env::temp_dir().join(format!("tiebeam_account_{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let read = |bytes: &[u8]| {
-            std::fs::write(dir.join("token"), bytes).unwrap();
-            account(&dir, "token").map_err(|error| error.to_string())
+            std::fs::write(dir.path().join("token"), bytes).unwrap();
+            account(dir.path(), "token").map_err(|error| error.to_string())
         };
         for same in ["ey.J", "ey.J\n", "\u{feff}ey.J\r\n", " ey.J \n"] {
             assert_eq!(read(same.as_bytes()), Ok("ey.J".to_owned()), "{same:?}");
         }
         assert!(read(b"\n").unwrap_err().contains("token: it is empty"));
-        std::fs::remove_dir_all(dir).unwrap();
+        assert!(read(b"\xff\xfee\0").unwrap_err().contains("UTF-8"));
     }
 
     #[test]

@@ -461,7 +461,7 @@ mod tests {
 
     #[test]
     fn secret_file_is_read_and_redacted() {
-        let path = std::env::temp_dir().join(format!("tiebeam-secret-{}", std::process::id()));
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let spec = format!("gossip?secret-file={}", path.display());
         // Variants produced by different editors and platforms.
         for saved in [
@@ -485,6 +485,5 @@ mod tests {
             let error = spec.parse::<Spec>().unwrap_err();
             assert!(error.contains(cause), "{error}");
         }
-        std::fs::remove_file(&path).unwrap();
     }
 }
