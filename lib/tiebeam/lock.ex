@@ -66,9 +66,8 @@ defmodule Tiebeam.Lock do
   ## Options
 
   - `:timeout` - how long to wait, in milliseconds or `:infinity`. Default: 5,000.
-  - `:ttl` - the lifetime of the lock in milliseconds, from 500 to 64,800,000 (18 hours). A
-    shorter one, or a longer one of up to a day, becomes that limit, with a warning. By default
-    the lock is held until it is released or the process exits.
+  - `:ttl` - the lifetime of the lock in milliseconds, from 500 to 64,800,000 (18 hours). By
+    default the lock is held until it is released or the process exits.
   - `:metadata` - a term that `list/1` reports.
 
   ## Examples

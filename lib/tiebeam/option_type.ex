@@ -27,7 +27,7 @@ defmodule Tiebeam.OptionType do
   def valid?(:timeout, value), do: value == :infinity or value in 0..@max_timeout
   def valid?(:request_timeout, value), do: value == :infinity or value in 1..@day
   # The core moves a TTL into its range, with a warning.
-  def valid?(:ttl, value), do: value in 1..@day
+  def valid?(:ttl, value), do: value in 500..64_800_000
   def valid?(:read, value), do: value in [:linear, :local]
   def valid?(:on_conflict, value), do: value in [:exit, :notify, :standby]
 

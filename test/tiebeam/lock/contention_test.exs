@@ -61,10 +61,10 @@ defmodule Tiebeam.Lock.ContentionTest do
     assert Enum.uniq(Task.await_many(tasks, 30_000)) == [{:error, :held}]
   end
 
-  test "a TTL is refused only if it was, and the error names the range" do
-    for ttl <- [1, 86_400_000], do: assert({:ok, _} = Lock.acquire(@cluster, ttl, ttl: ttl))
+  test "a TTL is granted or refused, and the error names the range" do
+    for ttl <- [500, 64_800_000], do: assert({:ok, _} = Lock.acquire(@cluster, ttl, ttl: ttl))
 
-    for ttl <- [nil, 0, 86_400_001] do
+    for ttl <- [nil, 0, 499, 64_800_001] do
       assert_raise ArgumentError, ~r/from 500 to 64800000/, fn ->
         Lock.renew(@cluster, "a", 1, ttl)
       end

@@ -267,7 +267,7 @@ pub enum LeadershipError {
     NoMember(NodeName),
     /// The node name is invalid.
     Node(tiebeam_core::NodeNameError),
-    /// The membership change was rejected.
+    /// The request was rejected, such as a membership change or a TTL out of range.
     Refused(&'static str),
     /// This node's Raft replica stopped after a disk failure or another fatal error. See the log
     /// for the cause.

@@ -30,7 +30,6 @@ use expiry::Expired;
 use jobs::Jobs;
 use reads::Reads;
 use session::Session;
-use ttl::Ttls;
 use turns::Turns;
 use waiters::Waiters;
 
@@ -47,7 +46,6 @@ pub(super) struct Client {
     claims: Claims,
     waiters: Waiters,
     turns: Turns,
-    ttls: Ttls,
     reads: Reads,
     bulk: BulkQueue,
     expired: Expired,
@@ -71,7 +69,6 @@ impl Client {
             claims: Claims::default(),
             waiters: Waiters::default(),
             turns: Turns::default(),
-            ttls: Ttls::default(),
             reads: Reads::default(),
             bulk: BulkQueue::default(),
             expired: Expired::default(),

@@ -85,9 +85,8 @@ pub enum Command {
         name: Vec<u8>,
         /// The value that other callers see, for example the pid of the holder.
         value: Arc<[u8]>,
-        /// TTL of the claim, capped at three quarters of
-        /// [`MAX_TTL`](crate::leadership::machine::MAX_TTL). With `None`, the claim is held until
-        /// the process exits or releases it.
+        /// TTL of the claim, from 500 ms to 18 hours; any other is refused. With `None`, the claim
+        /// is held until the process exits or releases it.
         ttl: Option<Duration>,
         /// The holder. The claim is released when this process exits.
         pid: Arc<[u8]>,

@@ -76,7 +76,7 @@ impl Locks {
 
     /// Acquires a lock, waiting up to the handle's [`timeout`](Self::timeout) until it is free: five
     /// seconds by default. The lock is held until the guard is dropped, or until `ttl` expires
-    /// without renewal. A TTL below 500 ms or above 18 hours becomes that limit, with a warning.
+    /// without renewal. A TTL below 500 ms or above 18 hours is [`LeadershipError::Refused`].
     ///
     /// Waiters are not guaranteed FIFO order, but nodes take turns: after a release, a node's
     /// waiters leave the lock for up to 50 ms (250 ms on a WAN) to nodes that have asked for it.

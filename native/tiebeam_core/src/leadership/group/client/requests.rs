@@ -9,6 +9,7 @@ use super::Client;
 use super::bulk::BulkWrite;
 use super::claims::{ClaimKey, Held};
 use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
+use super::ttl;
 use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::leadership::backup::is_compaction;
@@ -34,7 +35,7 @@ impl Client {
         options: RequestOptions,
     ) {
         let (mut claimant, mut should_wait) = (None, false);
-        let operation = match command {
+        let mut operation = match command {
             Command::Put { key, value, expect } => Operation::Put { key, value, expect },
             Command::Delete { key, expect } => Operation::Delete { key, expect },
             Command::Acquire {
@@ -50,7 +51,7 @@ impl Client {
                     kind,
                     name,
                     value,
-                    ttl: ttl.map(|ttl| self.ttls.adjust(cx, ttl)),
+                    ttl,
                 }
             }
             Command::Renew {
@@ -62,7 +63,7 @@ impl Client {
                 kind,
                 name,
                 token,
-                ttl: self.ttls.adjust(cx, ttl),
+                ttl,
             },
             Command::Release { kind, name, token } => Operation::Release { kind, name, token },
             Command::Update {
@@ -78,6 +79,9 @@ impl Client {
             },
             _ => return cx.reply(call, Answer::Refused("not a write request")),
         };
+        if let Err(refusal) = ttl::add_margin(&mut operation) {
+            return cx.reply(call, refusal);
+        }
         if let Err(error) = operation.check() {
             let reply = match error {
                 CommandError::TooLong { part, bytes, limit } => {

@@ -1,35 +1,20 @@
 //! The range of a claim's own TTL.
 
 use super::session::{minus_drift, with_margin};
-use crate::diagnostic::Diagnostic;
-use crate::leadership::group::Context;
-use crate::leadership::machine::{MAX_TTL, MIN_TTL};
-use crate::time::Duration;
+use crate::leadership::group::command::Answer;
+use crate::leadership::machine::{MAX_TTL, MIN_TTL, Operation};
 
-/// Remembers the warnings, because a call with a TTL out of range is likely to be repeated.
-#[derive(Debug, Default)]
-pub(super) struct Ttls {
-    has_lengthened: bool,
-    has_shortened: bool,
-}
-
-impl Ttls {
-    /// Returns the TTL for the state machine, so that the holder gets `requested` or else the
-    /// nearest that is possible.
-    pub(super) fn adjust(&mut self, cx: &mut Context, requested: Duration) -> Duration {
-        let (min, max) = (MIN_TTL, minus_drift(MAX_TTL));
-        let granted = requested.clamp(min, max);
-        let has_warned = match requested < granted {
-            true => &mut self.has_lengthened,
-            false => &mut self.has_shortened,
-        };
-        if granted != requested && !core::mem::replace(has_warned, true) {
-            cx.log(Diagnostic::TtlAdjusted {
-                requested,
-                min,
-                max,
-            });
+/// Turns the TTL that a holder requests into that for the state machine, which must outlast it.
+/// Refuses a TTL that the state machine could not guarantee.
+pub(super) fn add_margin(operation: &mut Operation) -> Result<(), Answer> {
+    if let Operation::Acquire { ttl: Some(ttl), .. } | Operation::Renew { ttl, .. } = operation {
+        if !(MIN_TTL..=minus_drift(MAX_TTL)).contains(ttl) {
+            return Err(Answer::Refused(
+                "a lock's TTL must be from 500 ms to 18 hours; to hold the lock for longer, renew \
+                 it, or give it no TTL",
+            ));
         }
-        with_margin(granted)
+        *ttl = with_margin(*ttl);
     }
+    Ok(())
 }

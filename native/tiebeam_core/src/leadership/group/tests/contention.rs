@@ -1,6 +1,5 @@
 //! Tests of locks that many callers want.
 
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use std::format;
 
@@ -286,34 +285,26 @@ fn holder_renews_and_releases_behind_a_full_queue() {
 }
 
 #[test]
-fn adjusted_ttl_is_reported_once() {
+fn ttl_is_granted_or_refused() {
     let (mut net, leader, _) = group();
-    let mut warnings = |ttls: &[u64]| {
-        net.seen.clear();
-        for &ttl in ttls {
-            let token = done(net.call(leader, acquire_for("l", "p", ttl)));
-            done(net.call(leader, release("l", token)));
-        }
-        let text = |output: &Recorded| match output {
-            Recorded::Log(message) => Some(message.to_string()),
-            _ => None,
-        };
-        net.outputs(leader)
-            .filter_map(text)
-            .collect::<Vec<String>>()
-    };
-    assert!(warnings(&[500, 64_800_000]).is_empty());
-    for (ttls, start) in [
-        ([30, 499], "lock TTL of 30 ms lengthened to 500 ms"),
-        (
-            [86_400_000, u64::MAX],
-            "lock TTL of 86400000 ms shortened to 64800000 ms",
-        ),
-    ] {
-        let found = warnings(&ttls);
-        assert!(
-            matches!(&found[..], [text] if text.starts_with(start)),
-            "{found:?}"
-        );
+    for ttl in [500, 64_800_000] {
+        let token = done(net.call(leader, acquire_for("l", "p", ttl)));
+        done(net.call(leader, release("l", token)));
     }
+    let token = done(net.call(leader, acquire_for("held", "p", 60_000)));
+    for ttl in [0, 499, 64_800_001, 86_400_000, u64::MAX] {
+        let renew = Command::Renew {
+            kind: Kind::Lock,
+            name: b"held".to_vec(),
+            token,
+            ttl: Duration::from_millis(ttl),
+        };
+        for command in [acquire_for("l", "p", ttl), renew] {
+            assert!(
+                matches!(net.call(leader, command), Answer::Refused(_)),
+                "{ttl}"
+            );
+        }
+    }
+    done(net.call(leader, release("held", token)));
 }
