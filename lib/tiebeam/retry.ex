@@ -101,7 +101,7 @@ defmodule Tiebeam.Retry do
 
   By default, only transient errors that certainly had no effect are retried: `:busy`,
   `{:busy, limit}`, `:no_worker`, `:noproc`, `:noconnection`, `{:noconnection, node}`,
-  `:no_owner`, `:no_quorum` and `{:not_founded, missing}`. After other failures, such as a
+  `:no_owner`, `:no_quorum`, `:restoring` and `{:not_founded, missing}`. After others, such as a
   timeout, the call may have taken effect, and only the caller knows whether a retry is safe.
 
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end)
@@ -133,5 +133,5 @@ defmodule Tiebeam.Retry do
   defp retryable?({:busy, _limit}), do: true
 
   defp retryable?(reason),
-    do: reason in [:busy, :no_worker, :no_owner, :noproc, :noconnection, :no_quorum]
+    do: reason in [:busy, :no_worker, :no_owner, :noproc, :noconnection, :no_quorum, :restoring]
 end

@@ -158,11 +158,14 @@ defmodule Tiebeam.StateMachine do
 
   - `{:too_long, :command, bytes, limit}` - the command exceeds the size limit.
   - `{:failed, text}` - `c:handle_query/2` failed.
+  - `:restoring` - a backup of the machine is being restored. Try again later, or repeat the
+    restore if it was interrupted.
   """
   @type error ::
           Leader.error()
           | {:too_long, :command, bytes :: pos_integer, limit :: pos_integer}
           | {:failed, String.t()}
+          | :restoring
 
   @typedoc """
   A replica's progress: it has applied `:commands` commands, up to `:revision`, and the latest

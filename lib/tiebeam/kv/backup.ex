@@ -25,16 +25,18 @@ defmodule Tiebeam.KV.Backup do
   @spec restore(Tiebeam.name(), binary, overwrite? :: boolean, timeout :: non_neg_integer) ::
           {:ok, Tiebeam.KV.restored()} | {:error, Tiebeam.KV.import_error()}
   def restore(cluster, backup, overwrite?, timeout) do
-    with {:ok, current} <- export(cluster, :linear, timeout),
-         {:ok, plan} <- Native.backup_plan(backup, current, overwrite?) do
+    with {:ok, plan} <- plan(cluster, backup, overwrite?, timeout),
+         {:ok, plan} <- suspend(cluster, backup, plan, overwrite?, timeout) do
       expect = if overwrite?, do: :anything, else: {:revision, 0}
       delete = &write(cluster, {:delete, &1, :anything}, timeout)
       put = fn {key, value} -> write(cluster, {:put, key, value, expect}, timeout) end
 
       written =
-        with :ok <- run_all(plan.deleted, @max_concurrency, delete),
+        with :ok <- replace(cluster, plan.suspend, timeout),
+             :ok <- run_all(plan.deleted, @max_concurrency, delete),
              :ok <- run_all(plan.unordered, @max_concurrency, put),
-             do: run_all(plan.ordered, 1, put)
+             :ok <- run_all(plan.ordered, 1, put),
+             do: replace(cluster, plan.resume, timeout)
 
       # A failed import may have written some children.
       announced = announce(cluster, timeout)
@@ -43,6 +45,23 @@ defmodule Tiebeam.KV.Backup do
            {:ok, _revision} <- announced,
            do: {:ok, Map.take(plan, [:written, :replaced])}
     end
+  end
+
+  defp plan(cluster, backup, overwrite?, timeout) do
+    with {:ok, current} <- export(cluster, :linear, timeout),
+         do: Native.backup_plan(backup, current, overwrite?)
+  end
+
+  # A state machine accepts commands until it is suspended, and those are replaced too.
+  defp suspend(cluster, backup, %{suspend: [_ | _] = puts}, true = overwrite?, timeout) do
+    with :ok <- replace(cluster, puts, timeout), do: plan(cluster, backup, overwrite?, timeout)
+  end
+
+  defp suspend(_cluster, _backup, plan, _overwrite?, _timeout), do: {:ok, plan}
+
+  defp replace(cluster, puts, timeout) do
+    put = fn {key, value} -> write(cluster, {:put, key, value, :anything}, timeout) end
+    run_all(puts, @max_concurrency, put)
   end
 
   defp announce(cluster, timeout) do

@@ -8,7 +8,7 @@ defmodule Tiebeam.StateMachine.Log do
   # |---|---|
   # | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch: a list of commands in the external term format, as a binary. Its revision is its position in the total order |
   # | `tiebeam/machine/NAME/snapshot` | the current snapshot: `{1, revision, count, id, parts, bytes, digest}` |
-  # | `tiebeam/machine/NAME/reset` | anything. Any change makes the replicas reload. A restore writes it once it has deleted the earlier commands, and the core reports its deletion after a forced recovery |
+  # | `tiebeam/machine/NAME/reset` | `:restoring` while a restore writes the other keys, and otherwise anything. Any change makes the replicas reload. The core reports its deletion after a forced recovery |
   # | `tiebeam/snapshot/NAME/ID/PART` | its state, in binary chunks |
   #
   # Each batch has its own write-once key, which is deleted only after a snapshot covers it. The
@@ -129,6 +129,11 @@ defmodule Tiebeam.StateMachine.Log do
         :other
     end
   end
+
+  @doc "Returns whether these keys hold only the part of a history that a restore has written."
+  @spec restoring?(binary, [{key :: binary, value :: term, revision :: pos_integer}]) :: boolean
+  def restoring?(prefix, rows),
+    do: match?({_key, :restoring, _at}, List.keyfind(rows, prefix <> "reset", 0))
 
   @doc "Parses the deletion of a key."
   @spec deleted(binary, key :: binary) :: :reset | :other

@@ -51,6 +51,7 @@ defmodule Tiebeam.StateMachine.Replica do
   # - `monitor`: the cluster's monitor, or `nil` while the cluster is not running on this node.
   # - `catching_up?`: the server has just started, so it may lack commands already acknowledged
   #   here.
+  # - `restoring?`: a restore is writing the keys. The replica ignores them, and refuses requests.
   # - `initial`: the result of `init/1`.
   # - `priority`: see `Tiebeam.StateMachine.Writer`.
   # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
@@ -70,7 +71,7 @@ defmodule Tiebeam.StateMachine.Replica do
                 queue_bytes: 0
               ] ++
               [readers: [], next_readers: [], catching_up?: true, initial: nil, oversized: nil] ++
-              [cleaned_up: nil, warned_of_interval?: false]
+              [cleaned_up: nil, warned_of_interval?: false, restoring?: false]
 
   @spec start_link(map) :: GenServer.on_start()
   def start_link(options), do: GenServer.start_link(__MODULE__, options, name: options.process)
@@ -107,7 +108,9 @@ defmodule Tiebeam.StateMachine.Replica do
   defp load(replica) do
     case Table.if_running(:unavailable, fn -> read_keys(replica) end) do
       {:ok, since, rows, parts} ->
-        restore(%{replica | monitor: monitor(replica)}, since, rows, parts)
+        restoring? = Log.restoring?(replica.prefix, rows)
+        replica = %{replica | monitor: monitor(replica), restoring?: restoring?}
+        if restoring?, do: suspend(replica), else: restore(replica, since, rows, parts)
 
       _unavailable ->
         await_server(replica)
@@ -172,6 +175,12 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
+  # A batch that is in flight may still be written.
+  defp suspend(replica) do
+    replica = Enum.reduce(Map.keys(replica.batches), replica, &fail(&2, &1, {:error, :unknown}))
+    ensure_log(%{replica | changes: [], checkpoint: nil, timer: nil, oversized: nil})
+  end
+
   defp restore_state(%{module: module} = replica, snapshot, stored) do
     state = module.restore(stored)
     reproduced? = Writer.preserves?(stored, module.snapshot(state))
@@ -181,9 +190,13 @@ defmodule Tiebeam.StateMachine.Replica do
   defp await_server(replica) do
     if replica.monitor, do: Process.demonitor(replica.monitor, [:flush])
     Process.send_after(self(), :retry, @retry_delay)
-    replica = drop_pending(%{replica | monitor: nil})
-    if replica.log, do: replica, else: %{reset_state(replica) | log: Log.new(replica.every, nil)}
+    ensure_log(drop_pending(%{replica | monitor: nil}))
   end
+
+  defp ensure_log(%{log: nil} = replica),
+    do: %{reset_state(replica) | log: Log.new(replica.every, nil)}
+
+  defp ensure_log(replica), do: replica
 
   # Drops the requests to an exited server. They will get no reply, and its successor may even be
   # in another Raft group.
@@ -354,6 +367,7 @@ defmodule Tiebeam.StateMachine.Replica do
   def handle_info(_message, replica), do: {:noreply, replica}
 
   defp add_change(replica, _key, :other), do: replica
+  defp add_change(%{restoring?: true} = replica, _key, change) when change != :reset, do: replica
 
   defp add_change(replica, key, change) do
     replica = %{replica | changes: [change | replica.changes]}
@@ -477,6 +491,8 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
+  defp query(%{restoring?: true}, _query), do: {:error, :restoring}
+
   # An exception in a query must not crash the replica. Only its caller gets the error.
   defp query(replica, query) do
     {:ok, Call.measure(fn -> replica.module.handle_query(query, replica.state) end)}
@@ -496,6 +512,11 @@ defmodule Tiebeam.StateMachine.Replica do
   end
 
   defp send_batches(%{queue: []} = replica), do: replica
+
+  defp send_batches(%{restoring?: true} = replica) do
+    for {from, _bytes, _deadline} <- replica.queue, do: reply(from, {:error, :restoring})
+    %{replica | queue: [], queue_length: 0, queue_bytes: 0}
+  end
 
   defp send_batches(replica) do
     if Enum.count(replica.pending, &match?({_reference, {:batch, _key}}, &1)) >= @max_in_flight do

@@ -21,9 +21,11 @@ fn backup_export<'a>(env: Env<'a>, member: ResourceArc<Member>) -> NifResult<Opt
 struct PlanMap<'a> {
     written: usize,
     replaced: Vec<Binary<'a>>,
+    suspend: Vec<(Binary<'a>, Binary<'a>)>,
     deleted: Vec<Binary<'a>>,
     unordered: Vec<(Binary<'a>, Binary<'a>)>,
     ordered: Vec<(Binary<'a>, Binary<'a>)>,
+    resume: Vec<(Binary<'a>, Binary<'a>)>,
 }
 
 /// `backup_plan(backup, current, overwrite?) :: {:ok, plan} | {:error, reason}`
@@ -47,9 +49,11 @@ fn backup_plan<'a>(
         Ok(plan) => Ok(PlanMap {
             written: plan.written,
             replaced: keys(&plan.replaced),
+            suspend: puts(&plan.suspend),
             deleted: keys(&plan.deleted),
             unordered: puts(&plan.unordered),
             ordered: puts(&plan.ordered),
+            resume: puts(&plan.resume),
         }),
         Err(ImportError::Conflict(key)) => Err((atoms::conflict(), binary(env, &key)).encode(env)),
         Err(ImportError::Format(format)) => Err((atoms::unsupported_format(), format).encode(env)),

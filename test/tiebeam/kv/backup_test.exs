@@ -42,6 +42,28 @@ defmodule Tiebeam.KV.BackupTest do
     assert call(new, KV, :list, [@cluster, "tiebeam/imported"]) == {:ok, []}
   end
 
+  test "a replica answers from no part of a history" do
+    node = start_beam()
+    start_child(node, @bank)
+    for _ <- 1..25, do: {:ok, :ok} = bank(node, :command, {:deposit, "a", 1})
+    {:ok, backup} = call(node, KV, :export, [@cluster])
+    {:ok, :ok} = bank(node, :command, {:deposit, "a", 100})
+    balance = fn -> call(node, Bank, :query, [{:balance, "a"}, [consistency: :linear]]) end
+
+    restore = Task.async(fn -> call(node, KV, :restore, [@cluster, backup]) end)
+    replies = Stream.repeatedly(balance) |> Enum.take_while(&(&1 != {:ok, 25}))
+    assert Enum.uniq(replies) -- [{:ok, 125}, {:error, :restoring}] == []
+    assert {:ok, _restored} = Task.await(restore, :infinity)
+
+    # As an interrupted restore leaves it.
+    {:ok, _revision} = call(node, KV, :put, [@cluster, "tiebeam/machine/bank/reset", :restoring])
+    assert balance.() == {:error, :restoring}
+    assert bank(node, :query, {:balance, "a"}) == {:error, :restoring}
+    assert bank(node, :command, {:deposit, "a", 1}) == {:error, :restoring}
+    assert {:ok, _restored} = call(node, KV, :restore, [@cluster, backup])
+    assert balance.() == {:ok, 25}
+  end
+
   @tag :tmp_dir
   test "a restore replaces keys and running state machines", %{tmp_dir: directory} do
     file = Path.join(directory, "backup")

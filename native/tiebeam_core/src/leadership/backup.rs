@@ -10,6 +10,9 @@
 //!
 //! An import rewrites each key, so keys get new revisions. State machine commands and handed-off
 //! child states are ordered by revision, and a [`Plan`] preserves that order.
+//!
+//! While a state machine's keys are being written, they hold only a part of its history. Its key
+//! `reset` then has the value `restoring`, and its replicas refuse all requests.
 
 #[cfg(test)]
 mod tests;
@@ -36,8 +39,10 @@ const CHUNKS: &[u8] = b"tiebeam/snapshot/";
 const SNAPSHOT: &[u8] = b"snapshot";
 const RESET: &[u8] = b"reset";
 
-/// The value of [`RESET`]: an empty list in the external term format.
-const RESET_VALUE: &[u8] = &[131, 106];
+/// The values of [`RESET`] during and after a restore, in the external term format: the atom
+/// `restoring`, and an empty list.
+const RESTORING: &[u8] = b"\x83\x77\x09restoring";
+const RESTORED: &[u8] = &[131, 106];
 
 /// Key prefix of handed-off states. If a child has two, the later one wins.
 const HANDOFFS: &[u8] = b"tiebeam/handoff/";
@@ -85,12 +90,17 @@ pub struct Plan {
     pub written: usize,
     /// The existing keys that lose their values, in order. A state machine is listed by its prefix.
     pub replaced: Vec<Vec<u8>>,
-    /// The keys to delete before anything is written.
+    /// The writes that suspend state machines, before any other change. They replace any value.
+    pub suspend: Vec<Put>,
+    /// The keys to delete next.
     pub deleted: Vec<Vec<u8>>,
-    /// The writes that come first, in any order.
+    /// The writes that follow, in any order.
     pub unordered: Vec<Put>,
     /// The writes that follow, each after the previous one has completed.
     pub ordered: Vec<Put>,
+    /// The writes that resume the state machines, once all others have succeeded. They replace any
+    /// value.
+    pub resume: Vec<Put>,
 }
 
 /// Error returned when a backup cannot be imported. Nothing has been written.
@@ -189,6 +199,8 @@ pub fn plan(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError> {
 /// Like [`plan`], but the backup's keys replace existing ones, and each of its state machines
 /// replaces the whole history of that name. All other keys stay.
 ///
+/// A machine accepts commands until it is suspended, so plan again after [`Plan::suspend`].
+///
 /// # Errors
 ///
 /// The backup is invalid.
@@ -199,11 +211,10 @@ pub fn plan_overwrite(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError
         let is_same = |keys: &Keys<'_>, key: &[u8], value: &[u8]| {
             keys.get(key).is_some_and(|own| own.1 == value)
         };
-        let is_reset = |key: &[u8], machine| key.strip_prefix(machine) == Some(RESET);
         // A history that is only incomplete gets its remaining commands.
         let diverged: BTreeSet<&[u8]> = (current.iter())
             .filter(|(key, (_, value))| !is_same(keys, key, value))
-            .filter_map(|(key, _)| machine_of(key).filter(|&machine| !is_reset(key, machine)))
+            .filter_map(|(key, _)| machine_of(key))
             .filter(|machine| machines.contains(machine))
             .collect();
         for (&key, &(_, existing)) in current {
@@ -218,9 +229,6 @@ pub fn plan_overwrite(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError
         }
         plan.replaced.sort();
         plan.replaced.dedup();
-        let changed: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
-        let reset = |machine| ([machine, RESET].concat(), RESET_VALUE.to_vec());
-        plan.ordered = changed.into_iter().map(reset).collect();
         Ok(plan)
     })
 }
@@ -231,11 +239,29 @@ fn plan_with(
     current: &[u8],
     select: impl for<'a> FnOnce(&mut Keys<'a>, &Keys<'a>) -> Result<Plan, ImportError>,
 ) -> Result<Plan, ImportError> {
-    let (mut keys, current) = (decode(backup)?, decode(current)?);
+    let mut keys = decode(backup)?;
+    let mut current = decode(current)?;
+    let incomplete = take_resets(&mut keys);
+    let suspended = take_resets(&mut current);
+    let saved: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
     let snapshots = rebase_snapshots(&mut keys);
     let snapshots = snapshots.iter().map(|(key, value)| (*key, (0, &value[..])));
     let mut keys: Keys<'_> = keys.into_iter().chain(snapshots).collect();
     let mut plan = select(&mut keys, &current)?;
+
+    let changed: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
+    let reset = |machine: &[u8], value: &[u8]| ([machine, RESET].concat(), value.to_vec());
+    for machine in saved {
+        let is_suspended = suspended.contains(machine);
+        let is_changed = changed.contains(machine);
+        if is_changed && !is_suspended {
+            plan.suspend.push(reset(machine, RESTORING));
+        }
+        // A backup that was taken during a restore has only a part of the history.
+        if (is_changed || is_suspended) && !incomplete.contains(machine) {
+            plan.resume.push(reset(machine, RESTORED));
+        }
+    }
 
     plan.written = keys.len();
     let mut keys: Vec<_> = keys.into_iter().collect();
@@ -248,6 +274,17 @@ fn plan_with(
         puts.push((key.to_vec(), value.to_vec()));
     }
     Ok(plan)
+}
+
+/// Removes the keys [`RESET`], which are no data, and returns the machines that they suspend.
+fn take_resets<'a>(keys: &mut Keys<'a>) -> BTreeSet<&'a [u8]> {
+    let mut suspended = BTreeSet::new();
+    keys.retain(|&key, &mut (_, value)| {
+        let machine = machine_of(key).filter(|&machine| key.strip_prefix(machine) == Some(RESET));
+        suspended.extend(machine.filter(|_| value == RESTORING));
+        machine.is_none()
+    });
+    suspended
 }
 
 /// The key prefix of the state machine to which a key belongs. Its name may contain slashes.

@@ -292,6 +292,8 @@ pub enum LeadershipError {
     Left,
     /// The local cluster server has exited, or the node has stopped.
     Ended,
+    /// The state machine is being restored from a backup. Nothing was changed.
+    Restoring,
 }
 
 impl LeadershipError {
@@ -316,6 +318,7 @@ impl LeadershipError {
             Self::NoProcess => Term::atom("noproc"),
             Self::AlreadyStarted { pid } => pair("already_started", Term::from(pid)),
             Self::Left => Term::atom("left"),
+            Self::Restoring => Term::atom("restoring"),
             Self::TooLong { .. }
             | Self::Node(_)
             | Self::Refused(_)
@@ -396,6 +399,10 @@ impl fmt::Display for LeadershipError {
                 write!(f, "already started on this node as {pid:?}; drain it first")
             }
             Self::Left => f.write_str("this node has left the cluster; start it again to rejoin"),
+            Self::Restoring => f.write_str(
+                "the state machine is being restored; try again later, or repeat the restore if \
+                 it was interrupted",
+            ),
             &Self::Processes { limit } => SpawnError::Limit(limit).fmt(f),
             Self::Ended => f.write_str("the local cluster server has exited; restart the cluster"),
         }
@@ -410,7 +417,7 @@ impl Failure for LeadershipError {
     fn is_retryable(&self) -> bool {
         matches!(
             self,
-            Self::NoQuorum | Self::NotFounded(_) | Self::Busy { .. }
+            Self::NoQuorum | Self::NotFounded(_) | Self::Busy { .. } | Self::Restoring
         )
     }
 

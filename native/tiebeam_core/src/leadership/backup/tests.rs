@@ -1,6 +1,6 @@
 use alloc::vec::Vec;
 
-use super::{ImportError, Plan, Put, plan, plan_overwrite};
+use super::{ImportError, Plan, Put, RESTORED, RESTORING, plan, plan_overwrite};
 use crate::hash::siphash;
 
 /// Writes a backup in format 1, independently of the encoder.
@@ -54,19 +54,43 @@ fn overwrite_replaces_only_the_keys_of_the_backup() {
 fn overwrite_replaces_a_whole_history() {
     let [first, second] = ["tiebeam/machine/a/b/c/x/1", "tiebeam/machine/a/b/c/x/2"];
     let (own, other) = ("tiebeam/machine/a/b/c/y/1", "tiebeam/machine/a/c/y/1");
-    let reset = put("tiebeam/machine/a/b/reset", &[131, 106]);
     let saved = backup(&[(7, first, b"1"), (8, second, b"2")]);
     let current = backup(&[(2, first, b"1"), (3, own, b"3"), (4, other, b"4")]);
     let planned = plan_overwrite(&saved, &current).unwrap();
     assert_eq!(planned.deleted, [first.as_bytes(), own.as_bytes()]);
     assert_eq!(planned.replaced, [b"tiebeam/machine/a/b/"]);
-    let ordered = [reset.clone(), put(first, b"1"), put(second, b"2")];
+    let ordered = [put(first, b"1"), put(second, b"2")];
     assert_eq!((planned.written, planned.ordered), (2, ordered.into()));
 
     let interrupted = backup(&[(5, "tiebeam/machine/a/b/reset", b""), (6, first, b"1")]);
     let planned = plan_overwrite(&saved, &interrupted).unwrap();
-    assert_eq!(planned.ordered, [reset, put(second, b"2")]);
+    assert_eq!(planned.ordered, [put(second, b"2")]);
     assert!(planned.replaced.is_empty());
+}
+
+#[test]
+fn machine_is_suspended_until_its_history_is_complete() {
+    let (command, reset) = ("tiebeam/machine/m/c/x/1", "tiebeam/machine/m/reset");
+    let (suspend, resume) = ([put(reset, RESTORING)], [put(reset, RESTORED)]);
+    let saved = backup(&[(7, command, b"1"), (6, reset, RESTORED)]);
+    let interrupted = backup(&[(3, command, b"1"), (2, reset, RESTORING)]);
+    for plan in [plan, plan_overwrite] {
+        let planned = plan(&saved, &backup(&[])).unwrap();
+        assert_eq!(planned.suspend, suspend);
+        assert_eq!(planned.ordered, [put(command, b"1")]);
+        assert_eq!(planned.resume, resume);
+
+        let repeated = plan(&saved, &interrupted).unwrap();
+        assert!(repeated.suspend.is_empty() && repeated.ordered.is_empty());
+        assert_eq!(repeated.resume, resume);
+
+        let partial = plan(&interrupted, &backup(&[])).unwrap();
+        assert_eq!(partial.suspend, suspend);
+        assert!(partial.resume.is_empty());
+
+        assert_eq!(plan(&saved, &saved), Ok(Plan::default()));
+        assert_eq!(plan(&backup(&[]), &interrupted), Ok(Plan::default()));
+    }
 }
 
 #[test]

@@ -75,6 +75,14 @@ impl<M: StateMachine> Batches<M> {
         }
     }
 
+    /// Rejects the queued commands.
+    pub(super) fn reject(&mut self, reason: &LeadershipError) {
+        self.waiting_bytes = 0;
+        for command in self.waiting.drain(..) {
+            command.caller.reply(Err(reason.clone()));
+        }
+    }
+
     /// Records that the replica has run callbacks since `started`.
     pub(super) fn measure(&mut self, started: Instant) {
         let now = Instant::now();

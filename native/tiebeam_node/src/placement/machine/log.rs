@@ -129,6 +129,11 @@ impl Record {
         })
     }
 
+    /// Whether this key says that a restore has written only a part of the history.
+    pub(super) fn is_restoring(prefix: &str, key: &[u8], value: &Term) -> bool {
+        Self::deleted(prefix, key).is_some() && value.is_atom("restoring")
+    }
+
     /// Reads the deletion of a key. Only `reset` matters, for which any change is the signal.
     pub(super) fn deleted(prefix: &str, key: &[u8]) -> Option<Self> {
         (key.strip_prefix(prefix.as_bytes())? == b"reset").then_some(Self::Reset)

@@ -68,6 +68,8 @@ pub(super) struct Replica<M: StateMachine> {
     next_query: u64,
     /// Whether the replica may lack commands acknowledged before this node restarted or yielded.
     fresh: bool,
+    /// Whether a restore is writing the keys. The replica then ignores them, and refuses requests.
+    restoring: bool,
     work: Jobs<JobResult>,
     point: Option<Point>,
     /// The last encoding of a state that has outgrown its snapshots, until the log has room again.
@@ -106,6 +108,7 @@ impl<M: StateMachine> Replica<M> {
             queries: HashMap::new(),
             next_query: 0,
             fresh: true,
+            restoring: false,
             work: runtime.jobs(),
             point: None,
             oversized: None,
@@ -193,12 +196,19 @@ impl<M: StateMachine> Replica<M> {
             // The node has emptied its copy, and has yet to catch up with another Raft group.
             self.fresh |= since <= self.log.revision;
             let mut records = Vec::new();
+            self.restoring = false;
             for entry in local.list(&self.prefix).await.map_err(to_reason)? {
                 if entry.revision <= since {
                     let value = entry.value_term();
                     let value = value.map_err(|error| Term::from(error.to_string()))?;
+                    self.restoring |= Record::is_restoring(&self.prefix, &entry.key, &value);
                     records.extend(self.parse(&entry.key, &value, entry.revision)?);
                 }
+            }
+            if self.restoring {
+                self.received.clear();
+                (self.point, self.takeover, self.oversized) = (None, None, None);
+                return Ok(changes);
             }
             let latest = latest(&records);
             let state = match &latest {
@@ -356,6 +366,9 @@ impl<M: StateMachine> Replica<M> {
         let records = std::mem::take(&mut self.received);
         if records.iter().any(|record| matches!(record, Record::Reset)) {
             return Ok(false);
+        }
+        if self.restoring {
+            return Ok(true);
         }
         let latest = latest(&records);
         let mut batches = Vec::new();
@@ -607,6 +620,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn reply(&self, query: Query<M>, result: Result<(), LeadershipError>) {
         let state = match (result, &self.state) {
+            (Ok(()), _) if self.restoring => Err(LeadershipError::Restoring),
             (Ok(()), Some(state)) => Ok(state),
             (Ok(()), None) => Err(LeadershipError::Ended),
             (Err(reason), _) => Err(reason),
@@ -660,6 +674,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn info(&self) -> Result<MachineInfo, LeadershipError> {
+        if self.restoring {
+            return Err(LeadershipError::Restoring);
+        }
         let state = self.state.as_ref().ok_or(LeadershipError::Ended)?;
         let bytes = state_bytes(state);
         let bytes = bytes.map_err(|_| LeadershipError::Refused("failed to encode the state"))?;
@@ -673,6 +690,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sends queued commands in batches, up to the in-flight limit.
     fn send(&mut self) {
+        if self.restoring {
+            return self.batches.reject(&LeadershipError::Restoring);
+        }
         let now = Instant::now();
         let label = self.initial.map(writer::batch_label).unwrap_or_default();
         while let Some(Outgoing { key, value, until }) = self.batches.next(now, &label) {

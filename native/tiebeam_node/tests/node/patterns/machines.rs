@@ -71,6 +71,35 @@ async fn running_replicas_follow_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replicas_refuse_requests_until_a_restore_is_complete() {
+    use tiebeam_node::{LeadershipError::Restoring, Term};
+
+    let fixture = Fixture::start().await;
+    let kv = fixture.clusters[0].kv().timeout(DEADLINE);
+    let running = counters(&fixture.clusters[0]);
+    let command = Count::Add("a".into(), 1);
+    running.command(&command).await.unwrap();
+    let backup = kv.export().await.unwrap();
+    // As an interrupted restore leaves it.
+    let (reset, value) = ("tiebeam/machine/counters/reset", Term::atom("restoring"));
+    kv.put_term(reset, &value).await.unwrap();
+    let machines = [running, counters(&fixture.clusters[1])];
+    let done = async |machine: &MachineHandle<Counters>, consistency| {
+        machine.query_with(consistency, |state| state.done).await
+    };
+    for machine in &machines {
+        for consistency in [Consistency::Linearizable, Consistency::Local] {
+            assert!(matches!(done(machine, consistency).await, Err(Restoring)));
+        }
+        assert!(matches!(machine.command(&command).await, Err(Restoring)));
+    }
+    kv.restore(&backup).await.unwrap();
+    for machine in &machines {
+        assert_eq!(done(machine, Consistency::Linearizable).await.unwrap(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replicas_converge_and_restart_from_snapshot() {
     let fixture = Fixture::start().await;
     let mut machines: Vec<_> = fixture.clusters.iter().map(counters).collect();

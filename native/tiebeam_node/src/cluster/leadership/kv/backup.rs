@@ -96,7 +96,8 @@ impl Kv {
     /// Running dynamic supervisors start the imported children.
     ///
     /// # Cancel safety
-    /// The import is not atomic. After an error or a dropped future it can be repeated.
+    /// The import is not atomic. After an error or a dropped future it can be repeated. Until it is
+    /// complete, its state machines fail with [`LeadershipError::Restoring`].
     pub async fn import(&self, backup: &[u8]) -> Result<usize, ImportError> {
         let imported = self.load(backup, backup::plan, Expect::Revision(0));
         Ok(imported.await?.written)
@@ -119,17 +120,28 @@ impl Kv {
         plan: fn(&[u8], &[u8]) -> Result<Plan, BackupError>,
         expect: Expect,
     ) -> Result<Restored, ImportError> {
-        let current = self.consistency(Consistency::Linearizable).export().await?;
-        let backup = backup.to_vec();
-        // Planning reads up to twice the size of a full store.
-        let plan = tokio::task::spawn_blocking(move || plan(&backup, &current));
-        let plan = plan.await.map_err(|_| LeadershipError::Ended)??;
+        let backup = Arc::<[u8]>::from(backup);
+        let make_plan = async || {
+            let current = self.consistency(Consistency::Linearizable).export().await?;
+            let backup = Arc::clone(&backup);
+            // Planning reads up to twice the size of a full store.
+            let plan = tokio::task::spawn_blocking(move || plan(&backup, &current));
+            Ok::<_, ImportError>(plan.await.map_err(|_| LeadershipError::Ended)??)
+        };
+        let replace = |(key, value)| self.clone().put_key(key, value, Expect::Anything);
+        let mut plan = make_plan().await?;
+        if expect == Expect::Anything && !plan.suspend.is_empty() {
+            run_all(plan.suspend, MAX_CONCURRENCY, replace).await?;
+            plan = make_plan().await?;
+        }
         let delete = |key| self.clone().delete_key(key);
         let put = |(key, value)| self.clone().put_key(key, value, expect.clone());
         let written = async {
+            run_all(plan.suspend, MAX_CONCURRENCY, replace).await?;
             run_all(plan.deleted, MAX_CONCURRENCY, delete).await?;
             run_all(plan.unordered, MAX_CONCURRENCY, put).await?;
-            run_all(plan.ordered, 1, put).await
+            run_all(plan.ordered, 1, put).await?;
+            run_all(plan.resume, MAX_CONCURRENCY, replace).await
         };
         let written = written.await;
         // A failed import may have written some children.
