@@ -334,6 +334,18 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
+  Writes a backup to a file that only its owner can read. An existing file is replaced once the
+  backup is complete. The options are those of `export/2`.
+
+      :ok = Tiebeam.KV.export_file(MyApp.Cluster, "/tmp/keys.backup")
+  """
+  @spec export_file(Tiebeam.name(), Path.t(), keyword) ::
+          :ok | {:error, Leader.error() | File.posix()}
+  def export_file(cluster, path, options \\ []) do
+    with {:ok, backup} <- export(cluster, options), do: Backup.write_private(path, backup)
+  end
+
+  @doc """
   Imports a backup from `export/2` or `tiebeam kv export`, and returns the number of keys
   written. Keys get new revisions. The option `:timeout` applies to each key.
 

@@ -21,6 +21,26 @@ defmodule Tiebeam.KV.Backup do
     end
   end
 
+  @doc "Atomically replaces a file with one that only its owner can read."
+  @spec write_private(Path.t(), binary) :: :ok | {:error, File.posix()}
+  def write_private(path, bytes) do
+    # OTP cannot create a file with a mode, and a later `chmod` does not affect whoever has already
+    # opened it. So the file is created in a private directory.
+    directory = "#{path}.#{Base.encode16(:crypto.strong_rand_bytes(8))}.partial"
+    partial = Path.join(directory, "backup")
+
+    with :ok <- File.mkdir(directory) do
+      result =
+        with :ok <- File.chmod(directory, 0o700),
+             :ok <- File.write(partial, bytes, [:exclusive, :sync]),
+             :ok <- File.chmod(partial, 0o600),
+             do: File.rename(partial, path)
+
+      _removed = File.rm_rf(directory)
+      result
+    end
+  end
+
   @doc "Writes the keys of a backup, each within `timeout`."
   @spec restore(Tiebeam.name(), binary, overwrite? :: boolean, timeout :: non_neg_integer) ::
           {:ok, Tiebeam.KV.restored()} | {:error, Tiebeam.KV.import_error()}

@@ -218,8 +218,8 @@ pub(crate) struct NodeArguments {
     /// Capabilities to announce, as with `Tiebeam.Capabilities`.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     capability: Vec<String>,
-    /// Serve a status page, /status (JSON), /metrics (Prometheus) and the checks over HTTP,
-    /// without authentication. Port 0 picks a free port.
+    /// Serve /metrics (Prometheus) and the checks over HTTP, without authentication. Loopback peers
+    /// also get a status page and /status (JSON). Port 0 picks a free port.
     #[cfg(feature = "networking")]
     #[arg(long, value_name = "IP:PORT", value_parser = NonEmptyStringValueParser::new())]
     http: Option<String>,
@@ -228,6 +228,11 @@ pub(crate) struct NodeArguments {
     #[cfg(feature = "networking")]
     #[arg(long, value_name = "NAME,...")]
     http_host: Vec<String>,
+    /// Serve the status page to all peers. It shows the names of processes and locks, and the exit
+    /// reasons of children.
+    #[cfg(feature = "networking")]
+    #[arg(long)]
+    http_remote_status: bool,
     /// Print a JSON object instead of `ready ...`.
     #[arg(long)]
     pub(crate) json: bool,

@@ -44,9 +44,10 @@ pub use running::Application;
 pub use settings::Settings;
 pub use signal::{ShutdownSignal, shutdown_signal};
 
-/// The rules for variables that the CLI shares. Not part of the API.
+/// What the CLI shares with this crate. Not part of the API.
 #[doc(hidden)]
 pub mod cli {
     pub use crate::application::variables::{flag, is_empty, trim, trim_path};
     pub use crate::application::warnings::warn_of_unknown_variables;
+    pub use crate::util::private_file::write_private;
 }

@@ -12,6 +12,7 @@ pub(crate) mod loopback;
 pub(crate) mod panic;
 pub(crate) mod paused_clock;
 pub(crate) mod pending_sockets;
+pub(crate) mod private_file;
 pub(crate) mod publisher;
 pub(crate) mod resolver;
 pub(crate) mod stream;

@@ -65,6 +65,19 @@ defmodule Tiebeam.KV.BackupTest do
   end
 
   @tag :tmp_dir
+  test "an exported file is private", %{tmp_dir: directory} do
+    node = start_beam()
+    file = Path.join(directory, "backup")
+    File.write!(file, "public")
+    {:ok, _revision} = call(node, KV, :put, [@cluster, "key", :secret])
+    assert call(node, KV, :export_file, [@cluster, file]) == :ok
+    assert Bitwise.band(File.stat!(file).mode, 0o777) == 0o600
+    assert call(node, KV, :export, [@cluster]) == File.read(file)
+    assert call(node, KV, :export_file, [@cluster, Path.join(file, "a")]) == {:error, :enotdir}
+    assert File.ls!(directory) == ["backup"]
+  end
+
+  @tag :tmp_dir
   test "a restore replaces keys and running state machines", %{tmp_dir: directory} do
     file = Path.join(directory, "backup")
     node = start_beam()

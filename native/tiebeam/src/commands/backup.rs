@@ -1,11 +1,11 @@
 //! `tiebeam kv export` and `import`: backups of the keys, through any member.
 
-use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use tiebeam_node::application::cli::write_private;
 use tiebeam_node::{BackupError, Term};
 
 use crate::arguments::{KvArguments, seconds};
@@ -159,22 +159,7 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => match path.read_link() {
             Ok(target) => write(&path.with_file_name(target), bytes),
-            Err(_) => replace(path, bytes),
+            Err(_) => write_private(path, bytes),
         },
     }
-}
-
-/// Atomically replaces the file with one that only its owner can read.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut partial = path.as_os_str().to_owned();
-    partial.push(format!(".{}.partial", std::process::id()));
-    let mut options = File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create_new(true).open(&partial)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    drop(file);
-    written
-        .and_then(|()| std::fs::rename(&partial, path))
-        .inspect_err(|_| drop(std::fs::remove_file(&partial)))
 }

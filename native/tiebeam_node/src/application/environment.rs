@@ -49,6 +49,8 @@ impl Settings {
             http: variables.read("HTTP", http_address)?,
             #[cfg(feature = "http")]
             http_hosts: variables.list("HTTP_HOST", str::parse)?,
+            #[cfg(feature = "http")]
+            http_remote_status: variables.is_on("HTTP_REMOTE_STATUS")?,
             capabilities: variables.labels("CAPABILITY"),
             drain_timeout: variables.drain_timeout()?,
             starting: false,

@@ -51,6 +51,9 @@ pub struct Settings {
     /// Additional host names for the status page. Requires the feature `http`.
     #[cfg(feature = "http")]
     pub http_hosts: Vec<String>,
+    /// Whether the status page is served beyond loopback. Requires the feature `http`.
+    #[cfg(feature = "http")]
+    pub http_remote_status: bool,
     /// [Capabilities](crate::Capabilities) to announce.
     pub capabilities: Vec<String>,
     /// Maximum wait for running calls at shutdown. Defaults to ten seconds. Zero skips the drain.
@@ -146,7 +149,8 @@ impl Settings {
         let server = Server::bind(address).await;
         let server = server.map_err(ApplicationError::Http)?;
         info!("serving http://{}/", server.address());
-        Ok(Some(server.allow_hosts(&self.http_hosts)))
+        let server = server.allow_hosts(&self.http_hosts);
+        Ok(Some(server.allow_remote_status(self.http_remote_status)))
     }
 
     pub(crate) async fn announce(

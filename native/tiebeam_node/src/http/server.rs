@@ -11,7 +11,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
 use axum::http::{StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -30,15 +30,18 @@ const MAX_CONNECTIONS: usize = 64;
 const NO_SOCKET: Duration = Duration::from_millis(100);
 
 /// Serves [`Endpoints`] on a port of their own, as `tiebeam node --http` does.
+///
+/// Any peer gets the probes and the metrics. The status page and its data go to loopback peers only.
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
     address: SocketAddr,
     hosts: Vec<String>,
+    remote_status: bool,
 }
 
 impl Server {
-    /// Binds the address, which is the only access control. Port 0 picks a free port.
+    /// Binds the address. Port 0 picks a free port.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await.map_err(|error| {
             let message = format!("failed to listen for HTTP on {address}: {error}");
@@ -48,6 +51,7 @@ impl Server {
             address: listener.local_addr()?,
             listener,
             hosts: Vec::new(),
+            remote_status: false,
         })
     }
 
@@ -64,21 +68,39 @@ impl Server {
         self
     }
 
-    /// Serves until the future is dropped.
-    pub async fn serve(mut self, endpoints: Endpoints) -> Infallible {
+    /// Sets whether all peers get the status page and its data, without authentication. They show
+    /// the names of processes and locks, and the exit reasons of children. Defaults to `false`.
+    #[must_use]
+    pub fn allow_remote_status(mut self, allow: bool) -> Self {
+        self.remote_status = allow;
+        self
+    }
+
+    /// Returns a function that selects the routes for a peer.
+    fn routers(&self, endpoints: &Endpoints) -> impl Fn(IpAddr) -> Router + use<> {
         let name = endpoints.node.name().as_str();
-        self.hosts
-            .extend(name.split_once('@').map(|(_, host)| host.to_owned()));
-        let router: Router = page::routes(&endpoints)
-            .route_layer(from_fn_with_state(Arc::from(self.hosts), known))
-            // No host check: these responses contain no names, and monitors use any host name.
-            .merge(endpoints.probes());
-        let service = TowerToHyperService::new(router);
+        let own_host = name.split_once('@').map(|(_, host)| host.to_owned());
+        let hosts: Arc<[String]> = self.hosts.iter().cloned().chain(own_host).collect();
+        let page = || page::routes(endpoints);
+        let open = page().route_layer(from_fn_with_state(hosts, known));
+        let closed = page().route_layer(from_fn(forbidden));
+        // No host check: these responses contain no names, and monitors use any host name.
+        let [open, closed] = [open, closed].map(|page| page.merge(endpoints.probes()));
+        let remote_status = self.remote_status;
+        move |peer| match remote_status || peer.to_canonical().is_loopback() {
+            true => open.clone(),
+            false => closed.clone(),
+        }
+    }
+
+    /// Serves until the future is dropped.
+    pub async fn serve(self, endpoints: Endpoints) -> Infallible {
+        let router_for = self.routers(&endpoints);
         let mut connections = JoinSet::new();
         let mut oldest = VecDeque::new();
         loop {
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => TokioIo::new(stream),
+            let (stream, peer) = match self.listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     debug!("failed to accept an HTTP connection: {error}");
                     tokio::time::sleep(NO_SOCKET).await;
@@ -94,17 +116,25 @@ impl Server {
                 // An aborted task keeps its socket until the runtime next schedules it.
                 connections.join_next().await;
             }
+            let service = TowerToHyperService::new(router_for(peer.ip()));
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 // Probes such as `nc -N` close their side before they read the response.
                 .half_close(true)
-                .serve_connection(stream, service.clone());
+                .serve_connection(TokioIo::new(stream), service);
             oldest.push_back(connections.spawn(async move {
                 // An error means that the client disconnected or never sent a request.
                 let _result = connection.await;
             }));
         }
     }
+}
+
+async fn forbidden(_request: Request, _next: Next) -> Response {
+    let reason = "the status page is only served to loopback peers; forward the port, or start the \
+                  node with --http-remote-status or TIEBEAM_HTTP_REMOTE_STATUS=true (in Rust: \
+                  Server::allow_remote_status)\n";
+    (StatusCode::FORBIDDEN, reason).into_response()
 }
 
 /// Rejects requests for unknown host names, to prevent DNS rebinding: another site could point its
@@ -144,7 +174,40 @@ fn refusal() -> Response {
 
 #[cfg(test)]
 mod tests {
+    use hyper::service::Service as _;
+
     use super::*;
+    use crate::node::Node;
+    use crate::setup::{Config, Cookie, EpmdMode};
+
+    #[tokio::test]
+    async fn status_goes_to_loopback_peers_only() {
+        let config = Config::new("a@127.0.0.1", Cookie::new("secret")).epmd(EpmdMode::None, 0);
+        let endpoints = Endpoints::for_node(&Node::start(config).await.unwrap());
+        let status = async |remote, peer: &str, path: &str| {
+            let server = Server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+            let router =
+                server.allow_remote_status(remote).routers(&endpoints)(peer.parse().unwrap());
+            let request = Request::get(path).body(axum::body::Body::empty()).unwrap();
+            TowerToHyperService::new(router)
+                .call(request)
+                .await
+                .unwrap()
+                .status()
+        };
+        for path in ["/", "/index.html", "/status", "/names"] {
+            for peer in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
+                assert_eq!(status(false, peer, path).await, StatusCode::OK);
+            }
+            for peer in ["192.0.2.1", "2001:db8::1", "::ffff:192.0.2.1"] {
+                assert_eq!(status(false, peer, path).await, StatusCode::FORBIDDEN);
+                assert_eq!(status(true, peer, path).await, StatusCode::OK);
+            }
+        }
+        for path in ["/serving", "/health", "/ready", "/metrics"] {
+            assert_eq!(status(false, "192.0.2.1", path).await, StatusCode::OK);
+        }
+    }
 
     #[test]
     fn host_check_accepts_node_names() {

@@ -60,7 +60,13 @@ async fn running_replicas_follow_a_restore() {
         add(commands).await;
         let is_saved = async || total < 20 || machines[0].info().await.unwrap().snapshot.is_some();
         tiebeam_node::testing::eventually("the snapshot", is_saved).await;
-        let backup = kv.export().await.unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
+        std::fs::write(&file, "public").unwrap();
+        kv.export_file(&file).await.unwrap();
+        let mode = std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap());
+        assert_eq!(mode & 0o777, 0o600);
+        let backup = std::fs::read(&file).unwrap();
         add(2).await;
         assert!(!kv.restore(&backup).await.unwrap().replaced.is_empty());
         for machine in &machines {

@@ -1,5 +1,7 @@
 //! Exports and imports the keys. The format and the rules are in [`backup`].
 
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tiebeam_core::leadership::backup::{self, Plan};
@@ -12,6 +14,7 @@ use tokio::task::JoinSet;
 use super::{Consistency, Kv};
 use crate::cluster::leadership::{LeadershipError, granted};
 use crate::cluster::membership::handle::{DriverRequest, Requester};
+use crate::util::private_file::write_private;
 use crate::util::time::core_duration;
 
 pub use tiebeam_core::leadership::backup::ImportError as BackupError;
@@ -87,6 +90,20 @@ impl Kv {
         granted(reply)?;
         let backup = backup.ok_or(LeadershipError::NoQuorum)?;
         Ok(Arc::unwrap_or_clone(backup))
+    }
+
+    /// Writes [a backup](Kv::export) to a file that only its owner can read. An existing file is
+    /// replaced once the backup is complete.
+    ///
+    /// # Errors
+    /// A [`LeadershipError`] is wrapped as [`io::ErrorKind::Other`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the file may still be written, but never in part.
+    pub async fn export_file(&self, path: impl Into<PathBuf>) -> io::Result<()> {
+        let path = path.into();
+        let backup = self.export().await.map_err(io::Error::other)?;
+        tokio::task::spawn_blocking(move || write_private(&path, &backup)).await?
     }
 
     /// Imports a backup from [`Kv::export`] or `tiebeam kv export`, and returns the number of keys
