@@ -62,7 +62,7 @@ defmodule Tiebeam.Options do
       {:string, "default",
        "The cluster identity, which must be the same on all its nodes. Nodes with different " <>
          "identities reject each other, even when connected, so two deployments stay apart if " <>
-         "they share a cookie and reuse each other's addresses. `:cluster` is an alias."},
+         "they share a cookie and reuse each other's addresses."},
     join:
       {:nodes, [],
        "Seed nodes, retried until they are reached. Nodes that are connected by other means " <>
@@ -210,7 +210,7 @@ defmodule Tiebeam.Options do
   @doc "Validates the options and applies the defaults. Raises a descriptive `ArgumentError`."
   @spec validate!(keyword) :: t
   def validate!(options) do
-    options = options |> resolve_alias!() |> validate!(@schema, "")
+    options = validate!(options, @schema, "")
     # The core calls the identity `cluster`.
     options = options |> rename_keys(cluster_id: :cluster) |> apply_profile() |> split_range()
     options = Map.update!(options, :witness, &Witness.Caller.new!/1)
@@ -353,12 +353,6 @@ defmodule Tiebeam.Options do
   defp rename_keys(map, names),
     do: Map.new(map, fn {key, value} -> {names[key] || key, value} end)
 
-  defp resolve_alias!(options) do
-    if Keyword.keyword?(options),
-      do: Arguments.resolve_alias!(options, :cluster, :cluster_id),
-      else: options
-  end
-
   defp validate!(options, schema, path) do
     unless Keyword.keyword?(options) do
       raise ArgumentError,
@@ -375,8 +369,18 @@ defmodule Tiebeam.Options do
         known = schema |> Keyword.keys() |> Enum.map_join(", ", &inspect/1)
 
         raise ArgumentError,
-              "unknown or repeated option #{path <> inspect(key)}; the options are #{known}"
+              "unknown or repeated option #{path <> inspect(key)}#{suggestion(key, schema)}; " <>
+                "the options are #{known}"
     end
+  end
+
+  defp suggestion(key, schema) do
+    similarity = &String.jaro_distance(Atom.to_string(&1), Atom.to_string(key))
+    nearest = schema |> Keyword.keys() |> Enum.max_by(similarity)
+
+    if nearest != key and similarity.(nearest) >= 0.85,
+      do: " (did you mean #{inspect(nearest)}?)",
+      else: ""
   end
 
   defp value!(options, path, key, type, default) do

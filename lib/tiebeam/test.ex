@@ -316,27 +316,10 @@ defmodule Tiebeam.Test do
   defp rust_args(%{args: args} = options, name, cookie) when is_function(args, 1),
     do: args.(%{node: name, cookie: cookie, join: names(options.join)})
 
-  defp rust_args(options, name, cookie) do
+  # Arguments are visible to all local users, so the cookie is only in the environment.
+  defp rust_args(options, name, _cookie) do
     ["node", "--name", "#{name}", "--epmd", "client"] ++
-      cookie_args(options, cookie) ++
       Enum.flat_map(names(options.join), &["--join", "#{&1}"]) ++ options.args
-  end
-
-  # The first release's CLI reads no environment variables. Arguments are visible to all local
-  # users, so the cookie is passed in a file.
-  defp cookie_args(%{args: args, env: env}, cookie) do
-    if is_map_key(env, "TIEBEAM_COOKIE") or Enum.any?(args, &String.starts_with?(&1, "--cookie")) do
-      []
-    else
-      path =
-        Path.join(System.tmp_dir!(), "tiebeam_#{Base.encode16(:crypto.strong_rand_bytes(8))}")
-
-      ExUnit.Callbacks.on_exit(fn -> File.rm(path) end)
-      File.write!(path, "", [:exclusive])
-      File.chmod!(path, 0o600)
-      File.write!(path, "#{cookie}")
-      ["--cookie-file", path]
-    end
   end
 
   @doc """
@@ -379,7 +362,7 @@ defmodule Tiebeam.Test do
 
           :rust ->
             shared = rust_settings(settings)
-            flags = Enum.flat_map(shared, fn {key, value} -> ["--#{key}", "#{value}"] end)
+            flags = Enum.flat_map(shared, fn {key, value} -> [flag(key), "#{value}"] end)
             args = cluster[:rust_args] || []
 
             start_rust_node(
@@ -400,18 +383,18 @@ defmodule Tiebeam.Test do
 
   defp cluster_options(options, names) do
     options
-    |> Tiebeam.Arguments.resolve_alias!(:cluster, :cluster_id)
     |> Keyword.put_new(:profile, :fast)
     |> Keyword.put_new(:join, names)
     |> Keyword.replace_lazy(:join, &names/1)
     |> Keyword.replace_lazy(:voters, &if(&1 == :all, do: names, else: names(&1)))
   end
 
-  # Every version of the CLI accepts `cluster`, the former name of `cluster_id`.
+  defp flag(key), do: String.replace("--#{key}", "_", "-")
+
   defp rust_settings(settings) do
     [
       profile: settings[:profile],
-      cluster: settings[:cluster_id],
+      cluster_id: settings[:cluster_id],
       expect: settings[:expect] && inspect(settings[:expect]),
       voters: Enum.join(settings[:voters] || [], ",")
     ]

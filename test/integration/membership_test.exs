@@ -185,7 +185,7 @@ defmodule Integration.MembershipTest do
 
   test "different clusters reject each other" do
     a = BeamMember.start(Net.name("a"))
-    b = BeamMember.start(Net.name("b"), cluster: "blue")
+    b = BeamMember.start(Net.name("b"), cluster_id: "blue")
     connect(a, b)
 
     eventually(fn -> {:refused, b.node, "blue"} in BeamMember.events(a) end)

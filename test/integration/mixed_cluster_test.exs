@@ -144,7 +144,7 @@ if :rust in Support.Target.kinds() do
 
     test "a Rust node from another cluster is rejected" do
       beam = BeamMember.start(Net.name("b"))
-      rust = RustMember.start(Net.name("r"), join: [beam.node], cluster: "blue")
+      rust = RustMember.start(Net.name("r"), join: [beam.node], cluster_id: "blue")
       eventually(fn -> {:refused, rust.node, "blue"} in BeamMember.events(beam) end)
       assert BeamMember.alive(beam) == [beam.node]
       assert RustMember.alive(rust) == [rust.node]

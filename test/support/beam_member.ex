@@ -15,7 +15,7 @@ defmodule Support.BeamMember do
   @timing [probe_interval: 250, probe_timeout: 100, gossip_interval: 50] ++
             [reconnect_min: 100, reconnect_max: 500, sync_interval: 500]
 
-  @cluster_options [:join, :discovery, :cluster, :profile, :timing, :evict, :metadata] ++
+  @cluster_options [:join, :discovery, :cluster_id, :profile, :timing, :evict, :metadata] ++
                      [
                        :voters,
                        :expect,

@@ -4,14 +4,14 @@ defmodule Support.RustMember do
   alias Tiebeam.Member
 
   @doc """
-  Starts a node and waits until it is ready. Options: `:join` (a list of nodes), `:cluster`,
+  Starts a node and waits until it is ready. Options: `:join` (a list of nodes), `:cluster_id`,
   `:args`, `:wrapper` (a wrapper command with arguments), `:program` (an alternative executable).
   """
   def start(node, opts \\ []) do
     args =
       ["node", "--name", to_string(node), "--cookie", Net.cookie(), "--epmd", "client"] ++
         Enum.flat_map(opts[:join] || [], &["--join", to_string(&1)]) ++
-        if(opts[:cluster], do: ["--cluster", opts[:cluster]], else: []) ++ (opts[:args] || [])
+        if(opts[:cluster_id], do: ["--cluster-id", opts[:cluster_id]], else: []) ++ (opts[:args] || [])
 
     [command | args] = (opts[:wrapper] || []) ++ [opts[:program] || RustPeer.program() | args]
 

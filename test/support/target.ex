@@ -31,7 +31,7 @@ defmodule Support.Target do
 
   Options: `:node`, or `:prefix` for a new name (default `"u"`, which sorts after the test node),
   `:cookie`, `:net_ticktime`, `:hidden`, `:env` (a map), `:args` (extra arguments for this kind),
-  `:cluster` (whether the node is a member; `TIEBEAM_CLUSTER=on` sets the default), and for a Rust
+  `:cluster` (whether the node is a member; `CONFORMANCE_CLUSTER=on` sets the default), and for a Rust
   node `:epmd` (default `"client"`).
   """
   def start(kind, opts \\ []) do
@@ -55,7 +55,7 @@ defmodule Support.Target do
   @doc "Starts U without waiting until it is ready."
   def start_unready(kind, opts \\ []) do
     node = opts[:node] || Net.name(opts[:prefix] || "u")
-    cluster = System.get_env("TIEBEAM_CLUSTER") == "on"
+    cluster = System.get_env("CONFORMANCE_CLUSTER") == "on"
     opts = opts |> Keyword.put(:release, Releases.of(kind)) |> Keyword.put_new(:cluster, cluster)
     %__MODULE__{kind: kind, node: node, process: program(kind).start_fixture(node, opts)}
   end

@@ -1,54 +1,16 @@
-# Options that have a standard name, and their former name as an alias.
+# The options `:cluster_id` and `:consistency`.
 defmodule Tiebeam.AliasesTest do
   use Support.NodeCase
 
-  alias Tiebeam.{DynamicSupervisor, KV, Options, Singleton}
+  alias Tiebeam.{DynamicSupervisor, KV, Singleton}
 
   @cluster __MODULE__.Cluster
 
-  describe ":cluster_id" do
-    test "reaches the core under either name" do
-      for identity <- [
-            [cluster_id: "blue"],
-            [cluster: "blue"],
-            [cluster_id: "blue", cluster: "blue"],
-            [cluster_id: nil, cluster: "blue"],
-            [cluster_id: "blue", cluster: nil]
-          ] do
-        options = Options.validate!([name: @cluster] ++ identity)
-        assert Options.settings(options).cluster == "blue"
-      end
-    end
-
-    test "rejects conflicting values" do
-      message =
-        ~s(conflicting options cluster_id: "blue" and cluster: "green"; ) <>
-          ":cluster is an alias of :cluster_id, so remove it"
-
-      assert_raise ArgumentError, message, fn ->
-        Tiebeam.start_link(name: @cluster, cluster_id: "blue", cluster: "green")
-      end
-    end
-
-    for key <- [:cluster_id, :cluster] do
-      test "as #{key}: applies to the BEAM and Rust nodes of a test cluster" do
-        options = [{unquote(key), "blue"}]
-        program = Support.RustPeer.program()
-
-        [beam, _rust] =
-          nodes =
-          Tiebeam.Test.start_cluster([:beam, :rust],
-            name: @cluster,
-            options: options,
-            program: program
-          )
-
-        Tiebeam.Test.assert_members(@cluster, nodes, on: [beam])
-
-        assert %{cluster: "blue"} =
-                 Tiebeam.Test.call(beam, Tiebeam.Supervisor, :options, [@cluster])
-      end
-    end
+  test ":cluster_id applies to the BEAM and Rust nodes of a test cluster" do
+    options = [name: @cluster, options: [cluster_id: "blue"], program: Support.RustPeer.program()]
+    [beam, _rust] = nodes = Tiebeam.Test.start_cluster([:beam, :rust], options)
+    Tiebeam.Test.assert_members(@cluster, nodes, on: [beam])
+    assert %{cluster: "blue"} = Tiebeam.Test.call(beam, Tiebeam.Supervisor, :options, [@cluster])
   end
 
   describe ":consistency" do

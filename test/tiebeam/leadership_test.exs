@@ -584,7 +584,7 @@ defmodule Tiebeam.LeadershipTest do
 
       assert refused.(name: Another.Cluster, process: :another) =~ "in use"
       stop_supervised!({Tiebeam, @cluster})
-      assert refused.(name: @cluster, cluster: "other") =~ "belongs to"
+      assert refused.(name: @cluster, cluster_id: "other") =~ "belongs to"
       File.write!(Path.join(directory, "leadership.redb"), "garbage")
       assert refused.(name: @cluster) =~ "damaged"
     end

@@ -39,14 +39,16 @@ defmodule Tiebeam.OptionsTest do
       {[], "the option :name is required"},
       {[name: true], "expected the option :name to be an atom, got: true"},
       {[name: "a"], ~s(expected the option :name to be an atom, got: "a")},
-      {[name: A, cluster: :blue], "expected the option :cluster_id to be a string, got: :blue"},
+      {[name: A, cluster: "blue"], ~r/option :cluster \(did you mean :cluster_id\?\)/},
+      {[name: A, cluster_id: :blue],
+       "expected the option :cluster_id to be a string, got: :blue"},
       {[name: A, join: :b@h],
        "expected the option :join to be a list of node names, or a string such as \"a@host, b@host\", got: :b@h"},
       {[name: A, timing: [reconnect_max: 0]],
        "expected the option :timing :reconnect_max to be a positive number of milliseconds, got: 0"},
       {[name: A, timing: 5], "expected :timing options to be a keyword list, got: 5"},
       {[name: A, names: B],
-       "unknown or repeated option :names; the options are " <>
+       "unknown or repeated option :names (did you mean :name?); the options are " <>
          ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :down_node_timeout, :ready_when_alone, " <>
          ":replace_after, :data_dir, " <>
@@ -89,7 +91,7 @@ defmodule Tiebeam.OptionsTest do
 
   test "the core's validation errors are raised" do
     assert_raise ArgumentError, "the cluster ID must have 1 to 255 bytes, got 256", fn ->
-      Options.validate!(name: A, cluster: String.duplicate("x", 256))
+      Options.validate!(name: A, cluster_id: String.duplicate("x", 256))
     end
 
     assert_raise ArgumentError, ~r/:join: "seed" is not of the form name@host/, fn ->

@@ -10,7 +10,7 @@ defmodule Tiebeam.OutboxTest do
   @cluster BeamMember.cluster()
 
   setup do
-    start_supervised!({Tiebeam, name: @cluster, cluster: "outbox", timing: [reconnect_min: 100]})
+    start_supervised!({Tiebeam, name: @cluster, cluster_id: "outbox", timing: [reconnect_min: 100]})
     :persistent_term.erase(InboxReceiver)
     %{outbox: start_supervised!({Outbox, cluster: @cluster})}
   end
@@ -48,7 +48,7 @@ defmodule Tiebeam.OutboxTest do
   end
 
   test "each receiver handles a message once despite lost replies" do
-    peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "outbox")
+    peer = BeamMember.start(Net.name("b"), join: [node()], cluster_id: "outbox")
     :ok = Beam.on(peer, InboxReceiver, :start, [@cluster, "there", "tills"])
     start_local("here", "tills")
     eventually(fn -> Registry.whereis(@cluster, "there") != nil end)
@@ -119,7 +119,7 @@ defmodule Tiebeam.OutboxTest do
   end
 
   test "a Rust outbox and inbox interoperate with BEAM" do
-    rust = RustMember.start(Net.name("r"), join: [node()], cluster: "outbox", args: ["--fixture"])
+    rust = RustMember.start(Net.name("r"), join: [node()], cluster_id: "outbox", args: ["--fixture"])
     :ok = Outbox.send(@cluster, "there", {:ask, 7})
     eventually(fn -> Tiebeam.member(@cluster, rust.node) != nil end)
     receiver = :erpc.call(rust.node, :fixture, :till, ["there"])

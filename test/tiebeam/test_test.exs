@@ -122,16 +122,7 @@ defmodule Tiebeam.TestTest do
     kill_node(rust)
     assert_members(Kit, [a], seen(a))
 
-    # The first release's CLI reads no environment variables.
-    released = Path.join(Support.Scratch.dir(), "tiebeam")
-
-    File.write!(
-      released,
-      "#!/bin/sh\nunset TIEBEAM_COOKIE\nexec '#{RustPeer.program()}' \"$@\"\n"
-    )
-
-    File.chmod!(released, 0o755)
-    restarted = start_rust_node(name: rust.node, program: released, join: [a])
+    restarted = start_rust_node(name: rust.node, program: RustPeer.program(), join: [a])
     assert_members(Kit, [a, restarted], seen([a, restarted]))
     stop_node(restarted)
 

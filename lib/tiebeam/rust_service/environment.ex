@@ -88,17 +88,13 @@ defmodule Tiebeam.RustService.Environment do
     voters = if cluster.expect > 0, do: [node()], else: cluster.voters
 
     [
-      CLUSTER: verbatim(cluster.cluster),
+      CLUSTER_ID: "verbatim:" <> cluster.cluster,
       PROCESS: cluster.process,
       PROFILE: cluster.profile,
       EVICT: cluster.evict,
       VOTERS: Enum.join(voters, ",")
     ]
   end
-
-  # The service would refuse such an ID. Older executables take the prefix literally, so other IDs
-  # do not get it.
-  defp verbatim(id), do: if(id =~ ~r/\A[\s"']|[\s"']\z/, do: "verbatim:" <> id, else: id)
 
   defp limits(options),
     do: [

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use tiebeam_node::Cookie;
 use tiebeam_node::application::cli::trim_path;
@@ -53,8 +54,20 @@ impl Arguments {
         let read = command
             .try_get_matches_from_mut(&line.words)
             .and_then(|matches| Self::from_arg_matches(&matches));
-        read.unwrap_or_else(|error| line.explain(error).format(&mut command).exit())
+        read.unwrap_or_else(|error| correct_tip(line.explain(error)).format(&mut command).exit())
     }
+}
+
+/// For `--cluster`, `clap` would suggest `--no-cluster`, which means the opposite.
+fn correct_tip(mut error: clap::Error) -> clap::Error {
+    let text = |text: &str| ContextValue::String(text.to_owned());
+    if error.get(ContextKind::InvalidArg) == Some(&text("--cluster"))
+        && error.get(ContextKind::SuggestedArg) == Some(&text("--no-cluster"))
+    {
+        error.insert(ContextKind::SuggestedArg, text("--cluster-id"));
+        error.insert(ContextKind::Usage, ContextValue::None);
+    }
+    error
 }
 
 #[derive(Debug, Subcommand)]
@@ -159,10 +172,6 @@ pub(crate) struct NodeArguments {
     /// Cluster ID (default: default). Nodes with different IDs reject each other.
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
-    /// An alias of --cluster-id.
-    // An argument of its own, so that it keeps its variable.
-    #[arg(long, value_name = "ID")]
-    cluster: Option<String>,
     /// Voters of the Raft group, which provides the leader, keys, locks and strong names. Must be
     /// the same on all members, including learners. Without --voters or --expect, the node does not
     /// join the Raft group.
@@ -203,7 +212,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.
-    #[arg(long, conflicts_with_all = ["cluster_id", "cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "down_node_timeout", "ready_when_alone", "replace_after", "session_ttl", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["cluster_id", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "down_node_timeout", "ready_when_alone", "replace_after", "session_ttl", "data_dir"])]
     no_cluster: bool,
     /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]

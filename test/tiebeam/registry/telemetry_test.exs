@@ -14,7 +14,7 @@ defmodule Tiebeam.Registry.TelemetryTest do
     Support.Telemetry.start()
 
     start_supervised!(
-      {Tiebeam, name: @cluster, cluster: "telemetry", timing: [reconnect_min: 100]}
+      {Tiebeam, name: @cluster, cluster_id: "telemetry", timing: [reconnect_min: 100]}
     )
 
     :ok
@@ -42,7 +42,7 @@ defmodule Tiebeam.Registry.TelemetryTest do
     :ok = Group.leave(@cluster, :g, self())
     receive_count(:left, 1)
 
-    peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "telemetry")
+    peer = BeamMember.start(Net.name("b"), join: [node()], cluster_id: "telemetry")
     eventually(fn -> Beam.on(peer, Registry, :count, [@cluster]) == 19 end)
     Beam.on(peer, Names, :register, [@cluster, [:a, :b, :c]])
     receive_count(:registered, 3)
@@ -55,7 +55,7 @@ defmodule Tiebeam.Registry.TelemetryTest do
   end
 
   test "a purge in several batches emits one event" do
-    peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "telemetry")
+    peer = BeamMember.start(Net.name("b"), join: [node()], cluster_id: "telemetry")
     Beam.on(peer, Names, :register, [@cluster, Enum.to_list(1..2_500)])
     eventually(fn -> Registry.count(@cluster) == 2_500 end, @timeout)
     BeamMember.kill(peer)
@@ -65,7 +65,7 @@ defmodule Tiebeam.Registry.TelemetryTest do
   end
 
   test "a name conflict emits an event" do
-    peer = BeamMember.start(Net.name("b"), cluster: "telemetry")
+    peer = BeamMember.start(Net.name("b"), cluster_id: "telemetry")
     [{_, older, :ok}] = Beam.on(peer, Names, :register, [@cluster, [:disputed]])
 
     # Allow for clock skew, which arises if a node is preempted while reading its clocks.

@@ -16,6 +16,8 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let cookie = arguments.cookie.read()?;
     let mut values = arguments.network.values;
     values.add_variable("discovery");
+    // Only so that it is refused.
+    values.add_variable("cluster");
     let mut settings = values.settings(&arguments.name, &cookie)?;
     #[cfg(feature = "networking")]
     settings

@@ -71,21 +71,14 @@ fn flags_override_environment() {
 }
 
 #[test]
-fn cluster_id_accepts_its_alias() {
+fn cluster_id_has_one_name() {
     let host = Host::new();
-    let _a = host.node("a@127.0.0.1", &["--cluster-id", "blue"]);
-    let node = ["node", "--cookie", "secret", "--join", "a@127.0.0.1"];
-    let b = [("TIEBEAM_NAME", "b@127.0.0.1"), ("TIEBEAM_CLUSTER", "blue")];
-    let _b = Running::start(command(&host, &node, &b));
-    let both = [("a@127.0.0.1", "alive"), ("b@127.0.0.1", "alive")];
-    await_members(&host, "a@127.0.0.1", &both);
-
-    let c = [
-        ("TIEBEAM_NAME", "c@127.0.0.1"),
-        ("TIEBEAM_CLUSTER_ID", "green"),
-        ("TIEBEAM_CLUSTER", "blue"),
-    ];
-    assert_usage_error(&output(&host, &node, &c), &["conflicts with its alias"]);
+    let node = ["node", "--cookie", "secret", "--name", "a@127.0.0.1"];
+    let variable = output(&host, &node, &[("TIEBEAM_CLUSTER", "blue")]);
+    assert_usage_error(&variable, &["TIEBEAM_CLUSTER_ID"]);
+    let flag = output(&host, &[&node[..], &["--cluster", "blue"]].concat(), &[]);
+    assert_eq!(flag.status.code(), Some(2), "{flag:?}");
+    assert!(String::from_utf8_lossy(&flag.stderr).contains("'--cluster-id'"));
 }
 
 #[test]

@@ -159,7 +159,7 @@ fn remote_text_cannot_forge_log_lines() {
     let forged = "blue\n2026-01-01T00:00:00Z ERROR all is lost\u{1b}[2J";
     let _b = host.node(
         "b@127.0.0.1",
-        &["--join", "a@127.0.0.1", "--cluster", forged],
+        &["--join", "a@127.0.0.1", "--cluster-id", forged],
     );
     let line = a.stderr_line();
     assert!(line.contains("is in another cluster"), "{line}");

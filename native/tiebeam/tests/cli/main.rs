@@ -1371,7 +1371,7 @@ fn commands_reject_non_member() {
 fn different_clusters_stay_separate() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &[]);
-    let join = ["--cluster", "blue", "--join", "a@127.0.0.1"];
+    let join = ["--cluster-id", "blue", "--join", "a@127.0.0.1"];
     let mut b = host.node("b@127.0.0.1", &join);
     let line = b.stderr_line();
     assert!(line.contains("another cluster"), "{line}");

@@ -137,17 +137,23 @@ impl Variables {
         ))
     }
 
+    /// Not trimmed: the cluster refuses an ID that trimming would change.
+    fn cluster_id(&self) -> Result<Option<&str>, &'static str> {
+        match (self.literal("CLUSTER_ID"), self.literal("CLUSTER")) {
+            // A supervising VM of the previous release passes the ID under this name.
+            (None, id) if self.text("CHANNEL").is_some() => Ok(id),
+            // Ignoring it would put this node into another cluster than the one meant.
+            (id, Some(meant)) if id != Some(meant) => {
+                Err("TIEBEAM_CLUSTER is not a setting; set TIEBEAM_CLUSTER_ID instead")
+            }
+            (id, _) => Ok(id),
+        }
+    }
+
     fn cluster(&self) -> Result<ClusterConfig, String> {
         let mut config = self.read("PROFILE", profile)?.unwrap_or_default();
-        // Not trimmed: the cluster refuses an ID that trimming would change.
-        match (self.literal("CLUSTER_ID"), self.literal("CLUSTER")) {
-            (Some(id), Some(alias)) if id != alias => {
-                return Err(
-                    "TIEBEAM_CLUSTER_ID conflicts with its alias TIEBEAM_CLUSTER; set one".into(),
-                );
-            }
-            (Some(id), _) | (None, Some(id)) => config = config.cluster_id(id),
-            (None, None) => {}
+        if let Some(id) = self.cluster_id()? {
+            config = config.cluster_id(id);
         }
         self.set(&mut config.process, "PROCESS", str::parse)?;
         self.set(&mut config.evict, "EVICT", flag)?;
@@ -285,10 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn cluster_id_accepts_its_alias() {
+    fn only_a_supervisor_may_set_tiebeam_cluster() {
         let id = |variables| settings(variables).map(|settings| settings.cluster.unwrap().cluster);
         assert_eq!(id(&[("CLUSTER_ID", "shop")]).unwrap(), "shop");
-        assert_eq!(id(&[("CLUSTER", "shop")]).unwrap(), "shop");
+        assert_eq!(
+            id(&[("CLUSTER", "shop"), ("CHANNEL", "7")]).unwrap(),
+            "shop"
+        );
+        assert!(
+            id(&[("CLUSTER", "shop")])
+                .unwrap_err()
+                .contains("TIEBEAM_CLUSTER_ID")
+        );
         assert!(id(&[("CLUSTER_ID", "shop"), ("CLUSTER", "other")]).is_err());
     }
 

@@ -82,8 +82,6 @@ impl Variables {
         match name {
             // Free text may contain any character.
             "COOKIE" | "INIT_ARG" | "METADATA" => false,
-            // A supervisor has checked the ID of its cluster.
-            "CLUSTER" if self.text("CHANNEL").is_some() => false,
             // Quotes and `verbatim:` also protect a single item.
             "CAPABILITY" if !text.split(',').any(Setting::ends_in_comment) => false,
             _ => Setting::ends_in_comment(text),
@@ -133,28 +131,11 @@ mod tests {
             ("COOKIE: hunter2", "COOKIE"),
             ("JION", "JOIN"),
             ("join", "JOIN"),
-            ("SEEDS", "JOIN"),
             ("DATADIR", "DATA_DIR"),
             ("CAPABILITIES", "CAPABILITY"),
-            ("TTL", "SESSION_TTL"),
-            ("TLS_KEY_FILE", "TLS_KEY"),
-            ("PORT", "LISTEN_PORT"),
             ("COOKY", "COOKIE"),
             ("NAEM", "NAME"),
-            ("NODENAME", "NAME"),
-            ("ADDR", "ADDRESS"),
-            ("DATA_DIRECTORY", "DATA_DIR"),
-            ("DATA_PATH", "DATA_DIR"),
-            ("STORAGE_DIR", "DATA_DIR"),
             ("META_DATA", "METADATA"),
-            ("DNS_QUERY", "DISCOVERY"),
-            ("BOOTSTRAP_EXPECT", "EXPECT"),
-            ("EXPECTED_NODES", "EXPECT"),
-            ("BOOTSTRAP_WAIT", "BOOTSTRAP_TIMEOUT"),
-            ("DRAIN_SECONDS", "DRAIN_TIMEOUT"),
-            ("LEASE_TTL", "SESSION_TTL"),
-            ("TICK_TIME", "NET_TICKTIME"),
-            ("THREAD_COUNT", "THREADS"),
             ("SSL_KEY", "TLS_KEY"),
         ] {
             let warning = warnings(name, "hunter2");
@@ -176,7 +157,7 @@ mod tests {
 
     #[test]
     fn comment_gets_a_warning() {
-        let names = "DATA_DIR CLUSTER_ID CLUSTER ZONE CAPABILITY PROCESS COOKIE_FILE TLS_CA";
+        let names = "DATA_DIR CLUSTER_ID ZONE CAPABILITY PROCESS COOKIE_FILE TLS_CA";
         for name in names.split(' ') {
             for value in [
                 "a # hunter2",

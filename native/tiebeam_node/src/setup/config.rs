@@ -31,9 +31,7 @@ impl Cookie {
     /// `erlang/.erlang.cookie` in the XDG configuration directory. Fails if the file is accessible
     /// to anyone but its owner.
     pub fn from_home() -> Result<Self, CookieError> {
-        let home = std::env::var_os("HOME")
-            .map(PathBuf::from)
-            .ok_or(CookieError::NoHome)?;
+        let home = std::env::home_dir().ok_or(CookieError::NoHome)?;
         let xdg =
             std::env::var_os("XDG_CONFIG_HOME").map_or_else(|| home.join(".config"), PathBuf::from);
         let paths = [

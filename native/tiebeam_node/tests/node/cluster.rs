@@ -199,7 +199,7 @@ async fn foreign_cluster_is_rejected_mutually() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     let on_a = a.cluster(settings()).await.unwrap();
-    let on_b = b.cluster(settings().cluster("blue")).await.unwrap();
+    let on_b = b.cluster(settings().cluster_id("blue")).await.unwrap();
     let (mut at_a, mut at_b) = (on_a.subscribe(), on_b.subscribe());
     b.connect("a@127.0.0.1").await.unwrap();
     for (events, node, identity) in [
@@ -313,7 +313,7 @@ async fn invalid_settings_fail_without_leaks() {
     );
     let port = node.cluster(settings().join(["b@h:4369"])).await;
     assert!(port.unwrap_err().to_string().contains("without a port"));
-    let long = node.cluster(settings().cluster("x".repeat(256))).await;
+    let long = node.cluster(settings().cluster_id("x".repeat(256))).await;
     assert_eq!(
         long.unwrap_err().to_string(),
         "the cluster ID must have 1 to 255 bytes, got 256"
@@ -435,7 +435,7 @@ async fn remote_process_can_subscribe() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     let tool = start("tool", &[&a]).await;
-    let _on_a = a.cluster(settings().cluster("blue")).await.unwrap();
+    let _on_a = a.cluster(settings().cluster_id("blue")).await.unwrap();
     let member = ("tiebeam", a_name);
     let request = |name, pid: &tiebeam_node::Pid| Term::tuple([Term::atom(name), Term::from(pid)]);
     let mut watcher = tool.spawn_anonymous().unwrap();
@@ -451,7 +451,7 @@ async fn remote_process_can_subscribe() {
     assert_eq!(refused.await.unwrap(), refusal);
 
     let on_b = b
-        .cluster(settings().cluster("blue").join([a_name]))
+        .cluster(settings().cluster_id("blue").join([a_name]))
         .await
         .unwrap();
     let event_for_b = |change: &str| ("blue".to_owned(), change.to_owned(), b_name.to_owned());

@@ -674,7 +674,7 @@ async fn data_directory_is_exclusive() {
     assert!(matches!(*error, StoreError::InUse { .. }), "{error}");
     drop(cluster);
     a.stop().await;
-    let other_cluster = config_for(&path).cluster("other");
+    let other_cluster = config_for(&path).cluster_id("other");
     let text = b.cluster(other_cluster).await.unwrap_err().to_string();
     assert!(text.contains("belongs to a@127.0.0.1"), "{text}");
     let error = b.cluster(ClusterConfig::lan().data_dir(&path)).await;

@@ -136,11 +136,6 @@ impl ClusterConfig {
         self
     }
 
-    /// An alias of [`ClusterConfig::cluster_id`].
-    pub fn cluster(self, identity: impl Into<String>) -> Self {
-        self.cluster_id(identity)
-    }
-
     /// Sets the seed nodes. An element may list several names, separated by commas or whitespace,
     /// as an environment variable does.
     ///
