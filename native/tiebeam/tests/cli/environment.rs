@@ -42,7 +42,7 @@ fn environment_configures_node() {
 fn flags_override_environment() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &[]);
-    let file = std::env::temp_dir().join(format!("tiebeam-cookie-{}", std::process::id()));
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
     std::fs::write(&file, "secret\n").unwrap();
     let path = file.to_str().unwrap();
     let ping = |args: &[&str], variables: &[(&str, &str)]| {
@@ -51,7 +51,6 @@ fn flags_override_environment() {
     let wrong_cookie = [("TIEBEAM_COOKIE", "wrong")];
     let by_file = ping(&["--cookie-file", path], &wrong_cookie);
     let by_option = ping(&["--cookie=secret"], &[("TIEBEAM_COOKIE_FILE", "/nowhere")]);
-    std::fs::remove_file(&file).unwrap();
     assert_pong(&by_file);
     assert_pong(&by_option);
     assert_pong(&ping(&["--cookie", "secret"], &wrong_cookie));
@@ -181,7 +180,7 @@ fn variables_of_the_build_and_of_kubernetes_get_no_warning() {
 fn quotes_and_line_endings_are_dropped() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &[]);
-    let file = std::env::temp_dir().join(format!("tiebeam-quoted-{}", std::process::id()));
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
     std::fs::write(&file, "secret\n").unwrap();
     let variables = [
         ("ERL_EPMD_PORT", &*host.epmd.to_string()),
@@ -203,7 +202,6 @@ fn quotes_and_line_endings_are_dropped() {
     let variables = variables.each_ref().map(|(name, value)| (*name, &**value));
     let _b = Running::start(command(&host, &["node"], &variables));
     let pong = output(&host, &["ping", "b@127.0.0.1"], &variables);
-    std::fs::remove_file(&file).unwrap();
     assert_pong(&pong);
     let both = [("a@127.0.0.1", "alive"), ("b@127.0.0.1", "alive")];
     await_members(&host, "a@127.0.0.1", &both);

@@ -2,33 +2,24 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::ports::free_port;
 use super::{Host, Running, TIMEOUT, assert_fails, await_members};
 
 /// A temporary directory, removed on drop.
-struct TempDir(PathBuf);
+struct TempDir(tempfile::TempDir);
 
 impl TempDir {
-    fn new(name: &str) -> Self {
-        let name = format!("tiebeam_{name}_{}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
-        fs::create_dir_all(&dir).unwrap();
-        Self(dir)
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
     }
 
     fn write(&self, name: &str, text: &str) -> String {
-        let path = self.0.join(name);
+        let path = self.0.path().join(name);
         fs::write(&path, text).unwrap();
         path.display().to_string()
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -55,8 +46,8 @@ fn await_line_after(log: &Path, earlier: &str, text: &str) -> String {
 /// expected, so peers must not warn about it.
 #[test]
 fn restart_hello_logs_no_warning() {
-    let (host, dir) = (Host::new(), TempDir::new("restart"));
-    let (a, b, log) = ("a@127.0.0.1", "b@127.0.0.1", dir.0.join("log"));
+    let (host, dir) = (Host::new(), TempDir::new());
+    let (a, b, log) = ("a@127.0.0.1", "b@127.0.0.1", dir.0.path().join("log"));
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command
         .args(["node", "--name", a, "--cookie", "secret"])
@@ -75,8 +66,8 @@ fn restart_hello_logs_no_warning() {
 #[test]
 #[ignore = "full tier"]
 fn mixed_short_and_long_names_log_one_warning() {
-    let (host, dir) = (Host::new(), TempDir::new("mixed"));
-    let log = dir.0.join("log");
+    let (host, dir) = (Host::new(), TempDir::new());
+    let log = dir.0.path().join("log");
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command
         .args(["node", "--name", "a@127.0.0.1", "--cookie", "secret"])
@@ -111,8 +102,8 @@ fn untidy_env_file_gets_cookie_warning() {
 /// Checks the trace log while secrets are used and rejected.
 #[test]
 fn log_omits_secrets() {
-    let (host, dir) = (Host::new(), TempDir::new("secrets"));
-    let account = dir.0.display();
+    let (host, dir) = (Host::new(), TempDir::new());
+    let account = dir.0.path().display();
     dir.write("token", "marked-token");
     dir.write("namespace", "prod");
     dir.write("ca.crt", "marked-ca");
@@ -127,7 +118,7 @@ fn log_omits_secrets() {
     let search = format!(
         "k8s-api:app=a?interval=1&server=https://127.0.0.1:{dead_port}&service-account={account}"
     );
-    let log = dir.0.join("log");
+    let log = dir.0.path().join("log");
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command
         .args(["node", "--name", "a@127.0.0.1"])

@@ -21,7 +21,6 @@ mod voters;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -461,8 +460,8 @@ fn startup_failure_reports_reason() {
 fn missing_cookie_prints_hint() {
     let host = Host::new();
     let name = ["node", "--name", "a@127.0.0.1"];
-    let file = std::env::temp_dir().join(format!("tiebeam-no-cookie-{}", std::process::id()));
-    let file = file.to_str().unwrap();
+    let missing = Directory::new();
+    let file = missing.0.to_str().unwrap();
     assert_usage_error(
         &host.tiebeam(&[&name[..], &["--cookie-file", file]].concat()),
         &[file, "No such file"],
@@ -1090,20 +1089,15 @@ fn plain_node_registration_replicates() {
 }
 
 /// A temporary directory, removed on drop.
-struct Directory(std::path::PathBuf);
+struct Directory(
+    std::path::PathBuf,
+    #[expect(dead_code, reason = "a guard")] tempfile::TempDir,
+);
 
 impl Directory {
     fn new() -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("tiebeam-cli-{}-{number}", std::process::id());
-        Self(std::env::temp_dir().join(name))
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        let parent = tempfile::tempdir().unwrap();
+        Self(parent.path().join("data"), parent)
     }
 }
 

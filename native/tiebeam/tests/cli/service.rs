@@ -38,10 +38,10 @@ fn assert_notified(socket: &UnixDatagram, address: &str) {
 
 #[test]
 fn systemd_receives_ready_and_stopping() {
-    let path = std::env::temp_dir().join(format!("tiebeam-notify-{}", std::process::id()));
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     assert_notified(&socket, path.to_str().unwrap());
-    std::fs::remove_file(path).unwrap();
 }
 
 #[cfg(target_os = "linux")]

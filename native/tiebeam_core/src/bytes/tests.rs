@@ -2,7 +2,6 @@
 //! per line. Existing lines never change, because older and newer versions read the same bytes. A
 //! new kind of value gets a new line.
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Debug;
@@ -11,30 +10,23 @@ use crate::random::Random;
 
 /// Parses a file from `vectors/`.
 pub(crate) fn values(file: &str) -> Vec<Vec<u8>> {
-    let byte = |line: &str, at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
     file.lines()
-        .map(|line| {
-            (0..line.len())
-                .step_by(2)
-                .map(|at| byte(line, at))
-                .collect()
-        })
+        .map(|line| hex::decode(line).unwrap())
         .collect()
 }
 
 /// Checks that the encodings still match a file in `vectors/`.
 pub(crate) fn assert_unchanged(file: &str, written: impl IntoIterator<Item = Vec<u8>>) {
-    let digits = |bytes: &Vec<u8>| {
-        bytes
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<String>()
-    };
     let (known, written): (Vec<_>, Vec<_>) = (values(file), written.into_iter().collect());
     for (line, (known, written)) in known.iter().zip(&written).enumerate() {
-        assert_eq!(digits(written), digits(known), "line {}", line + 1);
+        assert_eq!(
+            hex::encode(written),
+            hex::encode(known),
+            "line {}",
+            line + 1
+        );
     }
-    let new: Vec<String> = written.iter().skip(known.len()).map(digits).collect();
+    let new: Vec<String> = written.iter().skip(known.len()).map(hex::encode).collect();
     assert!(
         new.is_empty(),
         "add these lines to the file:\n{}",

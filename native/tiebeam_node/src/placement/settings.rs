@@ -588,9 +588,7 @@ mod tests {
         let lines: Vec<&str> = lines.collect();
         assert!(lines.len() > 30 && lines.len().is_multiple_of(2));
         for pair in lines.chunks(2) {
-            let bytes = (0..pair[0].len()).step_by(2);
-            let bytes = bytes.map(|at| u8::from_str_radix(&pair[0][at..at + 2], 16).unwrap());
-            let bytes = bytes::Bytes::from(bytes.collect::<Vec<u8>>());
+            let bytes = bytes::Bytes::from(hex::decode(pair[0]).unwrap());
             // Metadata that is not a map is ignored.
             let decoded = match tiebeam_wire::decode::decode(&bytes).unwrap() {
                 Term::Map(meta) => participant(&meta),

@@ -455,7 +455,7 @@ mod tests {
     /// OTP strips spaces only after a line break, so a trailing space is part of the cookie.
     #[test]
     fn cookie_file_parsing_matches_otp() {
-        let path = std::env::temp_dir().join(format!("tiebeam_cookie_{}", std::process::id()));
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let read = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             Cookie::from_file(&path).map(|cookie| cookie.0)
@@ -493,6 +493,5 @@ mod tests {
             let refused = open_to(0o440).unwrap_err().to_string();
             assert!(refused.contains("chmod 600"), "{refused}");
         }
-        std::fs::remove_file(path).unwrap();
     }
 }

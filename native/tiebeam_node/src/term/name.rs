@@ -321,10 +321,7 @@ mod tests {
 
     #[test]
     fn term_encoding_matches_elixir() {
-        let bytes = |hex: &str| -> Vec<u8> {
-            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-            (0..hex.len()).step_by(2).map(byte).collect()
-        };
+        let bytes = |hex: &str| -> Vec<u8> { hex::decode(hex).unwrap() };
         let vectors = include_str!("../../tests/vectors/names.txt");
         for line in vectors.lines().filter(|line| !line.starts_with('#')) {
             let [label, input, canonical] = line.split(' ').collect::<Vec<_>>()[..] else {

@@ -1,7 +1,6 @@
 //! Test certificates, generated on each run in temporary files.
 
 use std::fs;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rcgen::{
@@ -13,15 +12,14 @@ use tiebeam_node::TlsConfig;
 /// A CA and the certificates that it has issued.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    dir: PathBuf,
+    dir: tempfile::TempDir,
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let dir = std::env::temp_dir().join(format!("tiebeam_tls_{}_{number}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -29,8 +27,8 @@ impl Authority {
         let name = format!("authority {number}");
         params.distinguished_name.push(DnType::CommonName, name);
         let certificate = params.self_signed(&key).unwrap();
-        fs::write(dir.join("ca.pem"), certificate.pem()).unwrap();
-        fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
+        fs::write(dir.path().join("ca.pem"), certificate.pem()).unwrap();
+        fs::write(dir.path().join("ca.key"), key.serialize_pem()).unwrap();
         Self {
             issuer: Issuer::new(params, key),
             dir,
@@ -40,13 +38,13 @@ impl Authority {
     /// Returns a config that presents the CA certificate as the node's own.
     #[allow(dead_code, reason = "not all tests that share this file need it")]
     pub(crate) fn self_signed(&self) -> TlsConfig {
-        let file = |name| self.dir.join(name);
+        let file = |name| self.dir.path().join(name);
         self.trust().identity(file("ca.pem"), file("ca.key"))
     }
 
     /// Returns a config that trusts this CA and has no certificate.
     pub(crate) fn trust(&self) -> TlsConfig {
-        TlsConfig::new(self.dir.join("ca.pem"))
+        TlsConfig::new(self.dir.path().join("ca.pem"))
     }
 
     /// Returns a config that trusts this CA and has a certificate for `hosts`.
@@ -78,16 +76,9 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let file = |kind| self.dir.join(format!("{number}.{kind}"));
+        let file = |kind| self.dir.path().join(format!("{number}.{kind}"));
         fs::write(file("pem"), certificate.pem()).unwrap();
         fs::write(file("key"), key.serialize_pem()).unwrap();
         config.identity(file("pem"), file("key"))
-    }
-}
-
-impl Drop for Authority {
-    fn drop(&mut self) {
-        // Best effort: at worst, the files stay in the temporary directory.
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }

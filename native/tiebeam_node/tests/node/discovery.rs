@@ -100,10 +100,11 @@ async fn epmd_discovery_lists_host_nodes() {
     );
 
     // The same hosts in a file, which is read on every poll.
-    let file = std::env::temp_dir().join(format!("tiebeam_hosts_{}", std::process::id()));
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("tiebeam_hosts");
     let mut search = ErlangHosts::new().file(&file).matching("app*");
     let error = search.find(&a).await.unwrap_err().to_string();
-    assert!(error.contains("tiebeam_hosts_"), "{error}");
+    assert!(error.contains("tiebeam_hosts"), "{error}");
     std::fs::write(&file, "% No hosts yet.\n").unwrap();
     let none = Found::all(Vec::<String>::new());
     assert_eq!(search.find(&a).await.unwrap(), none);
@@ -111,7 +112,6 @@ async fn epmd_discovery_lists_host_nodes() {
     let mut found = search.find(&a).await.unwrap();
     found.nodes.sort();
     assert_eq!(found, Found::some(["app1@127.0.0.1", "app2@127.0.0.1"]));
-    std::fs::remove_file(&file).unwrap();
     stop([other, c, b, a]).await;
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use crate::certificates::Authority;
@@ -126,17 +125,11 @@ impl Server {
 }
 
 /// A pod's service account files.
-struct Account(PathBuf);
+struct Account(tempfile::TempDir);
 
 impl Account {
     fn new(authority: &TlsConfig) -> Self {
-        let name = format!(
-            "tiebeam_account_{}_{:x}",
-            std::process::id(),
-            rand::random::<u64>()
-        );
-        let account = Self(std::env::temp_dir().join(name));
-        std::fs::create_dir(&account.0).unwrap();
+        let account = Self(tempfile::tempdir().unwrap());
         account.write("token", &format!("{TOKEN}\n"));
         account.write("namespace", "prod");
         account.trust(authority);
@@ -144,18 +137,11 @@ impl Account {
     }
 
     fn write(&self, file: &str, text: &str) {
-        std::fs::write(self.0.join(file), text).unwrap();
+        std::fs::write(self.0.path().join(file), text).unwrap();
     }
 
     fn trust(&self, authority: &TlsConfig) {
-        std::fs::copy(&authority.ca, self.0.join("ca.crt")).unwrap();
-    }
-}
-
-impl Drop for Account {
-    fn drop(&mut self) {
-        // Best effort: at worst, the files stay in the temporary directory.
-        let _ = std::fs::remove_dir_all(&self.0);
+        std::fs::copy(&authority.ca, self.0.path().join("ca.crt")).unwrap();
     }
 }
 
@@ -174,7 +160,7 @@ async fn pod(authority: &Authority) -> (Node, Server, Account, KubernetesApi) {
     let account = Account::new(&authority.trust());
     let api = KubernetesApi::new("app=my_app")
         .server(address)
-        .service_account(&account.0);
+        .service_account(account.0.path());
     (node, server, account, api)
 }
 
@@ -282,7 +268,7 @@ async fn server_url_may_have_path_prefix() {
     for end in ["", "/"] {
         let mut api = KubernetesApi::new("app=my_app")
             .server(format!("{address}/k8s/clusters/c-1{end}"))
-            .service_account(&account.0);
+            .service_account(account.0.path());
         assert_eq!(api.find(&node).await.unwrap().nodes.len(), 3);
     }
     node.stop().await;
@@ -324,7 +310,7 @@ async fn api_errors_report_cause() {
     let closed_url = format!("https://{closed}");
     assert_error(&mut api.clone().server(closed_url), &closed).await;
     assert_error(&mut api.clone().namespace("other"), "404").await;
-    std::fs::remove_file(account.0.join("namespace")).unwrap();
+    std::fs::remove_file(account.0.path().join("namespace")).unwrap();
     assert_error(&mut api, "namespace").await;
     node.stop().await;
 }

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -53,24 +53,19 @@ async fn start(name: &str) -> Node {
 }
 
 /// A temporary directory, removed on drop.
-struct Directory(PathBuf);
+struct Directory(
+    PathBuf,
+    #[expect(dead_code, reason = "a guard")] tempfile::TempDir,
+);
 
 impl Directory {
     fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("tiebeam-leadership-{}-{number}", std::process::id());
-        Self(std::env::temp_dir().join(name))
+        let parent = tempfile::tempdir().unwrap();
+        Self(parent.path().join("data"), parent)
     }
 
     fn node_dir(&self, node: &str) -> PathBuf {
         self.0.join(node)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 

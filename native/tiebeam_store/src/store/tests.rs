@@ -9,7 +9,6 @@ use std::fs::File;
 use std::io::Read;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use flate2::read::GzDecoder;
 use redb::{Database, ReadableDatabase, TableDefinition};
@@ -96,14 +95,15 @@ fn bootstrap(agreed: bool) -> Founding {
 }
 
 /// A temporary directory, removed on drop.
-struct Directory(PathBuf);
+struct Directory(
+    PathBuf,
+    #[expect(dead_code, reason = "a guard")] tempfile::TempDir,
+);
 
 impl Directory {
     fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("tiebeam-store-{}-{number}", std::process::id());
-        Self(std::env::temp_dir().join(name))
+        let parent = tempfile::tempdir().unwrap();
+        Self(parent.path().join("data"), parent)
     }
 
     fn open(&self) -> Result<Opened, StoreError> {
@@ -112,12 +112,6 @@ impl Directory {
 
     fn file(&self) -> PathBuf {
         self.0.join(FILE_NAME)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 

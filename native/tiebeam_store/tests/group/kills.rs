@@ -1,7 +1,6 @@
 //! Repeatedly kills a writing process, and checks that every acknowledged write survives.
 
 use std::io::{BufRead as _, BufReader};
-use std::mem::ManuallyDrop;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ fn manual_write_until_killed() {
         return;
     };
     // The directory must outlive this process.
-    let directory = ManuallyDrop::new(Directory(path.into()));
+    let directory = Directory(path.into(), None);
     let mut node = SingleNode::start(&directory);
     let first = written(&mut node) + 1;
     for number in first.. {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use tiebeam_core::leadership::MemberId;
 use tiebeam_core::leadership::group::{
@@ -17,24 +16,19 @@ fn node() -> NodeName {
 }
 
 /// A temporary directory, removed on drop.
-pub(crate) struct Directory(pub(crate) PathBuf);
+pub(crate) struct Directory(
+    pub(crate) PathBuf,
+    #[expect(dead_code, reason = "a guard")] pub(crate) Option<tempfile::TempDir>,
+);
 
 impl Directory {
     pub(crate) fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("tiebeam-group-{}-{number}", std::process::id());
-        Self(std::env::temp_dir().join(name))
+        let parent = tempfile::tempdir().unwrap();
+        Self(parent.path().join("data"), Some(parent))
     }
 
     pub(crate) fn open(&self) -> Opened {
         Store::open(&self.0, &node(), "default", || MemberId(5)).unwrap()
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 

@@ -15,10 +15,7 @@ mod captured {
 const OTP_25: Flags = Flags::OFFERED.without(Flags::ALTACT_SIG);
 
 fn hex(text: &str) -> Vec<u8> {
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
-        .collect()
+    hex::decode(text).unwrap()
 }
 
 fn local(name: &str, creation: u32) -> Local {

@@ -26,8 +26,7 @@ fn sent(name: &str) -> Vec<u8> {
         (found == name).then(|| rest.split('\t').next())?
     });
     let hex = row.unwrap_or_else(|| panic!("no message is called {name}"));
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-    (0..hex.len()).step_by(2).map(byte).collect()
+    hex::decode(hex).unwrap()
 }
 
 fn term(name: &str) -> Term {

@@ -23,6 +23,5 @@ pub(crate) fn dirs() -> Vec<(String, PathBuf)> {
 }
 
 pub(crate) fn bytes_of_hex(hex: &str) -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-    (0..hex.len()).step_by(2).map(byte).collect()
+    hex::decode(hex).unwrap()
 }

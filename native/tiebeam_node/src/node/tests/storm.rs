@@ -6,9 +6,7 @@
 //! Timing still depends on the machine.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use tiebeam_wire::{Pid, Reference};
 use tokio::time::Instant;
@@ -51,18 +49,18 @@ impl Rng {
 struct Beam {
     child: Child,
     /// The directory of the node's code.
-    directory: PathBuf,
+    _directory: tempfile::TempDir,
 }
 
 impl Beam {
     /// Starts the node.
     fn start(epmd: u16) -> Self {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let directory =
-            std::env::temp_dir().join(format!("tiebeam-storm-{}-{count}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        std::fs::write(directory.join("storm.erl"), include_str!("storm.erl")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(
+            directory.path().join("storm.erl"),
+            include_str!("storm.erl"),
+        )
+        .unwrap();
         let eval = "{ok, storm} = c:c(storm), spawn(fun storm:start/0).";
         let child = Command::new("erl")
             .args(["-name", BEAM, "-setcookie", "secret", "-noshell"])
@@ -73,7 +71,10 @@ impl Beam {
             .stdout(Stdio::null())
             .spawn()
             .expect("erl is installed");
-        Self { child, directory }
+        Self {
+            child,
+            _directory: directory,
+        }
     }
 }
 
@@ -82,7 +83,6 @@ impl Drop for Beam {
         // Kills only this test's own node, by its process id.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 

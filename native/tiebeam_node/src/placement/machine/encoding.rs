@@ -211,8 +211,7 @@ mod tests {
             let (text, hex) = line.split_once(" = ").expect("a term and its bytes");
             let term = Term::parse(text).expect("a term");
             let bytes = encode(&term).expect("data");
-            let written: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(written, hex, "{text}");
+            assert_eq!(hex::encode(&bytes), hex, "{text}");
             let read = tiebeam_wire::decode::decode(&bytes::Bytes::from(bytes)).expect("a term");
             assert_eq!(read, term, "{text}");
             count += 1;

@@ -412,11 +412,10 @@ async fn child_restarts_after_its_supervisor_is_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn children_survive_node_stop() {
     const CHILDREN: usize = 20;
-    let name = format!("tiebeam-patterns-{}", std::process::id());
-    let directory = std::env::temp_dir().join(name);
+    let directory = tempfile::tempdir().unwrap();
     let begin = async || {
         let node = start(NAMES[0], &[]).await;
-        let config = ClusterConfig::lan().expect(1).data_dir(&directory);
+        let config = ClusterConfig::lan().expect(1).data_dir(directory.path());
         let cluster = node.cluster(config).await.unwrap();
         let tracker = Arc::new(DeviceTracker::default());
         let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
@@ -442,7 +441,6 @@ async fn children_survive_node_stop() {
         eventually("the child", runs).await;
     }
     node.stop().await;
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// A counter whose second start blocks until the test releases it.

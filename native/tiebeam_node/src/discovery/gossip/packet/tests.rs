@@ -20,8 +20,7 @@ fn golden() -> Vec<(&'static str, Option<Key>, Vec<u8>)> {
 }
 
 fn bytes(hex: &str) -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-    (0..hex.len()).step_by(2).map(byte).collect()
+    hex::decode(hex).unwrap()
 }
 
 fn name(text: &str) -> Atom {
