@@ -39,7 +39,8 @@ defmodule Tiebeam do
 
   A node without distribution is a single-node cluster. If distribution starts later, the node
   continues under its new name: it keeps its names and groups, opens its `:data_dir`, and restarts
-  its rings, pools and singletons.
+  its rings, pools and singletons. If it may vote and has no `:data_dir`, it logs an error and stays
+  out of the Raft group.
 
   ## When the cluster starts again
 
@@ -219,6 +220,7 @@ defmodule Tiebeam do
   @spec start_link(keyword) :: Supervisor.on_start()
   def start_link(options) do
     options = options |> Options.validate!() |> Standalone.options()
+    with {:error, text} <- Options.check_storage(options), do: raise(ArgumentError, text)
     started = Tiebeam.Supervisor.start_link(options)
     with {:ok, _pid} <- started, do: Standalone.warn(options.name)
 

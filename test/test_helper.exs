@@ -32,6 +32,8 @@ if System.get_env("TIEBEAM_TEST_VM") == nil do
   System.halt(status)
 end
 
+Application.put_env(:tiebeam, :data_dir, :memory, persistent: true)
+
 Support.FailureLog.open()
 Support.ServiceLog.install()
 

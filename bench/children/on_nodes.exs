@@ -42,7 +42,7 @@
 
     def start(nodes) do
       {:ok, _} = Application.ensure_all_started(:tiebeam)
-      cluster = Tiebeam.child_spec(name: @cluster, voters: nodes)
+      cluster = Tiebeam.child_spec(name: @cluster, voters: nodes, data_dir: :memory)
       {:ok, _} = :supervisor.start_child(:kernel_safe_sup, cluster)
       {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child_spec())
       :ok

@@ -75,7 +75,7 @@ defmodule Bench.DeployTest do
   end
 
   defp join(node, seeds, %{consistency: consistency}) do
-    start_child(node, {Tiebeam, name: @cluster, expect: 3, join: seeds})
+    start_child(node, {Tiebeam, name: @cluster, expect: 3, join: seeds, data_dir: :memory})
     options = [cluster: @cluster, name: "sessions", consistency: consistency]
     if consistency, do: start_child(node, {Tiebeam.DynamicSupervisor, options})
     node

@@ -47,7 +47,7 @@
         %{id: :pg, start: {:pg, :start_link, []}},
         {Registry, keys: :unique, name: Bench.Local},
         {Server, name: Server},
-        {Tiebeam, name: @cluster, voters: nodes},
+        {Tiebeam, name: @cluster, voters: nodes, data_dir: :memory},
         {GlobalRegistry, keys: :unique, name: Bench.Global, cluster: @cluster},
         {Pool, cluster: @cluster, name: "pool", child: {Server, []}},
         {Ring, cluster: @cluster, name: "ring", partitions: 64, handler: Partition},

@@ -192,6 +192,7 @@ async fn members(count: usize) -> Result<Vec<(Node, ClusterHandle)>, Failure> {
             .epmd(EpmdMode::Auto, epmd);
         let node = Node::start(config).await?;
         let config = ClusterConfig::lan()
+            .in_memory()
             .join([name(0)])
             .voters((0..count.min(3)).map(name));
         let cluster = node.cluster(config).await?;

@@ -46,7 +46,9 @@
 
     @impl true
     def init(voters) do
-      {:ok, _} = Tiebeam.start_link(name: @cluster, voters: voters, join: voters)
+      {:ok, _} =
+        Tiebeam.start_link(name: @cluster, voters: voters, join: voters, data_dir: :memory)
+
       {:ok, %{delivered: :counters.new(1, [:write_concurrency]), workers: [], held?: false}}
     end
 

@@ -24,7 +24,7 @@ impl Voter {
     ) -> Result<Self, Box<dyn Error + Send + Sync>> {
         let config = Config::new(name, Cookie::new(cookie)).listen(Ipv4Addr::LOCALHOST.into());
         let node = Node::start(config).await?;
-        let settings = settings.voters(voters.split(',')).join(voters.split(','));
+        let settings = settings.in_memory().voters(voters.split(',')).join(voters.split(','));
         let cluster = node.cluster(settings).await?;
         let bench = node.spawn("bench")?;
         println!("ready");

@@ -2,7 +2,11 @@
 
 Code.require_file("catalog.exs", __DIR__)
 
-children = [{Tiebeam, name: Shop, join: [:"checkout@127.0.0.1"], expect: 1..3}, {Catalog, Shop}]
+children = [
+  {Tiebeam, name: Shop, join: [:"checkout@127.0.0.1"], expect: 1..3, data_dir: :memory},
+  {Catalog, Shop}
+]
+
 {:ok, supervisor} = Supervisor.start_link(children, strategy: :rest_for_one)
 
 await = fn read ->

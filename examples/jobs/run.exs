@@ -25,7 +25,9 @@ end
 
 app = :"app@127.0.0.1"
 voters = [:"a@127.0.0.1", :"b@127.0.0.1", app]
-tiebeam = {Tiebeam, name: App, join: voters, voters: voters, session_ttl: 1_000}
+
+tiebeam =
+  {Tiebeam, name: App, join: voters, voters: voters, data_dir: :memory, session_ttl: 1_000}
 
 report = [cluster: App, name: "report", every: 1, run: &send({:runs, app}, {:ran, &1, node()})]
 

@@ -20,8 +20,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
-    // Add a `data_dir` for the data to survive a restart of all three.
-    let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
+    // With a `data_dir` instead, the data survives a restart of all three.
+    let settings = ClusterConfig::lan().voters(VOTERS).in_memory().join(VOTERS);
     let cluster = node.cluster(settings).await?;
 
     // send({:crash, node}, :now) simulates a crash: the node exits without leaving.

@@ -2,7 +2,7 @@
 
 voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
-{:ok, _} = Tiebeam.start_link(name: App, join: voters, voters: voters)
+{:ok, _} = Tiebeam.start_link(name: App, join: voters, voters: voters, data_dir: :memory)
 {:ok, leader, term} = Tiebeam.Leader.await(App, 60_000)
 IO.puts("elected #{leader} in term #{term}")
 

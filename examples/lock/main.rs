@@ -64,7 +64,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new("bank@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     // One voter is enough for an example. Three tolerate one failure, and five tolerate two.
-    let settings = ClusterConfig::lan().voters(["bank@127.0.0.1"]);
+    let settings = ClusterConfig::lan().voters(["bank@127.0.0.1"]).in_memory();
     let cluster = node.cluster(settings).await?;
     let locks = cluster.locks();
     node.start_server("ledger", Ledger::default()).await?;

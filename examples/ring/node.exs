@@ -5,7 +5,7 @@ Code.require_file("carts.exs", __DIR__)
 voters = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 children = [
-  {Tiebeam, name: Shop, join: voters, voters: voters},
+  {Tiebeam, name: Shop, join: voters, voters: voters, data_dir: :memory},
   {Tiebeam.Ring, cluster: Shop, name: "carts", partitions: 12, handler: {Carts, Shop}}
 ]
 

@@ -6,7 +6,7 @@ carts = {Shop, "carts"}
 voters = [a, b, app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 {:ok, supervisor} =
-  Supervisor.start_link([{Tiebeam, name: Shop, join: voters, voters: voters}],
+  Supervisor.start_link([{Tiebeam, name: Shop, join: voters, voters: voters, data_dir: :memory}],
     strategy: :rest_for_one
   )
 

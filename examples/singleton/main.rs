@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     // A failed node's claims expire after one second.
-    let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
+    let settings = ClusterConfig::lan().voters(VOTERS).in_memory().join(VOTERS);
     let cluster = node
         .cluster(settings.session(Duration::from_secs(1)))
         .await?;

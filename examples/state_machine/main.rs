@@ -72,7 +72,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let stop = shutdown_signal()?;
     let config = Config::new("b@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
+    let settings = ClusterConfig::lan().voters(VOTERS).in_memory().join(VOTERS);
     let cluster = node.cluster(settings).await?;
     let bank = cluster.machine::<Bank>("bank");
     let bank = bank

@@ -5,7 +5,7 @@ Code.require_file("bank.exs", __DIR__)
 voters = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 children = [
-  {Tiebeam, name: App, join: voters, voters: voters},
+  {Tiebeam, name: App, join: voters, voters: voters, data_dir: :memory},
   {Bank, cluster: App, name: "bank", snapshot_every: 50}
 ]
 

@@ -5,7 +5,7 @@ Code.require_file("bank.exs", __DIR__)
 voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 {:ok, supervisor} =
-  Supervisor.start_link([{Tiebeam, name: App, join: voters, voters: voters}],
+  Supervisor.start_link([{Tiebeam, name: App, join: voters, voters: voters, data_dir: :memory}],
     strategy: :one_for_one
   )
 

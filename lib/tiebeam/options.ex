@@ -4,6 +4,7 @@ defmodule Tiebeam.Options do
   # documentation.
 
   alias Tiebeam.{Arguments, Discovery, Native, OptionType, Registry, Setting, Witness}
+  alias Tiebeam.Net.Naming
 
   @profiles [:lan, :fast, :wan]
 
@@ -145,12 +146,14 @@ defmodule Tiebeam.Options do
        "With `:expect`, how long a voter must be down before another node replaces it. Must " <>
          "exceed the time of a restart, and be the same on all nodes."},
     data_dir:
-      {:directory, :memory,
-       "The directory for this node's Raft data. Each node needs its own. A non-distributed " <>
-         "node uses the subdirectory `nonode@nohost`, and stops reading it once it has a " <>
-         "name. With `:memory`, the node loses its data when its VM exits, and rejoins as a " <>
-         "new member. If a majority of the voters then crash together, the others wait for an " <>
-         "operator. An empty string means `:memory`."},
+      {:directory,
+       {:profile, "`:memory` with `config :tiebeam, data_dir: :memory`, or else none"},
+       "The directory for this node's Raft data. Each node needs its own. **Required on a named " <>
+         "node that may vote.** With `:memory` or `\":memory:\"`, the node loses its data when " <>
+         "its VM exits, and rejoins as a new member. If a majority of the voters then crash " <>
+         "together, the others wait for an operator. An empty string counts as missing. A " <>
+         "non-distributed node uses the subdirectory `nonode@nohost`, and stops reading it " <>
+         "once it has a name."},
     session_ttl:
       {:milliseconds, {:profile, "3000 / 3000 / 15000"},
        "The session lease: how long a node's locks, singletons and strong names are kept " <>
@@ -202,6 +205,7 @@ defmodule Tiebeam.Options do
           ready_when_alone: boolean,
           replace_after: pos_integer,
           data_dir: :memory | Path.t(),
+          storage_chosen?: boolean,
           witness: Witness.Caller.t() | nil,
           witness_timeout: pos_integer,
           session_ttl: pos_integer | nil
@@ -213,7 +217,7 @@ defmodule Tiebeam.Options do
     options = validate!(options, @schema, "")
     # The core calls the identity `cluster`.
     options = options |> rename_keys(cluster_id: :cluster) |> apply_profile() |> split_range()
-    options = Map.update!(options, :witness, &Witness.Caller.new!/1)
+    options = options |> Map.update!(:witness, &Witness.Caller.new!/1) |> choose_storage()
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
@@ -268,6 +272,24 @@ defmodule Tiebeam.Options do
   @doc "Returns whether this node participates in the Raft group."
   @spec leadership?(t) :: boolean
   def leadership?(options), do: options.voters != [] or options.expect > 0
+
+  @doc """
+  Returns an error if this node, under its current name, may vote and nobody has chosen between a
+  disk and memory.
+  """
+  @spec check_storage(t) :: :ok | {:error, String.t()}
+  def check_storage(options) do
+    may_vote? = node() in options.voters or (options.expect > 0 and options.voter)
+
+    if may_vote? and not options.storage_chosen? and not Naming.private?() do
+      {:error,
+       "a named node that may vote needs a data directory; add data_dir: \"/path/on/a/volume\" " <>
+         "to the options of Tiebeam. If all data may be lost when the nodes stop, add " <>
+         "data_dir: :memory, or `config :tiebeam, data_dir: :memory` to config/dev.exs"}
+    else
+      :ok
+    end
+  end
 
   @doc "Returns whether the Raft group needs any voter besides a non-distributed node."
   @spec needs_peers?(t) :: boolean
@@ -343,6 +365,20 @@ defmodule Tiebeam.Options do
       options.discovery |> Enum.flat_map(&Discovery.expand/1) |> Enum.map(&Discovery.new!/1)
 
     %{options | timing: timing, evict: evict, discovery: discovery}
+  end
+
+  defp choose_storage(options) do
+    data_dir = options.data_dir || default_data_dir!()
+    Map.merge(options, %{data_dir: data_dir || :memory, storage_chosen?: data_dir != nil})
+  end
+
+  # Clusters cannot share a directory, so a path is no default.
+  defp default_data_dir! do
+    with value when value not in [nil, :memory] <- Application.get_env(:tiebeam, :data_dir) do
+      raise ArgumentError,
+            "expected `config :tiebeam, data_dir:` to be :memory, got: #{inspect(value)}; " <>
+              "give a directory in the options of each cluster"
+    end
   end
 
   defp split_range(%{expect: %Range{first: first, last: last}} = options),

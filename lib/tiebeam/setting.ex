@@ -15,9 +15,9 @@ defmodule Tiebeam.Setting do
   @doc """
   Returns the value, or `nil` if it is empty. Raises an `ArgumentError` that names `option` if it
   is malformed. A path that already holds a store is taken literally, however it looks. Warns
-  of a comment that becomes part of the value.
+  of a comment that becomes part of the value. The directory `":memory:"` is returned as `:memory`.
   """
-  @spec read!(kind, String.t(), option :: String.t()) :: String.t() | nil
+  @spec read!(kind, String.t(), option :: String.t()) :: String.t() | :memory | nil
   def read!(kind, text, option) do
     result =
       cond do
@@ -27,6 +27,10 @@ defmodule Tiebeam.Setting do
       end
 
     case result do
+      # Nothing else that reads as no directory contains these characters.
+      {:ok, nil} when kind == :data_dir ->
+        if text =~ ":memory:", do: :memory
+
       {:ok, value} ->
         if String.valid?(text) and Native.ends_in_comment(text), do: warn_of_comment(option, text)
         value

@@ -45,6 +45,7 @@ defmodule Tiebeam.Standalone do
           expect: expect,
           voter: true,
           data_dir: :memory,
+          storage_chosen?: true,
           witness: nil,
           process: process
       }

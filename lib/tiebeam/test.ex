@@ -26,7 +26,7 @@ defmodule Tiebeam.Test do
 
   Each node is a separate OS process on the loopback interface, and stops when the test ends. The
   kit uses its own epmd and cookie, which isolates its nodes from other local nodes and from other
-  test runs. Cluster tests can be `async: true`.
+  test runs. Cluster tests can be `async: true`. A node without a data directory uses memory.
 
   The test VM is not a member, and need not be distributed. It controls BEAM nodes over standard
   I/O (OTP's `:peer`), even while they are partitioned. Code that runs on a node must be compiled
@@ -174,6 +174,8 @@ defmodule Tiebeam.Test do
     os_pid = peer |> :peer.call(:os, :getpid, []) |> List.to_integer()
     node = %Node{node: name, kind: :beam, cookie: cookie, process: peer, os_pid: os_pid}
 
+    configure(node, tiebeam: [data_dir: :memory])
+
     configure(
       node,
       for(
@@ -247,6 +249,7 @@ defmodule Tiebeam.Test do
 
     env =
       variables(name: name, cookie: cookie, join: Enum.join(names(options.join), ","))
+      |> Map.merge(default_storage(own_env))
       |> Map.merge(own_env)
       |> Map.put("ERL_EPMD_PORT", "#{Epmd.port()}")
 
@@ -305,6 +308,9 @@ defmodule Tiebeam.Test do
     options.ready != nil or Path.basename(options.program) == "tiebeam" or
       (is_function(options.args) and args != []) or is_map_key(env, "TIEBEAM_NAME")
   end
+
+  defp default_storage(%{"TIEBEAM_NO_CLUSTER" => _flag}), do: %{}
+  defp default_storage(_env), do: variables(data_dir: ":memory:")
 
   defp variables(settings) do
     for {key, value} <- settings,

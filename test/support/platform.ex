@@ -84,6 +84,9 @@ defmodule Support.Platform do
         [env: env, args: args] ++ Keyword.take(opts, [:cookie])
       )
 
+    # The recipe must choose its storage itself.
+    :ok = Beam.on(peer, Application, :put_env, [:tiebeam, :data_dir, nil, [persistent: true]])
+
     epmd = {HostEpmd, {ip, platform.epmd_port, %{Net.alive(peer.node) => port}}}
     start_supervised!(epmd, id: ip)
     machine = Map.merge(peer, %{n: n, ip: ip, os_pid: Beam.os_pid(peer)})
@@ -106,7 +109,8 @@ defmodule Support.Platform do
     env = pod_env(manifest, n)
 
     # As the manual says for a cluster without persistent volumes.
-    env = if persistent?(platform), do: env, else: Map.delete(env, "TIEBEAM_NO_VOTE")
+    voter = %{"TIEBEAM_NO_VOTE" => "false", "TIEBEAM_DATA_DIR" => ":memory:"}
+    env = if persistent?(platform), do: env, else: Map.merge(env, voter)
 
     {dns_ip, dns_port} = DnsServer.address(platform.dns)
     server = "nameserver=#{:inet.ntoa(dns_ip)}:#{dns_port}"
@@ -176,7 +180,9 @@ defmodule Support.Platform do
         name != "ERL_AFLAGS",
         into: Map.merge(pod, loopback) do
       [value] = Regex.run(~r/^#{name}=(.*)$/m, output, capture: :all_but_first)
-      {name, if(name == "DATA_DIR", do: Path.join(volume, value), else: value)}
+
+      {name,
+       if(name == "DATA_DIR" and value != ":memory:", do: Path.join(volume, value), else: value)}
     end
   end
 

@@ -11,12 +11,16 @@ defmodule Support.RustMember do
     args =
       ["node", "--name", to_string(node), "--cookie", Net.cookie(), "--epmd", "client"] ++
         Enum.flat_map(opts[:join] || [], &["--join", to_string(&1)]) ++
-        if(opts[:cluster_id], do: ["--cluster-id", opts[:cluster_id]], else: []) ++ (opts[:args] || [])
+        if(opts[:cluster_id], do: ["--cluster-id", opts[:cluster_id]], else: []) ++
+        (opts[:args] || [])
 
-    [command | args] = (opts[:wrapper] || []) ++ [opts[:program] || RustPeer.program() | args]
+    program = opts[:program] || RustPeer.program()
+    [command | args] = (opts[:wrapper] || []) ++ [program | args]
 
-    process =
-      ExUnit.Callbacks.start_supervised!({OsProcess, {command, args, label: "tiebeam #{node}"}})
+    # The last release would take this value for a path.
+    env = if program == RustPeer.program(), do: %{"TIEBEAM_DATA_DIR" => ":memory:"}
+    command = {command, args, label: "tiebeam #{node}", env: env}
+    process = ExUnit.Callbacks.start_supervised!({OsProcess, command})
 
     {:ok, _} = OsProcess.await_line(process, RustPeer.ready_line())
     %{node: node, process: process, kind: :rust}

@@ -10,7 +10,10 @@ defmodule Tiebeam.OutboxTest do
   @cluster BeamMember.cluster()
 
   setup do
-    start_supervised!({Tiebeam, name: @cluster, cluster_id: "outbox", timing: [reconnect_min: 100]})
+    start_supervised!(
+      {Tiebeam, name: @cluster, cluster_id: "outbox", timing: [reconnect_min: 100]}
+    )
+
     :persistent_term.erase(InboxReceiver)
     %{outbox: start_supervised!({Outbox, cluster: @cluster})}
   end
@@ -119,7 +122,9 @@ defmodule Tiebeam.OutboxTest do
   end
 
   test "a Rust outbox and inbox interoperate with BEAM" do
-    rust = RustMember.start(Net.name("r"), join: [node()], cluster_id: "outbox", args: ["--fixture"])
+    rust =
+      RustMember.start(Net.name("r"), join: [node()], cluster_id: "outbox", args: ["--fixture"])
+
     :ok = Outbox.send(@cluster, "there", {:ask, 7})
     eventually(fn -> Tiebeam.member(@cluster, rust.node) != nil end)
     receiver = :erpc.call(rust.node, :fixture, :till, ["there"])

@@ -13,6 +13,17 @@ defmodule Tiebeam.Net.Naming do
       else: "start it with --name or --sname"
   end
 
+  @doc "Returns a name under which only this VM's own services can reach it."
+  @spec private_name(suffix :: String.t()) :: node
+  def private_name(suffix), do: :"#{private_prefix()}#{suffix}@127.0.0.1"
+
+  @doc "Returns whether this node has no name, or one from `private_name/1`."
+  @spec private?() :: boolean
+  def private?,
+    do: node() == :nonode@nohost or String.starts_with?(Atom.to_string(node()), private_prefix())
+
+  defp private_prefix, do: "local-#{System.pid()}-"
+
   @doc """
   Explains that one of this node and `node` has a short name and the other a long one, or returns
   `nil`. As in `inet_tcp_dist`, an IP address counts as a long name.

@@ -40,7 +40,7 @@ defmodule Tiebeam.RustService.Distribution do
   end
 
   defp start do
-    name = :"local-#{System.pid()}-#{random(3)}@127.0.0.1"
+    name = Naming.private_name(random(3))
     cookie = random(32)
     start_epmd()
     start = fn -> :net_kernel.start(name, %{name_domain: :longnames}) end

@@ -207,8 +207,8 @@ pub(crate) struct NodeArguments {
     /// with --profile wan).
     #[arg(long, value_name = "SECONDS")]
     session_ttl: Option<String>,
-    /// Directory for this node's Raft state; must not be shared. By default the state is kept in
-    /// memory, and the node is a new Raft member after each restart.
+    /// Directory for this node's Raft state; must not be shared. Required if the node may vote.
+    /// With :memory:, all data is lost when all nodes stop.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.

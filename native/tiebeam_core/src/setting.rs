@@ -12,6 +12,9 @@ use core::net::Ipv6Addr;
 /// A value with this prefix is taken literally.
 const VERBATIM: &str = "verbatim:";
 
+/// The data directory that asks for memory instead.
+const MEMORY: &str = ":memory:";
+
 const QUOTES: [char; 2] = ['"', '\''];
 
 /// A setting whose value may come from an environment variable.
@@ -75,6 +78,7 @@ impl Setting<'_> {
                 Err("has an unmatched quote; remove it")
             }
             _ if value.contains(char::is_control) => Err("contains a control character; remove it"),
+            Self::DataDir { .. } if value == MEMORY => return Ok(None),
             Self::DataDir { home } => directory(value, home),
             Self::Zone => Ok(value.to_owned()),
             Self::Query if is_host(value) => Ok(value.to_owned()),
@@ -84,6 +88,11 @@ impl Setting<'_> {
             setting: self.name(),
             reason: format!("{text:?} {reason}"),
         })
+    }
+
+    /// Whether a data directory is the explicit request for memory, which reads as no directory.
+    pub fn is_memory(text: &str) -> bool {
+        Self::trim(text) == MEMORY
     }
 
     /// Strips the whitespace, byte-order mark and pairs of quotes around any value.

@@ -23,7 +23,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let witness = TestWitness {
         port: port.parse()?,
     };
-    let settings = ClusterConfig::lan().expect_range(1..=3).join([seed]);
+    let settings = ClusterConfig::lan()
+        .expect_range(1..=3)
+        .in_memory()
+        .join([seed]);
     node.cluster(settings.witness(witness)).await?;
     println!("ready {name}");
     std::future::pending().await

@@ -227,7 +227,8 @@ impl Node {
             replace_after,
             mut policy,
             witness,
-        } = config.read_settings().map_err(ClusterError::Setting)?;
+            allows_memory: _,
+        } = config.read_settings(self.name().as_str())?;
         let timeout = policy
             .witness_timeout
             .unwrap_or(group::DEFAULT_WITNESS_TIMEOUT);

@@ -82,6 +82,7 @@ impl TestCluster {
         // Another test may reuse the port of a stopped node.
         let cookie = Cookie::new(format!("{:x}", rand::random::<u128>()));
         let mut defaults = ClusterConfig::fast()
+            .in_memory()
             .join(&names)
             .voters(names.iter().take(VOTERS));
         defaults.timing.greet_first = core_duration(Duration::from_millis(50));

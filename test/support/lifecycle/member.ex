@@ -44,7 +44,7 @@ defmodule Support.Lifecycle.Member do
       "TIEBEAM_COOKIE" => "#{cookie}",
       "TIEBEAM_EXPECT" => "1..3",
       "TIEBEAM_JOIN" => Enum.join(seeds, ","),
-      "TIEBEAM_DATA_DIR" => options[:data_dir],
+      "TIEBEAM_DATA_DIR" => options[:data_dir] || ":memory:",
       "TIEBEAM_SESSION_TTL" => "#{div(options[:session_ttl], 1_000)}"
     }
 

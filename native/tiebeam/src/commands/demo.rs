@@ -98,7 +98,7 @@ impl Demo {
         let voters: &[&str] = if package.is_some() { &VOTERS } else { &[] };
         let settings = match voters {
             [] => ClusterConfig::fast(),
-            _ => ClusterConfig::fast().voters(VOTERS),
+            _ => ClusterConfig::fast().voters(VOTERS).in_memory(),
         };
         let cluster = node.cluster(settings).await?;
         let events = cluster.subscribe();

@@ -61,6 +61,7 @@ fn not_started(error: ApplicationError) -> Failure {
             | ClusterError::Setting(_)
             | ClusterError::Config(_)
             | ClusterError::Policy(_)
+            | ClusterError::NoDataDir
             | ClusterError::NothingToKeep,
         ) => Failure::usage(error),
         error => error.into(),

@@ -25,9 +25,10 @@ fn environment_configures_node() {
         // A list without items counts as unset, so these two do not conflict.
         ("TIEBEAM_VOTERS", " ,\n"),
         ("TIEBEAM_EXPECT", "3"),
+        ("TIEBEAM_DATA_DIR", ":memory:"),
         ("TIEBEAM_HIDDEN", "no"),
         // An empty value counts as unset.
-        ("TIEBEAM_DATA_DIR", ""),
+        ("TIEBEAM_LISTEN_PORT", ""),
         // Kubernetes sets this if a service is named tiebeam.
         ("TIEBEAM_PORT", "tcp://10.96.0.7:9100"),
     ];
@@ -78,6 +79,35 @@ fn cluster_id_has_one_name() {
     let flag = output(&host, &[&node[..], &["--cluster", "blue"]].concat(), &[]);
     assert_eq!(flag.status.code(), Some(2), "{flag:?}");
     assert!(String::from_utf8_lossy(&flag.stderr).contains("'--cluster-id'"));
+}
+
+#[test]
+fn voter_needs_a_directory_or_a_request_for_memory() {
+    let host = Host::new();
+    let node = [
+        "node",
+        "--cookie",
+        "secret",
+        "--name",
+        "a@127.0.0.1",
+        "--expect",
+        "1..3",
+    ];
+    for variables in [
+        &[][..],
+        &[("TIEBEAM_DATA_DIR", "")],
+        &[("TIEBEAM_DATA_DIR", "''")],
+    ] {
+        assert_usage_error(
+            &output(&host, &node, variables),
+            &["--data-dir", ":memory:"],
+        );
+    }
+    for flag in ["--data-dir=:memory:", "--no-vote"] {
+        let host = Host::new();
+        Running::start(command(&host, &[&node[..], &[flag]].concat(), &[]));
+    }
+    assert!(!std::path::Path::new(":memory:").exists());
 }
 
 #[test]

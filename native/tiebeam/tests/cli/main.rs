@@ -69,7 +69,8 @@ impl Host {
         let mut command = self.command(env!("CARGO_BIN_EXE_tiebeam"));
         command
             .args(["node", "--name", name, "--cookie", "secret"])
-            .args(args);
+            .args(args)
+            .env("TIEBEAM_DATA_DIR", ":memory:");
         Running::start(command)
     }
 

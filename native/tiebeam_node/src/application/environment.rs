@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::str::FromStr;
 use std::time::Duration;
 
+use tiebeam_core::Setting;
 use tiebeam_wire::handshake::NodeName;
 
 use super::settings::Settings;
@@ -29,7 +30,12 @@ const FEATURES: [(&str, &str, bool); 4] = [
 impl Settings {
     pub(crate) fn read(variables: &Variables) -> Result<Self, String> {
         for (name, feature, is_enabled) in FEATURES {
-            if !is_enabled && variables.text(name).is_some() {
+            // Memory needs no feature.
+            if !is_enabled
+                && variables
+                    .text(name)
+                    .is_some_and(|text| !Setting::is_memory(text))
+            {
                 return Err(format!(
                     "TIEBEAM_{name} is not supported by this build; \
                      enable the feature `{feature}` of tiebeam_node"
@@ -163,6 +169,10 @@ impl Variables {
         #[cfg(feature = "store")]
         if let Some(directory) = self.literal_path("DATA_DIR") {
             config = config.data_dir(directory);
+        }
+        #[cfg(not(feature = "store"))]
+        if self.literal("DATA_DIR").is_some_and(Setting::is_memory) {
+            config = config.in_memory();
         }
         let voters = self.list("VOTERS", node_name)?;
         if let Some(zone) = self.literal("ZONE") {

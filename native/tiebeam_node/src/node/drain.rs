@@ -115,7 +115,8 @@ impl Node {
     /// # async fn warm_caches() {}
     /// # async fn start(node: Node) -> Result<(), ClusterError> {
     /// node.set_starting(true);
-    /// let cluster = node.cluster(ClusterConfig::lan().expect_range(1..=3)).await?;
+    /// let config = ClusterConfig::lan().expect_range(1..=3).data_dir("/var/lib/app");
+    /// let cluster = node.cluster(config).await?;
     /// warm_caches().await;
     /// node.set_starting(false);
     /// # Ok(())

@@ -147,7 +147,7 @@ async fn node_waits_neither_for_its_own_address_nor_for_the_other_family() {
         let node = start(name, &[]).await;
         let search = Dns::new("app.internal").resolver(Resolver::name_servers([dns.address()]));
         let _discovering = node.discover(fast_search(search));
-        let config = ClusterConfig::lan().expect_range(1..=3);
+        let config = ClusterConfig::lan().expect_range(1..=3).in_memory();
         let cluster = node.cluster(config).await.unwrap();
         until("it serves", || cluster.check_serving().is_ok()).await;
         node.stop().await;
@@ -423,7 +423,10 @@ async fn pending_discovery_dial_blocks_readiness() {
     let notify = Arc::new(Notify::new());
     let _search =
         node.discover(Search::new(DelayedDiscovery(Arc::clone(&notify))).interval(Duration::ZERO));
-    let config = ClusterConfig::lan().expect(2).ready_when_alone(true);
+    let config = ClusterConfig::lan()
+        .expect(2)
+        .in_memory()
+        .ready_when_alone(true);
     let cluster = node.cluster(config).await.unwrap();
     until("it is ready", || {
         cluster.readiness() == Some(Readiness::Alone)
@@ -475,7 +478,10 @@ async fn failing_discovery_blocks_readiness() {
         // A strategy with a zero interval blocks until it finds a node.
         slow.discover(Search::new(held()).interval(Duration::ZERO)),
     ];
-    let config = ClusterConfig::lan().expect(2).ready_when_alone(true);
+    let config = ClusterConfig::lan()
+        .expect(2)
+        .in_memory()
+        .ready_when_alone(true);
     let cluster = async |node: &Node| node.cluster(config.clone()).await.unwrap();
     let pending = [
         cluster(&failing).await,

@@ -35,7 +35,8 @@ fn settings() -> ClusterConfig {
         .timing(timing)
         .session(Duration::from_secs(15))
         .join(NAMES)
-        .voters(NAMES);
+        .voters(NAMES)
+        .in_memory();
     config.leadership.election = millis(500);
     config
 }
@@ -235,7 +236,7 @@ async fn lock_fails_at_process_limit() {
         .epmd(EpmdMode::None, 0);
     config.limits.processes = 20;
     let node = Node::start(config).await.unwrap();
-    let config = ClusterConfig::fast().voters(["a@127.0.0.1"]);
+    let config = ClusterConfig::fast().voters(["a@127.0.0.1"]).in_memory();
     let locks = node
         .cluster(config)
         .await
@@ -463,6 +464,7 @@ async fn disk_failure_clears_known_leader() {
     let node = start(NAMES[0]).await;
     let config = ClusterConfig::lan()
         .expect(1)
+        .in_memory()
         .data_dir(directory.node_dir("a"));
     let cluster = node.cluster(config).await.unwrap();
     put(&cluster, "k", 1).await;
@@ -620,7 +622,7 @@ async fn last_survivor_forces_bootstrap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sole_voter_resumes_under_another_name() {
     let directory = Directory::new();
-    let config = ClusterConfig::lan().expect_range(1..=3);
+    let config = ClusterConfig::lan().expect_range(1..=3).in_memory();
     let mut last = None;
     for (name, value) in NAMES.into_iter().zip(1..) {
         let node = start(name).await;
@@ -638,7 +640,7 @@ async fn tokens_rise_across_bootstraps_with_a_range() {
     let mut highest = 0;
     for name in NAMES {
         let node = start(name).await;
-        let config = ClusterConfig::lan().expect_range(1..=3);
+        let config = ClusterConfig::lan().expect_range(1..=3).in_memory();
         let cluster = node.cluster(config).await.unwrap();
         let revision = put(&cluster, "k", 1).await;
         assert!((highest + 1..1 << 53).contains(&revision), "{revision}");
@@ -871,6 +873,7 @@ async fn process_exit_releases_claims() {
     // An unreleased claim would outlast every timeout below.
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
+        .in_memory()
         .session(Duration::from_secs(20));
     let cluster = node.cluster(config).await.unwrap();
     put(&cluster, "k", 1).await;
@@ -920,6 +923,7 @@ async fn name_is_reacquired_after_cluster_crash() {
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
+        .in_memory()
         .data_dir(directory.node_dir("a"))
         .session(Duration::from_secs(1));
     let cluster = node.cluster(config.clone()).await.unwrap();
@@ -943,6 +947,7 @@ async fn lock_stays_held_after_node_crash() {
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
+        .in_memory()
         .data_dir(directory.node_dir("a"))
         .session(Duration::from_secs(10));
     let cluster = node.cluster(config.clone()).await.unwrap();
@@ -973,6 +978,7 @@ async fn lock_stays_held_after_cluster_crash() {
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
+        .in_memory()
         .data_dir(directory.node_dir("a"))
         .session(Duration::from_secs(10));
     let cluster = node.cluster(config.clone()).await.unwrap();
@@ -1146,6 +1152,7 @@ async fn single_node_elects_itself() {
     let directory = Directory::new();
     let config = ClusterConfig::lan()
         .expect(1)
+        .in_memory()
         .data_dir(directory.node_dir("a"));
     let cluster = node.cluster(config.clone()).await.unwrap();
     let mut events = cluster.subscribe();

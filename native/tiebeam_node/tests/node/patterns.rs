@@ -62,7 +62,8 @@ fn settings(session: Duration) -> ClusterConfig {
         .timing(timing)
         .session(session)
         .join(NAMES)
-        .voters(NAMES);
+        .voters(NAMES)
+        .in_memory();
     config.leadership.election = millis(500);
     config
 }
@@ -137,7 +138,10 @@ impl Fixture {
 
 async fn single_node() -> (Node, ClusterHandle) {
     let node = start(NAMES[0], &[]).await;
-    let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
+    let config = ClusterConfig::lan()
+        .expect(1)
+        .in_memory()
+        .session(LONG_SESSION);
     let cluster = node.cluster(config).await.unwrap();
     (node, cluster)
 }

@@ -11,7 +11,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Three nodes whose timeouts tolerate a loaded machine.
 async fn start() -> TestCluster {
     let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
-    let config = ClusterConfig::lan().join(names).voters(names);
+    let config = ClusterConfig::lan().join(names).voters(names).in_memory();
     TestCluster::start_with(3, |_, _| config.clone().session(Duration::from_secs(10))).await
 }
 

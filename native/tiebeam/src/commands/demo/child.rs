@@ -52,6 +52,7 @@ pub(super) async fn rust(common: Common<'_>, name: &str, join: &str) -> Result<S
     command.args(["--join", join, "--profile", "fast"]);
     if !common.voters.is_empty() {
         command.args(["--voters", &common.voters.join(",")]);
+        command.args(["--data-dir", ":memory:"]);
     }
     match start(common, command, name).await? {
         Some(started) => Ok(started),

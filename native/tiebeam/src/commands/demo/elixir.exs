@@ -30,7 +30,10 @@ Node.set_cookie(String.to_atom(System.fetch_env!("TIEBEAM_COOKIE")))
 
 tiebeam =
   if Code.ensure_loaded?(Tiebeam),
-    do: [{Tiebeam, name: Demo.Cluster, profile: :fast, join: [rust], voters: voters}],
+    do: [
+      {Tiebeam,
+       name: Demo.Cluster, profile: :fast, join: [rust], voters: voters, data_dir: :memory}
+    ],
     else: []
 
 {:ok, _supervisor} = Supervisor.start_link([Greeter | tiebeam], strategy: :one_for_one)

@@ -101,7 +101,7 @@ mod tests {
     const SESSION: Duration = Duration::from_secs(120);
 
     async fn leader() -> ClusterHandle {
-        let config = ClusterConfig::fast().expect(1).session(SESSION);
+        let config = ClusterConfig::fast().expect(1).in_memory().session(SESSION);
         let cluster = start("a", None).await.cluster(config).await.unwrap();
         cluster.kv().timeout(TIMEOUT).put("key", "").await.unwrap();
         cluster

@@ -49,9 +49,8 @@ pub struct ClusterConfig {
     pub voters: Voters,
     /// Directory for this node's Raft votes and log, created if missing. Each node needs its own.
     ///
-    /// By default the state is kept in memory, and the node is a new Raft member on each start.
-    /// Replacing a restarted voter then takes a few seconds, and the quorum is lost if a majority
-    /// of voters crashes within that time.
+    /// A node that may vote needs it, or else [`ClusterConfig::in_memory`]. An empty path counts as
+    /// none, and `:memory:` selects memory.
     #[cfg(feature = "store")]
     pub data_dir: Option<PathBuf>,
     /// Election timing, and the session TTL for locks and strong names.
@@ -63,6 +62,8 @@ pub struct ClusterConfig {
     /// bootstrap and the witness.
     pub policy: group::Policy,
     pub(in crate::cluster) witness: Option<AnyWitness>,
+    /// Whether the node may vote without a data directory.
+    pub(in crate::cluster) allows_memory: bool,
 }
 
 /// How the Raft voters are selected. Must be the same on all nodes. Other nodes are learners, which
@@ -104,6 +105,7 @@ impl ClusterConfig {
             replace_after: Duration::from_secs(60),
             policy: group::Policy::default(),
             witness: None,
+            allows_memory: false,
         }
     }
 
@@ -286,6 +288,16 @@ impl ClusterConfig {
         self
     }
 
+    /// Lets this node vote without a [data directory](crate::guide::storage). A directory that is
+    /// set takes precedence.
+    ///
+    /// All keys and children are then lost when all nodes stop. The node is a new Raft member on
+    /// each start, so the quorum is lost if a majority of voters crashes within a few seconds.
+    pub fn in_memory(mut self) -> Self {
+        self.allows_memory = true;
+        self
+    }
+
     /// Sets the session TTL, from 500 ms to one day. A node that is unreachable for longer loses
     /// its locks and strong names.
     #[doc(alias = "session_ttl")]
@@ -323,6 +335,8 @@ pub enum ClusterError {
     Stopped,
     /// The cluster ID, the zone, the data directory or a listed node is malformed.
     Setting(SettingError),
+    /// This node may vote, but has neither a data directory nor [`ClusterConfig::in_memory`].
+    NoDataDir,
 }
 
 impl ClusterError {
@@ -368,6 +382,11 @@ impl fmt::Display for ClusterError {
             }
             Self::NothingToKeep => f.write_str(
                 "a data directory requires voters; list the voters or set their expected count",
+            ),
+            Self::NoDataDir => f.write_str(
+                "a node that may vote needs a data directory; set --data-dir, TIEBEAM_DATA_DIR or \
+                 ClusterConfig::data_dir to a directory on a volume. If all data may be lost when \
+                 the nodes stop, set it to :memory:, or call ClusterConfig::in_memory()",
             ),
             Self::WitnessWithoutVoters => f.write_str(
                 "a witness requires voters; list the voters or set their expected count",

@@ -395,7 +395,10 @@ async fn queue_has_the_limits_of_a_mailbox() {
         .epmd(EpmdMode::None, 0);
     (config.limits.mailbox, config.limits.mailbox_bytes) = (50, 100_000);
     let node = Node::start(config).await.unwrap();
-    let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
+    let config = ClusterConfig::lan()
+        .expect(1)
+        .in_memory()
+        .session(LONG_SESSION);
     let ring = node.cluster(config).await.unwrap().ring("full", 1);
     let (_, list) = start_list(&ring).await;
     cast(&ring, Request::Block);

@@ -168,7 +168,10 @@ async fn leaving_node_starts_nothing() {
     with_deadline("the node to leave", leave).await.unwrap();
     assert!(matches!(second, Err(LeadershipError::Left)), "{second:?}");
 
-    let restarted = node.cluster(ClusterConfig::lan().expect(1)).await.unwrap();
+    let restarted = node
+        .cluster(ClusterConfig::lan().expect(1).in_memory())
+        .await
+        .unwrap();
     let third = restarted.singleton("first");
     let third = third.start(|_| pending(), |_| async {}).unwrap();
     let active = with_deadline("the work", third.wait_until_active()).await;

@@ -136,7 +136,10 @@ async fn former_holder_uses_the_lease_of_a_restarted_cluster_server() {
         node.whereis("tiebeam").is_none().then_some(())
     })
     .await;
-    let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
+    let config = ClusterConfig::lan()
+        .expect(1)
+        .in_memory()
+        .session(LONG_SESSION);
     let cluster = node.cluster(config).await.unwrap();
     guarded(&cluster).register("x", &server).await.unwrap();
     let count = node.call::<_, u64>(&server, &(), DEADLINE).await;
@@ -212,7 +215,12 @@ async fn supervised_server_is_called_by_its_strong_name() {
 async fn supervised_start_waits_for_the_other_voters() {
     crate::logs::capture();
     let first = start(NAMES[0], &[]).await;
-    let config = || ClusterConfig::lan().expect(2).session(LONG_SESSION);
+    let config = || {
+        ClusterConfig::lan()
+            .expect(2)
+            .in_memory()
+            .session(LONG_SESSION)
+    };
     let names = first.cluster(config()).await.unwrap().registry().strong();
     let early = first.spawn_anonymous().unwrap();
     let impatient = names.timeout(Duration::from_millis(1));

@@ -29,7 +29,7 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 
 async fn voter(session: Duration) -> (Node, ClusterHandle) {
     let node = start("a", None).await;
-    let config = ClusterConfig::fast().expect(1).session(session);
+    let config = ClusterConfig::fast().expect(1).in_memory().session(session);
     let cluster = node.cluster(config).await.unwrap();
     (node, cluster)
 }
