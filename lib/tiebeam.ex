@@ -123,7 +123,7 @@ defmodule Tiebeam do
   #{Tiebeam.Options.docs()}
   """
 
-  alias Tiebeam.{Arguments, Discovery, Error, Leader, Member, Options, Standalone, Table}
+  alias Tiebeam.{Arguments, Discovery, Error, Leader, Member, Options, Standalone, Table, Witness}
 
   @typedoc "The local name of a cluster: the `:name` option of `start_link/1`."
   @type name :: atom
@@ -242,7 +242,10 @@ defmodule Tiebeam do
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
     # Seal secrets, because supervisors log the child specification.
-    options = Keyword.replace_lazy(options, :discovery, &Discovery.seal/1)
+    options =
+      options
+      |> Keyword.replace_lazy(:discovery, &Discovery.seal/1)
+      |> Keyword.replace_lazy(:witness, &Witness.Caller.seal/1)
 
     %{
       id: {__MODULE__, Keyword.get(options, :name)},

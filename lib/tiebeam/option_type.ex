@@ -39,6 +39,9 @@ defmodule Tiebeam.OptionType do
 
   def valid?(:function, _value), do: false
 
+  def valid?(:witness, {module, sealed}) when is_function(sealed, 0),
+    do: valid?(:witness, {module, sealed.()})
+
   def valid?(:witness, {module, options}),
     do: valid?(:atom, module) and Keyword.keyword?(options)
 

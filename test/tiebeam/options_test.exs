@@ -39,7 +39,7 @@ defmodule Tiebeam.OptionsTest do
       {[], "the option :name is required"},
       {[name: true], "expected the option :name to be an atom, got: true"},
       {[name: "a"], ~s(expected the option :name to be an atom, got: "a")},
-      {[name: A, cluster: "blue"], "option :cluster (did you mean :cluster_id?)"},
+      {[name: A, cluster: "blue"], ~r/option :cluster \(did you mean :cluster_id\?\)/},
       {[name: A, cluster_id: :blue],
        "expected the option :cluster_id to be a string, got: :blue"},
       {[name: A, join: :b@h],

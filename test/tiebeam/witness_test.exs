@@ -16,7 +16,7 @@ defmodule Tiebeam.WitnessTest do
   end
 
   defp call(run, operation \\ :read) do
-    Caller.start({Scripted, run}, "default", {:witness, 7, 30_000, operation})
+    Caller.start(Caller.new!({Scripted, run: run}), "default", {:witness, 7, 30_000, operation})
     assert_receive {:tiebeam_witness, 7, reply}
     reply
   end
@@ -53,10 +53,19 @@ defmodule Tiebeam.WitnessTest do
       Process.sleep(:infinity)
     end
 
-    Caller.start({Scripted, hang}, "default", {:witness, 7, 200, :read})
+    Caller.start(Caller.new!({Scripted, run: hang}), "default", {:witness, 7, 200, :read})
     assert_receive {:calling, pid}
     monitor = Process.monitor(pid)
     assert_receive {:DOWN, ^monitor, :process, ^pid, _killed}
+  end
+
+  test "the options reach the witness, but no child specification or state" do
+    witness = {Scripted, run: "hunter2"}
+    %{start: {_, _, [options]}} = spec = Tiebeam.child_spec(name: A, expect: 1, witness: witness)
+    options = Options.validate!(options)
+    refute inspect({spec, options}, limit: :infinity) =~ "hunter2"
+    assert {Scripted, sealed} = options.witness
+    assert sealed.() == "hunter2"
   end
 
   test "invalid options are explained" do

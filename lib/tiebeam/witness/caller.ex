@@ -3,16 +3,23 @@ defmodule Tiebeam.Witness.Caller do
   # Performs the core's calls to the witness, each in its own process. The core limits their rate
   # and their duration, and ignores a reply that is late or meant for its predecessor.
 
-  alias Tiebeam.Native
+  alias Tiebeam.{Native, Secret}
   alias Tiebeam.Witness.Postgres
 
-  @typedoc "An implementation of `Tiebeam.Witness`, with its config."
-  @type t :: {module, Tiebeam.Witness.config()}
+  @typedoc "An implementation of `Tiebeam.Witness`, with its sealed config."
+  @type t :: {module, Secret.t()}
+
+  @doc "Hides the options of the `:witness` option from logs and reports. `new!/1` reads them."
+  @spec seal(term) :: term
+  def seal({module, options}) when not is_function(options), do: {module, Secret.seal(options)}
+  def seal(other), do: other
 
   @doc "Validates the `:witness` option. Raises `ArgumentError`."
   @spec new!(Tiebeam.Witness.t() | nil) :: t | nil
   def new!(nil), do: nil
   def new!(module) when is_atom(module), do: new!({module, []})
+
+  def new!({module, sealed}) when is_function(sealed, 0), do: new!({module, sealed.()})
 
   def new!({module, options}) do
     callbacks = [init: 1, read: 2, swap: 4]
@@ -23,14 +30,14 @@ defmodule Tiebeam.Witness.Caller do
             "invalid option :witness: #{inspect(module)} does not implement Tiebeam.Witness"
     end
 
-    {module, module.init(options)}
+    {module, Secret.seal(module.init(options))}
   end
 
   @doc "Returns the processes that the witness of `cluster` needs, and the witness that uses them."
   @spec children(t | nil, Tiebeam.name()) :: {[{module, term}], t | nil}
-  def children({Postgres, config}, cluster) do
-    {children, config} = Postgres.children(config, cluster)
-    {children, {Postgres, config}}
+  def children({Postgres, sealed}, cluster) do
+    {children, config} = Postgres.children(sealed.(), cluster)
+    {children, {Postgres, Secret.seal(config)}}
   end
 
   def children(witness, _cluster), do: {[], witness}
@@ -61,7 +68,9 @@ defmodule Tiebeam.Witness.Caller do
     :ok
   end
 
-  defp call({module, config}, cluster, operation) do
+  defp call({module, sealed}, cluster, operation) do
+    config = sealed.()
+
     case operation do
       :read -> read(module.read(config, cluster))
       {:swap, expected, record} -> swap(module.swap(config, cluster, expected, record))

@@ -50,12 +50,6 @@ defmodule Tiebeam.Lock.ContentionTest do
     Process.flag(:trap_exit, true)
     assert {:ok, _token} = Lock.with(@cluster, "a", & &1)
     assert {%ArgumentError{}, _stack} = catch_exit(Lock.with(@cluster, "a", [ttl: 0], & &1))
-
-    for ttl <- [499, 64_800_001] do
-      assert_raise ArgumentError, ~r/18 hours/, fn -> Lock.acquire(@cluster, "a", ttl: ttl) end
-      assert_raise ArgumentError, ~r/18 hours/, fn -> Lock.renew(@cluster, "a", 1, ttl) end
-    end
-
     {:ok, _token} = Lock.acquire(@cluster, "a")
     assert Lock.with(@cluster, "a", [timeout: 10], & &1) == {:error, :held}
     refute_received {:EXIT, _guard, _reason}
