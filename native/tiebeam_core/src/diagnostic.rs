@@ -154,17 +154,6 @@ pub enum Diagnostic {
     /// This node keeps the data of a leaderless Raft group, and so cannot join that of these nodes.
     #[doc(hidden)]
     GroupStranded(Vec<NodeName>),
-    /// A lock's TTL was out of range. Reported once for each end of the range.
-    #[doc(hidden)]
-    #[non_exhaustive]
-    TtlAdjusted {
-        /// The TTL of the request.
-        requested: Duration,
-        /// The shortest TTL.
-        min: Duration,
-        /// The longest TTL.
-        max: Duration,
-    },
 }
 
 impl Diagnostic {
@@ -230,7 +219,6 @@ impl Diagnostic {
             Self::TookOver(_) => "took_over",
             Self::GroupForked(_) => "group_forked",
             Self::StoreNearlyFull { .. } => "store_nearly_full",
-            Self::TtlAdjusted { .. } => "ttl_adjusted",
         }
     }
 
@@ -287,22 +275,6 @@ impl fmt::Display for Diagnostic {
             Self::LeaseConfirmed => f.write_str(
                 "session lease confirmed: suspended work resumes unless another node took it over",
             ),
-            Self::TtlAdjusted {
-                requested,
-                min,
-                max,
-            } => {
-                let [requested, min, max] = [requested, min, max].map(|ttl| ttl.as_micros() / 1000);
-                let (change, granted, advice) = match requested < min {
-                    true => ("lengthened", min, "check its unit"),
-                    false => ("shortened", max, "renew the lock, or give it no TTL"),
-                };
-                write!(
-                    f,
-                    "lock TTL of {requested} ms {change} to {granted} ms: the range is {min} to \
-                     {max} ms; {advice}. This is logged only once"
-                )
-            }
             Self::DiskStalled(duration) => write!(
                 f,
                 "disk stalled: no Raft write has completed for {duration}. Until it recovers, \
