@@ -7,6 +7,7 @@ defmodule Tiebeam.Leader do
       {Tiebeam,
        name: MyApp.Cluster,
        expect: 1..3,
+       data_dir: "/var/lib/my_app",
        discovery: [{Tiebeam.Discovery.DNS, query: "my-app.internal"}]}
 
   The first node bootstraps the Raft group, which grows to three voters. Further nodes become
@@ -93,7 +94,7 @@ defmodule Tiebeam.Leader do
 
   ## In-memory storage
 
-  With `data_dir: :memory`, the default, a node loses its data when its VM exits or the cluster
+  With `data_dir: :memory`, a node loses its data when its VM exits or the cluster
   server crashes. It then rejoins as a new Raft member, catches up from the others, and replaces
   its old identity. Nothing is lost while a quorum keeps running. If all nodes stop, all data is
   lost, and the Raft group bootstraps again. Set `:data_dir` to a path to survive that.

@@ -19,6 +19,7 @@ defmodule Tiebeam.Ring do
         {Tiebeam,
          name: MyApp.Cluster,
          expect: 1..3,
+         data_dir: "/var/lib/my_app",
          discovery: [{Tiebeam.Discovery.DNS, query: "my-app.internal"}]},
         {Tiebeam.Ring,
          cluster: MyApp.Cluster, name: "cache", partitions: 256, handler: MyApp.Cache}

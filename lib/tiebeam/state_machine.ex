@@ -29,6 +29,7 @@ defmodule Tiebeam.StateMachine do
         {Tiebeam,
          name: MyApp.Cluster,
          expect: 1..3,
+         data_dir: "/var/lib/my_app",
          discovery: [{Tiebeam.Discovery.DNS, query: "my-app.internal"}]},
         {MyApp.Bank, cluster: MyApp.Cluster, name: "bank"}
       ]

@@ -4,7 +4,10 @@ defmodule Tiebeam.Witness do
   [guide](witness.md).
 
       {Tiebeam,
-       name: MyApp.Cluster, expect: 1..3, witness: {Tiebeam.Witness.Postgres, repo: MyApp.Repo}}
+       name: MyApp.Cluster,
+       expect: 1..3,
+       data_dir: "/var/lib/my_app",
+       witness: {Tiebeam.Witness.Postgres, repo: MyApp.Repo}}
 
   `Tiebeam.Witness.Postgres` implements this behaviour. Another store needs an atomic, durable
   compare-and-swap, and a clock.
