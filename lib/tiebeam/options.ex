@@ -123,14 +123,14 @@ defmodule Tiebeam.Options do
        "With `:expect`, whether this node may become a voter. Otherwise it stays a learner."},
     bootstrap_timeout:
       {:milliseconds,
-       {:profile, "none with a range or for a discovered node, and otherwise 30000"},
+       {:profile, "none with disks, a range or a discovered node, and otherwise 30000"},
        "The maximum wait for discovery, a discovered node or a `:join` node before this node " <>
          "bootstraps a Raft group, or without voters accepts traffic. A limit risks a second " <>
          "group, so set it only for [the first deploy](deploying.md#the-first-deploy). " <>
          "See [the default waits](bootstrap_waits.md)."},
     down_node_timeout:
-      {:milliseconds, {:profile, "none for nodes that may hold the data, and otherwise 60000"},
-       "With a range in `:expect`, the maximum wait for nodes that are down or have not " <>
+      {:milliseconds, {:profile, "none for nodes that may hold the data"},
+       "The maximum wait for nodes that are down or have not " <>
          "started Tiebeam before this node bootstraps a Raft group. A limit risks an empty " <>
          "group, as when a node is added during a crash loop. Unlike `:bootstrap_timeout`, it " <>
          "does not end the wait of a node with a wrong cookie. " <>

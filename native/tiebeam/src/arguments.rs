@@ -192,8 +192,8 @@ pub(crate) struct NodeArguments {
     /// group. A limit risks a second group.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     bootstrap_timeout: Option<u32>,
-    /// With a range in --expect: maximum wait for nodes that are down or have not started Tiebeam,
-    /// before bootstrapping a Raft group. A limit risks an empty group without their data.
+    /// Maximum wait for nodes that are down or have not started Tiebeam, before bootstrapping a
+    /// Raft group. A limit risks an empty group without their data.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     down_node_timeout: Option<u32>,
     /// For a discovery that lists only ready nodes: report ready after finding no peer for 10
@@ -374,6 +374,9 @@ pub(crate) struct VotersArguments {
     /// Bootstrap a new Raft group from the target member's data, with that member as the only
     /// voter. Writes that it has not received are lost. Use only after permanently losing more than
     /// half of the voters.
+    ///
+    /// On a node that still waits to bootstrap, this ends the wait and starts an empty Raft group,
+    /// unless a connected node has data.
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
     /// Print a JSON array of the nodes, or an object after a change.

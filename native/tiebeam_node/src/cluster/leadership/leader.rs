@@ -200,6 +200,10 @@ impl Leader {
     /// still alive, the result is a split brain: two groups that reject each other, two leaders,
     /// and possibly two holders of each lock.
     ///
+    /// On a node that still waits to bootstrap, this
+    /// [ends the wait](crate::guide::bootstrap_waits#ending-the-wait) and starts an empty Raft
+    /// group, unless a connected node has data.
+    ///
     /// # Cancel safety
     /// See [`Leader::add_voter`].
     pub async fn force_new_cluster(&self) -> Result<(), LeadershipError> {

@@ -223,10 +223,9 @@ impl ClusterConfig {
         self
     }
 
-    /// With [a range of voters](Self::expect_range), limits the wait for nodes that are down or
-    /// have not started Tiebeam before this node bootstraps a Raft group. By default they get 60
-    /// seconds, or as long as discovery lists them if they
-    /// [may hold the data](crate::guide::bootstrap_waits#nodes-that-may-hold-the-data).
+    /// Limits the wait for nodes that are down or have not started Tiebeam before this node
+    /// bootstraps a Raft group. By default, a node with a data directory
+    /// [awaits them](crate::guide::bootstrap_waits#clusters-with-disks) while they are listed.
     ///
     /// A limit risks an empty Raft group, as when a node is added during a crash loop. Unlike
     /// [`Self::bootstrap_timeout`], it does not end the wait of a node with a wrong cookie.
