@@ -19,6 +19,7 @@
 //! | `leadership.log` is missing | [`StoreError::Missing`] |
 //! | `leadership.redb` is missing or empty | it holds no data and is recreated, with a warning |
 //! | both files are missing | a new store is created with a new [`MemberId`](tiebeam_core::leadership::MemberId), because a member that lost its vote must not reuse its ID |
+//! | a write clears a log that has entries or a snapshot | the log is kept as `leadership.log.former-N`, with a warning |
 //! | two processes use one directory | [`StoreError::InUse`] for the second one |
 //! | an older release wrote the store | it is migrated to the current format |
 //! | a newer release wrote the store | [`StoreError::Version`] |

@@ -31,6 +31,10 @@ pub(crate) trait LogStorage: Debug + Send + Sync {
 
     /// Replaces the current log with the most recently created one, which must already be durable.
     fn replace(&self) -> io::Result<()>;
+
+    /// Keeps the current log under a new name, which is durable on return, so that it outlasts its
+    /// replacement. Returns that path.
+    fn set_aside(&self) -> io::Result<PathBuf>;
 }
 
 /// An exclusively locked data directory.
@@ -120,6 +124,25 @@ impl LogStorage for Directory {
     fn replace(&self) -> io::Result<()> {
         std::fs::rename(self.path.join(NEXT_NAME), self.path.join(FILE_NAME))?;
         self.sync()
+    }
+
+    fn set_aside(&self) -> io::Result<PathBuf> {
+        let log = self.path.join(FILE_NAME);
+        let former = |number: u64| self.path.join(format!("{FILE_NAME}.former-{number}"));
+        let mut number = 1;
+        while former(number).try_exists()? {
+            number += 1;
+        }
+        // Some network file systems have no hard links.
+        if std::fs::hard_link(&log, former(number)).is_err() {
+            let next = self.path.join(NEXT_NAME);
+            let mut copy = options().truncate(true).open(&next)?;
+            io::copy(&mut File::open(&log)?, &mut copy)?;
+            copy.sync_all()?;
+            std::fs::rename(next, former(number))?;
+        }
+        self.sync()?;
+        Ok(former(number))
     }
 }
 

@@ -42,6 +42,8 @@ pub struct Store {
     log: Log,
     member_state: MemberState,
     storage: Box<dyn LogStorage>,
+    /// Whether the log has entries or a snapshot that are not set aside.
+    has_data: bool,
     /// The next log, while it is being written.
     compaction: Option<Compaction>,
     /// A local snapshot whose compaction has yet to begin, and the last log index to discard.
@@ -148,6 +150,7 @@ impl Store {
             log,
             member_state,
             storage,
+            has_data: stored.restored.snapshot.is_some() || !stored.restored.entries.is_empty(),
             compaction: None,
             due: None,
             has_shortage: false,
@@ -168,7 +171,7 @@ impl Store {
     }
 
     /// Removes and returns the [warnings](Self::warnings). A write adds one when file descriptors
-    /// run out.
+    /// run out, or when it sets a log aside.
     pub fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.warnings)
     }
@@ -212,7 +215,13 @@ impl Store {
         }
         // Writes before the last clear affect only the member state.
         let cleared = disks.iter().rposition(|disk| disk.clear);
+        if cleared.is_some() && !self.set_aside()? {
+            return Ok(false);
+        }
         let disks = &disks[cleared.unwrap_or(0)..];
+        let has_data =
+            |disk: &&Disk| disk.write.snapshot.is_some() || !disk.write.entries.is_empty();
+        let has_data = self.has_data || disks.iter().any(has_data);
         let mut fields = RecordFields::default();
         disks.iter().for_each(|disk| fields.put_write(disk));
 
@@ -231,6 +240,7 @@ impl Store {
                     compaction.copy_tail(&mut self.log)?;
                 }
                 self.replace(compaction, fields)?;
+                self.has_data = has_data;
                 return Ok(true);
             }
             if needs_file {
@@ -239,6 +249,7 @@ impl Store {
         }
         self.log.append(&fields)?;
         self.log.sync()?;
+        self.has_data = has_data;
         if let Some(snapshot) = snapshot {
             // Finish the previous snapshot first, if it is still being written.
             while self.compaction.is_some() {
@@ -252,6 +263,25 @@ impl Store {
             (self.compaction, self.due) = (Some(compaction), None);
         }
         self.advance_compaction()?;
+        Ok(true)
+    }
+
+    /// Keeps a log with data before it is cleared. Returns false during a shortage.
+    fn set_aside(&mut self) -> io::Result<bool> {
+        if !self.has_data {
+            return Ok(true);
+        }
+        (self.compaction, self.due) = (None, None);
+        let path = match self.storage.set_aside() {
+            Err(error) if is_shortage(&error) => return Ok(false),
+            path => path?,
+        };
+        self.has_data = false;
+        self.warnings.push(format!(
+            "this node enters another Raft group, and has kept the log of its former one as {}; \
+             delete that file if no keys or children are missing",
+            path.display()
+        ));
         Ok(true)
     }
 

@@ -181,6 +181,14 @@ impl LogStorage for FakeDisk {
         state.current = Some(state.files.len() - 1);
         Ok(())
     }
+
+    /// This disk never deletes a file.
+    fn set_aside(&self) -> io::Result<std::path::PathBuf> {
+        match self.state().open_error {
+            Some(code) => Err(io::Error::from_raw_os_error(code)),
+            None => Ok("former".into()),
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -156,3 +156,36 @@ fn files_are_private_and_directory_mode_is_kept() {
         }
     }
 }
+
+#[test]
+fn log_with_data_is_set_aside_before_it_is_cleared() {
+    let mut cleared = nothing();
+    (cleared.clear, cleared.founding) = (true, Some(bootstrap(true)));
+    let mut forced = cleared.clone();
+    (forced.write.hard, forced.write.snapshot) = (Some(voted(2)), Some(snapshot(9, 2)));
+
+    let directory = used();
+    let Opened {
+        mut store, stored, ..
+    } = directory.open().unwrap();
+    // Only the first and the last of these find data.
+    for (disk, warnings) in [(&cleared, 1), (&cleared, 0), (&forced, 0), (&cleared, 1)] {
+        store.write(disk).unwrap();
+        assert_eq!(store.take_warnings().len(), warnings);
+    }
+    drop(store);
+    assert_eq!(
+        directory.open().unwrap().stored.restored,
+        Restored::default()
+    );
+
+    let reopen = |number| {
+        let former = directory.0.join(format!("{FILE_NAME}.former-{number}"));
+        let rescue = Directory::new();
+        std::fs::create_dir_all(&rescue.0).unwrap();
+        std::fs::rename(former, rescue.0.join(FILE_NAME)).unwrap();
+        rescue.open().unwrap().stored
+    };
+    assert_eq!(reopen(1), stored);
+    assert_eq!(reopen(2).restored.snapshot, forced.write.snapshot);
+}
