@@ -117,6 +117,7 @@ impl MemberStep<'_> {
 
     /// Applies the next committed command.
     fn apply(&mut self, index: Index, command: &[u8]) {
+        let is_first = self.cx.copy.machine.applied() == 0;
         let (reply, changes) = self.cx.copy.apply(index, command);
         self.me.clock.applied(&self.cx.copy.machine, self.cx.now);
         let origin = Instruction::origin(command);
@@ -129,7 +130,7 @@ impl MemberStep<'_> {
         }
         if let Some((session, number)) = origin {
             self.client.on_applied(self.cx, session, number, reply);
-            if session == ADVANCE {
+            if session == ADVANCE && !is_first {
                 self.client.give_up_stale_claims(self.cx);
                 self.client.raise_token_floor(self.cx.copy.revision());
             }

@@ -95,7 +95,7 @@ impl Member {
 
     /// Timestamps and appends a command on the leader, and returns its term. [`Group::ready`]
     /// replicates it.
-    pub(super) fn append(&mut self, cx: &Context, mut command: Instruction) -> Option<RaftTerm> {
+    pub(super) fn append(&mut self, cx: &Context, command: Instruction) -> Option<RaftTerm> {
         let may_serve = match command.operation {
             Operation::Open { ttl } => self.may_open_session(cx, ttl),
             _ => self.may_serve(cx),
@@ -103,6 +103,13 @@ impl Member {
         if !may_serve {
             return None;
         }
+        if let Some(advance) = self.first_advance(cx) {
+            self.propose(cx, advance)?;
+        }
+        self.propose(cx, command)
+    }
+
+    fn propose(&mut self, cx: &Context, mut command: Instruction) -> Option<RaftTerm> {
         command.time = self.clock.time(&cx.copy.machine, cx.now);
         let command = command.encode().ok()?;
         self.engine.propose(cx.now, COMMAND, command).ok()?;

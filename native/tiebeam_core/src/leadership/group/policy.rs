@@ -20,8 +20,7 @@ const WITNESS_TIMEOUTS: RangeInclusive<Duration> =
 #[non_exhaustive]
 pub struct Policy {
     /// Turns the expected count into the lower end of a range. The Raft group bootstraps with that
-    /// many voters, and grows to this many as nodes join. Its tokens start from the time of the
-    /// bootstrap.
+    /// many voters, and grows to this many as nodes join.
     pub max_voters: Option<usize>,
     /// This node's failure domain. Voters are spread evenly over the zones.
     pub zone: Option<String>,

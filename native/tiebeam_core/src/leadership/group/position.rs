@@ -1,8 +1,8 @@
 //! The two ways to count a replica's progress.
 //!
-//! Both are equal in a young Raft group. Once a leader has advanced the revisions (see `tokens`),
-//! they stay ahead of the log. The released interfaces use one integer type for both, so a value
-//! is wrapped where it enters the `group` module.
+//! Both are equal until a leader advances the revisions (see `tokens`), which then stay ahead of
+//! the log. The interfaces use one integer type for both, so a value is wrapped where it enters the
+//! `group` module.
 
 /// The position of an entry in the Raft log. Replication and replay use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

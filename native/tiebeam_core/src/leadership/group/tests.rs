@@ -6,6 +6,7 @@ mod claims;
 mod contention;
 mod deploys;
 mod disks;
+mod first_tokens;
 mod graceful_leave;
 mod history;
 mod inheritance;

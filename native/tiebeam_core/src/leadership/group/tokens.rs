@@ -6,13 +6,18 @@
 //!
 //! | the group | issues tokens above |
 //! |---|---|
-//! | is bootstrapped with a voter range or a witness | the clock, and the witness's record |
+//! | is bootstrapped | the clock, and the witness's record |
 //! | is forced | those, and whatever the lost quorum can have issued |
 //! | has prevailed over another | the tokens of that one, which its nodes announce |
 //! | replaces another's expired record, or contests a fork | the tokens in that record |
 //!
 //! No group commits an entry per microsecond, so tokens that start from the clock stay below those
 //! of any later group.
+//!
+//! With a voter range or a witness, the log starts with a snapshot at the first token. Otherwise it
+//! starts empty, because the initial voters of release `e005deb` do so, and all must agree. Each
+//! initial voter then takes its first term from the clock, and the leader advances the revisions
+//! before the first command.
 //!
 //! The partitions of a dynamic supervisor keep their claims in a merge, and running children keep
 //! their tokens: with a higher one, a child could overwrite the other group's writes with its stale
@@ -28,7 +33,7 @@ use super::message::{Details, Tokens};
 use super::position::{LogIndex, Revision};
 use crate::leadership::machine::{Command as Instruction, Kind, MAX_TOKEN};
 use crate::leadership::raft::consensus::Consensus;
-use crate::leadership::raft::entry::Index;
+use crate::leadership::raft::entry::{Index, Payload};
 use crate::leadership::raft::mutation::Mutation;
 
 /// Minimum gap between this node's last entry and the start of a forced log, whatever the clock
@@ -54,8 +59,8 @@ impl Tokens {
     }
 }
 
-/// Whether a new Raft group starts its tokens from [`lowest_next`], rather than from zero.
-pub(super) fn are_timed(cx: &Context) -> bool {
+/// Whether the log of a new Raft group starts with a snapshot at its first token.
+pub(super) fn starts_with_snapshot(cx: &Context) -> bool {
     cx.range_start().is_some() || cx.witness.is_some()
 }
 
@@ -88,6 +93,31 @@ impl Member {
         Tokens {
             revision: cx.copy.revision().max(LogIndex(status.last).min_revision()),
             term: status.term,
+        }
+    }
+
+    /// The advance that a leader must append before the first command of its Raft group.
+    pub(super) fn first_advance(&self, cx: &Context) -> Option<Instruction> {
+        let has_applied =
+            cx.copy.machine.applied() > 0 && !cx.logged.is_of_other_group(self.group());
+        let is_first = !has_applied
+            && !starts_with_snapshot(cx)
+            && !cx.mutations.contains(Mutation::TokensRestart)
+            && !(self.engine.undelivered()).any(|it| matches!(it.payload, Payload::Command(_)));
+        is_first.then(|| Instruction::advance(lowest_next(cx, None).max(self.engine.status().term)))
+    }
+
+    /// The tokens that this group must still exceed, if its terms have started from the clock and
+    /// its revisions have not. A leader of release `e005deb` skips the first advance, but makes up
+    /// for it if these are announced as former tokens.
+    pub(super) fn skipped_tokens(&self, cx: &Context) -> Tokens {
+        let term = self.engine.status().term;
+        let is_skipped = term >= MIN_TIMED_INDEX
+            && cx.copy.revision().0 < MIN_TIMED_INDEX
+            && !self.is_catching_up;
+        Tokens {
+            revision: Revision(if is_skipped { term } else { 0 }),
+            term: 0,
         }
     }
 
@@ -124,7 +154,10 @@ impl Member {
         for (_, peer) in cx.peers.announcements() {
             self.record_former_tokens(peer.details());
         }
-        let former = cx.former_tokens.max(self.conflict.former_tokens);
+        let mut former = cx.former_tokens.max(self.conflict.former_tokens);
+        if cx.copy.machine.applied() > 0 {
+            former = former.max(self.skipped_tokens(cx));
+        }
         let revision = former.revision.min(Revision(MAX_TOKEN - ADVANCE_MARGIN));
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();

@@ -1,8 +1,7 @@
 //! The first state of a Raft group's log.
 //!
-//! With timed [`tokens`], the log starts with an empty snapshot whose index and term are the
-//! group's first token. The group ID contains that token, which gives all initial voters the same
-//! snapshot.
+//! The group ID contains the group's first token, so all initial voters start from the same term.
+//! Their logs may also start with an empty snapshot at that index: see [`tokens`].
 
 use alloc::vec::Vec;
 
@@ -19,27 +18,39 @@ use crate::leadership::raft::snapshot::{Snapshot, Write};
 /// Number of random bits that follow the time in a group ID.
 const RANDOM_BITS: u32 = MAX_TOKEN.leading_zeros();
 
+/// How far the time in a proposal may be from this node's clock, in microseconds. Release `e005deb`
+/// proposes a random ID unless the log starts with a snapshot.
+const MAX_PROPOSAL_SKEW: u64 = 60_000_000;
+
 pub(super) fn new_group_id(cx: &mut Context) -> u64 {
     let random = cx.random.bits();
-    if !tokens::are_timed(cx) {
-        return random;
-    }
     tokens::lowest_next(cx, None) << RANDOM_BITS | random >> (64 - RANDOM_BITS)
 }
 
-/// The index and term with which the log of a group with timed tokens starts.
+/// The time in a group ID.
 pub(super) const fn first_token(group: u64) -> Index {
     group >> RANDOM_BITS
 }
 
 /// This node's first state in a Raft group. Nodes that join later start empty.
 pub(super) fn initial_state(cx: &Context, record: &Founding) -> Restored {
-    let is_timed = tokens::are_timed(cx) && !cx.mutations.contains(Mutation::TokensRestart);
-    if !is_timed || !record.configuration.votes(cx.member) {
+    if !record.configuration.votes(cx.member) || cx.mutations.contains(Mutation::TokensRestart) {
         return Restored::default();
     }
     let time = first_token(record.group);
-    from_snapshot(record, time, time, &Machine::new())
+    if tokens::starts_with_snapshot(cx) {
+        return from_snapshot(record, time, time, &Machine::new());
+    }
+    // Any first term is safe, but equal ones shorten the first election.
+    let now = tokens::lowest_next(cx, None);
+    let term = match time.abs_diff(now) <= MAX_PROPOSAL_SKEW {
+        true => time,
+        false => now,
+    };
+    Restored {
+        hard: HardState { term, vote: None },
+        ..Restored::default()
+    }
 }
 
 /// A log that consists of a snapshot of `machine`.
@@ -67,7 +78,7 @@ pub(super) fn from_snapshot(
 pub(super) fn save(cx: &mut Context, record: Founding, state: &Restored) {
     let write = Write {
         token: PersistToken(0),
-        hard: state.snapshot.as_ref().map(|_| state.hard),
+        hard: (state.hard.term > 0).then_some(state.hard),
         committed: state.committed,
         snapshot: state.snapshot.clone(),
         purge: 0,

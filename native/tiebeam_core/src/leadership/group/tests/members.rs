@@ -188,7 +188,8 @@ fn member_lists_group() {
 #[test]
 fn member_reports_last_index_without_leader() {
     let (mut net, leader) = Net::with_leader("abc");
-    let revision = done(net.call(leader, put("k", "v")));
+    done(net.call(leader, put("k", "v")));
+    let index = net.group(leader).cx.copy.applied.0;
     let [departed, other] = followers(leader);
     net.crash(leader);
     net.crash(other);
@@ -198,7 +199,7 @@ fn member_reports_last_index_without_leader() {
     };
     for status in statuses {
         let own = status.node == node(departed);
-        assert_eq!(status.matched.is_some_and(|last| last >= revision), own);
+        assert_eq!(status.matched.is_some_and(|last| last >= index), own);
         assert_eq!(status.heard, None);
     }
 }
@@ -209,13 +210,13 @@ fn forced_bootstrap_keeps_persisted_data() {
     let (mut net, leader) = Net::with_leader("abc");
     let [departed, other] = followers(leader);
     net.pass(1_000);
-    let revision = done(net.call(leader, put("k", "v")));
+    done(net.call(leader, put("k", "v")));
+    let index = net.group(leader).cx.copy.applied.0;
     net.until("it is on disk", |net| {
         let last = net.stored(departed).restored.entries.last();
-        last.is_some_and(|entry| entry.index >= revision)
-            .then_some(())
+        last.is_some_and(|entry| entry.index >= index).then_some(())
     });
-    assert!(net.stored(departed).restored.committed < revision);
+    assert!(net.stored(departed).restored.committed < index);
     for name in [leader, other, departed] {
         net.crash(name);
     }

@@ -201,7 +201,12 @@ impl Net {
         forfeited
     }
 
-    fn start_with(&mut self, name: char, voters: Voters, prepare: impl FnOnce(&mut Group)) {
+    pub(super) fn start_with(
+        &mut self,
+        name: char,
+        voters: Voters,
+        prepare: impl FnOnce(&mut Group),
+    ) {
         self.configured.insert(name, voters.clone());
         self.last_instance_id += 1;
         let fresh = MemberId(self.random.bits());

@@ -492,7 +492,7 @@ fn starting_node_lags_until_it_has_applied_the_log() {
         let lags = |net: &Net| net.group(name).is_lagging();
         net.until("it has joined", |net| lags(net).then_some(()));
         net.until("it has caught up", |net| (!lags(net)).then_some(()));
-        assert!(net.group(name).cx.copy.applied.0 >= last);
+        assert!(net.group(name).cx.copy.revision().0 >= last);
         net.isolate(name);
         net.pass(5_000);
         assert!(!lags(&net));

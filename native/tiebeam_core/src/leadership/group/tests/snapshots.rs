@@ -264,7 +264,7 @@ fn snapshot_completes_pending_requests() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.timing.session = crate::time::Duration::from_secs(3);
-    net.call(a, put("k", "0"));
+    let first = done(net.call(a, put("k", "0")));
     // Messages to the leader arrive, but its replies do not.
     net.cut.insert((leader, a));
     let call = net.request_with_timeout(a, put("k", "1"), crate::time::Duration::from_secs(30));
@@ -278,7 +278,7 @@ fn snapshot_completes_pending_requests() {
     let revision = done(net.until("it is answered", |net| net.reply_to(call)));
     let token = done(net.until("it is answered", |net| net.reply_to(claim)));
     assert!(
-        revision < token && token < 100,
+        revision < token && token < first + 100,
         "it was done once, before the rest: {revision} {token}"
     );
     let held = net.call(b, acquire("l", "q"));
