@@ -86,7 +86,7 @@ impl Member {
         let (group, other) = (self.group(), cx.peers.get(to).and_then(Peer::group));
         let mut details = cx.details(to, Some(&self.record), Some(group));
         details.resigning = self.is_resigning();
-        details.has_log = self.holds_log(cx);
+        (details.has_log, details.last_entry) = (self.holds_log(cx), self.last_entry());
         if self.is_leader() {
             details.activity = Activity::Leading;
         } else if self.hears_leader(cx) {

@@ -34,7 +34,7 @@
 //!             has_keys:8  has_leader:8  age:64  prevails:8  revision:64  term:64
 //!             (0:8 | 1:8 offer)  phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
 //!             awaits_traffic:8  knows_name:8  has_children:8  count:8  unreached_voter:64*
-//!             voters:8  release:8
+//!             voters:8  release:8  last_term:64  last_index:64
 //!             the rest is ignored, and reserved for later releases
 //!             release e005deb ends after `voters`, or before it on a node that is no member
 //!             details that end before `has_children` make a ShortAnnounce
@@ -52,8 +52,8 @@ use alloc::vec::Vec;
 use super::PREFIX;
 use super::config::Founding;
 use super::message::{
-    Activity, AdminRequest, Announce, Details, Envelope, Message, Outcome, Rank, RejectReason,
-    Tokens,
+    Activity, AdminRequest, Announce, Details, Envelope, LastEntry, Message, Outcome, Rank,
+    RejectReason, Tokens,
 };
 use super::phase::Phase;
 use super::policy::MAX_ZONE_BYTES;
@@ -216,6 +216,8 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
     }
     out.put_u8(details.voters);
     out.put_u8(details.release);
+    out.put_u64(details.last_entry.term);
+    out.put_u64(details.last_entry.index);
 }
 
 fn put_offer(out: &mut Vec<u8>, offer: LeaseOffer) {
@@ -392,7 +394,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         let bytes = input.short("bytes in a zone", MAX_ZONE_BYTES)?.to_vec();
         String::from_utf8(bytes).map_err(|_| input.invalid("zone is not UTF-8"))
     };
-    Ok(Details {
+    let details = Details {
         election: Duration::from_micros(input.u64()?),
         started_at: input.u64()?,
         zone: input.option("zone", read_zone)?,
@@ -423,7 +425,18 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
             .map(|_| input.u64().map(MemberId))
             .collect::<Result<_, _>>()?,
         voters: if input.is_empty() { 0 } else { input.u8()? },
-        release: if input.is_empty() { 0 } else { input.u8()? },
+        ..Details::default()
+    };
+    if input.is_empty() {
+        return Ok(details);
+    }
+    Ok(Details {
+        release: input.u8()?,
+        last_entry: LastEntry {
+            term: input.u64()?,
+            index: input.u64()?,
+        },
+        ..details
     })
 }
 
@@ -525,6 +538,7 @@ mod tests {
             unreached_voters: vec![MemberId(5)],
             voters: 3,
             release: 1,
+            last_entry: LastEntry { term: 8, index: 9 },
         }
     }
 
@@ -629,9 +643,9 @@ mod tests {
         let read = |bytes: &[u8]| decode(bytes).unwrap().message;
         assert_eq!(read(&[&bytes[..], &[9, 9]].concat()), announce(details()));
 
-        let member_end = bytes.len() - 1;
+        let member_end = bytes.len() - 17;
         let mut previous = details();
-        previous.release = 0;
+        (previous.release, previous.last_entry) = Default::default();
         assert_eq!(read(&bytes[..member_end]), announce(previous.clone()));
         previous.voters = 0;
         assert_eq!(read(&bytes[..member_end - 1]), announce(previous));

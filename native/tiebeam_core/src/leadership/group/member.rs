@@ -7,6 +7,7 @@ use super::config::Founding;
 use super::graceful_leave::GracefulLeave;
 use super::leader::LeaderClock;
 use super::merge::Conflict;
+use super::message::LastEntry;
 use super::orphan::LogSources;
 use super::voters::VoterManager;
 use super::witness::Branch;
@@ -59,6 +60,13 @@ impl Member {
 
     pub(super) fn configuration(&self) -> &Configuration {
         self.engine.configuration()
+    }
+
+    pub(super) fn last_entry(&self) -> LastEntry {
+        LastEntry {
+            term: self.engine.last_term(),
+            index: self.engine.status().last,
+        }
     }
 
     pub(super) fn is_leader(&self) -> bool {

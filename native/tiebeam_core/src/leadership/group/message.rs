@@ -124,7 +124,7 @@ pub(super) struct Details {
     pub(super) rank: Rank,
     /// Whether the receiver's Raft group must yield to the sender's.
     pub(super) prevails: bool,
-    /// The highest tokens of a Raft group that yielded while the sender was in it.
+    /// The tokens that the receiver's Raft group must exceed. See [`tokens`](super::tokens).
     pub(super) former_tokens: Tokens,
     /// `None` from a node without a witness.
     pub(super) offer: Option<LeaseOffer>,
@@ -147,6 +147,15 @@ pub(super) struct Details {
     pub(super) voters: u8,
     /// The sender's [`RELEASE`]. 0 from release `e005deb`.
     pub(super) release: u8,
+    /// The last entry of its log. The default from release `e005deb`.
+    pub(super) last_entry: LastEntry,
+}
+
+/// The end of a log. The greater one is more up to date (3.6.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct LastEntry {
+    pub(super) term: RaftTerm,
+    pub(super) index: Index,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.

@@ -223,6 +223,11 @@ impl Replica {
             )
     }
 
+    /// The term of the last entry.
+    pub(crate) fn last_term(&self) -> RaftTerm {
+        self.log.last_term()
+    }
+
     /// Number of unapplied entries. A single acknowledgement may commit them all.
     pub(crate) fn unapplied(&self) -> Index {
         self.log.last().saturating_sub(self.delivered)
