@@ -29,7 +29,7 @@ defmodule Integration.LifecycleTest do
       if kind == :beam, do: @tag(:full)
 
       test "an older group yields to a node with keys", %{client: client, language: kind} do
-        older = client |> start([:rust, :beam], @patient) |> claim()
+        older = client |> start_unlisted([:rust, :beam], @patient) |> claim()
         client |> start([kind], @patient) |> populate() |> merge(older) |> operate(kind)
       end
 

@@ -50,6 +50,24 @@ defmodule Support.Lifecycle do
     )
   end
 
+  @doc """
+  Starts a cluster without node lists, which may yield to any other. Its nodes bootstrap one by one,
+  and then merge.
+  """
+  def start_unlisted(client, kinds, options) do
+    [first | _] = clusters = for kind <- kinds, do: start(client, [kind], options)
+    members = Enum.flat_map(clusters, & &1.members)
+
+    if length(members) > 1 do
+      Member.connect(members)
+
+      for member <- members,
+          do: await(fn -> assert length(call!(member, :voters)) == length(members) end)
+    end
+
+    %{first | members: members, writer: if(:beam in kinds, do: :beam, else: :rust)}
+  end
+
   def other(:beam), do: :rust
   def other(:rust), do: :beam
 

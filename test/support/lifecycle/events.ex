@@ -22,7 +22,7 @@ defmodule Support.Lifecycle.Events do
   cluster's strong names too.
   """
   def start_stray(cluster, kinds) do
-    stray = cluster.client |> start(kinds, cluster.options) |> claim()
+    stray = cluster.client |> start_unlisted(kinds, cluster.options) |> claim()
     {name, _holder} = Enum.find(cluster.names, fn {_name, holder} -> holder end)
     register(stray, hd(stray.members), name)
   end

@@ -146,7 +146,8 @@ impl Cluster {
             .iter()
             .flatten()
             .chain(self.membership.seeds());
-        group.set_listed(is_polled.then(|| nodes.cloned().collect()));
+        let has_list = is_polled || self.membership.has_join_list;
+        group.set_listed(has_list.then(|| nodes.cloned().collect()), is_polled);
     }
 
     /// Remembers that a member's process has exited, in case this node later looks for a group.

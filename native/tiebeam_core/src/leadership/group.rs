@@ -701,9 +701,9 @@ impl Group {
         self.cx.peers.lost_log_holders()
     }
 
-    /// Sets the nodes that discovery or the seeds name. `None` if no discovery is polled.
-    pub(crate) fn set_listed(&mut self, nodes: Option<BTreeSet<NodeName>>) {
-        self.cx.peers.listed = nodes;
+    /// Sets the nodes that discovery or the seeds name. `None` if there is neither.
+    pub(crate) fn set_listed(&mut self, nodes: Option<BTreeSet<NodeName>>, is_discovered: bool) {
+        (self.cx.peers.listed, self.cx.peers.is_discovered) = (nodes, is_discovered);
     }
 
     /// Whether a node is dialled whatever discovery lists, because it is a named voter.

@@ -88,6 +88,34 @@ fn decision_does_not_bind_a_group_that_has_got_keys_since() {
     }
 }
 
+#[test]
+fn group_with_a_node_list_yields_only_to_a_group_that_it_names() {
+    let (a, b, laptop) = ("a@h", "b@h", "laptop@h");
+    for (join_a, join_b, yields) in [
+        (&[a][..], &[a][..], false),
+        (&[], &[a], false),
+        (&[], &[a, laptop], true),
+        (&[a], &[a, laptop], true),
+        (&[], &[], true),
+    ] {
+        let mut world = separate_groups(&[laptop]);
+        world.run(30_000);
+        put(&mut world, laptop, "test");
+        world.isolate(laptop);
+        world.start(a, 1, join_a);
+        world.await_ready(&[a]);
+        world.start(b, 1, join_b);
+        world.dial(b, a);
+        world.await_ready(&[b]);
+        put(&mut world, a, "order");
+
+        meet(&mut world, laptop, a);
+        world.run(20_000);
+        let yielded = [a, b, laptop].map(|node| has_yielded(&mut world, node));
+        assert_eq!(yielded, [yields, yields, false], "{join_a:?}, {join_b:?}");
+    }
+}
+
 /// A world in which `old@h` has yielded with a key, and the other group has gone.
 fn with_yielded_keys() -> World {
     let mut world = separate_groups(&["laptop@h", "old@h"]);

@@ -44,7 +44,9 @@ impl Context {
             former_tokens: self.former_tokens,
             offer: self.lease_offer(group, to),
             phase: self.phase.0,
-            is_stranger: !self.is_listed_with_group(to, record.map(|record| record.group)),
+            is_stranger: self.peers.is_discovered
+                && !self.is_listed_with_group(to, record.map(|record| record.group)),
+            listed_groups: self.listed_groups(),
             awaits_traffic: !self.accepts_traffic,
             release: RELEASE,
             ..Details::default()

@@ -35,6 +35,7 @@
 //!             (0:8 | 1:8 offer)  phase:8  is_stranger:8  (0:8 | 1:8 branch:64)
 //!             awaits_traffic:8  knows_name:8  has_children:8  count:8  unreached_voter:64*
 //!             voters:8  release:8  last_term:64  last_index:64
+//!             (0:8 | 1:8 count:8  listed_group:64*)
 //!             the rest is ignored, and reserved for later releases
 //!             release e005deb ends after `voters`, or before it on a node that is no member
 //!             details that end before `has_children` make a ShortAnnounce
@@ -218,6 +219,10 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
     out.put_u8(details.release);
     out.put_u64(details.last_entry.term);
     out.put_u64(details.last_entry.index);
+    out.put_option(details.listed_groups.as_ref(), |out, groups| {
+        out.put_u8(groups.len() as u8);
+        groups.iter().for_each(|&group| out.put_u64(group));
+    });
 }
 
 fn put_offer(out: &mut Vec<u8>, offer: LeaseOffer) {
@@ -436,6 +441,9 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
             term: input.u64()?,
             index: input.u64()?,
         },
+        listed_groups: input.option("listed groups", |input| {
+            (0..input.u8()?).map(|_| input.u64()).collect()
+        })?,
         ..details
     })
 }
@@ -539,6 +547,7 @@ mod tests {
             voters: 3,
             release: 1,
             last_entry: LastEntry { term: 8, index: 9 },
+            listed_groups: Some(vec![6]),
         }
     }
 
@@ -643,9 +652,10 @@ mod tests {
         let read = |bytes: &[u8]| decode(bytes).unwrap().message;
         assert_eq!(read(&[&bytes[..], &[9, 9]].concat()), announce(details()));
 
-        let member_end = bytes.len() - 17;
+        let member_end = bytes.len() - 27;
         let mut previous = details();
         (previous.release, previous.last_entry) = Default::default();
+        previous.listed_groups = None;
         assert_eq!(read(&bytes[..member_end]), announce(previous.clone()));
         previous.voters = 0;
         assert_eq!(read(&bytes[..member_end - 1]), announce(previous));

@@ -12,8 +12,9 @@
 //! they count against the keys of a working group with more voters. This ranking is frozen: old and
 //! new nodes must agree on it, and any further rule only moves the loss to the other side.
 //!
-//! A group yields only to one that belongs to the same deployment: the discoveries of both sides
-//! must list each other. One listing is not enough, because it may still hold a reused address.
+//! A group yields only to one that belongs to the same deployment. If any of its nodes has a node
+//! list or a discovery, that must name a node of the other group. Discovery may still hold a reused
+//! address, so the discovery of the other side must then list this group too.
 //! Groups that both keep working need an operator, so their nodes report themselves unhealthy.
 //!
 //! A node whose group has yielded joins the other, unless it holds keys of the application. It then
@@ -52,6 +53,9 @@ const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a leader does not yield after it has withdrawn a decision. The other group may have
 /// acted on it, and that news may still be on its way.
 const WITHDRAWAL_DELAY: Duration = Duration::from_secs(5);
+
+/// Maximum number of groups in [`Details::listed_groups`]. Further ones wait for their turn.
+const MAX_LISTED_GROUPS: usize = 16;
 
 /// A member's part in a meeting with other Raft groups.
 #[derive(Debug, Default)]
@@ -111,7 +115,9 @@ impl Conflict {
     fn keeps_decision(&self, cx: &Context, group: u64, other: u64) -> bool {
         let peers = || foreign_peers(cx).filter(|(_, peer)| peer.group() == Some(other));
         let has_overtaken = |(node, peer): (&NodeName, &Peer)| {
-            let ignores_decision = is_stranger(peer) || !is_rival(cx, group, node, peer);
+            let ignores_decision = is_stranger(peer)
+                || lists_group(peer, group) == Some(false)
+                || !is_rival(cx, group, node, peer);
             ignores_decision && is_ranked_leader(peer) && self.is_outranked_by(peer, group)
         };
         peers().next().is_some() && !peers().any(has_overtaken)
@@ -312,7 +318,7 @@ impl Member {
 
     /// Decides whether this node yields now. On the leader, also records which groups must yield.
     ///
-    /// A *rival* is a node of another group, if the two groups list each other. *Data* means keys,
+    /// A *rival* is a node of another group, if this one may yield to it. *Data* means keys,
     /// or children that would not be outranked if this group had a leader. The first row that
     /// matches applies, and `tests/merge.rs` has a test for each.
     ///
@@ -410,15 +416,29 @@ impl Context {
     /// Whether discovery or the settings list a node, or another node of its Raft group. This
     /// node's `own` group counts as listed.
     pub(super) fn is_listed_with_group(&self, node: &NodeName, own: Option<u64>) -> bool {
-        let Some(listed) = &self.peers.listed else {
-            return true;
+        let is_listed = |node: &NodeName| {
+            self.is_named(node) || (self.peers.listed.as_ref()).is_some_and(|it| it.contains(node))
         };
         let group = self.peers.get(node).and_then(Peer::group);
         let lists_mate =
-            |(other, peer): (&NodeName, &Peer)| peer.group() == group && listed.contains(other);
-        listed.contains(node)
-            || self.is_named(node)
+            |(other, peer): (&NodeName, &Peer)| peer.group() == group && is_listed(other);
+        is_listed(node)
             || group.is_some() && (group == own || self.peers.announcements().any(lists_mate))
+    }
+
+    fn has_list(&self) -> bool {
+        self.peers.listed.is_some() || !self.named_voters().is_empty()
+    }
+
+    /// See [`Details::listed_groups`].
+    pub(super) fn listed_groups(&self) -> Option<Vec<u64>> {
+        let mut groups = BTreeSet::new();
+        if self.peers.any_foreign() {
+            let listed =
+                foreign_peers(self).filter(|(node, _)| self.is_listed_with_group(node, None));
+            groups.extend(listed.filter_map(|(_, peer)| peer.group()));
+        }
+        (self.has_list()).then(|| groups.into_iter().take(MAX_LISTED_GROUPS).collect())
     }
 }
 
@@ -432,12 +452,32 @@ fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> 
 }
 
 fn is_rival(cx: &Context, group: u64, node: &NodeName, peer: &Peer) -> bool {
-    // A node of this deployment may have joined a stranger's group, and does not speak for that.
-    let lists_this_group =
-        !foreign_peers(cx).any(|(_, other)| other.group() == peer.group() && is_stranger(other));
-    cx.peers.listed.is_none()
-        || lists_this_group && cx.is_listed_with_group(node, Some(group))
-        || cx.mutations.contains(Mutation::YieldsToStranger)
+    let Some(other) = peer.group() else {
+        return false;
+    };
+    if cx.mutations.contains(Mutation::YieldsToStranger) {
+        return true;
+    }
+    if cx.peers.is_discovered {
+        // A node of this deployment may have joined a stranger's group, and does not speak for that.
+        let mut others = foreign_peers(cx).filter(|(_, it)| it.group() == Some(other));
+        return !others.any(|(_, it)| is_stranger(it))
+            && cx.is_listed_with_group(node, Some(group));
+    }
+    // Only the groups of one deployment share a witness, or are forced from one another.
+    let is_related = cx.has_record_of(other) || succeeds(other, group) || succeeds(group, other);
+    if is_related || cx.is_listed_with_group(node, Some(group)) {
+        return true;
+    }
+    // The first node of a cluster often has no list, and each of the others may name only a few.
+    let own_peers = (cx.peers.announcements()).filter(|(_, it)| it.group() == Some(group));
+    let listings = own_peers.filter_map(|(_, it)| lists_group(it, other));
+    listings.max().unwrap_or(!cx.has_list())
+}
+
+/// Whether the peer's node list or discovery names a node of `group`. `None` if it has neither.
+fn lists_group(peer: &Peer, group: u64) -> Option<bool> {
+    Some(peer.details()?.listed_groups.as_ref()?.contains(&group))
 }
 
 /// Whether the peer's discovery lists no node of this group.

@@ -149,6 +149,9 @@ pub(super) struct Details {
     pub(super) release: u8,
     /// The last entry of its log. The default from release `e005deb`.
     pub(super) last_entry: LastEntry,
+    /// The other connected Raft groups that its node list or discovery names. `None` if it has
+    /// neither, and from release `e005deb`.
+    pub(super) listed_groups: Option<Vec<u64>>,
 }
 
 /// The end of a log. The greater one is more up to date (3.6.1).

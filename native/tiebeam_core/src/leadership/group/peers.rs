@@ -95,8 +95,10 @@ pub(super) struct Peers {
     displaced: BTreeSet<MemberId>,
     /// Number of connected nodes in another Raft group.
     foreign: usize,
-    /// The nodes that discovery or the seeds name. `None` if no discovery is polled.
+    /// The nodes that discovery or the seeds name. `None` if there is neither.
     pub(super) listed: Option<BTreeSet<NodeName>>,
+    /// Whether a polled discovery is among its sources.
+    pub(super) is_discovered: bool,
 }
 
 impl Peers {

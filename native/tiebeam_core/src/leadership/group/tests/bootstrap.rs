@@ -247,8 +247,8 @@ fn separate_groups_without_keys_merge() {
     for (a, b) in [('a', 'c'), ('a', 'd'), ('b', 'c'), ('b', 'd')] {
         net.cut.extend([(a, b), (b, a)]);
     }
-    for (name, voters) in [('a', "ab"), ('b', "ab"), ('c', "cd"), ('d', "cd")] {
-        net.start(name, named_voters(voters));
+    for name in "abcd".chars() {
+        net.start(name, Voters::Expect(2));
     }
     net.pass(5_000);
     assert_eq!(groups(&net).len(), 2);

@@ -285,7 +285,7 @@ fn row_12_no_group_loses_to_a_stranger_or_to_a_leader_that_shuts_down() {
 
     let mut meeting = Meeting::leader(Nothing);
     (meeting.net).with_group(meeting.subject, |group, _| {
-        group.set_listed(Some("abcd".chars().map(node).collect()));
+        group.set_listed(Some("abcd".chars().map(node).collect()), true);
     });
     assert_eq!(meeting.meet(strong_leader()), Stays);
 

@@ -60,6 +60,11 @@ impl Context {
         (record.group == group).then_some(record)
     }
 
+    /// Whether the witness was last seen with the record of `group`.
+    pub(crate) fn has_record_of(&self, group: u64) -> bool {
+        self.record_of(group).is_some()
+    }
+
     /// The record that this node would write for `group`, continuing the one that it has seen.
     /// Other nodes may have a lease from that one, so it never expires sooner.
     pub(super) fn renewed(&self, seen: &Seen, group: u64, ttl: Duration) -> Record {
