@@ -58,8 +58,7 @@ defmodule Tiebeam.Inbox do
   end
 
   # The inbox lives outside the cluster's tables, because a receiver may still have messages in
-  # its mailbox after they are gone. It is created on first use, and again after a hot upgrade
-  # loads a different NIF. The lock serializes creation.
+  # its mailbox after they are gone. It is created on first use. The lock serializes creation.
   defp inbox(key) do
     with nil <- lookup(key) do
       create = fn -> lookup(key) || tap(Native.inbox_new(), &:persistent_term.put(key, &1)) end
@@ -67,8 +66,5 @@ defmodule Tiebeam.Inbox do
     end
   end
 
-  defp lookup(key) do
-    inbox = :persistent_term.get(key, nil)
-    if inbox && Native.current?(inbox), do: inbox
-  end
+  defp lookup(key), do: :persistent_term.get(key, nil)
 end

@@ -290,13 +290,15 @@ defmodule Tiebeam.Native do
     stamp = Sources.stamp(digest)
 
     with {:ok, path} <- Loader.find(),
+         false <- Loader.moved?(path),
          :ok <- Sources.check(path, stamp),
          :ok <- :erlang.load_nif(path, stamp) do
-      :ok
+      Loader.loaded(path)
     else
       # Without the NIF, the functions below raise. A release loads every module, so an error here
       # would keep it from booting.
       :error -> :ok
+      true -> Loader.replaced(__MODULE__)
       {:other_sources, file} -> Loader.other_sources(__MODULE__, file, digest)
       {:error, {reason, _text}} when reason in [:load, :upgrade] -> Loader.replaced(__MODULE__)
       {:error, {_reason, text}} -> Loader.failed(__MODULE__, text)
@@ -314,13 +316,6 @@ defmodule Tiebeam.Native do
   """
   @spec set_wall_clock(cluster, now :: non_neg_integer, microseconds :: non_neg_integer) :: :ok
   def set_wall_clock(_cluster, _now, _microseconds), do: :erlang.nif_error(missing())
-
-  @doc """
-  Returns whether a resource is still usable. It is not once the NIF build that created it has
-  been replaced.
-  """
-  @spec current?(cluster | store | reconciler | discovered | outbox | inbox) :: boolean
-  def current?(_value), do: :erlang.nif_error(missing())
 
   @doc "Returns the values of a profile."
   @spec timing(:lan | :fast | :wan) :: timing

@@ -148,37 +148,18 @@ defmodule Tiebeam.Outbox do
     # `terminate/2` must run, to wait for receivers.
     Process.flag(:trap_exit, true)
     Table.warn_unless_running(cluster, "the outbox")
-    {:ok, rebuild(%__MODULE__{cluster: cluster, outbox: nil, sender: nil, origin: nil})}
-  end
 
-  # Creates the native outbox and re-enqueues pending messages, which a reloaded NIF does not
-  # have.
-  defp rebuild(%{messages: messages} = state) do
-    for {_node, forwarder} <- state.forwarders, do: Process.exit(forwarder, :kill)
-
-    state =
-      Map.merge(state, %{
-        outbox: Native.outbox_new(),
-        sender: :crypto.strong_rand_bytes(12),
-        origin: System.monotonic_time(:microsecond),
-        messages: %{},
-        forwarders: %{},
-        copies: %{},
-        sent: %{}
-      })
-
-    messages
-    |> Enum.sort()
-    |> Enum.reduce(state, fn {_number, {target, message, copies, retention}}, state ->
-      {:ok, state} = insert(state, target, copies, message, retention)
-      state
-    end)
+    {:ok,
+     %__MODULE__{
+       cluster: cluster,
+       outbox: Native.outbox_new(),
+       sender: :crypto.strong_rand_bytes(12),
+       origin: System.monotonic_time(:microsecond)
+     }}
   end
 
   @impl true
   def handle_call({:keep, target, copies, message, retention}, _from, state) do
-    state = ensure_current(state)
-
     case insert(state, target, copies, message, retention) do
       {:ok, state} -> {:reply, :ok, step(state, :woke)}
       {:error, text} -> {:reply, {:error, {:full, text}}, state}
@@ -195,7 +176,7 @@ defmodule Tiebeam.Outbox do
 
     with {:ok, number} <-
            Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, retention),
-         do: {:ok, put_in(state.messages[number], {target, message, copies, retention})}
+         do: {:ok, put_in(state.messages[number], {target, message})}
   end
 
   @impl true
@@ -262,14 +243,7 @@ defmodule Tiebeam.Outbox do
   defp complete(state, {_outcome, copy} = event),
     do: step(%{state | copies: Map.delete(state.copies, copy)}, event)
 
-  defp ensure_current(state),
-    do: if(Native.current?(state.outbox), do: state, else: rebuild(state))
-
   defp step(state, event) do
-    # After `rebuild/1`, the event's copy number is no longer valid.
-    {state, event} =
-      if Native.current?(state.outbox), do: {state, event}, else: {rebuild(state), :woke}
-
     {actions, deadline} = Native.outbox_step(state.outbox, now(state), event)
     # Set the timer first, because steps triggered by the actions update it.
     Enum.reduce(actions, set_timer(state, deadline), &perform/2)
@@ -279,7 +253,7 @@ defmodule Tiebeam.Outbox do
     do: step(state, {:found, target, receivers(state.cluster, target)})
 
   defp perform({:send, copy, number, receiver, oldest}, state) do
-    {_target, message, _copies, _retention} = state.messages[number]
+    {_target, message} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
     # A process that lost the name may still have this copy.
     with %{^copy => previous} <- state.copies, do: send(previous, {:cancel, [copy]})
@@ -295,7 +269,7 @@ defmodule Tiebeam.Outbox do
   end
 
   defp perform({:forget, number, undelivered}, state) do
-    {{target, _message, _copies, _retention}, messages} = Map.pop!(state.messages, number)
+    {{target, _message}, messages} = Map.pop!(state.messages, number)
     {copies, sent} = Map.pop(state.sent, number, [])
 
     state =

@@ -491,17 +491,13 @@ defmodule Tiebeam.Server do
   defp started_at(state) do
     members = Table.members_of(state.options.name)
 
-    # The first clock stops while the machine is suspended, and the second restarts with each new
-    # NIF.
-    now = [System.monotonic_time(:microsecond), Native.now()]
+    now = Native.now()
     :ets.insert_new(members, {{:option, :started}, now})
-    ages = Enum.zip_with(now, :ets.lookup_element(members, {:option, :started}, 2), &-/2)
-    max(wall_clock() - Enum.max(ages), 0)
+    max(wall_clock() - (now - :ets.lookup_element(members, {:option, :started}, 2)), 0)
   end
 
-  # The core is replaced when distribution starts or stops, which changes the node name, or when a
-  # release upgrade loads a different NIF.
-  defp current?(core), do: core.node == node() and Native.current?(core.cluster)
+  # The core is replaced when distribution starts or stops, which changes the node name.
+  defp current?(core), do: core.node == node()
 
   defp refresh(%{core: %{cluster: core}, options: %{name: name}} = state) do
     Table.Members.refresh(name, Native.view(core), Native.health(core), Native.metrics(core))

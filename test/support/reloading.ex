@@ -16,28 +16,6 @@ defmodule Support.Reloading do
     :code.load_file(module)
   end
 
-  @doc "Reloads a module without exporting `function`, to simulate an older release."
-  def load_without(module, function) do
-    {^module, beam, file} = :code.get_object_code(module)
-
-    {:ok, {^module, [debug_info: {:debug_info_v1, backend, data}]}} =
-      :beam_lib.chunks(beam, [:debug_info])
-
-    {:ok, forms} = backend.debug_info(:erlang_v1, module, data, [])
-
-    forms =
-      for form <- forms do
-        with {:attribute, line, :export, exports} <- form,
-             do:
-               {:attribute, line, :export, Enum.reject(exports, &match?({^function, _arity}, &1))}
-      end
-
-    {:ok, ^module, beam} = :compile.forms(forms, [])
-    :code.purge(module)
-    {:module, ^module} = :code.load_binary(module, file, beam)
-    :ok
-  end
-
   @doc "Replaces the running package with a copy, like a new release does."
   def install_copy(directory) do
     application = Application.app_dir(:tiebeam)

@@ -128,8 +128,8 @@ defmodule Tiebeam.NativeLoadingTest do
     end
   end
 
-  test "a reload keeps the running NIF if the new one is foreign", %{dir: dir} do
-    write(dir, "next/tiebeam/#{@library}", @foreign)
+  test "a reload keeps the running NIF, and refuses another file", %{dir: dir} = context do
+    write(dir, "next/tiebeam/#{@library}", File.read!(context.library))
     File.mkdir_p!(Path.join(dir, "next/tiebeam/ebin"))
 
     script = """
@@ -142,25 +142,7 @@ defmodule Tiebeam.NativeLoadingTest do
     """
 
     assert {output, 0} = run(dir, script, "+fnu")
-    assert output =~ @rebuild
-  end
-
-  test "a hot upgrade loads its NIF before the module with the digest", %{dir: dir} do
-    write(dir, "next/tiebeam/#{@library}", restamp(Sources.stamp("0badcafe")))
-    source = File.read!("lib/tiebeam/native/digest.ex")
-    write(dir, "digest.ex", String.replace(source, ~r/@digest Sources.*/, ~s(@digest "0badcafe")))
-    File.mkdir_p!(Path.join(dir, "next/tiebeam/ebin"))
-    UserShell.run!("elixirc -o next/tiebeam/ebin digest.ex", dir)
-
-    script = """
-    Code.ensure_loaded!(Tiebeam.Native.Digest)
-    {:ok, _pid} = Tiebeam.start_link(name: Cluster)
-    {module, beam, file} = :code.get_object_code(Tiebeam.Native)
-    true = :code.add_patha(~c"next/tiebeam/ebin")
-    {:module, _module} = :code.load_binary(module, file, beam)
-    """
-
-    assert {_output, 0} = run(dir, script, "+fnu")
+    assert output =~ "restart the VM"
   end
 
   defp restamp(stamp),

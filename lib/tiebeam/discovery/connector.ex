@@ -92,7 +92,7 @@ defmodule Tiebeam.Discovery.Connector do
 
     {state, _searching?} = list(state, {:found, {names, unknown}})
     state = %{state | last_error: nil, crashes: 0, status: status}
-    {:reply, :ok, finish_dialling(apply_results(ensure_current(state), names, complete?))}
+    {:reply, :ok, finish_dialling(apply_results(state, names, complete?))}
   end
 
   def handle_call({:failed, reason}, _from, state) do
@@ -106,8 +106,7 @@ defmodule Tiebeam.Discovery.Connector do
       )
     end
 
-    no_nodes? = if_loaded(false, fn -> Epmd.no_nodes?(reason) end)
-    {state, searching?} = list(state, if(no_nodes?, do: :no_nodes, else: :failed))
+    {state, searching?} = list(state, if(Epmd.no_nodes?(reason), do: :no_nodes, else: :failed))
     status = if searching?, do: :pending, else: :complete
     {:reply, :ok, put_status(%{state | last_error: reason, crashes: 0}, status)}
   end
@@ -115,12 +114,12 @@ defmodule Tiebeam.Discovery.Connector do
   @impl true
   def handle_info({task, result}, %{tasks: tasks} = state) when is_map_key(tasks, task) do
     Process.demonitor(task, [:flush])
-    {:noreply, finish_dialling(handle_result(ensure_current(state), task, result))}
+    {:noreply, finish_dialling(handle_result(state, task, result))}
   end
 
   def handle_info({:DOWN, task, :process, _pid, reason}, %{tasks: tasks} = state)
       when is_map_key(tasks, task) do
-    {:noreply, finish_dialling(handle_result(ensure_current(state), task, {:exit, reason}))}
+    {:noreply, finish_dialling(handle_result(state, task, {:exit, reason}))}
   end
 
   # The poller crashed. Its stack trace is already logged.
@@ -136,7 +135,7 @@ defmodule Tiebeam.Discovery.Connector do
   def handle_info(:redial, state) do
     Process.send_after(self(), :redial, @redial_interval)
     # Republish, because the table is recreated if its owner crashes.
-    {:noreply, finish_dialling(dial(ensure_current(put_status(state, state.status))))}
+    {:noreply, finish_dialling(dial(put_status(state, state.status)))}
   end
 
   # Exits of tasks, already handled by their results or monitors.
@@ -182,19 +181,10 @@ defmodule Tiebeam.Discovery.Connector do
   # ---- discovered nodes
 
   defp list(state, lookup) do
-    previous = {state.found, state.unknown}
-
     {{found, unknown}, searching?} =
-      if_loaded({previous, true}, fn -> Native.discovery_listing(lookup, previous) end)
+      Native.discovery_listing(lookup, {state.found, state.unknown})
 
     {%{state | found: found, unknown: unknown}, searching?}
-  end
-
-  # Recreates the core state if a hot upgrade loaded a different NIF.
-  defp ensure_current(state) do
-    if Native.current?(state.discovered),
-      do: state,
-      else: %{state | discovered: Native.discovery_new()}
   end
 
   defp apply_results(state, names, complete?) do
@@ -211,23 +201,12 @@ defmodule Tiebeam.Discovery.Connector do
   defp finish_dialling(state), do: state
 
   defp put_status(state, status) do
-    if_loaded(false, fn ->
-      Table.Readiness.put_discovery_pending(state.cluster, status != :complete)
-    end)
-
+    Table.Readiness.put_discovery_pending(state.cluster, status != :complete)
     names = for name <- state.found ++ state.unknown, {:ok, name} <- [Name.parse(name)], do: name
     # DNS servers rotate their answers, which is no change.
     result = {if(state.discovery.interval > 0, do: :listed, else: :heard), Enum.sort(names)}
-    if_loaded(:ok, fn -> Contacts.put_results(state.cluster, status == :pending, result) end)
+    Contacts.put_results(state.cluster, status == :pending, result)
     %{state | status: status}
-  end
-
-  # A hot upgrade loads modules one by one, so a new function may appear slightly later than its
-  # caller. The next lookup or `:redial` retries.
-  defp if_loaded(default, fun) do
-    fun.()
-  rescue
-    UndefinedFunctionError -> default
   end
 
   # Every lookup returns the same invalid names, so warn only once.
@@ -355,9 +334,9 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp handle_result(state, :explain, name, node, _duration, {failure, reason})
        when failure in [:unreachable, :rejected] do
-    lasted? = fn -> Native.discovery_has_lasted(state.discovered, name, failure, Native.now()) end
+    lasted? = Native.discovery_has_lasted(state.discovered, name, failure, Native.now())
 
-    if if_loaded(false, lasted?) and not Diagnosis.repeated?(state.cluster, node, reason),
+    if lasted? and not Diagnosis.repeated?(state.cluster, node, reason),
       do: warn_failure(state, name, node, reason),
       else: state
   end
@@ -367,10 +346,9 @@ defmodule Tiebeam.Discovery.Connector do
 
   # The node may have connected meanwhile.
   defp warn_failure(state, name, node, reason) do
-    new_reason? = fn -> Native.discovery_is_news(state.discovered, name, reason) end
-
-    if node not in Node.list(:connected) and if_loaded(true, new_reason?),
-      do: Logger.warning("#{failed_to_connect(state, node)}: #{reason}")
+    if node not in Node.list(:connected) and
+         Native.discovery_is_news(state.discovered, name, reason),
+       do: Logger.warning("#{failed_to_connect(state, node)}: #{reason}")
 
     state
   end

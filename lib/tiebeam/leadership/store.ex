@@ -65,7 +65,7 @@ defmodule Tiebeam.Leadership.Store do
   @impl true
   def handle_call({:load, node, cluster, new_member_id}, from, state) do
     # The file is opened exclusively, so close the current store first.
-    if state.store, do: use_store(state.store, &Native.store_close/1)
+    if state.store, do: Native.store_close(state.store)
     open = {:open, from, Atom.to_string(node), cluster, new_member_id, @max_open_attempts}
     {:noreply, %{state | store: nil, instance_id: nil}, {:continue, open}}
   end
@@ -128,7 +128,7 @@ defmodule Tiebeam.Leadership.Store do
       ) do
     {token, pending} = collect_batch(instance_id, token, [pending], @max_batch - 1)
 
-    case use_store(state.store, &persist(&1, Enum.reverse(pending))) do
+    case persist(state.store, Enum.reverse(pending)) do
       :ok ->
         send(server, {:tiebeam_store, instance_id, {:persisted, token}})
         {:noreply, state}
@@ -137,11 +137,6 @@ defmodule Tiebeam.Leadership.Store do
         # The core stops and sends no more writes. Those in flight are ignored, because the store
         # would reject them.
         send(server, {:tiebeam_store, instance_id, {:unpersisted, reason}})
-        {:noreply, %{state | instance_id: nil}}
-
-      # The server is about to create a new core, which reloads from disk. These writes were never
-      # acknowledged.
-      :stale_nif ->
         {:noreply, %{state | instance_id: nil}}
     end
   end
@@ -160,15 +155,6 @@ defmodule Tiebeam.Leadership.Store do
         persist(store, pending)
       end
     end
-  end
-
-  # The NIF rejects a store that an older build opened. Crashing would keep that store locked,
-  # because the exit reason references it from the heaps of the supervisor and the logger.
-  defp use_store(store, fun) do
-    fun.(store)
-  rescue
-    error in ArgumentError ->
-      if Native.current?(store), do: reraise(error, __STACKTRACE__), else: :stale_nif
   end
 
   defp collect_batch(_instance_id, token, pending, 0), do: {token, pending}

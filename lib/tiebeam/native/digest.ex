@@ -5,7 +5,6 @@ defmodule Tiebeam.Native.Digest do
 
   alias Tiebeam.Native.Sources
 
-  Module.register_attribute(__MODULE__, :digest, persist: true)
   @digest Sources.digest(Path.expand("../../..", __DIR__))
 
   @doc "Returns the digest of the NIF's sources at compile time."

@@ -3,25 +3,14 @@ defmodule Tiebeam.Native.Loader do
   # Finds the NIF for `Tiebeam.Native`, and explains why it is not loaded.
 
   @failure {__MODULE__, :failure}
+  @loaded_path {__MODULE__, :loaded_path}
   @rebuild "run `mix deps.compile tiebeam --force`"
   # Not an alias, which would make Mix recompile every module that needs this one at compile time.
   @digest_module :"Elixir.Tiebeam.Native.Digest"
 
-  @doc """
-  Returns the digest that the code in the code path expects. During a hot upgrade, the loaded
-  module that has the digest may still be the old one.
-  """
+  @doc "Returns the digest that the NIF must have."
   @spec digest :: String.t()
-  def digest do
-    with true <- :erlang.module_loaded(@digest_module),
-         {_module, beam, _file} <- :code.get_object_code(@digest_module),
-         {:ok, {_module, [attributes: attributes]}} <- :beam_lib.chunks(beam, [:attributes]),
-         {:digest, [digest]} <- :lists.keyfind(:digest, 1, attributes) do
-      digest
-    else
-      _unavailable -> apply(@digest_module, :value, [])
-    end
-  end
+  def digest, do: apply(@digest_module, :value, [])
 
   @doc """
   Returns the path for `:erlang.load_nif/2`, unless the file is missing. The path stays a charlist,
@@ -56,6 +45,17 @@ defmodule Tiebeam.Native.Loader do
     :error
   end
 
+  @doc """
+  Returns whether the VM has loaded the NIF from another path. That would be a second library,
+  which cannot use the resources of the first.
+  """
+  @spec moved?(charlist) :: boolean
+  def moved?(path), do: :persistent_term.get(@loaded_path, path) != path
+
+  @doc "Records the path of the loaded NIF."
+  @spec loaded(charlist) :: :ok
+  def loaded(path), do: :persistent_term.put(@loaded_path, path)
+
   @doc "Returns the result of `@on_load` for a NIF that the VM has refused."
   @spec failed(module, charlist) :: :ok | {:error, String.t()}
   def failed(module, reason) do
@@ -78,10 +78,10 @@ defmodule Tiebeam.Native.Loader do
     )
   end
 
-  @doc "Returns the result of `@on_load` if the file is right, but the mapped library is not."
+  @doc "Returns the result of `@on_load` in a VM that has loaded another NIF."
   @spec replaced(module) :: :ok | {:error, String.t()}
   def replaced(module),
-    do: refuse(module, "this VM has loaded another build from the same path; restart the VM")
+    do: refuse(module, "this VM has loaded another build or copy of it; restart the VM")
 
   # After an error, callers would only see an `UndefinedFunctionError`, so the module loads and
   # its functions raise. But a release must not boot with a broken NIF, and a reload must keep the

@@ -25,9 +25,9 @@ defmodule Tiebeam.Placement.Reconciler do
     %__MODULE__{resource: resource, node: node(), origin: System.monotonic_time(:microsecond)}
   end
 
-  @doc "Returns `false` after a release upgrade has loaded another NIF, or the node was renamed."
+  @doc "Returns `false` once the node's name has changed."
   @spec current?(t) :: boolean
-  def current?(reconciler), do: reconciler.node == node() and Native.current?(reconciler.resource)
+  def current?(reconciler), do: reconciler.node == node()
 
   @doc "Handles an event. On `{:timeout, timer, :wake}`, the caller must feed in `:woke`."
   @spec step(t, Native.reconciler_event()) :: {[Native.reconciler_action()], t}

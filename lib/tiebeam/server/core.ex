@@ -45,10 +45,10 @@ defmodule Tiebeam.Server.Core do
 
   @doc """
   Cancels the timer of a retired core, and frees its memory, which the VM would do on a normal
-  scheduler. A core created by a previous NIF is left to that NIF.
+  scheduler.
   """
   def stop(core) do
-    if Native.current?(core.cluster), do: Native.close(core.cluster)
+    Native.close(core.cluster)
     cancel_timer(core)
   end
 

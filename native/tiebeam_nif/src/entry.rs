@@ -2,9 +2,8 @@
 //! `Tiebeam.Native`, but `rustler::init!` supports only one load.
 //!
 //! A running cluster must survive a reload, so the NIF takes over its own resources if the same
-//! file is loaded again. Resources from another build have a different layout, and the new library
-//! rejects them. They stay with the library that created them, which the VM keeps loaded while they
-//! exist.
+//! file is loaded again. `Tiebeam.Native.Loader` refuses any other file, whose resources could have
+//! a different layout.
 #![allow(unsafe_code)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +13,7 @@ use rustler::codegen_runtime::{
     self, ErlNifEntry, ErlNifEnv, ErlNifTerm, ResourceRegistration, c_int, c_void,
 };
 use rustler::sys::{ErlNifResourceDtor, ErlNifResourceFlags, ErlNifResourceTypeInit};
-use rustler::{Env, Resource, ResourceArc, Term};
+use rustler::{Env, Resource, Term};
 
 use crate::Member;
 use crate::backlog::Backlog;
@@ -89,19 +88,6 @@ unsafe extern "C" fn upgrade(
 ) -> c_int {
     // SAFETY: `upgrade` gets the same arguments as `load`, for the module's new version.
     unsafe { load(env, data, info) }
-}
-
-/// `current?(resource) :: boolean`: whether this library created the resource.
-#[rustler::nif(name = "current?")]
-fn is_current(value: Term<'_>) -> bool {
-    value.decode::<ResourceArc<Member>>().is_ok()
-        || value.decode::<ResourceArc<Disk>>().is_ok()
-        || value.decode::<ResourceArc<Slots>>().is_ok()
-        || value.decode::<ResourceArc<Discovered>>().is_ok()
-        || value.decode::<ResourceArc<StoredMessage>>().is_ok()
-        || value.decode::<ResourceArc<Handled>>().is_ok()
-        || value.decode::<ResourceArc<PartitionResource>>().is_ok()
-        || value.decode::<ResourceArc<ReplicaResource>>().is_ok()
 }
 
 /// Opens the resource types. Their names are unique to this library, because the VM matches types

@@ -83,11 +83,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   @doc "Handles an event. The caller must feed in `:timer` whenever it receives that message."
   @spec step(t, event) :: {[effect], t}
   def step(core, event) do
-    # A release upgrade may have loaded a different NIF.
-    if Native.current?(core.resource), do: step(core, event, Native.now()), else: {[:exit], core}
-  end
+    now = Native.now()
 
-  defp step(core, event, now) do
     {effects, deadline, children} =
       if size(core, event) > @max_children and Native.Dirty.available?(),
         do: Native.partition_step_long(core.resource, now, event),

@@ -63,9 +63,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
     %__MODULE__{resource: resource, node: node()}
   end
 
-  @doc "Returns `false` once the node's name or the NIF has changed."
+  @doc "Returns `false` once the node's name has changed."
   @spec current?(t) :: boolean
-  def current?(core), do: core.node == node() and Native.current?(core.resource)
+  def current?(core), do: core.node == node()
 
   @doc "Handles an event, given the number of stored children. Returns `nil` if it is malformed."
   @spec step(t, event, children :: non_neg_integer) :: {[effect], t} | nil

@@ -1,7 +1,7 @@
 defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   @moduledoc false
-  # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, a
-  # restart of the cluster, and an upgrade of the NIF, which cannot read its predecessor's memory.
+  # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, and
+  # a restart of the cluster.
   #
   # Nodes of 0.2.0-e call `fetch!/2` and `count/1` during their first sync.
 

@@ -348,7 +348,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   defp dispatch_all(events, state), do: Enum.reduce(events, state, &dispatch(&2, &1))
 
-  # A new NIF starts without slots.
+  # A new reconciler starts without slots.
   defp reset(state) do
     state = state |> Runners.release_detached(:lost) |> Runners.kill_all(:lost)
     start_reconciler(%{state | pending: %{}, interrupted?: false})
