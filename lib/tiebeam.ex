@@ -383,7 +383,8 @@ defmodule Tiebeam do
       :ok
   """
   @spec subscribe(name) :: :ok
-  def subscribe(name), do: GenServer.call(Table.process(name), {:subscribe, self()})
+  def subscribe(name),
+    do: Tiebeam.Server.RevocableCall.call(Table.process(name), {:subscribe, self()})
 
   @doc """
   Unsubscribes the caller. Earlier events may still be in its mailbox.

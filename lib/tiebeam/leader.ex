@@ -290,7 +290,8 @@ defmodule Tiebeam.Leader do
       :leads
   """
   @spec subscribe(Tiebeam.name()) :: :ok | {:error, :no_group}
-  def subscribe(cluster), do: GenServer.call(Table.process(cluster), {:subscribe_leader, self()})
+  def subscribe(cluster),
+    do: Tiebeam.Server.RevocableCall.call(Table.process(cluster), {:subscribe_leader, self()})
 
   @doc "Unsubscribes the caller. Earlier messages may still be in its mailbox."
   @spec unsubscribe(Tiebeam.name()) :: :ok

@@ -10,6 +10,7 @@ defmodule Tiebeam.Leadership do
   alias Tiebeam.{Codec, Standalone, Table}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Leadership.{Fanout, TimedCall}
+  alias Tiebeam.Server.RevocableCall
 
   @timeout 5_000
 
@@ -37,15 +38,21 @@ defmodule Tiebeam.Leadership do
     request = {:leadership, command, timeout, pid}
 
     FencedCall.run(timeout, fn ->
-      reply =
-        if outlasts_timeout?(command),
-          do: GenServer.call(Table.process(cluster), request, :infinity),
-          else: TimedCall.call(Table.process(cluster), request, timeout)
-
+      reply = call_server(Table.process(cluster), request)
       Fanout.await(cluster)
       reply
     end)
   end
+
+  defp call_server(server, {:leadership, command, timeout, _pid} = request) do
+    cond do
+      outlasts_timeout?(command) -> GenServer.call(server, request, :infinity)
+      watch?(command) -> RevocableCall.call(server, request, timeout + @timeout)
+      true -> TimedCall.call(server, request, timeout)
+    end
+  end
+
+  defp watch?(command), do: match?({tag, _prefix} when tag in [:watch, :watch_internal], command)
 
   defp outlasts_timeout?({:with, _command, options}),
     do: is_map_key(options, :fence) or is_map_key(options, :bulk_prefix)

@@ -162,6 +162,13 @@ defmodule Tiebeam.Server do
     batch(state, [gen_call(from, request)])
   end
 
+  defp call({:revocable, ticket, request}, {caller, _tag} = from, state)
+       when node(caller) == node() and is_reference(ticket) do
+    if Tiebeam.Server.RevocableCall.take(ticket),
+      do: call(request, from, state),
+      else: {:noreply, state}
+  end
+
   # The caller's earlier claims have all been received by now.
   defp call(:settle, {caller, _tag}, state) when node(caller) == node(), do: {:reply, :ok, state}
 

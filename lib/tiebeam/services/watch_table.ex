@@ -39,6 +39,9 @@ defmodule Tiebeam.Services.WatchTable do
     end
   end
 
+  @spec member?(:ets.table(), id) :: boolean
+  def member?(table, {pid, reference}), do: :ets.member(table, {:watch, pid, reference})
+
   @doc "Adds a watch for the changes after an index, and monitors its process."
   @spec add(:ets.table(), id, Filter.t(), non_neg_integer) :: :ok
   def add(table, {pid, reference}, filter, index) do

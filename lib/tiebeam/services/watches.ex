@@ -12,7 +12,7 @@ defmodule Tiebeam.Services.Watches do
   import Tiebeam.Services.Topics, only: [is_scanning: 1, is_watched: 2]
 
   alias Tiebeam.Registry.{Key, Listing}
-  alias Tiebeam.Server.Calls
+  alias Tiebeam.Server.{Calls, RevocableCall}
   alias Tiebeam.Services.{Cache, Filter, Topics, WatchTable}
   alias Tiebeam.{Service, Table}
 
@@ -36,6 +36,9 @@ defmodule Tiebeam.Services.Watches do
   # Maximum number of changes that one process gets before the next has its turn.
   @max_per_pass 64
 
+  # How often a failed watch looks for the restarted server, in milliseconds.
+  @restart_interval 10
+
   # Maximum size of the log. Beyond it, the server delivers without a break, because no change may
   # be lost.
   @max_log_bytes 64 * 1024 * 1024
@@ -52,22 +55,48 @@ defmodule Tiebeam.Services.Watches do
   @spec request(Tiebeam.name(), Filter.t()) ::
           {:ok, reference, [Service.t()]} | {:error, {:busy, pos_integer}}
   def request(cluster, filter) do
-    server = Table.process(cluster)
     Table.read(cluster, fn -> await_kills(cluster, Cache.topic(filter)) end)
 
     # With a reference that is created here, `merge/2` skips the older messages in the mailbox.
     reference = make_ref()
 
-    with {:ok, index} <- GenServer.call(server, {:watch_services, {reference, filter}}) do
+    try do
+      start(cluster, filter, reference)
+    catch
+      kind, reason ->
+        cancel(cluster, reference)
+        merge(%{}, reference)
+        :erlang.raise(kind, reason, __STACKTRACE__)
+    end
+  end
+
+  defp start(cluster, filter, reference) do
+    server = Table.process(cluster)
+
+    with {:ok, index} <- RevocableCall.call(server, {:watch_services, {reference, filter}}) do
       case Cache.list(cluster, filter) do
         {services, ^index} ->
           {:ok, reference, services}
 
         # The list may reflect some of the watch's first changes, so they all become part of it.
         {services, _later} ->
-          :ok = GenServer.call(server, :settle)
+          :ok = GenServer.call(server, :settle, :infinity)
           {:ok, reference, merge(Map.new(services, &{{&1.name, &1.pid}, &1}), reference)}
       end
+    end
+  end
+
+  # A watch outlives a crash of the server, and its caller has not learned the reference.
+  defp cancel(cluster, reference) do
+    exists? = fn -> WatchTable.member?(Cache.table(cluster), {self(), reference}) end
+
+    unwatch = fn ->
+      GenServer.call(Table.process(cluster), {:unwatch_services, reference}, :infinity)
+    end
+
+    if Table.if_running(false, exists?) and Table.if_running(:down, unwatch) == :down do
+      Process.sleep(@restart_interval)
+      cancel(cluster, reference)
     end
   end
 
