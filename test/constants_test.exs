@@ -10,7 +10,6 @@ defmodule ConstantsTest do
     {"registry/name.ex", :max_meta_bytes, "core/src/registry", "MAX_META_BYTES"},
     {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
     {"registry/resolvers.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
-    {"kv.ex", :page_size, "core/src/leadership", "MAX_LIST"},
     {"server.ex", :batch_delay, "core/src/leadership", "MAX_BATCH_DELAY"},
     {"options.ex", :session_ttl, "core/src/leadership", {"MIN_TTL", "MAX_TTL"}},
     {"placement.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},

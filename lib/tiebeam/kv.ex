@@ -36,7 +36,7 @@ defmodule Tiebeam.KV do
   """
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Table, Telemetry}
-  alias Tiebeam.KV.Backup
+  alias Tiebeam.KV.{Backup, Listing}
   alias Tiebeam.Leadership.Fanout
 
   @typedoc "A binary of at most 1,024 bytes."
@@ -54,9 +54,6 @@ defmodule Tiebeam.KV do
   @typedoc "Why `import/3` failed."
   @type import_error ::
           :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, key} | Leader.error()
-
-  # As in the core.
-  @page_size 1000
 
   @doc """
   Sets the value of a key. Linearizable. See [Writes on followers](#module-writes-on-followers)
@@ -239,9 +236,8 @@ defmodule Tiebeam.KV do
   Returns the keys that start with `prefix` and their values, in byte order. Options and errors
   are as for `get/3`.
 
-  Up to 1,000 keys are read atomically. Larger results are paged, and each page is linearizable on
-  its own. `consistency: :local` reads keys one by one, so they may change meanwhile.
-  `min_revision: 0` is also local, but reads each page atomically.
+  The result shows the store at one revision, however long it is. For that, `consistency: :local`
+  waits for the local cluster server if a key changes during the call. It still needs no quorum.
 
       iex> for n <- 1..3, do: {:ok, _} = Tiebeam.KV.put(MyApp.Cluster, "list:\#{n}", n)
       iex> {:ok, rows} = Tiebeam.KV.list(MyApp.Cluster, "list:")
@@ -255,51 +251,11 @@ defmodule Tiebeam.KV do
     prefix = key!(prefix)
 
     case read!(options) do
-      {:local, _timeout} ->
-        table = Table.raft_of(cluster)
-        {:ok, list_local(table, {:key, prefix}, prefix, :ets.lookup(table, {:key, prefix}), [])}
+      {:local, timeout} ->
+        Listing.local(cluster, prefix, timeout)
 
       {read, timeout} ->
-        deadline = now() + timeout
-
-        span(cluster, :list, prefix, fn ->
-          list_pages(cluster, prefix, nil, read, deadline, [])
-        end)
-    end
-  end
-
-  # The table is ordered, so matching keys directly follow the prefix.
-  defp list_local(table, last, prefix, found, rows) do
-    rows =
-      for({{:key, key}, revision, value} <- found, do: {key, Leadership.decode!(value), revision}) ++
-        rows
-
-    case :ets.next(table, last) do
-      {:key, key} = next ->
-        if String.starts_with?(key, prefix),
-          do: list_local(table, next, prefix, :ets.lookup(table, next), rows),
-          else: Enum.reverse(rows)
-
-      _ ->
-        Enum.reverse(rows)
-    end
-  end
-
-  defp list_pages(cluster, prefix, last, read, deadline, pages) do
-    case Leadership.request(cluster, {:list, prefix, last, @page_size, read}, remaining(deadline)) do
-      {:values, rows, more} ->
-        page =
-          for {key, {revision, value}} <- rows, do: {key, Leadership.decode!(value), revision}
-
-        if more and page != [] do
-          {last, _value, _revision} = List.last(page)
-          list_pages(cluster, prefix, last, read, deadline, [page | pages])
-        else
-          {:ok, [page | pages] |> Enum.reverse() |> Enum.concat()}
-        end
-
-      other ->
-        Leadership.error(other)
+        span(cluster, :list, prefix, fn -> Listing.request(cluster, prefix, read, timeout) end)
     end
   end
 

@@ -51,6 +51,9 @@ defmodule Tiebeam.Native do
 
   @opaque store :: reference
 
+  @typedoc "The keys of one revision."
+  @opaque listing :: reference
+
   @typedoc "The core's intervals and multipliers; durations in milliseconds."
   @type timing :: %{
           probe_interval: pos_integer,
@@ -129,7 +132,7 @@ defmodule Tiebeam.Native do
           {:put, key :: binary, value :: encoded, expect}
           | {:delete, key :: binary, expect}
           | {:get, key :: binary, read}
-          | {:list, prefix :: binary, after_key :: binary | nil, limit :: non_neg_integer, read}
+          | {:list, prefix :: binary, read}
           | {:watch, id :: non_neg_integer, prefix :: binary}
           | {:unwatch, id :: non_neg_integer}
           | {:acquire, kind, name :: encoded, value :: encoded, ttl :: non_neg_integer | nil,
@@ -162,7 +165,7 @@ defmodule Tiebeam.Native do
           | {:held, value :: encoded | nil, token :: pos_integer}
           | :not_held
           | {:value, stored | nil}
-          | {:values, [{key :: binary, stored}], more :: boolean}
+          | {:values, listing}
           | {:holder, {token :: pos_integer, value :: encoded} | nil}
           | {:members, [map]}
           | :no_leader
@@ -422,6 +425,11 @@ defmodule Tiebeam.Native do
   @doc "Returns whether a value ends in a comment, which would be part of it."
   @spec ends_in_comment(String.t()) :: boolean
   def ends_in_comment(_text), do: :erlang.nif_error(missing())
+
+  @doc "Removes the first page from a listing."
+  @spec listing_take(listing) ::
+          {[{key :: binary, value :: binary, revision :: non_neg_integer}], more? :: boolean}
+  def listing_take(_listing), do: :erlang.nif_error(missing())
 
   @doc "Returns a backup of this node's copy of the keys, or `nil` if it has no copy."
   @spec backup_export(cluster) :: binary | nil

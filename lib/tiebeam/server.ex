@@ -37,11 +37,12 @@ defmodule Tiebeam.Server do
   import Tiebeam.Registry.Request, only: :macros
 
   alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Standalone, Table, Witness}
+  alias Tiebeam.KV.Listing
   alias Tiebeam.Leadership.{Fanout, Subscribers, Watchdog, Watches}
   alias Tiebeam.Net.Connection
   alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers, Waiters}
   alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Phase}
-  alias Tiebeam.Server.RemoteRequest
+  alias Tiebeam.Server.{RemoteRequest, RevocableCall}
 
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
   # up to 20 s, and the supervisor waits longer.
@@ -68,7 +69,14 @@ defmodule Tiebeam.Server do
   # next turn, newest first. `exports` are the callers that wait for the next backup.
   @enforce_keys [:options, :phase, :membership, :names, :group, :calls]
   defstruct @enforce_keys ++
-              [:core, refreshed_at: 0, follow_ups: [], batched: [], exports: []]
+              [
+                :core,
+                refreshed_at: 0,
+                follow_ups: [],
+                batched: [],
+                exports: [],
+                changing_keys?: false
+              ]
 
   @spec start_link({Options.t(), struct}) :: {:ok, pid} | {:error, Error.t() | term}
   def start_link({options, _reporter} = argument) do
@@ -164,7 +172,7 @@ defmodule Tiebeam.Server do
 
   defp call({:revocable, ticket, request}, {caller, _tag} = from, state)
        when node(caller) == node() and is_reference(ticket) do
-    if Tiebeam.Server.RevocableCall.take(ticket),
+    if RevocableCall.take(ticket),
       do: call(request, from, state),
       else: {:noreply, state}
   end
@@ -412,6 +420,7 @@ defmodule Tiebeam.Server do
         else: %{state | group: Leadership.Driver.abandon_claims(state.group)}
 
     origin = Native.now()
+    Listing.reset(state.group.raft_table)
     {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
     core = Core.new(name, settings, origin)
 
@@ -597,7 +606,8 @@ defmodule Tiebeam.Server do
   # Performs the effects, and returns the events that they produce immediately.
   defp perform_all(ready, state) do
     state = Enum.reduce(ready, update_in(state.names.holders, &Holders.watch/1), &perform/2)
-    {Enum.reverse(state.follow_ups), %{state | follow_ups: []}}
+    if state.changing_keys?, do: Listing.end_changes(state.group.raft_table)
+    {Enum.reverse(state.follow_ups), %{state | follow_ups: [], changing_keys?: false}}
   end
 
   defp perform({:backlog, backlog} = effect, state) do
@@ -638,6 +648,12 @@ defmodule Tiebeam.Server do
   defp perform({:leadership, {:readiness, _readiness} = report}, state) do
     group = Leadership.Driver.perform(state.group, report)
     %{state | group: group, refreshed_at: -@refresh_interval}
+  end
+
+  defp perform({:leadership, {:row, row}} = effect, %{changing_keys?: false} = state)
+       when elem(row, 0) in [:put, :deleted] do
+    Listing.begin_changes(state.group.raft_table)
+    perform(effect, %{state | changing_keys?: true})
   end
 
   defp perform({:leadership, report}, state) do

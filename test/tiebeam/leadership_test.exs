@@ -6,7 +6,7 @@ defmodule Tiebeam.LeadershipTest do
   import Support.Monitor
 
   alias Support.{DelayedDown, Holder}
-  alias Tiebeam.{Codec, KV, Leader, Leadership, Lock, Registry, Singleton, Table}
+  alias Tiebeam.{Codec, KV, Leader, Leadership, Lock, Registry, Singleton}
   alias Tiebeam.Registry.{Name, Request}
 
   @cluster MyApp.Cluster
@@ -243,7 +243,7 @@ defmodule Tiebeam.LeadershipTest do
       assert {:ok, _} = KV.put(@cluster, "k", String.duplicate("v", limit - 10))
     end
 
-    test "listing returns ordered keys across pages" do
+    test "a long listing returns ordered keys" do
       put = fn n ->
         {:ok, _} = KV.put(@cluster, "page:#{String.pad_leading("#{n}", 4, "0")}", n)
       end
@@ -262,35 +262,44 @@ defmodule Tiebeam.LeadershipTest do
       assert KV.list(@cluster, "nothing") == {:ok, []}
     end
 
-    @tag group: false
-    test "a paginated listing shares one timeout" do
-      Table.new(@cluster, :slow_group)
-      parent = self()
+    for count <- [10, 1_100] do
+      test "a listing shows one revision, beside #{count} other keys" do
+        put = &({:ok, _} = KV.put(@cluster, "job/" <> &1, &2))
+        other = &put.("finished/#{&1}", &1)
 
-      spawn_link(fn ->
-        Process.register(self(), :slow_group)
-        send(parent, :ready)
+        1..unquote(count)
+        |> Task.async_stream(other, max_concurrency: 64, timeout: 30_000)
+        |> Stream.run()
 
-        for more <- [true, true, false] do
-          assert_receive {:"$gen_call", from, {:leadership, {:list, _, _, _, _}, left, _pid}},
-                         30_000
+        put.("active", :job)
 
-          send(parent, {:left, left})
-          Process.sleep(10)
-          GenServer.reply(from, {:values, [{"k", {1, Leadership.encode(1)}}], more})
-        end
-      end)
+        # The job always has the first key or the last one.
+        mover =
+          Task.async(fn ->
+            for _round <- 1..100, {from, to} <- [{"active", "waiting"}, {"waiting", "active"}] do
+              put.(to, :job)
+              {:ok, _} = KV.delete(@cluster, "job/" <> from)
+            end
+          end)
 
-      assert_receive :ready, 30_000
-      assert {:ok, [_, _, _]} = KV.list(@cluster, "", timeout: 60_000)
+        [[], [consistency: :local], [min_revision: 1]]
+        |> Stream.cycle()
+        |> Stream.take_while(fn _options -> Process.alive?(mover.pid) end)
+        |> Enum.each(fn options ->
+          {:ok, rows} = KV.list(@cluster, "job/", options)
+          assert Enum.count(rows, &(elem(&1, 1) == :job)) in 1..2, inspect(options)
+        end)
 
-      [first, second, third] =
-        for _ <- 1..3 do
-          assert_received({:left, left})
-          left
-        end
+        Task.await(mover)
+        refute_received _message
+      end
+    end
 
-      assert first >= second + 10 and second >= third + 10
+    test "a local listing needs no server while no key changes" do
+      {:ok, revision} = KV.put(@cluster, "a", 1)
+      :sys.suspend(:tiebeam)
+      assert KV.list(@cluster, "", consistency: :local) == {:ok, [{"a", 1, revision}]}
+      :sys.resume(:tiebeam)
     end
 
     test "a watch reports changes in order until cancelled" do

@@ -121,9 +121,9 @@ defmodule Tiebeam.StateMachine.Replica do
   defp monitor(%{monitor: monitor}), do: monitor
 
   # The server's notifications and replies arrive in order: changes before `since` appear in the
-  # listing that follows, and later ones are reported. The pages of a long listing are read at
-  # different times. That matters only if a snapshot is written in between, and the keys are then
-  # listed again.
+  # listing that follows, and later ones are reported. The two listings are read at different
+  # times. That matters only if a snapshot is written in between, and the keys are then listed
+  # again.
   defp read_keys(%{cluster: cluster, prefix: prefix, name: name}) do
     {_prefix, parts} = Log.prefixes(name)
 

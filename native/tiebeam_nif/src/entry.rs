@@ -21,6 +21,7 @@ use crate::delivery::{Handled, StoredMessage};
 use crate::discovery::Discovered;
 use crate::guard::Guard;
 use crate::leadership::{Loaded, Pending};
+use crate::listing::Listing;
 use crate::partition::PartitionResource;
 use crate::reconciler::Slots;
 use crate::replica::ReplicaResource;
@@ -93,7 +94,7 @@ unsafe extern "C" fn upgrade(
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 13]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 14]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -109,6 +110,7 @@ fn open_types(env: Env<'_>) -> bool {
             "guard",
             "bytes",
             "backlog",
+            "listing",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -126,6 +128,7 @@ fn open_types(env: Env<'_>) -> bool {
         guard,
         bytes,
         backlog,
+        listing,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -140,6 +143,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Guard>(env, guard)
         && open_type::<SharedBytes>(env, bytes)
         && open_type::<Backlog>(env, backlog)
+        && open_type::<Listing>(env, listing)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

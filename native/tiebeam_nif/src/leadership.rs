@@ -14,6 +14,7 @@ use tiebeam_core::leadership::machine::{self, Expect, Kind, Limit, WatchId};
 use tiebeam_core::leadership::{MemberId, PersistToken};
 use tiebeam_core::{Duration, Instant, NodeName};
 
+use crate::listing::Listing;
 use crate::registry::bytes;
 use crate::shared_binary::shared_binary;
 use crate::terms::{binary, node_atom, node_name};
@@ -211,10 +212,8 @@ fn command(term: Term<'_>) -> NifResult<Command> {
             key: octets(key)?,
             read: self::read(read)?,
         },
-        [prefix, after, limit, read] if tag == atoms::list() => Command::List {
+        [prefix, read] if tag == atoms::list() => Command::List {
             prefix: octets(prefix)?,
-            after: optional(after, octets)?,
-            limit: limit.decode()?,
             read: self::read(read)?,
         },
         [watch, prefix] if tag == atoms::watch() => Command::Watch {
@@ -342,13 +341,7 @@ pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'
             let stored = stored.as_ref().map(|stored| self::stored(env, stored));
             (atoms::value(), stored).encode(env)
         }
-        Answer::Values { rows, more } => {
-            let rows: Vec<_> = rows
-                .iter()
-                .map(|(key, stored)| (binary(env, key), self::stored(env, stored)))
-                .collect();
-            (atoms::values(), rows, more).encode(env)
-        }
+        Answer::Values { rows } => (atoms::values(), Listing::new(rows)).encode(env),
         Answer::Holder(holder) => {
             let holder = holder
                 .as_ref()

@@ -23,6 +23,7 @@ mod guard;
 mod health_check;
 mod leadership;
 mod linger;
+mod listing;
 mod partition;
 mod placement;
 mod ready;

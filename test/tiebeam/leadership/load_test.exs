@@ -214,7 +214,7 @@ defmodule Tiebeam.Leadership.LoadTest do
 
   test "many lists are served in slices, and the lock is kept", %{lock: lock} do
     put_settings()
-    list = {:list, "settings/", nil, 1000, {:at_least, 0}}
+    list = {:list, "settings/", {:at_least, 0}}
     submit_and_suspend(List.duplicate(list, 50) ++ [{:get, "settings/1", {:at_least, 0}}])
     assert_received {51, {:value, {_revision, _value}}}
     refute_received {50, _reply}

@@ -274,9 +274,7 @@ impl Driver {
         for change in &names {
             self.table(change);
         }
-        for report in reports {
-            events.extend(self.report(report, process));
-        }
+        self.report_all(reports, &mut events, process);
         for watch in ended_watches {
             self.watches.close(watch);
         }

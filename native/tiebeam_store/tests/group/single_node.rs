@@ -133,12 +133,10 @@ impl SingleNode {
     pub(crate) fn keys(&mut self) -> Vec<(String, String)> {
         let list = Command::List {
             prefix: Vec::new(),
-            after: None,
-            limit: 100,
             read: Read::Linear,
         };
-        let Answer::Values { rows, more: false } = self.call(list) else {
-            panic!("there are a few keys");
+        let Answer::Values { rows } = self.call(list) else {
+            panic!("the list failed");
         };
         rows.iter()
             .map(|(key, stored)| (text(key), text(&stored.value[..5])))

@@ -10,7 +10,8 @@ use crate::leadership::machine::{Expect, Kind, Limit, Stored, WatchId};
 use crate::leadership::raft::entry::{Index, MemberId};
 use crate::time::Duration;
 
-/// Maximum number of keys in one reply to [`Command::List`].
+/// Maximum number of keys in a short listing. A longer one waits in a queue of its own, so that it
+/// does not delay the short ones.
 pub const MAX_LIST: usize = 1000;
 
 /// A request from a local process.
@@ -49,15 +50,10 @@ pub enum Command {
         /// The read consistency level.
         read: Read,
     },
-    /// Lists the keys with `prefix` that follow `after`, in order, up to the smaller of `limit` and
-    /// [`MAX_LIST`]. Replies with [`Answer::Values`].
+    /// Lists all keys with `prefix` at one revision, in order. Replies with [`Answer::Values`].
     List {
         /// The key prefix.
         prefix: Vec<u8>,
-        /// The last key of the previous page.
-        after: Option<Vec<u8>>,
-        /// Maximum number of keys to return.
-        limit: usize,
         /// The read consistency level.
         read: Read,
     },
@@ -191,10 +187,8 @@ pub enum Answer {
     Value(Option<Stored>),
     /// Keys and their values.
     Values {
-        /// The keys with their values, in order.
-        rows: Vec<(Vec<u8>, Stored)>,
-        /// Whether more keys follow.
-        more: bool,
+        /// The keys with their values, in order. A driver can pass them on without a copy.
+        rows: Arc<Vec<(Vec<u8>, Stored)>>,
     },
     /// The holder of a claim, if there is one.
     Holder(Option<Holding>),

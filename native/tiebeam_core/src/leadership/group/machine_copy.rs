@@ -1,16 +1,16 @@
 //! The local replica of the state machine, as of the last applied entry.
 
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::command::{Answer, Command, Holding, MAX_LIST};
 use super::position::{LogIndex, Revision};
 use super::report::{Report, Row};
-use crate::leadership::machine::{Change, Machine, Reply, Store, Stored, Watches};
+use crate::leadership::machine::{Change, Machine, Reply, Watches};
 use crate::leadership::raft::entry::Index;
 
-/// Maximum size of one list reply in bytes, exceeded by at most one row. The caller receives the
-/// reply as a single Erlang term.
+/// Maximum size of the keys and values in a short listing, in bytes. See [`MAX_LIST`].
 const MAX_LIST_BYTES: usize = 4 * 1024 * 1024;
 
 #[derive(Debug)]
@@ -142,12 +142,13 @@ impl MachineCopy {
     pub(super) fn lookup(&self, command: &Command) -> Answer {
         match command {
             Command::Get { key, .. } => Answer::Value(self.machine.store().get(key).cloned()),
-            Command::List {
-                prefix,
-                after,
-                limit,
-                ..
-            } => self.list(prefix, after.as_deref(), (*limit).min(MAX_LIST)),
+            Command::List { prefix, .. } => {
+                let rows = self.machine.store().list(prefix);
+                let rows = rows.map(|(key, stored)| (key.to_vec(), stored.clone()));
+                Answer::Values {
+                    rows: Arc::new(rows.collect()),
+                }
+            }
             Command::Holder { kind, name, .. } => {
                 let claim = self.machine.claims().get(*kind, name);
                 Answer::Holder(claim.map(|claim| Holding {
@@ -159,22 +160,16 @@ impl MachineCopy {
         }
     }
 
-    fn list(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Answer {
-        fn take<'a>(keys: impl Iterator<Item = (&'a [u8], &'a Stored)>, limit: usize) -> Answer {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
-            for (key, stored) in keys {
-                if rows.len() >= limit || bytes >= MAX_LIST_BYTES {
-                    return Answer::Values { rows, more: true };
-                }
-                bytes += key.len() + stored.value.len();
-                rows.push((key.to_vec(), stored.clone()));
-            }
-            Answer::Values { rows, more: false }
-        }
-        let store: &Store = self.machine.store();
-        match after {
-            Some(after) => take(store.list_after(prefix, after), limit),
-            None => take(store.list(prefix), limit),
-        }
+    /// Whether a read is a listing that exceeds the limits of a short one.
+    pub(super) fn is_long_list(&self, command: &Command) -> bool {
+        let Command::List { prefix, .. } = command else {
+            return false;
+        };
+        let mut bytes = 0;
+        let mut rows = self.machine.store().list(prefix).enumerate();
+        rows.any(|(index, (key, stored))| {
+            bytes += key.len() + stored.value.len();
+            index >= MAX_LIST || bytes > MAX_LIST_BYTES
+        })
     }
 }

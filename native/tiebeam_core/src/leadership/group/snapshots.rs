@@ -103,7 +103,9 @@ impl Group {
         let frees_many_claims = self.state.is_leaving()
             && self.client.has_session()
             && self.cx.copy.machine.claims().count() > SMALL;
-        self.state.member().is_some_and(|me| long(&me.engine)) || frees_many_claims
+        self.state.member().is_some_and(|me| long(&me.engine))
+            || frees_many_claims
+            || self.client.has_long_lists()
     }
 
     /// Whether the next step may apply enough entries to trigger a snapshot.

@@ -40,33 +40,10 @@ impl Store {
         self.keys.get(key)
     }
 
-    /// Iterates over the keys with `prefix`, in order and without a limit. Use
-    /// [`Store::list_after`] to resume.
+    /// Iterates over the keys with `prefix`, in order.
     pub fn list<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Stored)> {
-        self.list_from(prefix, Bound::Included(prefix))
-    }
-
-    /// Iterates over the keys with `prefix` that follow `last`, in order.
-    pub fn list_after<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        last: &'a [u8],
-    ) -> impl Iterator<Item = (&'a [u8], &'a Stored)> {
-        let start = if last < prefix {
-            Bound::Included(prefix)
-        } else {
-            Bound::Excluded(last)
-        };
-        self.list_from(prefix, start)
-    }
-
-    fn list_from<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        start: Bound<&'a [u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Stored)> {
         self.keys
-            .range::<[u8], _>((start, Bound::Unbounded))
+            .range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
             .take_while(move |(key, _)| key.starts_with(prefix))
             .map(|(key, stored)| (&key[..], stored))
     }

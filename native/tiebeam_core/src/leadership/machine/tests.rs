@@ -156,12 +156,6 @@ fn keys_are_listed_by_prefix() {
     let store = harness.machine.store();
     let listed: Vec<String> = store.list(b"a/").map(|(key, _)| text(key)).collect();
     assert_eq!(listed, ["a/1", "a/2", "a/3"]);
-    let rest: Vec<String> = store
-        .list_after(b"a/", b"a/1")
-        .map(|(key, _)| text(key))
-        .collect();
-    assert_eq!(rest, ["a/2", "a/3"]);
-    assert_eq!(store.list_after(b"a/", b"").count(), 3);
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Handles reports from the Raft group.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tiebeam_core::leadership::group::{self, ClaimStatus, Led, Readiness, Report};
+use tiebeam_core::leadership::group::{self, ClaimStatus, Led, Readiness, Report, Row};
 use tiebeam_core::{Command, Event};
 
 use crate::cluster::driver::Driver;
@@ -14,9 +15,28 @@ use crate::node::process::Process;
 use crate::util::log::{error, info, warn};
 
 impl Driver {
+    /// Propagates the reports of one step, and appends the resulting events.
+    pub(super) fn report_all(
+        &mut self,
+        reports: Vec<Report>,
+        events: &mut Vec<Event>,
+        process: &Process,
+    ) {
+        let is_key =
+            |report: &Report| matches!(report, Report::Row(Row::Put { .. } | Row::Deleted { .. }));
+        let replica = reports
+            .iter()
+            .any(is_key)
+            .then(|| Arc::clone(&self.leadership.replica));
+        let _update = replica.as_ref().map(|replica| replica.begin_update());
+        for report in reports {
+            events.extend(self.report(report, process));
+        }
+    }
+
     /// Propagates a Raft report to handles, processes and the log. Returns the resulting event, if
     /// any.
-    pub(super) fn report(&mut self, report: Report, process: &Process) -> Option<Event> {
+    fn report(&mut self, report: Report, process: &Process) -> Option<Event> {
         let replica = &self.leadership.replica;
         match report {
             Report::Row(row) => replica.apply(row),

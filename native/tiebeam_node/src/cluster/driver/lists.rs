@@ -43,7 +43,7 @@ impl Lists {
         reply_in_turn(Arc::clone(&self.claims), call, claims);
     }
 
-    /// Replies with a list of keys, read in pages.
+    /// Replies with a list of keys.
     pub(super) fn keys(&self, kv: Kv, prefix: Vec<u8>, call: Call) {
         let kv = kv.timeout(leadership_codec::TIMEOUT);
         let keys = async move { leadership_codec::keys(kv.list(prefix).await) };

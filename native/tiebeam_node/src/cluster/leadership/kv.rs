@@ -8,9 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tiebeam_core::leadership::group::{
-    Answer, Command, MAX_LIST, Read, Request, RequestOptions, Stopped,
-};
+use tiebeam_core::leadership::group::{Answer, Command, Read, Request, RequestOptions, Stopped};
 use tiebeam_core::leadership::machine::{Expect, Stored, WatchId};
 use tiebeam_wire::{DecodeError, Term, decode};
 use tokio::sync::{mpsc, oneshot};
@@ -25,8 +23,6 @@ use crate::util::stream::impl_stream;
 use crate::util::time::core_duration;
 
 mod backup;
-#[cfg(test)]
-mod tests;
 
 pub use backup::{BackupError, ImportError, Restored};
 
@@ -384,9 +380,8 @@ impl Kv {
         }
     }
 
-    /// Returns the entries whose keys start with `prefix`, in key order. More than
-    /// [`MAX_LIST`](crate::MAX_LIST) keys are read in pages, between which writes can occur. With
-    /// [`Consistency::Local`], the result is a single snapshot.
+    /// Returns the entries whose keys start with `prefix`, in key order. The result shows the
+    /// store at one revision, however long it is.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -398,29 +393,14 @@ impl Kv {
             self.check_participant()?;
             return Ok(rows.into_iter().map(entry).collect());
         }
-        let started = Instant::now();
-        let mut entries: Vec<KvEntry> = Vec::new();
-        loop {
-            let command = Command::List {
-                prefix: prefix.to_vec(),
-                after: entries.last().map(|entry| entry.key.clone()),
-                limit: MAX_LIST,
-                read: self.read.into(),
-            };
-            let Answer::Values { rows, more } = self
-                .with_remaining_timeout(started)
-                .shared
-                .request(command)
-                .await?
-            else {
-                return Err(LeadershipError::Unknown);
-            };
-            let none = rows.is_empty();
-            entries.extend(rows.into_iter().map(entry));
-            if !more || none {
-                return Ok(entries);
-            }
-        }
+        let command = Command::List {
+            prefix: prefix.to_vec(),
+            read: self.read.into(),
+        };
+        let Answer::Values { rows } = self.shared.request(command).await? else {
+            return Err(LeadershipError::Unknown);
+        };
+        Ok(Arc::unwrap_or_clone(rows).into_iter().map(entry).collect())
     }
 
     /// Rejects a local read if this node is not in the Raft group, since the result would be empty

@@ -65,10 +65,13 @@ pub(in crate::cluster) struct Composition {
 /// The tokens of the locks and slots that this node holds, each with the end of its TTL.
 pub(in crate::cluster) type HeldClaims = DashMap<u64, Option<Instant>>;
 
-/// The local copy of the Raft state. Readers block for at most one row write.
+/// The local copy of the Raft state. Readers block for at most one row write, and listings
+/// for one update.
 #[derive(Debug)]
 pub(in crate::cluster) struct Replica {
     keys: RwLock<BTreeMap<Vec<u8>, Stored>>,
+    /// See [`Replica::begin_update`].
+    update: RwLock<()>,
     claims: RwLock<BTreeMap<(Kind, Vec<u8>), Claim>>,
     pub(in crate::cluster) changes: Publisher<ClaimChange>,
     /// Notified on every claim change.
@@ -103,6 +106,7 @@ impl Default for Replica {
         };
         Self {
             keys: RwLock::default(),
+            update: RwLock::default(),
             claims: RwLock::default(),
             changes: Publisher::new(MAX_CLAIM_CHANGES),
             claimed: watch::Sender::default(),
@@ -152,6 +156,12 @@ impl Replica {
         let zones = self.zones.read();
         let found = zones.iter().find(|(other, _)| other == node);
         found.map(|(_, zone)| zone.clone())
+    }
+
+    /// Makes listings wait until the guard is dropped. A snapshot arrives as many rows, and only
+    /// all of them together are a revision.
+    pub(in crate::cluster) fn begin_update(&self) -> impl Sized {
+        self.update.write()
     }
 
     /// Applies a change to the copy.
@@ -232,6 +242,7 @@ impl Replica {
 
     /// Returns the keys that begin with `prefix`, in order.
     pub(in crate::cluster) fn keys(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Stored)> {
+        let _no_update = self.update.read();
         self.first_keys(prefix, usize::MAX)
     }
 

@@ -83,6 +83,33 @@ async fn extended_many_lists_and_exports_are_served_and_the_lock_is_kept() {
     assert!(lock.is_held());
 }
 
+#[tokio::test]
+async fn extended_long_listing_shows_one_revision() {
+    let (_nodes, kv) = start().await;
+    let puts = (0..1100).map(|number| kv.put(format!("job/finished/{number}"), &false));
+    try_join_all(puts).await.unwrap();
+    kv.put("job/active", &true).await.unwrap();
+    // The job always has the first key or the last one.
+    let writer = kv.clone();
+    let mover = tokio::spawn(async move {
+        for (from, to) in [("active", "waiting"), ("waiting", "active")].repeat(100) {
+            writer.put(format!("job/{to}"), &true).await.unwrap();
+            writer.delete(format!("job/{from}")).await.unwrap();
+        }
+    });
+    while !mover.is_finished() {
+        for consistency in [
+            Consistency::Linearizable,
+            Consistency::AtLeast(0),
+            Consistency::Local,
+        ] {
+            let listed = kv.consistency(consistency).list("job/").await.unwrap();
+            assert!((1101..=1102).contains(&listed.len()), "{consistency:?}");
+        }
+    }
+    mover.await.unwrap();
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Counter(u64);
 

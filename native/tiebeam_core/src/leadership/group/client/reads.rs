@@ -7,7 +7,8 @@
 //! In a burst, reads share a request. A read may only join one that has not been sent, because an
 //! earlier read index can miss a write that the caller has seen.
 //!
-//! One turn serves only a slice of the reads that are due; see `due`.
+//! One turn serves only a slice of the reads that are due; see `due`. A list is copied whole, so it
+//! shows one revision however long it is.
 
 mod due;
 
@@ -54,11 +55,17 @@ struct Pending {
     index: Option<Revision>,
     /// Whether its timeout has passed while it waited for a slice.
     is_overdue: bool,
+    /// Whether it is a due list that was found to be long.
+    is_long: bool,
 }
 
 impl Pending {
     fn lane(&self) -> Lane {
-        self.call.map_or(Lane::Check, |_| Lane::of(&self.command))
+        match self.call {
+            None => Lane::Check,
+            Some(_) if self.is_long => Lane::LongList,
+            Some(_) => Lane::of(&self.command),
+        }
     }
 }
 
@@ -87,6 +94,11 @@ pub(super) struct Reads {
     next_request: u64,
 }
 
+fn schedule_slice(cx: &mut Context) {
+    let at = DueReads::next_turn(cx.now);
+    cx.timers.set_if_earlier(Timer::Read(NEXT_SLICE), at);
+}
+
 impl Client {
     pub(crate) fn submit_read(
         &mut self,
@@ -103,9 +115,7 @@ impl Client {
         };
         let (part, bytes) = match &command {
             Command::Get { key, .. } => ("key", key.len()),
-            Command::List { prefix, after, .. } => {
-                ("key", prefix.len().max(after.as_ref().map_or(0, Vec::len)))
-            }
+            Command::List { prefix, .. } => ("key", prefix.len()),
             Command::Holder { name, .. } => ("name", name.len()),
             _ => ("key", 0),
         };
@@ -122,9 +132,13 @@ impl Client {
                 .then_some(Revision(0)),
             Read::Linear => None,
         };
+        let mut is_long = false;
         let (lane, revision) = (Lane::of(&command), cx.copy.revision());
         if index.is_some_and(|index| index <= revision) && self.reads.due.admit(lane, cx.now) {
-            return self.serve_read(cx, call, &command);
+            if !cx.copy.is_long_list(&command) {
+                return self.serve_read(cx, call, lane, &command);
+            }
+            is_long = true;
         }
         if let Some(at) = self.reads.due.next_slice_after_request(cx.now) {
             cx.timers.set(Timer::Read(NEXT_SLICE), at);
@@ -135,6 +149,9 @@ impl Client {
         // A deferred read queues behind those that are already due.
         let index = index.map(|index| index.max(revision));
         self.add_read(cx, me, Some(call), until, command, index);
+        if is_long {
+            self.postpone_if_long(cx, self.reads.next);
+        }
     }
 
     /// Starts the readiness check, which completes once this node has applied everything
@@ -173,6 +190,7 @@ impl Client {
             number,
             index,
             is_overdue: false,
+            is_long: false,
         };
         let lane = pending.lane();
         self.reads.pending.insert(id, pending);
@@ -280,26 +298,51 @@ impl Client {
         checked
     }
 
+    /// Whether the next slice copies a long list.
+    pub(crate) fn has_long_lists(&self) -> bool {
+        !self.reads.due.is_empty(Lane::LongList)
+    }
+
     fn serve_callers(&mut self, cx: &mut Context) {
-        for lane in [Lane::Single, Lane::List] {
-            while let Some(id) = self.reads.due.first(lane, cx.copy.revision()) {
-                if !self.reads.due.admit(lane, cx.now) {
-                    let at = DueReads::next_turn(cx.now);
-                    cx.timers.set_if_earlier(Timer::Read(NEXT_SLICE), at);
-                    break;
-                }
-                if let Some(pending) = self.remove_read(cx, id)
-                    && let Some(call) = pending.call
-                {
-                    self.serve_read(cx, call, &pending.command);
-                }
+        self.serve_lane(cx, Lane::Single);
+        self.serve_lane(cx, Lane::List);
+    }
+
+    fn serve_lane(&mut self, cx: &mut Context, lane: Lane) {
+        while let Some(id) = self.reads.due.first(lane, cx.copy.revision()) {
+            if !self.reads.due.admit(lane, cx.now) {
+                return schedule_slice(cx);
+            }
+            if !self.postpone_if_long(cx, id)
+                && let Some(pending) = self.remove_read(cx, id)
+                && let Some(call) = pending.call
+            {
+                self.serve_read(cx, call, lane, &pending.command);
             }
         }
     }
 
-    fn serve_read(&mut self, cx: &mut Context, call: CallId, command: &Command) {
+    /// Moves a due list to the lane of the long ones if it belongs there. Returns whether it did.
+    fn postpone_if_long(&mut self, cx: &mut Context, id: u64) -> bool {
+        let Reads { pending, due, .. } = &mut self.reads;
+        if let Some(read) = pending.get_mut(&id)
+            && let Some(index) = read.index
+            && !read.is_long
+            && cx.copy.is_long_list(&read.command)
+        {
+            due.charge_postponed(Lane::List);
+            due.remove(Lane::List, index, id);
+            due.insert(Lane::LongList, index, id);
+            read.is_long = true;
+            schedule_slice(cx);
+            return true;
+        }
+        false
+    }
+
+    fn serve_read(&mut self, cx: &mut Context, call: CallId, lane: Lane, command: &Command) {
         let reply = cx.copy.lookup(command);
-        self.reads.due.charge(Lane::of(command), &reply);
+        self.reads.due.charge(lane, &reply);
         cx.reply(call, reply);
     }
 
@@ -325,6 +368,7 @@ impl Client {
     pub(crate) fn time_out_read(&mut self, cx: &mut Context, id: u64, no_leader: Answer) {
         if id == NEXT_SLICE {
             self.reads.due.resume();
+            self.serve_lane(cx, Lane::LongList);
             return self.serve_callers(cx);
         }
         let Some(pending) = self.reads.pending.get_mut(&id) else {

@@ -57,17 +57,15 @@ fn reads_recover_after_a_burst_has_timed_out() {
 fn list(read: Read) -> Command {
     Command::List {
         prefix: Vec::new(),
-        after: None,
-        limit: MAX_LIST,
         read,
     }
 }
 
-/// A single voter whose keys fill a slice of reads with one list.
+/// A single voter whose keys fill a slice of reads with one short list.
 fn with_large_keys() -> (Net, char) {
     let (mut net, leader) = Net::with_leader("a");
-    let value = "x".repeat(100_000);
-    for number in 0..42 {
+    let value = "x".repeat(102_000);
+    for number in 0..41 {
         done(net.call(leader, put(&alloc::format!("{number}"), &value)));
     }
     (net, leader)
@@ -90,7 +88,7 @@ fn burst_of_lists_is_served_in_slices_even_without_a_timeout() {
         let Answer::Values { rows, .. } = reply(&mut net, call) else {
             panic!("a list failed");
         };
-        assert_eq!(rows.len(), 42);
+        assert_eq!(rows.len(), 41);
     }
 }
 
@@ -105,6 +103,29 @@ fn reads_that_become_due_together_are_served_in_slices() {
     assert!(count_replies(&net, &lists) < 5);
     net.pass(100);
     assert_eq!(count_replies(&net, &lists), 50);
+}
+
+#[test]
+fn long_list_is_copied_whole_in_a_step_that_is_known_to_be_long() {
+    for (count, size) in [(MAX_LIST + 1, 1), (50, 100_000)] {
+        let (mut net, name) = Net::with_leader("a");
+        for number in 0..count {
+            done(net.call(name, put(&alloc::format!("{number}"), &"x".repeat(size))));
+        }
+        for read in [Read::Linear, Read::Local, Read::AtLeast(0)] {
+            net.pass(100);
+            let long = net.request(name, list(read));
+            assert!(net.reply_to(long).is_none());
+            net.with_group(name, |group, _| assert!(group.is_long()));
+            let prefix = b"49".to_vec();
+            let short = net.request(name, Command::List { prefix, read });
+            assert!(net.reply_to(short).is_some());
+            let Answer::Values { rows } = reply(&mut net, long) else {
+                panic!("the list failed");
+            };
+            assert_eq!(rows.len(), count);
+        }
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ const SLICE_BYTES: usize = 4 * 1024 * 1024;
 /// Cost of a reply beside its rows, in bytes. A slice has up to about 1,000 single reads.
 const REPLY_BYTES: usize = 2 * 1024;
 
-/// Cost of a row beside its key and value, in bytes. A slice has about two pages of small keys.
+/// Cost of a row beside its key and value, in bytes. A slice has about 2,000 small keys.
 const ROW_BYTES: usize = 2 * 1024;
 
 /// For how long new requests can postpone a slice.
@@ -30,6 +30,8 @@ pub(super) enum Lane {
     Check,
     Single,
     List,
+    /// Lists that are copied only at the start of a slice, which the driver knows to be long.
+    LongList,
 }
 
 impl Lane {
@@ -55,7 +57,7 @@ struct Queue {
 /// The IDs of the reads in each lane, in the order in which they become due.
 #[derive(Debug, Default)]
 pub(super) struct DueReads {
-    lanes: [Queue; 3],
+    lanes: [Queue; 4],
 }
 
 impl DueReads {
@@ -65,6 +67,10 @@ impl DueReads {
 
     pub(super) fn remove(&mut self, lane: Lane, index: Revision, id: u64) {
         self.lanes[lane as usize].reads.remove(&(index, id));
+    }
+
+    pub(super) fn is_empty(&self, lane: Lane) -> bool {
+        self.lanes[lane as usize].reads.is_empty()
     }
 
     /// The first read that a replica at `revision` can serve.
@@ -98,6 +104,11 @@ impl DueReads {
             _ => 0,
         };
         self.lanes[lane as usize].spent += REPLY_BYTES + rows;
+    }
+
+    /// Counts the work of finding that a list is long.
+    pub(super) fn charge_postponed(&mut self, lane: Lane) {
+        self.lanes[lane as usize].spent += REPLY_BYTES;
     }
 
     pub(super) fn resume(&mut self) {
