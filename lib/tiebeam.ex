@@ -81,13 +81,14 @@ defmodule Tiebeam do
   ## Scripts and short-lived clones
 
   `bin/my_app eval` runs without a node name, so it cannot reach the cluster. A task can start the
-  application there, as migrations and seeds do, but its keys, locks, names and children are its
-  own. It runs no singletons, and logs a warning. Run a script that needs the cluster with
-  `bin/my_app rpc`.
+  application there, as migrations and seeds do. Requests for keys, backups, locks and state
+  machines then return `{:error, {:no_group, text}}`, and no singleton runs. Its names and children
+  are its own. Run a script that needs the cluster with `bin/my_app rpc`.
 
-  A task runs singletons once it has a node name, or if the release has
-  `RELEASE_DISTRIBUTION=none`. To run second copies of them anyway, set `standalone: true` in the
-  task, and not in the configuration that the servers share:
+  None of this applies once the task has a node name, or if the release has
+  `RELEASE_DISTRIBUTION=none`. To give a task private keys and locks, and second copies of the
+  singletons, set `standalone: true` in the task, and not in the configuration that the servers
+  share:
 
       Application.put_all_env(tiebeam: [standalone: true])
       {:ok, _started} = Application.ensure_all_started(:my_app)

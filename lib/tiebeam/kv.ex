@@ -35,7 +35,7 @@ defmodule Tiebeam.KV do
   defaults to 5,000.
   """
 
-  alias Tiebeam.{Arguments, Codec, Leader, Leadership, Table, Telemetry}
+  alias Tiebeam.{Arguments, Codec, Leader, Leadership, Standalone, Table, Telemetry}
   alias Tiebeam.KV.{Backup, Listing}
   alias Tiebeam.Leadership.Fanout
 
@@ -140,7 +140,8 @@ defmodule Tiebeam.KV do
     deadline = now() + options.timeout
 
     span(cluster, operation, key, fn ->
-      with :ok <- check_leader(cluster, options.on_follower),
+      with :ok <- check_shared(key),
+           :ok <- check_leader(cluster, options.on_follower),
            {:ok, revision} <- commit(cluster, key, command, expect, expect, deadline),
            :ok <- Fanout.await_change(cluster, revision),
            do: {:ok, revision}
@@ -186,6 +187,10 @@ defmodule Tiebeam.KV do
         request
       )
 
+  # State machines and supervisors keep their own keys, and must start in a release task too.
+  defp check_shared("tiebeam/" <> _name), do: :ok
+  defp check_shared(_key), do: Standalone.check_shared()
+
   defp check_leader(_cluster, :forward), do: :ok
 
   defp check_leader(cluster, :error) do
@@ -215,7 +220,10 @@ defmodule Tiebeam.KV do
   def get(cluster, key, options \\ []) do
     key = key!(key)
     {read, timeout} = read!(options)
+    with :ok <- check_shared(key), do: get(cluster, key, read, timeout)
+  end
 
+  defp get(cluster, key, read, timeout) do
     if read == :local do
       case :ets.lookup(Table.raft_of(cluster), {:key, key}) do
         [{_key, revision, value}] -> {:ok, Leadership.decode!(value), revision}
@@ -250,14 +258,14 @@ defmodule Tiebeam.KV do
     Arguments.refuse_options!(prefix, "prefix", "")
     prefix = key!(prefix)
 
-    case read!(options) do
-      {:local, timeout} ->
-        Listing.local(cluster, prefix, timeout)
-
-      {read, timeout} ->
-        span(cluster, :list, prefix, fn -> Listing.request(cluster, prefix, read, timeout) end)
-    end
+    {read, timeout} = read!(options)
+    with :ok <- check_shared(prefix), do: list(cluster, prefix, read, timeout)
   end
+
+  defp list(cluster, prefix, :local, timeout), do: Listing.local(cluster, prefix, timeout)
+
+  defp list(cluster, prefix, read, timeout),
+    do: span(cluster, :list, prefix, fn -> Listing.request(cluster, prefix, read, timeout) end)
 
   defp read!(options) do
     options =
@@ -379,8 +387,10 @@ defmodule Tiebeam.KV do
       :notified
   """
   @spec watch(Tiebeam.name(), prefix :: binary) :: {:ok, revision} | {:error, Leader.error()}
-  def watch(cluster, prefix),
-    do: Leadership.submit(cluster, {:watch, key!(prefix)}, Leadership.timeout())
+  def watch(cluster, prefix) do
+    with :ok <- check_shared(key!(prefix)),
+         do: Leadership.submit(cluster, {:watch, prefix}, Leadership.timeout())
+  end
 
   @doc "Cancels the caller's watch. Earlier messages may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), prefix :: binary) :: :ok | {:error, Leader.error()}

@@ -99,7 +99,8 @@ defmodule Tiebeam.Lock do
     pid = self()
     value = Leadership.holder(pid, options.metadata)
 
-    with {:ok, bytes} <- Name.encode(name) do
+    with :ok <- Tiebeam.Standalone.check_shared(),
+         {:ok, bytes} <- Name.encode(name) do
       command = {:acquire, :lock, bytes, value, options.ttl, Codec.encode(pid), wait?}
 
       span(cluster, :acquire, name, fn ->

@@ -68,11 +68,12 @@ defmodule Tiebeam.Standalone do
 
   @doc """
   Returns whether this VM is a release task: `bin/my_app eval`, without the node name that the
-  release's servers have. Its Raft group is private, so it would run each singleton a second time.
+  release's servers have. Its Raft group is private: it lacks the cluster's keys and locks, and
+  would run each singleton a second time.
   """
   @spec release_task?() :: boolean
   def release_task? do
-    node() == :nonode@nohost and System.get_env("RELEASE_COMMAND") == "eval" and
+    node() == :nonode@nohost and :os.getenv(~c"RELEASE_COMMAND") == ~c"eval" and
       System.get_env("RELEASE_DISTRIBUTION") != "none" and not configured?()
   end
 
@@ -111,17 +112,20 @@ defmodule Tiebeam.Standalone do
 
   @doc "Like `check/1`, but also returns an error in a release task."
   @spec check_singleton(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
-  def check_singleton(cluster) do
+  def check_singleton(cluster), do: with(:ok <- check_shared(), do: check(cluster))
+
+  @doc "Returns an error in a release task, for a request that only the cluster may answer."
+  @spec check_shared() :: :ok | {:error, Leadership.no_group()}
+  def check_shared do
     if release_task?() do
       {:error,
        {:no_group,
-        "#{inspect(cluster)} runs no singletons under eval, and its keys and locks are not the " <>
-          "cluster's. To use the cluster, run the task with `bin/my_app rpc`. To run singletons " <>
-          "in this VM too, let the task call " <>
-          "`Application.put_all_env(tiebeam: [standalone: true])` before it starts the " <>
-          "application"}}
+        "a task under eval cannot reach the cluster, so it has no keys, locks, state machines " <>
+          "or singletons. Run it with `bin/my_app rpc`. To give it private ones instead, which " <>
+          "start empty, let it call `Application.put_all_env(tiebeam: [standalone: true])` " <>
+          "before it starts the application"}}
     else
-      check(cluster)
+      :ok
     end
   end
 

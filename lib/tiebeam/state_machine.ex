@@ -334,6 +334,8 @@ defmodule Tiebeam.StateMachine do
   @spec info(server) :: info
   def info(server), do: GenServer.call(server, :info, @info_timeout)
 
-  defp call(server, request, timeout),
-    do: FencedCall.run(timeout, fn -> Call.run(server, request, timeout) end)
+  defp call(server, request, timeout) do
+    with :ok <- Tiebeam.Standalone.check_shared(),
+         do: FencedCall.run(timeout, fn -> Call.run(server, request, timeout) end)
+  end
 end

@@ -3,7 +3,7 @@ defmodule Tiebeam.ReleaseTaskTest do
   use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, DeployedApplication, Net, ProductionTree, Scratch}
-  alias Tiebeam.{DynamicSupervisor, KV, Lock, Pool, Registry, Singleton}
+  alias Tiebeam.{DynamicSupervisor, KV, Lock, Pool, Registry, Singleton, StateMachine}
 
   @moduletag :extended
 
@@ -33,14 +33,11 @@ defmodule Tiebeam.ReleaseTaskTest do
     assert %{singletons: []} = start_tree(peer, C, expect: 1..3, data_dir: Scratch.dir())
 
     child = %{id: 1, start: {Agent, :start_link, [Map, :new, []]}}
-    assert {:ok, _revision} = Beam.on(peer, KV, :put, [C, "key", 1])
-    assert {:ok, _token} = Beam.on(peer, Lock, :acquire, [C, "lock"])
     assert :ok = Beam.on(peer, Registry, :register, [C, :a, pid(peer), nil, [scope: :strong]])
     assert {:ok, _pid} = Beam.on(peer, DynamicSupervisor, :start_child, [{C, :strong}, child])
     eventually(fn -> Beam.on(peer, Pool, :workers, [{C, "pool"}]) != [] end)
 
     assert [warning] = log |> File.read!() |> String.split("\n") |> Enum.filter(&(&1 =~ "single"))
-    assert warning =~ "its keys and locks are not the cluster's"
     assert warning =~ "bin/my_app rpc" and warning =~ "standalone: true"
 
     for name <- [:strong, :eventual] do
@@ -49,6 +46,43 @@ defmodule Tiebeam.ReleaseTaskTest do
       assert Beam.on(peer, Singleton, :call, [{C, name}, :request]) ==
                {:error, {:no_group, warning}}
     end
+  end
+
+  test "it has no keys, locks or state machines until it has a name", %{peer: peer} do
+    start_tree(peer, C, expect: 1..3, data_dir: Scratch.dir())
+    machine = {Support.Bank, cluster: C, name: "bank", process: :bank, argument: nil}
+    {:ok, _pid} = Beam.start_child(peer, machine)
+    local = [consistency: :local]
+
+    for {module, function, arguments} <- [
+          {KV, :put, [C, "key", 1]},
+          {KV, :cas, [C, "key", :absent, 1]},
+          {KV, :delete, [C, "key"]},
+          {KV, :get, [C, "key"]},
+          {KV, :get, [C, "key", local]},
+          {KV, :list, [C]},
+          {KV, :list, [C, "", local]},
+          {KV, :watch, [C, ""]},
+          {KV, :export, [C]},
+          {KV, :export, [C, local]},
+          {KV, :import, [C, "backup"]},
+          {KV, :restore, [C, "backup"]},
+          {Lock, :acquire, [C, "lock"]},
+          {Lock, :try_acquire, [C, "lock"]},
+          {Lock, :with, [C, "lock", &Function.identity/1]},
+          {StateMachine, :command, [:bank, :command]},
+          {StateMachine, :query, [:bank, :query]}
+        ] do
+      assert {:error, {:no_group, text}} = Beam.on(peer, module, function, arguments)
+      assert text =~ "bin/my_app rpc"
+    end
+
+    assert_raise ArgumentError, ~r"bin/my_app rpc", fn ->
+      Beam.on(peer, Lock, :trans, [C, "lock", &Function.identity/1])
+    end
+
+    {:ok, _pid} = Beam.on(peer, Node, :start, [Net.name("a"), :longnames])
+    eventually(fn -> match?({:ok, _revision}, Beam.on(peer, KV, :put, [C, "key", 1])) end)
   end
 
   defp pid(peer), do: Beam.on(peer, Process, :whereis, [C])

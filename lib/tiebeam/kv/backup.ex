@@ -3,7 +3,7 @@ defmodule Tiebeam.KV.Backup do
   # Exports and imports the keys. The format and the rules are in
   # `tiebeam_core::leadership::backup`.
 
-  alias Tiebeam.{Leader, Leadership, Native, Table}
+  alias Tiebeam.{Leader, Leadership, Native, Standalone, Table}
 
   # Number of concurrent writes of an import. They share the syncs of the Raft log.
   @max_concurrency 64
@@ -15,8 +15,10 @@ defmodule Tiebeam.KV.Backup do
   @spec export(Tiebeam.name(), read :: term, timeout :: non_neg_integer) ::
           {:ok, binary} | {:error, Leader.error()}
   def export(cluster, read, timeout) do
-    case Leadership.request(cluster, {:get, "", read}, timeout) do
-      {:value, _value} -> GenServer.call(Table.process(cluster), :export, :infinity)
+    with :ok <- Standalone.check_shared(),
+         {:value, _value} <- Leadership.request(cluster, {:get, "", read}, timeout) do
+      GenServer.call(Table.process(cluster), :export, :infinity)
+    else
       other -> Leadership.error(other)
     end
   end

@@ -3,7 +3,7 @@ defmodule Tiebeam.Lock.Transaction do
   # Runs a function in the caller while it holds a lock: see `Tiebeam.Lock.trans/4`. The
   # claim belongs to a `Tiebeam.Lock.Guard`, so the caller gets no notification.
 
-  alias Tiebeam.{Codec, Leadership, Lock, Telemetry}
+  alias Tiebeam.{Codec, Leadership, Lock, Standalone, Telemetry}
   alias Tiebeam.Leadership.Leases
   alias Tiebeam.Lock.Guard
   alias Tiebeam.Registry.{Name, Reason}
@@ -19,7 +19,13 @@ defmodule Tiebeam.Lock.Transaction do
           result | :aborted
         when result: term
   def run(cluster, name, timeout, metadata, fun) do
-    bytes = with {:ok, bytes} <- Name.encode(name), do: bytes, else: (error -> raise!(error))
+    bytes =
+      with :ok <- Standalone.check_shared(), {:ok, bytes} <- Name.encode(name) do
+        bytes
+      else
+        error -> raise!(error)
+      end
+
     lock = %{cluster: cluster, name: name, bytes: bytes, metadata: metadata}
 
     case Process.get(key(lock)) do
