@@ -261,9 +261,15 @@ defmodule Tiebeam.Lock do
   It waits without limit for the lock and for a quorum. Calls for one name can be nested. If the
   function raises, throws or exits, the lock is released and the caller sees the same failure.
 
-  The lock outlives a pause, or a loss of quorum of up to a minute, unless another process acquires
-  it meanwhile. As with `:global`, the function then keeps running, and a warning is logged. Use
-  `with/4` for work that must stop, or check the token in the protected resource.
+  The function never runs beside the lock's next holder. While this node has no lease, it is paused,
+  together with the tasks that it awaits and the linked processes that it has started. It goes on
+  if the lease returns within a minute, and no other process has held the lock meanwhile.
+  Otherwise, or if the cluster stops, the lock is lost: the caller exits with `{:lock_lost, name}`,
+  or is killed if it traps exits, and no `after` block runs. Use `with/4` to survive the loss.
+
+  A request that is already sent, an OS process and a NIF call cannot be paused, so check the token
+  in a resource that must reject a late write. See also
+  [Limits](limits.md#paused-functions).
 
   Raises if the name is invalid, or if this node is not in a Raft group.
 
