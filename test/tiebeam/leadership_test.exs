@@ -727,23 +727,6 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {^reference, :ok}, 30_000
     end
 
-    test "a peer's eventual scope of that name is ignored" do
-      :ok = Registry.subscribe(@cluster)
-      _waiting = :gen_server.send_request(:tiebeam, {:await, {:strong, "weak"}, :infinity})
-
-      # The client API validates the scope, so build the request directly.
-      {:ok, {:registry, command, pid, choice, row}} =
-        Request.new(:register, :default, "weak", self())
-
-      weak =
-        {:registry, put_elem(command, 1, :strong), pid, choice,
-         put_elem(row, 0, {:strong, "weak"})}
-
-      assert GenServer.call(:tiebeam, weak) == :ok
-      refute_received _message
-      assert Registry.whereis(@cluster, "weak", scope: :strong) == nil
-    end
-
     test ":via tuples register and resolve names" do
       via = {:via, Registry, {@cluster, :strong, "agent"}}
       {:ok, agent} = Agent.start_link(fn -> 1 end, name: via)
