@@ -7,7 +7,7 @@ defmodule Tiebeam.LeadershipTest do
 
   alias Support.{DelayedDown, Holder}
   alias Tiebeam.{Codec, KV, Leader, Leadership, Lock, Registry, Singleton}
-  alias Tiebeam.Registry.{Name, Request}
+  alias Tiebeam.Registry.Name
 
   @cluster MyApp.Cluster
 
