@@ -343,13 +343,13 @@ defmodule GuidesTest do
 
   test "the configuration page lists every option and default" do
     {identity, defaults} = Map.pop!(Tiebeam.Options.validate!(name: __MODULE__), :cluster)
-    defaults = Map.put(defaults, :cluster_id, identity)
+    defaults = defaults |> Map.put(:cluster_id, identity) |> Map.delete(:storage_chosen?)
     rows = option_rows()
     assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults))
     assert for({key, [_default, _meaning, "–"]} <- rows, do: key) == [:name]
 
     # A default of `nil` is resolved later, by the core or per registration.
-    for {key, default} <- Map.drop(defaults, [:name, :timing]), default != nil do
+    for {key, default} <- Map.drop(defaults, [:name, :data_dir, :timing]), default != nil do
       [cell, _meaning, _rust] = rows[key]
       assert Code.string_to_quoted!(hd(spans(cell))) == default, "#{key}: #{cell}"
     end
