@@ -113,8 +113,8 @@ pub trait RingHandler: Send + Sync + 'static {
     /// warning. Once one kind of call has overtaken, it does so immediately for as long as the key
     /// stays busy.
     ///
-    /// While the called ring has a participant in Elixir or of an earlier release, which cannot
-    /// tell the kinds apart, all calls count as the first kind.
+    /// While the called ring has a participant in Elixir, which cannot tell the kinds apart, all
+    /// calls count as the first kind.
     fn handle_cast(
         &self,
         partition: u32,
