@@ -151,17 +151,23 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 ///
 /// # Suspension and fencing
 ///
-/// While its node's lease is unconfirmed, after a pause or without a quorum, a child is suspended:
-/// its callbacks and [concurrent calls](Process::reply_concurrently) are not polled, and calls and
-/// replies wait. It continues with its state when a quorum returns, provided that no other node
-/// has owned its partition. Otherwise it is killed, with reason `{shutdown, killed}`, and
-/// [calls](Self::call) that it had not begun go to the next owner. A message sent directly to its
-/// pid is lost in that case.
+/// While its node's lease is unconfirmed, after a pause or without a quorum, a child does no work,
+/// and [calls](Self::call) wait. It continues with its state when a quorum returns, provided that
+/// no other node has owned its partition. Otherwise the calls go to the next owner.
 ///
-/// Tasks and threads that a child has spawned are not suspended; see
-/// [`unsuspendable`](Self::unsuspendable). Neither is code between two `await`s, which after a
-/// pause may run beside the child's successor. Send the [`token`](Self::token) with writes to other
-/// systems, so that they can reject those of a former owner.
+/// | child | without a lease |
+/// |---|---|
+/// | has a [handoff](Self::handoff) | has a quarter of the session TTL less 100 ms (650 ms by default) to finish its callback and its replies. It is then dropped, with the tasks that it owns, and later restarts from its state |
+/// | has a handoff, but its callback takes longer, or it is linked to another local child | is suspended |
+/// | has no handoff | is suspended |
+/// | is [`unsuspendable`](Self::unsuspendable) | is dropped immediately |
+///
+/// A dropped child exits with reason `{shutdown, killed}`, without `terminate`, and messages that
+/// were sent directly to its pid are lost. A suspended child's callbacks and
+/// [concurrent calls](Process::reply_concurrently) are not polled, but the tasks and threads that
+/// it has spawned run on. So does code between two `await`s, which after a pause may run beside the
+/// child's successor. Send the [`token`](Self::token) with writes to other systems, so that they
+/// can reject those of a former owner.
 ///
 /// # Failures
 ///
@@ -244,7 +250,8 @@ impl DynamicSupervisor {
     /// The state must therefore be a valid factory argument, of at most 100 KiB. The cluster stores
     /// it until the child's `init` returns, so it survives failed starts, further moves and the
     /// loss of the receiving node. A child that crashes later, or whose node is killed, restarts
-    /// from its original argument.
+    /// from its original argument. A child also restarts from its state after its node was
+    /// [without a lease](Self#suspension-and-fencing).
     ///
     /// The state is dropped if the child is still busy after three quarters of
     /// [`Ring::release_timeout`] (10 seconds by default for a supervisor), if it cannot be stored
@@ -303,8 +310,9 @@ impl DynamicSupervisor {
     }
 
     /// Kills a factory's children instead of [suspending](Self#suspension-and-fencing) them. Use it
-    /// for a server that owns tasks, threads or OS processes, and stops them when it is dropped. A
-    /// child that is linked to a local process other than a child or pool worker is always killed.
+    /// for a server that owns tasks, threads or OS processes, and has no handoff or has slow
+    /// callbacks. A child that is linked to a local process other than a child or pool worker is
+    /// always killed.
     ///
     /// If the node keeps the partition, the child restarts when the lease is confirmed, with its
     /// [handoff](Self::handoff) state unless it was killed during a callback.

@@ -8,6 +8,7 @@
 mod caller;
 mod server;
 
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -15,9 +16,10 @@ use serde::Serialize;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
+use super::lease::Lease;
 use crate::node::Node;
 use crate::node::gen_server::{self, Answer, Flow, GenServer};
-use crate::node::process::{Process, ReplyTo, Signal, reply_to_of};
+use crate::node::process::{Permits, Process, ReplyTo, Signal, reply_to_of};
 use crate::node::request;
 use crate::term::message::{DecodeError, FromTerm};
 use crate::util::sync::Mutex;
@@ -34,7 +36,12 @@ pub(super) fn publish(mut meta: Map, server: &Pid) -> Term {
 
 /// The state that a [`Gated`] server shares with its owner.
 #[derive(Default)]
-pub(super) struct Gate(Mutex<Calls>);
+pub(super) struct Gate {
+    calls: Mutex<Calls>,
+    /// The lease that each callback needs to begin, if the server is
+    /// [stopped when idle](Gate::freeze_if_idle).
+    lease: Option<Arc<Lease>>,
+}
 
 #[derive(Default)]
 struct Calls {
@@ -44,20 +51,66 @@ struct Calls {
     deferred: Vec<(ReplyTo, Instant)>,
     keeps_final_state: bool,
     final_state: Option<Term>,
+    /// With a lease: whether the server is between callbacks, and has not decided to stop.
+    is_idle: bool,
+    is_frozen: bool,
+    concurrent: Option<Permits>,
 }
 
 impl Gate {
+    /// Creates the gate of a server whose process may outlast `lease`, to finish a callback.
+    pub(super) fn with_lease(lease: Arc<Lease>) -> Self {
+        Self {
+            calls: Mutex::default(),
+            lease: Some(lease),
+        }
+    }
+
+    /// Lets no further callback begin, unless one or a concurrent call is running. Returns whether
+    /// the server can now be killed without losing its [state](Self::take_final_state).
+    pub(super) fn freeze_if_idle(&self) -> bool {
+        let mut calls = self.calls.lock();
+        if calls.is_idle && calls.concurrent.as_ref().is_none_or(|it| it.in_use() == 0) {
+            (calls.is_frozen, calls.keeps_final_state) = (true, true);
+        }
+        calls.is_frozen
+    }
+
+    async fn enter(&self) {
+        let Some(lease) = &self.lease else { return };
+        if lease.current().is_none() && self.calls.lock().is_idle {
+            // Boxing keeps the task of a server small.
+            Box::pin(lease.valid()).await;
+        }
+        let is_frozen = {
+            let mut calls = self.calls.lock();
+            calls.is_idle = false;
+            calls.is_frozen
+        };
+        if is_frozen {
+            pending().await
+        }
+    }
+
+    fn leave(&self, process: &Process) {
+        if self.lease.is_some() {
+            let mut calls = self.calls.lock();
+            calls.is_idle = true;
+            (calls.concurrent).get_or_insert_with(|| process.permits().clone());
+        }
+    }
+
     /// Closes the gate and waits for admitted calls to complete. Later callers retry once the
     /// server has exited.
     pub(super) async fn drain(&self, node: &Node, server: &Pid) {
         let is_used = {
-            let mut calls = self.0.lock();
+            let mut calls = self.calls.lock();
             calls.is_closed = true;
             calls.is_used
         };
         // A barrier: the reply arrives after the call in progress.
         if is_used && system_request(node, server, "get_state").await.is_some() {
-            let deferred = self.0.lock().deferred.clone();
+            let deferred = self.calls.lock().deferred.clone();
             for (from, deadline) in deferred {
                 let _ = timeout_at(deadline, from.closed()).await;
             }
@@ -66,28 +119,28 @@ impl Gate {
 
     /// Whether a caller still waits for a reply that the server has deferred.
     pub(super) fn owes_replies(&self) -> bool {
-        let (calls, now) = (self.0.lock(), Instant::now());
+        let (calls, now) = (self.calls.lock(), Instant::now());
         let mut deferred = calls.deferred.iter();
         deferred.any(|(from, deadline)| now < *deadline && !from.is_closed())
     }
 
     /// Makes the server leave its state here if it is killed between two messages.
     pub(super) fn keep_final_state(&self) {
-        self.0.lock().keeps_final_state = true;
+        self.calls.lock().keeps_final_state = true;
     }
 
     pub(super) fn take_final_state(&self) -> Option<Term> {
-        self.0.lock().final_state.take()
+        self.calls.lock().final_state.take()
     }
 
     fn admit(&self) -> bool {
-        let mut calls = self.0.lock();
+        let mut calls = self.calls.lock();
         calls.is_used = true;
         !calls.is_closed
     }
 
     fn defer(&self, from: &ReplyTo, deadline: Instant) {
-        let deferred = &mut self.0.lock().deferred;
+        let deferred = &mut self.calls.lock().deferred;
         // Pruning only before the vector grows keeps the cost constant per call.
         if deferred.len() == deferred.capacity() {
             let now = Instant::now();
@@ -127,9 +180,9 @@ pub(super) struct Gated<S: GenServer> {
 
 impl<S: GenServer> Drop for Gated<S> {
     fn drop(&mut self) {
-        if self.is_idle && self.gate.0.lock().keeps_final_state {
+        if self.is_idle && self.gate.calls.lock().keeps_final_state {
             let state = self.server.state();
-            self.gate.0.lock().final_state = Some(state);
+            self.gate.calls.lock().final_state = Some(state);
         }
     }
 }
@@ -168,7 +221,15 @@ impl<S: GenServer> Gated<S> {
     /// Checks the lease for each message, since one poll of the process can handle many.
     async fn begin_callback(&mut self, process: &Process) {
         process.entry().leases.valid().await;
+        self.gate.enter().await;
         self.is_idle = false;
+    }
+
+    fn end_callback(&mut self, process: &Process, stops: bool) {
+        self.is_idle = true;
+        if !stops {
+            self.gate.leave(process);
+        }
     }
 
     async fn admit(
@@ -241,7 +302,7 @@ impl<S: GenServer> GenServer for Gated<S> {
             .is_server
             .store(self.has_replicas, Ordering::Release);
         self.server.init(process).await?;
-        self.is_idle = true;
+        self.end_callback(process, false);
         Ok(())
     }
 
@@ -253,21 +314,22 @@ impl<S: GenServer> GenServer for Gated<S> {
     ) -> Answer<Self::Reply> {
         self.begin_callback(process).await;
         let reply = self.admit(message, from, process).await;
-        self.is_idle = true;
+        let stops = matches!(reply, Answer::Stop(_) | Answer::ReplyAndStop(..));
+        self.end_callback(process, stops);
         reply
     }
 
     async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
         self.begin_callback(process).await;
         let flow = self.server.handle_cast(message, process).await;
-        self.is_idle = true;
+        self.end_callback(process, matches!(flow, Flow::Stop(_)));
         flow
     }
 
     async fn handle_info(&mut self, signal: Signal, process: &Process) -> Flow {
         self.begin_callback(process).await;
         let flow = self.server.handle_info(signal, process).await;
-        self.is_idle = true;
+        self.end_callback(process, matches!(flow, Flow::Stop(_)));
         flow
     }
 

@@ -57,6 +57,13 @@ impl Lease {
         self.session.as_ref().is_none_or(covers).then_some(token)
     }
 
+    /// Whether the lease has just run out, and work that has begun may still finish.
+    pub(super) fn is_in_grace(&self) -> bool {
+        let claim = *self.claim.borrow();
+        let is_in_grace = |session: &LeaseReader| session.is_in_grace(claim.token);
+        !claim.is_revoked && self.session.as_ref().is_some_and(is_in_grace)
+    }
+
     /// Reports that the claim was suspended or resumed, possibly under a new token.
     pub(super) fn update(&self, token: Token) {
         self.claim.send_modify(|claim| claim.token = token);
@@ -150,5 +157,28 @@ impl ProcessLease for Lease {
 
     fn confirmed(&self) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
         Box::pin(self.confirm())
+    }
+}
+
+/// Lets a process run on during the [grace period](Lease::is_in_grace). The process itself must
+/// begin nothing new then.
+#[derive(Debug)]
+pub(super) struct WithGrace(pub(super) Arc<Lease>);
+
+impl ProcessLease for WithGrace {
+    fn token(&self) -> Option<u64> {
+        ProcessLease::token(&*self.0)
+    }
+
+    fn has_claim(&self) -> bool {
+        self.0.has_claim()
+    }
+
+    fn is_valid(&self) -> bool {
+        self.0.is_valid() || self.0.is_in_grace()
+    }
+
+    fn confirmed(&self) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        self.0.confirmed()
     }
 }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use crate::leadership::machine::{Kind, SessionId};
 use crate::leadership::raft::entry::Index;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// The period in which this node's session cannot have expired. The default covers nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -21,6 +21,8 @@ pub struct SessionLease {
     /// any later owner of that partition then has a higher token.
     #[doc(hidden)]
     pub token_floor: Index,
+    /// How long holders have after the expiry to stop their work.
+    pub(super) grace: Duration,
 }
 
 impl SessionLease {
@@ -30,6 +32,7 @@ impl SessionLease {
             session,
             until,
             token_floor: 0,
+            grace: Duration::ZERO,
         }
     }
 
@@ -38,6 +41,12 @@ impl SessionLease {
     /// sessions are not covered.
     pub fn covers(&self, token: Index, now: Instant) -> bool {
         token > self.session.0 && now < self.until
+    }
+
+    /// Whether the lease has run out so recently that the holder of `token` may still finish what
+    /// it has begun. No other node can have its claim yet.
+    pub fn is_in_grace(&self, token: Index, now: Instant) -> bool {
+        token > self.session.0 && (self.until..self.until + self.grace).contains(&now)
     }
 }
 

@@ -59,6 +59,12 @@ impl LeaseReader {
         lease.covers(token, now) && ttl.is_some_and(|until| until.is_none_or(|until| now < until))
     }
 
+    /// See [`SessionLease::is_in_grace`].
+    pub(crate) fn is_in_grace(&self, Token(token): Token) -> bool {
+        let lease = *self.lease.borrow();
+        lease.is_some_and(|lease| lease.is_in_grace(token, self.clock.now()))
+    }
+
     /// See [`SessionLease::token_floor`].
     pub(crate) fn token_floor(&self) -> u64 {
         self.lease.borrow().map_or(0, |lease| lease.token_floor)

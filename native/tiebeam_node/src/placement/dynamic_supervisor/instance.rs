@@ -23,10 +23,14 @@ use crate::node::gen_server::{Started, Startup};
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::Work;
 use crate::placement::gate::{self, Gate, ServerProcess, system_request};
-use crate::placement::lease::Lease;
+use crate::placement::lease::{Lease, WithGrace};
 use crate::placement::links::{self, LinkWatch};
 use crate::term::name::{Name, term_of};
 use crate::util::panic::log_panic;
+
+/// How often a busy child is checked while it may finish its callback, and afterwards.
+const GRACE_INTERVAL: Duration = Duration::from_millis(10);
+const SUSPENDED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An event for the partition, with the reason if it is an exit or a failure.
 pub(super) type Outcome = (Event, Option<Term>);
@@ -57,6 +61,8 @@ pub(super) struct Instance {
     /// Closes when the first attempt to register the child's name has finished.
     pub(super) registered: Option<oneshot::Receiver<()>>,
     tasks: Vec<Work<()>>,
+    /// Stops the child after its callback, while the lease is invalid.
+    pending_stop: Option<Work<()>>,
 }
 
 struct Shared {
@@ -111,7 +117,16 @@ impl Instance {
         parent.link(process.pid());
         parent.monitor(process.pid());
         let (startup, started) = Startup::new(Some(parent.pid().clone()), None);
-        let (gate, (alive, running)) = (Arc::<Gate>::default(), watch::channel(()));
+        let (alive, running) = watch::channel(());
+        let hands_off = settings.handoff.contains(name);
+        let is_suspendable = !settings.unsuspendable.contains(name);
+        let gate = Arc::new(if hands_off && is_suspendable {
+            let lease = WithGrace(Arc::clone(&context.lease));
+            process.entry().leases.slot.get_or_init(|| Arc::new(lease));
+            Gate::with_lease(Arc::clone(&context.lease))
+        } else {
+            Gate::default()
+        });
         let links = LinkWatch::new(node, process.pid().clone());
         let exclusion = Arc::clone(&context.partitions.exclusion);
         let exclusive = exclusion.acquire((settings.name.clone(), id.clone()));
@@ -131,8 +146,8 @@ impl Instance {
             server,
             parent: parent.pid().clone(),
             gate,
-            handoff: settings.handoff.contains(name).then(|| Arc::clone(factory)),
-            is_suspendable: !settings.unsuspendable.contains(name),
+            handoff: hands_off.then(|| Arc::clone(factory)),
+            is_suspendable,
             shutdown: child.shutdown(),
             links,
             running,
@@ -148,6 +163,7 @@ impl Instance {
             commands,
             registered: None,
             tasks,
+            pending_stop: None,
         })
     }
 
@@ -181,14 +197,23 @@ impl Instance {
         self.registered = Some(registered);
     }
 
-    /// Kills the child if suspending its process would not stop its work.
-    pub(super) fn kill_unless_suspendable(&self) {
+    /// Handles the end of the lease. A suspension does not stop the tasks that a child owns, so one
+    /// that can restart with its state is stopped instead.
+    pub(super) fn suspend(&mut self) {
         let shared = &self.shared;
         if !shared.is_suspendable || shared.server.has_unleased_links(&shared.parent) {
             if shared.handoff.is_some() {
                 shared.gate.keep_final_state();
             }
-            shared.server.kill();
+            return shared.server.kill();
+        }
+        // The exit of a linked child would cost the other one its state.
+        if shared.handoff.is_some()
+            && !shared.server.has_local_links(&shared.parent)
+            && !shared.stop_if_idle()
+        {
+            let runtime = shared.context.partitions.settings.node().runtime();
+            self.pending_stop = Some(runtime.work(Arc::clone(shared).stop_after_callback()));
         }
     }
 }
@@ -233,9 +258,36 @@ impl Shared {
             self.finished().await;
         }
         if let Some(state) = self.gate.take_final_state() {
-            self.hand_off(state);
+            // A restart on this node does not store the state.
+            self.hand_off(state, usize::MAX);
         }
         self.report(Event::Exited(self.id.clone(), exit), Some(reason));
+    }
+
+    /// Returns whether the child was stopped. Its deferred replies may use the grace period.
+    fn stop_if_idle(&self) -> bool {
+        let awaits_replies = self.context.lease.is_in_grace() && self.gate.owes_replies();
+        let is_frozen = !awaits_replies && self.gate.freeze_if_idle();
+        if is_frozen {
+            self.server.kill();
+        }
+        is_frozen
+    }
+
+    /// A callback that outlasts the grace period stays suspended, because the state may be
+    /// inconsistent until it ends.
+    async fn stop_after_callback(self: Arc<Self>) {
+        let lease = &self.context.lease;
+        let mut interval = GRACE_INTERVAL;
+        loop {
+            sleep(interval).await;
+            if !lease.is_in_grace() {
+                interval = SUSPENDED_INTERVAL;
+            }
+            if lease.current().is_some() || self.stop_if_idle() {
+                return;
+            }
+        }
     }
 
     fn classify(&self, reason: &Term, has_started: bool) -> Exit {
@@ -317,13 +369,13 @@ impl Shared {
         if system_request(node, pid, "suspend").await.is_some()
             && let Some(state) = system_request(node, pid, "get_state").await
         {
-            self.hand_off(state);
+            self.hand_off(state, MAX_STATE_BYTES);
         }
     }
 
-    fn hand_off(&self, state: Term) {
+    fn hand_off(&self, state: Term, max_bytes: usize) {
         let Some(factory) = &self.handoff else { return };
-        let (handoff, reason) = match encode_state(factory, state) {
+        let (handoff, reason) = match encode_state(factory, state, max_bytes) {
             Ok(bytes) => (Handoff::State(bytes.into()), None),
             Err(reason) => (Handoff::Failed, Some(reason)),
         };
@@ -425,11 +477,11 @@ fn build(factory: &Factory, argument: &Term) -> Result<Body, Term> {
     built.map_err(|panic| log_panic(&*panic))?.map_err(text)
 }
 
-fn encode_state(factory: &Factory, state: Term) -> Result<Vec<u8>, Term> {
+fn encode_state(factory: &Factory, state: Term, max_bytes: usize) -> Result<Vec<u8>, Term> {
     drop(build(factory, &state)?);
     let bytes = value::to_vec(&Term::list([state])).map_err(text)?;
-    if bytes.len() > MAX_STATE_BYTES {
-        return Err(text(format!("state exceeds {MAX_STATE_BYTES} bytes")));
+    if bytes.len() > max_bytes {
+        return Err(text(format!("state exceeds {max_bytes} bytes")));
     }
     Ok(bytes)
 }

@@ -206,10 +206,7 @@ impl Driver {
             Effect::Stop(id) => self.stop(id),
             Effect::Kill(id) => self.with_instance(&id, |instance| instance.server().kill()),
             // Children read the lease themselves, so they are already suspended or resumed.
-            Effect::Suspend => self
-                .instances
-                .values()
-                .for_each(Instance::kill_unless_suspendable),
+            Effect::Suspend => self.instances.values_mut().for_each(Instance::suspend),
             Effect::Resume => {}
             // The partition exits, and has just killed the child.
             Effect::Reply(request, id, Reply::Terminated) if self.instances.contains_key(&id) => {

@@ -48,13 +48,23 @@ impl ServerProcess {
     /// Whether a local process other than `parent` is linked to the server, and has no lease that
     /// would suspend it.
     pub(in crate::placement) fn has_unleased_links(&self, parent: &Pid) -> bool {
+        let mut local = self.local_links(parent).into_iter();
+        local.any(|entry| !entry.leases.has_claim())
+    }
+
+    /// Whether the server's exit would reach a local process other than `parent`.
+    pub(in crate::placement) fn has_local_links(&self, parent: &Pid) -> bool {
+        !self.local_links(parent).is_empty()
+    }
+
+    fn local_links(&self, parent: &Pid) -> Vec<Arc<Entry>> {
         let links: Vec<Pid> = self.entry.state().links.active().cloned().collect();
         let local = links
             .iter()
             .filter(|pid| *pid != parent && pid.node == parent.node);
         local
             .filter_map(|pid| self.node.router().process(pid))
-            .any(|entry| !entry.leases.has_claim())
+            .collect()
     }
 
     pub(in crate::placement) fn kill(&self) {

@@ -31,8 +31,9 @@ async fn suspend_during_calls(
 ) {
     let (supervisor, control) = probes(&fixture.clusters[2], name);
     supervisor.start().unwrap();
-    for id in 0..4 {
-        add(&supervisor, id, "stateful", Restart::Transient).await;
+    // A child with a handoff is suspended only within a callback or a concurrent call.
+    for (id, factory) in (0..).zip(["stateless", "stateful", "stateful", "stateless"]) {
+        add(&supervisor, id, factory, Restart::Transient).await;
     }
     let token = call(&supervisor, 0, Request::Token).await;
     let requests = [
@@ -76,6 +77,46 @@ async fn extended_suspended_children_resume_with_their_states_and_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn extended_children_with_a_handoff_stop_their_tasks_and_keep_their_states() {
+    let fixture = Fixture::with_session(SESSION).await;
+    let (supervisor, control) = probes(&fixture.clusters[2], "stopped");
+    supervisor.start().unwrap();
+    let [idle, busy, large, linked, stateless] = [0, 1, 2, 3, 4];
+    for id in [idle, busy, large] {
+        add(&supervisor, id, "stateful", Restart::Temporary).await;
+        call(&supervisor, id, Request::Spawn).await;
+    }
+    call(&supervisor, large, Request::Pad(200_000)).await;
+    add(&supervisor, linked, "stateful", Restart::Permanent).await;
+    add(&supervisor, stateless, "stateless", Restart::Permanent).await;
+    call(&supervisor, linked, Request::LinkChild(stateless)).await;
+    assert_eq!(control.running_tasks(), 3);
+
+    let is_done = std::sync::atomic::AtomicBool::new(false);
+    // Two callers keep the child in a callback.
+    let query = async || {
+        let mut count = 0;
+        while !is_done.load(SeqCst) {
+            call(&supervisor, busy, Request::Query).await;
+            count += 2;
+        }
+        count
+    };
+    let outage = async {
+        expire(&fixture, "stopped").await;
+        assert_eq!(control.running_tasks(), 0);
+        is_done.store(true, SeqCst);
+        fixture.heal().await;
+    };
+    let (first, second, ()) = tokio::join!(query(), query(), outage);
+    assert_eq!(increment(&supervisor, busy).await, 2 + first + second);
+    for id in [idle, large, linked, stateless] {
+        assert_eq!(increment(&supervisor, id).await, 2, "child {id}");
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn former_owner_redirects_calls_without_acknowledging() {
     crate::logs::capture();
@@ -99,7 +140,7 @@ async fn former_owner_redirects_calls_without_acknowledging() {
     })
     .await;
     assert_eq!(successor.children().await.unwrap().len(), 4);
-    let is_loss = |text: &String| text.contains("were lost") && text.contains("count: 4");
+    let is_loss = |text: &String| text.contains("were lost") && text.contains("count: 2");
     until("the warning", || {
         crate::logs::containing(Level::WARN, "superseded")
             .iter()

@@ -8,7 +8,7 @@ use tiebeam_node::{
     Restart,
 };
 use tokio::sync::Semaphore;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::*;
 
@@ -22,6 +22,10 @@ pub(super) enum Request {
     /// Links to a new process.
     LinkHelper,
     LinkChild(u32),
+    /// Increments before and after a short wait in the callback.
+    Query,
+    /// Spawns a task that the child owns.
+    Spawn,
     /// Blocks in the callback.
     Block,
     /// Blocks in a concurrent call.
@@ -38,6 +42,8 @@ pub(super) struct Control {
     /// The number of requests that are blocked.
     pub(super) blocked: AtomicUsize,
     unblock: Semaphore,
+    /// Each task of a child has a clone.
+    tasks: Arc<()>,
 }
 
 impl Control {
@@ -46,6 +52,10 @@ impl Control {
         let _ = self.unblock.acquire().await;
         self.blocked.fetch_sub(1, SeqCst);
         0
+    }
+
+    pub(super) fn running_tasks(&self) -> usize {
+        Arc::strong_count(&self.tasks) - 1
     }
 
     pub(super) fn unblock(&self) {
@@ -61,6 +71,7 @@ struct Probe {
     count: u64,
     padding: String,
     helper: Option<Process>,
+    tasks: JoinSet<()>,
     control: Arc<Control>,
     supervisor: DynamicSupervisor,
 }
@@ -95,6 +106,18 @@ impl GenServer for Probe {
                     .pid(),
             ),
             Request::LinkChild(id) => process.link(&self.supervisor.whereis(id).unwrap()),
+            Request::Query => {
+                self.count += 1;
+                tokio::time::sleep(Duration::from_millis(20)).await;
+                self.count += 1;
+            }
+            Request::Spawn => {
+                let running = Arc::clone(&self.control.tasks);
+                self.tasks.spawn(async move {
+                    let _running = running;
+                    std::future::pending().await
+                });
+            }
             Request::Block => return Answer::Reply(block.await),
             Request::BlockConcurrently => return process.reply_concurrently(from, block).await,
             Request::BlockInTask => {
@@ -121,12 +144,14 @@ pub(super) fn probes(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor,
         fails_starts: AtomicBool::new(false),
         blocked: AtomicUsize::new(0),
         unblock: Semaphore::new(0),
+        tasks: Arc::default(),
     });
     let (shared, client) = (Arc::clone(&control), cluster.dynamic_supervisor(name));
     let make = move |(count, padding)| Probe {
         count,
         padding,
         helper: None,
+        tasks: JoinSet::new(),
         control: Arc::clone(&shared),
         supervisor: client.clone(),
     };

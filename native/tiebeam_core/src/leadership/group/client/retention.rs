@@ -47,6 +47,7 @@ impl Client {
     pub(crate) fn lease(&self) -> SessionLease {
         let lease = |id| SessionLease {
             token_floor: self.session.token_floor(),
+            grace: self.session.callback_grace(),
             ..SessionLease::new(id, self.session.until())
         };
         self.session.id().map(lease).unwrap_or_default()

@@ -13,6 +13,9 @@ const MAX_REMEMBERED: usize = 16;
 /// Number of TTLs that a session may be idle before keepalives stop.
 const MAX_IDLE_TTLS: u64 = 20;
 
+/// Time reserved for stopping a process before another node can acquire its claim.
+const STOP_TIME: Duration = Duration::from_millis(100);
+
 /// A session, or the attempt to open one.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -72,6 +75,16 @@ impl Session {
     /// Grace period for claim holders to stop their work before others may acquire the claims.
     pub(super) fn grace_period(&self) -> Duration {
         Duration::from_micros(self.ttl.as_micros() / 8)
+    }
+
+    /// How long a callback may run on after the lease has ended: the margin, less the time to stop
+    /// its process.
+    pub(super) fn callback_grace(&self) -> Duration {
+        let grace = self
+            .margin()
+            .as_micros()
+            .saturating_sub(STOP_TIME.as_micros());
+        Duration::from_micros(grace).max(self.grace_period())
     }
 
     /// Time between local session expiry and the earliest expiry in the state machine.

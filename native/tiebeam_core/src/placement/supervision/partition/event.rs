@@ -83,7 +83,8 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Handoff {
-    /// The state, of at most [`MAX_STATE_BYTES`](super::MAX_STATE_BYTES).
+    /// The state. Above [`MAX_STATE_BYTES`](super::MAX_STATE_BYTES), it serves only a restart on
+    /// this node.
     State(Arc<[u8]>),
     /// The child does not hand off its state.
     Stateless,

@@ -156,6 +156,15 @@ impl Partition {
 
     /// Takes the next step for a stored child.
     pub(super) fn release_child(&mut self, id: &ChildId) {
+        if let Some(child) = self.children.get_mut(id).filter(|child| child.is_unsaved)
+            && (child
+                .state
+                .take_if(|it| it.bytes.len() > super::MAX_STATE_BYTES))
+            .is_some()
+        {
+            child.is_unsaved = false;
+            self.notify(id, Notice::StateDropped(DropCause::HandoffFailed));
+        }
         let (Some(release), Some(child)) = (&mut self.release, self.children.get(id)) else {
             return;
         };

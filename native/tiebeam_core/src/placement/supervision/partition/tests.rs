@@ -337,6 +337,29 @@ fn last_node_detaches_and_waits_for_a_shutdown_timeout_or_reports_the_cut() {
 }
 
 #[test]
+fn oversized_state_serves_a_restart_but_no_move() {
+    for moves in [false, true] {
+        let mut host = Host::running(1, Restart::Permanent);
+        let state = Handoff::State(vec![7; MAX_STATE_BYTES + 1].into());
+        host.send(Event::Suspend);
+        host.send(Event::Drained(id(0), state));
+        host.send(Event::Exited(id(0), Exit::Interrupted));
+        let mut effects = Vec::new();
+        if moves {
+            effects = host.send(Event::Release(Release::Shutdown));
+        }
+        effects.extend(host.send(Event::Resume));
+        let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::HandoffFailed));
+        assert_eq!(effects.contains(&dropped), moves);
+        while !moves && !effects.iter().any(|it| matches!(it, Effect::Start { .. })) {
+            effects.extend(host.wake());
+        }
+        let has_state = |it: &Effect| matches!(it, Effect::Start { state: Some(_), .. });
+        assert_eq!(effects.iter().any(has_state), !moves);
+    }
+}
+
+#[test]
 fn release_detaches_before_its_turn_and_drains_after() {
     let is_drain = |effect: &Effect| matches!(effect, Effect::Drain(..));
     for is_granted in [true, false] {
