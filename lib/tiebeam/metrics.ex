@@ -95,6 +95,11 @@ defmodule Tiebeam.Metrics do
         Registry.count(cluster, scope: :tiebeam_failing)
       ),
       gauge(
+        "unowned_work",
+        "Number of rings, supervisors, pools and singletons that lack an owner",
+        length(Table.Status.get(cluster).unowned)
+      ),
+      gauge(
         "health_multiplier",
         "Local health multiplier, from 1 (healthy) to 8",
         health.multiplier

@@ -193,14 +193,16 @@ defmodule Tiebeam.Server.Reporter do
     )
   end
 
-  # The core has chosen and rate-limited these. It cannot decode the name of a singleton.
+  # The core has chosen and rate-limited these. It cannot decode the names of placed work.
   defp log({:log, level, text, metadata}, cluster) do
-    with {:ok, encoded} <- Keyword.fetch(metadata, :singleton),
+    work = Keyword.take(metadata, [:singleton, :ring, :pool, :supervisor])
+
+    with [{kind, encoded}] <- work,
          {:ok, name} <- Codec.decode(encoded) do
-      metadata = Keyword.put(metadata, :singleton, name)
-      Logger.log(level, "#{cluster}: singleton #{inspect(name)} #{text}", metadata)
+      metadata = Keyword.put(metadata, kind, name)
+      Logger.log(level, "#{cluster}: #{kind} #{inspect(name)} #{text}", metadata)
     else
-      :error -> Logger.log(level, "#{cluster}: #{text}", metadata)
+      _none -> Logger.log(level, "#{cluster}: #{text}", metadata)
     end
   end
 

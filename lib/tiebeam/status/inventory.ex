@@ -2,9 +2,9 @@ defmodule Tiebeam.Status.Inventory do
   @moduledoc false
   # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
 
+  alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.Scan
   alias Tiebeam.Status.{JSON, Names}
-  alias Tiebeam.Table
 
   # Maximum number of rows per list. The rest are only counted.
   @max_rows 200
@@ -28,6 +28,7 @@ defmodule Tiebeam.Status.Inventory do
       singletons: inventory.singletons |> holders() |> put_states(cluster),
       locks: cluster |> Scan.claims(:lock) |> Enum.reject(&reservation?/1) |> holders(),
       failing: failing(cluster),
+      unowned: unowned(cluster),
       placement: placement(inventory.shares)
     }
   end
@@ -44,6 +45,14 @@ defmodule Tiebeam.Status.Inventory do
       end
 
     children |> Enum.sort_by(&{&1.supervisor, &1.id}) |> rows()
+  end
+
+  defp unowned(cluster) do
+    rows(
+      for {kind, encoded, partitions} <- Table.Status.get(cluster).unowned,
+          {:ok, name} <- [Codec.decode(encoded)],
+          do: %{kind: kind, name: Names.text(name), partitions: partitions}
+    )
   end
 
   defp names(cluster) do

@@ -16,6 +16,7 @@ defmodule Tiebeam.Status.Text do
       ["ready", first_line(status.waits) || "ok"],
       ["singletons", reason && "cannot run: #{reason}"],
       ["children", if(cluster.failing.count > 0, do: "#{cluster.failing.count} failing")],
+      ["work", if(cluster.unowned.count > 0, do: "#{cluster.unowned.count} without an owner")],
       ["leader", cluster.store && (cluster.leader || "none")],
       ["voters", cluster.store && quorum(cluster.quorum)],
       ["zones", zones(cluster.quorum[:majority_zone])],
@@ -33,6 +34,8 @@ defmodule Tiebeam.Status.Text do
 
     singletons = Enum.map(cluster.singletons.list, &[&1.name, &1.state, &1.node, &1.token])
 
+    unowned = Enum.map(cluster.unowned.list, &[&1.name, &1.kind, &1.partitions])
+
     failing =
       for child <- Enum.take(cluster.failing.list, @max_failing),
           do: [child.id, child.supervisor, child.node, child.failures, headline(child.reason)]
@@ -41,6 +44,7 @@ defmodule Tiebeam.Status.Text do
       table(Enum.reject(summary, &(nil in &1))),
       section(~w(NODE STATUS ROLE ZONE LOG), members),
       section(~w(SINGLETON STATE NODE TOKEN), singletons),
+      section(["WITHOUT AN OWNER" | ~w(KIND PARTITIONS)], unowned),
       section(["FAILING CHILD" | ~w(SUPERVISOR NODE FAILURES REASON)], failing)
     ]
   end

@@ -19,7 +19,8 @@ defmodule Tiebeam.Table.Status do
           observation: map,
           quorum: quorum | nil,
           store: %{bytes: non_neg_integer, limit: pos_integer} | nil,
-          zones: [{node, String.t()}]
+          zones: [{node, String.t()}],
+          unowned: [{kind :: atom, name :: binary, partitions :: pos_integer | nil}]
         }
 
   @doc "Raises `ArgumentError` until the server has started."

@@ -11,6 +11,18 @@ pub(crate) const FORCE_ADVICE: &str = "If the voters are lost for good, run \
     `tiebeam voters NODE --force-new-cluster` on one survivor: see \"Lost quorum\" in the \
     Operations guide";
 
+/// Placed work that should run, but has had no owner for 10 seconds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unowned {
+    /// `ring`, `supervisor`, `pool` or `singleton`.
+    pub kind: &'static str,
+    /// Its name, in the external term format.
+    pub name: Vec<u8>,
+    /// The number of partitions without an owner. `None` for a pool or a singleton.
+    pub partitions: Option<usize>,
+}
+
 /// A change in the cluster, for the log. See [`Diagnostic::Activity`](crate::Diagnostic::Activity).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -57,6 +69,10 @@ pub enum Activity {
     /// This node lost the claim of a singleton, and stops it. The name is in the external term
     /// format.
     SingletonLost(Vec<u8>),
+    /// Work has no owner.
+    Unowned(Unowned),
+    /// That work has its owners again.
+    Owned(Unowned),
     /// Messages exceeded the rate limit and were not logged.
     #[non_exhaustive]
     Suppressed {
@@ -74,12 +90,14 @@ impl Activity {
             | Self::MemberLeft(_)
             | Self::LeaderElected { .. }
             | Self::QuorumRestored
+            | Self::Owned(_)
             | Self::SingletonActive { .. } => false,
             Self::MemberDown(_)
             | Self::DuplicateName(_)
             | Self::QuorumLost { .. }
             | Self::VotersMissing(_)
             | Self::SingletonLost(_)
+            | Self::Unowned(_)
             | Self::Suppressed { .. } => true,
         }
     }
@@ -96,6 +114,8 @@ impl Activity {
             Self::QuorumRestored => "quorum_restored",
             Self::SingletonActive { .. } => "singleton_active",
             Self::SingletonLost(_) => "singleton_lost",
+            Self::Unowned(_) => "work_unowned",
+            Self::Owned(_) => "work_owned",
             Self::Suppressed { .. } => "suppressed",
         }
     }
@@ -153,6 +173,17 @@ impl fmt::Display for Activity {
                 None => write!(f, "is active on {node}"),
             },
             Self::SingletonLost(_) => f.write_str("stops on this node, which lost its claim"),
+            Self::Unowned(work) => {
+                f.write_str("has no owner")?;
+                if let Some(count) = work.partitions {
+                    write!(f, " for {count} of its partitions")?;
+                }
+                f.write_str(
+                    "; start it on a node, or check that its nodes are up, have a quorum, and are \
+                     not all drained, cordoned or excluded",
+                )
+            }
+            Self::Owned(_) => f.write_str("has an owner again"),
             Self::Suppressed { topic, count } => {
                 write!(f, "suppressed {count} log messages about {topic}")
             }

@@ -643,6 +643,7 @@ impl Cluster {
             joining: self.joining.as_ref().filter(|_| self.has_contacts),
             latency: &self.latency,
             checks: &self.checks,
+            activity: &self.activity,
         }
     }
 }
@@ -658,6 +659,7 @@ pub struct View<'a> {
     joining: Option<&'a Joining>,
     latency: &'a Latency,
     checks: &'a Checks,
+    activity: &'a ActivityLog,
 }
 
 impl<'a> View<'a> {
@@ -699,6 +701,11 @@ impl<'a> View<'a> {
     /// configured.
     pub fn store_bytes(&self) -> Option<usize> {
         self.group.map(Group::store_bytes)
+    }
+
+    /// The placed work that has no owner, as this node sees it.
+    pub fn unowned(&self) -> &'a [crate::Unowned] {
+        self.activity.unowned()
     }
 
     /// The zones of this node and of the connected Raft members, where they have one.

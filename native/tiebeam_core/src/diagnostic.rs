@@ -242,12 +242,16 @@ impl Diagnostic {
         }
     }
 
-    /// The name of the singleton that the message is about, in the external term format.
-    pub fn singleton(&self) -> Option<&[u8]> {
+    /// The kind of placed work that the message is about, and its name in the external term format.
+    /// The text continues after them.
+    pub fn work(&self) -> Option<(&'static str, &[u8])> {
         match self {
             Self::Activity(
                 Activity::SingletonActive { name, .. } | Activity::SingletonLost(name),
-            ) => Some(name),
+            ) => Some(("singleton", name)),
+            Self::Activity(Activity::Unowned(work) | Activity::Owned(work)) => {
+                Some((work.kind, &work.name))
+            }
             _ => None,
         }
     }

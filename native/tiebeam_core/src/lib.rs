@@ -105,7 +105,7 @@ mod setting;
 mod time;
 mod timers;
 
-pub use activity::Activity;
+pub use activity::{Activity, Unowned};
 pub use bytes::DecodeError;
 pub use call_id::CallId;
 pub use cluster::{Cluster, Contact, View};

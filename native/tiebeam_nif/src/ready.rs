@@ -15,7 +15,7 @@ use crate::witness;
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
-        log, info, warning, error, event, node, term, singleton, backlog, purging,
+        log, info, warning, error, event, node, term, backlog, purging,
     }
 }
 
@@ -182,8 +182,8 @@ fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> NifResult<Term<'a>> 
     if let Some(term) = diagnostic.term() {
         metadata.push((atoms::term(), term).encode(env));
     }
-    if let Some(name) = diagnostic.singleton() {
-        metadata.push((atoms::singleton(), binary(env, name)).encode(env));
+    if let Some((kind, name)) = diagnostic.work() {
+        metadata.push((Atom::from_str(env, kind)?, binary(env, name)).encode(env));
     }
     let notice = (atoms::log(), level, diagnostic.to_string(), metadata);
     Ok((atoms::notify(), notice).encode(env))

@@ -1,20 +1,22 @@
 //! What the checks, the metrics and the status page read beside the health.
 
-use rustler::{Atom, Env, NifMap, NifResult, ResourceArc};
-use tiebeam_core::NodeName;
+use rustler::{Atom, Binary, Env, NifMap, NifResult, ResourceArc};
 use tiebeam_core::leadership::group;
 use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
+use tiebeam_core::{NodeName, Unowned};
 
 use crate::health_check::ObservationTerm;
-use crate::terms::node_atom;
+use crate::terms::{binary, node_atom};
 use crate::{Member, with};
 
 #[derive(NifMap)]
-struct Status {
+struct Status<'a> {
     observation: ObservationTerm,
     quorum: Option<Quorum>,
     store: Option<Store>,
     zones: Vec<(Atom, String)>,
+    /// `{kind, name, partitions | nil}`
+    unowned: Vec<(Atom, Binary<'a>, Option<usize>)>,
 }
 
 #[derive(NifMap)]
@@ -51,11 +53,16 @@ impl Quorum {
 
 /// `status(cluster) :: status`
 #[rustler::nif]
-fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status> {
+fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status<'_>> {
     with(&member, |cluster| {
         let (view, limit) = (cluster.view(), MAX_STORE_BYTES);
         let zone = |(node, zone): (_, &str)| Ok((node_atom(env, node)?, zone.to_owned()));
+        let unowned = |work: &Unowned| {
+            let kind = Atom::from_str(env, work.kind)?;
+            Ok((kind, binary(env, &work.name), work.partitions))
+        };
         Ok(Status {
+            unowned: (view.unowned().iter().map(unowned)).collect::<NifResult<_>>()?,
             observation: view.observation().into(),
             quorum: (view.quorum().map(|quorum| Quorum::new(env, &quorum))).transpose()?,
             store: view.store_bytes().map(|bytes| Store { bytes, limit }),

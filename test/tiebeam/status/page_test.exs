@@ -19,7 +19,7 @@ if :rust in Support.Target.kinds() do
 
     @cluster BeamMember.cluster()
     @markup "<img src=x onerror=alert(1)>"
-    @inventory ~w(names groups singletons locks failing placement quorum leader)
+    @inventory ~w(names groups singletons locks failing unowned placement quorum leader)
 
     setup do
       {:ok, _} = Application.ensure_all_started(:inets)

@@ -1,19 +1,21 @@
 //! Decides which changes in the cluster are logged. It only observes the output of the other state
 //! machines, and sets no timer: their periodic wake-ups are precise enough for a log.
 
+mod owners;
 mod rate_limit;
 mod singletons;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::activity::Activity;
+use crate::activity::{Activity, Unowned};
 use crate::identity::NodeName;
 use crate::leadership::group::{Group, Led, Readiness, Report};
 use crate::membership::{Membership, Status};
 use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
+use owners::Owners;
 use rate_limit::RateLimit;
 use singletons::Singletons;
 
@@ -48,6 +50,7 @@ pub(super) struct ActivityLog {
     output: RateLimit,
     quorum: Quorum,
     singletons: Singletons,
+    owners: Owners,
     /// Bounded by the size of the membership table.
     instances: BTreeMap<NodeName, Instances>,
 }
@@ -106,8 +109,13 @@ impl ActivityLog {
         for report in ready.reports.get(mark.reports..).unwrap_or_default() {
             changed |= matches!(report, Report::Led(_) | Report::Members { .. });
             self.report(now, report);
+            // A replay of the log frees claims that ended long ago.
+            if group.is_some() {
+                self.owners.claims_changed(report);
+            }
         }
         for change in ready.names.get(mark.names..).unwrap_or_default() {
+            self.owners.registry_changed(change);
             if let Some(activity) = self.singletons.registry_changed(change) {
                 self.output.push(now, activity);
             }
@@ -115,7 +123,18 @@ impl ActivityLog {
         if let Some(group) = group.filter(|_| changed || self.quorum.degraded.is_some()) {
             self.check_quorum(now, members, &group.lost_voters());
         }
+        let is_down = |node: &NodeName| {
+            let status = members.peer_member(node).map(|member| member.status);
+            matches!(status, Some(Status::Suspect | Status::Dead))
+        };
+        for activity in self.owners.check(now, group.map(Group::claims), is_down) {
+            self.output.push(now, activity);
+        }
         self.output.advance(now);
+    }
+
+    pub(super) fn unowned(&self) -> &[Unowned] {
+        self.owners.unowned()
     }
 
     /// Observes a hello from a member. A restart replaces an instance permanently, so one that

@@ -56,6 +56,7 @@ fn topic(activity: &Activity) -> &'static str {
             "the quorum"
         }
         Activity::SingletonActive { .. } | Activity::SingletonLost(_) => "singletons",
+        Activity::Unowned(_) | Activity::Owned(_) => "work without an owner",
         Activity::Suppressed { topic, .. } => topic,
     }
 }

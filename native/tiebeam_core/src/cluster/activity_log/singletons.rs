@@ -88,6 +88,6 @@ impl Singletons {
     }
 }
 
-fn is_singleton(kind: Kind, name: &[u8]) -> bool {
+pub(super) fn is_singleton(kind: Kind, name: &[u8]) -> bool {
     kind == Kind::Singleton && !SLOT_PREFIXES.iter().any(|slot| name.starts_with(slot))
 }

@@ -24,6 +24,7 @@ use super::state::State;
 use super::voters::{VoterManager, is_replying};
 use super::{Context, Group, Hold, Timer};
 use crate::identity::NodeName;
+use crate::leadership::machine::Claims;
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -108,6 +109,11 @@ impl Group {
     pub fn is_lagging(&self) -> bool {
         let is_catching_up = self.state.member().is_some_and(|me| me.is_catching_up);
         self.is_disk_stalled() || is_catching_up && !self.client.holds_claims()
+    }
+
+    /// This node's copy of the claims.
+    pub(crate) fn claims(&self) -> &Claims {
+        self.cx.copy.machine.claims()
     }
 
     /// Explains why claims and writes are unavailable on this node. `None` if they are available,

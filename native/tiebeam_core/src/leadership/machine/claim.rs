@@ -79,6 +79,16 @@ impl Claims {
             .map(|((kind, name), claim)| (*kind, &name[..], claim))
     }
 
+    /// The names of one kind from `first` on, in order.
+    pub(crate) fn names_from<'a>(
+        &'a self,
+        kind: Kind,
+        first: &[u8],
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let claims = self.held.range((kind, first.to_vec())..);
+        claims.map_while(move |(key, _)| (key.0 == kind).then_some(&key.1[..]))
+    }
+
     pub(super) fn acquire(
         &mut self,
         kind: Kind,

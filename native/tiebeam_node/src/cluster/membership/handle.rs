@@ -128,6 +128,7 @@ pub(in crate::cluster) struct CoreStatus {
     unavailable_reason: Option<String>,
     witness: Option<WitnessStatus>,
     store_bytes: Option<usize>,
+    unowned: Vec<tiebeam_core::Unowned>,
 }
 
 impl CoreStatus {
@@ -142,6 +143,7 @@ impl CoreStatus {
             unavailable_reason: view.unavailable_reason(),
             witness: view.witness(),
             store_bytes: view.store_bytes(),
+            unowned: view.unowned().to_vec(),
         }
     }
 }
@@ -235,6 +237,11 @@ impl ClusterHandle {
     /// The size of the local replica's keys and values, or `None` without a Raft group.
     pub(crate) fn store_bytes(&self) -> Option<usize> {
         self.status.get().store_bytes
+    }
+
+    /// The placed work that has no owner.
+    pub(crate) fn unowned(&self) -> Vec<tiebeam_core::Unowned> {
+        self.status.get().unowned.clone()
     }
 
     /// Returns the witness as this node sees it, or `None` if none is configured. Does not block.

@@ -108,6 +108,8 @@ impl Exposition {
             "Number of supervised children in the cluster that keep failing",
             failing,
         );
+        let help = "Number of rings, supervisors, pools and singletons that lack an owner";
+        self.gauge("unowned_work", help, cluster.unowned().len() as f64);
         let health = cluster.health();
         let help = "Local health multiplier, from 1 (healthy) to 8";
         self.gauge("health_multiplier", help, f64::from(health.multiplier));

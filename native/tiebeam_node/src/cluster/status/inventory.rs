@@ -23,6 +23,7 @@ pub struct Inventory {
     singletons: Rows<Singleton>,
     locks: Rows<Holder>,
     failing: Rows<Failing>,
+    unowned: Rows<Unowned>,
     placement: Rows<Placed>,
 }
 
@@ -59,6 +60,14 @@ struct Failing {
     /// In milliseconds since the Unix epoch.
     since: i64,
     failures: i64,
+}
+
+#[derive(Debug, Serialize)]
+struct Unowned {
+    kind: &'static str,
+    name: String,
+    /// The number of partitions without an owner. `None` for a pool or a singleton.
+    partitions: Option<usize>,
 }
 
 /// A supervisor, a ring or a pool.
@@ -158,6 +167,7 @@ impl Inventory {
             singletons: singleton_rows(cluster, singletons),
             locks: locks.into_iter().collect(),
             failing: failing(cluster),
+            unowned: cluster.unowned().iter().map(Unowned::new).collect(),
             placement: shares.0.into_iter().map(Placed::new).collect(),
         }
     }
@@ -167,6 +177,16 @@ impl Holder {
     fn new(name: &Term, node: &Atom, token: Option<u64>) -> Self {
         let (name, node) = (text(name), node.as_str().to_owned());
         Self { name, node, token }
+    }
+}
+
+impl Unowned {
+    fn new(work: &tiebeam_core::Unowned) -> Self {
+        Self {
+            kind: work.kind,
+            name: text(&term_of(&work.name)),
+            partitions: work.partitions,
+        }
     }
 }
 

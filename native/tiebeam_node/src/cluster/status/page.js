@@ -62,7 +62,9 @@ function condition({ cluster, waits }) {
   if (cluster?.health.trouble) return [`Unhealthy: ${cluster.health.trouble}`, "bad"];
   if (waits) return [`Not ready: ${waits}`, "warning"];
   if (quorum && !cluster.leader) return ["No leader", "warning"];
-  const failing = cluster?.failing?.count;
+  const [unowned] = cluster?.unowned?.list ?? [];
+  if (unowned) return [`No owner: ${unowned.kind} ${unowned.name}`, "bad"];
+  const failing = cluster?.failing.count;
   if (failing) return [`${number(failing)} ${failing === 1 ? "child" : "children"} failing`, "bad"];
   const error = cluster?.witness?.error;
   if (error) return [`Witness unavailable: ${error.slice(0, 300)}`, "warning"];
@@ -160,6 +162,15 @@ function showFailing(failing) {
   )), "None");
 }
 
+// Behind a load balancer, the data may come from a node of `e005deb`, which lacks this list.
+function showUnowned(unowned = { count: 0, list: [] }) {
+  at("unowned-card").hidden = unowned.count === 0;
+  put("unowned-note", truncation(unowned));
+  fill("unowned", unowned.list.map(({ kind, name, partitions }) => row(
+    cell(name, "term id"), cell(kind), cell(partitions ? number(partitions) : "–", "number"),
+  )), "None");
+}
+
 function bar(fraction) {
   const filled = element("div");
   filled.style.width = `${Math.round(100 * fraction)}%`;
@@ -229,6 +240,7 @@ function showStatus(status) {
   put("groups", number(cluster.groups));
   put("placement-note", truncation(cluster.placement));
   fill("placement", cluster.placement.list.flatMap(placementRows), "None");
+  showUnowned(cluster.unowned);
   showFailing(cluster.failing);
   showHolders("singletons", cluster.singletons, "No active singletons", stateCell);
   showHolders("locks", cluster.locks, "No locks held");

@@ -1,0 +1,81 @@
+# Work without an owner, in the log, the metrics and the status of both hosts.
+defmodule Tiebeam.Placement.UnownedTest do
+  use Support.NodeCase, async: true
+
+  alias Support.{Beam, BeamMember, Net, OsProcess, PoolWorker, RustMember, Target}
+  alias Tiebeam.{DynamicSupervisor, Placement, Pool, Singleton}
+
+  @moduletag :extended
+  @moduletag skip: :rust not in Target.kinds()
+
+  @cluster BeamMember.cluster()
+
+  test "drained work and the singleton of a dead node are reported until they run again" do
+    name = Net.name("b")
+    beam = BeamMember.start(name, voters: [name])
+    Beam.on(beam, :logger, :remove_handler, [:default])
+    :ok = Beam.on(beam, :logger, :set_primary_config, [:level, :warning])
+    log = Path.join(Support.Scratch.dir(), "log")
+    config = %{file: to_charlist(log), filesync_repeat_interval: 100}
+    :ok = Beam.on(beam, :logger, :add_handler, [:file, :logger_std_h, %{config: config}])
+    args = ["--voters", "#{name}"]
+    rust = RustMember.start(Net.name("r"), join: [name], args: args ++ ~w(--http 127.0.0.1:0))
+    {:ok, [page]} = OsProcess.await_line(rust.process, ~r"^http://\S+$")
+    doomed = BeamMember.start(Net.name("d"), voters: [name], join: [name])
+
+    singleton = {Singleton, cluster: @cluster, name: "mailer", child: {PoolWorker, nil}}
+    {:ok, _} = Beam.start_child(doomed, singleton)
+
+    for child <- [
+          {Pool, cluster: @cluster, name: "api", child: PoolWorker},
+          {DynamicSupervisor, cluster: @cluster, name: "games"},
+          {DynamicSupervisor, cluster: @cluster, name: "carts", consistency: :eventual},
+          {Singleton, cluster: @cluster, name: "stopped", child: {PoolWorker, nil}}
+        ],
+        do: {:ok, _} = Beam.start_child(beam, child)
+
+    for name <- ["mailer", "stopped"],
+        do: eventually(fn -> Beam.on(beam, Singleton, :owner, [{@cluster, name}]) end)
+
+    eventually(fn -> get(page <> "ready") =~ "ok" end)
+    Beam.stop_child(beam, {Singleton, @cluster, "stopped"})
+    :ok = Beam.on(beam, Placement, :drain, [@cluster, beam.node])
+    BeamMember.kill(doomed)
+
+    counts? = fn count ->
+      texts = [get(page <> "metrics"), Beam.on(beam, Tiebeam.Metrics, :prometheus, [@cluster])]
+      Enum.all?(texts, &(&1 =~ ~r/^tiebeam_unowned_work #{count}(\.0)?$/m))
+    end
+
+    eventually(fn -> counts?.(4) end)
+
+    expected = [
+      %{kind: :supervisor, name: ~s("carts"), partitions: 256},
+      %{kind: :supervisor, name: ~s("games"), partitions: 256},
+      %{kind: :pool, name: ~s("api"), partitions: nil},
+      %{kind: :singleton, name: ~s("mailer"), partitions: nil}
+    ]
+
+    assert Beam.on(beam, Tiebeam.Status.Inventory, :read, [@cluster]).unowned.list == expected
+    {:ok, status} = Tiebeam.Discovery.JSON.decode(get(page <> "status"))
+
+    assert for(row <- status["cluster"]["unowned"]["list"], do: {row["kind"], row["name"]}) ==
+             for(row <- expected, do: {"#{row.kind}", row.name})
+
+    for %{kind: kind, name: name} <- expected do
+      warning = "#{kind} #{name} has no owner"
+      assert {:ok, _} = OsProcess.await_line(rust.process, ~r/#{warning}/)
+      eventually(fn -> File.read!(log) =~ warning end)
+    end
+
+    :ok = Beam.on(beam, Placement, :uncordon, [@cluster, beam.node])
+    {:ok, _} = Beam.start_child(beam, singleton)
+    eventually(fn -> counts?.(0) end)
+  end
+
+  defp get(url) do
+    {:ok, _} = Application.ensure_all_started(:inets)
+    {:ok, {_status, _headers, body}} = :httpc.request(:get, {url, []}, [], body_format: :binary)
+    body
+  end
+end
