@@ -114,6 +114,8 @@ pub enum Mutation {
     UnpacedBulk,
     /// A node whose disk has stalled stays ready and keeps its session alive.
     StalledDiskIgnored,
+    /// A node that no longer hears its leader keeps its session alive.
+    DeafNodeRenews,
     /// A lease assumes that all members have the leader's election timeout.
     LeaseIgnoresTimeouts,
     /// A member votes early for a candidate that waits less than the lease may last.

@@ -231,10 +231,10 @@ impl Client {
         }
     }
 
-    /// Whether commands can be sent. Each renews the session, so a node whose disk has stalled
-    /// sends them only to hand off its work, and only while it sees them applied.
+    /// Whether commands can be sent. Each renews the session, which must expire if this node cannot
+    /// see them applied. A node whose disk has stalled sends them only to hand off its work.
     pub(super) fn can_send(&self, cx: &Context, me: &Member) -> bool {
-        me.reachable_leader(cx).is_some()
+        may_renew(cx, me)
             && (!cx.disk.is_bypassed() || cx.now < self.session.until() && !cx.disk.is_overdue())
     }
 
@@ -395,13 +395,14 @@ impl Client {
         if self.session.id().is_none() || !busy && self.session.is_idle(cx.now) {
             return;
         }
-        if let Some(me) = me.filter(|me| me.reachable_leader(cx).is_some())
-            && !cx.disk.is_bypassed()
-        {
-            self.send_keepalive(cx, me);
-        }
         // A confirmation postpones the retry to the regular interval.
-        let retry = Duration::from_micros(self.session.period().as_micros() / 4);
+        let mut retry = Duration::from_micros(self.session.period().as_micros() / 4);
+        match me.filter(|me| me.reachable_leader(cx).is_some() && !cx.disk.is_bypassed()) {
+            Some(me) if may_renew(cx, me) => self.send_keepalive(cx, me),
+            // After a stall of this node, the leader's messages are about to be read.
+            Some(_) => retry = retry.min(cx.timing.heartbeat),
+            None => {}
+        }
         cx.timers.set(Timer::KeepAlive, cx.now + retry);
     }
 
@@ -598,6 +599,15 @@ impl Client {
                 self.finish(cx, id, Answer::NotHeld);
             }
         }
+    }
+}
+
+/// A link that works only towards the leader must not keep the session alive: this node's lease
+/// has run out, and no other node could acquire its claims.
+fn may_renew(cx: &Context, me: &Member) -> bool {
+    match cx.mutations.contains(Mutation::DeafNodeRenews) {
+        true => me.reachable_leader(cx).is_some(),
+        false => me.hears_leader(cx),
     }
 }
 
