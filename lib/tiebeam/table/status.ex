@@ -20,6 +20,7 @@ defmodule Tiebeam.Table.Status do
           quorum: quorum | nil,
           store: %{bytes: non_neg_integer, limit: pos_integer} | nil,
           zones: [{node, String.t()}],
+          unreached: [node],
           unowned: [{kind :: atom, name :: binary, partitions :: pos_integer | nil}]
         }
 

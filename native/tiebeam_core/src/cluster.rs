@@ -703,6 +703,12 @@ impl<'a> View<'a> {
         self.group.map(Group::store_bytes)
     }
 
+    /// The other nodes that the leader does not reach. They cannot acquire claims, so placement
+    /// treats them like [suspects](crate::placement::keeper::Seen::without_idle_suspects).
+    pub fn unreached(&self) -> impl Iterator<Item = &'a NodeName> + use<'a> {
+        self.group.into_iter().flat_map(Group::unreached)
+    }
+
     /// The placed work that has no owner, as this node sees it.
     pub fn unowned(&self) -> &'a [crate::Unowned] {
         self.activity.unowned()

@@ -15,6 +15,7 @@ struct Status<'a> {
     quorum: Option<Quorum>,
     store: Option<Store>,
     zones: Vec<(Atom, String)>,
+    unreached: Vec<Atom>,
     /// `{kind, name, partitions | nil}`
     unowned: Vec<(Atom, Binary<'a>, Option<usize>)>,
 }
@@ -61,7 +62,9 @@ fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status<'_>> {
             let kind = Atom::from_str(env, work.kind)?;
             Ok((kind, binary(env, &work.name), work.partitions))
         };
+        let unreached = view.unreached().map(|node| node_atom(env, node));
         Ok(Status {
+            unreached: unreached.collect::<NifResult<_>>()?,
             unowned: (view.unowned().iter().map(unowned)).collect::<NifResult<_>>()?,
             observation: view.observation().into(),
             quorum: (view.quorum().map(|quorum| Quorum::new(env, &quorum))).transpose()?,

@@ -291,6 +291,10 @@ impl Task {
             }
             _ => self.claims.is_lagging(),
         };
+        let mut suspects = suspects(&self.cluster.members());
+        if self.needs_claims() {
+            suspects.extend(self.cluster.unreached());
+        }
         Seen {
             participants,
             holders: self.holders(),
@@ -302,7 +306,7 @@ impl Task {
             able: self.is_eventual() || !ineligible,
             alike,
         }
-        .without_idle_suspects(&suspects(&self.cluster.members()))
+        .without_idle_suspects(&suspects)
     }
 
     /// Returns the participant metadata to publish.

@@ -1,9 +1,11 @@
 //! Remembers the last reported Raft state, so that only changes are reported.
 
+use alloc::vec::Vec;
+
 use super::readiness::Readiness;
 use super::report::{Condition, Led, Report};
 use crate::identity::NodeName;
-use crate::leadership::raft::entry::RaftTerm;
+use crate::leadership::raft::entry::{MemberId, RaftTerm};
 use crate::time::{Duration, Instant};
 
 /// How long bootstrap may take before missing nodes are reported. Nodes that start together need
@@ -17,6 +19,8 @@ pub(super) struct LastReported {
     lease: Option<(RaftTerm, Instant)>,
     condition: Condition,
     pub(super) readiness: Readiness,
+    /// The members that a leader has last announced as unreached.
+    pub(super) unreached: Vec<MemberId>,
 }
 
 impl Default for LastReported {
@@ -29,6 +33,7 @@ impl Default for LastReported {
             readiness: Readiness::default(),
             lease: None,
             condition: Condition::Leaderless,
+            unreached: Vec::new(),
         }
     }
 }

@@ -12,6 +12,7 @@
 //! health. Only a stalled disk makes it unready again, or a peer from another Raft group that
 //! outranks its own, because stopping the nodes of that group would lose their data.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -145,6 +146,7 @@ impl Group {
 
     /// Reports the readiness when it changed.
     pub(super) fn report_readiness(&mut self) {
+        self.adopt_unreached();
         let readiness = self.readiness();
         self.cx.accepts_traffic |= readiness == Readiness::Ready || self.awaits_lost_group();
         if core::mem::replace(&mut self.cx.last_reported.readiness, readiness) != readiness {
@@ -190,11 +192,17 @@ impl Member {
         }
     }
 
-    /// The voters that are not connected, or do not reply to this node as their leader.
+    /// The voters that are not connected, or do not reply to this node as their leader. A leader
+    /// adds the learners that it does not reach.
     pub(super) fn unreached_voters(&self, cx: &Context) -> impl Iterator<Item = MemberId> {
-        self.configuration().voters().filter(move |&voter| {
+        let voters = self.configuration().voters().filter(|&voter| {
             !cx.is_connected(voter) || self.is_leader() && !is_replying(cx, self, voter)
-        })
+        });
+        let mut members: BTreeSet<MemberId> = voters.collect();
+        if self.is_leader() {
+            members.extend(&cx.last_reported.unreached);
+        }
+        members.into_iter().take(u8::MAX.into())
     }
 
     /// Whether this voter still waits to reach another that its leader reaches.

@@ -7,6 +7,7 @@ mod reconfiguration;
 mod selection;
 mod slots;
 mod slow_stop;
+mod unreached;
 
 pub(super) use full_stop::{has_lingered, must_leave_vote_with};
 pub(super) use slots::is_replying;

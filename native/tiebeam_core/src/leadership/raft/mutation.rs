@@ -116,6 +116,8 @@ pub enum Mutation {
     StalledDiskIgnored,
     /// A node that no longer hears its leader keeps its session alive.
     DeafNodeRenews,
+    /// The nodes that the leader does not reach keep their shares of the slots.
+    UnreachedKeepsShare,
     /// A lease assumes that all members have the leader's election timeout.
     LeaseIgnoresTimeouts,
     /// A member votes early for a candidate that waits less than the lease may last.

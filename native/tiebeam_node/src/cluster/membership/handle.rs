@@ -128,6 +128,7 @@ pub(in crate::cluster) struct CoreStatus {
     unavailable_reason: Option<String>,
     witness: Option<WitnessStatus>,
     store_bytes: Option<usize>,
+    unreached: Vec<NodeName>,
     unowned: Vec<tiebeam_core::Unowned>,
 }
 
@@ -143,6 +144,7 @@ impl CoreStatus {
             unavailable_reason: view.unavailable_reason(),
             witness: view.witness(),
             store_bytes: view.store_bytes(),
+            unreached: view.unreached().cloned().collect(),
             unowned: view.unowned().to_vec(),
         }
     }
@@ -239,9 +241,14 @@ impl ClusterHandle {
         self.status.get().store_bytes
     }
 
+    /// The other nodes that the leader does not reach.
+    pub(crate) fn unreached(&self) -> Vec<NodeName> {
+        self.status.get().unreached
+    }
+
     /// The placed work that has no owner.
     pub(crate) fn unowned(&self) -> Vec<tiebeam_core::Unowned> {
-        self.status.get().unowned.clone()
+        self.status.get().unowned
     }
 
     /// Returns the witness as this node sees it, or `None` if none is configured. Does not block.

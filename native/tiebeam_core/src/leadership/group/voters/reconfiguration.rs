@@ -129,6 +129,7 @@ impl VoterManager {
         }
         cx.timers
             .set(Timer::Reconfigure, cx.now + reconfiguration_period(cx));
+        me.check_unreached(cx);
         // The application may still need its leadership after `slow_stop` has moved its vote.
         let is_stopping = me.stopping_for(cx, cx.member).is_some();
         me.engine

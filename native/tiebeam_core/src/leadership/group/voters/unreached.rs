@@ -1,0 +1,59 @@
+//! The members that the leader does not reach, and which therefore cannot acquire claims.
+//!
+//! Such a member may be alive for all other nodes, which would keep a share of the slots free for
+//! it. The leader announces these members, so that all nodes that can claim slots omit the same
+//! ones. Only a leader with a lease judges: without a quorum, no member is to blame.
+
+use alloc::vec::Vec;
+
+use super::is_replying;
+use crate::identity::NodeName;
+use crate::leadership::group::member::Member;
+use crate::leadership::group::message::Activity;
+use crate::leadership::group::{Context, Group};
+use crate::leadership::raft::consensus::Consensus;
+use crate::leadership::raft::entry::MemberId;
+use crate::leadership::raft::mutation::Mutation;
+
+impl Member {
+    /// Updates a leader's list, and announces it if it has changed.
+    pub(super) fn check_unreached(&self, cx: &mut Context) {
+        if self.lease(cx).is_none() {
+            return;
+        }
+        let is_unreached = |&member: &MemberId| {
+            // An election must not give a share back to a member that no leader reaches.
+            let has_replied = (self.engine.progress(member)).is_some_and(|it| it.heard.is_some());
+            let is_inherited = !has_replied && cx.last_reported.unreached.contains(&member);
+            is_inherited || !cx.is_connected(member) || !is_replying(cx, self, member)
+        };
+        let others = self.configuration().members().filter(|it| *it != cx.member);
+        let unreached: Vec<MemberId> = others.filter(is_unreached).collect();
+        if unreached != cx.last_reported.unreached {
+            cx.last_reported.unreached = unreached;
+            self.announce_to_all(cx);
+        }
+    }
+}
+
+impl Group {
+    /// Adopts the list of this node's leader.
+    pub(in crate::leadership::group) fn adopt_unreached(&mut self) {
+        let cx = &mut self.cx;
+        if let Some(leader) = cx.last_reported.current_leader()
+            && let Some(details) = cx.peers.details(leader)
+            && details.activity == Activity::Leading
+        {
+            (cx.last_reported.unreached).clone_from(&details.unreached_voters);
+        }
+    }
+
+    /// See [`View::unreached`](crate::View::unreached).
+    pub(crate) fn unreached(&self) -> impl Iterator<Item = &NodeName> {
+        let cx = &self.cx;
+        let applies =
+            self.state.member().is_some() && !cx.mutations.contains(Mutation::UnreachedKeepsShare);
+        let members = cx.last_reported.unreached.iter().filter(move |_| applies);
+        members.filter_map(|member| cx.peers.node_of(*member))
+    }
+}
