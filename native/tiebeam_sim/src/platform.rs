@@ -22,7 +22,7 @@
 //! | `applications` | the scenario of [`World::mixed`] |
 //! | `accidents` | the scenarios of [`World::accident`] |
 //! | `workload`, `operators` | Kubernetes' controllers, and the scenarios of [`World::kubernetes`] |
-//! | `starts` | the sweep of [`World::first_start`] |
+//! | `starts`, `restarts` | the sweep of [`World::first_start`] |
 //! | `stops` | the sweep of [`World::stopping`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
@@ -36,6 +36,7 @@ mod operations;
 mod operators;
 mod plan;
 mod pods;
+mod restarts;
 mod scenario;
 mod starts;
 mod stops;

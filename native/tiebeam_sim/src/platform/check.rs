@@ -8,7 +8,7 @@ use tiebeam_core::{Duration, Instant};
 
 use super::accidents::Accident;
 use super::plan::Scenario;
-use super::starts::{Proposal, ReadyTimes};
+use super::starts::ReadyTimes;
 use super::stops::StopCosts;
 use super::world::{Id, Outcome, World};
 
@@ -76,8 +76,12 @@ pub(super) struct History {
     pub(super) may_fork: bool,
     /// Whether a stray node, an old volume or an unconnected node has added a second Raft group.
     pub(super) has_second_group: bool,
-    /// The Raft groups that were proposed in a first start, in order.
-    pub(super) proposals: Vec<Proposal>,
+    /// The Raft groups that were bootstrapped in a first start.
+    pub(super) bootstrapped: BTreeSet<u64>,
+    /// The nodes that were in contact with another when that bootstrapped a Raft group.
+    pub(super) beside_bootstrap: BTreeSet<Id>,
+    /// Whether an operator has ended the wait of a first start.
+    pub(super) is_forced: bool,
     pub(super) ready_times: ReadyTimes,
     pub(super) stop_costs: StopCosts,
 }
@@ -135,8 +139,16 @@ impl World {
     /// Requires that neither a first start nor a witness lets a second Raft group start, even one
     /// that does no work.
     pub(super) fn check_bootstrap(&mut self, id: Id, group: u64) -> Outcome {
-        if let Scenario::Start(start) = self.plan.scenario {
-            return self.check_single_group(id, group, start);
+        match self.plan.scenario {
+            Scenario::Start(start) => return self.check_single_group(id, start.fits_twice()),
+            Scenario::Rivals => return self.check_single_group(id, true),
+            _ => {}
+        }
+        if matches!(self.plan.scenario, Scenario::Restart(_)) {
+            let groups = &self.history.groups;
+            let is_new =
+                self.nodes[id].group.is_some() && !groups.is_empty() && !groups.contains(&group);
+            return self.require(Rule::EmptyStore, !is_new, "an empty group was bootstrapped");
         }
         if matches!(self.plan.scenario, Scenario::Workload(_)) && self.has_bootstrapped(id) {
             return self.check_empty_store(id);

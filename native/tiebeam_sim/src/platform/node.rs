@@ -37,6 +37,7 @@ pub(super) struct Machine {
     pub(super) declines_vote: bool,
     pub(super) timing: Timing,
     pub(super) has_witness: bool,
+    pub(super) cluster_id: &'static str,
 }
 
 #[derive(Debug)]
@@ -74,6 +75,8 @@ pub(super) struct Node {
     pub(super) stores_children: bool,
     /// The Raft group that it has persisted.
     pub(super) group: Option<u64>,
+    /// Whether it has persisted a promise, and no Raft group since.
+    pub(super) has_promised: bool,
     pub(super) voters: Vec<NodeName>,
     /// The keys in its table.
     pub(super) keys: BTreeSet<Vec<u8>>,
@@ -143,6 +146,7 @@ impl World {
             .map(|record| record.group);
         let config = Config {
             seed: self.random.bits(),
+            cluster: machine.cluster_id.to_owned(),
             join: self.plan.seeds.clone(),
             leadership: Some(group::Config {
                 member: volume.map_or_else(|| MemberId(self.random.bits()), |volume| volume.member),
@@ -190,6 +194,7 @@ impl World {
             writes_keys: true,
             stores_children: false,
             group,
+            has_promised: false,
             voters: Vec::new(),
             keys: BTreeSet::new(),
             singleton: None,
@@ -281,6 +286,7 @@ impl World {
         let token = disk.write.token;
         if let Some(record) = &disk.founding {
             self.nodes[id].group = record.agreed.then_some(record.group);
+            self.nodes[id].has_promised = !record.agreed;
             self.check_bootstrap(id, record.group)?;
         }
         if let Some(volume) = self.nodes[id].machine.volume {

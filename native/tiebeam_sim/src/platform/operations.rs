@@ -33,6 +33,7 @@ impl World {
             declines_vote: false,
             timing: Timing::LAN,
             has_witness: self.plan.has_witness,
+            cluster_id: "default",
         }
     }
 

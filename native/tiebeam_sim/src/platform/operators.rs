@@ -1,7 +1,7 @@
 //! What operators do to a [`Workload`], in an order that the seed selects. Throughout:
 //!
-//! 1. No node bootstraps while most listed nodes are down, or while a listed node has been seen
-//!    with the data ([`Rule::EmptyStore`]).
+//! 1. No node bootstraps while a listed node is down, or has been seen with the data
+//!    ([`Rule::EmptyStore`]).
 //! 2. A starting node that cannot join the working Raft group beside it gets no traffic, and its
 //!    log and status name the remedy ([`Rule::Stranded`]).
 //! 3. Once the faults end, all pods work without an operator, unless two groups hold data or the
@@ -70,13 +70,13 @@ impl World {
     /// Requires that a node which has just bootstrapped had no reason to expect data elsewhere.
     pub(super) fn check_empty_store(&self, id: Id) -> Outcome {
         let node = &self.nodes[id];
-        let is_up = |name: &&NodeName| {
-            (self.nodes.iter()).any(|other| other.name == **name && other.runs_tiebeam())
+        let is_up = |name: &NodeName| {
+            (self.nodes.iter()).any(|other| other.name == *name && other.runs_tiebeam())
         };
         self.require(
             Rule::EmptyStore,
-            2 * node.listed.iter().filter(is_up).count() >= node.listed.len(),
-            "a group was bootstrapped while most listed nodes were down",
+            node.listed.iter().all(is_up),
+            "a group was bootstrapped while a listed node was down",
         )?;
         let peers = node.links.values().map(|link| &self.nodes[link.to]);
         let mut informed = peers.chain([node]).filter(|peer| peer.is_running());
@@ -192,8 +192,7 @@ impl Site<'_> {
     /// All containers keep crashing, and pods may be added. The fault ends, or is rolled back.
     fn crash_loop(&mut self) -> Outcome {
         self.world.counters.count("crash loops");
-        // One replica, or more added pods than crashing ones, can start an empty group.
-        let replicas = self.world.pick(2..=3);
+        let replicas = self.world.pick(1..=3);
         self.scale(replicas)?;
         let group = self.working_group();
         let crash = [Crash::Immediately, Crash::InBoot, Crash::Running][self.world.pick(0..=2)];
@@ -201,7 +200,7 @@ impl Site<'_> {
             pod.crash = Some(crash);
             pod.kill_container(self.world);
         }
-        let added = self.world.pick(0..=replicas);
+        let added = self.world.pick(0..=replicas + 1);
         self.workload.crash = self.world.chance().then_some(crash);
         self.workload.replicas += added;
         let seconds = self.world.pick(20..=130);

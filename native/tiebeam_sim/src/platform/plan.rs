@@ -7,6 +7,7 @@ use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::{Duration, NodeName, Random};
 
 use super::accidents::{ACCIDENTS, Accident};
+use super::restarts::Restart;
 use super::starts::Start;
 use super::stops::Stop;
 use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
@@ -53,6 +54,8 @@ pub(super) enum Scenario {
     Accident(Accident),
     Workload(Controller),
     Start(Start),
+    Restart(Restart),
+    Rivals,
     Stop(Stop),
     Witness(WitnessScenario),
 }

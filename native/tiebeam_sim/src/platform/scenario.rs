@@ -38,6 +38,8 @@ impl World {
             Scenario::Accident(accident) => self.run_accident(accident),
             Scenario::Workload(controller) => self.run_workload(controller),
             Scenario::Start(start) => self.run_start(start),
+            Scenario::Restart(restart) => self.run_restart(restart),
+            Scenario::Rivals => self.rival_initiators(),
             Scenario::Stop(stop) => self.run_stop(stop),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;

@@ -1,14 +1,17 @@
 //! A sweep over the first starts of a cluster. A node is late, by each delay up to 150 s, so that
 //! every wait of the bootstrap ends just before, at and just after its arrival. Others may follow
-//! it.
+//! it. The last seeds select [restarts](super::restarts), in which data exists.
 
 use std::fmt;
 
-use tiebeam_core::{Duration, Instant, NodeName, Random};
+use tiebeam_core::leadership::group::Command;
+use tiebeam_core::{Contact, Duration, Instant, NodeName, Random};
 
 use super::check::{Rule, Violation};
+use super::network::Outage;
 use super::node::{Machine, Node};
 use super::plan::{Plan, Scenario};
+use super::restarts::{RESTARTS, Restart};
 use super::world::{Id, Outcome, World};
 
 const DELAYS: u64 = 151;
@@ -31,7 +34,7 @@ const LATE: [Late; 5] = [
     Late::Network,
     Late::Host,
 ];
-const SETTINGS: [Setting; 5] = [
+pub(super) const SETTINGS: [Setting; 5] = [
     Setting::Range,
     Setting::Expect(3),
     Setting::Named,
@@ -40,9 +43,14 @@ const SETTINGS: [Setting; 5] = [
 ];
 const DISCOVERIES: [Discovery; 3] = [Discovery::Join, Discovery::Dns, Discovery::Kubernetes];
 
-/// The number of first starts. Seeds that differ by a multiple of this vary only the timing.
-pub const STARTS: u64 =
+const FIRST_STARTS: u64 =
     DELAYS * (2 * SIZES.len() * LATE.len() * SETTINGS.len() * DISCOVERIES.len()) as u64;
+
+/// The number of starts. Seeds that differ by a multiple of this vary only the timing.
+pub const STARTS: u64 = FIRST_STARTS + RESTARTS;
+
+/// How long after the late event an operator ends a wait that cannot end by itself. Covers DNS.
+const OPERATOR_DELAY: Duration = Duration::from_secs(30);
 
 /// How long after the late event the nodes may take to get ready. Covers the time to boot, one wait
 /// for a peer, and DNS.
@@ -59,13 +67,13 @@ const PUNCTUAL_TIMEOUT: Duration = Duration::from_secs(70);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum time from a change in DNS until a node has dialled the new host.
-const MAX_POLL_INTERVAL: Duration = Duration::from_secs(9);
+pub(super) const MAX_POLL_INTERVAL: Duration = Duration::from_secs(9);
 
-const NEVER: Duration = Duration::from_secs(3_600);
+pub(super) const NEVER: Duration = Duration::from_secs(3_600);
 
 /// What comes late on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Late {
+pub(super) enum Late {
     Vm,
     /// The start of Tiebeam, in a VM that accepts connections.
     Application,
@@ -78,7 +86,7 @@ enum Late {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Setting {
+pub(super) enum Setting {
     /// `expect: 1..3`
     Range,
     Expect(usize),
@@ -87,7 +95,7 @@ enum Setting {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Discovery {
+pub(super) enum Discovery {
     Join,
     /// Lists a VM while it runs.
     Dns,
@@ -130,17 +138,23 @@ impl Start {
     }
 
     /// Whether the nodes must get ready. `late` has the indices of the late nodes.
-    fn must_get_ready(&self, late: &[usize]) -> bool {
+    fn must_get_ready(&self, late: &[usize], has_volumes: bool) -> bool {
         if self.late != Late::Exit {
             return !matches!(self.setting, Setting::Expect(count) if count > self.size);
         }
         match self.setting {
-            Setting::Range => !self.looks_like_crash_loop(),
+            Setting::Range => has_volumes || !self.looks_like_crash_loop(),
             _ => self.can_start_without(late),
         }
     }
 
-    /// Whether at least two and half of the listed hosts are down until the late ones arrive.
+    /// Whether a node stays listed and never runs Tiebeam, so that nodes with disks wait forever.
+    fn lists_absent_node(&self) -> bool {
+        self.has_bystander || self.late == Late::Exit && self.discovery != Discovery::Dns
+    }
+
+    /// Whether at least two and half of the listed hosts are down until the late ones arrive. That
+    /// matters only to nodes without disks.
     fn looks_like_crash_loop(&self) -> bool {
         let down = self.late_nodes + usize::from(self.has_bystander);
         self.setting == Setting::Range
@@ -156,6 +170,11 @@ impl Start {
         self.has_bystander && self.looks_like_crash_loop() && (from..=until).contains(&at)
     }
 
+    /// Whether `expect:` is a number that suffices for two groups.
+    pub(super) const fn fits_twice(&self) -> bool {
+        matches!(self.setting, Setting::Expect(count) if 2 * count <= self.size)
+    }
+
     fn can_start_without(&self, late: &[usize]) -> bool {
         match self.setting {
             Setting::Range => true,
@@ -164,7 +183,7 @@ impl Start {
         }
     }
 
-    /// Whether the punctual nodes must get ready in time, however the others arrive.
+    /// Whether punctual nodes without disks must get ready in time, however the others arrive.
     fn must_not_wait_for(&self, late: &[usize]) -> bool {
         let needs_consent = !matches!(self.setting, Setting::Range | Setting::Expect(1));
         needs_consent && self.discovery == Discovery::Join && self.can_start_without(late)
@@ -173,23 +192,49 @@ impl Start {
 
 impl Plan {
     pub(super) fn first_start(seed: u64, random: &mut Random) -> Self {
-        let start = Start::new(seed);
-        let names = |count: usize| (1..=count).map(name_at).collect();
+        if let Some(number) = (seed % STARTS).checked_sub(FIRST_STARTS) {
+            return Restart::new(number).plan(random);
+        }
+        let start = Start::new(seed % STARTS);
+        let plan = Self::starting(Scenario::Start(start), start.setting, start.size, random);
+        let listed = start.size + usize::from(start.has_bystander);
+        plan.discovering(start.discovery, listed)
+    }
+
+    pub(super) fn rivals(_seed: u64, random: &mut Random) -> Self {
+        Self {
+            has_volumes: false,
+            round_trip: Duration::from_millis(100),
+            dns_lag: Duration::ZERO,
+            ..Self::starting(Scenario::Rivals, Setting::Expect(2), 4, random)
+        }
+    }
+
+    pub(super) fn discovering(self, discovery: Discovery, listed: usize) -> Self {
+        let seeds = match discovery {
+            Discovery::Join => names(listed),
+            _ => Vec::new(),
+        };
+        Self { seeds, ..self }
+    }
+
+    pub(super) fn starting(
+        scenario: Scenario,
+        setting: Setting,
+        size: usize,
+        random: &mut Random,
+    ) -> Self {
         let plan = Self::new(0, random);
         Self {
-            scenario: Scenario::Start(start),
-            voters: match start.setting {
+            scenario,
+            voters: match setting {
                 Setting::Range => 1..=3,
                 Setting::Expect(count) => count..=count,
                 Setting::Named => 3..=3,
             },
-            is_range: start.setting == Setting::Range,
-            named_voters: match start.setting {
-                Setting::Named => names(start.size.min(3)),
-                _ => Vec::new(),
-            },
-            seeds: match start.discovery {
-                Discovery::Join => names(start.size + usize::from(start.has_bystander)),
+            is_range: setting == Setting::Range,
+            named_voters: match setting {
+                Setting::Named => names(size.min(3)),
                 _ => Vec::new(),
             },
             renames: false,
@@ -201,19 +246,11 @@ impl Plan {
     }
 }
 
-fn name_at(address: usize) -> NodeName {
-    NodeName::parse(&format!("app-0@10.0.0.{address}")).expect("the name is valid")
-}
-
-/// A Raft group that a node has proposed in a first start.
-#[derive(Debug)]
-pub(super) struct Proposal {
-    group: u64,
-    initiator: Id,
-    /// The nodes whose replies could reach the initiator before it decided.
-    contacts: Vec<Id>,
-    /// Whether the group was bootstrapped.
-    is_agreed: bool,
+/// The names of the nodes at the first `count` addresses.
+fn names(count: usize) -> Vec<NodeName> {
+    let name = |address| NodeName::parse(&format!("app-0@10.0.0.{address}"));
+    let names: Result<_, _> = (1..=count).map(name).collect();
+    names.expect("the names are valid")
 }
 
 /// When each node of a first start got ready, in the order of their names.
@@ -265,8 +302,9 @@ impl World {
             Late::Exit => &late[..],
             _ => &[],
         };
+        let has_volumes = self.plan.has_volumes;
         let mut delay = Duration::from_secs(start.delay);
-        let mut must_get_ready = start.must_get_ready(&late);
+        let mut must_get_ready = start.must_get_ready(&late, has_volumes);
         for (arrived, &id) in late.iter().enumerate() {
             let due = self.now + delay;
             let absent = if exited.is_empty() {
@@ -277,7 +315,8 @@ impl World {
             self.record_ready_times(delay, absent)?;
             let skipped = &mut self.history.ready_times.skipped;
             *skipped = skipped.plus(due.since(self.now));
-            must_get_ready &= !start.looks_like_scale_up(self.now, self.plan.dns_lag);
+            must_get_ready &=
+                has_volumes || !start.looks_like_scale_up(self.now, self.plan.dns_lag);
             match start.late {
                 Late::Vm => self.start_idle(self.nodes[id].machine, Duration::ZERO),
                 Late::Application => self.start_application(id),
@@ -289,6 +328,10 @@ impl World {
                 }
             }
             delay = self.up_to(MAX_GAP);
+        }
+        if has_volumes && start.lists_absent_node() {
+            self.record_ready_times(OPERATOR_DELAY, exited)?;
+            must_get_ready |= self.force_start(start)?;
         }
         let are_ready = self.record_ready_times(READY_TIMEOUT, exited)?;
         self.require(
@@ -302,9 +345,57 @@ impl World {
         };
         self.require(
             Rule::Availability,
-            (0..start.size).all(is_timely) || !start.must_not_wait_for(&late),
+            (0..start.size).all(is_timely) || has_volumes || !start.must_not_wait_for(&late),
             "late nodes delayed the others again and again",
         )
+    }
+
+    /// Two pairs of nodes each propose a Raft group, and their DNS fails before they agree. They
+    /// meet while they wait for it. The sweep rarely hits that round trip.
+    pub(super) fn rival_initiators(&mut self) -> Outcome {
+        self.network.is_split = true;
+        for id in self.start_new(4) {
+            (self.nodes[id].side, self.nodes[id].writes_keys) = (id / 2, false);
+        }
+        self.pass(Duration::from_millis(200))?;
+        self.fail_dns(Outage::Down, Duration::from_secs(20));
+        for _ in 0..200 {
+            self.pass(Duration::from_millis(10))?;
+            for id in self.running() {
+                if self.nodes[id].has_promised {
+                    self.contact(id, [Contact::Searching(true)])?;
+                }
+            }
+        }
+        let have_promised =
+            (self.nodes.chunks(2)).all(|side| side.iter().any(|it| it.has_promised));
+        self.require(Rule::Checks, have_promised, "there are no two proposals")?;
+        self.network.is_split = false;
+        let name = self.nodes[2].name.clone();
+        self.dial(0, &name);
+        self.await_ready()
+    }
+
+    /// Unless a Raft group exists, runs the command that ends the wait on one voter, or on all at
+    /// the same time. Returns whether it did.
+    fn force_start(&mut self, start: Start) -> Result<bool, Violation> {
+        let mut voters = self.shuffled(self.running());
+        voters.retain(|&id| {
+            let node = &self.nodes[id];
+            let is_named = self.plan.named_voters.contains(&node.name);
+            node.runs_tiebeam() && (is_named || start.setting != Setting::Named)
+        });
+        if voters.is_empty() || !self.history.bootstrapped.is_empty() {
+            return Ok(false);
+        }
+        if self.chance() {
+            voters.truncate(1);
+        }
+        self.history.is_forced = true;
+        for id in voters {
+            self.request_change(id, Command::ForceNewGroup)?;
+        }
+        Ok(true)
     }
 
     fn start_idle(&mut self, machine: Machine, boot: Duration) {
@@ -312,7 +403,7 @@ impl World {
         self.nodes[id].writes_keys = false;
     }
 
-    fn exit_container(&mut self, id: Id, discovery: Discovery) {
+    pub(super) fn exit_container(&mut self, id: Id, discovery: Discovery) {
         self.kill(id);
         if discovery == Discovery::Kubernetes {
             self.keep_listed(id);
@@ -336,46 +427,37 @@ impl World {
         Ok(false)
     }
 
-    /// Requires that a node which bootstraps is the first to do so, when it has written a record of
-    /// `group`. If `expect:` is a number that suffices for two groups, nodes trust an incomplete
-    /// listing. Two groups then count only if the first was proposed while its initiator was in
-    /// contact with that of the second.
-    pub(super) fn check_single_group(&mut self, id: Id, group: u64, start: Start) -> Outcome {
-        let known = (self.history.proposals.iter()).position(|proposal| proposal.group == group);
-        let index = known.unwrap_or_else(|| self.record_proposal(id, group));
+    /// Requires that a node which bootstraps is the first to do so. If `expect:` is a number that
+    /// suffices for two groups, nodes without disks trust an incomplete listing. Only those count
+    /// then that were in contact with this one when they bootstrapped.
+    pub(super) fn check_single_group(&mut self, id: Id, fits_twice: bool) -> Outcome {
         let node = &self.nodes[id];
-        let proposals = &mut self.history.proposals;
-        if node.group.is_none() || std::mem::replace(&mut proposals[index].is_agreed, true) {
+        // A node is also alone in a group if it joins one that all others have just left.
+        if !(node.group).is_some_and(|group| self.history.bootstrapped.insert(group)) {
             return Ok(());
         }
+        let runs = |seed: &NodeName| {
+            (self.nodes.iter()).any(|other| other.name == *seed && other.runs_tiebeam())
+        };
+        self.require(
+            Rule::EmptyStore,
+            !self.plan.has_volumes || self.history.is_forced || self.plan.seeds.iter().all(runs),
+            "a group was bootstrapped while a seed node was down",
+        )?;
+
         let is_rival = |other: &Node| other.group.is_some() && other.group != node.group;
         let has_rival = self.nodes.iter().any(is_rival);
-        let was_in_contact = (0..proposals.len()).any(|other| {
-            let first = &proposals[other.min(index)];
-            let second = &proposals[other.max(index)];
-            proposals[other].is_agreed && first.contacts.contains(&second.initiator)
-        });
-        let fits_twice = matches!(start.setting, Setting::Expect(count) if 2 * count <= start.size);
+        let was_in_contact = self.history.beside_bootstrap.contains(&id);
+        // The node decided before it wrote to its disk, and a reply takes a round trip.
+        let min_age = self.write_latency(id).plus(self.plan.round_trip);
+        let links = node.links.values();
+        let contacts = links.filter(|link| link.opened_at + min_age <= self.now);
+        (self.history.beside_bootstrap).extend(contacts.map(|link| link.to));
         self.history.has_second_group |= has_rival;
         self.require(
             Rule::OneGroup,
-            !has_rival || fits_twice && !was_in_contact,
+            !has_rival || fits_twice && !self.plan.has_volumes && !was_in_contact,
             "a second group was bootstrapped",
         )
-    }
-
-    /// Returns the index of the new proposal.
-    fn record_proposal(&mut self, initiator: Id, group: u64) -> usize {
-        // The node decided before it wrote to its disk, and a reply takes a round trip.
-        let min_age = self.write_latency(initiator).plus(self.plan.round_trip);
-        let links = self.nodes[initiator].links.values();
-        let contacts = links.filter(|link| link.opened_at + min_age <= self.now);
-        self.history.proposals.push(Proposal {
-            group,
-            initiator,
-            contacts: contacts.map(|link| link.to).collect(),
-            is_agreed: false,
-        });
-        self.history.proposals.len() - 1
     }
 }

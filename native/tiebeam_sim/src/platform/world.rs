@@ -96,9 +96,14 @@ impl World {
         Self::with_plan(seed, Plan::kubernetes)
     }
 
-    /// Creates the first start that a seed selects. See [`STARTS`](super::STARTS).
+    /// Creates the start with empty disks that a seed selects. See [`STARTS`](super::STARTS).
     pub fn first_start(seed: u64) -> Self {
         Self::with_plan(seed, Plan::first_start)
+    }
+
+    /// Creates a first start in which two initiators meet before either has agreed.
+    pub fn rivals(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::rivals)
     }
 
     /// Creates the stop that a seed selects. See [`stop_count`](super::stop_count).

@@ -21,27 +21,27 @@ macro_rules! mutant {
 
 const MUTANTS: &[Mutant] = &[
     mutant!(NameIsMember, Availability, 80),
-    mutant!(CopyAccepted, Identity, 200),
+    mutant!(CopyAccepted, Identity, 232),
     mutant!(BootstrapsUnlisted, OneGroup, 22),
     mutant!(BootstrapsBesideBooting, OneGroup, 12),
     mutant!(ReadyWithoutGroup, Availability, 105),
     mutant!(NoProbation, Availability, 26),
     mutant!(ZonesBeforeLiveness, Voters, 15),
     mutant!(ShrinksDuringFullStop, Availability, 125),
-    mutant!(DialsUnlisted, Isolation, 11),
-    mutant!(YieldsToStranger, Isolation, 171),
+    mutant!(DialsUnlisted, Isolation, 59),
+    mutant!(YieldsToStranger, Isolation, 235),
     mutant!(BootstrapsUnasked, OneGroup, 6),
     mutant!(NeverYields, OneGroup, 3),
     mutant!(YieldDropsKeys, Durability, 147),
     mutant!(MergeKeepsTokens, Fencing, 35),
     mutant!(LearnerLeavesSilently, Availability, 752),
-    mutant!(VoteTakenAlong, Availability, 8),
+    mutant!(VoteTakenAlong, Availability, 24),
     mutant!(GroupOutlivesLog, Availability, 5),
     mutant!(TokensRestart, Fencing, 37),
-    mutant!(ZonesIgnored, Availability, 257),
+    mutant!(ZonesIgnored, Availability, 289),
     mutant!(DeclineIgnored, Voters, 1),
     mutant!(LeaseIgnoresTimeouts, Exclusion, 567),
-    mutant!(VoteOutlastedByLease, Exclusion, 2439),
+    mutant!(VoteOutlastedByLease, Exclusion, 5271),
 ];
 
 /// The events without which the runs would be vacuous.

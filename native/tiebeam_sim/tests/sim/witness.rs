@@ -19,20 +19,20 @@ macro_rules! mutant {
 }
 
 const MUTANTS: &[Mutant] = &[
-    mutant!(PairChangesInOneStep, 817),
+    mutant!(PairChangesInOneStep, 961),
     mutant!(DeposedVoterTakesOver, 16),
-    mutant!(TakesOverFromAnyNode, 822),
+    mutant!(TakesOverFromAnyNode, 934),
     mutant!(LostPeerBypassesWitness, 5),
-    mutant!(ConflictCountsAsSwap, 2345),
+    mutant!(ConflictCountsAsSwap, 2617),
     mutant!(BootstrapIgnoresWitness, 36),
     mutant!(ServesWithoutWitness, 20),
     mutant!(SessionOutlastsWitness, 132),
-    mutant!(WitnessLeaseFromArrival, 180),
-    mutant!(FirstVoterReleases, 772),
-    mutant!(WitnessForgetsTokens, 4),
+    mutant!(WitnessLeaseFromArrival, 692),
+    mutant!(FirstVoterReleases, 1156),
+    mutant!(WitnessForgetsTokens, 52),
     mutant!(ReadCountsAsSwap, 8),
     mutant!(ForkPersists, 11),
-    mutant!(ForkDropsWrites, 91),
+    mutant!(ForkDropsWrites, 123),
 ];
 
 /// The events without which the runs would be vacuous.
