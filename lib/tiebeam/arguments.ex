@@ -130,19 +130,6 @@ defmodule Tiebeam.Arguments do
     end)
   end
 
-  @doc "Translates deprecated option names, given as `old: new`. The new name takes precedence."
-  @spec rename_deprecated(keyword, keyword(atom)) :: keyword
-  def rename_deprecated(options, names) do
-    for {old, new} <- names, reduce: keyword!(options) do
-      options ->
-        {values, options} = Keyword.pop_values(options, old)
-
-        if options[new] == nil,
-          do: Keyword.merge(options, for(value <- values, do: {new, value})),
-          else: options
-    end
-  end
-
   @doc "Renames the option `old` to `new`. Raises if both are set, to different values."
   @spec resolve_alias!(keyword, old :: atom, new :: atom) :: keyword
   def resolve_alias!(options, old, new) do
@@ -155,7 +142,8 @@ defmodule Tiebeam.Arguments do
               "#{inspect(old)} is an alias of #{inspect(new)}, so remove it"
     end
 
-    rename_deprecated(options, [{old, new}])
+    options = Keyword.delete(options, old)
+    if old_value == nil, do: options, else: Keyword.put(options, new, old_value)
   end
 
   # Malformed options may still hold secrets.
