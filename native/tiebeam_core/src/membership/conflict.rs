@@ -1,16 +1,59 @@
 //! Two creations of one node name: a restart, or a duplicate name.
 //!
 //! Usually the previous instance has exited and its connection has closed. If it is still
-//! connected, an update with another creation is deferred while the known instance is challenged. A
-//! reply proves that two running nodes share the name: this node keeps the known one and notifies
-//! both.
+//! connected, an update with another creation is deferred while the known instance is challenged. If
+//! that replies, this node keeps it, and passes the update on so that it can supersede it.
+//!
+//! The update may be stale gossip about a previous instance, so the reply proves no duplicate. Only
+//! a running instance raises its incarnation: the name is a duplicate once the other instance has
+//! refuted the known one in turn.
 
 use super::{Membership, Timer};
 use crate::identity::NodeName;
-use crate::membership::message::{Body, Update};
+use crate::membership::message::{Body, Claim, Update};
 use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::Instant;
+
+/// The reports about another instance with a running member's name.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rival {
+    creation: u32,
+    first_incarnation: u64,
+    last_incarnation: u64,
+    /// Number of reports after the first.
+    pub(super) repeats: u32,
+    is_running: bool,
+}
+
+impl Rival {
+    /// Records a report in `known`. Returns whether it is the first proof that the rival runs.
+    pub(super) fn observe(known: &mut Option<Self>, update: &Update) -> bool {
+        let Some(rival) = known.as_mut().filter(|it| it.creation == update.creation) else {
+            *known = Some(Self {
+                creation: update.creation,
+                first_incarnation: update.incarnation,
+                last_incarnation: update.incarnation,
+                repeats: 0,
+                is_running: false,
+            });
+            return false;
+        };
+        rival.last_incarnation = update.incarnation;
+        rival.repeats = rival.repeats.saturating_add(1);
+        // The member has superseded the first report with the next incarnation.
+        let has_refuted = update.incarnation > rival.first_incarnation.saturating_add(1);
+        let is_proof = has_refuted && update.claim == Claim::Alive && !rival.is_running;
+        rival.is_running |= is_proof;
+        is_proof
+    }
+
+    /// Whether an update is about this rival, and can reveal nothing new.
+    pub(super) fn covers(&self, update: &Update) -> bool {
+        let is_repeat = update.incarnation <= self.last_incarnation;
+        self.creation == update.creation && (self.is_running || is_repeat)
+    }
+}
 
 impl Membership {
     /// Pings the known instance before accepting an update with another creation.
@@ -27,7 +70,7 @@ impl Membership {
         }
     }
 
-    /// Keeps the known instance, which replied to its challenge: the node name is a duplicate.
+    /// Keeps the known instance, which replied to its challenge.
     pub(super) fn on_challenge_reply(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(name) else {
             return;
@@ -36,8 +79,9 @@ impl Membership {
             return;
         };
         self.timers.cancel(&Timer::Challenge(name.clone()));
-        peer.conflict = Some(update.creation);
-        if let Some(kept) = peer.member.clone() {
+        if Rival::observe(&mut peer.rival, &update)
+            && let Some(kept) = peer.member.clone()
+        {
             ready.notices.push(Notice::Conflict {
                 kept,
                 refused: update.creation,

@@ -55,7 +55,7 @@ impl Membership {
         // A single short connection may be an accident.
         let in_backoff = peer.short_connections > 1;
         peer.hello_attempts = peer.short_connections.saturating_sub(1);
-        peer.conflict = None;
+        peer.rival = None;
         self.tables.stop(&from);
         self.timers.cancel(&Timer::Hello(from.clone()));
         self.timers.cancel(&Timer::CheckHost(from.clone()));

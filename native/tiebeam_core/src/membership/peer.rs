@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 
+use super::conflict::Rival;
 use super::member::{Kind, Member, Status};
 use super::suspicion::Suspicion;
 use crate::membership::message::{Held, Metadata, Update};
@@ -39,8 +40,8 @@ pub(super) struct Peer {
     /// An update with another creation, deferred while the known instance is challenged.
     pub(super) challenge: Option<Update>,
     pub(super) previous_creation: Option<u32>,
-    /// Creation of an ignored node with a duplicate name.
-    pub(super) conflict: Option<u32>,
+    /// Another instance with this name, which is ignored while the known one is connected.
+    pub(super) rival: Option<Rival>,
 }
 
 /// A check whether a node instance is still running on its host.

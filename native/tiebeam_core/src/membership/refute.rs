@@ -2,6 +2,7 @@
 //! member itself can refute an update about it.
 
 use super::Membership;
+use super::conflict::Rival;
 use super::member::{Kind, Status};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
@@ -86,13 +87,10 @@ impl Membership {
         let same_incarnation = update.incarnation == self.me.member.incarnation;
         let bad = update.claim != Claim::Alive;
         let needs_refutation = is_newer || (same_incarnation && (bad || !own));
-        if own && !bad {
-            self.me.acknowledged = true;
-        }
         if !needs_refutation {
             return;
         }
-        if !own && !bad && !self.should_supersede(update.creation, ready) {
+        if !own && !bad && !self.should_supersede(update, ready) {
             return;
         }
         if own && matches!(update.claim, Claim::Suspect { .. } | Claim::Dead) {
@@ -114,16 +112,14 @@ impl Membership {
     /// Returns whether to supersede another instance with this node's name that is reported alive.
     /// A previous instance is superseded once, before peers learn of this one. A creation that
     /// keeps reappearing is a running duplicate, so this node gives up after a few attempts.
-    fn should_supersede(&mut self, creation: u32, ready: &mut Ready) -> bool {
-        let attempts = self.me.count_duplicate(creation);
-        let expected = u32::from(!self.me.acknowledged);
-        if attempts == expected {
+    fn should_supersede(&mut self, update: &Update, ready: &mut Ready) -> bool {
+        if Rival::observe(&mut self.me.rival, update) {
             ready.notices.push(Notice::Conflict {
                 kept: self.me.member.clone(),
-                refused: creation,
+                refused: update.creation,
             });
         }
-        attempts < MAX_SUPERSEDE_ATTEMPTS
+        (self.me.rival).is_some_and(|rival| rival.repeats < MAX_SUPERSEDE_ATTEMPTS)
     }
 
     /// Raises the incarnation after leaving, so that the leave message overrides the sender's view,

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::conflict::Rival;
 use super::member::{Member, Status};
 use crate::membership::message::{
     Body, Claim, Held, Hello, Message, Metadata, Update, cluster_digest,
@@ -15,11 +16,8 @@ pub(super) struct ThisNode {
     pub(super) member: Member,
     /// The incarnation in which this node set its metadata.
     metadata_version: u64,
-    /// Whether a peer has reported this creation as alive.
-    pub(super) acknowledged: bool,
-    /// Creation of another reportedly live instance with this name, and the number of attempts to
-    /// supersede it.
-    duplicate: Option<(u32, u32)>,
+    /// Another instance with this name that is reported alive.
+    pub(super) rival: Option<Rival>,
     pub(super) cluster: String,
     cluster_digest: u32,
 }
@@ -29,8 +27,7 @@ impl ThisNode {
         Self {
             metadata_version: member.incarnation,
             member,
-            acknowledged: false,
-            duplicate: None,
+            rival: None,
             cluster_digest: cluster_digest(&cluster),
             cluster,
         }
@@ -55,16 +52,6 @@ impl ThisNode {
     pub(super) fn bump_incarnation(&mut self, incarnation: u64) {
         self.member.incarnation = incarnation.saturating_add(1);
         self.metadata_version = self.member.incarnation;
-    }
-
-    /// Counts a report that another instance with this name is alive. Returns the previous count.
-    pub(super) fn count_duplicate(&mut self, creation: u32) -> u32 {
-        let attempts = match self.duplicate {
-            Some((duplicate, attempts)) if duplicate == creation => attempts,
-            Some(_) | None => 0,
-        };
-        self.duplicate = Some((creation, attempts.saturating_add(1)));
-        attempts
     }
 
     /// Marks this node as having left.

@@ -124,7 +124,7 @@ impl Membership {
         }
         if peer.live_member().is_some() {
             let known = Some(held.creation);
-            if peer.conflict == Some(update.creation) {
+            if peer.rival.is_some_and(|rival| rival.covers(update)) {
                 return false;
             }
             if peer

@@ -422,8 +422,12 @@ fn duplicate_name_keeps_known_member() {
     );
     assert_eq!(pings(&received).len(), 1);
     let reply = a.received("b@h", ack(1, 0, pings(&received)[0].1));
+    assert_eq!(notices(&reply), [] as [&str; 0]);
+    // The other instance refutes the known one.
+    let received = a.received("b@h", hello("b@h", 2, 3));
+    let reply = a.received("b@h", ack(1, 0, pings(&received)[0].1));
     assert_eq!(notices(&reply), ["conflict b@h#1 2"]);
-    for incarnation in 2..5 {
+    for incarnation in 4..7 {
         assert_eq!(
             notices(&a.received("b@h", hello("b@h", 2, incarnation))),
             [] as [&str; 0]
@@ -438,6 +442,30 @@ fn duplicate_name_keeps_known_member() {
         ["down b@h#1", "up b@h#2"],
         "the known one does not answer"
     );
+}
+
+/// Peers may know a previous instance in different states.
+#[test]
+fn gossip_about_a_previous_instance_is_no_conflict() {
+    let reporter = NodeName::parse("c@h").unwrap();
+    let claims = [Claim::Alive, Claim::Suspect { reporter }, Claim::Dead];
+    for claim in claims {
+        for subject in ["a@h", "b@h"] {
+            let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
+            a.received("c@h", gossip([update("a@h", 1, 0, Claim::Alive)]));
+            let mut all = vec![];
+            for incarnation in [4, 4, 5, 4] {
+                let stale = update(subject, 2, incarnation, claim.clone());
+                let received = a.received("c@h", gossip([stale]));
+                all.extend(notices(&received));
+                for (_, number) in pings(&received) {
+                    all.extend(notices(&a.received("b@h", ack(1, 0, number))));
+                }
+            }
+            all.retain(|notice| !notice.starts_with("refreshed"));
+            assert_eq!(all, [] as [&str; 0], "{subject} {claim:?}");
+        }
+    }
 }
 
 #[test]
