@@ -7,7 +7,8 @@ defmodule Tiebeam.GlobalRegistry.Meta do
   # where `result` is what `fetch/2` returns: `:error` is the tombstone of a deleted key.
   #
   # A tombstone stays in the group only while another node shows a value. The owner remembers the
-  # latest ones, and publishes them again for a node that returns with the deleted value.
+  # latest ones, and publishes them again for a node that returns with the deleted value. It also
+  # remembers those of the keys that an absent node had, however many others are deleted.
 
   alias Tiebeam.Registry.{Name, Request, View}
   alias Tiebeam.{Group, Registry, Table}
@@ -17,12 +18,17 @@ defmodule Tiebeam.GlobalRegistry.Meta do
   # Number of tombstones in each of the two generations.
   @max_tombstones 1_024
 
+  # How long a node may stay away with a key's value, in seconds, and the maximum number of such
+  # keys. The core's replicas have the same limits for their children.
+  @max_absence 7 * 86_400
+  @max_absent_keys 1_000_000
+
   # The timestamp of the `:meta` option, whose values are not published.
   @initial {0, nil}
 
   # `initial` holds the keys of that option. Their tombstones are permanent, because each new node
-  # starts with their values.
-  defstruct [:initial, tombstones: %{}, older_tombstones: %{}]
+  # starts with their values. `absent` has the keys of absent nodes, each with its deadline.
+  defstruct [:initial, tombstones: %{}, older_tombstones: %{}, absent: %{}]
 
   @type t :: %__MODULE__{}
   @type result :: {:ok, term} | :error
@@ -52,6 +58,10 @@ defmodule Tiebeam.GlobalRegistry.Meta do
   def attach(meta, %{cluster: cluster, scope: scope, kind: kind} = view) do
     :ok = Registry.subscribe(cluster, scope: @scope, prefix: {scope, kind})
 
+    # While the cluster was stopped, all other nodes were absent.
+    deleted = Map.keys(meta.tombstones) ++ Map.keys(meta.older_tombstones)
+    meta = Enum.reduce(deleted, meta, &put_absent(&2, &1))
+
     meta =
       for {{^scope, ^kind, _key} = group, pid, version, _node} <-
             Group.rows(cluster, @scope, :any),
@@ -80,10 +90,10 @@ defmodule Tiebeam.GlobalRegistry.Meta do
 
   # Local memberships are this owner's, or a previous owner's.
   @spec apply_event(t, View.t(), tuple) :: t
-  def apply_event(meta, view, {:left, @scope, {_scope, _kind, key}, pid, _reason})
+  def apply_event(meta, view, {:left, @scope, {_scope, _kind, key}, pid, reason})
       when node(pid) != node() do
     sync(meta, view, key, :always)
-    meta
+    if reason in [:down, :left, :restarted], do: put_absent(meta, key), else: meta
   end
 
   def apply_event(
@@ -134,15 +144,36 @@ defmodule Tiebeam.GlobalRegistry.Meta do
   defp store(meta, view, key, {stamp, result} = version) do
     if result == :error and key not in meta.initial do
       :ets.delete(view.name, {:meta, key})
-      rotate(put_in(meta.tombstones[key], stamp))
+      rotate(put_in(meta.tombstones[key], stamp), view)
     else
       :ets.insert(view.name, {{:meta, key}, version})
       meta
     end
   end
 
-  defp rotate(meta) when map_size(meta.tombstones) < @max_tombstones, do: meta
-  defp rotate(meta), do: %{meta | tombstones: %{}, older_tombstones: meta.tombstones}
+  defp put_absent(%{absent: absent} = meta, key)
+       when map_size(absent) < @max_absent_keys or is_map_key(absent, key),
+       do: put_in(meta.absent[key], System.monotonic_time(:second) + @max_absence)
+
+  defp put_absent(meta, _key), do: meta
+
+  defp rotate(meta, _view) when map_size(meta.tombstones) < @max_tombstones, do: meta
+
+  defp rotate(meta, view) do
+    now = System.monotonic_time(:second)
+    absent = Map.filter(meta.absent, fn {_key, deadline} -> deadline > now end)
+    needed? = fn {key, _stamp} -> is_map_key(absent, key) or unconfirmed?(view, key) end
+    older = meta.older_tombstones |> Map.filter(needed?) |> Map.merge(meta.tombstones)
+    %{meta | tombstones: %{}, older_tombstones: older, absent: absent}
+  end
+
+  # A node that is cut off shows its value until it is known to be down, and this owner shows the
+  # tombstone until it has handled that event.
+  defp unconfirmed?(view, key) do
+    Table.if_running(true, fn ->
+      Group.rows(view.cluster, @scope, {:name, group(view, key)}) != []
+    end)
+  end
 
   # If the cluster has stopped, `attach/2` publishes the version later.
   defp publish(view, key, version) do

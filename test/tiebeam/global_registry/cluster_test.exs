@@ -123,6 +123,13 @@ defmodule Tiebeam.GlobalRegistry.ClusterTest do
     eventually(fn -> on(b, :meta, [Names, "key"]) == {:ok, 1} end)
     cut([a], [b])
     :ok = on(a, :delete_meta, [Names, "key"])
+
+    # More than both generations of tombstones.
+    for key <- 1..2_500 do
+      :ok = on(a, :put_meta, [Names, key, 1])
+      :ok = on(a, :delete_meta, [Names, key])
+    end
+
     heal([a], [b])
 
     for node <- [b, a] do

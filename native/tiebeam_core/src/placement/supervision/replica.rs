@@ -20,11 +20,13 @@
 //! |---|---|
 //! | `requests` | the local partitions' reads and writes |
 //! | `entry`, `exits`, `merge` | which of two entries wins, and what it keeps of the other |
+//! | `table`, `absences` | how long a tombstone stays |
 //! | `sync`, `signal` | the comparisons between two replicas |
 //! | `peer`, `backlog` | what one peer is sent, and in which order |
 //! | `download` | which peer a replica asks first |
 //! | `catch_up`, `late_peers`, `disputes` | what waits for a peer |
 
+mod absences;
 mod backlog;
 mod catch_up;
 mod disputes;
@@ -207,6 +209,7 @@ impl Replica {
             self.next_check = now + CHECK_INTERVAL;
             self.late_peers.prune(now);
             self.disputes.prune(now);
+            self.table.review_retained(now, effects);
             let index = self.random.below(self.peers.len().max(1) as u64) as usize;
             if let Some(node) = self.peers.keys().nth(index) {
                 self.send_check(node, effects);
@@ -221,15 +224,25 @@ impl Replica {
 
     fn remove_peer(&mut self, now: Instant, node: &NodeName, effects: &mut Vec<Effect>) {
         self.catch_up.forget(now, node);
+        self.begin_absence(now, node);
         self.peers.remove(node);
         self.replace_history_source(now, node);
         self.complete_all_writes(effects);
     }
 
+    fn begin_absence(&mut self, now: Instant, node: &NodeName) {
+        if let Some(peer) = self.peers.get(node) {
+            let (received, left) = (peer.received(&self.table), self.table.position());
+            self.table.absences.begin(now, node, received, left);
+        }
+    }
+
     /// Forgets what a peer was sent. A comparison of digests finds what it lacks.
     fn reset_peer(&mut self, now: Instant, node: NodeName) {
+        self.begin_absence(now, &node);
         // Random sequence numbers keep a late acknowledgement from matching a new message.
         let mut peer = Peer::new(node.clone(), self.random.bits() >> 8);
+        peer.on_heard(&self.table);
         if !self.has_mutation(mutation::Mutation::NoSync) {
             peer.begin_handshake();
         }

@@ -75,6 +75,8 @@ pub(super) struct Peer {
     sequence: u64,
     next_probe: Option<Instant>,
     missed_probes: u32,
+    /// The table's position when the peer's last message arrived.
+    last_heard: u64,
     comparison: Option<Comparison>,
     handshake: Handshake,
     /// Until it is known what the peer lacks, the partitions that handoffs have sent it.
@@ -100,6 +102,7 @@ impl Peer {
             sequence,
             next_probe: None,
             missed_probes: 0,
+            last_heard: 0,
             comparison: None,
             handshake: Handshake::Idle,
             expedited: None,
@@ -124,6 +127,18 @@ impl Peer {
 
     pub(super) fn has_missed(&self, probes: u32) -> bool {
         self.missed_probes >= probes
+    }
+
+    pub(super) fn on_heard(&mut self, table: &Table) {
+        self.last_heard = table.position();
+    }
+
+    /// The table's position up to which the peer has all changes. Each writer knows that exactly
+    /// for its own.
+    pub(super) fn received(&self, table: &Table) -> u64 {
+        let pending = self.unacknowledged.keys();
+        let before = pending.filter_map(|key| table.position_of(key)?.checked_sub(1));
+        before.fold(self.last_heard, u64::min)
     }
 
     pub(super) fn assume_responsive(&mut self) {

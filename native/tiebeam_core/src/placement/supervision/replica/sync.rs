@@ -45,6 +45,9 @@ impl Replica {
         message: Message,
         effects: &mut Vec<Effect>,
     ) {
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.on_heard(&self.table);
+        }
         match message {
             Message::Merge(sequence, partition, entries) => {
                 match Signal::from_partition(partition).filter(|_| entries.is_empty()) {
@@ -131,6 +134,9 @@ impl Replica {
     ) {
         match signal {
             Signal::ChildrenSent => {
+                if self.peers.contains_key(from) {
+                    self.table.absences.on_return(now, from);
+                }
                 self.catch_up.on_caught_up(now, from);
                 self.fill_gap(now, from);
             }

@@ -5,13 +5,17 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::{Digests, Effect, Entry};
+use super::absences::Absences;
+use super::{Digests, Effect, Entry, MAX_CHILDREN};
 use crate::hash::siphash;
 use crate::placement::supervision::partition::{Batch, ChildId, Spec};
 use crate::time::{Duration, Instant};
 
-/// Maximum number of tombstones. Bounds how many deletions during a netsplit reach the other side.
+/// Maximum number of tombstones, apart from those that an [absent peer](super::absences) needs.
 pub(super) const MAX_TOMBSTONES: usize = 100_000;
+
+/// Maximum number of retained tombstones that one check reviews.
+const REVIEW_BATCH: usize = 10_000;
 
 /// Number of a partition's most recent tombstones that a repair includes. They cover the children
 /// that end during a handshake or a short netsplit.
@@ -25,6 +29,8 @@ struct Row {
     entry: Entry,
     /// The value of `Table::changes` when the entry was stored.
     change: u64,
+    /// The same, for the first entry with this id.
+    first_change: u64,
     /// The generation that the local owner means by this id.
     known_generation: Option<u64>,
     /// When the entry arrived, unless the local owner wrote it.
@@ -58,6 +64,11 @@ pub(super) struct Table {
     shards: BTreeMap<u32, Shard>,
     /// By `Row::change`, so oldest first.
     tombstones: BTreeMap<u64, Key>,
+    /// The older tombstones that an absent peer needs, in the same order.
+    retained: BTreeMap<u64, Key>,
+    /// Where the review of `retained` continues, after an absence has ended.
+    review_from: Option<u64>,
+    pub(super) absences: Absences,
     changes: u64,
     children: usize,
 }
@@ -65,6 +76,16 @@ pub(super) struct Table {
 impl Table {
     pub(super) fn child_count(&self) -> usize {
         self.children
+    }
+
+    /// The position of the latest change.
+    pub(super) fn position(&self) -> u64 {
+        self.changes
+    }
+
+    /// The position at which an entry was stored.
+    pub(super) fn position_of(&self, (partition, id): &Key) -> Option<u64> {
+        Some(self.row(*partition, id)?.change)
     }
 
     fn row(&self, partition: u32, id: &[u8]) -> Option<&Row> {
@@ -204,10 +225,10 @@ impl Table {
     pub(super) fn put(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) {
         effects.push(Effect::Stored(partition, entry.clone()));
         let id = entry.id.clone();
-        let known_generation = self
-            .remove(partition, &id)
-            .and_then(|row| row.known_generation);
+        let previous = self.remove(partition, &id);
+        let known_generation = previous.as_ref().and_then(|row| row.known_generation);
         self.changes += 1;
+        let first_change = previous.map_or(self.changes, |row| row.first_change);
         if entry.spec.is_some() {
             self.children += 1;
         } else {
@@ -226,16 +247,52 @@ impl Table {
             Row {
                 entry,
                 change: self.changes,
+                first_change,
                 known_generation,
                 merged: None,
                 last_spec: None,
             },
         );
         if self.tombstones.len() > MAX_TOMBSTONES
-            && let Some((_, (partition, id))) = self.tombstones.pop_first()
+            && let Some((change, key)) = self.tombstones.pop_first()
         {
-            self.remove(partition, &id);
-            effects.push(Effect::Evicted(partition, id));
+            if self.is_needed(&key) {
+                self.retained.insert(change, key);
+            } else {
+                self.evict(key, effects);
+            }
+        }
+        if self.retained.len() > MAX_CHILDREN
+            && let Some((_, key)) = self.retained.pop_first()
+        {
+            self.evict(key, effects);
+        }
+    }
+
+    fn is_needed(&self, (partition, id): &Key) -> bool {
+        let row = self.row(*partition, id);
+        row.is_some_and(|row| self.absences.may_have(row.first_change, row.change))
+    }
+
+    fn evict(&mut self, (partition, id): Key, effects: &mut Vec<Effect>) {
+        self.remove(partition, &id);
+        effects.push(Effect::Evicted(partition, id));
+    }
+
+    /// Evicts a batch of the retained tombstones whose peers have returned, or are given up.
+    pub(super) fn review_retained(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if self.absences.prune(now) {
+            self.review_from = Some(0);
+        }
+        let Some(from) = self.review_from else {
+            return;
+        };
+        let mut rows = self.retained.range(from..);
+        let batch = rows.by_ref().take(REVIEW_BATCH).map(|(_, key)| key);
+        let unneeded: Vec<_> = batch.filter(|key| !self.is_needed(key)).cloned().collect();
+        self.review_from = rows.next().map(|(change, _)| *change);
+        for key in unneeded {
+            self.evict(key, effects);
         }
     }
 
@@ -246,6 +303,7 @@ impl Table {
         shard.tombstones -= usize::from(row.entry.spec.is_none());
         shard.states.remove(id);
         self.tombstones.remove(&row.change);
+        self.retained.remove(&row.change);
         self.children -= usize::from(row.entry.spec.is_some());
         Some(row)
     }

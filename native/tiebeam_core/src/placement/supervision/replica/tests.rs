@@ -1,5 +1,6 @@
 //! Replicas on a network that the test controls.
 
+mod absences;
 mod catch_up;
 mod copies;
 mod history;
