@@ -77,7 +77,7 @@ defmodule Tiebeam.Singleton do
 
   Use it for work that must stay available and is safe to duplicate, such as a cache or a poller.
   Use `consistency: :strong` for work that must never run twice. All nodes must use the same
-  `:consistency`. Otherwise one child of each kind runs, and the eventual nodes log a warning.
+  `:consistency`. While a strong node is active, the eventual nodes stand by, and log a warning.
 
   ## Options
 

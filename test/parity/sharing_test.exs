@@ -125,6 +125,17 @@ defmodule Parity.SharingTest do
           join(c, [odd], unquote(feature), c.name, Map.new(unquote(changed)))
           await_warning(c, [odd | others], unquote(setting))
           assert_shared(c, unquote(feature), c.nodes)
+
+          # An eventual singleton stands by beside a strong one.
+          for node <- c.nodes, unquote(feature == :singleton) do
+            request = [
+              {:tiebeam, node.node},
+              {:whereis, :default, {:tiebeam, :singleton, c.name}}
+            ]
+
+            await(fn -> assert on(hd(of_kind(c, :beam)), GenServer, :call, request) == nil end)
+          end
+
           leave(c, [odd | others], c.name)
         end
       end

@@ -113,13 +113,15 @@ defmodule Tiebeam.Placement.Manager.Groups do
       has_leader? and not (kind == :singleton and Standalone.without_singletons?(cluster))
 
     # The resulting cordon publishes that this node is unable.
-    available? = available? and not state.excluded?
+    available? = available? and not state.excluded? and not beside_strong?(state)
 
     consistent? = consistent?(members, state)
     [{:seen, participants, held(state), suspects, has_leader?, available?, consistent?}]
   rescue
     ArgumentError -> []
   end
+
+  defp beside_strong?(state), do: state.manager.kind == :singleton and state.mismatches != []
 
   defp held(%{manager: %{claims: claims} = manager} = state) do
     # A server that exited before replying may have registered a name for this process. That name

@@ -539,6 +539,9 @@ impl Keeper {
         {
             return;
         }
+        if self.settings.is_eventual() && !seen.able {
+            return;
+        }
         if self.settings.is_eventual() && !self.settled {
             // Publish readiness before running a turn.
             self.settled = true;

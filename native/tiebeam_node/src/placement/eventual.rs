@@ -30,6 +30,12 @@ impl Task {
         matches!(self.sharing, Sharing::Eventual { .. })
     }
 
+    /// Whether a strong singleton of this name is active. Its standbys publish nothing, so only its
+    /// claim reveals it.
+    pub(super) fn has_strong_holder(&self) -> bool {
+        self.claims.holder(&self.name).is_some()
+    }
+
     pub(super) fn set_cooldown(&mut self, cooldown: Duration) {
         let cooldown = core_duration(cooldown);
         self.sharing = match self.is_eventual() {

@@ -314,6 +314,7 @@ impl<W: Work> Driver<W> {
                     (seen.able, seen.participants) = (false, BTreeMap::new());
                 }
                 if self.task.is_eventual() {
+                    seen.able &= !self.task.has_strong_holder();
                     let key = self.task.ranking_key(&seen);
                     self.reconciler.rank_by(key.bytes());
                 }

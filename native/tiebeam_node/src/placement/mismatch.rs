@@ -46,9 +46,8 @@ impl Task {
 
     fn differing_settings(&self) -> BTreeSet<&'static str> {
         let mut differing = BTreeSet::new();
-        // The standbys of a strong singleton publish nothing, so only its claim reveals them.
         if self.is_eventual() {
-            differing.extend(self.claims.holder(&self.name).map(|_| "consistency"));
+            differing.extend(self.has_strong_holder().then_some("consistency"));
             return differing;
         }
         let own = self.settings_digest();

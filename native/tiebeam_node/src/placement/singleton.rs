@@ -104,7 +104,8 @@ impl Singleton {
     }
 
     /// Makes the singleton eventually consistent, so that it needs no voters. Must be set on all
-    /// nodes (`consistency: :eventual` in Elixir).
+    /// nodes (`consistency: :eventual` in Elixir). While a node without it is active, the others
+    /// stand by.
     ///
     /// Some node can always become active, and failover takes up to 100 ms when the active node is
     /// killed. In exchange, several nodes can be active: one on each side of a netsplit, or briefly
@@ -112,7 +113,7 @@ impl Singleton {
     /// clocks) wins. The other stops gracefully with [`PassiveReason::Lost`] and returns to
     /// standby. The token is always 0 and provides no fencing.
     #[must_use]
-    #[doc(alias = "consistency", alias = "promise")]
+    #[doc(alias = "consistency")]
     pub fn eventual(mut self) -> Self {
         if let Sharing::Standby { cooldown } = self.task.sharing {
             self.task.sharing = Sharing::Eventual { cooldown };

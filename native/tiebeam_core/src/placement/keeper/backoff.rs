@@ -69,13 +69,16 @@ impl Keeper {
     }
 
     /// Hands off all slots of a node whose disk has stalled. Its session need not expire, because
-    /// every write renews it.
+    /// every write renews it. An eventual singleton stops for a strong one, and waits for a settled
+    /// view again, so that it does not start whenever that one moves.
     pub(super) fn release_if_unable(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let is_unable = self
             .seen
             .as_ref()
             .is_some_and(|seen| seen.led && !seen.able);
-        if is_unable && self.has_successor() {
+        let yields = is_unable && self.settings.is_eventual();
+        self.settled &= !yields;
+        if yields || (is_unable && self.has_successor()) {
             let held = self.slots.iter().filter(|(_, held)| !held.is_released());
             for slot in held.map(|(slot, _)| *slot).collect::<Vec<_>>() {
                 self.release(now, slot, Reason::Rebalance, actions);

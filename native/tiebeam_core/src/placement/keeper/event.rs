@@ -81,7 +81,8 @@ pub struct Seen {
     /// Whether there is a leader to grant claims.
     pub led: bool,
     /// Whether this node can hold claims: it is in the Raft group or about to join, and is not
-    /// [lagging](crate::View::is_lagging).
+    /// [lagging](crate::View::is_lagging). An eventual singleton cannot while a strong one has its
+    /// name.
     pub able: bool,
     /// Whether all participants agree on the settings that must match.
     pub alike: bool,

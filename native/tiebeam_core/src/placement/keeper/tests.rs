@@ -632,6 +632,34 @@ fn name_is_released_despite_server_exit() {
 }
 
 #[test]
+fn eventual_singleton_stands_by_beside_a_strong_one() {
+    let cooldown = Duration::from_secs(5);
+    let mut driver = Driver::new(Settings {
+        sharing: Sharing::Eventual { cooldown },
+        ..settings(1)
+    });
+    let set_able = |driver: &mut Driver, able, millis| {
+        driver.seen.able = able;
+        driver.handle(Event::Changed);
+        driver.wait(Duration::from_millis(millis))
+    };
+    assert_eq!(set_able(&mut driver, false, 20_000), []);
+    assert_eq!(claimed(&set_able(&mut driver, true, 1_000)), [0]);
+    driver.grant(0, 1);
+    driver.handle(Event::Started(0));
+
+    assert_eq!(released(&set_able(&mut driver, false, 100)), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    let (slot, token, done) = (0, 1, true);
+    driver.handle(Event::GivenBack { slot, token, done });
+    assert_eq!(driver.wait(Duration::from_secs(20)), []);
+
+    // The strong singleton moves.
+    assert_eq!(set_able(&mut driver, true, 200), []);
+    assert_eq!(set_able(&mut driver, false, 20_000), []);
+}
+
+#[test]
 fn eventual_successor_follows_from_tables() {
     let cooldown = Duration::from_secs(5);
     let others = ["b@h", "c@h"].map(node);

@@ -344,7 +344,8 @@ impl Manager {
                 .collect(),
             holders: (0..world.plan.reconciler.slots).map(holder).collect(),
             led: tables.leader.is_some() || !world.plan.is_strong(),
-            able: !core.is_lagging() && !world.has_failed_disk(self.pid.node),
+            able: !world.plan.is_strong()
+                || (!core.is_lagging() && !world.has_failed_disk(self.pid.node)),
             alike: true,
         })
     }
