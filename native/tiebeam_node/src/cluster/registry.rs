@@ -5,6 +5,7 @@ mod child_names;
 mod error;
 pub(super) mod event;
 mod groups;
+pub(super) mod loser;
 mod offers;
 mod owners;
 mod registration;

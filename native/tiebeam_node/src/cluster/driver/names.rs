@@ -8,6 +8,7 @@ use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::remote::registry_codec;
 use crate::cluster::registry::event::KeyedEvent;
+use crate::cluster::registry::loser;
 use crate::cluster::status::is_internal;
 use crate::node::process::Process;
 use crate::term::name::{Name, term_of};
@@ -43,7 +44,7 @@ impl Driver {
             OnConflict::Exit => {
                 // Supervisors do not count this exit reason toward their restart intensity.
                 let reason = Term::tuple([Term::atom("name_conflict"), name, winner]);
-                process.send_exit(&pid, Term::tuple([Term::atom("shutdown"), reason]));
+                loser::stop(process, &pid, Term::tuple([Term::atom("shutdown"), reason]));
             }
             OnConflict::Notify | OnConflict::Standby => {
                 let scope = registry_codec::scope_term(loss.key.scope());

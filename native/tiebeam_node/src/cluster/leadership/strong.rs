@@ -61,7 +61,7 @@ const BOOT_REMEDIES: &str = "\
 #[derive(Clone)]
 pub struct StrongNames {
     shared: Shared,
-    on_conflict: OnConflict,
+    on_conflict: Option<OnConflict>,
     awaits_boot: bool,
 }
 
@@ -69,7 +69,7 @@ impl StrongNames {
     pub(in crate::cluster) fn new(shared: Shared) -> Self {
         Self {
             shared,
-            on_conflict: OnConflict::Notify,
+            on_conflict: None,
             awaits_boot: true,
         }
     }
@@ -81,19 +81,25 @@ impl StrongNames {
     /// Returns a handle whose registrations treat their process like this when the node's lease
     /// runs out:
     ///
-    /// - `Notify` (the default) and `Standby`: it receives
+    /// - `Notify` (the default for [`register`](Self::register)) and `Standby`: it receives
     ///   `{tiebeam, Cluster, {lost, name, Name, Token}}` before another process can acquire the
     ///   name, and `{tiebeam, Cluster, {resumed, name, Name, Token}}` if it gets the name back.
-    /// - `Exit`: it is suspended at its next `await`, or in [`Process::recv`](crate::Process::recv)
-    ///   if the node does not run its task. It continues if it gets the name back. Otherwise it
-    ///   exits with `{shutdown, {name_conflict, Name, nil}}`, even if it traps exits. A supervisor
-    ///   does not count that toward its restart intensity.
+    /// - `Exit` (the default for a [supervised child](crate::ChildSpec::registered_strong)): it is
+    ///   suspended at its next `await`, or in [`Process::recv`](crate::Process::recv) if the node
+    ///   does not run its task. It continues if it gets the name back. Otherwise it exits with
+    ///   `{shutdown, {name_conflict, Name, nil}}`, even if it traps exits. A supervisor does not
+    ///   count that toward its restart intensity.
     #[must_use]
     pub fn on_conflict(&self, on_conflict: OnConflict) -> Self {
         Self {
-            on_conflict,
+            on_conflict: Some(on_conflict),
             ..self.clone()
         }
+    }
+
+    /// Returns a handle with this conflict policy, unless it has one.
+    pub(in crate::cluster) fn or_on_conflict(&self, default: OnConflict) -> Self {
+        self.on_conflict(self.on_conflict.unwrap_or(default))
     }
 
     /// Returns a handle to the same names with this call timeout. Defaults to five seconds, which a
@@ -154,7 +160,7 @@ impl StrongNames {
         }
         let value = encoded(&(pid, meta))?;
         let guards = &self.shared.replica.name_guards;
-        if self.on_conflict == OnConflict::Exit {
+        if self.on_conflict == Some(OnConflict::Exit) {
             guards.add(&self.shared, pid, name.bytes());
         } else {
             guards.remove(pid, name.bytes(), true);
@@ -199,7 +205,7 @@ impl StrongNames {
         pid: &Pid,
         value: Arc<[u8]>,
     ) -> Result<Token, LeadershipError> {
-        let retention = match self.on_conflict {
+        let retention = match self.on_conflict.unwrap_or_default() {
             OnConflict::Exit => Retention::Reacquire,
             OnConflict::Notify | OnConflict::Standby => Retention::Restore,
         };

@@ -96,7 +96,7 @@ impl Node {
     /// Starts a server under a cluster-wide name and waits for its [`GenServer::init`]. The name is
     /// registered before the server receives any message. If it is taken, the server does not
     /// start. If another node has registered the name at the same time, one of the two servers
-    /// [loses it](OnConflict::Notify), and runs on without it. The node logs that.
+    /// loses it, and [is stopped](OnConflict::Exit).
     ///
     /// # Errors
     /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
@@ -113,7 +113,8 @@ impl Node {
         let (registry, name) = (registry.clone(), name.into());
         let (startup, started) = Startup::new(None, None);
         let pid = self.run(process, |process| async move {
-            if let Err(error) = registry.register(name, process.pid()).await {
+            let options = RegisterOptions::new().on_conflict(OnConflict::Exit);
+            if let Err(error) = registry.register_with(name, process.pid(), options).await {
                 let reason = not_registered(error);
                 startup.failed(reason.clone());
                 may_block(|| drop(server));
@@ -136,15 +137,10 @@ impl ChildSpec {
     ///
     /// A child from [`start_child`](crate::SupervisorRef::start_child) never stands by, or a
     /// session that has ended would come back as its duplicate. Its start fails for any holder, so
-    /// that the caller can use that one instead. If it [loses the name](OnConflict::Notify) later,
-    /// it runs on without it, and keeps its child id: to stop a duplicate session instead, use
-    /// [`OnConflict::Exit`]. If the name is taken when it restarts, it stays down.
-    ///
-    /// A later `start_child` with the same id makes the name available again once it is free. It
-    /// registers a running child that has lost the name, which gets no message about that, and
-    /// returns [`AlreadyStarted`](crate::ChildError::AlreadyStarted). It replaces a child that a
-    /// conflict has ended. A child whose name was [unregistered](Registry::unregister) does not get
-    /// it back, so it can finish its work and stop without receiving new messages.
+    /// that the caller can use that one instead. If it loses the name later, it
+    /// [is stopped](OnConflict::Exit), which counts toward no restart intensity. If the name is
+    /// taken when it restarts, it stays down. A later `start_child` with the same id replaces it
+    /// once the name is free.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }
@@ -152,6 +148,12 @@ impl ChildSpec {
     /// Like [`ChildSpec::registered`], with metadata and a conflict policy. With an explicit
     /// [`OnConflict::Standby`], `start_child` starts a standby too. With another policy, any start
     /// fails if the name is taken.
+    ///
+    /// With [`OnConflict::Notify`], a child that loses the name runs on, and keeps its child id.
+    /// Once the name is free, a `start_child` with that id registers it again, without a message to
+    /// the child, and returns [`AlreadyStarted`](crate::ChildError::AlreadyStarted). A child whose
+    /// name was [unregistered](Registry::unregister) does not get it back, so it can finish its
+    /// work and stop without receiving new messages.
     pub fn registered_with(
         self,
         registry: &Registry,
@@ -164,9 +166,10 @@ impl ChildSpec {
         self.with_cluster_name(name.clone(), is_repeatable, move |pid, on_demand| {
             let registered = Arc::clone(&name);
             let mut options = options.clone();
-            if !on_demand {
-                options.on_conflict.get_or_insert(OnConflict::Standby);
-            }
+            options.on_conflict.get_or_insert(match on_demand {
+                true => OnConflict::Exit,
+                false => OnConflict::Standby,
+            });
             async move {
                 let RegisteredName { registry, name } = &*registered;
                 let result = registry.register_with(name, &pid, options).await;
@@ -176,14 +179,17 @@ impl ChildSpec {
     }
 
     /// Like [`ChildSpec::registered`], with a strong name. The start waits during a boot, as
-    /// [`StrongNames::register`] does, and the handle's [`on_conflict`](StrongNames::on_conflict)
-    /// applies. A running child never regains a name that another process has held meanwhile.
+    /// [`StrongNames::register`] does.
+    ///
+    /// The child is suspended while its node has no lease, and is stopped if it loses the name. A
+    /// handle with [`on_conflict`](StrongNames::on_conflict) overrides that. A running child never
+    /// regains a name that another process has held meanwhile.
     ///
     /// ```no_run
-    /// # use tiebeam_node::{OnConflict, prelude::*};
+    /// # use tiebeam_node::prelude::*;
     /// # async fn run(node: Node, cluster: ClusterHandle, ledger: ChildSpec)
     /// #     -> Result<(), Box<dyn std::error::Error>> {
-    /// let names = cluster.registry().strong().on_conflict(OnConflict::Exit);
+    /// let names = cluster.registry().strong();
     /// let ledger = ledger.registered_strong(&names, "ledger");
     /// let (_supervisor, ledger) = node.start_supervised::<i64>(ledger).await?;
     /// ledger.cast(&7)?;
@@ -191,7 +197,7 @@ impl ChildSpec {
     /// # }
     /// ```
     pub fn registered_strong(self, names: &StrongNames, name: impl Into<Name>) -> Self {
-        let name = StrongName::new(names, name);
+        let name = StrongName::new(&names.or_on_conflict(OnConflict::Exit), name);
         self.with_cluster_name(name.clone(), false, move |pid, _| {
             let strong = Arc::clone(&name);
             async move {

@@ -18,8 +18,9 @@ use crate::term::typed;
 const COMPRESSED: u8 = 80;
 const MAP: u8 = 116;
 
-/// Registration options. Defaults to no metadata and [`OnConflict::Notify`], or
-/// [`OnConflict::Standby`] for a supervisor's [static child](crate::ChildSpec::registered).
+/// Registration options. Defaults to no metadata and [`OnConflict::Notify`]. A
+/// [supervised child](crate::ChildSpec::registered) defaults to [`OnConflict::Standby`] if it is
+/// static, and to [`OnConflict::Exit`] if it is started on demand.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RegisterOptions {

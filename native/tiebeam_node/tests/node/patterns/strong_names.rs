@@ -104,6 +104,26 @@ async fn guarded_holder_is_suspended_then_resumed_or_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn extended_supervised_server_outlasts_an_outage_but_not_a_successor() {
+    let fixture = Fixture::with_session(SESSION).await;
+    let (node, local) = (&fixture.nodes[2], names(&fixture, 2));
+    let child = |name| ChildSpec::server(name, || Counter(0)).registered_strong(&local, name);
+    let supervisor = Supervisor::new(tiebeam_node::Strategy::OneForAll)
+        .intensity(0, DEADLINE)
+        .child(child("kept"))
+        .child(child("taken"));
+    let supervisor = supervisor.start(node).await.unwrap();
+    let [kept, taken] = ["kept", "taken"].map(|name| local.whereis(name).unwrap());
+    let _successor = expire(&fixture).await;
+
+    fixture.heal().await;
+    with_deadline("the exit", node.wait_for_exit(&taken)).await;
+    assert_eq!(node.call::<_, u64>(&kept, &(), DEADLINE).await.unwrap(), 1);
+    assert_eq!(supervisor.child("kept").await, Some(kept));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_current_holders_stop_with_the_cluster_server() {
     let (node, cluster) = single_node().await;
     let names = cluster.registry().strong().timeout(DEADLINE);
@@ -191,7 +211,7 @@ async fn helper_that_once_held_a_name_does_not_count_as_suspended() {
 async fn supervised_server_is_called_by_its_strong_name() {
     let fixture = Fixture::start().await;
     let spec = |at| {
-        let names = names(&fixture, at).on_conflict(OnConflict::Exit);
+        let names = names(&fixture, at);
         ChildSpec::server("counter", || Counter(0)).registered_strong(&names, "counter")
     };
     let started = fixture.nodes[0].start_supervised::<()>(spec(0)).await;

@@ -75,9 +75,57 @@ fn room(id: &str) -> ChildSpec {
     ChildSpec::server(id, || Room)
 }
 
+fn notified() -> RegisterOptions {
+    RegisterOptions::new().on_conflict(OnConflict::Notify)
+}
+
+/// A room that traps exits, and reports its termination.
+struct TrappingRoom(tokio::sync::mpsc::UnboundedSender<()>);
+
+impl GenServer for TrappingRoom {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        process.trap_exit(true);
+        Ok(())
+    }
+
+    async fn terminate(&mut self, _: &Term, _: &Process) {
+        self.0.send(()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn extended_duplicates_stop_even_if_they_trap_exits() {
+    let (terminated, mut terminations) = tokio::sync::mpsc::unbounded_channel();
+    let deaf = |mut process: Process| async move {
+        process.trap_exit(true);
+        while process.recv().await.is_some() {}
+        Ok(())
+    };
+    let spec = |names: &Registry, id: &str| {
+        let terminated = terminated.clone();
+        let child = match id {
+            "plain" => room(id),
+            "trapping" => ChildSpec::server(id, move || TrappingRoom(terminated.clone())),
+            _ => ChildSpec::process(id, deaf),
+        };
+        child.restart(Restart::Transient).registered(names, id)
+    };
+    let (loser, pids) = Loser::start(&["plain", "trapping", "deaf"], spec).await;
+    with_deadline("terminate", terminations.recv()).await;
+    for pid in &pids {
+        with_deadline("the exit", loser.nodes[1].wait_for_exit(pid)).await;
+    }
+    assert_eq!(loser.supervisor.count_children().await.unwrap().specs, 3);
+    stop(loser.nodes).await;
+}
+
 #[tokio::test]
 async fn running_child_is_registered_again_once_its_name_is_free() {
-    let meta = RegisterOptions::new().meta(&7).unwrap();
+    let meta = notified().meta(&7).unwrap();
     let spec = |names: &Registry, id: &str| room(id).registered_with(names, id, meta.clone());
     let (loser, pids) = Loser::start(&["lobby"], spec).await;
     let (names, supervisor) = (&loser.names, &loser.supervisor);
@@ -102,7 +150,7 @@ async fn child_that_gave_up_its_name_is_not_registered_again() {
     let spec = |names: &Registry, id: &str| {
         let (registry, name) = (names.clone(), id.to_owned());
         let room = move || ClosingRoom(registry.clone(), name.clone());
-        ChildSpec::server(id, room).registered(names, id)
+        ChildSpec::server(id, room).registered_with(names, id, notified())
     };
     let ids = ["closing", "regained", "bystander"];
     let (loser, pids) = Loser::start(&ids, spec).await;
@@ -139,7 +187,7 @@ async fn child_that_gave_up_its_name_is_not_registered_again() {
 
 #[tokio::test]
 async fn failed_unregister_by_another_caller_does_not_cost_a_child_its_name() {
-    let spec = |names: &Registry, id: &str| room(id).registered(names, id);
+    let spec = |names: &Registry, id: &str| room(id).registered_with(names, id, notified());
     let ids = ["taken", "free"];
     let (loser, pids) = Loser::start(&ids, spec).await;
     let (names, supervisor) = (&loser.names, &loser.supervisor);

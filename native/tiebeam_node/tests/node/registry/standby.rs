@@ -59,16 +59,22 @@ async fn only_standbys_take_over_the_names_that_they_lose_at_the_join() {
     for name in all {
         await_registered(&names, name, old.pid()).await;
     }
-    drop(old);
     let (duplicates, standbys) = successors.split_at(3);
+    for (_, pid) in duplicates {
+        with_deadline("the exit", b.wait_for_exit(pid)).await;
+    }
+    // Only a child that is neither running nor restarting can be deleted.
+    for id in ["added", "restarted"] {
+        eventually("it is down", async || supervisor.delete_child(id).await).await;
+    }
+    drop(old);
     for (name, pid) in standbys {
         await_registered(&old_names, *name, pid).await;
     }
-    for (name, pid) in duplicates {
+    for (name, _) in duplicates {
         free(&names, *name).await;
         // A standby would have taken the name as soon as it was free.
         names.register(*name, other.pid()).await.unwrap();
-        assert!(b.is_process_alive(pid));
     }
     stop([a, b]).await;
 }
