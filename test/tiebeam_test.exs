@@ -127,7 +127,8 @@ defmodule TiebeamTest do
 
     stop_supervised!({Tiebeam, @cluster})
     start_supervised!({Tiebeam, name: @cluster})
-    :ok = Tiebeam.subscribe(@cluster)
+    # The subscription outlives the restart.
+    assert_received {:tiebeam, @cluster, {:member, :up, _}}
     :ok = Tiebeam.unsubscribe(@cluster)
     :ok = Tiebeam.leave(@cluster)
     refute_received {:tiebeam, @cluster, {:member, _, _}}

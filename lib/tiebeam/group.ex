@@ -33,7 +33,7 @@ defmodule Tiebeam.Group do
 
   alias Tiebeam.{Arguments, Registry, Table}
   alias Tiebeam.Descendants.{FencedCall, Scanner}
-  alias Tiebeam.Registry.{Hints, Key, Listing, Lookup, Request}
+  alias Tiebeam.Registry.{Ambiguity, Key, Listing, Lookup, Request}
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
   # arrive together. The limit is divided among nodes in proportion to their members.
@@ -42,13 +42,12 @@ defmodule Tiebeam.Group do
   @doc """
   Calls `join/5` without options.
 
-  The fourth argument is always metadata. If it looks like options, such as `scope: :chat`, a
-  warning is logged once.
+  The fourth argument is always metadata. Raises if it looks like options, such as `scope: :chat`.
   """
   @spec join(Tiebeam.name(), Registry.name(), pid, Registry.metadata()) ::
           :ok | {:error, Registry.error()}
   def join(cluster, group, pid, metadata \\ nil) do
-    Hints.check_metadata(cluster, metadata, [:scope], "Tiebeam.Group.join/4")
+    Ambiguity.check_metadata!(metadata, [:scope], "Tiebeam.Group.join/4")
     join(cluster, group, pid, metadata, [])
   end
 

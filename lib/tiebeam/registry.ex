@@ -26,8 +26,9 @@ defmodule Tiebeam.Registry do
   > #### Coming from `Registry` or Horde? {: .warning}
   >
   > There, a name with three elements is `{registry, key, value}`. Here it is
-  > `{cluster, scope, name}`. `Tiebeam.GlobalRegistry` has the API that you know. The first name
-  > that looks like such a mistake logs a warning.
+  > `{cluster, scope, name}`. `Tiebeam.GlobalRegistry` has the API that you know. Registering a name
+  > that could be either raises: one whose second element is a module or no atom, or whose third is
+  > no string, integer or tuple. For such a scope or name, write `{cluster, scope, name, nil}`.
 
   ## Consistency
 
@@ -43,8 +44,8 @@ defmodule Tiebeam.Registry do
     has converged, but not at every instant.
   - A name is removed on all nodes when its process exits. A node's names are removed as soon as
     it is known to be down, before subscribers get its `:down` [event](`Tiebeam.Event`), and
-    restored when it returns. They are not restored when the cluster's child in the supervision
-    tree restarts: see `Tiebeam` for how to handle that.
+    restored when it returns. They also
+    [outlive a restart](Tiebeam.html#module-when-the-cluster-starts-again) of the cluster's child.
   - A process never loses its name to one that has exited: the other node first confirms that its
     process is alive.
   - A node monitors the remote holders of the `:via` names that it resolves, and confirms the first
@@ -81,13 +82,12 @@ defmodule Tiebeam.Registry do
   | `:notify` | keeps running without the name, and receives `{:tiebeam, cluster, {:lost, scope, name, kept}}` |
   | `:standby` | receives the same message, then `{:tiebeam, cluster, {:promoted, scope, name}}` when it regains the name |
 
-  `kept` is the current holder, or `nil`. Standby registrations are lost if the cluster server
-  crashes.
+  `kept` is the current holder, or `nil`.
 
   Set the option in `register/5`, in the `:via` tuple or in `use Tiebeam.Registry`, or for all
-  other names in `Tiebeam.start_link/1`. The default is `:notify` for `register/5` and for strong
-  names, and `:exit` for other `:via` names, because OTP behaviours do not handle the message. It
-  is `:exit` for all entries of a `Tiebeam.GlobalRegistry`.
+  other names in `Tiebeam.start_link/1`. The default is `:notify` for `register/5`, and `:exit`
+  for `:via` names, because OTP behaviours do not handle the message. It is `:exit` for all entries
+  of a `Tiebeam.GlobalRegistry`.
 
       name = {:via, Tiebeam.Registry, {MyApp.Cluster, :default, "db", nil, on_conflict: :standby}}
 
@@ -129,19 +129,20 @@ defmodule Tiebeam.Registry do
   table, which may be slightly stale.
 
       Tiebeam.Registry.register(MyApp.Cluster, "primary", self(), nil, scope: :strong)
-      {:via, Tiebeam.Registry, {MyApp.Cluster, :strong, "primary", nil, on_conflict: :exit}}
+      {:via, Tiebeam.Registry, {MyApp.Cluster, :strong, "primary"}}
 
   A name is released when its process exits, or when its node has been down or cut off for the
   cluster's `:session_ttl`. It returns to its holder with the quorum, unless another process has
   held it meanwhile. While the node's lease is unconfirmed, `:on_conflict` applies:
 
-  - `:exit` - the holder is [suspended](distributing_work.md#suspension), and continues if the
-    name returns. It is stopped if the name does not, or if it cannot be suspended. It then exits
+  - `:exit` (the default for `:via` names) - the holder is
+    [suspended](distributing_work.md#suspension), and continues if the name returns. It is stopped
+    if the name does not, or if it cannot be suspended. It then exits
     with `{:shutdown, {:name_conflict, name, nil}}`, or is killed if it traps exits. That counts
     towards no restart intensity. Unless it is `:temporary`, its `Supervisor` or
     `DynamicSupervisor` starts it again when there is a quorum, and restarts no sibling. A failed
     start is retried with backoff, unless another process has the name.
-  - `:notify` (the default) and `:standby` - the holder receives
+  - `:notify` (the default for `register/5`) and `:standby` - the holder receives
     `{:tiebeam, cluster, {:lost, :name, name, token}}` before any other process can acquire the
     name, and `{:tiebeam, cluster, {:resumed, :name, name, token}}` if the name returns.
     `unregister/3` prevents that.
@@ -211,9 +212,8 @@ defmodule Tiebeam.Registry do
   - `{:joined | :rejoined, scope, group, pid, metadata}`, `{:left, scope, group, pid, reason}` -
     the equivalents for groups.
 
-  Subscriptions survive a crash of the cluster's server. Events may then repeat, and a strong name
-  that was freed meanwhile is reported once the node is ready again. If the server is killed from
-  outside, the event that it was about to send can be lost, although the table shows the change.
+  Subscriptions survive a restart of the cluster or of its server. Events may then repeat, but none
+  is lost. A strong name that was freed meanwhile is reported once the node is ready again.
 
   A process that loses or regains its name is notified without subscribing: see `register/5`.
   """
@@ -223,6 +223,7 @@ defmodule Tiebeam.Registry do
   alias Tiebeam.{Arguments, Retry, Table}
 
   alias Tiebeam.Registry.{
+    Ambiguity,
     Backoff,
     Backpressure,
     Eventual,
@@ -307,12 +308,12 @@ defmodule Tiebeam.Registry do
   @doc """
   Calls `register/5` without options.
 
-  The fourth argument is always metadata. If it looks like options, such as `scope: :strong`, a
-  warning is logged once.
+  The fourth argument is always metadata. Raises if it looks like options, such as
+  `scope: :strong`. To store such metadata, pass `[]` as the options.
   """
   @spec register(Tiebeam.name(), name, pid, metadata) :: :ok | {:error, error}
   def register(cluster, name, pid, metadata \\ nil) do
-    Hints.check_metadata(cluster, metadata, @options, "Tiebeam.Registry.register/4")
+    Ambiguity.check_metadata!(metadata, @options, "Tiebeam.Registry.register/4")
     register(cluster, name, pid, metadata, [])
   end
 
@@ -376,7 +377,7 @@ defmodule Tiebeam.Registry do
   """
   @spec register_async(Tiebeam.name(), name, pid, metadata) :: reference
   def register_async(cluster, name, pid, metadata \\ nil) do
-    Hints.check_metadata(cluster, metadata, @options, "Tiebeam.Registry.register_async/4")
+    Ambiguity.check_metadata!(metadata, @options, "Tiebeam.Registry.register_async/4")
     register_async(cluster, name, pid, metadata, [])
   end
 
@@ -407,8 +408,7 @@ defmodule Tiebeam.Registry do
   """
   @spec register_with_retry(Tiebeam.name(), name, pid, metadata) :: :ok | {:error, error}
   def register_with_retry(cluster, name, pid, metadata \\ nil) do
-    Hints.check_metadata(
-      cluster,
+    Ambiguity.check_metadata!(
       metadata,
       [:retry, :timeout | @options],
       "Tiebeam.Registry.register_with_retry/4"
@@ -691,8 +691,7 @@ defmodule Tiebeam.Registry do
   def local_names(cluster, options \\ []), do: Selection.local_names(cluster, scope!(options))
 
   @doc """
-  Subscribes the caller to name and group [events](#module-events), until it exits or [the cluster
-  stops on this node](Tiebeam.html#module-when-the-cluster-starts-again).
+  Subscribes the caller to name and group [events](#module-events), until it exits.
 
   All events are delivered unless filtered by these options:
 

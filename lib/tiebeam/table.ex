@@ -36,9 +36,10 @@ defmodule Tiebeam.Table do
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
   # | | `{:held_event, _}` | `Server.HeldEvents` |
-  # | | `{:scope, _}` | `Registry.AmbiguousVia` |
+  # | | `{:scope, _}` | `Registry.Ambiguity` |
   # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:standby, _, _}` | `Registry.Policies` |
+  # | | `{:unsent_event, _, _, _, _}` | `Registry.UnsentEvents` |
   # | | `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Leadership.Watchers` |

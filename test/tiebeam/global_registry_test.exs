@@ -158,22 +158,15 @@ defmodule Tiebeam.GlobalRegistryTest do
   end
 
   for name <- [{@cluster, Mailer, 1}, {@cluster, :mailer, :idle}, {@cluster, "a", 1}, {Reg, 1}] do
-    test "the Horde-style name #{inspect(name)} logs one warning in Tiebeam.Registry" do
+    test "the Horde-style name #{inspect(name)} raises in Tiebeam.Registry" do
       start()
 
-      log = fn name ->
-        ExUnit.CaptureLog.capture_log(fn ->
-          Tiebeam.Table.if_running(:invalid, fn ->
-            Tiebeam.Registry.register_name(name, self())
-          end)
-        end)
-      end
-
       for name <- [{@cluster, :users, "ada"}, {@cluster, Reg, :a}, {@cluster, :users, :a, nil}],
-          do: refute(log.(name) =~ "ambiguous")
+          do: assert(Tiebeam.Registry.register_name(name, self()) == :yes)
 
-      assert log.(unquote(Macro.escape(name))) =~ "ambiguous :via name"
-      refute log.(unquote(Macro.escape(name))) =~ "ambiguous"
+      assert_raise ArgumentError, ~r/use (\{:via, )?Tiebeam.GlobalRegistry/, fn ->
+        Tiebeam.Registry.register_name(unquote(Macro.escape(name)), self())
+      end
     end
   end
 

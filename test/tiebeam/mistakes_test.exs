@@ -8,10 +8,9 @@ defmodule Tiebeam.MistakesTest do
 
   @cluster __MODULE__.Cluster
 
-  # The functions with two optional arguments, and their options. Any term is valid metadata, so
-  # the functions that take metadata can only warn.
+  # The functions with two optional arguments, and their options.
   @registration [scope: :strong, on_conflict: :exit, resolve: {Shop, :pick}]
-  @warning [
+  @with_metadata [
     {Registry, :register, @registration},
     {Registry, :register_async, @registration},
     {Registry, :register_with_retry, [timeout: 1, retry: nil] ++ @registration},
@@ -34,38 +33,40 @@ defmodule Tiebeam.MistakesTest do
             [{name, arity - 1}, {name, arity - 2}] -- module.__info__(:functions) == [],
             do: {module, name}
 
-      tested = for {module, name, _options} <- @warning ++ @raising, do: {module, name}
+      tested = for {module, name, _options} <- @with_metadata ++ @raising, do: {module, name}
       assert Enum.sort(found) == Enum.sort(tested)
     end
 
-    for {module, name, options} <- @warning, {key, _value} = option <- options do
-      test "get one warning: #{key} in #{name}" do
+    for {module, name, options} <- @with_metadata, {key, _value} = option <- options do
+      test "raise: #{key} in #{name}" do
         metadata = [{:password, "hunter2"}, unquote(option)]
-        call = &capture_log(fn -> apply(unquote(module), unquote(name), [@cluster | &1]) end)
+        call = &apply(unquote(module), unquote(name), [@cluster | &1])
 
-        refute call.(["a", self(), metadata, []]) =~ "metadata"
-        refute call.(["b", self(), [{:level, :info} | :improper]]) =~ "metadata"
-        log = call.(["c", self(), metadata])
-        assert log =~ "#{unquote(name)}/4 took the option :#{unquote(key)} for metadata"
-        refute log =~ "hunter2"
-        refute call.(["d", self(), metadata]) =~ "metadata"
+        call.(["a", self(), metadata, []])
+        call.(["b", self(), [{:level, :info} | :improper]])
+        error = assert_raise ArgumentError, fn -> call.(["c", self(), metadata]) end
+        assert error.message =~ "#{unquote(name)}/4 got the option :#{unquote(key)} in the place"
+        refute error.message =~ "hunter2"
+        assert {Registry.whereis(@cluster, "c"), Group.members(@cluster, "c")} == {nil, []}
       end
     end
 
-    test "get a warning in a :via name, and remain metadata" do
-      name = {:via, Registry, {@cluster, :default, "a", on_conflict: :standby}}
-      {{:ok, pid}, log} = with_log(fn -> Agent.start_link(fn -> nil end, name: name) end)
-      assert log =~ "took the option :on_conflict for metadata"
-      assert Registry.lookup(@cluster, "a") == {pid, [on_conflict: :standby]}
-    end
+    test "raise in a :via name" do
+      register = &Registry.register_name(&1, self())
 
-    test "get one warning in a :via name that was meant to be strong" do
-      register = &capture_log(fn -> assert Registry.register_name(&1, self()) == :yes end)
+      assert register.({@cluster, :default, "a", [scope: :strong], []}) == :yes
+      assert register.({@cluster, :default, "b", [{:scope, :admin} | :improper]}) == :yes
 
-      refute register.({@cluster, :default, "a", [scope: :strong], []}) =~ "metadata"
-      refute register.({@cluster, :default, "b", [{:scope, :admin} | :improper]}) =~ "metadata"
-      assert register.({@cluster, :default, "c", id: 1, scope: :strong}) =~ "is not strong"
-      refute register.({@cluster, :default, "d", scope: :strong}) =~ "metadata"
+      for {metadata, message} <- [
+            {[id: 1, scope: :strong], ~r/write {cluster, :strong, name}/},
+            {[on_conflict: :standby], ~r/got the option :on_conflict/}
+          ],
+          do:
+            assert_raise(ArgumentError, message, fn ->
+              register.({@cluster, :default, "c", metadata})
+            end)
+
+      assert Registry.whereis(@cluster, "c") == nil
     end
 
     test "raise where they are never valid" do

@@ -10,7 +10,7 @@ defmodule Tiebeam.Leadership.Driver do
   alias Tiebeam.Table.Counts
   alias Tiebeam.Leadership.{Leases, RemoteRequest, StaleNames, Store}
   alias Tiebeam.Leadership.{Subscribers, Watchdog, Watches}
-  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.{Key, UnsentEvents}
   alias Tiebeam.Server.Reporter
 
   # - `store` - the store process.
@@ -358,9 +358,17 @@ defmodule Tiebeam.Leadership.Driver do
   defp add_changes(state, changes), do: %{state | changed: Enum.reverse(changes, state.changed)}
 
   defp remove_claim(state, kind, name, token) do
-    case Table.Raft.take_claim(state.raft_table, {kind, Key.from_name(name)}, token) do
-      {pid, meta} -> changed(state, kind, name, {:unregistered, pid, meta})
-      nil -> state
+    case Table.Raft.claim_rows(state.raft_table, {kind, Key.from_name(name)}, token) do
+      [{_key, _token, pid, meta} | _] = rows ->
+        # A new core reports the current holders again, but no release.
+        if kind == :name and is_pid(pid),
+          do: UnsentEvents.put(state.members, {:unregistered, :strong, name, pid, :freed})
+
+        Enum.each(rows, &:ets.delete(state.raft_table, elem(&1, 0)))
+        changed(state, kind, name, {:unregistered, pid, meta})
+
+      [] ->
+        state
     end
   end
 

@@ -110,10 +110,10 @@ defmodule Tiebeam.Registry.Claim do
   @doc "Returns the conflict policy of a claimed name, in the form used by requests."
   @spec conflict_policy(row :: tuple, command :: tuple) :: Request.conflict_policy() | nil
   def conflict_policy(
-        {{scope, name}, _pid, _meta, _node},
+        row,
         {:claim, _scope, _name, _pid_bytes, _meta_bytes, on_conflict}
       ),
-      do: Request.conflict_policy(scope, name, on_conflict, nil)
+      do: Request.conflict_policy(row, on_conflict, nil)
 
   @spec new(cluster :: atom) :: struct
   def new(cluster) do

@@ -16,13 +16,13 @@ defmodule Tiebeam.Registry.Driver do
   #
   # | subject | files |
   # |---|---|
-  # | the API | `options`, `reason`, `via`, `using`, `backoff`, `hints`, `ambiguous_via`, `remote_request` |
+  # | the API | `options`, `reason`, `via`, `using`, `backoff`, `hints`, `ambiguity`, `remote_request` |
   # | writes | `eventual`, `request`, `name`, `claim`, `backpressure`, `scopes`, `key` |
   # | exits and departures | `holders`, `watcher`, `purge` |
   # | reads | `lookup` (one name), `selection` (a match specification), `scan` (all scopes), `worker_cache` |
   # | hiding exited processes | `listing` (local), `liveness` (remote) |
   # | conflicts | `policies`, `resolvers`, `loser`, `supervised_child` |
-  # | subscribers | `notifier`, `subscriptions`, `waiters` |
+  # | subscribers | `notifier`, `subscriptions`, `unsent_events`, `waiters` |
   # | strong names | `strong`, `guard` |
   # | behind `Tiebeam.GlobalRegistry` | `view`, `views`, `view_scan`, `index`, `offline`, `restore` |
   # | locks without voters | `mutex` |
@@ -71,6 +71,10 @@ defmodule Tiebeam.Registry.Driver do
 
   @children :tiebeam_children
 
+  # How long a new core has to learn the holders before it gets the standbys, in milliseconds. A
+  # standby would otherwise hold its name until then.
+  @standby_delay 1_000
+
   # Matches the process group of a ring, pool or singleton, and the name of a claim without
   # voters.
   defguardp is_placement_name(name)
@@ -81,7 +85,7 @@ defmodule Tiebeam.Registry.Driver do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
     :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
-    :code.ensure_modules_loaded([Listing, Policies, WorkerCache])
+    :code.ensure_modules_loaded([Listing, Policies, Tiebeam.Registry.UnsentEvents, WorkerCache])
 
     %__MODULE__{
       cluster: cluster,
@@ -100,8 +104,8 @@ defmodule Tiebeam.Registry.Driver do
   """
   def restart(%{cluster: cluster, groups: groups, members: members} = state) do
     WorkerCache.clear(cluster)
-    # A standby has no row, so it is not replayed.
-    Policies.clear_standbys(members)
+    Notifier.send_prepared(state.notifier)
+    state = members |> Policies.begin_replay() |> Enum.reduce(state, &keep_standby/2)
     claims = state.claims |> Claim.close() |> Claim.flush()
     rows = Scopes.select_all(cluster, [{{{:_, :_}, :_, :_, :_}, [], [:"$_"]}])
 
@@ -136,6 +140,14 @@ defmodule Tiebeam.Registry.Driver do
     |> write_counts()
   end
 
+  defp keep_standby({key, pid}, state) do
+    schedule_standby(key)
+    %{state | holders: Holders.add_local(state.holders, [pid])}
+  end
+
+  defp schedule_standby(key),
+    do: Process.send_after(self(), {:replay_standby, key}, @standby_delay)
+
   defp local?(pid, owner), do: owner == node() or node(pid) == node()
 
   defp recount(state, names) do
@@ -147,15 +159,11 @@ defmodule Tiebeam.Registry.Driver do
         do: (state -> count(state, scope, name, 1))
   end
 
-  defp discard({{scope, name} = key, pid, _owner}, state) do
-    Scopes.delete(state.cluster, key)
-    unregistered(state, scope, name, pid, :restarted)
-  end
+  defp discard({{scope, name}, pid, _owner}, state),
+    do: unregister(state, {:unregistered, scope, name, pid, :restarted})
 
   defp discard({{scope, group, pid}, pid, _owner}, state) do
-    :ets.delete(state.groups, {scope, Key.from_name(group), pid})
-    WorkerCache.invalidate(state.cluster, group)
-    publish(state, {:left, scope, group, pid, :restarted})
+    remove(state, {:left, scope, group, pid, :restarted})
   end
 
   # Subscribers already know the entry, but a crash may have interrupted its indexing.
@@ -212,12 +220,12 @@ defmodule Tiebeam.Registry.Driver do
 
     for {{kind, task}, rows} <- work,
         Table.Managers.eligible_peer?(state.cluster, kind, task),
-        {{scope, name} = key, pid, _, _} <- rows,
+        {{scope, name}, pid, _, _} <- rows,
         reduce: state do
       state ->
-        Scopes.delete(state.cluster, key)
+        state = unregister(state, {:unregistered, scope, name, pid, :left})
         notify(state, pid, {:lost, scope, name, nil})
-        unregistered(state, scope, name, pid, :left)
+        state
     end
   end
 
@@ -287,13 +295,20 @@ defmodule Tiebeam.Registry.Driver do
     Policies.delete(state.members, pid, key)
   end
 
+  def handle_accepted(state, request(command: {:update, _scope, _name, _meta}, entry: {key, _})) do
+    Enum.any?(Scopes.lookup(state.cluster, key), fn {_key, pid, meta, _owner} ->
+      Policies.update_meta(state.members, pid, key, meta)
+    end)
+  end
+
   def handle_accepted(_state, _request), do: true
 
   # Returns whether a process holds a name or stands by for it.
-  defp registered?(state, pid, key) do
-    match?([{_key, ^pid, _meta, _owner}], Scopes.lookup(state.cluster, key)) or
-      Policies.standby(state.members, key) == pid
-  end
+  defp registered?(state, pid, key),
+    do: holds?(state, pid, key) or Policies.standby(state.members, key) == pid
+
+  defp holds?(state, pid, key),
+    do: match?([{_key, ^pid, _meta, _owner}], Scopes.lookup(state.cluster, key))
 
   defp replay({lost, request(pid: pid, policy: policy, entry: row) = request}, state) do
     case add_holder(state, pid) do
@@ -357,16 +372,17 @@ defmodule Tiebeam.Registry.Driver do
       ) do
     with nil <- in_flight(state, entry, preceding),
          :ok <- check_expected(state, command, entry, preceding),
-         {:ok, state} <- add_holder(state, pid) do
-      request = name_standby(state, request)
+         {:ok, state} <- add_holder(state, pid),
+         request = name_standby(state, request),
+         :ask <- cancel_replay(state, request) do
       {:ask, {from, request}, Request.command(request), state}
     else
       {:claimed_by, caller} ->
         Claim.defer(state.claims, message, caller)
         {[], state}
 
-      error ->
-        Calls.send_reply(from, error)
+      reply ->
+        Calls.send_reply(from, reply)
         {[], state}
     end
   end
@@ -382,6 +398,27 @@ defmodule Tiebeam.Registry.Driver do
       do: Claim.drop(state.claims, elem(entry, 0))
 
     event(request, state, preceding)
+  end
+
+  def event({:replay_standby, {_scope, _name} = key}, state, preceding) do
+    with pid when pid != nil <- Policies.replaying_standby(state.members, key),
+         {:ok, request(entry: row) = request} <- Policies.standby_request(state.members, pid, key),
+         nil <- in_flight(state, row, preceding),
+         {:ok, state} <- add_holder(state, pid) do
+      {:ask, {:replay, :standby, row}, Request.command(request), state}
+    else
+      {:claimed_by, _caller} ->
+        schedule_standby(key)
+        {[], state}
+
+      nil ->
+        {[], state}
+
+      # The process has registered with another policy.
+      _error ->
+        Policies.delete_standby(state.members, Policies.standby(state.members, key), key)
+        {[], state}
+    end
   end
 
   def event({:exited, watcher, pids}, %{holders: %{watcher: watcher}} = state, _preceding),
@@ -447,6 +484,19 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp name_standby(_state, request), do: request
+
+  # The core does not know a standby that is still to be replayed.
+  defp cancel_replay(state, request(command: {:unregister, _, _, pid}, entry: {key}) = request)
+       when is_pid(pid) do
+    if Policies.replaying_standby(state.members, key) == pid and not holds?(state, pid, key) do
+      handle_accepted(state, request)
+      :ok
+    else
+      :ask
+    end
+  end
+
+  defp cancel_replay(_state, _request), do: :ask
 
   defp exited(pid, state) do
     Policies.delete_all(state.members, pid)
@@ -533,8 +583,9 @@ defmodule Tiebeam.Registry.Driver do
   defp apply_change({kind, entry}, state) when kind in [:registered, :updated] do
     case row(entry) do
       {{scope, name} = key, pid, meta, _node} = row ->
-        Scopes.insert(state.cluster, row)
         event = {kind, scope, name, pid, meta}
+        unless is_map_key(state.replaying, key), do: Notifier.prepare(state.notifier, event)
+        Scopes.insert(state.cluster, row)
 
         cond do
           is_map_key(state.replaying, key) -> confirm(state, key, event)
@@ -550,8 +601,10 @@ defmodule Tiebeam.Registry.Driver do
   defp apply_change({:replaced, entry, previous}, state) do
     with {{scope, name}, pid, meta, _node} = row <- row(entry),
          {:ok, previous} <- Codec.decode(previous) do
+      event = {:replaced, scope, name, pid, meta, previous}
+      Notifier.prepare(state.notifier, event)
       Scopes.insert(state.cluster, row)
-      state |> mark_placement(name) |> publish({:replaced, scope, name, pid, meta, previous})
+      state |> mark_placement(name) |> publish(event)
     else
       :error -> state
     end
@@ -560,11 +613,13 @@ defmodule Tiebeam.Registry.Driver do
   defp apply_change({kind, entry}, state) when kind in [:joined, :rejoined] do
     case row(entry) do
       {{scope, group}, pid, meta, node} ->
+        event = {kind, scope, group, pid, meta}
+        replaying? = is_map_key(state.replaying, {scope, group, pid})
+        unless replaying?, do: Notifier.prepare(state.notifier, event)
         :ets.insert(state.groups, {{scope, Key.from_name(group), pid}, meta, node})
         WorkerCache.invalidate(state.cluster, group)
-        event = {kind, scope, group, pid, meta}
 
-        if is_map_key(state.replaying, {scope, group, pid}),
+        if replaying?,
           do: confirm(state, {scope, group, pid}, event),
           else: state |> mark_placement(group) |> publish(event)
 
@@ -575,23 +630,24 @@ defmodule Tiebeam.Registry.Driver do
 
   defp apply_change({:unregistered, {scope, name}, pid, reason}, state) do
     with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
-      Scopes.delete(state.cluster, {scope, name})
-      unregistered(state, scope, name, pid, reason)
+      unregister(state, {:unregistered, scope, name, pid, reason})
     else
       :error -> state
     end
   end
 
-  defp apply_change({:transferred, {{scope, name}, _pid, _meta, _node} = row, pid, reason}, state) do
+  defp apply_change({:transferred, {{scope, name}, next, meta, _node} = row, pid, reason}, state) do
+    event = {:unregistered, scope, name, pid, reason}
+    Notifier.prepare(state.notifier, event)
+    Notifier.prepare(state.notifier, {:registered, scope, name, next, meta})
     Scopes.insert(state.cluster, row)
-    unregistered(state, scope, name, pid, reason)
+    delete_policy(state, event)
+    removed(event, state)
   end
 
   defp apply_change({:left, {scope, group}, pid, reason}, state) do
     with {:ok, group} <- Codec.decode(group), {:ok, pid} <- Codec.decode(pid) do
-      :ets.delete(state.groups, {scope, Key.from_name(group), pid})
-      WorkerCache.invalidate(state.cluster, group)
-      state |> mark_placement(group) |> publish({:left, scope, group, pid, reason})
+      remove(state, {:left, scope, group, pid, reason})
     else
       :error -> state
     end
@@ -602,14 +658,16 @@ defmodule Tiebeam.Registry.Driver do
     do: %{state | purges: state.purges ++ [Purge.new(state.cluster, node, reason)]}
 
   defp apply_change({:purged, node, _creation, reason, keys}, state) do
-    {purge, state} = Purge.delete(Purge.new(state.cluster, node, reason), keys, state, &purged/2)
+    {purge, state} =
+      Purge.reduce(Purge.new(state.cluster, node, reason), keys, state, &remove(&2, &1))
+
     report_purge(state, purge)
   end
 
   defp apply_change({:purge_batch, node, keys, last?}, state) do
     case Enum.split_while(state.purges, &(&1.node != node)) do
       {older, [purge | newer]} ->
-        {purge, state} = Purge.delete(purge, keys, state, &purged/2)
+        {purge, state} = Purge.reduce(purge, keys, state, &remove(&2, &1))
 
         if last?,
           do: report_purge(%{state | purges: older ++ newer}, purge),
@@ -621,14 +679,25 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  defp unregistered(state, scope, name, pid, reason) do
-    # A process that lost its name may stand by for it: see `perform/2`.
-    if reason != :lost, do: Policies.delete(state.members, pid, {scope, name})
-
+  defp unregister(state, event) do
+    state = remove(state, event)
+    delete_policy(state, event)
     state
-    |> count(scope, name, -1)
-    |> mark_placement(name)
-    |> publish({:unregistered, scope, name, pid, reason})
+  end
+
+  # A process that lost its name may stand by for it: see `perform/2`.
+  defp delete_policy(state, {:unregistered, scope, name, pid, reason}),
+    do: reason == :lost or Policies.delete(state.members, pid, {scope, name})
+
+  # Deletes the row of a name or membership, and sends its event.
+  defp remove(state, {change, scope, name, pid, _reason} = event) do
+    Notifier.prepare(state.notifier, event)
+
+    if change == :left,
+      do: :ets.delete(state.groups, {scope, Key.from_name(name), pid}),
+      else: Scopes.delete(state.cluster, {scope, name})
+
+    removed(event, state)
   end
 
   # Returns the row that the NIF has decoded, or decodes the entry here.
@@ -650,10 +719,10 @@ defmodule Tiebeam.Registry.Driver do
     state
   end
 
-  defp purged({:unregistered, scope, name, _pid, _reason} = event, state),
+  defp removed({:unregistered, scope, name, _pid, _reason} = event, state),
     do: state |> count(scope, name, -1) |> mark_placement(name) |> publish(event)
 
-  defp purged({:left, _scope, group, _pid, _reason} = event, state) do
+  defp removed({:left, _scope, group, _pid, _reason} = event, state) do
     WorkerCache.invalidate(state.cluster, group)
     state |> mark_placement(group) |> publish(event)
   end
@@ -673,7 +742,7 @@ defmodule Tiebeam.Registry.Driver do
         events
         |> Enum.concat()
         |> Enum.take(1)
-        |> Enum.reduce(%{state | purges: purges}, &purged/2)
+        |> Enum.reduce(%{state | purges: purges}, &removed/2)
 
       :error ->
         state
@@ -740,11 +809,14 @@ defmodule Tiebeam.Registry.Driver do
     with {:ok, name} <- Codec.decode(name),
          {:ok, pid} <- Codec.decode(pid),
          {:ok, winner} <- if(winner, do: Codec.decode(winner), else: {:ok, nil}) do
+      notified? = Policies.replaying_standby(state.members, {scope, name}) == pid
+
       # The process's exit may have been handled in this turn, and nothing would delete the row.
       if on_conflict == :standby and winner != nil and Listing.exists?(pid),
         do: Policies.put_standby(state.members, pid, {scope, name})
 
-      handle_lost(state, {scope, name, pid, on_conflict}, winner)
+      unless notified? and on_conflict == :standby,
+        do: handle_lost(state, {scope, name, pid, on_conflict}, winner)
     end
 
     state
@@ -753,10 +825,8 @@ defmodule Tiebeam.Registry.Driver do
   # A standby process has regained its name.
   def perform({:promoted, {scope, name}, pid}, state) do
     with {:ok, name} <- Codec.decode(name),
-         {:ok, pid} <- Codec.decode(pid) do
-      Policies.delete_standby(state.members, pid, {scope, name})
-      notify(state, pid, {:promoted, scope, name})
-    end
+         {:ok, pid} <- Codec.decode(pid),
+         do: promote(state, pid, {scope, name})
 
     state
   end
@@ -795,12 +865,28 @@ defmodule Tiebeam.Registry.Driver do
 
   @doc "Handles the core's reply to a registration replayed by `restart/1`."
   @spec handle_reply(struct, Calls.entry(), Native.reply()) :: :ok
+  def handle_reply(state, {:replay, :standby, {key, pid, _meta, _node}}, reply) do
+    cond do
+      Policies.replaying_standby(state.members, key) != pid or reply == :left -> :ok
+      holds?(state, pid, key) -> promote(state, pid, key)
+      # Another local process has taken the name meanwhile.
+      true -> schedule_standby(key)
+    end
+
+    :ok
+  end
+
   def handle_reply(state, {:replay, lost, row}, reply) when lost != nil and reply != :done do
     Claim.refuse(state.claims, row)
     handle_lost(state, lost, Calls.holder(reply))
   end
 
   def handle_reply(_state, {:replay, _lost, _row}, _reply), do: :ok
+
+  defp promote(state, pid, {scope, name} = key) do
+    notify(state, pid, {:promoted, scope, name})
+    Policies.delete_standby(state.members, pid, key)
+  end
 
   defp handle_lost(state, {scope, name, pid, on_conflict}, winner) do
     if not registered?(state, pid, {scope, name}),

@@ -7,49 +7,6 @@ defmodule Tiebeam.Registry.Hints do
   alias Tiebeam.Registry.Lookup
   alias Tiebeam.Table
 
-  @doc """
-  Warns if metadata has one of the `options` of `function`, whose caller has passed no options.
-  Only the key is logged, because metadata may hold secrets.
-  """
-  @spec check_metadata(Tiebeam.name(), term, options :: [atom], function :: String.t()) :: :ok
-  def check_metadata(cluster, [{key, _value} | rest], options, function) do
-    cond do
-      key not in options ->
-        check_metadata(cluster, rest, options, function)
-
-      first?(cluster, {:options_as_metadata, function}) ->
-        Logger.warning(
-          "#{inspect(cluster)}: #{function} took the option #{inspect(key)} for metadata, so " <>
-            "the option has no effect. Put the metadata, or nil, before the options. If you " <>
-            "mean metadata, put [] after it"
-        )
-
-      true ->
-        :ok
-    end
-  end
-
-  def check_metadata(_cluster, _metadata, _options, _function), do: :ok
-
-  @doc "Warns if a `:via` name has options in the place of its metadata."
-  @spec check_via(tuple) :: :ok
-  def check_via({cluster, scope, _name, metadata}) do
-    if scope != :strong and strong?(metadata) and first?(cluster, :scope_as_metadata) do
-      Logger.warning(
-        "#{inspect(cluster)}: a :via name took the option :scope for metadata, so the name " <>
-          "is not strong. Write {cluster, :strong, name}. If you mean metadata, put [] after it"
-      )
-    end
-
-    check_metadata(cluster, metadata, [:on_conflict, :resolve], "a :via name")
-  end
-
-  def check_via(_name), do: :ok
-
-  # Metadata may be an improper list.
-  defp strong?([{_key, _value} = pair | rest]), do: pair == {:scope, :strong} or strong?(rest)
-  defp strong?(_metadata), do: false
-
   @doc "Warns if a missing name is registered with an atom in place of a string, or the reverse."
   @spec check_similar(Tiebeam.name(), scope :: atom, name :: term) :: :ok
   def check_similar(cluster, scope, name) do

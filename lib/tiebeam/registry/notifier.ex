@@ -3,11 +3,12 @@ defmodule Tiebeam.Registry.Notifier do
   # The local consumers of registry events: subscribers, callers waiting for a name, service
   # watches, and the views behind `Tiebeam.GlobalRegistry`.
 
-  alias Tiebeam.Registry.{Lookup, Name, Subscriptions, Views, Waiters}
+  alias Tiebeam.Registry.{Lookup, Name, Subscriptions, UnsentEvents, Views, Waiters}
   alias Tiebeam.Services.Watches
+  alias Tiebeam.Table
 
   # `services` holds the service watches.
-  @enforce_keys [:cluster, :subscriptions, :waiters, :services, :views]
+  @enforce_keys [:cluster, :members, :subscriptions, :waiters, :services, :views]
   defstruct @enforce_keys
 
   @doc "Restores the subscribers of a crashed server. Pending `await` calls exited with it."
@@ -15,6 +16,7 @@ defmodule Tiebeam.Registry.Notifier do
   def new(cluster) do
     %__MODULE__{
       cluster: cluster,
+      members: Table.members_of(cluster),
       subscriptions: Subscriptions.new(cluster),
       waiters: Waiters.new(),
       services: Watches.new(cluster),
@@ -112,12 +114,27 @@ defmodule Tiebeam.Registry.Notifier do
       Subscriptions.subscribed?(notifier.subscriptions, scope, name)
   end
 
+  @doc "Announces an event for `notify/2`, before its row is written."
+  @spec prepare(struct, event :: tuple) :: boolean
+  def prepare(notifier, event),
+    do: notifier.subscriptions.used? and UnsentEvents.put(notifier.members, event)
+
+  @doc "Sends the events that a previous server has prepared, if it has written their rows."
+  @spec send_prepared(struct) :: :ok
+  def send_prepared(notifier),
+    do: UnsentEvents.flush(notifier.cluster, &Subscriptions.publish(notifier.subscriptions, &1))
+
   @doc "Dispatches a `Tiebeam.Registry.subscribe/2` event. Its rows are already written."
   @spec notify(struct, event :: tuple) :: struct
   def notify(notifier, event) do
     notifier = notify_watchers(notifier, event)
     Views.apply_event(notifier.views, event)
     Subscriptions.publish(notifier.subscriptions, event)
+
+    # The Raft driver records its events with or without subscribers.
+    if notifier.subscriptions.used? or elem(event, 1) == :strong,
+      do: UnsentEvents.delete(notifier.members, event)
+
     notifier
   end
 

@@ -6,8 +6,8 @@ defmodule Tiebeam.Registry.Policies do
   #
   # | row | meaning |
   # |---|---|
-  # | `{{:choice, pid, scope, key}, on_conflict, resolve}` | a policy |
-  # | `{{:standby, scope, key}, pid}` | this node's standby for a name |
+  # | `{{:choice, pid, scope, key}, on_conflict, resolve, meta}` | a policy; `meta` is for `:standby` |
+  # | `{{:standby, scope, key}, pid, replaying?}` | this node's standby for a name, and whether a new core has yet to accept it |
 
   alias Tiebeam.Registry
   alias Tiebeam.Registry.{Key, Request, Scopes}
@@ -17,7 +17,7 @@ defmodule Tiebeam.Registry.Policies do
   @spec get(table, pid, Scopes.key()) :: {Registry.on_conflict(), Registry.resolve()}
   def get(table, pid, name) do
     case :ets.lookup(table, key(pid, name)) do
-      [{_key, on_conflict, resolve}] -> {on_conflict, resolve}
+      [{_key, on_conflict, resolve, _meta}] -> {on_conflict, resolve}
       [] -> {:notify, nil}
     end
   end
@@ -25,14 +25,22 @@ defmodule Tiebeam.Registry.Policies do
   @doc "Returns the names in a scope for which a process has a policy."
   @spec names(table, pid, scope :: atom) :: [Registry.name()]
   def names(table, pid, scope) do
-    for [key] <- :ets.match(table, {{:choice, pid, scope, :"$1"}, :_, :_}), do: Key.to_name(key)
+    for [key] <- :ets.match(table, {{:choice, pid, scope, :"$1"}, :_, :_, :_}),
+        do: Key.to_name(key)
   end
 
   @spec put(table, pid, Request.conflict_policy() | nil) :: true
   def put(_table, _pid, nil), do: true
 
-  def put(table, pid, {scope, name, on_conflict, resolve}),
-    do: :ets.insert(table, {key(pid, {scope, name}), on_conflict, resolve})
+  def put(table, pid, {scope, name, on_conflict, resolve, meta}),
+    do: :ets.insert(table, {key(pid, {scope, name}), on_conflict, resolve, meta})
+
+  @doc "Records the new metadata of a holder, if it would stand by with it."
+  @spec update_meta(table, pid, Scopes.key(), Registry.metadata()) :: boolean
+  def update_meta(table, pid, name, meta) do
+    match?({:standby, _resolve}, get(table, pid, name)) and
+      :ets.update_element(table, key(pid, name), {4, meta})
+  end
 
   @spec delete(table, pid, Scopes.key()) :: true
   def delete(table, pid, name), do: :ets.delete(table, key(pid, name))
@@ -41,10 +49,10 @@ defmodule Tiebeam.Registry.Policies do
   @spec delete_all(table, pid) :: :ok
   def delete_all(table, pid) do
     table
-    |> :ets.match_object({{:choice, pid, :_, :_}, :_, :_})
-    |> Enum.each(fn {{:choice, _pid, scope, key} = choice, on_conflict, _resolve} ->
+    |> :ets.match_object({{:choice, pid, :_, :_}, :_, :_, :_})
+    |> Enum.each(fn {{:choice, _pid, scope, key} = choice, on_conflict, _resolve, _meta} ->
+      if on_conflict == :standby, do: delete_standby(table, pid, {scope, Key.to_name(key)})
       :ets.delete(table, choice)
-      if on_conflict == :standby, do: :ets.delete_object(table, {{:standby, scope, key}, pid})
     end)
   end
 
@@ -52,27 +60,48 @@ defmodule Tiebeam.Registry.Policies do
   @spec standby(table, Scopes.key()) :: pid | nil
   def standby(table, name) do
     case :ets.lookup(table, standby_key(name)) do
-      [{_key, pid}] -> pid
+      [{_key, pid, _replaying?}] -> pid
       [] -> nil
     end
   end
 
   @spec put_standby(table, pid, Scopes.key()) :: true
-  def put_standby(table, pid, name), do: :ets.insert(table, {standby_key(name), pid})
+  def put_standby(table, pid, name), do: :ets.insert(table, {standby_key(name), pid, false})
 
   @doc "Records that a process no longer stands by. Keeps its policy."
   @spec delete_standby(table, pid, Scopes.key()) :: true
-  def delete_standby(table, pid, name), do: :ets.delete_object(table, {standby_key(name), pid})
+  def delete_standby(table, pid, name),
+    do: standby(table, name) != pid or :ets.delete(table, standby_key(name))
 
-  @doc "Deletes all standbys with their policies."
-  @spec clear_standbys(table) :: :ok
-  def clear_standbys(table) do
-    table
-    |> :ets.match_object({{:standby, :_, :_}, :_})
-    |> Enum.each(fn {{:standby, scope, key} = standby, pid} ->
-      :ets.delete(table, {:choice, pid, scope, key})
-      :ets.delete(table, standby)
-    end)
+  @doc "Marks all standbys as unknown to the core, and returns them."
+  @spec begin_replay(table) :: [{Scopes.key(), pid}]
+  def begin_replay(table) do
+    for {{:standby, scope, key} = standby, pid, _replaying?} <-
+          :ets.match_object(table, {{:standby, :_, :_}, :_, :_}) do
+      :ets.update_element(table, standby, {3, true})
+      {{scope, Key.to_name(key)}, pid}
+    end
+  end
+
+  @doc "Returns the standby for a name, if the core has yet to accept it."
+  @spec replaying_standby(table, Scopes.key()) :: pid | nil
+  def replaying_standby(table, name) do
+    case :ets.lookup(table, standby_key(name)) do
+      [{_key, pid, true}] -> pid
+      _other -> nil
+    end
+  end
+
+  @doc "Returns the request that registers a standby again, unless it has another policy by now."
+  @spec standby_request(table, pid, Scopes.key()) :: {:ok, Request.t()} | :error
+  def standby_request(table, pid, {scope, name} = key) do
+    case :ets.lookup(table, key(pid, key)) do
+      [{_key, :standby, resolve, meta}] ->
+        Request.new(:register, scope, name, pid, meta, on_conflict: :standby, resolve: resolve)
+
+      _other ->
+        :error
+    end
   end
 
   defp key(pid, {scope, name}), do: {:choice, pid, scope, Key.from_name(name)}

@@ -1,6 +1,6 @@
 defmodule Tiebeam.Registry.Purge do
   @moduledoc false
-  # Deletes the rows of a node that is gone. The core lists their keys, which avoids a scan. It
+  # Finds the rows of a node that is gone. The core lists their keys, which avoids a scan. It
   # lists those of a large node in batches: all at once, they would delay probes and Raft messages
   # beyond the lease.
 
@@ -30,14 +30,14 @@ defmodule Tiebeam.Registry.Purge do
       started: System.monotonic_time()
     }
 
-  @doc "Deletes the node's rows among `keys`, and folds `fun` over the events for subscribers."
-  @spec delete(t, keys, acc, (event :: tuple, acc -> acc)) :: {t, acc} when acc: term
-  def delete(purge, keys, acc, _fun) when keys in [[], ""], do: {purge, acc}
+  @doc "Folds `fun` over the events for the node's rows among `keys`. It must delete each row."
+  @spec reduce(t, keys, acc, (event :: tuple, acc -> acc)) :: {t, acc} when acc: term
+  def reduce(purge, keys, acc, _fun) when keys in [[], ""], do: {purge, acc}
 
-  def delete(purge, keys, acc, fun) do
+  def reduce(purge, keys, acc, fun) do
     {key, rest} = pop(keys)
-    {events, purge} = take(purge, key, true)
-    delete(purge, rest, Enum.reduce(events, acc, fun), fun)
+    {events, purge} = find(purge, key)
+    reduce(purge, rest, Enum.reduce(events, acc, fun), fun)
   end
 
   defp pop([key | rest]), do: {key, rest}
@@ -64,7 +64,7 @@ defmodule Tiebeam.Registry.Purge do
   def overwrite(%{exempt: exempt} = purge, key) when is_map_key(exempt, key),
     do: {[], %{purge | exempt: Map.delete(exempt, key)}}
 
-  def overwrite(purge, key), do: take(purge, key, false)
+  def overwrite(purge, key), do: find(purge, key)
 
   @doc "Makes the next `overwrite/2` of a name ignore its row."
   @spec exempt(t, Scopes.key()) :: t
@@ -77,12 +77,11 @@ defmodule Tiebeam.Registry.Purge do
   end
 
   # A key that cannot be decoded has no row.
-  defp take(purge, nil, _delete?), do: {[], purge}
+  defp find(purge, nil), do: {[], purge}
 
-  defp take(%{node: node} = purge, {scope, name} = key, delete?) do
+  defp find(%{node: node} = purge, {scope, name} = key) do
     case Scopes.lookup(purge.cluster, key) do
       [{_key, pid, _meta, ^node}] ->
-        if delete?, do: Scopes.delete(purge.cluster, key)
         {[{:unregistered, scope, name, pid, purge.reason}], %{purge | names: purge.names + 1}}
 
       _other_owner ->
@@ -90,13 +89,11 @@ defmodule Tiebeam.Registry.Purge do
     end
   end
 
-  defp take(%{node: node} = purge, {scope, group, pid}, delete?) do
+  defp find(%{node: node} = purge, {scope, group, pid}) do
     groups = Table.groups_of(purge.cluster)
 
     case :ets.lookup(groups, {scope, Key.from_name(group), pid}) do
-      [{key, _meta, ^node}] ->
-        if delete?, do: :ets.delete(groups, key)
-
+      [{_key, _meta, ^node}] ->
         {[{:left, scope, group, pid, purge.reason}],
          %{purge | memberships: purge.memberships + 1}}
 

@@ -30,7 +30,8 @@ defmodule Tiebeam.Registry.Request do
           Native.row() | {Scopes.key()} | {Scopes.key(), {:ok, Registry.metadata()} | :any} | nil
 
   @type conflict_policy ::
-          {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
+          {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve(),
+           standby_metadata :: Registry.metadata()}
 
   # Builds a validated request.
   def new(command, scope, name, pid, meta \\ nil, options \\ [])
@@ -44,8 +45,8 @@ defmodule Tiebeam.Registry.Request do
          {:ok, meta_bytes} <- Name.encode_meta(meta) do
       command = {:register, scope, bytes, pid, meta_bytes, on_conflict, resolve != nil}
       name = Name.normalize(name)
-      policy = conflict_policy(scope, name, on_conflict, resolve)
       row = {{scope, name}, pid, meta, node()}
+      policy = conflict_policy(row, on_conflict, resolve)
       {:ok, request(command: command, pid: pid, policy: policy, entry: row)}
     end
   end
@@ -87,15 +88,13 @@ defmodule Tiebeam.Registry.Request do
     do: request(request, command: {:unregister, scope, name, pid})
 
   # Returns the conflict policy that the server stores for a name, or `nil` for the default.
-  @spec conflict_policy(
-          Registry.scope(),
-          Registry.name(),
-          Registry.on_conflict(),
-          Registry.resolve()
-        ) ::
+  # A standby has no row, so its policy includes its metadata.
+  @spec conflict_policy(Native.row(), Registry.on_conflict(), Registry.resolve()) ::
           conflict_policy | nil
-  def conflict_policy(_scope, _name, :notify, nil), do: nil
-  def conflict_policy(scope, name, on_conflict, resolve), do: {scope, name, on_conflict, resolve}
+  def conflict_policy(_row, :notify, nil), do: nil
+
+  def conflict_policy({{scope, name}, _pid, meta, _node}, on_conflict, resolve),
+    do: {scope, name, on_conflict, resolve, if(on_conflict == :standby, do: meta)}
 
   @doc """
   Submits a request about a name or group. Those of rings, pools and singletons are neither queued

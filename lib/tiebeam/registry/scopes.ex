@@ -76,7 +76,9 @@ defmodule Tiebeam.Registry.Scopes do
     with heir when is_pid(heir) <- :ets.info(cluster, :heir),
          do: :ets.setopts(table, {:heir, heir, nil})
 
-    :ets.give_away(table, :ets.info(cluster, :owner), nil)
+    with owner when owner != self() <- :ets.info(cluster, :owner),
+         do: :ets.give_away(table, owner, nil)
+
     :ets.insert(cluster, {:scope_tables, [table | tables]})
     table
   end

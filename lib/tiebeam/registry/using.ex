@@ -5,7 +5,7 @@ defmodule Tiebeam.Registry.Using do
   require Logger
 
   alias Tiebeam.{Leadership, Registry, Table}
-  alias Tiebeam.Registry.{AmbiguousVia, Options}
+  alias Tiebeam.Registry.{Ambiguity, Options}
 
   @doc "Returns the code that `use Tiebeam.Registry` injects for these options."
   def define(options) do
@@ -68,7 +68,7 @@ defmodule Tiebeam.Registry.Using do
 
   def start(cluster, options) do
     Table.process(cluster)
-    AmbiguousVia.declare(cluster, options[:scope])
+    Ambiguity.declare_scope(cluster, options[:scope])
 
     # An application may have voters only in production, and must also start without them.
     with :strong <- options[:scope],
@@ -83,7 +83,7 @@ defmodule Tiebeam.Registry.Using do
 
   def via(cluster, name, options) do
     case Keyword.pop!(options, :scope) do
-      {scope, []} -> {:via, Registry, {cluster, scope, name}}
+      {scope, []} -> {:via, Registry, {cluster, scope, name, nil}}
       {scope, options} -> {:via, Registry, {cluster, scope, name, nil, options}}
     end
   end

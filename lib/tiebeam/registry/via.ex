@@ -7,7 +7,7 @@ defmodule Tiebeam.Registry.Via do
   require Logger
 
   alias Tiebeam.{Registry, Table}
-  alias Tiebeam.Registry.{AmbiguousVia, Eventual, Hints, Liveness, Lookup, Options, Reason}
+  alias Tiebeam.Registry.{Ambiguity, Eventual, Liveness, Lookup, Options, Reason}
 
   # How long a start waits for the name of a holder that has exited or is unreachable, in
   # milliseconds. By then its node is normally declared down, and its Raft session has expired.
@@ -24,12 +24,11 @@ defmodule Tiebeam.Registry.Via do
 
   @spec register_name(Registry.via(), pid) :: :yes | :no
   def register_name(name, pid) do
-    AmbiguousVia.check!(name)
-    Hints.check_via(name)
+    Ambiguity.check_via!(name)
 
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
-    options = Options.conflict(cluster, options, if(scope == :strong, do: :notify, else: :exit))
+    options = Options.conflict(cluster, options, :exit)
 
     case register({cluster, scope, name}, pid, metadata, options) do
       :ok -> :yes
@@ -119,7 +118,7 @@ defmodule Tiebeam.Registry.Via do
 
   defp find(via) do
     {cluster, scope, name, _metadata, _options} = via(via)
-    unless is_atom(scope), do: AmbiguousVia.check!(via)
+    unless is_atom(scope), do: Ambiguity.check_via!(via)
     {cluster, Lookup.find(cluster, scope, name)}
   end
 

@@ -13,11 +13,11 @@ defmodule Tiebeam.Server.Calls do
   # - `{from, request}`: a caller that changes a name or group, with its
   #   `Tiebeam.Registry.Request`
   # - `{:replay, lost, row}`: a registration replayed from a previous core; `lost` is the name
-  #   that the process loses if the core rejects it
+  #   that the process loses if the core rejects it, or `:standby`
   @type entry ::
           {GenServer.from() | nil, Native.command()}
           | {GenServer.from(), Request.t()}
-          | {:replay, lost :: tuple | nil, row :: tuple | nil}
+          | {:replay, lost :: tuple | :standby | nil, row :: tuple | nil}
 
   @enforce_keys [:pending]
   defstruct @enforce_keys ++ [next: 0]

@@ -22,9 +22,20 @@ defmodule Tiebeam.Server.HeldEvents do
     %__MODULE__{table: table, count: :ets.select_count(table, spec(true))}
   end
 
+  @doc "Adds events for the next server to send."
+  @spec hold(Tiebeam.name(), [Event.t()]) :: true
+  def hold(cluster, events) do
+    held = new(cluster)
+
+    rows =
+      for {event, index} <- Enum.with_index(events, held.count), do: {{:held_event, index}, event}
+
+    :ets.insert(held.table, rows)
+  end
+
   @doc "Adds an event. Returns the events to send now."
   @spec add(t, Event.t()) :: {[Event.t()], t}
-  def add(%{count: @max_held} = held, event) do
+  def add(held, event) when held.count >= @max_held do
     {events, held} = take(held)
     {events ++ [event], held}
   end

@@ -11,7 +11,7 @@ defmodule Tiebeam.Table.Owner do
   alias Tiebeam.{Options, Table}
   alias Tiebeam.Registry.Offline
   alias Tiebeam.Leadership.{Store, Watchdog}
-  alias Tiebeam.Server.{Core, Publisher, Reporter}
+  alias Tiebeam.Server.{Carryover, Core, Publisher, Reporter}
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
   @shutdown_timeout 25_000
@@ -38,12 +38,21 @@ defmodule Tiebeam.Table.Owner do
     Process.flag(:trap_exit, true)
     if inherited == [], do: create(options, reporter)
     for table <- owned_tables(), do: :ets.setopts(table, {:heir, supervisor, nil})
-    {:ok, options.name}
+    {:ok, %{name: options.name, ancestors: ancestors()}}
+  end
+
+  # The processes above the cluster's supervisor. The registered ones are listed by name.
+  defp ancestors do
+    for process <- tl(Process.get(:"$ancestors")),
+        pid = GenServer.whereis(process),
+        node(pid) == node(),
+        do: pid
   end
 
   defp create(options, reporter) do
     await_previous_owner(options.name)
     Table.new(options.name, options.process)
+    Carryover.restore(options.name)
     Table.Config.put_metadata(options.name, options.metadata)
 
     Table.Config.put_options(
@@ -65,10 +74,10 @@ defmodule Tiebeam.Table.Owner do
 
   # The server transfers the table of each new scope.
   @impl true
-  def handle_info(_message, name), do: {:noreply, name}
+  def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
-  def terminate(reason, name)
+  def terminate(reason, %{name: name} = state)
       when reason in [:shutdown, :killed] or elem(reason, 0) == :shutdown do
     with server when is_pid(server) <- Table.Config.server(name), do: await_exit(server)
     await_exit(Watchdog.process(name))
@@ -76,12 +85,13 @@ defmodule Tiebeam.Table.Owner do
     # A server that crashed has left its core for a successor.
     with %Core{} = core <- Core.latest(name), do: Core.stop(core)
     Offline.detach_all(name)
+    Carryover.save(name, state.ancestors)
     # The store exits after the server, which may still have data to persist.
     await_exit(Store.process(name))
     for table <- owned_tables(), do: :ets.setopts(table, {:heir, :none})
   end
 
-  def terminate(_crash, _name), do: :ok
+  def terminate(_crash, _state), do: :ok
 
   # Waits for the table owner of a previous cluster with this name, whose supervisor was killed
   # and whose server is about to exit.

@@ -112,7 +112,7 @@ defmodule Tiebeam.Table.Raft do
 
   @doc """
   Hides a lost claim from lookups, although the server may be stalled, or may be writing the next
-  holder's row. The server later notifies the subscribers, after `take_claim/3`.
+  holder's row. The server later notifies the subscribers, when it deletes that row.
   """
   @spec unlist_claim(:ets.table(), key :: {atom, term}, token :: pos_integer) :: term
   def unlist_claim(table, key, token) do
@@ -126,17 +126,12 @@ defmodule Tiebeam.Table.Raft do
     end
   end
 
-  @doc "Removes the claim with this token, listed or not. Returns its holder, or `nil`."
-  @spec take_claim(:ets.table(), key :: {atom, term}, token :: pos_integer) ::
-          {pid | nil, meta :: term} | nil
-  def take_claim(table, key, token) do
+  @doc "Returns the row of the claim with this token, listed or not."
+  @spec claim_rows(:ets.table(), key :: {atom, term}, token :: pos_integer) :: [tuple]
+  def claim_rows(table, key, token) do
     for key <- [key, {:unlisted, key}],
-        {_key, ^token, pid, meta} <- :ets.lookup(table, key),
-        reduce: nil do
-      _holder ->
-        :ets.delete(table, key)
-        {pid, meta}
-    end
+        {_key, ^token, _pid, _meta} = row <- :ets.lookup(table, key),
+        do: row
   end
 
   @doc "Returns whether this node should leave its work to others, because its log is behind."

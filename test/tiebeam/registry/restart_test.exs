@@ -107,7 +107,7 @@ defmodule Tiebeam.Registry.RestartTest do
       eventually(fn -> length(Group.members(@cluster, :topic, scope: Topics)) == 2 end)
       for registry <- [Names, Topics], do: :sys.get_state(registry)
       assert GlobalRegistry.lookup(Topics, :topic) == topic
-      assert Registry.whereis(@cluster, :plain) == nil
+      assert Registry.whereis(@cluster, :plain) == self()
       :ok = GlobalRegistry.unregister(Names, :offline)
       assert {GlobalRegistry.count(Names), GenServer.whereis(@name)} == {1, worker}
     end
