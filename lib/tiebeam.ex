@@ -44,19 +44,22 @@ defmodule Tiebeam do
 
   ## When the cluster starts again
 
-  This node's names, groups, services, subscriptions and watches live as long as the cluster's
-  child in the supervision tree. If that child restarts, after repeated crashes or on request,
-  they are lost and their processes are not notified. Processes that register or subscribe at
-  startup should therefore follow the cluster in a `:rest_for_one` supervisor, so that they
-  restart with it and register and subscribe again.
+  The cluster's child in the supervision tree may restart, after repeated crashes or on request.
+  Calls raise while it is stopped. Processes that are still alive afterwards have their names,
+  groups, services, standbys, subscriptions and service watches again. Subscribers see the other
+  members and their entries go and return. A name that another node has taken meanwhile is lost, as
+  in a [conflict](Tiebeam.Registry.html#module-conflicts). Rings, pools, singletons and dynamic
+  supervisors rejoin by themselves.
 
-      children = [{Tiebeam, name: MyApp.Cluster}, MyApp.Cart]
+  Locks, strong names and key watches end with the cluster, and their processes are notified or
+  stopped. Let a process that takes them only at startup follow the cluster in a `:rest_for_one`
+  supervisor:
+
+      children = [{Tiebeam, name: MyApp.Cluster}, MyApp.ConfigWatcher]
       Supervisor.start_link(children, strategy: :rest_for_one)
 
-  `Supervisor.restart_child/2` restarts only one child, so restart the others after it. Rings,
-  pools, singletons, dynamic supervisors and the entries of a `Tiebeam.GlobalRegistry` re-register
-  automatically, under any strategy. A process in another tree can monitor the cluster with
-  `Process.monitor(MyApp.Cluster)` and reinitialize when it is back.
+  Outside an application, nothing is kept once all processes above the cluster have exited. Each
+  test that starts a cluster therefore gets an empty one.
 
   ## Failure detection
 
@@ -377,8 +380,7 @@ defmodule Tiebeam do
   @doc """
   Subscribes the caller, which then receives a `t:Tiebeam.Event.message/0` for every change.
 
-  Subscribing is idempotent. The subscription ends when the process exits or [the cluster stops on
-  this node](#module-when-the-cluster-starts-again).
+  Subscribing is idempotent. The subscription ends when the process exits.
 
       iex> Tiebeam.subscribe(MyApp.Cluster)
       :ok

@@ -150,8 +150,7 @@ defmodule Tiebeam.Services do
 
   @doc """
   Returns the services that match a [filter](#module-filters), and subscribes the caller to
-  changes until it exits or [the cluster stops on this
-  node](Tiebeam.html#module-when-the-cluster-starts-again):
+  changes until it exits:
 
       {:tiebeam, cluster, {:service, watch, :up, service}}
       {:tiebeam, cluster, {:service, watch, :changed, service}}
