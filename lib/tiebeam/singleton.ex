@@ -6,6 +6,7 @@ defmodule Tiebeam.Singleton do
         {Tiebeam,
          name: MyApp.Cluster,
          expect: 1..3,
+         data_dir: "/var/lib/my_app",
          discovery: [{Tiebeam.Discovery.DNS, query: "my-app.internal"}]},
         {Tiebeam.Singleton, cluster: MyApp.Cluster, name: "db", child: {MyApp.Db, []}}
       ]
