@@ -4,7 +4,7 @@ defmodule Integration.DownNodesTest do
   use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, DeployedApplication, HostEpmd, Net, Platform, RustMember}
-  alias Tiebeam.{KV, Registry}
+  alias Tiebeam.{KV, Leader, Registry}
   alias Tiebeam.Table.Status
 
   @moduletag :extended
@@ -39,6 +39,18 @@ defmodule Integration.DownNodesTest do
 
     Platform.answer(platform, pod, [pod])
     eventually(fn -> Platform.call(pod, :singleton?, []) end)
+  end
+
+  test "the command that the status names ends a first start's wait", context do
+    %{platform: platform, down: down} = context
+    listed = [address(1), address(2) | down]
+    [first, second] = pods = for n <- 1..2, do: Platform.boot(platform, n, listed: listed)
+    command = "Tiebeam.Leader.force_new_cluster(cluster, i_know: true)"
+    eventually(fn -> reason(second) =~ command and reason(second) =~ "127.0.9.201" end)
+
+    assert Beam.on(second, Leader, :force_new_cluster, [MyApp.Cluster, [i_know: true]]) == :ok
+    Platform.await_ready(pods)
+    assert {:ok, _revision} = Beam.on(first, KV, :put, [MyApp.Cluster, "key", 1])
   end
 
   test "down_node_timeout ends a boot that waits for a strong name", context do

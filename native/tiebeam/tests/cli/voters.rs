@@ -1,6 +1,24 @@
 //! Voter administration in a cluster of CLI nodes.
 
-use super::{Host, assert_fails, await_leader, stdout, succeeds};
+use super::{Directory, Host, assert_fails, await_leader, stdout, succeeds};
+
+#[test]
+fn extended_operator_ends_the_wait_for_a_seed_that_never_starts() {
+    let (host, directory) = (Host::new(), Directory::new());
+    let [a, b, gone] = ["a@127.0.0.1", "b@127.0.0.1", "gone@127.0.0.1"];
+    let _nodes = [a, b].map(|name| {
+        let data = directory.0.join(name);
+        let mut args = vec!["--expect", "1..3", "--data-dir", data.to_str().unwrap()];
+        args.extend(["--join", a, "--join", gone]);
+        host.node(name, &args)
+    });
+    let put = host.tiebeam(&["kv", a, "put", "k", "v", "--cookie", "secret"]);
+    assert_fails(&put, &[a]);
+
+    succeeds(&host, &["voters", b, "--force-new-cluster"]);
+    await_leader(&host, a, None);
+    succeeds(&host, &["kv", a, "put", "k", "v"]);
+}
 
 #[test]
 fn operator_changes_voters_and_recovers_quorum() {

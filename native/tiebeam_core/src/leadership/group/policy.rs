@@ -27,10 +27,10 @@ pub struct Policy {
     /// Whether this node stays a learner.
     pub declines_vote: bool,
     /// Maximum wait for discovery, a discovered node or a seed node before this one bootstraps.
-    /// By default there is none with a range; otherwise only discovered nodes are awaited for more
-    /// than 30 seconds. Without voters, it limits the wait before this node accepts traffic.
+    /// By default there is none with disks or a range; otherwise only discovered nodes are awaited
+    /// for more than 30 seconds. Without voters, it limits the wait before this node takes traffic.
     pub bootstrap_timeout: Option<Duration>,
-    /// With a range, the maximum wait for a node that is down or has not started Tiebeam. Unlike
+    /// The maximum wait for a node that is down or has not started Tiebeam. Unlike
     /// `bootstrap_timeout`, it ends no wait for discovery, or for a node that cannot be reached.
     #[doc(hidden)]
     pub down_node_timeout: Option<Duration>,

@@ -4,7 +4,9 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::super::life_cycle::Departure;
+use super::super::message::{Activity, Details, Message};
 use super::net::{Net, Recorded, get, named_voters, node, put, text};
+use super::stray::{announce, send, stray};
 use crate::leadership::group::{Answer, Command, Condition, Missing, Read, Report, Voters};
 use crate::notice::Notice;
 use crate::time::Duration;
@@ -309,4 +311,28 @@ fn initial_voter_returns_from_another_group_as_a_new_member() {
     });
     assert_eq!(groups(&net).len(), 1);
     assert_ne!(net.group(voter).cx.member, first_id);
+}
+
+#[test]
+fn forced_start_is_refused_beside_a_node_that_may_have_data() {
+    let mut yielded = Details {
+        activity: Activity::Yielded,
+        ..Details::default()
+    };
+    yielded.rank.has_keys = true;
+    for (details, text) in [(Some(yielded), "has data"), (None, "too old")] {
+        let mut net = Net::new(1);
+        net.start('a', Voters::Expect(3));
+        match details {
+            Some(details) => announce(&mut net, 'x', 'a', stray(7, details)),
+            None => send(&mut net, 'x', 'a', Message::ShortAnnounce),
+        }
+        let reply = net.call('a', Command::ForceNewGroup);
+        let is_refused = matches!(&reply, Answer::Refused(reason) if reason.contains(text));
+        assert!(is_refused && groups(&net).is_empty(), "{reply:?}");
+
+        net.with_group('a', |group, now| group.down(now, &node('x')));
+        super::net::done(net.call('a', Command::ForceNewGroup));
+        super::net::done(net.call('a', put("k", "v")));
+    }
 }
