@@ -15,17 +15,33 @@ defmodule Support.Parity do
   # Together with the profile `:wan`, long enough that a loaded machine causes no failover.
   @session_seconds 10
 
-  def start_caller do
+  @doc "Starts the caller. With `:default`, it has the default timing in place of the patient one."
+  def start_caller(timing \\ :patient) do
     caller = Test.start_node(prefix: "caller")
-    Test.start_child(caller, cluster(caller))
+    Test.start_child(caller, cluster(caller, timing))
     caller
   end
 
-  @doc "Starts a node that offers these features. Does not wait until it has joined."
-  def start_callee(caller, :beam, features),
-    do: Test.start_node(children: [cluster(caller) | Callee.children(features)])
+  @doc """
+  Starts a node that offers these features. Does not wait until it has joined. The options are
+  `:timing`, as for the caller, and `:cut_off`, a node that it cannot dial.
+  """
+  def start_callee(caller, kind, features, options \\ [])
 
-  def start_callee(caller, :rust, features) do
+  def start_callee(caller, :beam, features, options) do
+    children = [cluster(caller, options[:timing]) | Callee.children(features)]
+
+    if cut_off = options[:cut_off] do
+      callee = Test.start_node()
+      Test.partition(callee, cut_off)
+      Enum.each(children, &Test.start_child(callee, &1))
+      callee
+    else
+      Test.start_node(children: children)
+    end
+  end
+
+  def start_callee(caller, :rust, features, options) do
     node = Support.Net.name("rust")
 
     env = %{
@@ -34,10 +50,12 @@ defmodule Support.Parity do
       "TIEBEAM_NAME" => "#{node}",
       "TIEBEAM_COOKIE" => "#{caller.cookie}",
       "TIEBEAM_JOIN" => "#{caller.node}",
-      "TIEBEAM_VOTERS" => "#{caller.node}",
-      "TIEBEAM_PROFILE" => "wan",
-      "TIEBEAM_SESSION_TTL" => "#{@session_seconds}"
+      "TIEBEAM_VOTERS" => "#{caller.node}"
     }
+
+    patient = %{"TIEBEAM_PROFILE" => "wan", "TIEBEAM_SESSION_TTL" => "#{@session_seconds}"}
+    env = if options[:timing] == :default, do: env, else: Map.merge(env, patient)
+    env = Map.merge(env, silent_address(options[:cut_off]))
 
     command = {program(), Enum.map(features, &to_string/1), label: "#{node}", env: env}
     process = ExUnit.Callbacks.start_supervised!({OsProcess, command})
@@ -45,8 +63,19 @@ defmodule Support.Parity do
     %{node: node, kind: :rust, process: process}
   end
 
-  defp cluster(%{node: voter}) do
-    timing = [profile: :wan, session_ttl: @session_seconds * 1_000]
+  defp silent_address(nil), do: %{}
+
+  # The socket lasts as long as the test, and accepts nothing.
+  defp silent_address(%{node: node}) do
+    {:ok, socket} = :gen_tcp.listen(0, ip: {127, 0, 0, 1})
+    {:ok, port} = :inet.port(socket)
+    %{"TIEBEAM_ADDRESS" => "#{node}=127.0.0.1:#{port}"}
+  end
+
+  defp cluster(%{node: voter}, timing) do
+    timing =
+      if timing != :default, do: [profile: :wan, session_ttl: @session_seconds * 1_000], else: []
+
     {Tiebeam, [name: Parity, join: [voter], voters: [voter]] ++ timing}
   end
 

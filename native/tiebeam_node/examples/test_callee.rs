@@ -1,6 +1,8 @@
 //! The Rust callee of `test/parity`. `Support.Parity.Callee` is the same application in Elixir, and
 //! documents the requests. The arguments name the features to offer.
 
+#[path = "support/exclusive.rs"]
+mod exclusive;
 #[path = "support/sharing.rs"]
 mod sharing;
 
@@ -178,6 +180,7 @@ fn offer(feature: &str, app: &Application) -> Result<Option<ChildSpec>, Box<dyn 
             let machine = cluster.machine(feature).snapshot_every(SNAPSHOT_EVERY);
             machine.process(feature).start(Items::default)?;
         }
+        "exclusive" => return Ok(Some(exclusive::start(app)?)),
         "sharing" => {}
         _ => return Err(format!("unknown feature: {feature}").into()),
     }

@@ -143,6 +143,7 @@ defmodule Support.Parity.Callee do
     match?({:ok, _pid}, DynamicSupervisor.start_child(__MODULE__.Sessions, child))
   end
 
+  defp child(:exclusive, _options), do: Support.Parity.Exclusive
   defp child(:sharing, _options), do: Support.Parity.Sharing
   defp child(:name, _options), do: {Server, name: "name"}
   defp child(:group, _options), do: {Server, group: "group"}
