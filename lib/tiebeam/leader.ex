@@ -100,9 +100,8 @@ defmodule Tiebeam.Leader do
   lost, and the Raft group bootstraps again. Set `:data_dir` to a path to survive that.
   [Deploying](deploying.md#what-a-cluster-survives) compares the setups.
 
-  With a range in `:expect`, or a witness, the new group's tokens
-  [start from the clock](raft.md#sessions-and-fencing-tokens), and so keep rising. With other
-  settings they start from 1 again.
+  The new group's tokens [start from the clock](raft.md#sessions-and-fencing-tokens), and so keep
+  rising.
 
   ## Replacing the only node
 
@@ -121,7 +120,7 @@ defmodule Tiebeam.Leader do
   | `:leader` | `{:ok, node, term}`, `:none` |
   | `:step_down`, `{:step_down, node}` | `{:ok, term}`, `{:error, reason}` |
   | `:voters` | `{:ok, members}`, `{:error, reason}`; see `members/2` |
-  | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster` | `{:ok, entry}`, `{:error, reason}`; see the corresponding functions |
+  | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster`, `:advance_tokens` | `{:ok, entry}`, `{:error, reason}`; see the corresponding functions |
   | `{:subscribe_leader, pid}`, `{:unsubscribe_leader, pid}` | `:ok`, `{:error, reason}`; see `subscribe/1` |
   | `{:kv, :put, key, value}` | `{:ok, revision}`, `{:error, reason}` |
   | `{:kv, :get, key}` | `{:ok, value, revision}`, `:not_found`, `{:error, reason}` |
@@ -407,16 +406,19 @@ defmodule Tiebeam.Leader do
   `i_know: true`. With `node: peer`, that BEAM or Rust member bootstraps the group from its own
   data instead. The result is `{:error, :unknown}` if the peer does not reply.
 
-  Writes that had not reached this node are lost, even if they were acknowledged. If the lost
-  voters are in fact alive, the result is a split brain: two Raft groups with two leaders, which
-  reject each other. Run this on one node only, and only when the other voters cannot return. To
-  choose among several nodes, call `Tiebeam.Status.print/1` and pick the one whose `LOG` is
-  highest. Exclude any node that was partitioned or down before the others were lost, because the
-  tail of its log was never committed.
+  Returns `{:error, {:refused, reason}}` while the node or a peer hears a leader, and if a
+  connected peer's log is later or unknown. The reason names that peer: force the group there, or
+  stop it. `Tiebeam.Status.print/1` gives the command for the node with the latest log.
+
+  Writes that only the lost nodes had are lost, even if they were acknowledged. If those nodes are
+  merely cut off, the result is a split brain: two Raft groups with two leaders.
 
   The other nodes join the new group automatically, except those that see a quorum of the old
   group, and voters that restarted with their old data and have seen no leader since. Add voters
   again afterwards. With `:expect`, that happens automatically.
+
+  On a node that still waits to bootstrap, this [ends the wait](bootstrap_waits.md#ending-the-wait)
+  and starts an empty Raft group, unless a connected node has data.
   """
   @spec force_new_cluster(Tiebeam.name(), keyword) ::
           :ok | {:error, {:refused, String.t()} | error}
@@ -442,6 +444,16 @@ defmodule Tiebeam.Leader do
   catch
     :exit, _reason -> {:error, :unknown}
   end
+
+  @doc """
+  Raises all further fencing tokens above this node's clock, and so above those of a stray node
+  that ran its own Raft group.
+
+  Locks are lost, and singletons, rings and pools restart. Strong names and running children keep
+  their tokens until they restart. Takes the option `:timeout`.
+  """
+  @spec advance_tokens(Tiebeam.name(), keyword) :: :ok | {:error, error}
+  def advance_tokens(cluster, options \\ []), do: submit_ok(cluster, :advance_tokens, options)
 
   defp submit_ok(cluster, command, options) do
     with {:ok, _entry} <- submit(cluster, command, options), do: :ok

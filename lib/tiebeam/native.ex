@@ -145,6 +145,8 @@ defmodule Tiebeam.Native do
           | {:step_down, node | nil}
           | {:add_voter | :remove_voter, node}
           | :force_new_group
+          | :latest_log
+          | :advance_tokens
           | {:with, command :: tuple, write_options}
 
   @typedoc "See `RequestOptions` in the core."

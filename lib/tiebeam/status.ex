@@ -18,7 +18,7 @@ defmodule Tiebeam.Status do
       bin/my_app rpc 'Tiebeam.Status.print(MyApp.Cluster)'
 
   After a loss of the quorum, it also asks the peers for their log indexes, and prints the command
-  that forces a new Raft group on the node with the highest.
+  that forces a new Raft group on the node with the latest log.
 
   The format is for people, and may change. Scans the names, groups and locks. Raises
   `ArgumentError` if the cluster is not running on this node.

@@ -50,6 +50,9 @@ defmodule Tiebeam.Leadership.RemoteRequest do
   defp handler(:force_new_cluster, cluster),
     do: fn -> Leadership.submit(cluster, :force_new_group, @timeout) end
 
+  defp handler(:advance_tokens, cluster),
+    do: fn -> Leadership.submit(cluster, :advance_tokens, @timeout) end
+
   defp handler(request, cluster) when request in [:step_down, {:step_down, nil}],
     do: fn -> Leadership.submit(cluster, {:step_down, nil}, @timeout) end
 

@@ -3,14 +3,14 @@ defmodule Tiebeam.Status.Recovery do
   # Finds the most recent copy of the Raft log after a loss of the quorum. It may be on a Rust
   # node, where an operator can run no command.
 
-  alias Tiebeam.{Leader, Table}
+  alias Tiebeam.{Leader, Leadership, Table}
 
   # How long the status waits for the peers, in milliseconds.
   @timeout 2_000
 
   @doc """
   Returns the known log indexes by node. Without a quorum, also returns the code that forces a new
-  Raft group on the node with the highest.
+  Raft group on the node with the latest log.
   """
   @spec read(Tiebeam.name()) :: {%{node => integer | nil}, command :: String.t() | nil}
   def read(cluster) do
@@ -20,8 +20,7 @@ defmodule Tiebeam.Status.Recovery do
            else: (_error -> %{})
 
     if quorum_lost?(Table.Status.get(cluster).observation) do
-      log = Map.merge(local, peer_indexes(cluster))
-      {log, command(cluster, log)}
+      {Map.merge(local, peer_indexes(cluster)), command(cluster)}
     else
       {local, nil}
     end
@@ -45,11 +44,13 @@ defmodule Tiebeam.Status.Recovery do
         do: {node, index}
   end
 
-  defp command(cluster, log) do
-    copies = for {node, index} <- log, is_integer(index) and index > 0, do: {index, node}
+  defp command(cluster) do
+    case Leadership.request(cluster, :latest_log, @timeout) do
+      {:members, [%{node: node}]} ->
+        "Tiebeam.Leader.force_new_cluster(#{inspect(cluster)}, node: #{inspect(node)}, i_know: true)"
 
-    with {_index, node} <- Enum.max(copies, fn -> nil end) do
-      "Tiebeam.Leader.force_new_cluster(#{inspect(cluster)}, node: #{inspect(node)}, i_know: true)"
+      _unknown ->
+        nil
     end
   end
 end

@@ -372,13 +372,17 @@ pub(crate) struct VotersArguments {
     #[arg(long, value_name = "NAME@HOST", conflicts_with = "force_new_cluster")]
     pub(crate) remove: Option<String>,
     /// Bootstrap a new Raft group from the target member's data, with that member as the only
-    /// voter. Writes that it has not received are lost. Use only after permanently losing more than
-    /// half of the voters.
+    /// voter. Use only after permanently losing more than half of the voters. Refused while a
+    /// leader is heard, or if a connected node has a later log.
     ///
     /// On a node that still waits to bootstrap, this ends the wait and starts an empty Raft group,
     /// unless a connected node has data.
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
+    /// Raise all further fencing tokens above the clock, and so above those of a stray node. Locks
+    /// are lost, and singletons restart.
+    #[arg(long, conflicts_with_all = ["add", "remove", "force_new_cluster"])]
+    pub(crate) advance_tokens: bool,
     /// Print a JSON array of the nodes, or an object after a change.
     #[arg(long)]
     pub(crate) json: bool,

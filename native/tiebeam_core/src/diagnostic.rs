@@ -93,9 +93,9 @@ pub enum Diagnostic {
     /// This node's Raft group has met another, and has stopped its work.
     #[non_exhaustive]
     GroupYielded {
-        /// The nodes of the other group.
+        /// The nodes of the other group. Empty after a restart.
         nodes: Vec<NodeName>,
-        /// Whether this node holds keys of the application, and therefore does not join them.
+        /// Whether this node holds keys or stored children, and therefore does not join them.
         has_keys: bool,
     },
     /// These nodes are in another Raft group, and neither that nor this node's has yielded.
@@ -423,23 +423,22 @@ impl fmt::Display for Diagnostic {
                  bootstraps another group",
             ),
             Self::GroupYielded { nodes, has_keys } => {
-                write!(
-                    f,
-                    "this node's Raft group has yielded to the separate group of {}, and has \
-                     stopped its singletons and children. ",
-                    Awaited(nodes, false)
-                )?;
+                f.write_str("this node's Raft group has yielded to ")?;
+                match nodes.is_empty() {
+                    true => f.write_str("another group before this node restarted")?,
+                    false => write!(f, "the separate group of {}", Awaited(nodes, false))?,
+                }
+                f.write_str(", and has stopped its singletons and children. ")?;
                 match has_keys {
                     false => f.write_str(
-                        "It holds no keys of its own, so this node joins that group without its \
-                         children",
+                        "It holds no keys or stored children, so this node joins that group",
                     ),
                     true => write!(
                         f,
-                        "It holds keys, which this node keeps: first {EXPORT_ADVICE}. If the wrong \
-                         group has yielded, stop the nodes of the other group, and restart those \
-                         of this group with their data directories. Otherwise restart this node \
-                         with an empty data directory"
+                        "It holds keys or stored children, which this node keeps: first \
+                         {EXPORT_ADVICE}. If the wrong group has yielded, stop the nodes of the \
+                         other group, and force a new group on this node. Otherwise restart this \
+                         node with an empty data directory"
                     ),
                 }
             }

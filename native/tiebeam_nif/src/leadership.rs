@@ -26,7 +26,7 @@ mod atoms {
         lan, fast, wan, memory,
         // Commands.
         put, delete, get, list, watch, unwatch, acquire, renew, release, update, holder, members, step_down,
-        add_voter, remove_voter, force_new_group,
+        add_voter, remove_voter, force_new_group, latest_log, advance_tokens,
         anything, revision, value, linear, local, at_least,
         lock, singleton, name, with, fence, retention, bulk_prefix, session, reacquire, restore,
         // Replies.
@@ -194,6 +194,12 @@ fn command(term: Term<'_>) -> NifResult<Command> {
     }
     if atoms::force_new_group() == term {
         return Ok(Command::ForceNewGroup);
+    }
+    if atoms::latest_log() == term {
+        return Ok(Command::LatestLog);
+    }
+    if atoms::advance_tokens() == term {
+        return Ok(Command::AdvanceTokens);
     }
     let parts = get_tuple(term)?;
     let (tag, parts) = parts.split_first().ok_or(Error::BadArg)?;
@@ -377,6 +383,7 @@ pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'
         }
         Answer::NoMember(node) => (atoms::no_member(), node_atom(env, node)?).encode(env),
         Answer::Refused(reason) => (atoms::refused(), reason).encode(env),
+        Answer::Unsafe(reason) => (atoms::refused(), reason).encode(env),
         Answer::Stopped => atoms::stopped().encode(env),
     };
     Ok((atoms::leadership(), reply).encode(env))

@@ -37,7 +37,7 @@
 //! | `:leader` | `{:ok, node, term}`, or `:none` |
 //! | `:step_down`, `{:step_down, node}` | `{:ok, term}` once another node leads; `{:error, reason}` |
 //! | `:voters` | `{:ok, [%{node: node, voter: true, heard: true, matched: 12, member: 7}]}`; `heard` and `matched` are `nil` unless the leader replies, but each node knows its own `matched` |
-//! | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster` | `{:ok, entry}`; `{:error, reason}` |
+//! | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster`, `:advance_tokens` | `{:ok, entry}`; `{:error, reason}` |
 //! | `{:subscribe_leader, pid}` | as for `:subscribe`; then `{:tiebeam, cluster, {:leader, node, term}}` immediately and after each change, where `node` is `nil` if there is no leader |
 //! | `{:unsubscribe_leader, pid}` | `:ok` |
 //! | `{:kv, :put, key, value}`, `{:kv, :delete, key}` | `{:ok, revision}` when the change is acknowledged; `{:error, reason}` |

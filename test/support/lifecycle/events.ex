@@ -93,13 +93,15 @@ defmodule Support.Lifecycle.Events do
     voters = await_voters(cluster, 3)
     {behind, majority} = Enum.split_with(cluster.members, &(&1.kind == kind))
     assert {[_, _] = lost, [_ | _] = ahead} = Enum.split_with(majority, &(&1.node in voters))
-    survivor = Enum.find(behind, &(&1.node in voters))
+    survivors = Enum.sort_by(behind, &(&1.node not in voters))
 
     Member.partition(behind, majority)
     undone = %{cluster | members: majority, writer: other(kind)} |> claim() |> write()
     cluster = Enum.reduce(lost, cluster, &kill(&2, &1))
     if leases == :expired, do: Process.sleep(cluster.options[:session_ttl])
-    call!(survivor, :force_new_cluster)
+    # The voter refuses if a learner has received a later entry.
+    forces? = &match?({:ok, _term}, call(&1, :force_new_cluster))
+    await(fn -> assert Enum.any?(survivors, forces?) end)
     Member.connect(cluster.members)
     await_keys(cluster, cluster.members)
 

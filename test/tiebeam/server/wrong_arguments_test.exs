@@ -84,7 +84,7 @@ defmodule Tiebeam.Server.WrongArgumentsTest do
        [leader?: [c], leader: [c], term: [c], await: [c, t], subscribe: [c], unsubscribe: [c]] ++
          [with_leadership: [c, fun], step_down: [c, node(), t], members: [c, t]] ++
          [add_voter: [c, node(), t], remove_voter: [c, node(), t]] ++
-         [force_new_cluster: [c, [i_know: true] ++ t]]},
+         [force_new_cluster: [c, [i_know: true] ++ t], advance_tokens: [c, t]]},
       {KV,
        [put: [c, "k", 1, [on_follower: :error] ++ t], cas: [c, "k", 1, 2, t]] ++
          [delete: [c, "k", [expect: 1] ++ t], get: [c, "k", read], list: [c, "k", read]] ++

@@ -32,6 +32,7 @@ pub(crate) async fn run(arguments: VotersArguments) -> Result<(), Failure> {
         add,
         remove,
         force_new_cluster,
+        advance_tokens,
         json,
     } = arguments;
     let (request, done) = match (add, remove) {
@@ -46,6 +47,10 @@ pub(crate) async fn run(arguments: VotersArguments) -> Result<(), Failure> {
                 member.node
             );
             (Term::atom("force_new_cluster"), done)
+        }
+        _ if advance_tokens => {
+            let done = "all further tokens are above the clock".to_owned();
+            (Term::atom("advance_tokens"), done)
         }
         _ => (Term::atom("voters"), String::new()),
     };

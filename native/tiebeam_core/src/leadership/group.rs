@@ -27,7 +27,7 @@
 //! | finding a group | `config`, `policy`, `announcement`, `too_old`, `identity`, `bootstrap`, `orphan` |
 //! | joining it | `member`, `voters`, `phase`, `readiness`, `traffic` |
 //! | watching it | `quorum`, `capacity`, `last_reported` |
-//! | replacing it | `merge`, `witness`, `history`, `tokens`, `position` |
+//! | replacing it | `merge`, `yielded`, `recovery`, `witness`, `history`, `tokens`, `position` |
 //! | leaving it | `graceful_leave` |
 //!
 //! # Sessions
@@ -86,6 +86,7 @@ mod policy;
 mod position;
 mod quorum;
 mod readiness;
+mod recovery;
 mod report;
 mod roster;
 mod snapshots;
@@ -99,6 +100,7 @@ mod voters;
 mod watchdog;
 mod witness;
 mod writes;
+mod yielded;
 
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
@@ -127,6 +129,7 @@ use member::MemberStep;
 use message::{AdminRequest, Message, Tokens};
 use peers::{Peer, Peers};
 use position::LogIndex;
+use recovery::Recovery;
 use snapshots::Logged;
 use state::State;
 use voters::VoterManager;
@@ -180,6 +183,8 @@ enum Timer {
     Leave,
     /// Check whether this node is ready.
     Settle,
+    /// Repeat or time out an operator's recovery command.
+    Recovery,
     /// Apply the rules of the witness.
     Witness,
 }
@@ -193,6 +198,7 @@ pub struct Group {
     cx: Context,
     client: Client,
     voters: VoterManager,
+    recovery: Recovery,
     /// True until the first call supplies the time.
     fresh: bool,
     capacity: CapacityMonitor,
@@ -269,6 +275,7 @@ impl Group {
             cx,
             client: Client::new(timing.session),
             voters,
+            recovery: Recovery::default(),
             fresh: true,
             capacity: CapacityMonitor::default(),
         })
@@ -443,6 +450,11 @@ impl Group {
             Command::AddVoter(node) => admin(cx, me, AdminRequest::AddVoter(node)),
             Command::RemoveVoter(node) => admin(cx, me, AdminRequest::RemoveVoter(node)),
             Command::ForceNewGroup => self.force(call, until),
+            Command::LatestLog => {
+                let latest = me.map_or_else(Vec::new, |me| me.latest_log_holder(cx));
+                cx.reply(call, Answer::Members(latest));
+            }
+            Command::AdvanceTokens => self.start_advance(call, until),
             command => self.client.submit_write(cx, call, until, command, options),
         }
         self.settle();
@@ -455,12 +467,7 @@ impl Group {
         if let State::Outside(outside) = &mut self.state {
             return bootstrap::force_start(&mut self.cx, outside, may_vote, call, until);
         }
-        let State::Member(me) = &self.state else {
-            return self.cx.reply(call, Answer::NoLeader);
-        };
-        if let Some(departure) = me.force(&mut self.cx, call) {
-            self.leave_group(departure);
-        }
+        self.start_force(call, until);
     }
 
     /// Handles the exit of a local process: releases its claims and cancels its requests.
@@ -486,7 +493,7 @@ impl Group {
                     }
                 }
                 (Purpose::Engine(token), State::Member(me)) => me.engine.persisted(now, token),
-                (Purpose::Engine(_), _) => {}
+                (Purpose::Engine(_) | Purpose::Yield, _) => {}
             }
         }
         if let Some(recovered) = self.cx.disk.written(self.cx.writes.is_pending()) {
@@ -549,6 +556,7 @@ impl Group {
             (Timer::Yield(name), _) => client.time_out_yield(cx, name),
             (Timer::YieldBackoff(_), _) => {}
             (Timer::Grace, _) => client.tick_grace(cx),
+            (Timer::Recovery, _) => self.repeat_recovery(),
             (Timer::Witness, _) => self.tick_witness(),
             (Timer::Leave, _) => self.as_member(|step| step.continue_leave()),
             (Timer::Tick, Some(me)) => me.tick(cx),
@@ -802,6 +810,7 @@ impl Group {
             }
             if let Some(stored) = bootstrap::resume(&self.cx, &mut self.state) {
                 self.enter_group(stored);
+                self.resume_yield();
             }
             self.advance_bootstrap();
             self.state.announce_to_all(&mut self.cx);
@@ -889,6 +898,7 @@ impl Group {
     fn settle(&mut self) {
         if let Some(stored) = bootstrap::resume(&self.cx, &mut self.state) {
             self.enter_group(stored);
+            self.resume_yield();
             self.state.announce_to_all(&mut self.cx);
         }
         match &self.state {
@@ -904,6 +914,7 @@ impl Group {
                 self.cx.report_lease(None);
             }
         }
+        self.continue_recovery();
         self.report_readiness();
         self.report_condition();
         let is_current = self.state.member().is_some_and(|me| me.is_settled);

@@ -172,6 +172,7 @@ pub(super) fn granted(reply: tiebeam_core::Answer) -> Result<Answer, LeadershipE
         Answer::Full(limit) => LeadershipError::Full(limit),
         Answer::NoMember(node) => LeadershipError::NoMember(node),
         Answer::Refused(reason) => LeadershipError::Refused(reason),
+        Answer::Unsafe(reason) => LeadershipError::Unsafe(reason),
         Answer::Stopped => LeadershipError::Stopped,
     })
 }
@@ -269,6 +270,9 @@ pub enum LeadershipError {
     Node(tiebeam_core::NodeNameError),
     /// The request was rejected, such as a membership change or a TTL out of range.
     Refused(&'static str),
+    /// [`Leader::force_new_cluster`] could lose data or split the cluster, for this reason. Nothing
+    /// was done.
+    Unsafe(String),
     /// This node's Raft replica stopped after a disk failure or another fatal error. See the log
     /// for the cause.
     Stopped,
@@ -314,6 +318,7 @@ impl LeadershipError {
             Self::Busy { .. } => Term::atom("busy"),
             Self::Full(_) => Term::atom("full"),
             Self::NoMember(node) => pair("no_member", node_term(Some(node))),
+            Self::Unsafe(reason) => pair("refused", Term::from(reason.clone())),
             Self::Stopped => Term::atom("stopped"),
             Self::NoProcess => Term::atom("noproc"),
             Self::AlreadyStarted { pid } => pair("already_started", Term::from(pid)),
@@ -383,6 +388,7 @@ impl fmt::Display for LeadershipError {
             ),
             Self::Node(error) => error.fmt(f),
             Self::Refused(reason) => f.write_str(reason),
+            Self::Unsafe(reason) => f.write_str(reason),
             Self::Stopped => {
                 f.write_str("this node no longer participates in the Raft group; see its log")
             }

@@ -636,17 +636,23 @@ async fn sole_voter_resumes_under_another_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_rise_across_bootstraps_with_a_range() {
+async fn tokens_rise_across_bootstraps_and_advances() {
     let mut highest = 0;
-    for name in NAMES {
+    for (name, has_range) in NAMES.into_iter().zip([true, false, false]) {
         let node = start(name).await;
-        let config = ClusterConfig::lan().expect_range(1..=3).in_memory();
+        let config = match has_range {
+            true => ClusterConfig::lan().expect_range(1..=3),
+            false => ClusterConfig::lan().expect(1),
+        }
+        .in_memory();
         let cluster = node.cluster(config).await.unwrap();
         let revision = put(&cluster, "k", 1).await;
         assert!((highest + 1..1 << 53).contains(&revision), "{revision}");
-        cluster.leader().force_new_cluster().await.unwrap();
+        let refused = cluster.leader().force_new_cluster().await;
+        assert!(matches!(refused, Err(LeadershipError::Unsafe(_))));
+        cluster.leader().advance_tokens().await.unwrap();
         highest = put(&cluster, "k", 2).await;
-        assert!(highest > revision);
+        assert!(highest > revision + 1_000);
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         eventually("the clock passes the tokens", async || {
             now().as_micros() > highest.into()

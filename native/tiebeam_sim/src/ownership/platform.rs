@@ -10,8 +10,8 @@ use super::check::Tolerance;
 use super::plan::{MAX_HOSTS, Plan, pick};
 use super::scenario::MAX_FAILOVER;
 use super::{Rule, Violation, World};
-use crate::Fault;
 use crate::platform::witness::Mode;
+use crate::{Fault, node as name};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PlatformScenario {
@@ -151,7 +151,8 @@ impl World {
         Ok(())
     }
 
-    /// Once no node leads, the operator picks the longest log, or any after the leases have ended.
+    /// Once no node leads, the operator picks the latest log, or any after the leases have ended.
+    /// That is refused beside a later one, so such a node is cut off meanwhile.
     fn force_new_group(&mut self) -> Result<(), Violation> {
         self.eventually(|world| match world.leads(world.leader()) {
             true => Err("a minority has a leader".to_owned()),
@@ -167,6 +168,17 @@ impl World {
             node = pick(&mut self.random, &survivors);
         }
         let last = self.nodes[node].last_entry();
+        let is_behind = |other: &usize| self.nodes[*other].last_entry() > last;
+        let is_cut_off = survivors.iter().any(is_behind);
+        if is_cut_off {
+            self.apply(Fault::Split(vec![name(node)]));
+        }
+        let running = self.running_nodes();
+        for other in (0..self.plan.hosts).filter(|other| *other != node) {
+            if is_cut_off || !running.contains(&other) {
+                self.apply(Fault::Disconnect(name(node), name(other)));
+            }
+        }
         if self.nodes.iter().any(|other| other.last_entry() > last) {
             self.counters.count("forced groups that lack entries");
             self.excuse_store();
@@ -180,6 +192,10 @@ impl World {
             Request { command, timeout },
             RequestOptions::default(),
         );
+        if is_cut_off {
+            self.wait(100, 100)?;
+            self.apply(Fault::HealAll);
+        }
         Ok(())
     }
 

@@ -77,13 +77,20 @@ impl World {
         Ok(stray)
     }
 
-    /// Ends the split, and expects `straggler` to join the group of `working`, which stays ready.
-    fn await_straggler(&mut self, straggler: Id, working: Id) -> Outcome {
+    /// Ends the split, and expects the group of `working` to stay ready. `straggler` joins it, unless
+    /// it `keeps_children`: it then stays in its own group, and names the remedy.
+    fn await_straggler(&mut self, straggler: Id, working: Id, keeps_children: bool) -> Outcome {
         self.network.is_split = false;
         let is_unready = |world: &Self| !world.nodes[working].is_ready();
         let was_unready = self.until(Duration::from_secs(60), is_unready)?;
         self.require(Rule::Checks, !was_unready, "the working group is unready")?;
         let node = &self.nodes[straggler];
+        if keeps_children {
+            let status = (node.core.as_ref()).and_then(|core| core.view().unavailable_reason());
+            let is_kept = node.group != self.nodes[working].group
+                && status.is_some_and(|status| status.contains("export"));
+            return self.require(Rule::Durability, is_kept, "a straggler drops its children");
+        }
         let has_joined = node.group == self.nodes[working].group && node.is_ready();
         self.require(Rule::Availability, has_joined, "a straggler stays behind")
     }
@@ -96,7 +103,7 @@ impl World {
         let working = self.start_second_group(false)?;
         voters[1..].iter().for_each(|&id| self.crash(id));
         self.pass(Duration::from_secs(15))?;
-        self.await_straggler(diskless, working)?;
+        self.await_straggler(diskless, working, false)?;
         let returned = self.restart(voters[1]);
         self.nodes[returned].stores_children = true;
         self.expect(Rule::Durability, 60, "the children prevail", |world| {
@@ -110,7 +117,7 @@ impl World {
         voters[1..].iter().for_each(|&id| self.crash(id));
         self.pass(Duration::from_secs(200))?;
         self.forget_children(voters[0]);
-        self.await_straggler(voters[0], working)
+        self.await_straggler(voters[0], working, true)
     }
 
     /// The voters meet a younger group with keys while their pods are being deleted.

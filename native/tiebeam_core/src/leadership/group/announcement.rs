@@ -146,7 +146,7 @@ impl State {
             }
             Self::Yielded(yielded) => {
                 (details.activity, details.rank) = (Activity::Yielded, yielded.rank);
-                details.branch = yielded.branch;
+                (details.branch, details.last_entry) = (yielded.branch, yielded.log.last_entry);
             }
             Self::SigningOff(sign_off) => details.resigning = sign_off.has_resigned,
             _ => {}

@@ -25,10 +25,11 @@ pub(super) use agreement::{
     advance, agree, check, missing, on_existing_group, on_prepare, on_promise,
     on_promised_elsewhere, on_withdraw, persist_entry, proposal, saved,
 };
+pub(super) use force::LogEnd;
 pub(super) use forced_start::force_start;
 pub(crate) use hold::{Announced, Evidence, Hold, Patience};
 pub(super) use hold::{announced, hold_until_review, patience};
-pub(super) use succession::succeeds;
+pub(super) use succession::{revives, succeeds};
 
 /// A node that is in no Raft group.
 #[derive(Debug)]

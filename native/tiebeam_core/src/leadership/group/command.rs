@@ -1,5 +1,6 @@
 //! Requests from local processes to the Raft group, and their replies.
 
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -145,10 +146,16 @@ pub enum Command {
     /// Bootstraps a new Raft group from this node's state, with this node as the only voter, to
     /// recover from permanent quorum loss. Replies with the term in [`Answer::Done`].
     ///
-    /// Entries that this node never received are lost. Tokens and revisions resume far above any
-    /// issued before. If the other nodes turn out to be alive, there are two Raft groups that
-    /// reject each other: restart those nodes with empty disks to make them join.
+    /// Replies with [`Answer::Unsafe`] while a leader is heard, or if a connected peer may have a
+    /// later log. Entries that only other nodes have are lost. Tokens and revisions resume far
+    /// above any issued before.
     ForceNewGroup,
+    /// Finds the connected member with the latest log, on which a new Raft group can be forced.
+    /// Replies with [`Answer::Members`], which is empty if that member is unknown.
+    LatestLog,
+    /// Raises all further tokens above the clock, and so above those of any earlier Raft group.
+    /// Locks are lost, and singletons restart. Replies with the revision in [`Answer::Done`].
+    AdvanceTokens,
 }
 
 /// Consistency level of a read.
@@ -227,6 +234,9 @@ pub enum Answer {
     NoMember(NodeName),
     /// The membership change was rejected. Nothing changed.
     Refused(&'static str),
+    /// Forcing a new Raft group could lose data or split the cluster, for this reason. Nothing
+    /// changed.
+    Unsafe(String),
     /// This node no longer participates in the Raft group.
     Stopped,
 }
@@ -299,6 +309,7 @@ impl fmt::Display for Answer {
             Self::Full(limit) => write!(f, "Raft group capacity exceeded: the limit is {limit}"),
             Self::NoMember(node) => write!(f, "{node} is not a member of the Raft group"),
             Self::Refused(reason) => f.write_str(reason),
+            Self::Unsafe(reason) => f.write_str(reason),
             Self::Stopped => f.write_str("this node no longer participates in the Raft group"),
         }
     }

@@ -30,6 +30,7 @@ impl MemberStep<'_> {
         me.is_catching_up = me.is_catching_up && !me.has_applied_commits(cx);
         let report = cx.last_reported.leader(Led { term, leader });
         cx.ready.reports.extend(report);
+        me.announce_lost_quorum(cx);
         self.continue_leave()
     }
 

@@ -9,11 +9,11 @@ use super::bootstrap::{self, Bootstrapped, Origin, Outside, Stage};
 use super::command::Answer;
 use super::config::{Founding, Stored, Timing};
 use super::member::{Member, MemberStep};
-use super::merge::Yielded;
 use super::report::{Report, Stopped};
 use super::state::State;
 use super::voters::VoterManager;
 use super::witness::SignOff;
+use super::yielded::Yielded;
 use super::{Group, Timer};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::MemberId;
@@ -100,6 +100,7 @@ impl Group {
                     is_catching_up: !is_initial_voter,
                     is_settled: false,
                     had_leader: false,
+                    lacks_quorum: false,
                     full: None,
                     leader_since: Instant::ZERO,
                     clock: Default::default(),
@@ -196,6 +197,7 @@ impl Group {
     pub(super) fn abandon_all(&mut self) {
         self.client.fail_all(&mut self.cx);
         self.voters.fail_all(&mut self.cx);
+        self.recovery.fail_all(&mut self.cx);
         self.client.lose_all(&mut self.cx);
     }
 }

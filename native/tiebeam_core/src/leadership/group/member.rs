@@ -34,6 +34,8 @@ pub(super) struct Member {
     pub(super) is_settled: bool,
     /// Whether the engine has ever known a leader.
     pub(super) had_leader: bool,
+    /// Whether it had neither a leader nor a connected quorum at the end of the last event.
+    pub(super) lacks_quorum: bool,
     /// The member limit, if the Raft group is too full to admit this node.
     pub(super) full: Option<usize>,
     /// When this node last became leader. Downtime before that is unknown.

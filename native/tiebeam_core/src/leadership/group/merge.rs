@@ -17,23 +17,19 @@
 //! address, so the discovery of the other side must then list this group too.
 //! Groups that both keep working need an operator, so their nodes report themselves unhealthy.
 //!
-//! A node whose group has yielded joins the other, unless it holds keys of the application. It then
-//! keeps them until it is restarted, and does nothing else. External resources may have seen the
-//! tokens of either group, so the prevailing one advances its own beyond them.
+//! `yielded` describes what the nodes of the losing group do.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use super::bootstrap::{self, succeeds};
-use super::config::Founding;
-use super::life_cycle::{Departure, Flow};
+use super::bootstrap::succeeds;
+use super::life_cycle::Flow;
 use super::member::Member;
 use super::message::{Activity, Details, Rank, Tokens};
 use super::peers::Peer;
 use super::position::Revision;
-use super::state::State;
-use super::{Context, Group, history};
+use super::{Context, Group};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::backup::{is_application_key, is_child_key};
@@ -85,19 +81,6 @@ pub(super) struct Conflict {
     /// The highest tokens that peers have announced for the groups that they left. An operator may
     /// reset those nodes before this group has advanced its own.
     pub(super) former_tokens: Tokens,
-}
-
-/// A node whose Raft group has yielded.
-#[derive(Debug)]
-pub(super) struct Yielded {
-    /// The bootstrap record of that group.
-    pub(super) record: Founding,
-    /// The nodes to which it has yielded.
-    pub(super) to: Vec<NodeName>,
-    /// Its last rank. If that has keys, this node keeps them.
-    pub(super) rank: Rank,
-    /// The term of its branch, if it has lost a fork and not to another group.
-    pub(super) branch: Option<RaftTerm>,
 }
 
 impl Conflict {
@@ -177,15 +160,6 @@ impl Conflict {
     }
 }
 
-impl Yielded {
-    pub(super) fn diagnostic(&self) -> Diagnostic {
-        Diagnostic::GroupYielded {
-            nodes: self.to.clone(),
-            has_keys: self.rank.has_keys,
-        }
-    }
-}
-
 impl Group {
     /// See [`Observation::is_split`](crate::health::Observation::is_split).
     pub(crate) fn is_split(&self) -> bool {
@@ -198,37 +172,6 @@ impl Group {
         let working =
             foreign_peers(&self.cx).filter(move |(_, peer)| is_working(peer) && !is_ignored);
         working.map(|(node, _)| node)
-    }
-
-    /// Whether a connected node keeps the keys of a group that has yielded.
-    pub(crate) fn awaits_reset(&self, node: &NodeName) -> bool {
-        let details = self.cx.peers.get_announced(node).and_then(Peer::details);
-        details.is_some_and(|it| it.activity == Activity::Yielded && it.rank.has_keys)
-    }
-
-    pub(super) fn join_prevailing_group(&mut self) {
-        let cx = &self.cx;
-        let State::Yielded(yielded) = &self.state else {
-            return;
-        };
-        if yielded.rank.has_keys && !cx.mutations.contains(Mutation::YieldDropsKeys)
-            || cx.mutations.contains(Mutation::NeverYields)
-        {
-            return;
-        }
-        // If the other group has gone, the rest of this node's own may still be working.
-        let own = cx.peers.announcements().filter(|(_, peer)| {
-            !cx.peers.any_foreign() && peer.group() == Some(yielded.record.group)
-        });
-        let record = rivals(cx, yielded.record.group)
-            .chain(own)
-            .filter(|(_, peer)| is_working(peer))
-            .find_map(|(_, peer)| peer.record().cloned());
-        if let Some(record) = record {
-            history::clear_replica(&mut self.cx, &mut self.client);
-            bootstrap::start_over(&mut self.cx);
-            self.join(record);
-        }
     }
 }
 
@@ -272,7 +215,8 @@ impl Member {
         if witnessed.map_or_else(|| self.must_yield(cx), |yields| yields && !may_follow) {
             let working = rivals(cx, group).filter(|(_, peer)| peer.carries_group());
             let to = working.map(|(node, _)| node.clone()).collect();
-            return self.yield_group(cx, to, rank, None);
+            let has_keys = rank.has_keys || self.keeps_children(cx);
+            return self.yield_group(cx, to, Rank { has_keys, ..rank }, None);
         }
         let is_stranded = (self.conflict.leaderless_since)
             .is_some_and(|since| cx.now.since(since) >= LEADERLESS_TIMEOUT);
@@ -287,6 +231,21 @@ impl Member {
         Flow::Continue(())
     }
 
+    /// Whether this node must keep its stored children when it yields, because they may be missing
+    /// elsewhere.
+    fn keeps_children(&self, cx: &Context) -> bool {
+        let is_on_disk = |(_, peer): (&NodeName, &Peer)| {
+            peer.carries(Some(self.group())) && peer.details().is_some_and(|it| it.durable)
+        };
+        let is_spare_copy = !cx.maintenance.durable && cx.peers.announcements().any(is_on_disk);
+        // A forced group has taken over the children of its predecessor, and a node that has left
+        // its group has only a stale copy.
+        self.conflict.has_children
+            && !is_spare_copy
+            && !sees_successor(cx, self.group())
+            && self.configuration().contains(cx.member)
+    }
+
     /// Explains why this node stays out of the working Raft group beside it, if it does.
     pub(super) fn stranded(&self, cx: &Context) -> Option<Diagnostic> {
         if !self.conflict.is_stranded {
@@ -295,25 +254,6 @@ impl Member {
         let working = rivals(cx, self.group()).filter(|(_, peer)| is_working(peer));
         let nodes: Vec<NodeName> = working.map(|(node, _)| node.clone()).collect();
         (!nodes.is_empty()).then_some(Diagnostic::GroupStranded(nodes))
-    }
-
-    /// Stops the engine and all work that depends on it.
-    pub(super) fn yield_group(
-        &self,
-        cx: &mut Context,
-        to: Vec<NodeName>,
-        rank: Rank,
-        branch: Option<RaftTerm>,
-    ) -> Flow {
-        cx.former_tokens = cx.former_tokens.max(self.highest_tokens(cx));
-        let yielded = Yielded {
-            record: self.record.clone(),
-            to,
-            rank,
-            branch,
-        };
-        cx.log(yielded.diagnostic());
-        Flow::Break(Departure::Yielded(yielded))
     }
 
     /// Decides whether this node yields now. On the leader, also records which groups must yield.
@@ -442,12 +382,12 @@ impl Context {
     }
 }
 
-fn foreign_peers(cx: &Context) -> impl Iterator<Item = (&NodeName, &Peer)> {
+pub(super) fn foreign_peers(cx: &Context) -> impl Iterator<Item = (&NodeName, &Peer)> {
     cx.peers.announcements().filter(|(_, peer)| peer.foreign)
 }
 
 /// The nodes of other groups to which this one may yield.
-fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> {
+pub(super) fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> {
     foreign_peers(cx).filter(move |(node, peer)| is_rival(cx, group, node, peer))
 }
 
@@ -490,7 +430,7 @@ fn is_ranked_leader(peer: &Peer) -> bool {
     (peer.details()).is_some_and(|it| it.activity == Activity::Leading && it.rank.has_leader)
 }
 
-fn is_working(peer: &Peer) -> bool {
+pub(super) fn is_working(peer: &Peer) -> bool {
     peer.activity().is_some_and(Activity::has_leader)
 }
 

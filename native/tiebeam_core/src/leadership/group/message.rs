@@ -189,7 +189,8 @@ impl Activity {
 /// [`Details::voters`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Rank {
-    /// Whether it holds keys of the application.
+    /// Whether it holds keys of the application. On a node that has yielded, stored children count
+    /// too.
     pub(super) has_keys: bool,
     pub(super) has_leader: bool,
     /// How long it has been in use: the state machine's time, in microseconds.

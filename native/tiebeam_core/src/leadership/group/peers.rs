@@ -26,6 +26,8 @@ pub(super) struct Peer {
     /// How many announcements it has sent on its latest connection, if all were short. See
     /// [`too_old`](super::too_old).
     pub(super) short_announcements: u8,
+    /// Whether it was asked for a current announcement, and has sent none since.
+    pub(super) is_polled: bool,
     /// Whether the node was reported as belonging to another Raft group.
     pub(super) foreign: bool,
     /// When the node disconnected. `None` if it is connected or never was.
@@ -146,6 +148,7 @@ impl Peers {
             return;
         };
         (peer.has_announced, peer.short_announcements) = (true, 0);
+        peer.is_polled = false;
         peer.awaited_traffic |= announce.details.awaits_traffic;
         peer.knew_name |= announce.details.knows_name;
         let phase = announce.details.phase;

@@ -97,11 +97,14 @@ impl Member {
 
     /// Explains why this node hears no leader. Names any voters that it lacks, and the remedy.
     pub(super) fn no_leader_reason(&self, cx: &Context) -> String {
+        let latest = self.latest_log(cx);
+        let latest = latest.map_or_else(String::new, |node| format!(". {node} has the latest log"));
         if !self.holds_log(cx) {
-            return "no leader has sent this node the Raft log yet; if that lasts, the group may \
-                    have no quorum. `Tiebeam.Status.print` then gives the command that forces a \
-                    new group on the node with the last copy"
-                .into();
+            return format!(
+                "no leader has sent this node the Raft log yet; if that lasts, the group may have \
+                 no quorum. `Tiebeam.Status.print` then gives the command that forces a new group \
+                 on the node with the last copy{latest}"
+            );
         }
         let is_in_pair = self.configuration().has_pair() && self.configuration().votes(cx.member);
         if self.sees_quorum(cx) || is_in_pair && self.allows_takeover(cx) {
@@ -119,7 +122,7 @@ impl Member {
             ),
         };
         format!(
-            "the Raft group has no quorum without these voters: {}; {remedy}. {FORCE_ADVICE}",
+            "the Raft group has no quorum without these voters: {}; {remedy}. {FORCE_ADVICE}{latest}",
             list(&absent)
         )
     }

@@ -159,7 +159,8 @@ pub enum Condition {
         /// Maximum number of members.
         limit: usize,
     },
-    /// These nodes belong to a separately bootstrapped Raft group.
+    /// These nodes belong to a separately bootstrapped Raft group. Empty on a node that has
+    /// restarted after it yielded, until it meets them again.
     Foreign(Vec<NodeName>),
     /// This node no longer participates.
     Stopped(Stopped),
@@ -187,6 +188,9 @@ impl fmt::Display for Condition {
                 f,
                 "the Raft group is full ({limit} members) and this node is not a member"
             ),
+            Self::Foreign(nodes) if nodes.is_empty() => {
+                f.write_str("this node's Raft group has yielded to another")
+            }
             Self::Foreign(nodes) => {
                 f.write_str("these nodes belong to a separately bootstrapped Raft group: ")?;
                 f.write_str(&list(nodes))

@@ -5,7 +5,7 @@
 //!             v                                                   │
 //! start ──> Outside ──── bootstrapped, joined or resumed ────> Member ──> SigningOff ──> Stopped
 //!             ^                                                   │
-//!             └──── holds no keys ──── Yielded <───── yielded ────┘
+//!             └── no data, or forced ─ Yielded <───── yielded ────┘
 //! ```
 //!
 //! Any state leads to `Stopped` on a fault or a leave. `life_cycle` has all transitions.
@@ -15,9 +15,9 @@ use alloc::boxed::Box;
 use super::bootstrap::{Outside, Stage};
 use super::config::Founding;
 use super::member::Member;
-use super::merge::Yielded;
 use super::report::Stopped;
 use super::witness::SignOff;
+use super::yielded::Yielded;
 use crate::time::Instant;
 
 #[derive(Debug)]
@@ -26,7 +26,8 @@ pub(super) enum State {
     Outside(Outside),
     /// The Raft engine runs, as a voter or as a learner.
     Member(Box<Member>),
-    /// The node's Raft group has lost to another, or its branch has lost a fork. The node keeps its replica, and does no work.
+    /// The node's Raft group has lost to another, or its branch has lost a fork. The node keeps its
+    /// replica, and does no work.
     Yielded(Yielded),
     /// The node has left with its vote and its data, and records that at the witness.
     SigningOff(SignOff),

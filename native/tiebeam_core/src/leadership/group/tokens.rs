@@ -9,6 +9,7 @@
 //! | is bootstrapped | the clock, and the witness's record |
 //! | is forced | those, and whatever the lost quorum can have issued |
 //! | has prevailed over another | the tokens of that one, which its nodes announce |
+//! | is told to by an operator: see `recovery` | the clock |
 //! | replaces another's expired record, or contests a fork | the tokens in that record |
 //!
 //! No group commits an entry per microsecond, so tokens that start from the clock stay below those

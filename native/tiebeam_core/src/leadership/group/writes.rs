@@ -9,6 +9,8 @@ use crate::leadership::raft::entry::PersistToken;
 pub(super) enum Purpose {
     /// A bootstrap record: its group ID, and whether it is agreed.
     Bootstrap(u64, bool),
+    /// The fact that this node's Raft group has yielded.
+    Yield,
     /// A write issued by the engine.
     Engine(PersistToken),
 }

@@ -228,6 +228,17 @@ impl Replica {
         self.log.last_term()
     }
 
+    /// The member that this one has voted for in its term.
+    pub(crate) const fn vote(&self) -> Option<MemberId> {
+        self.hard_state.vote
+    }
+
+    /// The commit index that may be persisted. A follower can learn of a commit before it writes
+    /// the entries.
+    pub(crate) fn issued_commit(&self) -> Index {
+        self.commit.min(self.log.issued())
+    }
+
     /// Number of unapplied entries. A single acknowledgement may commit them all.
     pub(crate) fn unapplied(&self) -> Index {
         self.log.last().saturating_sub(self.delivered)
@@ -385,9 +396,7 @@ impl Replica {
             self.log.save_installed(token);
         }
         let entries = self.log.save(token);
-        // A follower can learn of a commit before writing the entries, so clamp to the last issued
-        // index.
-        let committed = self.commit.min(self.log.issued());
+        let committed = self.issued_commit();
         self.writes.committed = (committed, self.now);
         let mut write = Write {
             token,

@@ -195,19 +195,33 @@ impl Leader {
     }
 
     /// **Use only after quorum is permanently lost.** Bootstraps a new Raft group from this node's
-    /// data, with this node as the only voter. Add more with [`Leader::add_voter`]. Writes that had
-    /// not reached this node are lost, even if they were acknowledged. If the other voters are
-    /// still alive, the result is a split brain: two groups that reject each other, two leaders,
-    /// and possibly two holders of each lock.
+    /// data, with this node as the only voter. Add more with [`Leader::add_voter`]. Writes that
+    /// only the lost nodes had are lost, even if they were acknowledged. If those nodes are merely
+    /// cut off, the result is a split brain: two groups, two leaders, and possibly two holders of
+    /// each lock.
     ///
     /// On a node that still waits to bootstrap, this
     /// [ends the wait](crate::guide::bootstrap_waits#ending-the-wait) and starts an empty Raft
     /// group, unless a connected node has data.
     ///
+    /// # Errors
+    /// [`LeadershipError::Unsafe`] names a node that still hears a leader, or a connected peer whose
+    /// log is later or unknown. Force the group on that peer, or stop it.
+    ///
     /// # Cancel safety
     /// See [`Leader::add_voter`].
     pub async fn force_new_cluster(&self) -> Result<(), LeadershipError> {
         self.shared.done(Command::ForceNewGroup).await.map(drop)
+    }
+
+    /// Raises all further fencing tokens above this node's clock, and so above those of a stray node
+    /// that ran its own Raft group. Locks are lost, and singletons, rings and pools restart. Strong
+    /// names and running children keep their tokens until they restart.
+    ///
+    /// # Cancel safety
+    /// See [`Leader::add_voter`].
+    pub async fn advance_tokens(&self) -> Result<(), LeadershipError> {
+        self.shared.done(Command::AdvanceTokens).await.map(drop)
     }
 }
 

@@ -28,6 +28,17 @@ pub(crate) fn succeeds(newer: u64, older: u64) -> bool {
     successor(older, newer) == newer
 }
 
+/// Derives the ID of a group that is forced from `group` after that has yielded. A node that has
+/// yielded follows only such a group: an earlier successor may be the one that it has yielded to.
+pub(super) fn revival(group: u64, chance: u64) -> u64 {
+    successor(!group, chance)
+}
+
+/// Whether `newer` is a [`revival`] of `older`.
+pub(crate) fn revives(newer: u64, older: u64) -> bool {
+    succeeds(newer, !older)
+}
+
 impl Member {
     /// Whether this node switches to `group`, as the successor of its own that lost its quorum.
     pub(crate) fn is_superseded_by(&self, cx: &Context, group: u64) -> bool {
@@ -41,7 +52,8 @@ impl Member {
             && !cx.mutations.contains(Mutation::SuccessorBesideMajority);
         // A voter that has seen no leader since its restart may hold entries that the others lack.
         let may_have_more = self.configuration().votes(cx.member) && !self.had_leader;
-        succeeds(group, self.group()) && !sees_majority && !may_have_more
+        let is_forced = succeeds(group, self.group()) || revives(group, self.group());
+        is_forced && !sees_majority && !may_have_more
     }
 }
 

@@ -459,7 +459,8 @@ impl Simulation {
                 | Answer::Held { .. }
                 | Answer::Done(_)
                 | Answer::NotHeld
-                | Answer::Refused(_),
+                | Answer::Refused(_)
+                | Answer::Unsafe(_),
             ) => {}
             (_, other) => panic!("seed {seed}: {other:?} is no answer to that"),
         }

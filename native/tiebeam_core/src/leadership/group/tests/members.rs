@@ -240,7 +240,7 @@ fn empty_node_is_not_forced_beside_a_copy_of_the_log() {
     net.restart(replaced);
     net.pass(5_000);
     let refusal = net.call(replaced, Command::ForceNewGroup);
-    assert!(matches!(refusal, Answer::Refused(_)), "{refusal:?}");
+    assert!(matches!(refusal, Answer::Unsafe(_)), "{refusal:?}");
     done(net.call(survivor, Command::ForceNewGroup));
     net.pass(5_000);
     let value = text(net.call(replaced, get("k", Read::Linear)));
@@ -252,10 +252,11 @@ fn newcomer_does_not_keep_a_survivor_from_the_forced_group() {
     let (mut net, survivor) = Net::with_leader("abc");
     net.start('d', named_voters("abc"));
     done(net.call('d', put("k", "v")));
-    // The voters stay connected, so no node follows the new group yet.
+    // The voters stay connected, so no other node follows the new group yet.
     let lost = followers(survivor);
     for name in lost {
         net.cut.extend(followers(name).map(|other| (name, other)));
+        net.partition(name, 'd');
     }
     net.pass(2_000);
     net.start('e', named_voters("abc"));

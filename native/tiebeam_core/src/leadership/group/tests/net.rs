@@ -651,6 +651,10 @@ impl Net {
             .map(|(_, _, output)| output)
     }
 
+    pub(super) fn stored_mut(&mut self, name: char) -> &mut Stored {
+        &mut self.disks.get_mut(&name).unwrap().1
+    }
+
     pub(super) fn stored(&self, name: char) -> &Stored {
         &self.disks[&name].1
     }

@@ -49,6 +49,7 @@ impl LeadershipRequest {
                 "singletons" => Some(Ok(Self::Claims(Kind::Singleton))),
                 "voters" => Some(Ok(Self::command(Command::Members))),
                 "force_new_cluster" => Some(Ok(Self::command(Command::ForceNewGroup))),
+                "advance_tokens" => Some(Ok(Self::command(Command::AdvanceTokens))),
                 _ => None,
             };
         };
@@ -251,6 +252,7 @@ mod tests {
             "{add_voter, b@h}",
             "{remove_voter, b@h}",
             "force_new_cluster",
+            "advance_tokens",
         ] {
             assert!(
                 matches!(parse(text), Some(Ok(LeadershipRequest::Command(_)))),
