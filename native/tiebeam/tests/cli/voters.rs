@@ -51,6 +51,10 @@ fn operator_changes_voters_and_recovers_quorum() {
         &[unknown_node, "is not in the Raft group"],
     );
 
+    let force = ["voters", a, "--force-new-cluster", "--cookie", "secret"];
+    assert_fails(&host.tiebeam(&force), &["still hears a Raft leader"]);
+    succeeds(&host, &["voters", b, "--advance-tokens"]);
+
     // Half of the voters are permanently lost. The survivor's data is readable locally, and seeds
     // the new Raft group.
     drop(lost);
