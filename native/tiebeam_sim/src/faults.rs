@@ -18,6 +18,16 @@ pub enum Fault {
         /// The node that no longer receives them.
         to: NodeName,
     },
+    /// Drops large packets in one direction, like a path with a wrong MTU. The first message above
+    /// the limit never arrives, and blocks all that follow it on the connection.
+    DropLarge {
+        /// The node whose large messages are lost.
+        from: NodeName,
+        /// Their receiver.
+        to: NodeName,
+        /// The largest message that passes, in bytes.
+        limit: usize,
+    },
     /// Restores traffic between two nodes.
     Heal(NodeName, NodeName),
     /// Partitions these nodes from all others.
@@ -72,6 +82,7 @@ impl fmt::Display for Fault {
         match self {
             Self::Cut(a, b) => write!(f, "cut {a} {b}"),
             Self::CutOneWay { from, to } => write!(f, "cut one way {from} {to}"),
+            Self::DropLarge { from, to, limit } => write!(f, "drop above {limit} B {from} {to}"),
             Self::Heal(a, b) => write!(f, "heal {a} {b}"),
             Self::Split(side) => write!(f, "split {side:?}"),
             Self::HealAll => f.write_str("unite"),

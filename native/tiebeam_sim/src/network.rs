@@ -2,6 +2,8 @@
 //! independent datagrams to evaluate such a transport. Messages are lost singly or in bursts, and
 //! partitions are detected late.
 
+use std::collections::BTreeMap;
+
 use tiebeam_core::{Duration, Instant, Random};
 
 /// Transport model.
@@ -117,6 +119,8 @@ pub(crate) struct Network {
     links: u64,
     /// When each direction was cut, indexed by sender and receiver.
     cuts: Vec<Option<Instant>>,
+    /// The largest message that passes in each direction that has a limit.
+    size_limits: BTreeMap<(usize, usize), usize>,
     /// Burst state of each direction. Empty without burst loss.
     burst_states: Vec<BurstState>,
 }
@@ -128,6 +132,7 @@ impl Network {
             nodes,
             links: 0,
             cuts: vec![None; nodes * nodes],
+            size_limits: BTreeMap::new(),
             burst_states: Vec::new(),
         };
         network.set(conditions);
@@ -190,8 +195,18 @@ impl Network {
         self.cuts[from * self.nodes + to].get_or_insert(now);
     }
 
+    pub(crate) fn limit_size(&mut self, from: usize, to: usize, limit: usize) {
+        self.size_limits.insert((from, to), limit);
+    }
+
+    pub(crate) fn is_too_large(&self, from: usize, to: usize, bytes: usize) -> bool {
+        let limit = self.size_limits.get(&(from, to));
+        limit.is_some_and(|limit| bytes > *limit)
+    }
+
     /// Heals one direction. Returns whether it was cut.
     pub(crate) fn heal(&mut self, from: usize, to: usize) -> bool {
+        self.size_limits.remove(&(from, to));
         self.cuts[from * self.nodes + to].take().is_some()
     }
 

@@ -348,6 +348,12 @@ impl World {
                 }
                 Ok(())
             }
+            Fault::DropLarge { from, to, limit } => {
+                for (from, to) in self.pairs(&from, &to) {
+                    self.network.limit_size(from, to, limit);
+                }
+                Ok(())
+            }
             Fault::Heal(a, b) => {
                 for (a, b) in self.pairs(&a, &b) {
                     self.heal(a, b);

@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_sim::ownership::{Pattern, World, run_lives_seeds, run_platform_seeds, run_seeds};
+use tiebeam_sim::ownership::{
+    Pattern, World, run_link_seeds, run_lives_seeds, run_platform_seeds, run_seeds,
+};
 
 /// Runs placed work under faults and checks the ownership rules.
 #[derive(Parser)]
@@ -18,6 +20,9 @@ struct Arguments {
     /// Run children without voters that finish, and start again under the same id.
     #[arg(long, conflicts_with = "platform")]
     lives: bool,
+    /// Run with a link that is silent between one pair of nodes, or drops large packets.
+    #[arg(long, conflicts_with_all = ["platform", "lives"])]
+    links: bool,
     /// Run this seed and print its trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -34,6 +39,8 @@ fn main() -> ExitCode {
                 run_platform_seeds
             } else if arguments.lives {
                 run_lives_seeds
+            } else if arguments.links {
+                run_link_seeds
             } else {
                 run_seeds
             };
@@ -46,6 +53,8 @@ fn main() -> ExitCode {
                 World::on_platform
             } else if arguments.lives {
                 World::with_lives
+            } else if arguments.links {
+                World::with_half_links
             } else {
                 World::new
             };

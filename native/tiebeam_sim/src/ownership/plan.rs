@@ -198,6 +198,7 @@ impl Plan {
         match scenario {
             Scenario::Churn => plan.vary_settings(random),
             Scenario::Platform(scenario) => plan.use_platform(scenario, random),
+            Scenario::Links(_) => plan.initial_nodes = NODES,
             Scenario::Lives(_) if plan.is_supervisor() => plan.use_carts(),
             _ => {}
         }

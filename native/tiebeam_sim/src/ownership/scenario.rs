@@ -1,8 +1,10 @@
 //! The course of a run. Most scenarios have one kind of fault, so that its cost can be bounded.
 
 mod copies;
+mod links;
 mod lives;
 
+pub(super) use links::LinkScenario;
 pub(super) use lives::LivesScenario;
 
 use tiebeam_core::Duration;
@@ -46,6 +48,7 @@ pub(super) enum Scenario {
     Churn,
     Platform(PlatformScenario),
     Lives(LivesScenario),
+    Links(LinkScenario),
 }
 
 impl Scenario {
@@ -136,6 +139,7 @@ impl World {
             Scenario::Churn => self.run_churn(),
             Scenario::Platform(scenario) => self.run_on_platform(scenario),
             Scenario::Lives(scenario) => self.run_lives(scenario),
+            Scenario::Links(scenario) => self.run_links(scenario),
         }?;
         self.heal();
         self.run_for(self.faults.until.since(self.now))?;

@@ -113,6 +113,10 @@ impl World {
         );
     }
 
+    pub(super) fn write_value(&mut self, node: usize, bytes: usize) {
+        self.write(node, Key::Application.with(&[2]), Some(&vec![0; bytes]));
+    }
+
     /// Undoes [`World::fill_store`].
     pub(super) fn free_store(&mut self, node: usize) {
         self.write(node, Key::Application.with(&[0]), None);

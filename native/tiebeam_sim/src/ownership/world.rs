@@ -12,7 +12,7 @@ use super::faults::Faults;
 use super::host::{Message, Node, Pid, Process};
 use super::plan::{Mutant, Pattern, Plan, Promise};
 use super::platform::PlatformScenario;
-use super::scenario::{LivesScenario, Scenario};
+use super::scenario::{LinkScenario, LivesScenario, Scenario};
 use super::workload::Workload;
 use super::{Counters, Rule};
 use crate::Conditions;
@@ -79,6 +79,12 @@ impl World {
     pub fn with_lives(pattern: Pattern, seed: u64) -> Self {
         let scenario = Scenario::Lives(LivesScenario::from_seed(seed));
         Self::with_scenario(pattern, scenario, Promise::Eventual, seed)
+    }
+
+    /// Like [`World::new`], with a learner beside the voters, and a link that half works.
+    pub fn with_half_links(pattern: Pattern, seed: u64) -> Self {
+        let scenario = Scenario::Links(LinkScenario::from_seed(seed));
+        Self::with_scenario(pattern, scenario, Promise::Strong, seed)
     }
 
     fn with_scenario(pattern: Pattern, scenario: Scenario, promise: Promise, seed: u64) -> Self {

@@ -40,6 +40,12 @@ impl World {
             self.counters.lost += 1;
             return;
         }
+        if self.network.is_too_large(from, to, bytes.len()) {
+            match self.network.conditions.lane {
+                Lane::Connection => self.cut(from, to),
+                Lane::Datagram => return,
+            }
+        }
         let packet = InFlight {
             link,
             bytes,

@@ -7,7 +7,8 @@ use tiebeam_core::placement::keeper;
 use tiebeam_core::placement::supervision::{partition, replica};
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
 use tiebeam_sim::ownership::{
-    CYCLE, Counters, Mutant, Rule, World, run_lives_seeds, run_platform_seeds, run_seeds,
+    CYCLE, Counters, Mutant, Rule, World, run_link_seeds, run_lives_seeds, run_platform_seeds,
+    run_seeds,
 };
 
 macro_rules! mutant {
@@ -86,6 +87,11 @@ const RING_MUTANTS: &[Pinned] = &[
     (mutant!(slots, UnableKeepsShare), Rule::Liveness, 29),
 ];
 
+const LINK_MUTANTS: &[Pinned] = &[
+    (mutant!(raft, UnreachedKeepsShare), Rule::Liveness, 0),
+    (mutant!(raft, DeafNodeRenews), Rule::Liveness, 3),
+];
+
 const PLATFORM_MUTANTS: &[Pinned] = &[
     (mutant!(raft, ClaimUntilFreed), Rule::Suspension, 34),
     (mutant!(raft, TokensRestart), Rule::Fencing, 7),
@@ -118,6 +124,8 @@ const LIVES_EVENTS: &[&str] = &[
     "reservations",
     "writes to carts",
 ];
+
+const LINK_EVENTS: &[&str] = &["half links to learners", "half links to voters"];
 
 const WORKER_EVENTS: &[&str] = &[
     "claims refused",
@@ -231,6 +239,20 @@ fn lives_hold_for_many_seeds() {
         counters.get("copies behind a late link") <= counters.get("netsplits") / 20,
         "too many copies behind a late link in:\n{counters}"
     );
+}
+
+#[test]
+fn work_leaves_half_links_for_few_seeds() {
+    let patterns = [Supervisor, Singleton, Pool, Ring];
+    check_seeds(run_link_seeds, &patterns, CYCLE / 2, LINK_EVENTS, 1);
+    check_mutants(World::with_half_links, Ring, LINK_MUTANTS);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn work_leaves_half_links_for_many_seeds() {
+    let patterns = [Supervisor, Singleton, Pool, Ring];
+    check_seeds(run_link_seeds, &patterns, 200, LINK_EVENTS, 20);
 }
 
 #[test]
