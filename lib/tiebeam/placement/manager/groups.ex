@@ -102,6 +102,11 @@ defmodule Tiebeam.Placement.Manager.Groups do
 
     suspects = for {node, _} <- participants, Table.Members.suspect?(cluster, node), do: node
 
+    unreached =
+      if state.manager.claims == Strong, do: Table.Status.get(cluster).unreached, else: []
+
+    suspects = suspects ++ unreached
+
     participants =
       for {node, attributes} <- participants, do: Participant.to_native(node, attributes)
 

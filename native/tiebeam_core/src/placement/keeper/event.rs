@@ -90,7 +90,9 @@ pub struct Seen {
 
 impl Seen {
     /// Removes the participants among `suspects` that hold no slot. The others would keep slots
-    /// free for a node that has stalled, and that has no session whose expiry would remove it.
+    /// free for a node that cannot claim them, and that has no session whose expiry would remove
+    /// it. Pass the suspect members, and those that the leader
+    /// [does not reach](crate::View::unreached).
     #[must_use]
     pub fn without_idle_suspects(mut self, suspects: &[NodeName]) -> Self {
         for suspect in suspects {

@@ -338,7 +338,7 @@ impl Manager {
         let tables = &world.nodes[self.pid.node].tables;
         let holder = |slot| tables.holder(slot).map(|pid| crate::node(pid.node));
         let managers = tables.names.managers.iter();
-        Some(Seen {
+        let seen = Seen {
             participants: managers
                 .map(|(node, index)| (node.clone(), world.participants[*index].clone()))
                 .collect(),
@@ -347,6 +347,10 @@ impl Manager {
             able: !world.plan.is_strong()
                 || (!core.is_lagging() && !world.has_failed_disk(self.pid.node)),
             alike: true,
+        };
+        Some(match world.plan.is_strong() {
+            true => seen.without_idle_suspects(&Vec::from_iter(core.unreached().cloned())),
+            false => seen,
         })
     }
 }
