@@ -68,6 +68,9 @@ const PUBLISH: Duration = Duration::from_millis(100);
 /// Retry delay after the Raft group failed to grant or release a claim that no other node holds.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// How long a free slot waits, once the view has settled, for the node to which it is assigned.
+const LEFTOVER_DELAY: Duration = Duration::from_secs(3);
+
 /// Timeout of a claim request.
 const CLAIM: Duration = Duration::from_secs(5);
 
@@ -488,6 +491,7 @@ impl Keeper {
         if self.should_poll() {
             self.release_if_unable(now, actions);
             self.plan(now, actions);
+            self.claim_leftovers(now);
             self.follow(now, actions);
         }
         let settled = self.since + self.settings.settle;
@@ -566,6 +570,24 @@ impl Keeper {
             }
         }
         self.queue.extend(turn.acquire);
+    }
+
+    /// Claims slots that stay free, up to this node's quota. Two nodes that cannot see each other
+    /// compute other quotas than the rest, so each node may assign a slot to another.
+    fn claim_leftovers(&mut self, now: Instant) {
+        let is_overdue = now.since(self.since) >= self.settings.settle.plus(LEFTOVER_DELAY);
+        if self.is_eager
+            && is_overdue
+            && self.is_idle()
+            && !self.in_backoff(now)
+            && !self.has_suspended()
+            && !self.settings.has_mutation(mutation::Mutation::AskedOnce)
+            && let Some(seen) = self.seen.as_ref().filter(|seen| seen.led && seen.alike)
+            && seen.holders.contains(&None)
+        {
+            let leftovers = self.settings.view(seen).leftovers(&self.settings.me);
+            self.queue.extend(leftovers);
+        }
     }
 
     // ---- followers

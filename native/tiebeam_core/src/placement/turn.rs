@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use super::participant::Participant;
 use super::policy::Policy;
@@ -174,6 +175,17 @@ impl<'a> View<'a> {
             moves,
         };
         (turn, optional)
+    }
+
+    /// The free slots that fill the quota of `me`, even if they are assigned to other nodes.
+    pub(super) fn leftovers(self, me: &NodeName) -> Vec<usize> {
+        let spread = self.spread(false);
+        let share = spread.shares.iter().find(|share| share.node == me);
+        let is_free = |slot: &usize| self.holders[*slot].is_none() && spread.pins[*slot].is_none();
+        let mut free: Vec<usize> = (0..self.holders.len()).filter(is_free).collect();
+        free.sort_by_cached_key(|&slot| Reverse(self.task.score(slot, me)));
+        free.truncate(share.map_or(0, |share| share.quota.saturating_sub(share.retained)));
+        free
     }
 
     /// The number of slots that still have to move, free ones included; 0 if all are where they
