@@ -24,6 +24,7 @@ pub(super) struct Envelope {
 
 /// The content of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // A message is never stored, only encoded or handled.
 pub(super) enum Message {
     /// Advertises the sender's member ID and bootstrap state.
     Announce(Announce),
