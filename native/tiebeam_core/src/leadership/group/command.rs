@@ -149,6 +149,8 @@ pub enum Command {
     /// Replies with [`Answer::Unsafe`] while a leader is heard, or if a connected peer may have a
     /// later log. Entries that only other nodes have are lost. Tokens and revisions resume far
     /// above any issued before.
+    ///
+    /// A node that still waits to bootstrap starts an empty group, unless a peer has data.
     ForceNewGroup,
     /// Finds the connected member with the latest log, on which a new Raft group can be forced.
     /// Replies with [`Answer::Members`], which is empty if that member is unknown.
