@@ -19,24 +19,22 @@ defmodule Support.Chaos do
   @partitions 256
 
   defstruct [:client, :expect, :duplicates, :ebin, :host] ++
-              [crowd: [], tolerated: [], servers: [], counts: %{}, callers: []]
+              [crowd: [], servers: [], counts: %{}, callers: []]
 
   @doc """
   Starts `:expect` servers, the client and some children. With `:ebin`, the first servers run
-  another build of the package; with `:later_ebin`, those that replace them do. Calls may
-  fail with the reasons in `:tolerated`. With `host: :rust`, the servers are Rust nodes.
-  `:crowd` lists the `Support.Crowd` switches of BEAM servers.
+  another build of the package; with `:later_ebin`, those that replace them do. With
+  `host: :rust`, the servers are Rust nodes. `:crowd` lists the `Support.Crowd` switches of BEAM
+  servers.
   """
   def start(options) do
     duplicates = Scratch.file("")
     chaos = %__MODULE__{expect: options[:expect], duplicates: duplicates, ebin: options[:ebin]}
     chaos = start_nodes(%{chaos | host: options[:host] || :beam, crowd: options[:crowd] || []})
     chaos = await_stable(%{chaos | ebin: options[:later_ebin]})
-    chaos = %{chaos | tolerated: options[:tolerated] || []}
     {:ok, _revision} = call(chaos.client, KV, :put, [@cluster, "marker", 1])
     chaos = add_children(chaos, 20)
-    # Earlier releases stop a caller when they suspend it.
-    if chaos.host == :beam and options[:ebin] == nil, do: add_callers(chaos), else: chaos
+    if chaos.host == :beam, do: add_callers(chaos), else: chaos
   end
 
   # Half of them write a key, and the others call one of those, wherever it runs.
@@ -308,8 +306,7 @@ defmodule Support.Chaos do
   end
 
   defp assert_nothing_lost(chaos, results, counts) do
-    assert for({id, {:error, reason}} <- results, reason not in chaos.tolerated, do: {id, reason}) ==
-             []
+    assert for({id, {:error, reason}} <- results, do: {id, reason}) == []
 
     handled = Enum.frequencies(for {id, {:ok, _count}} <- results, do: id)
 
