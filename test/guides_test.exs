@@ -163,7 +163,7 @@ defmodule GuidesTest do
   end
 
   test "Elixir items named in the guides exist" do
-    texts = for path <- @pages, do: {path, File.read!(path)}
+    texts = for path <- @pages, do: {path, without_removed_items(File.read!(path))}
 
     named =
       for {location, text} <- texts ++ documentation(),
@@ -175,6 +175,13 @@ defmodule GuidesTest do
 
     for {location, code} <- named,
         do: assert(missing(Code.string_to_quoted!(code)) == [], "#{location}: #{code}")
+  end
+
+  # Drops the first column of the changelog's table of removed items.
+  defp without_removed_items(text) do
+    Regex.replace(~r/^\| removed \| replacement \|\n(?:\|.*\n)+/m, text, fn table ->
+      String.replace(table, ~r/^\|.*?\|/m, "|")
+    end)
   end
 
   # Skips doctests, and indented blocks that do not parse as Elixir (file contents or lists).
@@ -217,7 +224,7 @@ defmodule GuidesTest do
     # Functions, types, fields and enum variants.
     items =
       Regex.scan(
-        ~r/\b(?:fn|struct|enum|trait|type|const|mod) (\w+)|^ +(?:pub )?(\w+)[,({:]/m,
+        ~r/\b(?:fn|struct|enum|trait|type|const|mod) (\w+)|^ +(?:pub )?(\w+)[,({:]|^ +([A-Z]\w+) \{/m,
         source
       )
 
