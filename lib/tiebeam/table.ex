@@ -24,6 +24,7 @@ defmodule Tiebeam.Table do
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
   # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
+  # | | `{:keys_version, version}` | `KV.Listing` |
   # | | `{{:unlisted, _}, token, pid, meta}` | `Table.Raft` |
   # | | `{{:stale, _}, token, pid, meta}` | `Leadership.StaleNames` |
   # | leases | all | `Leadership.Leases` |
