@@ -272,8 +272,7 @@ defmodule Tiebeam.Leader do
   Subscribes the caller to leader changes.
 
   It receives `{:tiebeam, cluster, {:leader, node, term}}` immediately and on every change, until
-  it exits or [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again).
-  `node` is `nil` while no leader is known.
+  it exits. `node` is `nil` while no leader is known.
 
   Terms never decrease while the cluster server runs. If this node drops out of the Raft group,
   because its disk failed or it left, the process also receives
