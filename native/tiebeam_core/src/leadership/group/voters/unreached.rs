@@ -25,7 +25,10 @@ impl Member {
             // An election must not give a share back to a member that no leader reaches.
             let has_replied = (self.engine.progress(member)).is_some_and(|it| it.heard.is_some());
             let is_inherited = !has_replied && cx.last_reported.unreached.contains(&member);
-            is_inherited || !cx.is_connected(member) || !is_replying(cx, self, member)
+            // A new member takes no slots until it has the log, so a join needs no announcements.
+            let details = (cx.peers.node_of(member)).and_then(|node| cx.peers.details(node));
+            let is_new = !has_replied && details.is_some_and(|it| !it.has_log);
+            is_inherited || !cx.is_connected(member) || !is_new && !is_replying(cx, self, member)
         };
         let others = self.configuration().members().filter(|it| *it != cx.member);
         let unreached: Vec<MemberId> = others.filter(is_unreached).collect();
