@@ -38,6 +38,7 @@ pub(super) struct Recovery {
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     call: CallId,
+    since: Instant,
     until: Instant,
 }
 
@@ -57,8 +58,15 @@ enum Obstacle {
 }
 
 impl Obstacle {
-    const fn may_pass(&self) -> bool {
-        matches!(self, Self::Leader(_) | Self::Silent(_))
+    /// Whether it may pass by itself, after a command has been pending for `waited`.
+    fn may_pass(&self, cx: &Context, waited: Duration) -> bool {
+        match self {
+            // A leader that has just lost its quorum is heard for this long.
+            Self::Leader(_) => waited < cx.timing.election.times(3).plus(POLL_INTERVAL),
+            // It replies, or failure detection declares it dead.
+            Self::Silent(_) => true,
+            Self::LaterLog(_) | Self::OnlyLog(_) | Self::UnknownLog(_) => false,
+        }
     }
 }
 
@@ -110,10 +118,8 @@ impl Group {
         if self.recovery.force.is_some() {
             return self.cx.reply(call, Answer::Busy { limit: 1 });
         }
-        // A leader that has just lost its quorum is heard for this long.
-        let patience = self.cx.timing.election.times(3).plus(POLL_INTERVAL);
-        let until = until.min(self.cx.now + patience);
-        self.recovery.force = Some(Pending { call, until });
+        let since = self.cx.now;
+        self.recovery.force = Some(Pending { call, since, until });
         self.repeat_recovery();
     }
 
@@ -130,7 +136,8 @@ impl Group {
             revision: Revision(token),
             term: token,
         });
-        self.recovery.advance = Some((Pending { call, until }, token));
+        let since = self.cx.now;
+        self.recovery.advance = Some((Pending { call, since, until }, token));
         self.repeat_recovery();
     }
 
@@ -183,8 +190,9 @@ impl Group {
             State::Yielded(yielded) => yielded.force_obstacle(cx),
             _ => return cx.reply(call, Answer::NoLeader),
         };
+        let waited = cx.now.since(force.since);
         match obstacle {
-            Some(obstacle) if obstacle.may_pass() && cx.now < force.until => {
+            Some(obstacle) if obstacle.may_pass(cx, waited) && cx.now < force.until => {
                 self.recovery.force = Some(force);
                 cx.timers.set_if_earlier(Timer::Recovery, force.until);
             }
