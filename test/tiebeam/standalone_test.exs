@@ -47,7 +47,8 @@ defmodule Tiebeam.StandaloneTest do
 
   test "nil selects the default for every option" do
     defaults = Options.validate!(name: C)
-    nils = for {key, _value} <- defaults, key != :name, do: {key, nil}
+    # The core's `:cluster` is the option `:cluster_id`.
+    nils = for key <- [:cluster_id | Map.keys(defaults)] -- [:name, :cluster], do: {key, nil}
     assert Options.validate!([name: C] ++ nils) == defaults
 
     assert Options.validate!(
