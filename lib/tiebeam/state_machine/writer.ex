@@ -7,7 +7,7 @@ defmodule Tiebeam.StateMachine.Writer do
   #
   # Two labels show who wrote the state. A snapshot's id ends in `-KIND`, which is `beam` or `rust`.
   # The key of a batch that may be the first ends in `-KIND-DIGEST`, with the hexadecimal digest of
-  # the sender's initial state. Earlier releases write no labels, and do not parse ids or keys.
+  # the sender's initial state. Snapshots and batches that earlier releases stored have no labels.
   # Without a label, BEAM replicas go first, because they can hold any term.
   #
   # For the same reason, a BEAM replica that ran before the first command goes first, whoever sent

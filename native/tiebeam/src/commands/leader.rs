@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     Err(Failure::silent())
 }
 
-/// Extracts the Raft group condition from a health reply. Older releases do not report it.
+/// Extracts the Raft group condition from a health reply.
 fn group_of(health: &Term) -> Option<&Term> {
     match health {
         Term::Map(fields) => fields.get_atom("group"),

@@ -7,7 +7,6 @@
 //! A seed or a discovered node that has joined ends the wait early, so that one unreachable node
 //! holds up no deploy. Only the alive members are then awaited. To find such a node, this one sends
 //! pings with the number [`JOIN_PROBE`], which a node acknowledges only if it accepts traffic.
-//! Older versions acknowledge them like any other.
 
 use alloc::format;
 use alloc::vec::Vec;
