@@ -10,10 +10,15 @@ defmodule Tiebeam.Lock.Guard do
 
   alias Tiebeam.{Descendants, Table}
   alias Tiebeam.Descendants.Scanner
-  alias Tiebeam.Lock.Pauser
+  alias Tiebeam.Lock.{Pauser, Sleepers}
 
   # How often a pause checks the lease if no notification is due, in milliseconds.
   @poll_interval 25
+
+  # A sleep that lasts this long after a pause is taken to have lost its timeout, and would keep the
+  # lock forever. The sample is delayed, because resuming a process adds to its reductions.
+  @max_sleep 30_000
+  @sample_delay 100
 
   # `earlier` has the caller's links and monitors at the grant. `suspended?` is what the cluster
   # last reported about the lock.
@@ -85,6 +90,16 @@ defmodule Tiebeam.Lock.Guard do
           paused(guard, pause(guard))
         end
 
+      {:sample, work} ->
+        Process.send_after(self(), {:check_sleepers, Sleepers.sample(work)}, @max_sleep)
+        run(guard)
+
+      {:check_sleepers, sample} ->
+        case Sleepers.still_asleep(sample) do
+          [] -> run(guard)
+          [pid | _] -> kill(guard, pause(guard), sleep_advice(pid))
+        end
+
       {:DOWN, _monitor, :process, ^caller, _reason} ->
         :ok
 
@@ -102,7 +117,7 @@ defmodule Tiebeam.Lock.Guard do
         case status do
           :lost -> kill(guard, work)
           :suspended -> paused(%{guard | suspended?: true}, work)
-          :resumed -> resume(%{guard | token: current, suspended?: false})
+          :resumed -> resume(%{guard | token: current, suspended?: false}, work)
         end
 
       {:DOWN, _monitor, :process, ^caller, _reason} ->
@@ -112,7 +127,7 @@ defmodule Tiebeam.Lock.Guard do
         if monitor_tables(guard), do: paused(guard, work), else: kill(guard, work)
     after
       if(guard.suspended?, do: :infinity, else: @poll_interval) ->
-        if remaining(guard) > 0, do: resume(guard), else: paused(guard, work)
+        if remaining(guard) > 0, do: resume(guard, work), else: paused(guard, work)
     end
   end
 
@@ -156,18 +171,24 @@ defmodule Tiebeam.Lock.Guard do
     Enum.filter(Descendants.owned_links(pid), &is_pid/1) ++ tasks
   end
 
-  defp resume(guard) do
+  defp resume(guard, work) do
     Pauser.resume()
+    if Pauser.may_lose_timeouts?(), do: Process.send_after(self(), {:sample, work}, @sample_delay)
     run(guard)
   end
 
-  defp kill(%{name: name} = guard, work) do
+  defp sleep_advice(pid) do
+    ", because #{inspect(pid)} has not woken since a pause; OTP may have lost its timeout. " <>
+      "Use Tiebeam.Lock.with/4 for a function that sleeps"
+  end
+
+  defp kill(%{name: name} = guard, work, advice \\ "") do
     kill_all(work, {:lock_lost, name})
     Process.flag(:priority, :normal)
 
     Logger.warning(
       "#{inspect(guard.cluster)}: stopped #{inspect(guard.caller)}: it lost the lock " <>
-        "#{inspect(name)} inside Tiebeam.Lock.trans/4"
+        "#{inspect(name)} inside Tiebeam.Lock.trans/4#{advice}"
     )
   end
 

@@ -16,6 +16,10 @@ defmodule Tiebeam.Lock.Pauser do
   # A process that waits for this many polls between two turns has a timeout of over a millisecond.
   @min_idle_polls 2
 
+  @doc "Whether this release of OTP pauses timeouts, and so can lose one."
+  @spec may_lose_timeouts? :: boolean
+  def may_lose_timeouts?, do: String.to_integer(System.otp_release()) >= 28
+
   @doc "Pauses processes. One that is in a dirty NIF pauses when that returns."
   @spec pause([pid]) :: :ok
   def pause([]), do: :ok

@@ -88,6 +88,29 @@ defmodule Tiebeam.Lock.OutageTest do
     eventually(fn -> Beam.on(hd(others), Lock, :list, [@cluster]) == [] end)
   end
 
+  if Lock.Pauser.may_lose_timeouts?() do
+    @sleeper ~S"""
+    spawn(fn ->
+      sleep = fn -> :ets.insert(:steps, {:asleep, 0}) && Process.sleep(:infinity) end
+      {_caller, monitor} = spawn_monitor(fn -> Tiebeam.Lock.trans(cluster, :sleeper, sleep) end)
+      receive do: ({:DOWN, ^monitor, _, _, reason} -> :persistent_term.put(:sleeper, reason))
+    end)
+    """
+
+    @tag :full
+    test "a sleep that outlasts a pause frees its lock", %{holder: holder, others: others} do
+      Beam.on(holder, Code, :eval_string, [@sleeper, [cluster: @cluster]])
+      eventually(fn -> steps(holder)[:asleep] end)
+      Netsplit.cut([holder], others)
+      eventually(fn -> Beam.on(hd(others), Lock, :list, [@cluster]) == [] end)
+      Netsplit.heal([holder], others)
+
+      reason = eventually(fn -> Beam.on(holder, :persistent_term, :get, [:sleeper, nil]) end)
+      assert reason == {:lock_lost, :sleeper}
+      assert exit_reason(holder) == nil
+    end
+  end
+
   test "the work takes no step after the next holder's grant", %{holder: holder, others: others} do
     Netsplit.cut([holder], others)
 
