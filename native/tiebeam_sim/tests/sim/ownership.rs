@@ -87,10 +87,10 @@ const RING_MUTANTS: &[Pinned] = &[
     (mutant!(slots, UnableKeepsShare), Rule::Liveness, 29),
 ];
 
-const LINK_MUTANTS: &[Pinned] = &[
-    (mutant!(raft, UnreachedKeepsShare), Rule::Liveness, 0),
-    (mutant!(raft, DeafNodeRenews), Rule::Liveness, 3),
-];
+const RING_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, UnreachedKeepsShare), Rule::Liveness, 0)];
+
+/// Other work gives up its claims with the lease, whether or not the session lasts.
+const SUPERVISOR_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, DeafNodeRenews), Rule::Liveness, 58)];
 
 const PLATFORM_MUTANTS: &[Pinned] = &[
     (mutant!(raft, ClaimUntilFreed), Rule::Suspension, 34),
@@ -245,7 +245,8 @@ fn lives_hold_for_many_seeds() {
 fn work_leaves_half_links_for_few_seeds() {
     let patterns = [Supervisor, Singleton, Pool, Ring];
     check_seeds(run_link_seeds, &patterns, CYCLE / 2, LINK_EVENTS, 1);
-    check_mutants(World::with_half_links, Ring, LINK_MUTANTS);
+    check_mutants(World::with_half_links, Ring, RING_LINK_MUTANTS);
+    check_mutants(World::with_half_links, Supervisor, SUPERVISOR_LINK_MUTANTS);
 }
 
 #[test]
