@@ -77,7 +77,10 @@ defmodule Tiebeam.Registry.PoliciesTest do
 
     {pid, :ok} = register(b, :db, on_conflict: :standby)
     Beam.on(a, Process, :exit, [holder, :kill])
-    eventually(fn -> match?([{{:choice, ^pid, :default, :db}, :standby, nil, _meta}], rows(b)) end)
+
+    eventually(fn ->
+      match?([{{:choice, ^pid, :default, :db}, :standby, nil, _meta}], rows(b))
+    end)
   end
 
   test "a standby that exits in the turn in which it loses leaves no row" do
