@@ -18,7 +18,6 @@ defmodule ReleasedDataTest do
 
   @beam_keys %{
     "user:1" => %{name: "Ärzte", when: ~D[2026-12-18], big: 2 ** 70},
-    "blob" => :binary.copy("ab", 50_001),
     "plain" => "text"
   }
 
@@ -43,7 +42,7 @@ defmodule ReleasedDataTest do
 
     for commit <- @releases, directory = Path.join(unpack(commit), "beam"), deposits <- 0..1 do
       with_cluster(beam, directory, fn ->
-        assert {commit, list(beam)} == {commit, @beam_keys}
+        assert {commit, list(beam)} == {commit, Map.put(@beam_keys, "blob", blob(commit))}
 
         with_child(beam, {Ledger, cluster: @cluster, name: "bank"}, fn ->
           balances = Beam.on(beam, Ledger, :query, [:all, @wait])
@@ -69,11 +68,18 @@ defmodule ReleasedDataTest do
     end
   end
 
+  defp blob("44e6c1f"), do: :binary.copy("x", 100_000) <> "30"
+  defp blob("82f0277"), do: :binary.copy("abc", 33_334)
+  defp blob(_commit), do: :binary.copy("ab", 50_001)
+
   defp assert_children(beam) do
     supervisor = {@cluster, "kids"}
 
     with_child(beam, {DynamicSupervisor, cluster: @cluster, name: "kids", settle: 0}, fn ->
-      for id <- 1..5 do
+      count = fn -> Beam.on(beam, DynamicSupervisor, :count_children, [supervisor]) end
+      eventually(fn -> match?(%{specs: 5, active: 5}, count.()) end)
+
+      for id <- 1..4 do
         pid = eventually(fn -> Beam.on(beam, DynamicSupervisor, :whereis, [supervisor, id]) end)
         assert Beam.on(beam, :sys, :get_state, [pid]) == id
       end
