@@ -13,7 +13,7 @@ defmodule Tiebeam.Placement.UnownedTest do
   test "drained work and the singleton of a dead node are reported until they run again" do
     name = Net.name("b")
     beam = BeamMember.start(name, voters: [name])
-    Beam.on(beam, :logger, :remove_handler, [:default])
+    for console <- [:default, Logger], do: Beam.on(beam, :logger, :remove_handler, [console])
     :ok = Beam.on(beam, :logger, :set_primary_config, [:level, :warning])
     log = Path.join(Support.Scratch.dir(), "log")
     config = %{file: to_charlist(log), filesync_repeat_interval: 100}
