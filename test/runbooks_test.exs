@@ -74,7 +74,8 @@ defmodule RunbooksTest do
   test "keys are exported, imported and restored", %{directory: directory} do
     [node] = start(1, expect: 1)
     eventually(fn -> match?({:ok, _}, call(node, KV, :put, [@cluster, "key", 1])) end)
-    assert follow(node, "operations", "Two groups", directory) == "{:ok, 0}\n"
+    # The import, and the advance of the tokens.
+    assert follow(node, "operations", "Two groups", directory) == "{:ok, 0}\n:ok\n"
     assert follow(node, "storage", "Backups", directory) =~ "replaced: []"
   end
 

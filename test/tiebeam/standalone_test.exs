@@ -47,8 +47,9 @@ defmodule Tiebeam.StandaloneTest do
 
   test "nil selects the default for every option" do
     defaults = Options.validate!(name: C)
-    # The core's `:cluster` is the option `:cluster_id`.
-    nils = for key <- [:cluster_id | Map.keys(defaults)] -- [:name, :cluster], do: {key, nil}
+    # The core's `:cluster` is the option `:cluster_id`, and `:storage_chosen?` is derived.
+    keys = [:cluster_id | Map.keys(defaults)] -- [:name, :cluster, :storage_chosen?]
+    nils = for key <- keys, do: {key, nil}
     assert Options.validate!([name: C] ++ nils) == defaults
 
     assert Options.validate!(
