@@ -27,8 +27,8 @@ const EXPORT_ADVICE: &str = "export the keys with `tiebeam kv NODE export --loca
 ///
 /// Unlike a [`Notice`](crate::Notice), it needs no handling: drivers log its `Display` text,
 /// with [`event`](Self::event), [`node`](Self::node) and [`term`](Self::term) as metadata. If there
-/// is a [`singleton`](Self::singleton), they put `singleton NAME` before the text. For a wait that
-/// any deploy can cause, only the alternate format (`{:#}`) has advice.
+/// is [`work`](Self::work), they put its kind and name before the text. For a wait that any deploy
+/// can cause, only the alternate format (`{:#}`) has advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Diagnostic {
