@@ -57,6 +57,7 @@ defmodule Tiebeam.Outbox do
   """
   @type error :: {:full, String.t()} | :not_started | Registry.invalid()
 
+  @typedoc "How long a message is kept, in milliseconds."
   @type option :: {:retention, pos_integer}
 
   # An hour, in milliseconds.

@@ -171,7 +171,7 @@ defmodule Tiebeam.Server do
   end
 
   defp call({:revocable, ticket, request}, {caller, _tag} = from, state)
-       when node(caller) == node() and is_reference(ticket) do
+       when node(caller) == node() do
     if RevocableCall.take(ticket),
       do: call(request, from, state),
       else: {:noreply, state}
