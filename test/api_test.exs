@@ -24,11 +24,13 @@ defmodule ApiTest do
     def sell, do: :ok
     @doc false
     def internal, do: :ok
+    @doc deprecated: "Use sell/0 instead"
+    def vend, do: :ok
     defmacro sale, do: :ok
   end
   """
 
-  test "every removal is reported, except that of a private item" do
+  test "every removal is reported, except that of a private or deprecated item" do
     current = """
     defmodule Shop do
       defstruct [:name, :address]
