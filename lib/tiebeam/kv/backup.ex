@@ -49,15 +49,10 @@ defmodule Tiebeam.KV.Backup do
   def restore(cluster, backup, overwrite?, timeout) do
     with {:ok, plan} <- plan(cluster, backup, overwrite?, timeout),
          {:ok, plan} <- suspend(cluster, backup, plan, overwrite?, timeout) do
-      expect = if overwrite?, do: :anything, else: {:revision, 0}
-      delete = &write(cluster, {:delete, &1, :anything}, timeout)
-      put = fn {key, value} -> write(cluster, {:put, key, value, expect}, timeout) end
-
       written =
         with :ok <- replace(cluster, plan.suspend, timeout),
-             :ok <- run_all(plan.deleted, @max_concurrency, delete),
-             :ok <- run_all(plan.unordered, @max_concurrency, put),
-             :ok <- run_all(plan.ordered, 1, put),
+             :ok <- apply_plan(cluster, plan, overwrite?, timeout),
+             :ok <- verify(cluster, backup, overwrite? and plan.resume != [], timeout),
              do: replace(cluster, plan.resume, timeout)
 
       # A failed import may have written some children.
@@ -66,6 +61,34 @@ defmodule Tiebeam.KV.Backup do
       with :ok <- written,
            {:ok, _revision} <- announced,
            do: {:ok, Map.take(plan, [:written, :replaced])}
+    end
+  end
+
+  defp apply_plan(cluster, plan, overwrite?, timeout) do
+    expect = if overwrite?, do: :anything, else: {:revision, 0}
+    delete = &write(cluster, {:delete, &1, :anything}, timeout)
+    put = fn {key, value} -> write(cluster, {:put, key, value, expect}, timeout) end
+
+    with :ok <- run_all(plan.deleted, @max_concurrency, delete),
+         :ok <- run_all(plan.unordered, @max_concurrency, put),
+         do: run_all(plan.ordered, 1, put)
+  end
+
+  # A snapshot that was being written at the suspension may have been stored since the plan. The
+  # commands that it covers would apply twice. A suspended replica starts no further snapshot.
+  defp verify(_cluster, _backup, false, _timeout), do: :ok
+
+  defp verify(cluster, backup, true, timeout) do
+    with {:ok, plan} <- plan(cluster, backup, true, timeout) do
+      machine? = &String.starts_with?(&1, ["tiebeam/machine/", "tiebeam/snapshot/"])
+
+      repair = %{
+        deleted: Enum.filter(plan.deleted, machine?),
+        unordered: Enum.filter(plan.unordered, &machine?.(elem(&1, 0))),
+        ordered: Enum.filter(plan.ordered, &machine?.(elem(&1, 0)))
+      }
+
+      apply_plan(cluster, repair, true, timeout)
     end
   end
 

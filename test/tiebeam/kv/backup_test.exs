@@ -51,9 +51,13 @@ defmodule Tiebeam.KV.BackupTest do
     balance = fn -> call(node, Bank, :query, [{:balance, "a"}, [consistency: :linear]]) end
 
     restore = Task.async(fn -> call(node, KV, :restore, [@cluster, backup]) end)
-    replies = Stream.repeatedly(balance) |> Enum.take_while(&(&1 != {:ok, 25}))
-    assert Enum.uniq(replies) -- [{:ok, 125}, {:error, :restoring}] == []
+
+    replies =
+      Stream.repeatedly(balance) |> Enum.take_while(fn _ -> Process.alive?(restore.pid) end)
+
     assert {:ok, _restored} = Task.await(restore, :infinity)
+    assert Enum.dedup(replies) -- [{:ok, 125}, {:error, :restoring}, {:ok, 25}] == []
+    assert balance.() == {:ok, 25}
 
     # As an interrupted restore leaves it.
     {:ok, _revision} = call(node, KV, :put, [@cluster, "tiebeam/machine/bank/reset", :restoring])
