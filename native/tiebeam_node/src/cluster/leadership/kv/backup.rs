@@ -158,6 +158,20 @@ impl Kv {
             run_all(plan.deleted, MAX_CONCURRENCY, delete).await?;
             run_all(plan.unordered, MAX_CONCURRENCY, put).await?;
             run_all(plan.ordered, 1, put).await?;
+            // A snapshot that was being written at the suspension may have been stored since the
+            // plan. The commands that it covers would apply twice.
+            if expect == Expect::Anything && !plan.resume.is_empty() {
+                let is_machine = |key: &[u8]| {
+                    key.starts_with(b"tiebeam/machine/") || key.starts_with(b"tiebeam/snapshot/")
+                };
+                let mut repair = make_plan().await?;
+                repair.deleted.retain(|key| is_machine(key));
+                repair.unordered.retain(|(key, _)| is_machine(key));
+                repair.ordered.retain(|(key, _)| is_machine(key));
+                run_all(repair.deleted, MAX_CONCURRENCY, delete).await?;
+                run_all(repair.unordered, MAX_CONCURRENCY, put).await?;
+                run_all(repair.ordered, 1, put).await?;
+            }
             run_all(plan.resume, MAX_CONCURRENCY, replace).await
         };
         let written = written.await;
