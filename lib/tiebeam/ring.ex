@@ -69,8 +69,6 @@ defmodule Tiebeam.Ring do
   should reject tokens lower than the highest that it has seen. A partition's state does not move
   with it, so store durable data elsewhere.
 
-  A [hot upgrade](Tiebeam.Placement.html#module-hot-upgrades) does not migrate a handler's state.
-
   ## Options
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
@@ -176,6 +174,15 @@ defmodule Tiebeam.Ring do
   """
   @callback on_unfollow(partition, argument :: term) :: term
 
+  @doc """
+  Migrates a partition's state in a [hot upgrade](Tiebeam.Placement.html#module-hot-upgrades), like
+  `c:GenServer.code_change/3`. By default the state is kept.
+  """
+  @callback code_change(old_version :: term, state :: term, extra :: term) ::
+              {:ok, state :: term} | {:error, reason :: term}
+
+  @optional_callbacks code_change: 3
+
   @doc false
   defmacro __using__(_options) do
     quote do
@@ -269,6 +276,7 @@ defmodule Tiebeam.Ring do
       metadata: if(followers > 0, do: Map.put(metadata, :followers, followers), else: metadata),
       policy: Placement.policy!(options),
       attributes: Placement.attributes!(options),
+      handler: module,
       followers: followers,
       follower: fn -> Follower.start_link(module, argument) end,
       report: fn cause, count, _partitions -> log_dropped_casts(options, cause, count) end

@@ -32,7 +32,7 @@ defmodule Tiebeam.Placement.Manager do
               [:release_timeout, :follower, :report, :cooldown, :on_lost, :stored_kinds] ++
               [max_per_node: 1, start_timeout: :infinity, max_restarts: 0, max_seconds: 1] ++
               [metadata: %{}, policy: %Policy{}, attributes: %Participant{}, followers: 0] ++
-              [claims: Strong, claim_metadata: %{}, retain: false]
+              [claims: Strong, claim_metadata: %{}, retain: false, handler: nil]
 
   @type kind :: :ring | :pool | :singleton
 
@@ -44,6 +44,7 @@ defmodule Tiebeam.Placement.Manager do
   - `start` - starts a slot's runner with a token, linked to the caller, without waiting for user
     code. The runner sends `{:started, self()}` when it is ready.
   - `attributes` - the node's initial attributes, which are advertised together with `metadata`.
+  - `handler` - a ring's callback module.
   - `follower` - starts a `Tiebeam.Ring.Follower`, if slots have `followers`.
   - `retain` - whether runners are suspended when the lease runs out, and use the extended
     protocol in `Tiebeam.Placement.Manager.Runners`.
@@ -70,6 +71,7 @@ defmodule Tiebeam.Placement.Manager do
           policy: Policy.t(),
           attributes: Participant.t(),
           claims: module,
+          handler: module | nil,
           followers: non_neg_integer,
           follower: (-> pid) | nil,
           retain: boolean,

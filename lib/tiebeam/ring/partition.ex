@@ -143,6 +143,16 @@ defmodule Tiebeam.Ring.Partition do
     end
   end
 
+  @impl true
+  def code_change(version, %{module: module} = runner, extra) do
+    if function_exported?(module, :code_change, 3) do
+      with {:ok, state} <- module.code_change(version, runner.state, extra),
+           do: {:ok, %{runner | state: state}}
+    else
+      {:ok, runner}
+    end
+  end
+
   defp release(runner, reason) do
     runner.module.on_release(runner.partition, reason, runner.state)
     # The exit also stops the processes that the handler linked to this one.

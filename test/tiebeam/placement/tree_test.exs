@@ -19,7 +19,11 @@ defmodule Tiebeam.Placement.TreeTest do
     use Ring
 
     @impl true
-    def handle_call(_partition, _key, _request, state), do: {:reply, self(), state}
+    def handle_call(_partition, _key, :pid, state), do: {:reply, self(), state}
+    def handle_call(_partition, _key, :state, state), do: {:reply, state, state}
+
+    @impl true
+    def code_change(version, state, extra), do: {:ok, {version, state, extra}}
   end
 
   setup_all do: Support.SingleVoter.start(@cluster)
@@ -181,6 +185,16 @@ defmodule Tiebeam.Placement.TreeTest do
     assert [{0, a, :worker, _}, {1, b, :worker, _}, {2, c, :worker, _}] = walk(manager)
     assert partition in [a, b, c]
     :erlang.resume_process(partition)
+  end
+
+  test "an upgrade of a ring's handler migrates its state", %{name: name} do
+    manager = start(Ring, name, partitions: 1, handler: {Handler, :old})
+    await_children(manager, 1)
+    assert [{0, partition, :worker, [Handler]}] = walk(manager)
+    :ok = :sys.suspend(partition)
+    :ok = :sys.change_code(partition, Handler, 1, :extra)
+    :ok = :sys.resume(partition)
+    assert Ring.call({@cluster, name}, "key", :state) == {:ok, {1, :old, :extra}}
   end
 
   for consistency <- [:strong, :eventual] do

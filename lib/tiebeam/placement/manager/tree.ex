@@ -15,7 +15,7 @@ defmodule Tiebeam.Placement.Manager.Tree do
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
   alias Tiebeam.Placement.Manager.{Starts, State}
-  alias Tiebeam.Ring.{Follower, Partition}
+  alias Tiebeam.Ring.Follower
 
   @type child :: {id :: term, pid, :worker | :supervisor, [module] | :dynamic}
 
@@ -54,10 +54,10 @@ defmodule Tiebeam.Placement.Manager.Tree do
     fn -> Enum.flat_map(Map.keys(runners) ++ Map.keys(detached), &ask(&1, :which_children)) end
   end
 
-  defp collector(%{manager: %{kind: :ring}, runners: runners, follower: follower}) do
+  defp collector(%{manager: %{kind: :ring} = ring, runners: runners, follower: follower}) do
     fn ->
-      partitions = for {pid, slot} <- runners, do: {slot, pid, :worker, [Partition]}
-      followers = for pid <- List.wrap(follower), do: {Follower, pid, :worker, [Follower]}
+      partitions = for {pid, slot} <- runners, do: {slot, pid, :worker, [ring.handler]}
+      followers = for pid <- List.wrap(follower), do: {Follower, pid, :worker, [ring.handler]}
       Enum.sort(partitions) ++ followers
     end
   end
