@@ -39,7 +39,7 @@ for account <- ["alice", "bob"],
     server <- [beam, rust],
     do: :ok = Bank.Client.command(server, {:deposit, account, 500})
 
-{:ok, alice} = Tiebeam.StateMachine.query(rust, {:balance, "alice"}, consistency: :linear)
+{:ok, alice} = Tiebeam.StateMachine.query(rust, {:balance, "alice"})
 IO.puts("balance of alice: #{alice}")
 IO.puts("transfer of 5000: #{Bank.Client.command(rust, {:transfer, "alice", "bob", 5000})}")
 
@@ -58,7 +58,7 @@ Task.await_many(work, 120_000)
 {:ok, _} =
   Supervisor.start_child(supervisor, {Bank, cluster: App, name: "bank", snapshot_every: 50})
 
-{:ok, total} = Bank.query(:total, consistency: :linear)
+{:ok, total} = Bank.query(:total)
 IO.puts("total: #{total}, alice: #{Bank.query({:balance, "alice"}) |> elem(1)}")
 infos = Bank.Client.await_convergence([beam, rust, Bank])
 

@@ -49,13 +49,13 @@ defmodule Tiebeam.StateMachine do
   - After `{:error, :unknown}`, the command may have been applied, or may be applied later. After
     any other error, it was not applied. To make retries safe, include a unique id in the command,
     and track the ids already seen in the state.
-  - A query reads the local replica, which reflects at least all commands acknowledged on this
-    node. After the replica starts or the cluster server crashes, the replica must first catch up.
-    Until then, queries wait and require a quorum.
-  - With `consistency: :linear`, a query is linearizable: it reflects all commands previously
-    acknowledged on any node, and always requires a quorum.
-  - While the cluster is stopped on this node, the replica keeps its state and serves queries.
-    Commands return `{:error, :no_quorum}`.
+  - A query is linearizable: it reflects all commands previously acknowledged on any node, and
+    requires a quorum.
+  - With `consistency: :local`, a query reflects at least the commands acknowledged on this node,
+    and can be arbitrarily stale on a node that is cut off. It needs a quorum only until the replica
+    has caught up, after its start or a crash of the cluster server.
+  - While the cluster is stopped on this node, the replica keeps its state and serves local queries.
+    Other requests return `{:error, :no_quorum}`.
   - Sequential commands from one caller are applied in order. The order of concurrent commands is
     unspecified.
 
@@ -305,20 +305,20 @@ defmodule Tiebeam.StateMachine do
   @doc """
   Queries the state.
 
-  With `consistency: :local`, the default, the local replica replies immediately, except briefly
-  [after a start](#module-guarantees). With `:linear`, the result reflects all commands previously
-  acknowledged on any node. `:timeout` is as in `command/3`.
+  With `consistency: :linear`, the default, the result reflects all commands previously acknowledged
+  on any node. `:local` saves the round trip to a quorum, and [may be stale](#module-guarantees).
+  `:timeout` is as in `command/3`.
 
       iex> {:ok, :ok} = MyApp.Bank.command({:deposit, "carol", 3})
       iex> MyApp.Bank.query({:balance, "carol"})
       {:ok, 3}
-      iex> MyApp.Bank.query({:balance, "carol"}, consistency: :linear)
+      iex> MyApp.Bank.query({:balance, "carol"}, consistency: :local)
       {:ok, 3}
   """
   @spec query(server, term, keyword | timeout) :: {:ok, reply :: term} | {:error, error}
   def query(server, query, options \\ []) do
     options =
-      Arguments.call_options!(options, [consistency: :local],
+      Arguments.call_options!(options, [consistency: :linear],
         consistency: :read,
         timeout: :request_timeout
       )

@@ -39,7 +39,8 @@ defmodule Integration.RestartTest do
     for id <- ["kept", "done"], do: assert_receive({:started, ^id, 0})
 
     :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
-    assert Bank.query({:balance, "a"}) == {:ok, 5}
+    assert Bank.query({:balance, "a"}, consistency: :local) == {:ok, 5}
+    assert Bank.query({:balance, "a"}) == {:error, :no_quorum}
     assert Bank.command({:deposit, "a", 1}) == {:error, :no_quorum}
     GenServer.call(done, {:stop, :normal})
     GenServer.call(kept, {:stop, :failed})

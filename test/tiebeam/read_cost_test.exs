@@ -147,7 +147,12 @@ defmodule Tiebeam.ReadCostTest do
           do: {KV, function, [@cluster, "key", options]}
 
     leader = for f <- [:leader?, :leader, :term, :await, :members], do: {Leader, f, [@cluster]}
-    keys ++ leader ++ [{StateMachine, :query, [Bank, :total]}, {StateMachine, :info, [Bank]}]
+
+    queries =
+      for options <- [[], [consistency: :local]],
+          do: {StateMachine, :query, [Bank, :total, options]}
+
+    keys ++ leader ++ queries ++ [{StateMachine, :info, [Bank]}]
   end
 
   defp placement_reads do

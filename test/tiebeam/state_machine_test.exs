@@ -30,7 +30,7 @@ defmodule Tiebeam.StateMachineTest do
     assert Bank.command({:transfer, "a", "b", 2}) == {:ok, :ok}
     assert Bank.command({:transfer, "a", "b", 9}, timeout: 10_000) == {:ok, :insufficient}
     assert Bank.query({:balance, "a"}) == {:ok, 3}
-    assert Bank.query({:balance, "b"}, consistency: :linear) == {:ok, 2}
+    assert Bank.query({:balance, "b"}, consistency: :local) == {:ok, 2}
     assert {:error, {:failed, text}} = Bank.query(:what)
     assert text =~ "FunctionClauseError"
     assert %{commands: 3, snapshot: nil} = StateMachine.info(Bank)
@@ -222,7 +222,7 @@ defmodule Tiebeam.StateMachineTest do
     eventually(fn -> Process.whereis(Tiebeam.Table.process(@cluster)) not in [nil, server] end)
     # Nothing was persisted, so the single-node Raft group bootstraps again.
     eventually(fn -> Bank.command({:deposit, "b", 7}) == {:ok, :ok} end)
-    assert {:ok, b} = Bank.query({:balance, "b"}, consistency: :linear)
+    assert {:ok, b} = Bank.query({:balance, "b"})
     assert b >= 7 and rem(b, 7) == 0
     assert Bank.query({:balance, "a"}) == {:ok, 0}
   end
@@ -278,7 +278,7 @@ defmodule Tiebeam.StateMachineTest do
     server = Process.whereis(Tiebeam.Table.process(@cluster))
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(Tiebeam.Table.process(@cluster)) not in [nil, server] end)
-    eventually(fn -> InitReporter.query(:count, consistency: :linear) == {:ok, 0} end)
+    eventually(fn -> InitReporter.query(:count) == {:ok, 0} end)
     refute_received :began
 
     {:ok, :ok} = StateMachine.command(InitReporter, :add)

@@ -62,7 +62,7 @@ defmodule Tiebeam.KV.BackupTest do
     # As an interrupted restore leaves it.
     {:ok, _revision} = call(node, KV, :put, [@cluster, "tiebeam/machine/bank/reset", :restoring])
     assert balance.() == {:error, :restoring}
-    assert bank(node, :query, {:balance, "a"}) == {:error, :restoring}
+    assert call(node, Bank, :query, [:total, [consistency: :local]]) == {:error, :restoring}
     assert bank(node, :command, {:deposit, "a", 1}) == {:error, :restoring}
     assert {:ok, _restored} = call(node, KV, :restore, [@cluster, backup])
     assert balance.() == {:ok, 25}

@@ -56,12 +56,26 @@ defmodule Tiebeam.StateMachine.ClusterTest do
     [one | _] = nodes = BeamMember.start_voters(3)
     for node <- nodes, do: start_machine(node)
     eventually(fn -> on(one, Bank, :command, [{:deposit, "a", 5}]) == {:ok, :ok} end)
-    {:ok, balance} = query(one, {:balance, "a"}, consistency: :linear)
+    {:ok, balance} = query(one, {:balance, "a"})
 
     # The restarted server has no data until the node has rejoined.
     Beam.on(one, :erlang, :exit, [Beam.on(one, Process, :whereis, [:tiebeam]), :kill])
-    replies = for _ <- 1..2_000, do: query(one, {:balance, "a"}, timeout: 30_000)
+
+    replies =
+      for _ <- 1..2_000, do: query(one, {:balance, "a"}, consistency: :local, timeout: 30_000)
+
     assert Enum.uniq(replies) == [{:ok, balance}]
+  end
+
+  @tag :extended
+  test "a replica without a quorum answers only local queries" do
+    [one | others] = nodes = BeamMember.start_voters(3)
+    for node <- nodes, do: start_machine(node)
+    eventually(fn -> query(one, :total) == {:ok, 0} end)
+    Enum.each(others, &BeamMember.kill/1)
+
+    assert query(one, :total, timeout: 500) == {:error, :no_quorum}
+    assert query(one, :total, consistency: :local) == {:ok, 0}
   end
 
   test "leader failover applies each command exactly once" do
@@ -75,7 +89,7 @@ defmodule Tiebeam.StateMachine.ClusterTest do
       end)
     end
 
-    {:ok, total} = query(hd(nodes), :total, consistency: :linear)
+    {:ok, total} = query(hd(nodes), :total)
     clients = for {node, seed} <- Enum.with_index(nodes), do: client(node, seed)
     eventually(fn -> info(hd(nodes)).commands > 60 end)
 
@@ -103,7 +117,7 @@ defmodule Tiebeam.StateMachine.ClusterTest do
     all = [joined | rest]
 
     for node <- all,
-        do: eventually(fn -> query(node, :total, consistency: :linear) == {:ok, total} end)
+        do: eventually(fn -> query(node, :total) == {:ok, total} end)
 
     [{commands, _digest}] =
       eventually(fn ->

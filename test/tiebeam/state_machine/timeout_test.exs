@@ -33,7 +33,8 @@ defmodule Tiebeam.StateMachine.TimeoutTest do
   end
 
   defp blocked(replica, function, fun) do
-    task = Task.async(Slow, function, [{:block, self()}, :infinity])
+    options = if function == :query, do: [consistency: :local], else: []
+    task = Task.async(Slow, function, [{:block, self()}, [timeout: :infinity] ++ options])
     assert_receive :blocked
     fun.()
     send(replica, :continue)
