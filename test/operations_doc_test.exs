@@ -28,11 +28,12 @@ defmodule OperationsDocTest do
 
     test "matches the source of a Rust node" do
       source = File.read!("native/tiebeam_node/src/cluster/membership/metrics.rs")
-      gauges = Regex.scan(~r/self\.(?:gauge|describe)\(\s*"(\w+)"/, source)
+      gauges = Regex.scan(~r/self\.(?:gauge|describe)\(\s*"(\w+)"(, "counter")?/, source)
       counters = Regex.scan(~r/\(\s*"(\w+)",\s*"[^"]+",\s*(?:metrics|health)\.\w+/, source)
 
       exported =
         for([_, name] <- gauges, do: "tiebeam_#{name}") ++
+          for([_, name, _counter] <- gauges, do: "tiebeam_#{name}_total") ++
           for [_, name] <- counters, do: "tiebeam_#{name}_total"
 
       assert Enum.sort(exported) == documented_metrics()

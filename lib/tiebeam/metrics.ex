@@ -111,6 +111,7 @@ defmodule Tiebeam.Metrics do
       ),
       raft(Table.Status.get(cluster)),
       witness(health[:witness]),
+      machines(Table.Machines.list(cluster)),
       counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
       "# EOF\n"
@@ -140,6 +141,30 @@ defmodule Tiebeam.Metrics do
       gauge("witness_can_take_over", take_over_help, flag(can_take_over)),
       if(lease, do: gauge("witness_lease_seconds", lease_help, lease / 1_000), else: [])
     ]
+  end
+
+  defp machines(machines) do
+    for {metric, type, help, value} <- [
+          {"revision", "gauge", "Revision of the last commands that the replica has applied",
+           & &1.revision},
+          {"bytes", "gauge", "Size of the state when it was last encoded or loaded, in bytes",
+           & &1.bytes},
+          {"lag", "gauge", "Number of commands on this node that the replica has not applied",
+           & &1.lag},
+          {"reloads", "counter", "Times that the replica has reloaded its state", & &1.reloads},
+          {"last_error_seconds", "gauge", "Unix time of the replica's last error, or 0",
+           &div(&1.error_at || 0, 1_000)}
+        ] do
+      name = "state_machine_" <> metric
+      series = if type == "counter", do: name <> "_total", else: name
+      rows = for it <- machines, do: row(~s(#{series}{name="#{label(it.name)}"}), value.(it))
+      [describe(name, type, help) | rows]
+    end
+  end
+
+  defp label(name) do
+    text = if String.valid?(name), do: name, else: inspect(name, limit: :infinity)
+    text |> String.replace(["\\", "\""], &("\\" <> &1)) |> String.replace("\n", "\\n")
   end
 
   defp gauge(name, help, value), do: [describe(name, "gauge", help), row(name, value)]

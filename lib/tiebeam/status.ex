@@ -12,8 +12,8 @@ defmodule Tiebeam.Status do
                deaths evictions contested)a
 
   @doc """
-  Prints the checks, the Raft group, the members, the singletons and the failing children. In a
-  release:
+  Prints the checks, the Raft group, the members, the singletons, this node's state machines and
+  the failing children. In a release:
 
       bin/my_app rpc 'Tiebeam.Status.print(MyApp.Cluster)'
 

@@ -1,6 +1,7 @@
 defmodule Tiebeam.Status.Inventory do
   @moduledoc false
-  # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
+  # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node, and of
+  # this node's state machines.
 
   alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.Scan
@@ -29,7 +30,9 @@ defmodule Tiebeam.Status.Inventory do
       locks: cluster |> Scan.claims(:lock) |> Enum.reject(&reservation?/1) |> holders(),
       failing: failing(cluster),
       unowned: unowned(cluster),
-      placement: placement(inventory.shares)
+      placement: placement(inventory.shares),
+      state_machines:
+        rows(for row <- Table.Machines.list(cluster), do: %{row | name: Names.text(row.name)})
     }
   end
 

@@ -40,10 +40,17 @@ defmodule Tiebeam.Status.Text do
       for child <- Enum.take(cluster.failing.list, @max_failing),
           do: [child.id, child.supervisor, child.node, child.failures, headline(child.reason)]
 
+    machines =
+      for %{error: error} = machine <- cluster.state_machines.list do
+        progress = [machine.revision, machine.bytes, machine.lag, machine.reloads]
+        [machine.name | progress] ++ [error && headline(error)]
+      end
+
     [
       table(Enum.reject(summary, &(nil in &1))),
       section(~w(NODE STATUS ROLE ZONE LOG), members),
       section(~w(SINGLETON STATE NODE TOKEN), singletons),
+      section(["STATE MACHINE" | ~w(REVISION BYTES LAG RELOADS)] ++ ["LAST ERROR"], machines),
       section(["WITHOUT AN OWNER" | ~w(KIND PARTITIONS)], unowned),
       section(["FAILING CHILD" | ~w(SUPERVISOR NODE FAILURES REASON)], failing)
     ]

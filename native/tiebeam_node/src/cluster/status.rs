@@ -4,6 +4,7 @@
 //! because the mix package includes it. Nothing here reads application metadata or key values.
 
 mod inventory;
+mod machines;
 mod names;
 
 use serde::Serialize;
@@ -12,6 +13,9 @@ use tiebeam_wire::elixir::inspect;
 
 pub use inventory::Inventory;
 pub(super) use inventory::has_missing_code;
+#[allow(unused_imports)]
+pub(crate) use machines::MachineStatus;
+pub(super) use machines::{MachineRow, read as read_machines};
 pub use names::NamePage;
 pub(super) use names::count as count_names;
 

@@ -10,7 +10,7 @@ use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
 use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::status::{FAILING_SCOPE, count_names};
+use crate::cluster::status::{FAILING_SCOPE, MachineRow, count_names, read_machines};
 use crate::node::Node;
 
 /// Content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0,
@@ -127,6 +127,7 @@ impl Exposition {
         if let Some(status) = cluster.witness() {
             self.witness(&status);
         }
+        self.machines(&read_machines(cluster));
         let metrics = cluster.metrics();
         for (name, help, value) in [
             ("stalls", "Stalls detected on this node", health.stalls),
@@ -182,6 +183,35 @@ impl Exposition {
                 help,
                 lease.as_micros() as f64 / 1e6,
             );
+        }
+    }
+
+    fn machines(&mut self, machines: &[MachineRow]) {
+        let help = "Revision of the last commands that the replica has applied";
+        self.describe("state_machine_revision", "gauge", help);
+        self.each(machines, "revision", |it| it.status.revision);
+        let help = "Size of the state when it was last encoded or loaded, in bytes";
+        self.describe("state_machine_bytes", "gauge", help);
+        self.each(machines, "bytes", |it| it.status.bytes as u64);
+        let help = "Number of commands on this node that the replica has not applied";
+        self.describe("state_machine_lag", "gauge", help);
+        self.each(machines, "lag", |it| it.lag);
+        let help = "Times that the replica has reloaded its state";
+        self.describe("state_machine_reloads", "counter", help);
+        self.each(machines, "reloads_total", |it| it.status.reloads);
+        let help = "Unix time of the replica's last error, or 0";
+        self.describe("state_machine_last_error_seconds", "gauge", help);
+        self.each(machines, "last_error_seconds", |it| {
+            it.status.error_at.unwrap_or(0) / 1_000
+        });
+    }
+
+    fn each(&mut self, machines: &[MachineRow], metric: &str, value: fn(&MachineRow) -> u64) {
+        for machine in machines {
+            let name = machine.name.replace('\\', "\\\\");
+            let name = name.replace('"', "\\\"").replace('\n', "\\n");
+            let series = format_args!("state_machine_{metric}{{name=\"{name}\"}}");
+            self.row(series, value(machine));
         }
     }
 

@@ -1,4 +1,5 @@
-//! Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
+//! Inventory of singletons, supervisors, rings, pools, locks and failing children, by node, and of
+//! this node's state machines.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +8,7 @@ use tiebeam_core::Status;
 use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Atom, Term};
 
+use super::machines::{self, MachineRow};
 use super::names::{self, NameRow};
 use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, Rows, is_internal, text};
 use crate::cluster::leadership::replica::holder;
@@ -25,6 +27,7 @@ pub struct Inventory {
     failing: Rows<Failing>,
     unowned: Rows<Unowned>,
     placement: Rows<Placed>,
+    state_machines: Rows<MachineRow>,
 }
 
 #[derive(Debug, Serialize)]
@@ -169,8 +172,14 @@ impl Inventory {
             failing: failing(cluster),
             unowned: cluster.unowned().iter().map(Unowned::new).collect(),
             placement: shares.0.into_iter().map(Placed::new).collect(),
+            state_machines: machines::read(cluster).into_iter().map(quoted).collect(),
         }
     }
+}
+
+fn quoted(machine: MachineRow) -> MachineRow {
+    let name = text(&Term::binary(&machine.name));
+    MachineRow { name, ..machine }
 }
 
 impl Holder {

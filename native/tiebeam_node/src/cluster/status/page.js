@@ -171,6 +171,18 @@ function showUnowned(unowned = { count: 0, list: [] }) {
   )), "None");
 }
 
+// A node of `e005deb` lacks this list too.
+function showMachines(machines = { count: 0, list: [] }) {
+  at("machines-card").hidden = machines.count === 0;
+  put("machines-note", truncation(machines));
+  fill("machines", machines.list.map(({ name, revision, bytes, lag, reloads, error, error_at }) => row(
+    cell(name, "term id"), cell(revision, "number"),
+    cell(bytes ? `${number(Math.ceil(bytes / 1024))} KiB` : "–", "number"),
+    cell(number(lag), "number"), cell(number(reloads), "number"),
+    cell(error ?? "–", "term reason"), error ? sinceCell(error_at) : cell("–"),
+  )), "None");
+}
+
 function bar(fraction) {
   const filled = element("div");
   filled.style.width = `${Math.round(100 * fraction)}%`;
@@ -242,6 +254,7 @@ function showStatus(status) {
   fill("placement", cluster.placement.list.flatMap(placementRows), "None");
   showUnowned(cluster.unowned);
   showFailing(cluster.failing);
+  showMachines(cluster.state_machines);
   showHolders("singletons", cluster.singletons, "No active singletons", stateCell);
   showHolders("locks", cluster.locks, "No locks held");
 }
