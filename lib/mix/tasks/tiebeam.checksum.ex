@@ -30,7 +30,9 @@ defmodule Mix.Tasks.Tiebeam.Checksum do
             - {os: macos-15, target: aarch64-apple-darwin}
       runs-on: ${{ matrix.os }}
       env:
-        BUILD: cargo build --release --manifest-path native/engine/Cargo.toml --target-dir out
+        BUILD: >-
+          cargo build --release --manifest-path native/engine/Cargo.toml --target-dir out
+          --config profile.release.package.engine.overflow-checks=true
       steps:
         - uses: actions/checkout@v5
         - uses: erlef/setup-beam@v1

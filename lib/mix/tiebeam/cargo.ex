@@ -15,8 +15,16 @@ defmodule Mix.Tiebeam.Cargo do
 
   @profile_directories %{"dev" => "debug", "test" => "debug", "bench" => "release"}
 
-  @typedoc "`:private` is the workspace's own directory within the target directory."
-  @type workspace :: %{root: Path.t(), target: Path.t(), private: Path.t()}
+  @typedoc """
+  `:private` is the workspace's own directory within the target directory. `:own_packages` are the
+  packages that have an executable of the service's name.
+  """
+  @type workspace :: %{
+          root: Path.t(),
+          target: Path.t(),
+          private: Path.t(),
+          own_packages: [String.t()]
+        }
 
   @typedoc """
   `:packages` maps the directories of path packages to their names. `:target` is the platform that
@@ -42,12 +50,15 @@ defmodule Mix.Tiebeam.Cargo do
 
     with {text, 0} <- run(service, arguments),
          [json] <- Regex.run(~r/^\{.*/m, text),
-         {:ok, %{"workspace_root" => root, "target_directory" => target}} <- JSON.decode(json) do
+         {:ok, %{"workspace_root" => root, "target_directory" => target} = metadata} <-
+           JSON.decode(json) do
       default? = target == Path.join(root, "target") and System.get_env("CARGO_TARGET_DIR") == nil
       target = if default?, do: Project.target_dir(), else: target
       target = Path.expand(List.last(flags(service, ["--target-dir"]), target), service.path)
       id = "#{Mix.Project.config()[:app]}-#{:erlang.phash2(Files.relative(root, File.cwd!()))}"
-      {:ok, %{root: root, target: target, private: Path.join([target, ".tiebeam", id])}}
+      private = Path.join([target, ".tiebeam", id])
+      own = own_packages(metadata, "#{service.name}")
+      {:ok, %{root: root, target: target, private: private, own_packages: own}}
     else
       # A version manager's shim is in PATH even if no toolchain is installed.
       {text, _status} when is_binary(text) ->
@@ -58,6 +69,12 @@ defmodule Mix.Tiebeam.Cargo do
       _invalid ->
         {:unavailable, "invalid output of `cargo metadata`"}
     end
+  end
+
+  defp own_packages(metadata, executable) do
+    for package <- List.wrap(metadata["packages"]),
+        %{"name" => ^executable, "kind" => ["bin"]} <- package["targets"],
+        do: package["name"]
   end
 
   @doc """
@@ -88,7 +105,8 @@ defmodule Mix.Tiebeam.Cargo do
 
     arguments =
       ~w(build --bin #{service.name} --profile #{service.profile} --color #{color}) ++
-        ~w(--message-format json-diagnostic-rendered-ansi) ++ service.cargo_args
+        ~w(--message-format json-diagnostic-rendered-ansi) ++
+        overflow_checks(service, workspace) ++ service.cargo_args
 
     empty = %{
       executable: nil,
@@ -120,6 +138,14 @@ defmodule Mix.Tiebeam.Cargo do
         failure = Diagnostics.failure(service, Enum.join(lines, "\n"))
         {:error, %{result | diagnostics: diagnostics ++ [failure]}}
     end
+  end
+
+  # A release build would return a wrapped integer where tests see a panic. Dependencies keep the
+  # settings that their authors have tested and measured.
+  defp overflow_checks(service, workspace) do
+    Enum.flat_map(workspace.own_packages, fn package ->
+      ["--config", ~s(profile.#{service.profile}.package."#{package}".overflow-checks=true)]
+    end)
   end
 
   # A target's artifacts are in a directory of its name, above that of the profile.

@@ -11,7 +11,7 @@ defmodule Mix.Tiebeam.CargoTest do
   @builds [
     service: """
     service = %{name: :lab, path: ".", profile: "dev", cargo_args: []}
-    Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target", private: "target"})
+    Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target", private: "target", own_packages: []})
     """,
     nif: """
     Code.require_file(#{inspect(Path.expand("native/tiebeam_nif/cargo.ex"))})
