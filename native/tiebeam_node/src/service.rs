@@ -56,6 +56,7 @@ mod reply;
 mod request;
 mod responder;
 mod rpc;
+mod secrets;
 #[cfg(unix)]
 mod signals;
 #[allow(missing_docs, reason = "public only for generated code")]

@@ -100,12 +100,28 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert Service.fee() == 7
     stop_supervised!(Service)
 
-    for {init_arg, error} <- [{[fee: -1], "fee: invalid"}, {[fees: 1], "unknown key :fees"}] do
+    for {init_arg, error} <- [
+          {[fee: "s3cret"], "fee: expected u32"},
+          {"s3cret", "expected"},
+          {[fees: "s3cret"], "unknown key :fees"}
+        ] do
       assert {:error, {{:start_failed, message}, _child}} =
                start_supervised({Service, init_arg: init_arg})
 
       assert message =~ "invalid value for the option :init_arg: " <> error
+      refute message =~ "s3cret"
     end
+  end
+
+  test "a subprocess inherits no cookie" do
+    cookie = Atom.to_string(Node.get_cookie())
+    env = %{"RELEASE_COOKIE" => cookie, "ERL_FLAGS" => "-setcookie #{cookie}", "KEPT" => "1"}
+    start_supervised!({Service, env: env})
+    file = Scratch.path()
+    assert Service.shell("env > '#{file}'") == {:ok, 0}
+    assert File.read!(file) =~ "KEPT=1"
+    refute File.read!(file) =~ cookie
+    assert Node.ping(Service.node()) == :pong
   end
 
   test "blocked iterators are bounded, and delay no other method" do

@@ -17,9 +17,9 @@
 //! 6. `reply` encodes the result, or `streaming` sends each `batch` of items. The `responder` writes
 //!    them, once the `barrier` has let the method's earlier messages pass.
 //!
-//! No call passes through the other modules. `environment`, `init_arg`, `context`, `lazy_node` and
-//! `signals` serve the start, `log` and `parent` the output, and `health` and `memory` the
-//! restarts. `probe` and `specialization` describe a method's types.
+//! No call passes through the other modules. `environment`, `init_arg`, `context`, `lazy_node`,
+//! `secrets` and `signals` serve the start, `log` and `parent` the output, and `health` and `memory`
+//! the restarts. `probe` and `specialization` describe a method's types.
 //!
 //! # Messages
 //!

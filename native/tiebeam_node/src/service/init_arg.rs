@@ -1,10 +1,13 @@
 //! The init argument of a service. It may hold secrets, so a supervisor sends it on the channel.
 
+mod redaction;
+
 use std::fmt;
 
 use serde::de::DeserializeOwned;
 use tiebeam_wire::decode::decode;
 
+use self::redaction::describe;
 use super::channel::Channel;
 use super::environment::Variables;
 use super::lifecycle::InitError;
@@ -35,7 +38,10 @@ impl InitArg {
                 unquoted: None,
             });
         }
-        let unquoted = variables.read("INIT_ARG", Term::parse);
+        let unquoted = variables.read("INIT_ARG", |text| {
+            Term::parse(text)
+                .map_err(|error| format!("expected {} at offset {}", error.expected, error.at))
+        });
         match variables.literal("INIT_ARG").map(Term::parse) {
             Some(Ok(term)) => Ok(Self {
                 term: Some(term),
@@ -65,7 +71,7 @@ impl InitArg {
                 "{source} is not set; give it a value, or nil for the default"
             )),
             Some(term) => check_keys::<T>(term)
-                .and_then(|()| from_term(term).map_err(|error| error.to_string()))
+                .and_then(|()| from_term(term).map_err(|error| describe::<T>(&error, term)))
                 .map_err(|error| format!("invalid value for {source}: {error}")),
             None => from_term(&Term::atom("nil"))
                 .or_else(|_| from_term(&Map::new().into()))

@@ -16,7 +16,7 @@ use super::frame::Kind;
 use super::invocation::{Failure, catch_panic};
 use super::lazy_node::LazyNode;
 use super::local::{self, Stop};
-use super::{Interface, log, parent, remote, rpc};
+use super::{Interface, log, parent, remote, rpc, secrets};
 use crate::application::shutdown::leave_and_stop;
 use crate::application::shutdown_signal;
 use crate::cluster::membership::ClusterHandle;
@@ -56,7 +56,9 @@ const USAGE: u8 = 2;
 /// timeout, it exits the process.
 ///
 /// Do all initialization in `init`. `mix compile` runs the executable with `--contract` to read
-/// the method signatures, and `init` is not called then.
+/// the method signatures, and `init` is not called then. Before `init`, this function also removes
+/// the cookie from the environment, so that subprocesses do not inherit it. No other thread may
+/// call C functions that read the environment at that moment.
 pub async fn run<S: Interface>(
     init: impl AsyncFnOnce(Context) -> Result<S, InitError>,
 ) -> ExitCode {
@@ -70,6 +72,7 @@ pub async fn run<S: Interface>(
     #[cfg(unix)]
     super::signals::reset_for_subprocesses();
     let variables = Variables::from_process();
+    secrets::remove_from_environment();
     if let Some(Err(error)) = variables.text("CHANNEL").map(Channel::open) {
         eprintln!("error: failed to connect to the supervisor: {error}");
         return ExitCode::FAILURE;

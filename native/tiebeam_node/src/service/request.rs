@@ -1,6 +1,6 @@
 //! The call that a method is handling.
 
-use std::fmt;
+use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -101,13 +101,19 @@ impl Request {
     }
 
     /// Creates the span of the call. Its level is `ERROR`, so that it is enabled for any event.
+    /// Subscribers print all of its fields, and the caller's other metadata may be private.
     pub(super) fn span(&self) -> Span {
         error_span!(
             "call",
             function = self.function(),
             traceparent = self.traceparent(),
-            metadata = %Pairs(self.metadata()),
+            request_id = self.request_id().as_deref(),
         )
+    }
+
+    fn request_id(&self) -> Option<Cow<'_, str>> {
+        let id = self.metadata().get_atom("request_id")?;
+        Some(text(id).map_or_else(|| id.to_string().into(), Cow::from))
     }
 
     /// Whether a span was created by [`Request::span`].
@@ -118,21 +124,4 @@ impl Request {
 
 fn text(term: &Term) -> Option<&str> {
     str::from_utf8(term.as_binary()?).ok()
-}
-
-/// Formats metadata as `key=value` pairs. A span cannot have fields with dynamic names.
-struct Pairs<'a>(&'a Map);
-
-impl fmt::Display for Pairs<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs = self.0.iter().filter(|(key, _)| !key.is_atom("traceparent"));
-        for (index, (key, value)) in pairs.enumerate() {
-            let separator = if index == 0 { "" } else { " " };
-            match text(value) {
-                Some(text) => write!(f, "{separator}{key}={text:?}")?,
-                None => write!(f, "{separator}{key}={value}")?,
-            }
-        }
-        Ok(())
-    }
 }
