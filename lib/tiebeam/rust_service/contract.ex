@@ -17,7 +17,8 @@ defmodule Tiebeam.RustService.Contract do
   @spec signatures(t) :: [{atom, arity, integer}]
   def signatures(contract) do
     for %{arguments: arguments} = function <- contract.functions do
-      types = {Keyword.values(arguments), function.reply, function.stream?}
+      kind = if function[:read_ahead?], do: :read_ahead, else: function.stream?
+      types = {Keyword.values(arguments), function.reply, kind}
       {function.name, length(arguments), :erlang.phash2(unnamed(types), 0x100000000)}
     end
   end
@@ -133,10 +134,9 @@ defmodule Tiebeam.RustService.Contract do
       for {name, type} <- arguments,
           do: quote(do: unquote(Macro.var(name, nil)) :: unquote(type(type, :argument)))
 
-    {runner, reply} =
-      if function.stream?,
-        do: {Streaming, quote(do: Enumerable.t(unquote(type(function.reply, :reply))))},
-        else: {Client, type(function.reply, :reply)}
+    {runner, run} = runner(function)
+    reply = type(function.reply, :reply)
+    reply = if function.stream?, do: quote(do: Enumerable.t(unquote(reply))), else: reply
 
     keys = for {name, type} <- arguments, do: {name, Keywords.keys(type)}
 
@@ -155,10 +155,15 @@ defmodule Tiebeam.RustService.Contract do
         mfa = {__MODULE__, unquote(name), unquote(length(variables))}
         options = Keywords.check!(arguments, unquote(keys), call_options, mfa)
         with_handles = unquote(with_handles)
-        unquote(runner).call(__service__(), unquote(name), arguments, with_handles, options)
+        service = __service__()
+        unquote(runner).unquote(run)(service, unquote(name), arguments, with_handles, options)
       end
     end
   end
+
+  defp runner(%{read_ahead?: true}), do: {Streaming, :read_ahead}
+  defp runner(%{stream?: true}), do: {Streaming, :call}
+  defp runner(_function), do: {Client, :call}
 
   # `Serialize` reveals the shape of a value, but not of a type.
   defp doc(function) do

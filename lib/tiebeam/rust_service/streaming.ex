@@ -1,12 +1,13 @@
 defmodule Tiebeam.RustService.Streaming do
   @moduledoc false
   # Calls a method that returns a stream. Each enumeration is one call, made by the enumerating
-  # process. Rust produces items only on demand, which is renewed as they are consumed.
+  # process. Rust produces items only on demand. A halt drops the items that were produced ahead,
+  # so the demand is one item, unless the method or the caller allows more.
 
   alias Tiebeam.RustService.{Call, Collector, Definition, Handle, Request, Router}
   alias Tiebeam.Telemetry.Emitter
 
-  # Without `:max_demand`, the demand grows between these bounds while the consumer takes less
+  # The default demand of `read_ahead/5` grows between these bounds while the consumer takes less
   # than `@fast_consumer_threshold` microseconds per item, so that round trips would dominate.
   @initial_demand 32
   @max_demand 8_192
@@ -14,6 +15,13 @@ defmodule Tiebeam.RustService.Streaming do
 
   @spec call(Definition.t(), atom, [term], [term], keyword) :: Enumerable.t()
   def call(definition, function, arguments, with_handles, options) do
+    options = Keyword.put_new(options, :max_demand, 1)
+    read_ahead(definition, function, arguments, with_handles, options)
+  end
+
+  @doc "Like `call/5`, for a method with `#[service(read_ahead)]`."
+  @spec read_ahead(Definition.t(), atom, [term], [term], keyword) :: Enumerable.t()
+  def read_ahead(definition, function, arguments, with_handles, options) do
     request = Request.new!(definition, function, arguments, with_handles, options)
     # The stream may be enumerated much later, or on another node.
     request = %{request | local: nil}

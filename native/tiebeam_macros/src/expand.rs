@@ -56,7 +56,11 @@ pub(crate) fn stub(item: TokenStream) -> Option<TokenStream> {
 
 fn method(method: &Method) -> TokenStream {
     let Method {
-        name, docs, cfgs, ..
+        name,
+        docs,
+        cfgs,
+        reads_ahead,
+        ..
     } = method;
     let arguments = method.arguments.iter().map(|argument| {
         let (name, ty) = (&argument.name, describe(&argument.storage.ty));
@@ -81,6 +85,7 @@ fn method(method: &Method) -> TokenStream {
             arguments: ::std::vec![#(#arguments),*],
             reply: #reply,
             is_stream: #is_stream,
+            reads_ahead: #reads_ahead,
             is_blocking: #is_blocking,
             handler: #handler,
         }

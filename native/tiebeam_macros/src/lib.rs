@@ -13,6 +13,9 @@ use quote::quote;
 /// Exports the methods of an `impl` block as the functions of an Elixir module.
 ///
 /// `#[service(name = "empty?")]` on a method exports it under that name.
+///
+/// `#[service(read_ahead)]` on a method that returns an iterator or a stream declares that items
+/// may be produced and never read. They then travel in batches, instead of one per round trip.
 #[proc_macro_attribute]
 pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
     let item = proc_macro2::TokenStream::from(item);

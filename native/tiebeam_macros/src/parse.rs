@@ -28,6 +28,7 @@ pub(crate) struct Method {
     pub(crate) ident: Ident,
     /// The name of the Elixir function.
     pub(crate) name: String,
+    pub(crate) reads_ahead: bool,
     pub(crate) docs: Vec<Expr>,
     pub(crate) cfgs: Vec<Attribute>,
     pub(crate) is_async: bool,
@@ -129,12 +130,21 @@ pub(crate) fn without_attributes(item: TokenStream) -> TokenStream {
 
 fn method(function: &ImplItemFn) -> Result<Method> {
     let signature = &function.sig;
-    let name = exported_name(function)?;
+    let Options { name, read_ahead } = options(function)?;
     check_signature(&name, signature)?;
     let output = match &signature.output {
         ReturnType::Default => parse_quote!(()),
         ReturnType::Type(_, ty) => types::with_static_lifetimes(ty),
     };
+    if let Some(option) = &read_ahead {
+        let value = types::success(&output).unwrap_or(&output);
+        if types::iterator_item(value).is_none() && types::stream_item(value).is_none() {
+            return reject(
+                option,
+                "`read_ahead` applies to a method that returns an iterator or a stream; remove it",
+            );
+        }
+    }
     let arguments = signature.inputs.iter().filter_map(|input| match input {
         FnArg::Typed(typed) => Some(typed),
         FnArg::Receiver(_) => None,
@@ -146,6 +156,7 @@ fn method(function: &ImplItemFn) -> Result<Method> {
     Ok(Method {
         ident: signature.ident.clone(),
         name,
+        reads_ahead: read_ahead.is_some(),
         docs: docs(&function.attrs),
         cfgs: cfgs.cloned().collect(),
         is_async: signature.asyncness.is_some(),
@@ -154,14 +165,25 @@ fn method(function: &ImplItemFn) -> Result<Method> {
     })
 }
 
-/// Returns the name in `#[service(name = "..")]`, or else the method's own.
-fn exported_name(function: &ImplItemFn) -> Result<String> {
+/// The options of `#[service(..)]` on a method.
+struct Options {
+    /// Defaults to the method's own name.
+    name: String,
+    read_ahead: Option<syn::Path>,
+}
+
+fn options(function: &ImplItemFn) -> Result<Options> {
     let mut name = function.sig.ident.unraw().to_string();
+    let mut read_ahead = None;
     let attributes = function.attrs.iter();
     for attribute in attributes.filter(|attribute| attribute.path().is_ident("service")) {
         attribute.parse_nested_meta(|meta| {
+            if meta.path.is_ident("read_ahead") {
+                read_ahead = Some(meta.path);
+                return Ok(());
+            }
             if !meta.path.is_ident("name") {
-                return Err(meta.error("unknown option; expected `name = \"..\"`"));
+                return Err(meta.error("unknown option; expected `name = \"..\"` or `read_ahead`"));
             }
             let literal: LitStr = meta.value()?.parse()?;
             name = literal.value();
@@ -178,7 +200,7 @@ fn exported_name(function: &ImplItemFn) -> Result<String> {
             }
         })?;
     }
-    Ok(name)
+    Ok(Options { name, read_ahead })
 }
 
 fn check_signature(name: &str, signature: &Signature) -> Result<()> {

@@ -247,6 +247,16 @@ impl TestService {
         })
     }
 
+    #[service(name = "count_ahead", read_ahead)]
+    fn count_in_bulk(&self, pid: Pid) -> impl Stream<Item = u32> {
+        self.count(pid)
+    }
+
+    /// Increments the counter for each item, like a cursor.
+    fn advance(&self, counter: Counter) -> impl Iterator<Item = u8> {
+        std::iter::repeat_with(move || *self.increment(counter.clone()).lock().unwrap())
+    }
+
     async fn lines(&self, text: String) -> anyhow::Result<impl Stream<Item = anyhow::Result<i64>>> {
         anyhow::ensure!(!text.is_empty(), "no lines");
         let lines: Vec<_> = text.lines().map(str::to_owned).collect();
@@ -306,6 +316,7 @@ impl TestService {
     }
 
     /// Counts to `last`, and then blocks its thread until the file exists.
+    #[service(read_ahead)]
     fn numbers(&self, last: u32, file: PathBuf) -> impl Stream<Item = u32> {
         stream::iter((1..=last).chain(std::iter::from_fn(move || {
             await_file(&file);
@@ -366,6 +377,7 @@ impl TestService {
         Handle::new(Mutex::new(value))
     }
 
+    #[service(read_ahead)]
     fn counters(&self, values: &[u8]) -> impl Iterator<Item = Counter> {
         values.iter().map(|value| self.counter(*value))
     }
@@ -378,6 +390,7 @@ impl TestService {
         Handle::collected(vec![1; bytes])
     }
 
+    #[service(read_ahead)]
     fn collected_stream(&self, count: usize) -> impl Iterator<Item = Counter> {
         (0..count).map(|_| self.collected(1))
     }

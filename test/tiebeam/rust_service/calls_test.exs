@@ -242,8 +242,28 @@ defmodule Tiebeam.RustService.CallsTest do
       assert stream |> Enum.zip([:a, :b]) == [{1, :a}, {2, :b}]
     end
 
+    test "an iterator advances only as far as its consumer reads" do
+      counter = Service.counter(0)
+      stream = Service.advance(counter)
+      assert Enum.take(stream, 10) == Enum.to_list(1..10)
+      assert Enum.at(stream, 0) == 11
+      assert Enum.find(stream, &(&1 == 100)) == 100
+      assert stream |> Stream.chunk_every(2) |> Enum.take(2) == [[101, 102], [103, 104]]
+      assert catch_throw(Enum.each(stream, &throw/1)) == 105
+      assert Enum.take(stream, 1) == [106]
+    end
+
+    test "a stream is polled only as far as its consumer reads" do
+      for stream <- [Service.count(self()), Service.count_ahead(self(), max_demand: 1)] do
+        assert Enum.take(stream, 50) == Enum.to_list(1..50)
+        assert_receive :dropped
+        assert_received {:produced, 50}
+        refute_received {:produced, 51}
+      end
+    end
+
     test "a consumer exit cancels the stream" do
-      stream = Service.count(self())
+      stream = Service.count_ahead(self())
       consumer = spawn(fn -> Enum.each(stream, fn _ -> Process.sleep(:infinity) end) end)
       assert_receive {:produced, 32}
       Process.exit(consumer, :kill)

@@ -96,6 +96,31 @@ defmodule Tiebeam.RustService.ClusterTest do
     assert Enum.uniq(for _ <- 1..20, do: called(peer)) == [remote.node]
   end
 
+  test "a remote service leaks neither secrets nor metadata, and loses no item" do
+    node = Net.name("b")
+    peer = start_member(node, voters: [node])
+    variables = %{"TIEBEAM_INIT_ARG" => "[{fee, 48151623}]"}
+    remote = RustService.start_standalone(node, RustService.executable(), variables)
+    await_instances(peer, 1)
+    file = Scratch.path()
+
+    code = """
+    Logger.metadata(request_id: "r1", email: "ada@example.com")
+    service.log("paid")
+    {:ok, 0} = service.shell("env > '#{file}'")
+    stream = service.advance(service.counter(0))
+    {service.fee(), Enum.take(stream, 2), Enum.take(stream, 2)}
+    """
+
+    assert {{48_151_623, [1, 2], [3, 4]}, _binding} =
+             Beam.on(peer, Code, :eval_string, [code, [service: Service]])
+
+    {:ok, _line} = OsProcess.await_line(remote.process, ~r/request_id="r1".*paid/)
+    refute inspect(OsProcess.output(remote.process), printable_limit: :infinity) =~ "ada@"
+    refute File.read!(file) =~ Net.cookie()
+    refute File.read!(file) =~ "48151623"
+  end
+
   test "an init argument restricts an instance to its module" do
     node = Net.name("b")
     {peer, other} = {start_member(node, voters: [node]), __MODULE__.Other}

@@ -100,6 +100,7 @@ impl Service {
         rows(count).collect()
     }
 
+    #[service(read_ahead)]
     fn stream(&self, count: u32) -> impl Stream<Item = Row> {
         futures_util::stream::iter(rows(count))
     }

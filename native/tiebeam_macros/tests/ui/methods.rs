@@ -38,6 +38,9 @@ impl Billing {
 
     #[service(name = "save")]
     fn store(&self) {}
+
+    #[service(read_ahead)]
+    fn rows(&self) {}
 }
 
 fn main() {

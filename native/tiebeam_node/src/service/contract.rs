@@ -30,6 +30,8 @@ pub struct Method<S> {
     /// The type of the reply, or of the items of a stream.
     pub reply: Type,
     pub is_stream: bool,
+    /// Whether callers may demand items that they never read.
+    pub reads_ahead: bool,
     /// Whether its handler calls `Invocation::blocking`.
     pub is_blocking: bool,
     pub handler: Handler<S>,
@@ -59,6 +61,7 @@ impl<S> Method<S> {
             ("reply", self.reply.term.clone()),
             ("stream?", self.is_stream.into()),
         ];
+        pairs.extend(self.reads_ahead.then(|| ("read_ahead?", true.into())));
         pairs.extend(self.plans().map(|plans| ("plans", plans)));
         if !self.is_stream && !self.reply.shapes.is_empty() {
             pairs.push(("shapes", Term::List(self.reply.shapes.clone())));

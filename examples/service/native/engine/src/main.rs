@@ -57,6 +57,7 @@ impl Engine {
     }
 
     /// Returns a lazy stream of the matches, with their byte offsets.
+    #[service(read_ahead)]
     fn scan(&self, regex: &Handle<Regex>, text: &str) -> impl Iterator<Item = Match> {
         regex.find_iter(text).map(|found| Match {
             offset: found.start(),

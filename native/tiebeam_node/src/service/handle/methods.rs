@@ -14,6 +14,7 @@ pub(in crate::service) fn all<S>() -> [Method<S>; 3] {
         arguments: vec![("", Type::any()); arity],
         reply: Type::any(),
         is_stream: false,
+        reads_ahead: false,
         is_blocking: false,
         handler,
     };
