@@ -32,10 +32,12 @@ defmodule Tiebeam.RustService do
   ## Options
 
   These can be given to `use`, in the application environment
-  (`config :my_app, MyApp.Billing, ...`) and to `start_link/1`. Later ones take precedence.
+  (`config :my_app, MyApp.Billing, ...`) and to `start_link/1`. Later ones take precedence. An
+  application's list of children cannot set `:env`, or override `:init_arg`, because a [call
+  without the application](services.md#calls-without-the-application) would not see that.
 
   - `:init_arg` - any term, which Rust decodes with `Context::init_arg`, or a function that
-    returns one at each start. Supervisor reports do not print it.
+    returns one at each start. Supervisor reports and start errors do not print it.
   - `:cluster` - the name of a `Tiebeam` cluster. The service joins it, and calls go to instances
     on other nodes when there is no local one.
   - `:timeout` - the default timeout of calls, in milliseconds or `:infinity`. Default: 5,000.
@@ -72,7 +74,8 @@ defmodule Tiebeam.RustService do
   - `:traceparent` - a W3C `traceparent`; an invalid one raises. Default: the `Logger` metadata of
     that name if it is valid, or the current OpenTelemetry span.
   - `:max_demand` - for a stream, the maximum number of items that Rust produces ahead of the
-    consumer. Default: 32, growing up to 8,192 for a fast consumer.
+    consumer. A consumer that halts drops them. Default: 1, which is the item that the consumer
+    waits for. With `#[service(read_ahead)]` it is 32, growing up to 8,192 for a fast consumer.
 
   ## Queues
 
@@ -80,6 +83,12 @@ defmodule Tiebeam.RustService do
   a burst does not fill the service's memory. Large arguments and replies travel in parts, and
   calls of other methods overtake them. A queued call may report an invalid argument only when its
   turn comes.
+
+  ## Subprocesses
+
+  The programs that a service starts do not inherit the cookie or the init argument. Before it
+  initializes the service, `run` removes `TIEBEAM_COOKIE`, `RELEASE_COOKIE`, `TIEBEAM_INIT_ARG` and
+  every variable that contains `-setcookie` from its environment.
 
   ## Stacks
 
@@ -105,6 +114,8 @@ defmodule Tiebeam.RustService do
   for your crate if that is the level of `Logger`. A field with a reserved name gets a prefix in
   the metadata, as in `:rust_function`.
 
+  A remote service logs the caller's `:request_id` and `traceparent`, and no other metadata.
+
   Running services use at most two thirds of the log handlers' burst limit, and stopping services a
   tenth. A stop waits up to a second for the service's delayed entries, the most severe first. A
   long backlog is joined, and keeps only `:service` as metadata. A warning counts any lines that
@@ -112,7 +123,7 @@ defmodule Tiebeam.RustService do
   """
 
   alias Mix.Tiebeam.ServiceModule
-  alias Tiebeam.RustService.{Client, Contract, Definition, Handle, Server}
+  alias Tiebeam.RustService.{Client, Contract, Definition, Handle, OnDemand, Server}
 
   @typedoc "A [call option](#module-call-options)."
   @type call_option ::
@@ -139,8 +150,12 @@ defmodule Tiebeam.RustService do
 
       @doc "Starts the service. See `Tiebeam.RustService` for the options."
       @spec start_link(keyword) :: GenServer.on_start()
-      def start_link(options \\ []),
-        do: Server.start_link(unquote(Macro.escape(definition)), options)
+      def start_link(options \\ []) do
+        definition = unquote(Macro.escape(definition))
+
+        with :ok <- OnDemand.check_reachable(definition, options),
+             do: Server.start_link(definition, options)
+      end
 
       defoverridable child_spec: 1
 

@@ -120,21 +120,71 @@ defmodule Tiebeam.RustService.OnDemand do
     :exit, {reason, _call} -> {:error, %Exit{cause: explain(reason, definition)}}
   end
 
-  # The options in the application's list of children are out of reach. A library is written for
-  # that, but an application's own service must not silently run with a default argument. It gets
-  # a placeholder, for which `tiebeam_node/src/service/init_arg.rs` fails.
-  defp options(%{module: service} = definition) do
-    options =
-      case service.child_spec([]) do
-        %{start: {^service, :start_link, [options]}} -> options
-        _custom -> []
-      end
+  # The options in the application's list of children are out of reach, and the service must not
+  # silently run with a default argument. It gets a placeholder, for which
+  # `tiebeam_node/src/service/init_arg.rs` fails.
+  defp options(definition) do
+    options = child_options(definition)
 
-    known = definition.options ++ configured(definition) ++ options
-
-    if definition.library? or Keyword.has_key?(known, :init_arg),
+    if Keyword.has_key?(definition.options ++ configured(definition) ++ options, :init_arg),
       do: options,
       else: [{:init_arg, {:"$unknown", make_ref()}} | options]
+  end
+
+  # The options that the module's own `child_spec/1` adds.
+  defp child_options(%{module: service}) do
+    case service.child_spec([]) do
+      %{start: {^service, :start_link, [options]}} -> options
+      _custom -> []
+    end
+  end
+
+  @doc """
+  Refuses the options of an application's child that an instance on demand would silently lack.
+  Only a supervised start sees both sets of options. Tests and scripts may pass any.
+  """
+  @spec check_reachable(Definition.t(), keyword) :: :ok | {:error, {:start_failed, String.t()}}
+  def check_reachable(_definition, [{:on_demand, _digest} | _options]), do: :ok
+
+  def check_reachable(%{module: service, otp_app: app} = definition, options) do
+    case if(in_application?(app), do: unreachable(definition, options), else: []) do
+      [] ->
+        :ok
+
+      [key | _others] ->
+        {:error,
+         {:start_failed,
+          "#{inspect(service)} cannot take #{inspect(key)} from a list of children, because a " <>
+            "call without the application would start the service without it; move the option " <>
+            "to `use Tiebeam.RustService` or to `config #{inspect(app)}, #{inspect(service)}`"}}
+    end
+  end
+
+  defp in_application?(app) do
+    case :application.get_application() do
+      {:ok, current} -> app in [current | List.wrap(Application.spec(current, :applications))]
+      :undefined -> false
+    end
+  end
+
+  # A service with a cluster does not start on demand, nor one whose init argument is unknown.
+  defp unreachable(definition, options) do
+    given = Definition.options!(definition, options)
+    alone = Definition.options!(definition, [])
+    known = definition.options ++ configured(definition)
+
+    for key <- [:env, :init_arg],
+        alone.cluster == nil and given[key] != alone[key],
+        key == :env or Keyword.has_key?(known, :init_arg),
+        reachable_without?(definition, key),
+        do: key
+  end
+
+  # Whether a start on demand gets past the module's own `child_spec/1`, and lacks this option.
+  defp reachable_without?(definition, key) do
+    not Keyword.has_key?(child_options(definition), key)
+  rescue
+    _needs_options -> false
   end
 
   defp explain({:start_failed, message} = reason, %{module: service, otp_app: app}) do

@@ -174,6 +174,9 @@ defmodule Mix.Tiebeam.LibraryTest do
 
   test "a library works at compile time and without its application", %{site: site} do
     application(site, [:geo])
+    assert {output, 1} = run(site, "mix run --no-start -e Geo.fee()")
+    assert output =~ ":init_arg is not set"
+
     write(site, "config/config.exs", "import Config\nconfig :geo, Geo, init_arg: [fee: 1]")
     write(site, "config/runtime.exs", "import Config\nconfig :geo, Geo, init_arg: [fee: 2]")
 

@@ -14,8 +14,7 @@ defmodule Tiebeam.RustService.OnDemandTest do
   {:module, Gated, gated, _result} =
     defmodule Gated do
       def boot(app, test) do
-        :ok = Application.start(app)
-        send(test, :started)
+        send(test, with(:ok <- Application.start(app), do: :started))
       end
 
       def reductions_of_check(processes) do
@@ -80,7 +79,7 @@ defmodule Tiebeam.RustService.OnDemandTest do
     assert {error.reason, error.application} == {:unavailable, :on_demand}
   end
 
-  test "an application's own service does not guess its init argument" do
+  test "a service does not guess its init argument" do
     message = ~r/:init_arg is not set; .*only from `use` and from `config :on_demand/
     refute Exception.message(assert_raise(Error, message, &Bare.fee/0)) =~ ~r/reference|unknown/
   end
@@ -99,7 +98,30 @@ defmodule Tiebeam.RustService.OnDemandTest do
       assert_raise Error, ~r/retry if its application is starting/, fn -> call_locally(peer) end
       assert :erpc.call(peer.node, Process, :whereis, [Service]) == nil
 
-      send(application, {:start, [{Service, init_arg: [fee: 3]}]})
+      :ok = Beam.on(peer, Application, :put_env, [:on_demand, Service, [init_arg: [fee: 3]]])
+      send(application, {:start, [Service]})
+      assert_receive :started
+      assert :erpc.call(peer.node, Service, :fee, []) == 3
+    end
+
+    for option <- [env: %{"CURRENCY" => "s3cret"}, init_arg: [fee: 3]] do
+      @option option
+      test "a list of children cannot hide #{elem(option, 0)} from a start on demand", %{
+        peer: peer
+      } do
+        Beam.on(peer, :logger, :set_primary_config, [:level, :none])
+        send(boot(peer, :on_demand), {:start, [{Service, [@option]}]})
+        assert_receive {:error, {{:shutdown, {_, Service, {:start_failed, message}}}, _start}}
+        assert message =~ "cannot take #{inspect(elem(@option, 0))} from a list of children"
+        assert message =~ "config :on_demand, #{inspect(Service)}"
+        refute message =~ "s3cret"
+      end
+    end
+
+    test "a list of children may repeat the configuration, and set limits", %{peer: peer} do
+      options = [env: %{"CURRENCY" => "EUR"}, init_arg: [fee: 3]]
+      :ok = Beam.on(peer, Application, :put_env, [:on_demand, Service, options])
+      send(boot(peer, :on_demand), {:start, [{Service, [threads: 1] ++ options}]})
       assert_receive :started
       assert :erpc.call(peer.node, Service, :fee, []) == 3
     end
