@@ -28,7 +28,8 @@ mod atoms {
         put, delete, get, list, watch, unwatch, acquire, renew, release, update, holder, members, step_down,
         add_voter, remove_voter, force_new_group, latest_log, advance_tokens,
         anything, revision, value, linear, local, at_least,
-        lock, singleton, name, with, fence, retention, bulk_prefix, session, reacquire, restore,
+        lock, singleton, name, with, fence, retention, bulk_prefix, bulk_following, session, reacquire,
+        restore,
         // Replies.
         done, differs, held, not_held, values, no_leader, unknown, busy, too_long, full, no_member,
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
@@ -167,6 +168,7 @@ pub(crate) fn options(event: Term<'_>) -> NifResult<RequestOptions> {
         options.fence = get(atoms::fence()).map(fence).transpose()?;
         options.retention = get(atoms::retention()).map(retention).transpose()?;
         options.bulk_prefix = get(atoms::bulk_prefix()).map(octets).transpose()?;
+        options.bulk_following = get(atoms::bulk_following()).map_or(Ok(0), |it| it.decode())?;
     }
     Ok(options)
 }

@@ -15,6 +15,7 @@ mod call;
 mod exit;
 mod handoff;
 pub mod partition;
+pub mod parts;
 pub mod replica;
 mod restart;
 #[cfg(test)]

@@ -98,6 +98,12 @@ pub struct RequestOptions {
     /// Paces the write, and limits the keys with this prefix to 7/8 of the capacity that all other
     /// keys leave. The timeout limits the wait for capacity, not for earlier bulk writes.
     pub bulk_prefix: Option<Vec<u8>>,
+    /// For a bulk write that is a part of a larger value: the size of the later parts, in bytes.
+    ///
+    /// Writes with fewer bytes to follow go first, and a part waits until the rest of its value fits
+    /// into half of the capacity that other keys leave. One value can therefore always be
+    /// completed. A part that has not had its turn at its timeout fails as if the store were full.
+    pub bulk_following: usize,
 }
 
 impl RequestOptions {
@@ -119,6 +125,13 @@ impl RequestOptions {
     #[must_use]
     pub fn bulk(mut self, prefix: impl Into<Vec<u8>>) -> Self {
         self.bulk_prefix = Some(prefix.into());
+        self
+    }
+
+    /// Sets [`bulk_following`](Self::bulk_following).
+    #[must_use]
+    pub fn followed_by(mut self, bytes: usize) -> Self {
+        self.bulk_following = bytes;
         self
     }
 }

@@ -111,6 +111,7 @@ impl Client {
             .map(|prefix| BulkWrite {
                 prefix,
                 bytes: weight(&operation),
+                following: options.bulk_following,
                 timeout: until.since(cx.now),
             });
         let mut job = Job::new(

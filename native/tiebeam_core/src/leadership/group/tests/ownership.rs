@@ -48,6 +48,7 @@ scenario!(claim_is_lost_after_another_owner, ResumeAfterOtherOwner);
 scenario!(fenced_write_ends_with_its_session, UnfencedWrite);
 scenario!(release_waits_for_fenced_writes, ReleaseOvertakesWrite);
 scenario!(bulk_writes_are_paced_and_leave_capacity, UnpacedBulk);
+scenario!(parts_yield_to_small_writes_and_leave_half, UnpacedBulk);
 scenario!(stalled_disk_gives_up_work_and_recovers, StalledDiskIgnored);
 
 pub(super) fn submit(
@@ -427,6 +428,25 @@ fn bulk_writes_are_paced_and_leave_capacity(mut net: Net, leader: char) {
         .store()
         .bytes_under(b"bulk/");
     assert!(used <= MAX_STORE_BYTES / 8 * 7);
+}
+
+fn parts_yield_to_small_writes_and_leave_half(mut net: Net, leader: char) {
+    net.delay = Duration::from_millis(40);
+    let value = "v".repeat(100_000);
+    let mut write = |key: &str, following| {
+        let options = RequestOptions::default().bulk("bulk/");
+        let write = put(&format!("bulk/{key}"), &value);
+        submit(&mut net, leader, write, options.followed_by(following))
+    };
+    let too_large = write("too large", MAX_STORE_BYTES / 2);
+    let parts: Vec<CallId> = (0..20).map(|n| write(&format!("{n}"), 1 << 20)).collect();
+    let small = write("small", 0);
+    net.pass(200);
+    done(net.reply_to(small).unwrap());
+    assert_eq!(net.reply_to(parts[19]), None);
+    net.pass(10_000);
+    done(net.reply_to(parts[19]).unwrap());
+    assert_eq!(net.reply_to(too_large), Some(Answer::Full(Limit::Store)));
 }
 
 fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
