@@ -71,8 +71,8 @@
 //! `cluster` dispatches events to all the state machines. `event`, `command`, `ready` and `notice`
 //! define its inputs and outputs. `membership` implements SWIM, and its module documentation maps
 //! the protocol to files. [`registry`] replicates names and groups, [`placement`] assigns keys and
-//! slots to nodes, [`discovery`] finds nodes, and [`delivery`] retries messages until they are
-//! acknowledged.
+//! slots to nodes, [`discovery`] finds nodes, [`delivery`] retries messages until they are
+//! acknowledged, and [`state_machine`] replicates the state of an application.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -102,6 +102,7 @@ mod random;
 mod ready;
 pub mod registry;
 mod setting;
+pub mod state_machine;
 mod time;
 mod timers;
 

@@ -1,0 +1,186 @@
+//! The outputs of a replica.
+
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::keys::{Commands, Digest};
+use crate::leadership::group::Read;
+use crate::leadership::machine::Expect;
+use crate::time::{Duration, Instant};
+
+/// An output. See [`Replica`](super::Replica) for the type parameters.
+#[derive(Debug)]
+pub enum Effect<C, Q, E> {
+    /// Send a request to the cluster.
+    Request {
+        /// Identifies the reply.
+        id: u64,
+        /// The request.
+        request: Request,
+        /// Its timeout.
+        timeout: Duration,
+    },
+    /// Apply a batch to the state.
+    Apply {
+        /// The batch's position in the total order.
+        revision: u64,
+        /// The commands.
+        commands: Commands,
+        /// Who gets the replies, in the order of the commands. Empty if no caller waits here.
+        callers: Vec<C>,
+    },
+    /// Run a query on the state as it is now.
+    Query(Q),
+    /// Fail these commands.
+    RefuseCommands(Vec<C>, Refusal<E>),
+    /// Fail these queries.
+    RefuseQueries(Vec<Q>, Refusal<E>),
+    /// Log a warning.
+    Warn(String),
+    /// Log an error.
+    Error(String),
+    /// Answer a question. No effect follows until then.
+    Ask(Question),
+}
+
+/// A request to the cluster's key-value store. Unless stated otherwise, its reply is
+/// [`Reply::Done`](super::Reply::Done) with the revision of the change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    /// Replaces the watch. Returns the revision after which changes are reported.
+    Watch {
+        /// The keys to watch.
+        prefix: Vec<u8>,
+    },
+    /// Returns [`Reply::Rows`](super::Reply::Rows) from the local copy, in the order of the keys.
+    List {
+        /// The keys to list.
+        prefix: Vec<u8>,
+    },
+    /// Returns [`Reply::Keys`](super::Reply::Keys) from the local copy, which includes all that
+    /// this node has written.
+    Keys {
+        /// The keys to list.
+        prefix: Vec<u8>,
+    },
+    /// Returns any number, after the changes that the cluster knows of. Needs no quorum.
+    Barrier,
+    /// Returns the revision of a key, or 0 if it is absent.
+    Read {
+        /// The key.
+        key: Vec<u8>,
+        /// How recent the result must be.
+        read: Read,
+    },
+    /// Writes a key.
+    Put {
+        /// The key.
+        key: Vec<u8>,
+        /// The bytes to store, which are in the external term format.
+        value: Arc<[u8]>,
+        /// The precondition.
+        expect: Expect,
+    },
+    /// Deletes a key.
+    Delete {
+        /// The key.
+        key: Vec<u8>,
+        /// The precondition.
+        expect: Expect,
+    },
+}
+
+/// Why a command or a query gets no reply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Refusal<E> {
+    /// A request to the cluster failed with this error.
+    Store(E),
+    /// The command may have been applied, or may be applied later.
+    Unknown,
+    /// A queue or the log is full.
+    Busy {
+        /// Its limit.
+        limit: usize,
+    },
+    /// The deadline has passed. A command was not submitted.
+    Expired {
+        /// The deadline.
+        deadline: Instant,
+    },
+    /// A backup of the machine is being restored.
+    Restoring,
+    /// The replica cannot load the latest snapshot.
+    Unreadable,
+}
+
+/// A question, which names its [`Answer`](super::Answer).
+#[derive(Debug)]
+pub enum Question {
+    /// Replace the state with the initial one. `Encoded`, or `Failed` if it has no encoding.
+    Initialize,
+    /// Replace the state with a snapshot's. `Restored`, or `Failed` if the digest differs or the
+    /// host cannot decode it.
+    Restore {
+        /// The encoded state.
+        state: Arc<[u8]>,
+        /// The digest that it must have.
+        digest: Digest,
+    },
+    /// Encode the state. `Encoded`.
+    Encode,
+    /// Apply a command to a copy of the state. `Tried`.
+    Try {
+        /// The command, in the external term format.
+        command: Vec<u8>,
+        /// The encoding of the current state, for a host that has no cheaper way to copy it.
+        state: Arc<[u8]>,
+    },
+    /// Describe the cluster. `Observed`.
+    Observe,
+}
+
+/// The effects that the host has yet to poll.
+#[derive(Debug)]
+pub(super) struct Effects<C, Q, E> {
+    pub(super) queue: VecDeque<Effect<C, Q, E>>,
+    last_request: u64,
+}
+
+impl<C, Q, E> Effects<C, Q, E> {
+    pub(super) fn new() -> Self {
+        Self {
+            queue: VecDeque::new(),
+            last_request: 0,
+        }
+    }
+
+    pub(super) fn push(&mut self, effect: Effect<C, Q, E>) {
+        self.queue.push_back(effect);
+    }
+
+    /// Sends a request, and returns its id.
+    pub(super) fn request(&mut self, request: Request, timeout: Duration) -> u64 {
+        self.last_request += 1;
+        let id = self.last_request;
+        self.push(Effect::Request {
+            id,
+            request,
+            timeout,
+        });
+        id
+    }
+
+    pub(super) fn refuse_commands(&mut self, callers: Vec<C>, refusal: Refusal<E>) {
+        if !callers.is_empty() {
+            self.push(Effect::RefuseCommands(callers, refusal));
+        }
+    }
+
+    pub(super) fn refuse_queries(&mut self, queries: Vec<Q>, refusal: Refusal<E>) {
+        if !queries.is_empty() {
+            self.push(Effect::RefuseQueries(queries, refusal));
+        }
+    }
+}

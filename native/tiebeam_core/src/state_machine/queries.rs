@@ -1,0 +1,169 @@
+//! Holds queries until the state is recent enough for them.
+//!
+//! One linearizable read is in flight at a time. It serves all queries that arrived before it
+//! began, and lasts until the last of their deadlines.
+
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use super::effect::{Effects, Refusal, Request};
+use super::keys::Keys;
+use crate::leadership::group::Read;
+use crate::time::Instant;
+
+/// Maximum number of queries that wait for their read to begin, and of reads in flight.
+const MAX_WAITING: usize = 65_536;
+
+#[derive(Debug)]
+pub(super) struct Query<Q> {
+    pub(super) query: Q,
+    pub(super) read: Read,
+    pub(super) deadline: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Queries<Q> {
+    /// The queries that the replica has yet to consider.
+    arrived: Vec<Query<Q>>,
+    /// Those that wait for the next linearizable read.
+    next: Vec<Query<Q>>,
+    /// Those whose read is in flight, by request.
+    reading: BTreeMap<u64, Vec<Query<Q>>>,
+    /// The request of the linearizable read.
+    linear: Option<u64>,
+    /// Those that may run once the replica has applied what it knows of.
+    ready: Vec<Query<Q>>,
+    /// No query that shares a read expires earlier.
+    expiry: Option<Instant>,
+}
+
+impl<Q> Queries<Q> {
+    pub(super) fn new() -> Self {
+        Self {
+            arrived: Vec::new(),
+            next: Vec::new(),
+            reading: BTreeMap::new(),
+            linear: None,
+            ready: Vec::new(),
+            expiry: None,
+        }
+    }
+
+    pub(super) fn add<C, E>(&mut self, query: Query<Q>, effects: &mut Effects<C, Q, E>) {
+        let limit = MAX_WAITING;
+        if self.arrived.len() + self.next.len() + self.reading.len() >= limit {
+            return effects.refuse_queries(vec![query.query], Refusal::Busy { limit });
+        }
+        self.arrived.push(query);
+    }
+
+    /// Lets the local queries run without a read.
+    pub(super) fn admit_local(&mut self) {
+        let local = self.arrived.extract_if(.., |it| it.read == Read::Local);
+        self.ready.extend(local);
+    }
+
+    pub(super) fn has_arrived(&self) -> bool {
+        !self.arrived.is_empty()
+    }
+
+    /// Starts the reads that the queries need.
+    pub(super) fn send<C, E>(&mut self, now: Instant, keys: &Keys, effects: &mut Effects<C, Q, E>) {
+        let read = |read, deadline: Instant, effects: &mut Effects<C, Q, E>| {
+            let key = keys.snapshot.clone();
+            effects.request(Request::Read { key, read }, deadline.since(now))
+        };
+        for query in take(&mut self.arrived) {
+            if let Read::AtLeast(_) = query.read {
+                let request = read(query.read, query.deadline, effects);
+                self.reading.insert(request, vec![query]);
+            } else {
+                self.expiry = self.expiry.into_iter().chain([query.deadline]).min();
+                self.next.push(query);
+            }
+        }
+        self.expire(now, effects);
+        if self.linear.is_none()
+            && let Some(deadline) = last_deadline(&self.next)
+        {
+            let request = read(Read::Linear, deadline, effects);
+            self.reading.insert(request, take(&mut self.next));
+            self.linear = Some(request);
+        }
+    }
+
+    /// Refuses the queries whose deadlines have passed. Those that expire together with their read
+    /// get its error instead, which says more.
+    fn expire<C, E>(&mut self, now: Instant, effects: &mut Effects<C, Q, E>) {
+        if self.expiry.is_none_or(|expiry| now < expiry) {
+            return;
+        }
+        let mut expiry = None;
+        let mut sweep = |queries: &mut Vec<Query<Q>>, exempt: Option<Instant>| {
+            let is_timed = |query: &Query<Q>| Some(query.deadline) != exempt;
+            for query in queries.extract_if(.., |it| is_timed(it) && it.deadline <= now) {
+                let deadline = query.deadline;
+                effects.refuse_queries(vec![query.query], Refusal::Expired { deadline });
+            }
+            let deadlines = queries.iter().filter(|it| is_timed(it));
+            expiry = deadlines.map(|it| it.deadline).chain(expiry).min();
+        };
+        sweep(&mut self.next, None);
+        if let Some(queries) = self.linear.and_then(|it| self.reading.get_mut(&it)) {
+            let exempt = last_deadline(queries);
+            sweep(queries, exempt);
+        }
+        self.expiry = expiry;
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.expiry
+    }
+
+    pub(super) fn is_linear_read(&self, request: u64) -> bool {
+        self.linear == Some(request)
+    }
+
+    /// Ends a read, and returns its queries. Returns none for any other request.
+    fn complete(&mut self, request: u64) -> Vec<Query<Q>> {
+        self.linear.take_if(|linear| *linear == request);
+        self.reading.remove(&request).unwrap_or_default()
+    }
+
+    pub(super) fn read_succeeded(&mut self, request: u64) {
+        let queries = self.complete(request);
+        self.ready.extend(queries);
+    }
+
+    pub(super) fn read_failed(&mut self, request: u64) -> Vec<Q> {
+        unwrap(self.complete(request))
+    }
+
+    /// Starts all queries over, because the replica may continue in another history.
+    pub(super) fn restart(&mut self) {
+        self.arrived.append(&mut self.ready);
+        self.arrived.append(&mut self.next);
+        let reading = take(&mut self.reading);
+        self.arrived.extend(reading.into_values().flatten());
+        self.linear = None;
+        self.expiry = None;
+    }
+
+    pub(super) fn take_ready(&mut self) -> Vec<Q> {
+        unwrap(take(&mut self.ready))
+    }
+
+    pub(super) fn take_arrived(&mut self) -> Vec<Q> {
+        unwrap(take(&mut self.arrived))
+    }
+}
+
+fn last_deadline<Q>(queries: &[Query<Q>]) -> Option<Instant> {
+    queries.iter().map(|query| query.deadline).max()
+}
+
+fn unwrap<Q>(queries: Vec<Query<Q>>) -> Vec<Q> {
+    queries.into_iter().map(|it| it.query).collect()
+}

@@ -1,0 +1,441 @@
+//! One node's replica. This file dispatches its inputs: `load` starts from the stored keys, `apply`
+//! follows their changes, and `snapshots` decides when to write the state.
+
+mod apply;
+mod load;
+mod snapshots;
+
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::fmt::Display;
+
+use super::batches::{Batches, Command};
+use super::diagnostic::{Diagnostic, Diagnostics};
+use super::effect::{Effect, Effects, Question, Refusal, Request};
+use super::event::{Answer, Event, Failure, Reply};
+use super::keys::{Digest, Keys, Record};
+use super::log::Log;
+use super::mutation::{Mutation, Mutations};
+use super::priority::{Priority, batch_label};
+use super::queries::{Queries, Query};
+use super::settings::Settings;
+use super::spacing::Spacing;
+use super::writer::{Draft, Writer};
+use crate::leadership::group::Read;
+use crate::random::Random;
+use crate::time::{Duration, Instant};
+use apply::Pass;
+use load::Load;
+
+/// The timeout of the requests for which no caller waits.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A replica's figures, for operators.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    /// The revision of the last applied batch.
+    pub revision: u64,
+    /// The number of applied commands.
+    pub commands: u64,
+    /// The number of commands in the latest snapshot.
+    pub snapshot: Option<u64>,
+    /// The size of the state when it was last encoded or loaded, in bytes.
+    pub size: u64,
+    /// The size of the commands that no snapshot covers, in bytes.
+    pub log_bytes: u64,
+    /// How often the replica has loaded its state, apart from the first time.
+    pub reloads: u64,
+    /// The last warning or error, even if it was too frequent to be logged.
+    pub last_error: Option<String>,
+}
+
+/// How a replica relates to the stored keys.
+#[derive(Debug)]
+enum Phase {
+    /// It has no watch, and loads at this time.
+    Detached(Instant),
+    Loading(Load),
+    Watching,
+}
+
+/// What an unanswered [`Question`] is for.
+#[derive(Debug)]
+enum Asked<C> {
+    /// The state that a load begins with.
+    Load,
+    Observation,
+    /// The state at a checkpoint.
+    Checkpoint,
+    /// The size of an oversized state.
+    Size,
+    /// The effect of a command on that size.
+    Trial(Command<C>),
+}
+
+/// One node's replica of a state machine. See the [module](super) for the host's contract.
+///
+/// The replica only passes on its type parameters: `C` is the caller of a command, `Q` is a query,
+/// and `E` is the host's error for a failed request.
+#[derive(Debug)]
+pub struct Replica<C, Q, E> {
+    settings: Settings,
+    keys: Keys,
+    random: Random,
+    mutations: Mutations,
+    now: Instant,
+    events: VecDeque<Event<C, Q, E>>,
+    effects: Effects<C, Q, E>,
+    asked: Option<Asked<C>>,
+    answer: Option<Answer>,
+    diagnostics: Diagnostics,
+
+    phase: Phase,
+    /// The revision after which the watch reports changes.
+    since: u64,
+    loads: u64,
+    failed_loads: u32,
+    /// Why the replica refuses all requests until its next load.
+    refusal: Option<Refusal<E>>,
+    /// Whether the state may lack commands that were acknowledged on this node.
+    is_catching_up: bool,
+    /// Whether that will be so after the next load.
+    has_new_server: bool,
+    /// The read that ends the catching up, unless a query's does.
+    probe: Option<u64>,
+
+    log: Log,
+    /// The changes that wait for a reply from the cluster, before they are applied.
+    received: Vec<Record>,
+    /// Whether no such reply is about to arrive.
+    needs_barrier: bool,
+    barrier: Option<u64>,
+    pass: Option<Pass>,
+    batches: Batches<C>,
+    queries: Queries<Q>,
+
+    /// The digest of the initial state.
+    initial: Option<Digest>,
+    size: usize,
+    spacing: Spacing,
+    priority: Priority,
+    /// The latest encoded state that no snapshot covers.
+    draft: Option<Draft>,
+    /// Whether to write it as soon as possible.
+    is_draft_due: bool,
+    /// When to write it otherwise.
+    takeover: Option<Instant>,
+    /// The encoding of a state that has outgrown its snapshots, until the log has room again.
+    oversized: Option<Arc<[u8]>>,
+    writer: Option<Writer<E>>,
+    /// The key revision of the snapshot whose leftovers this replica has deleted.
+    cleaned_up: Option<u64>,
+}
+
+impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
+    /// Creates a replica, which begins to load at the first poll.
+    pub fn new(settings: Settings) -> Self {
+        let mut random = Random::from_seed(settings.seed);
+        Self {
+            keys: Keys::new(&settings.name),
+            mutations: Mutations::default(),
+            now: Instant::ZERO,
+            events: VecDeque::new(),
+            effects: Effects::new(),
+            asked: None,
+            answer: None,
+            diagnostics: Diagnostics::default(),
+            phase: Phase::Detached(Instant::ZERO),
+            since: 0,
+            loads: 0,
+            failed_loads: 0,
+            refusal: None,
+            is_catching_up: true,
+            has_new_server: false,
+            probe: None,
+            log: Log::new(&settings, None),
+            received: Vec::new(),
+            needs_barrier: false,
+            barrier: None,
+            pass: None,
+            batches: Batches::new(random.bits()),
+            queries: Queries::new(),
+            initial: None,
+            size: 0,
+            spacing: Spacing::new(settings.limits, 0),
+            priority: Priority::First,
+            draft: None,
+            is_draft_due: false,
+            takeover: None,
+            oversized: None,
+            writer: None,
+            cleaned_up: None,
+            random,
+            settings,
+        }
+    }
+
+    /// Disables a rule.
+    #[cfg(feature = "mutants")]
+    #[doc(hidden)]
+    pub fn switch_off(&mut self, mutation: Mutation) {
+        self.mutations = Mutations(Some(mutation));
+    }
+
+    /// Queues an event for the next poll. Commands that are queued together share a batch.
+    pub fn handle(&mut self, event: Event<C, Q, E>) {
+        self.events.push_back(event);
+    }
+
+    /// Answers the last [`Question`].
+    pub fn answer(&mut self, answer: Answer) {
+        self.answer = self.asked.is_some().then_some(answer);
+    }
+
+    /// Returns the next effect, or `None` until there is an event, an answer or a deadline.
+    pub fn poll(&mut self, now: Instant) -> Option<Effect<C, Q, E>> {
+        self.now = self.now.max(now);
+        while self.effects.queue.is_empty() {
+            if let Some(asked) = self.asked.take_if(|_| self.answer.is_some()) {
+                let answer = self.answer.take()?;
+                self.answered(asked, answer);
+            } else if self.asked.is_some() {
+                break;
+            } else if self.pass.is_some() {
+                self.continue_pass();
+            } else if let Some(event) = self.events.pop_front() {
+                self.dispatch(event);
+            } else {
+                self.flush();
+                break;
+            }
+        }
+        self.effects.queue.pop_front()
+    }
+
+    /// When to poll again.
+    pub fn deadline(&self) -> Option<Instant> {
+        match self.phase {
+            Phase::Detached(retry) => Some(retry),
+            Phase::Loading(_) => None,
+            Phase::Watching => self
+                .queries
+                .deadline()
+                .into_iter()
+                .chain(self.takeover)
+                .min(),
+        }
+    }
+
+    /// The replica's figures.
+    pub fn status(&self) -> Status {
+        Status {
+            revision: self.log.revision,
+            commands: self.log.count,
+            snapshot: self.log.snapshot.as_ref().map(|snapshot| snapshot.count),
+            size: self.size as u64,
+            log_bytes: self.log.bytes() as u64,
+            reloads: self.loads.saturating_sub(1),
+            last_error: self.diagnostics.last.clone(),
+        }
+    }
+
+    /// Whether a load is in progress. Requests wait for its end.
+    pub fn is_loading(&self) -> bool {
+        matches!(self.phase, Phase::Loading(_))
+    }
+
+    /// Why the replica refuses all requests, if it does.
+    pub fn refusal(&self) -> Option<&Refusal<E>> {
+        self.refusal.as_ref()
+    }
+
+    /// Whether the host may run a local query without asking, until the next event.
+    pub fn serves_local(&self) -> bool {
+        !self.is_loading() && !self.is_catching_up && self.refusal.is_none()
+    }
+
+    /// Whether a further command would wait until a batch has been written.
+    pub fn is_saturated(&self) -> bool {
+        self.batches.is_saturated()
+    }
+
+    fn dispatch(&mut self, event: Event<C, Q, E>) {
+        match event {
+            Event::Command {
+                caller,
+                bytes,
+                deadline,
+            } => self.submit(Command {
+                caller,
+                bytes,
+                deadline,
+            }),
+            Event::Query {
+                query,
+                read,
+                deadline,
+            } => {
+                let is_local = self.mutations.contains(Mutation::QueriesLocally);
+                let query = Query {
+                    query,
+                    read: if is_local { Read::Local } else { read },
+                    deadline,
+                };
+                self.queries.add(query, &mut self.effects);
+            }
+            Event::Changed {
+                key,
+                value,
+                revision,
+            } => self.changed(key, value, revision),
+            Event::Replied { request, reply } => self.replied(request, reply),
+            Event::Unwatched => self.start_over(),
+            Event::ServerExited => {
+                self.batches.forget_requests();
+                let callers = self.batches.take_sent();
+                self.effects.refuse_commands(callers, Refusal::Unknown);
+                self.writer = None;
+                self.cleaned_up = None;
+                self.has_new_server = true;
+                self.start_over();
+            }
+        }
+    }
+
+    /// A full log accepts only the commands that shrink an oversized state.
+    fn submit(&mut self, command: Command<C>) {
+        if !self.log.is_full() || self.refusal.is_some() {
+            return self.batches.add(command, &mut self.effects);
+        }
+        match &self.oversized {
+            Some(state) if self.now < command.deadline => {
+                let question = Question::Try {
+                    command: command.bytes.clone(),
+                    state: Arc::clone(state),
+                };
+                self.ask(Asked::Trial(command), question);
+            }
+            _ => self.tried(command, None),
+        }
+    }
+
+    fn tried(&mut self, command: Command<C>, size: Option<usize>) {
+        if size.is_some_and(|size| self.log.accepts(self.size, size)) {
+            return self.batches.add(command, &mut self.effects);
+        }
+        let limit = self.settings.limits.log;
+        (self.effects).refuse_commands(vec![command.caller], Refusal::Busy { limit });
+    }
+
+    fn replied(&mut self, request: u64, reply: Reply<E>) {
+        if matches!(&self.phase, Phase::Loading(load) if load.awaits(request)) {
+            return self.continue_load(reply);
+        }
+        let is_barrier = self.barrier.take_if(|it| *it == request).is_some();
+        let is_probe = self.probe.take_if(|it| *it == request).is_some();
+        let is_linear = is_probe || self.queries.is_linear_read(request);
+        let batch = self.batches.complete(request);
+        match &reply {
+            Reply::Done(_) => {
+                self.queries.read_succeeded(request);
+                self.catch_up();
+                self.is_catching_up &= !is_linear;
+            }
+            Reply::Failed(_, error) if is_barrier => self.detach(error.clone()),
+            Reply::Failed(failure, error) => {
+                // The host may have made the failure up, so it is no barrier.
+                self.needs_barrier = !self.received.is_empty();
+                let refusal = Refusal::Store(error.clone());
+                let queries = self.queries.read_failed(request);
+                self.effects.refuse_queries(queries, refusal.clone());
+                if let Some(key) = batch {
+                    let callers = self.batches.take_callers(&key);
+                    self.effects.refuse_commands(callers, refusal);
+                    if *failure == Failure::Full {
+                        self.clean_up();
+                    }
+                }
+            }
+            Reply::Rows(_) | Reply::Keys(_) => {}
+        }
+        if let Some(writer) = self.writer.as_mut().filter(|it| it.awaits(request)) {
+            writer.replied(request, reply);
+        }
+    }
+
+    fn ask(&mut self, asked: Asked<C>, question: Question) {
+        self.asked = Some(asked);
+        self.effects.push(Effect::Ask(question));
+    }
+
+    fn answered(&mut self, asked: Asked<C>, answer: Answer) {
+        match (asked, answer) {
+            (Asked::Load, answer) => self.finish_load(answer),
+            (Asked::Observation, answer) => self.observed(&answer),
+            (Asked::Checkpoint, Answer::Encoded { state, digest }) => {
+                self.checkpoint(state, digest);
+            }
+            (Asked::Size, Answer::Encoded { state, digest }) => self.measured(state, digest),
+            (Asked::Checkpoint, _) => self.log.add_checkpoint(None),
+            (Asked::Size, _) => {}
+            (Asked::Trial(command), Answer::Tried(size)) => self.tried(command, size),
+            (Asked::Trial(command), _) => self.tried(command, None),
+        }
+    }
+
+    /// Starts whatever the events have made possible.
+    fn flush(&mut self) {
+        if matches!(self.phase, Phase::Watching) {
+            self.write_if_due();
+        }
+        self.advance_writer();
+        if self.is_loading() {
+            return;
+        }
+        self.run_queries();
+        // A written batch is reported before its reply. If it was not applied, a snapshot had it.
+        let callers = self.batches.take_completed();
+        self.effects.refuse_commands(callers, Refusal::Unknown);
+        if let Phase::Detached(retry) = self.phase {
+            if retry <= self.now || self.batches.has_queued() || self.queries.has_arrived() {
+                self.load();
+            }
+            return;
+        }
+        if self.needs_barrier && self.barrier.is_none() {
+            self.barrier = Some(self.effects.request(Request::Barrier, TIMEOUT));
+        }
+        self.queries.send(self.now, &self.keys, &mut self.effects);
+        self.send_batches();
+    }
+
+    fn run_queries(&mut self) {
+        if !self.is_catching_up {
+            self.queries.admit_local();
+        }
+        let queries = self.queries.take_ready();
+        match &self.refusal {
+            Some(refusal) => self.effects.refuse_queries(queries, refusal.clone()),
+            None => (self.effects.queue).extend(queries.into_iter().map(Effect::Query)),
+        }
+    }
+
+    fn send_batches(&mut self) {
+        if let Some(refusal) = &self.refusal {
+            let callers = self.batches.take_queued();
+            return self.effects.refuse_commands(callers, refusal.clone());
+        }
+        let label = match self.log.count {
+            0 => batch_label(self.settings.kind, self.initial),
+            _ => String::new(),
+        };
+        (self.batches).send(self.now, &self.keys, &label, &mut self.effects);
+    }
+
+    fn report(&mut self, diagnostic: &Diagnostic) {
+        (self.diagnostics).report(self.now, diagnostic, &self.settings, &mut self.effects);
+    }
+}
