@@ -31,6 +31,8 @@ defmodule Tiebeam.OTP do
 
   # ---- system messages
 
+  defmacro system(from, request), do: quote(do: {:system, unquote(from), unquote(request)})
+
   @doc "Like `:sys.suspend/1`, but asynchronous. `from` receives `{tag, :ok}`."
   @spec request_suspend(pid, {from :: pid, tag :: term}) :: term
   def request_suspend(pid, from), do: send(pid, {:system, from, :suspend})
@@ -38,6 +40,42 @@ defmodule Tiebeam.OTP do
   @doc "Like `:sys.resume/1`, but asynchronous. The caller must ignore the reply."
   @spec request_resume(pid) :: term
   def request_resume(pid), do: send(pid, {:system, {self(), :resumed}, :resume})
+
+  @doc "Asynchronously prepares a server for `suspend_ahead/1`. Does nothing before OTP 28."
+  @spec allow_priority(pid) :: term
+  if String.to_integer(System.otp_release()) >= 28 do
+    def allow_priority(pid) do
+      request_replace_state(pid, fn state ->
+        Process.put(:"$tiebeam_priority", :erlang.alias([:priority]))
+        state
+      end)
+    end
+  else
+    def allow_priority(_pid), do: :ok
+  end
+
+  @doc """
+  Like `request_suspend/2`, but overtakes the mailbox of a server that `allow_priority/1` has
+  prepared. The caller must ignore the reply.
+
+  The server then answers its queued system messages, so `sync/1`, `take_state/1` and
+  `request_ack/2` no longer prove that it has handled the earlier messages.
+  """
+  @spec suspend_ahead(pid) :: term
+  if String.to_integer(System.otp_release()) >= 28 do
+    def suspend_ahead(pid) do
+      with alias when alias != nil <-
+             Tiebeam.Descendants.dictionary_value(pid, :"$tiebeam_priority"),
+           do: :erlang.send(alias, system({self(), :suspended}, :suspend), [:priority])
+    end
+  else
+    def suspend_ahead(_pid), do: nil
+  end
+
+  @doc "Returns whether a local process has messages in its mailbox."
+  @spec backlog?(pid) :: boolean
+  def backlog?(pid),
+    do: match?({_key, count} when count > 0, Process.info(pid, :message_queue_len))
 
   @doc """
   Makes a server send `{tag, _}` when it has handled the caller's earlier messages, and before it
@@ -218,6 +256,15 @@ defmodule Tiebeam.OTP do
     case Process.info(pid, :messages) do
       {:messages, messages} -> Enum.any?(messages, &match?(gen_call({^caller, _tag}, _), &1))
       nil -> false
+    end
+  end
+
+  @doc "Returns whether a caller is a local process that lists the servers for a hot upgrade."
+  @spec upgrading?(caller :: term) :: boolean
+  def upgrading?(caller) do
+    case is_pid(caller) and node(caller) == node() and Process.info(caller, :current_stacktrace) do
+      {_key, stack} -> List.keymember?(stack, :release_handler_1, 0)
+      _no_local_process -> false
     end
   end
 

@@ -35,6 +35,10 @@ defmodule Tiebeam.Descendants.Suspender do
   @spec hold([{pid, tag :: tuple | nil}], times) :: :ok
   def hold(processes, times), do: call({:hold, processes, times})
 
+  @doc "Lets the request to suspend a held server overtake its mailbox, if the server allows that."
+  @spec overtake(pid) :: :ok
+  def overtake(pid), do: GenServer.cast(server(), {:overtake, pid})
+
   @doc "Releases all of the caller's holds."
   @spec release :: :ok
   def release, do: call(:release)
@@ -132,26 +136,38 @@ defmodule Tiebeam.Descendants.Suspender do
     {:reply, :ok, table}
   end
 
+  # Only this process knows that a request to resume will follow.
+  @impl true
+  def handle_cast({:overtake, pid}, table) do
+    if status(table, pid) == :suspended, do: OTP.suspend_ahead(pid)
+    {:noreply, table}
+  end
+
   @impl true
   def handle_info({:serve, pid, caller}, table) do
-    with :suspended <- status(table, pid),
-         {settle_until, _deadline} <- times(pid),
-         true <- System.monotonic_time(:millisecond) < settle_until,
-         true <- OTP.called_by?(pid, caller) do
+    if status(table, pid) == :suspended and may_serve?(pid, caller) do
       OTP.request_resume(pid)
-      Process.send_after(self(), {:served, pid}, @serve_time)
+      Process.send_after(self(), {:served, pid, caller}, @serve_time)
       put_status(table, pid, :serving)
     end
 
     {:noreply, table}
   end
 
-  def handle_info({:served, pid}, table) do
-    if status(table, pid) == :serving do
-      # It must not keep running until a holder has read the report.
-      OTP.request_suspend(pid, {self(), :suspended})
-      report(pid, :woken)
-      put_status(table, pid, :suspended)
+  def handle_info({:served, pid, caller} = message, table) do
+    cond do
+      status(table, pid) != :serving ->
+        :ok
+
+      # The call is behind a backlog.
+      may_serve?(pid, caller) ->
+        Process.send_after(self(), message, @serve_time)
+
+      true ->
+        # It must not keep running until a holder has read the report.
+        OTP.request_suspend(pid, {self(), :suspended})
+        report(pid, :woken)
+        put_status(table, pid, :suspended)
     end
 
     {:noreply, table}
@@ -172,6 +188,16 @@ defmodule Tiebeam.Descendants.Suspender do
   end
 
   def handle_info(_message, table), do: {:noreply, table}
+
+  defp may_serve?(pid, caller) do
+    case times(pid) do
+      {settle_until, _deadline} ->
+        System.monotonic_time(:millisecond) < settle_until and OTP.called_by?(pid, caller)
+
+      nil ->
+        false
+    end
+  end
 
   defp status(table, pid), do: Enum.find_value(:ets.lookup(table, {:server, pid}), &elem(&1, 1))
   defp put_status(table, pid, status), do: :ets.insert(table, {{:server, pid}, status})

@@ -39,13 +39,14 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @enforce_keys [:settle_until, :deadline, :monitor]
   defstruct @enforce_keys ++
-              [:timer, phase: :suspended, processes: %{}, pending: %{}, ports: []]
+              [:timer, :overtaken, phase: :suspended, processes: %{}, pending: %{}, ports: []]
 
   @typedoc """
   - `processes` - those found so far, and whether each handles system messages.
   - `pending` - the unsettled ones, by monitor.
   - `ports` - their ports and sockets, which can only be closed.
   - `monitor` - that of the `Tiebeam.Descendants.Suspender`.
+  - `overtaken` - the server that may be suspended ahead of its backlog: see `overtake/2`.
   """
   @type t :: %__MODULE__{
           phase: {:settling, poll :: reference} | {:scanning, monitor :: reference} | :suspended,
@@ -53,6 +54,7 @@ defmodule Tiebeam.Descendants.Suspension do
           deadline: integer,
           timer: reference | nil,
           monitor: reference,
+          overtaken: pid | nil,
           processes: %{pid => boolean},
           pending: %{reference => {pid, :server | :active_server | :plain}},
           ports: [port | :socket.socket()]
@@ -82,6 +84,31 @@ defmodule Tiebeam.Descendants.Suspension do
     }
 
     if child, do: hold(suspension, first), else: advance(suspension)
+  end
+
+  @doc """
+  Suspends the child after its current callback, instead of after its backlog.
+
+  A child that must be stopped anyway, for a port or a task, hands off a state without that
+  backlog. Such a child therefore works on for as long as the deadline allows.
+  """
+  @spec overtake(t, child :: pid) :: t
+  def overtake(suspension, child) do
+    if only_servers?([child]), do: Suspender.overtake(child)
+    # An earlier suspension's request to resume may still be queued, and undo the first attempt.
+    message = {:suspension, suspension.deadline, :overtake}
+    Process.send_after(self(), message, max(suspension.settle_until, now()), abs: true)
+    %{suspension | overtaken: child}
+  end
+
+  defp only_servers?([]), do: true
+
+  defp only_servers?(generation) do
+    links = Enum.flat_map(generation, &Descendants.owned_links/1)
+
+    length(links) <= @few and
+      Enum.all?(links, &(is_pid(&1) and (OTP.suspendable?(&1) or OTP.file?(&1)))) and
+      only_servers?(links)
   end
 
   @doc "Handles a message about the suspension, and ignores one about an earlier suspension."
@@ -120,8 +147,18 @@ defmodule Tiebeam.Descendants.Suspension do
       do: {:ok, advance(suspension)}
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
-      when is_map_key(suspension.processes, pid),
-      do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
+      when is_map_key(suspension.processes, pid) do
+    suspension = hold(suspension, Map.take(suspension.processes, [pid]))
+    {:ok, if(pid == suspension.overtaken, do: overtake(suspension, pid), else: suspension)}
+  end
+
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, :overtake})
+      when suspension.overtaken != nil do
+    if not settled?(suspension, suspension.overtaken),
+      do: Suspender.overtake(suspension.overtaken)
+
+    {:ok, suspension}
+  end
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
     expiry = FencedCall.expiry(pid)

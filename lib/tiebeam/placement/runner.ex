@@ -190,7 +190,8 @@ defmodule Tiebeam.Placement.Runner do
   def init({runner, argument}) do
     Process.flag(:trap_exit, true)
     Process.put(__MODULE__, true)
-    runner = runner.module.start(runner, argument)
+    %{gate: gate} = runner = runner.module.start(runner, argument)
+    if gate && gate.lease && gate.observable?, do: OTP.allow_priority(runner.pid)
     # Hibernating now is cheaper than later, when the heap has left the CPU cache.
     :gen_server.enter_loop(__MODULE__, [hibernate_after: @hibernate_after], runner, :hibernate)
   end
@@ -243,11 +244,15 @@ defmodule Tiebeam.Placement.Runner do
 
   def handle_info({:suspend, deadline}, %{phase: :running, gate: gate} = runner) do
     server? = gate != nil and gate.observable?
+    backlog? = server? and OTP.backlog?(runner.pid)
+    runner = if backlog?, do: cancel_read(runner), else: runner
+    active? = runner.status in [:serving, :draining]
+    if runner.read_state && not active?, do: Suspender.pin(runner.pid)
+    suspension = Suspension.start(runner.pid, server?, deadline)
 
-    if runner.read_state && runner.status not in [:serving, :draining],
-      do: Suspender.pin(runner.pid)
-
-    settle({:ok, Suspension.start(runner.pid, server?, deadline)}, runner)
+    if backlog? and active?,
+      do: settle({:ok, Suspension.overtake(suspension, runner.pid)}, runner),
+      else: settle({:ok, suspension}, runner)
   end
 
   def handle_info(message, runner) when Suspension.is_message(message) do
@@ -317,6 +322,13 @@ defmodule Tiebeam.Placement.Runner do
     runner = %{runner | suspension: suspension, only_ports?: only_ports?}
     kill_at = Suspension.due(suspension) + @interrupt_timeout
 
+    if suspension.overtaken && OTP.backlog?(runner.pid),
+      do:
+        warn_dropped(
+          runner.pid,
+          "it had a backlog when the lease ran out, and cannot stay suspended"
+        )
+
     cond do
       verdict == :busy and now() < kill_at and not Suspension.large?(suspension) ->
         # They are killed with the child, even if they lose their links to it.
@@ -345,16 +357,19 @@ defmodule Tiebeam.Placement.Runner do
         {:noreply, enter(runner, :suspended, @mailbox_interval), 0}
 
       pid ->
-        # Log handlers are user code, and may block.
-        spawn(fn ->
-          Logger.warning(
-            "stopping the suspended child #{inspect(child)}, and dropping its messages: " <>
-              "#{inspect(pid)} has more than #{@max_suspended_messages} waiting for a quorum"
-          )
-        end)
-
+        reason = "#{inspect(pid)} has more than #{@max_suspended_messages} waiting for a quorum"
+        warn_dropped(child, reason)
         interrupt(runner, :given_up, @give_up_timeout)
     end
+  end
+
+  # Log handlers are user code, and may block.
+  defp warn_dropped(child, reason) do
+    spawn(fn ->
+      Logger.warning(
+        "stopping the suspended child #{inspect(child)}, and dropping its messages: #{reason}"
+      )
+    end)
   end
 
   defp overflowing?(pid),
@@ -369,6 +384,12 @@ defmodule Tiebeam.Placement.Runner do
 
   defp resume(runner) when runner.phase in @resumable do
     Suspension.resume(runner.suspension)
+
+    if runner.suspension.overtaken && runner.status == :draining do
+      replies = if Gate.idle?(runner.gate), do: 0, else: elem(runner.timeouts, 0)
+      Process.send_after(self(), :drain_timeout, replies)
+    end
+
     enter(%{runner | suspension: nil}, :running, :infinity)
   end
 
@@ -402,6 +423,10 @@ defmodule Tiebeam.Placement.Runner do
   defp advance(%{status: :drained} = runner) when runner.cause != nil, do: stop(runner)
   defp advance(runner), do: {:noreply, runner}
 
+  # A suspended child would answer ahead of its backlog, so the drain continues when it resumes.
+  defp read_state(runner) when runner.phase in @resumable and runner.suspension.overtaken != nil,
+    do: {:noreply, runner}
+
   defp read_state(%{read_state: {module, function, arguments}} = runner) do
     # A child must not change a state that has been taken.
     if Suspender.times(runner.pid), do: Suspender.pin(runner.pid)
@@ -421,6 +446,13 @@ defmodule Tiebeam.Placement.Runner do
   catch
     :exit, _reason -> :stateless
   end
+
+  defp cancel_read(%{status: {:reading, task}} = runner) do
+    Descendants.kill(task)
+    %{runner | status: :draining}
+  end
+
+  defp cancel_read(runner), do: runner
 
   @dialyzer {:no_return, start_task: 2}
   defp start_task(runner, read) do

@@ -7,6 +7,9 @@ defmodule Tiebeam.Table.Raft do
   # The core ends a lease this fraction of the session TTL before the session can expire.
   @margin_divisor 4
 
+  # The end of the margin, which is kept for stopping what still runs. In milliseconds.
+  @stop_time 100
+
   @doc "Returns the leader and its term, as far as this node knows."
   @spec leader(atom) :: {node | nil, term :: non_neg_integer}
   def leader(cluster) do
@@ -82,9 +85,9 @@ defmodule Tiebeam.Table.Raft do
   claim for a quarter of the session TTL after the lease's end. Up to 100 ms of that margin are
   kept for stopping what still runs.
 
-  The watchdog asks when the lease ends, and later callers get the same deadline. If it wakes only
-  after the margin, the whole VM was paused. No deadline can be met then, so the margin begins
-  again: otherwise, a pause of all nodes would cost the state of every child with a message.
+  The watchdog asks when the lease ends, and later callers get the same deadline. If it is later
+  than those 100 ms, the whole VM was paused, and the margin begins again. Otherwise, a pause of
+  all nodes would cost the state of every child whose timer expired meanwhile.
   """
   @spec suspension_deadline(atom) :: integer
   def suspension_deadline(cluster) do
@@ -106,8 +109,9 @@ defmodule Tiebeam.Table.Raft do
 
   defp deadline(cluster, elapsed) do
     margin = div(Tiebeam.Table.Config.session_ttl(cluster), @margin_divisor)
-    ended = System.monotonic_time(:millisecond) - if(elapsed < margin, do: elapsed, else: 0)
-    ended + max(margin - 100, div(margin, 2))
+    stop_time = min(@stop_time, div(margin, 2))
+    ended = System.monotonic_time(:millisecond) - if(elapsed <= stop_time, do: elapsed, else: 0)
+    ended + margin - stop_time
   end
 
   @doc """

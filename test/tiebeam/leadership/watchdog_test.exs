@@ -128,6 +128,44 @@ defmodule Tiebeam.Leadership.WatchdogTest do
     end)
   end
 
+  test "work has the whole margin after a pause of any length, and no more" do
+    {:ok, _token} = Lock.acquire(@cluster, "session")
+
+    [{:session_lease, session, _until, name, server} = lease] =
+      :ets.lookup(@cluster, :session_lease)
+
+    stalled(fn ->
+      :sys.suspend(Watchdog.process(@cluster))
+
+      # With this TTL, the margin is 375 ms, of which work gets 275.
+      for late <- [150, 250, 370, 400, 5_000] do
+        until = Tiebeam.Native.now() - late * 1_000
+        :ets.insert(@cluster, {:session_lease, session, until, name, server})
+        woke = System.monotonic_time(:millisecond)
+        deadline = Tiebeam.Table.Raft.suspension_deadline(@cluster)
+        assert (deadline - 275) in woke..System.monotonic_time(:millisecond)
+      end
+
+      :ets.insert(@cluster, lease)
+      :sys.resume(Watchdog.process(@cluster))
+    end)
+  end
+
+  if String.to_integer(System.otp_release()) < 28, do: @tag(skip: "needs OTP 28")
+
+  test "children and singletons are suspended ahead of their backlog" do
+    start_supervised!({Singleton, cluster: @cluster, name: "n", child: {Counter, 1}, settle: 0})
+    start_supervised!({DynamicSupervisor, cluster: @cluster, name: "s", settle: 0})
+    {:ok, child} = DynamicSupervisor.start_child({@cluster, "s"}, Counter.spec(1), 30_000)
+    servers = [child_of(Singleton), child]
+    for server <- servers, do: assert(GenServer.call(server, :up) == 1)
+    slow = {:run, &(Process.sleep(5) && {:noreply, &1})}
+    for server <- servers, _message <- 1..600, do: send(server, slow)
+
+    stalled(fn -> eventually(fn -> Enum.all?(servers, &(status(&1) == :suspended)) end) end)
+    for server <- servers, do: assert(GenServer.call(server, :up, 30_000) == 2)
+  end
+
   @tag session_ttl: 120_000
   test "a lock expires with its TTL, and spares the others" do
     {:ok, _token} = Lock.acquire(@cluster, "other")

@@ -252,6 +252,69 @@ defmodule Tiebeam.Placement.SuspensionTest do
     :socket.monitor(socket)
   end
 
+  describe "a child with a backlog" do
+    if String.to_integer(System.otp_release()) < 28, do: @describetag(skip: "needs OTP 28")
+
+    setup %{runner: runner, child: child} do
+      Tiebeam.OTP.allow_priority(child)
+      read = fn -> {:state, Tiebeam.OTP.take_state(child)} end
+      :sys.replace_state(runner, &%{&1 | read_state: {:erlang, :apply, [read, []]}})
+      :ok
+    end
+
+    # The child is in a callback, with three casts behind it.
+    defp queue_casts(child) do
+      block(child, fn -> :ok end)
+      for _cast <- 1..3, do: GenServer.cast(child, :up)
+    end
+
+    defp suspend_and_unblock(runner, child) do
+      suspend(runner, @never)
+      :sys.get_state(runner)
+      :sys.get_state(Suspender.server())
+      send(child, :go)
+    end
+
+    test "is suspended ahead of it, and keeps it", %{runner: runner, child: child} do
+      run(child, fn -> Agent.start_link(Map, :new, []) end)
+      queue_casts(child)
+      suspend_and_unblock(runner, child)
+      await_settled(runner)
+      assert :sys.get_state(child) == {1, 0}
+      send(runner, {:resume, nil})
+      assert GenServer.call(child, :get) == 3
+    end
+
+    test "hands it off after the suspension", %{runner: runner, child: child} do
+      queue_casts(child)
+      send(runner, {:drain, 0})
+      eventually(fn -> Process.info(child, :message_queue_len) == {:message_queue_len, 4} end)
+      suspend_and_unblock(runner, child)
+      await_settled(runner)
+      send(runner, {:resume, nil})
+      assert_receive {:drained, ^runner, handoff}
+      assert handoff == {:state, {1, 3}}
+    end
+
+    test "works it off if it owns a socket", %{runner: runner, child: child} do
+      {:ok, _socket} = run(child, fn -> :gen_tcp.listen(0, ip: :loopback) end)
+      queue_casts(child)
+      suspend_and_unblock(runner, child)
+      assert :sys.get_state(child) == {1, 3}
+    end
+
+    test "answers its helper's call behind it", %{runner: runner, child: child} do
+      test = self()
+      {:ok, helper} = run(child, fn -> Counter.start_link(2) end)
+      queue_casts(child)
+      block(helper, fn -> send(test, {:counted, GenServer.call(child, :get, :infinity)}) end)
+      send(helper, :go)
+      suspend_and_unblock(runner, child)
+      assert_receive {:counted, 3}
+      await_settled(runner)
+    end
+  end
+
   test "open files and shared services are left alone", %{runner: runner, child: child} do
     {:ok, _file} = run(child, fn -> File.open(__ENV__.file) end)
     start_supervised!({Registry, keys: :unique, name: Shared})

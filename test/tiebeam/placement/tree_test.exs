@@ -4,6 +4,7 @@ defmodule Tiebeam.Placement.TreeTest do
 
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, Pool, Ring, Singleton}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Placement.{Lease, Manager}
 
   @cluster __MODULE__.Cluster
@@ -256,6 +257,92 @@ defmodule Tiebeam.Placement.TreeTest do
     assert walk(manager) == [{:tree, tree, :worker, []}]
     send(partition, {:resume, token})
     assert [{:tree, ^tree, :supervisor, _modules}] = Supervisor.which_children(manager)
+  end
+
+  describe "a hot upgrade without a lease" do
+    @describetag :extended
+
+    defmodule Upgraded do
+      @moduledoc false
+      def start(_type, child), do: Supervisor.start_link([child], strategy: :one_for_one)
+      def stop(_state), do: :ok
+    end
+
+    defmodule Versioned do
+      use GenServer
+
+      def start_link(_argument), do: GenServer.start_link(__MODULE__, 1)
+      def init(version), do: {:ok, version}
+      def code_change(_old, _state, version), do: {:ok, version}
+      def handle_call(:version, _from, version), do: {:reply, version, version}
+
+      def handle_cast({:fenced, wait}, version),
+        do: FencedCall.run(:infinity, wait) && {:noreply, version}
+    end
+
+    # Starts a singleton in an application, where an upgrade finds it.
+    defp start_application(name, child) do
+      singleton = {Singleton, cluster: @cluster, name: name, child: child}
+      :ok = :application.load({:application, :upgraded, mod: {Upgraded, singleton}})
+      :ok = :application.start(:upgraded)
+      on_exit(fn -> :application.stop(:upgraded) && :application.unload(:upgraded) end)
+      eventually(fn -> GenServer.whereis({:via, Singleton, {@cluster, name}}) end)
+    end
+
+    defp suspend(child) do
+      Support.Runner.suspend(parent(child), 0)
+      Support.Runner.await_settled(parent(child))
+    end
+
+    defp upgrade(
+           steps \\ [suspend: [Versioned], code_change: [{Versioned, 2}], resume: [Versioned]]
+         ) do
+      Enum.each(Path.wildcard("#{:code.lib_dir()}/sasl-*/ebin"), &Code.append_path/1)
+
+      assert apply(:release_handler_1, :eval_script, [
+               [:point_of_no_return | steps],
+               [],
+               [],
+               [],
+               []
+             ]) == {:ok, []}
+    end
+
+    test "migrates a child and the servers under it, and resumes none", %{name: name} do
+      tree = %{@tree | start: {Supervisor, :start_link, [[Versioned], [strategy: :one_for_one]]}}
+
+      for spec <- [Versioned, tree] do
+        child = start_application(name, spec)
+        server = List.last([child | Tiebeam.Descendants.linked(child)])
+        suspend(child)
+        upgrade()
+        assert {:sys.get_state(server), Support.Runner.status(server)} == {2, :suspended}
+        send(parent(child), {:resume, nil})
+        assert GenServer.call(server, :version) == 2
+        :application.stop(:upgraded) && :application.unload(:upgraded)
+      end
+    end
+
+    test "keeps a child suspended if the lease returns meanwhile", %{name: name} do
+      child = start_application(name, Versioned)
+      suspend(child)
+      send_resume = {:apply, {:erlang, :send, [parent(child), {:resume, nil}]}}
+      await_resume = {:apply, {:sys, :get_state, [parent(child)]}}
+      change = [code_change: [{Versioned, 2}], resume: [Versioned]]
+      upgrade([{:suspend, [Versioned]}, send_resume, await_resume | change])
+      assert GenServer.call(child, :version) == 2
+    end
+
+    test "migrates a child that is suspended in a call when that returns", %{name: name} do
+      child = start_application(name, Versioned)
+      GenServer.cast(child, {:fenced, fn -> receive do: (:go -> :ok) end})
+      eventually(fn -> FencedCall.expiry(child) end)
+      suspend(child)
+      upgrade()
+      send(parent(child), {:resume, nil})
+      send(child, :go)
+      assert GenServer.call(child, :version) == 2
+    end
   end
 
   defp parent(pid), do: pid |> Process.info(:parent) |> elem(1)

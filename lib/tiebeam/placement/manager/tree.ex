@@ -11,42 +11,44 @@ defmodule Tiebeam.Placement.Manager.Tree do
   # A separate process collects them, because the manager may have to stop work at any moment. It
   # calls no child, since that may be busy with the application's code. Only `:which_children` waits
   # for those that are starting: see `Tiebeam.Placement.Manager.Starts`.
+  #
+  # While its lease is unconfirmed, a child is shown as a worker without modules, because a suspended
+  # supervisor would block a tool. An upgrade gets a `Tiebeam.Placement.Manager.StandIn` instead.
 
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
-  alias Tiebeam.Placement.Manager.{Starts, State}
+  alias Tiebeam.{Descendants, OTP}
+  alias Tiebeam.Descendants.Suspender
+  alias Tiebeam.Placement.Manager.{StandIn, Starts, State}
   alias Tiebeam.Ring.Follower
 
   @type child :: {id :: term, pid, :worker | :supervisor, [module] | :dynamic}
 
-  @type entry :: child | {:starting, runner :: pid}
+  @type entry :: child | {:suspended, child} | {:starting, runner :: pid}
 
-  @typedoc "`:started_children` is `:which_children` without the wait."
+  @typedoc "`:started_children` returns the entries of the children that have started."
   @type request :: :which_children | :started_children | :count_children
 
   @doc "Replies asynchronously."
   @spec reply(State.t(), request, GenServer.from()) :: pid
-  def reply(state, request, from) do
+  def reply(state, request, {caller, _tag} = from) do
     {manager, collect} = {self(), collector(state)}
 
     spawn(fn ->
       {starting, children} = Enum.split_with(collect.(), &match?({:starting, _runner}, &1))
 
       if request == :which_children and starting != [] do
-        Starts.await(Keyword.values(starting), elem(from, 0))
-        GenServer.reply(from, ask(manager, :started_children))
+        Starts.await(Keyword.values(starting), caller)
+        GenServer.reply(from, format(request, ask(manager, :started_children), caller))
       else
-        GenServer.reply(from, format(request, children))
+        GenServer.reply(from, format(request, children, caller))
       end
     end)
   end
 
-  @doc """
-  Returns a child as tools must see it. While its lease is unconfirmed, it is a worker without
-  modules: a suspended supervisor would block a tool, and an upgrade would resume the child.
-  """
-  @spec child(child, suspended? :: boolean) :: child
-  def child({id, pid, _type, _modules}, true), do: {id, pid, :worker, []}
+  @doc "Returns the entry of a child that has started."
+  @spec child(child, suspended? :: boolean) :: entry
+  def child(child, true), do: {:suspended, child}
   def child(child, false), do: child
 
   defp collector(%{manager: manager, runners: runners, detached: detached})
@@ -54,11 +56,13 @@ defmodule Tiebeam.Placement.Manager.Tree do
     fn -> Enum.flat_map(Map.keys(runners) ++ Map.keys(detached), &ask(&1, :which_children)) end
   end
 
-  defp collector(%{manager: %{kind: :ring} = ring, runners: runners, follower: follower}) do
+  defp collector(%{manager: %{kind: :ring, handler: handler}} = state) do
+    %{runners: runners, follower: follower, suspended: deadline} = state
+
     fn ->
-      partitions = for {pid, slot} <- runners, do: {slot, pid, :worker, [ring.handler]}
-      followers = for pid <- List.wrap(follower), do: {Follower, pid, :worker, [ring.handler]}
-      Enum.sort(partitions) ++ followers
+      partitions = for {pid, slot} <- runners, do: {slot, pid, :worker, [handler]}
+      followers = for pid <- List.wrap(follower), do: {Follower, pid, :worker, [handler]}
+      Enum.map(Enum.sort(partitions), &child(&1, deadline != nil)) ++ followers
     end
   end
 
@@ -75,11 +79,46 @@ defmodule Tiebeam.Placement.Manager.Tree do
     :exit, _reason -> []
   end
 
-  defp format(:count_children, children) do
-    count = length(children)
-    supervisors = Enum.count(children, &match?({_id, _pid, :supervisor, _modules}, &1))
+  defp format(:started_children, entries, _caller), do: entries
+
+  defp format(:count_children, entries, _caller) do
+    count = length(entries)
+    supervisors = Enum.count(entries, &match?({_id, _pid, :supervisor, _modules}, &1))
     [specs: count, active: count, supervisors: supervisors, workers: count - supervisors]
   end
 
-  defp format(_request, children), do: children
+  defp format(:which_children, entries, caller) do
+    if OTP.upgrading?(caller),
+      do: Enum.flat_map(entries, &for_upgrade(&1, caller)),
+      else: Enum.map(entries, &for_tools/1)
+  end
+
+  defp for_tools({:suspended, {id, pid, _type, _modules}}), do: {id, pid, :worker, []}
+  defp for_tools(child), do: child
+
+  defp for_upgrade({:suspended, child}, upgrader), do: stand_ins(child, upgrader)
+
+  # The child may also be suspended for a strong name.
+  defp for_upgrade({_id, pid, _type, _modules} = child, upgrader),
+    do: if(Suspender.times(pid), do: stand_ins(child, upgrader), else: [child])
+
+  defp stand_ins({id, pid, type, modules}, upgrader) do
+    own =
+      if is_list(modules) and OTP.suspendable?(pid),
+        do: [{id, StandIn.start(pid, upgrader), :worker, modules}],
+        else: []
+
+    children = if type == :supervisor, do: linked_children(pid), else: []
+    own ++ Enum.flat_map(children, &stand_ins(&1, upgrader))
+  end
+
+  # A suspended supervisor cannot list its children, so their callback modules stand for `:modules`.
+  defp linked_children(supervisor) do
+    for pid when is_pid(pid) <- Descendants.owned_links(supervisor) do
+      case OTP.initial_call(pid) do
+        {:supervisor, module, _arity} -> {:undefined, pid, :supervisor, [module]}
+        {module, _function, _arity} -> {:undefined, pid, :worker, [module]}
+      end
+    end
+  end
 end
