@@ -81,14 +81,17 @@ defmodule Tiebeam.Placement do
   ## Hot upgrades
 
   A hot upgrade of your application calls `c:GenServer.code_change/3` in the local children of
-  singletons, pools and dynamic supervisors, which it finds with `Supervisor.which_children/1`.
-  That call waits up to 30 seconds for children that are starting. If the node's lease runs out
-  meanwhile, it also waits until the suspended work is resumed or stopped.
+  singletons, pools and dynamic supervisors, and `c:Tiebeam.Ring.code_change/3` in a ring's
+  partitions. It finds them with `Supervisor.which_children/1`. That call waits up to 30 seconds
+  for children that are starting. If the node's lease runs out meanwhile, it also waits until the
+  suspended work is resumed or stopped.
+
+  A child that is suspended without a quorum is upgraded too, and stays suspended. The servers
+  under a suspended supervisor are matched by their callback modules, not by `:modules`.
 
   The upgrade reports success, but these run the new code with their old state:
 
-  - a ring's handler, on owners and followers, and a `Tiebeam.StateMachine`;
-  - a child that is suspended without a quorum, with its descendants;
+  - a `Tiebeam.StateMachine`;
   - a child that is still starting after the wait, which is logged;
   - a process that starts during the wait, under any supervisor that OTP has already listed, even an
     ordinary one. Keep `init/1` short, and do slow work in `handle_continue/2`.
