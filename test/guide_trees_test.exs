@@ -68,6 +68,54 @@ defmodule GuideTreesTest do
     Tiebeam.Test.assert_members(MyApp.Cluster, nodes, on: nodes, within: 30_000)
   end
 
+  test "the Litestream recipe deletes no database" do
+    dir = Scratch.dir()
+    [database, replica] = for name <- ~w(app.db replica), do: Path.join(dir, name)
+    programs = Path.join(dir, "bin")
+
+    UserShell.program(programs, "litestream", """
+    [ "$1" = replicate ] && exec sleep 600
+    [ ! -e "#{replica}.down" ] && { [ ! -e "#{replica}" ] || cp "#{replica}" "$4"; }
+    """)
+
+    page = String.replace(File.read!("docs/recipes.md"), "/data/", dir <> "/")
+    peer = start_peer(page, programs <> ":" <> System.get_env("PATH"))
+    [tree] = Enum.filter(GuideTrees.trees(page), &(Macro.to_string(&1) =~ "MyApp.Database"))
+    [_cluster, singleton] = children = Beam.on(peer, GuideApplication, :start, [tree])
+    await_work(peer, children)
+    id = Supervisor.child_spec(singleton, []).id
+    stop = fn -> Beam.on(peer, Supervisor, :terminate_child, [GuideApplication, id]) end
+
+    activate = fn ->
+      {:ok, _singleton} = Beam.on(peer, Supervisor, :restart_child, [GuideApplication, id])
+      await_work(peer, children)
+      stop.()
+      File.read!(database)
+    end
+
+    # This node was the last one active, so it needs no replica.
+    stop.()
+    for file <- [database, database <> "-wal"], do: File.write!(file, "local")
+    for file <- [replica, replica <> ".down"], do: File.write!(file, "replicated")
+    assert activate.() == "local"
+    File.rm!(replica <> ".down")
+    assert activate.() == "local"
+
+    Beam.on(peer, Tiebeam.KV, :put, [MyApp.Cluster, "db/last_active", :other@host])
+    assert activate.() == "replicated"
+
+    kept =
+      for file <- Path.wildcard("#{dir}/replaced.*/*"),
+          do: {Path.basename(file), File.read!(file)}
+
+    assert kept == [{"app.db", "local"}, {"app.db-wal", "local"}]
+
+    File.write!(database, "newer")
+    assert activate.() == "newer"
+    File.rm!(database)
+    assert activate.() == "replicated"
+  end
+
   for path <- @pages, GuideTrees.trees(File.read!(path)) != [] do
     test "the trees of #{path} start" do
       programs = mock_programs()
