@@ -124,7 +124,7 @@ mod tests {
                 "databases[0].port: expected u16",
             ),
             (r#"[{tokens, #{<<"4815">> => a}}]"#, "tokens._: expected u8"),
-            (r#"[{tokens, #{<<"a.4815">> => a}}]"#, "tokens._"),
+            (r#"[{tokens, #{<<"x.4815">> => a}}]"#, "tokens._._: "),
         ] {
             let term = Term::parse(argument).unwrap();
             let error = from_term::<Settings>(&term).err().unwrap();
