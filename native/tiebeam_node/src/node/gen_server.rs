@@ -383,6 +383,9 @@ impl Started {
 }
 
 /// Runs a server from `init` to exit. The error is its exit reason.
+///
+/// A future is as large as the largest that it awaits. This one therefore boxes each callback's,
+/// and whatever else an idle server does not need.
 pub(crate) async fn run_lifecycle<S: GenServer>(
     server: S,
     mut process: Process,
@@ -396,7 +399,7 @@ pub(crate) async fn run_lifecycle<S: GenServer>(
         process.set_concurrency(server.concurrent_calls());
         server.init(&process).await
     };
-    let reason = match caught(init).await {
+    let reason = match Box::pin(caught(init)).await {
         Ok(Ok(())) => {
             let ended = serve_and_terminate(server, &mut process, startup).await;
             return ended.unwrap_or_else(|panic| Err(held.drop_after(panic)));
@@ -471,15 +474,15 @@ async fn serve_and_terminate<S: GenServer>(
     let (reason, finished) = match served {
         // The node has already terminated the process and reported the reason.
         Ok(None) => return Ok(Ok(())),
-        Ok(Some(reason)) => (reason, process.join_calls().await),
+        Ok(Some(reason)) => (reason, Box::pin(process.join_calls()).await),
         Err(panic) => {
-            process.cancel_calls().await;
+            Box::pin(process.cancel_calls()).await;
             (panic.clone(), Err(panic))
         }
     };
-    let terminated = caught(server.terminate(&reason, process)).await;
+    let terminated = caught(Box::pin(server.terminate(&reason, process))).await;
     if let (Some(from), Some(response)) = (current.from, current.final_reply) {
-        reply(from, response).await;
+        Box::pin(reply(from, response)).await;
     }
     finished.and(terminated)?;
     Ok(if reason.is_atom("normal") {
@@ -527,7 +530,8 @@ async fn serve<S: GenServer>(
             Some((from, request)) => {
                 let from = reply_to_of(process, from);
                 let state = server.state();
-                let end = system(state, process, identity, from, request, &mut suspended).await;
+                let answer = system(state, process, identity, from, request, &mut suspended);
+                let end = Box::pin(answer).await;
                 if end.is_some() {
                     return end;
                 }
@@ -549,7 +553,7 @@ async fn serve<S: GenServer>(
             held.push_back(signal);
             continue;
         }
-        if let Flow::Stop(reason) = handle(server, process, signal, current).await {
+        if let Flow::Stop(reason) = Box::pin(handle(server, process, signal, current)).await {
             return Some(reason);
         }
     }

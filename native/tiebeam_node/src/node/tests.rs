@@ -1,5 +1,6 @@
 //! Tests that a node leaks nothing, however it stops.
 
+mod idle;
 mod storm;
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -171,11 +171,10 @@ impl Node {
 }
 
 /// Awaits the future of a process, and converts its result to an exit reason.
-async fn reason_of(task: impl Future<Output = Result<(), Term>>) -> Term {
-    match task.await {
-        Ok(()) => Term::atom("normal"),
-        Err(reason) => reason,
-    }
+fn reason_of(task: impl Future<Output = Result<(), Term>>) -> impl Future<Output = Term> {
+    // Each `async` wrapper holds two or three copies of the future that it awaits.
+    let task = Box::pin(task);
+    async move { task.await.err().unwrap_or_else(|| Term::atom("normal")) }
 }
 
 /// Attaches a task to its process, so that the task is cancelled when the process exits.
