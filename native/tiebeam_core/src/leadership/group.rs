@@ -600,6 +600,9 @@ impl Group {
     /// events, whose commands then share one write and one message to each member.
     #[must_use = "the driver must perform these effects"]
     pub fn ready(&mut self) -> Ready {
+        while self.client.uncork_reads() {
+            self.settle();
+        }
         self.as_member(
             |step| match core::mem::take(&mut step.me.engine.is_corked) {
                 true => step.drive(),

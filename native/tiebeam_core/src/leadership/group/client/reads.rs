@@ -4,8 +4,9 @@
 //! (6.4). The read is served once this node has applied that index. No values cross the network,
 //! and the leader serves no reads for other nodes.
 //!
-//! In a burst, reads share a request. A read may only join one that has not been sent, because an
-//! earlier read index can miss a write that the caller has seen.
+//! Concurrent reads share a request. The first of a turn sends one, and the others share one that
+//! leaves at the end of that turn. A read may only join a request that has not been sent, because
+//! an earlier read index can miss a write that the caller has seen.
 //!
 //! One turn serves only a slice of the reads that are due; see `due`. A list is copied whole, so it
 //! shows one revision however long it is.
@@ -84,6 +85,8 @@ pub(super) struct Reads {
     by_number: BTreeMap<u64, BTreeSet<u64>>,
     /// The request that new reads join, until there is room to send it.
     unsent: Option<u64>,
+    /// Whether a request was sent in this turn.
+    has_sent: bool,
     /// Reads whose index is known.
     due: DueReads,
     /// Whether one of the reads is the readiness check.
@@ -206,16 +209,22 @@ impl Client {
 
     /// Sends the request that reads are waiting to share, if there is room. Returns whether it did.
     pub(crate) fn send_reads(&mut self, cx: &mut Context, me: Option<&mut Member>) -> bool {
-        let has_room = self.reads.by_number.len() <= MAX_REQUESTS;
+        let has_room = self.reads.by_number.len() <= MAX_REQUESTS && !self.reads.has_sent;
         let Some(number) = self.reads.unsent.take_if(|_| has_room) else {
             return false;
         };
+        self.reads.has_sent = true;
         cx.timers
             .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
         if let Some(me) = me {
             self.request_index(cx, me, number);
         }
         true
+    }
+
+    /// Allows the next request to be sent. Returns whether one has waited for that.
+    pub(crate) fn uncork_reads(&mut self) -> bool {
+        core::mem::take(&mut self.reads.has_sent) && self.reads.unsent.is_some()
     }
 
     /// Requests a read index from the leader, or from the local engine if this node leads.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::net::{Net, done, followers, get, put, text};
 use super::ownership::reply;
 use crate::call_id::CallId;
-use crate::leadership::group::{Answer, Command, MAX_LIST, Read};
+use crate::leadership::group::{Answer, Command, MAX_LIST, Read, Request};
 use crate::time::Duration;
 
 #[test]
@@ -20,6 +20,25 @@ fn burst_of_reads_is_served_on_any_member() {
             assert_eq!(text(reply(&mut net, call)).as_deref(), Some("value"));
         }
     }
+}
+
+#[test]
+fn simultaneous_reads_share_a_request() {
+    let (mut net, leader) = Net::with_leader("abc");
+    done(net.call(leader, put("key", "value")));
+    net.with_group(followers(leader)[0], |group, now| {
+        for turn in 0..3 {
+            for call in 0..10 {
+                let (command, timeout) = (get("key", Read::Linear), Duration::from_secs(5));
+                group.asked(
+                    now,
+                    CallId(100 + 10 * turn + call),
+                    Request { command, timeout },
+                );
+            }
+            assert_eq!(group.ready().messages.len(), 2);
+        }
+    });
 }
 
 #[test]
