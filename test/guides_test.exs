@@ -66,14 +66,10 @@ defmodule GuidesTest do
         "const MAX_VALUE_BYTES: usize = "}
      ]},
     {"state of a `Tiebeam.StateMachine`",
-     [
-       {"native/tiebeam_node/src/placement/machine/snapshot.rs", "const MAX_BYTES: usize = "},
-       {"lib/tiebeam/state_machine/snapshot.ex", "@max_bytes "}
-     ]},
+     [{"native/tiebeam_core/src/state_machine/settings.rs", "const MAX_STATE_BYTES: usize = "}]},
     {"command of a `Tiebeam.StateMachine`",
      [
-       {"native/tiebeam_node/src/placement/machine.rs",
-        "const MAX_MACHINE_COMMAND_BYTES: usize = "},
+       {"native/tiebeam_core/src/state_machine/settings.rs", "const MAX_COMMAND_BYTES: usize = "},
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
     {"handoff state of a supervised child",

@@ -13,7 +13,6 @@ use tiebeam_wire::elixir::inspect;
 
 pub use inventory::Inventory;
 pub(super) use inventory::has_missing_code;
-#[allow(unused_imports)]
 pub(crate) use machines::MachineStatus;
 pub(super) use machines::{MachineRow, read as read_machines};
 pub use names::NamePage;

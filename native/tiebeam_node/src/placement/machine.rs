@@ -1,12 +1,10 @@
 //! Replicated state machines: every node applies the same commands in the same order.
 
-mod batches;
 mod encoding;
-mod log;
 mod replica;
 mod request;
-mod snapshot;
-mod writer;
+mod state;
+mod store;
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +12,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tiebeam_core::Kind;
+use tiebeam_core::state_machine::{MAX_COMMAND_BYTES, MAX_QUEUED_COMMANDS, Settings};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
@@ -21,20 +21,19 @@ use tokio::time::timeout_at;
 use super::restart::{Child, Supervised};
 use crate::cluster::leadership::{Consistency, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::status::MachineStatus;
 use crate::node::process::Process;
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
-use batches::MAX_WAITING;
 use replica::{Init, Replica};
 use request::{Caller, ReplicaRequest};
 
 /// Maximum size of a command in the external term format, in bytes. A batch with one such command
 /// fits in a single stored value.
-pub const MAX_MACHINE_COMMAND_BYTES: usize = 110 * 1024;
+pub const MAX_MACHINE_COMMAND_BYTES: usize = MAX_COMMAND_BYTES;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-const DEFAULT_SNAPSHOT_EVERY: u64 = 1000;
 
 const BAD_PROCESS_NAME: LeadershipError =
     LeadershipError::Refused("the state machine's process name is taken or invalid");
@@ -77,7 +76,7 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// # async fn run(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
 /// let counters = cluster.machine::<Counters>("counters").start(Counters::default)?;
 /// let now = counters.command(&Command::Add("a".into(), 1)).await?;
-/// let here = counters.query(|counters| counters.0.len()).await?;
+/// let names = counters.query(|counters| counters.0.len()).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -91,14 +90,15 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// survives the loss of a minority of voters. After [`LeadershipError::Unknown`] or
 /// [`LeadershipError::Ended`], the command may have been applied or may still be; after any other
 /// error it was not. To make retries idempotent, give each command an id and track the ids in the
-/// state. Sequential commands from one caller are applied in order.
+/// state. Sequential commands from one caller are applied in order. A [query](MachineHandle::query)
+/// reflects all commands previously acknowledged on any node.
 ///
 /// # Requirements
 ///
 /// Commands run on every node and are replayed at startup, so [`StateMachine::handle_command`] must
 /// be deterministic and free of side effects: no clocks or random numbers, and no dependence on the
 /// iteration order of a `HashMap` or `HashSet`. The serde representation must cover the whole
-/// state: at a fixed command interval, nodes compare digests of it and one stores it as a snapshot.
+/// state: periodically, nodes compare digests of it and one stores it as a snapshot.
 ///
 /// The state may contain a `HashMap` or a `HashSet`, whose entries are sorted for the comparison.
 /// Any other collection must serialize in the same order on all nodes. So must a set that has a
@@ -108,11 +108,13 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
 /// on all nodes. Its revision is logged. Return errors as replies instead.
 ///
-/// A replica that fails or diverges [restarts](crate::TaskMember#recovery) from the latest
-/// snapshot. Until then, its calls fail with [`LeadershipError::Ended`].
+/// A replica that fails [restarts](crate::TaskMember#recovery) from the latest snapshot. Until
+/// then, its calls fail with [`LeadershipError::Ended`].
 ///
-/// A replica whose types drop or change part of the stored state logs that, and
-/// [leaves the snapshots to others](crate::guide::raft#state-machines).
+/// A replica whose state differs from a snapshot logs an error, and loads that snapshot in place.
+/// If it cannot decode it, calls fail with [`LeadershipError::Refused`] until it can load a later
+/// one. A replica whose types drop or change part of the stored state logs that, and writes no
+/// snapshot unless it has [`Machine::allow_data_loss`].
 ///
 /// A state above 8 MiB gets no snapshot. After 16 MiB of commands without one, each command is
 /// tried on a copy, and fails with [`LeadershipError::Busy`] unless it shrinks the state.
@@ -141,6 +143,7 @@ pub struct Machine<M> {
     cluster: ClusterHandle,
     name: String,
     snapshot_interval: u64,
+    allows_data_loss: bool,
     process: Option<String>,
     rejoins: bool,
     marker: std::marker::PhantomData<fn() -> M>,
@@ -153,7 +156,8 @@ impl ClusterHandle {
         Machine {
             cluster: self.clone(),
             name: name.into(),
-            snapshot_interval: DEFAULT_SNAPSHOT_EVERY,
+            snapshot_interval: Settings::SNAPSHOT_EVERY,
+            allows_data_loss: false,
             process: None,
             rejoins: true,
             marker: std::marker::PhantomData,
@@ -162,11 +166,24 @@ impl ClusterHandle {
 }
 
 impl<M: StateMachine> Machine<M> {
-    /// Sets the number of commands between snapshots, at least 1. Must be the same on all nodes.
-    /// Defaults to 1,000.
+    /// Sets the number of commands between snapshots, at least 1, for each 64 KiB of state. Must be
+    /// the same on all nodes. Defaults to 1,000. A snapshot also follows about 4 MiB of commands.
     #[must_use]
     pub fn snapshot_every(mut self, commands: u64) -> Self {
         self.snapshot_interval = commands.max(1);
+        self
+    }
+
+    /// Declares that this release drops or changes part of the stored state, such as a field that
+    /// it has removed. Defaults to false.
+    ///
+    /// Without it, a replica that cannot reproduce the stored state writes no snapshot. Unless
+    /// another replica does, commands fail with [`LeadershipError::Busy`] after 16 MiB. With it,
+    /// the replica overwrites the snapshot if no other has written one for 25 s, or space runs low.
+    /// Remove it in the next release.
+    #[must_use]
+    pub fn allow_data_loss(mut self, allow: bool) -> Self {
+        self.allows_data_loss = allow;
         self
     }
 
@@ -207,6 +224,8 @@ impl<M: StateMachine> Machine<M> {
             cluster: self.cluster.clone(),
             name: self.name.clone(),
             snapshot_interval: self.snapshot_interval,
+            allows_data_loss: self.allows_data_loss,
+            status: self.cluster.report_machine(&self.name),
             process: self.process.clone(),
             init: Arc::new(Mutex::new(Box::new(init))),
         };
@@ -228,6 +247,8 @@ struct Spec<M> {
     cluster: ClusterHandle,
     name: String,
     snapshot_interval: u64,
+    allows_data_loss: bool,
+    status: Arc<Mutex<MachineStatus>>,
     process: Option<String>,
     init: Init<M>,
 }
@@ -248,13 +269,18 @@ impl<M: StateMachine> Child for Spec<M> {
 
     fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError> {
         let node = self.cluster.node();
-        let (requests, request_rx) = mpsc::channel(MAX_WAITING);
+        let (requests, request_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let settings = Settings {
+            snapshot_every: self.snapshot_interval,
+            allow_data_loss: self.allows_data_loss,
+            ..Settings::new(&self.name, Kind::Rust, rand::random())
+        };
         let replica = Replica::new(
             self.cluster.clone(),
             self.name.clone(),
-            self.snapshot_interval,
+            settings,
             Arc::clone(&self.init),
-            node.runtime(),
+            Arc::clone(&self.status),
         );
         node.run(process, |process| replica.run(process, request_rx));
         Ok(requests)
@@ -301,8 +327,7 @@ impl<M: StateMachine> MachineHandle<M> {
         }
     }
 
-    /// Returns the replica's pid. The process exits if a command fails or its state diverges from
-    /// the other nodes, and restarts with a new pid.
+    /// Returns the replica's pid. The process exits if a command fails, and restarts with a new pid.
     pub fn pid(&self) -> &Pid {
         self.replica.pid()
     }
@@ -319,9 +344,8 @@ impl<M: StateMachine> MachineHandle<M> {
             .await
     }
 
-    /// Reads the local state, which includes at least the commands acknowledged on this node. After
-    /// startup, the replica must first catch up; until then, queries wait and need a quorum. The
-    /// closure runs in the replica's process, so keep it short.
+    /// Reads the state, which includes all commands previously acknowledged on any node. Needs a
+    /// quorum. The closure runs in the replica's process, so keep it short.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -329,12 +353,15 @@ impl<M: StateMachine> MachineHandle<M> {
         &self,
         query: impl FnOnce(&M) -> R + Send + 'static,
     ) -> Result<R, LeadershipError> {
-        self.query_with(Consistency::Local, query).await
+        self.query_with(Consistency::Linearizable, query).await
     }
 
-    /// Reads the state at the given consistency level. With [`Consistency::Linearizable`] it
-    /// includes all commands previously acknowledged on any node, and with [`Consistency::AtLeast`]
-    /// all commands up to that revision.
+    /// Like [`MachineHandle::query`], at the given consistency level.
+    ///
+    /// [`Consistency::Local`] is much faster and needs no quorum, but may be stale: it includes at
+    /// least the commands acknowledged on this node. After startup, the replica must first catch
+    /// up; until then, such queries wait and need a quorum. [`Consistency::AtLeast`] includes all
+    /// commands up to that revision.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -353,7 +380,7 @@ impl<M: StateMachine> MachineHandle<M> {
         let request = ReplicaRequest::Query {
             query,
             consistency,
-            timeout: self.timeout,
+            until: deadline_in(self.timeout),
         };
         self.request(request, reply_rx, BUSY).await
     }
@@ -440,9 +467,4 @@ impl MachineInfo {
         }
         Term::from(map)
     }
-}
-
-/// Encodes a state canonically, for snapshots and digests.
-fn state_bytes<M: StateMachine>(state: &M) -> Result<Arc<[u8]>, Term> {
-    Ok(encoding::encode_state(state)?.into())
 }

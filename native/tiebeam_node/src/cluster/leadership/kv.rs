@@ -450,6 +450,16 @@ impl Kv {
         self.open_watch(watch, prefix, overflow).await
     }
 
+    /// Submits a write whose value is already encoded, and returns its revision.
+    pub(crate) async fn write(&self, command: Command) -> Result<u64, LeadershipError> {
+        self.shared.done(command).await
+    }
+
+    /// Submits a read, whose reply follows all changes that it reflects.
+    pub(crate) async fn read(&self, command: Command) -> Result<Answer, LeadershipError> {
+        self.shared.request(command).await
+    }
+
     fn next_watch(&self) -> u64 {
         self.shared.next_watch.fetch_add(1, Ordering::Relaxed)
     }
@@ -525,6 +535,14 @@ impl KvEntry {
             revision: stored.revision,
             value: stored.value,
         }
+    }
+
+    pub(crate) fn into_stored(self) -> (Vec<u8>, Stored) {
+        let stored = Stored {
+            revision: self.revision,
+            value: self.value,
+        };
+        (self.key, stored)
     }
 
     /// Returns the key as text; bytes that are not UTF-8 are replaced.

@@ -32,7 +32,6 @@ pub(crate) struct MachineStatus {
 
 impl MachineStatus {
     /// Records an error that has just occurred.
-    #[allow(dead_code)]
     pub(crate) fn set_error(&mut self, text: impl AsRef<str>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         self.error = Some(text.as_ref().chars().take(MAX_ERROR).collect());
@@ -54,7 +53,6 @@ struct Machines(Mutex<Vec<(String, Weak<Mutex<MachineStatus>>)>>);
 
 impl ClusterHandle {
     /// Lists a replica in the status and the metrics, until the result is dropped.
-    #[allow(dead_code)]
     pub(crate) fn report_machine(&self, name: &str) -> Arc<Mutex<MachineStatus>> {
         let status = Arc::default();
         let machines = self.node().extension::<Machines>();

@@ -37,23 +37,20 @@ impl<M: StateMachine> Caller<M> {
 
 pub(super) type Query<M> = Box<dyn FnOnce(Result<&M, LeadershipError>) + Send>;
 
-/// A command queued for batching.
-pub(super) struct Waiting<M: StateMachine> {
-    pub(super) bytes: Vec<u8>,
-    pub(super) until: Instant,
-    pub(super) caller: Caller<M>,
-}
-
 /// Receives the replica's progress.
 pub(super) type InfoCallback = Box<dyn FnOnce(Result<MachineInfo, LeadershipError>) + Send>;
 
 /// A request to the local replica.
 pub(super) enum ReplicaRequest<M: StateMachine> {
-    Command(Waiting<M>),
+    Command {
+        caller: Caller<M>,
+        bytes: Vec<u8>,
+        until: Instant,
+    },
     Query {
         query: Query<M>,
         consistency: Consistency,
-        timeout: Duration,
+        until: Instant,
     },
     Info(InfoCallback),
 }
@@ -71,12 +68,11 @@ impl<M: StateMachine> ReplicaRequest<M> {
                 limit: MAX_MACHINE_COMMAND_BYTES,
             });
         }
-        let until = deadline_in(timeout);
-        Ok(Self::Command(Waiting {
-            bytes,
-            until,
+        Ok(Self::Command {
             caller,
-        }))
+            bytes,
+            until: deadline_in(timeout),
+        })
     }
 
     /// Parses a call from another process. Replies to invalid requests immediately.
@@ -117,7 +113,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
                     } else {
                         Consistency::Linearizable
                     },
-                    timeout: timeout(time).unwrap_or(DEFAULT_TIMEOUT),
+                    until: deadline_in(timeout(time).unwrap_or(DEFAULT_TIMEOUT)),
                 })
             }
             _ if request.is_atom("info") => Ok(Self::Info(Box::new(move |info| {

@@ -162,13 +162,13 @@ async fn replicas_converge_and_restart_from_snapshot() {
     })
     .await;
 
-    // The first query on a new node waits until it has caught up.
+    // The first local query on a new node waits until it has caught up.
     let new = Node::start(fixture.kit.config("d@127.0.0.1"))
         .await
         .unwrap();
     let machine = counters(&new.cluster(settings(LONG_SESSION)).await.unwrap());
-    let done = machine.query(|state| state.done).await;
-    assert_eq!(done.unwrap(), 210);
+    let done = machine.query_with(Consistency::Local, |state| state.done);
+    assert_eq!(done.await.unwrap(), 210);
     new.stop().await;
 
     // A panicking command stops every replica, and does so again after a restart.
@@ -210,6 +210,25 @@ async fn queued_command_keeps_own_timeout() {
         reply = short_timeout.command(&add) => {
             assert!(matches!(reply, Err(LeadershipError::Unknown)), "{reply:?}");
         }
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cut_off_replica_answers_only_local_queries() {
+    let fixture = Fixture::start().await;
+    let machine = counters(&fixture.clusters[2]);
+    machine.command(&Count::Add("a".into(), 1)).await.unwrap();
+    assert_eq!(machine.query(|state| state.done).await.unwrap(), 1);
+    fixture.cut().await;
+    let local = machine.query_with(Consistency::Local, |state| state.done);
+    assert_eq!(local.await.unwrap(), 1);
+    // A query keeps its own timeout, although it waits for the read of another.
+    let hurried = machine.timeout(Duration::from_millis(200));
+    tokio::select! {
+        biased;
+        done = machine.query(|state| state.done) => panic!("this has more time: {done:?}"),
+        done = hurried.query(|state| state.done) => assert!(done.is_err()),
     }
     fixture.stop().await;
 }
@@ -272,6 +291,7 @@ async fn hash_set_diverges_only_if_its_order_is_used() {
         assert_eq!(logs::containing(level, "hashed"), [""; 0]);
     }
 
+    let pids: Vec<_> = replicas.iter().map(|it| it.pid().clone()).collect();
     for _ in 0..20 {
         replicas[0].command(&None).await.unwrap();
     }
@@ -279,6 +299,16 @@ async fn hash_set_diverges_only_if_its_order_is_used() {
     let error = testing::eventually("the divergence", error).await;
     assert!(error.contains("diverged from the snapshot after 60 commands"));
     assert!(error.contains("iteration order") && error.contains("HashSet"));
+
+    // The replicas reload in place.
+    for replica in &replicas {
+        await_snapshot(replica, 60).await;
+    }
+    let digest = replicas[0].info().await.unwrap().digest;
+    for replica in &replicas {
+        assert_eq!(replica.info().await.unwrap().digest, digest);
+    }
+    assert!(replicas.iter().map(MachineHandle::pid).eq(&pids));
     node.stop().await;
 }
 
@@ -303,7 +333,7 @@ async fn await_snapshot<M: StateMachine>(machine: &MachineHandle<M>, commands: u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn extended_replica_that_drops_a_field_writes_last() {
+async fn extended_replica_that_declares_a_loss_writes_last() {
     logs::capture();
     let (node, cluster) = single_node().await;
     let whole = cluster
@@ -317,6 +347,7 @@ async fn extended_replica_that_drops_a_field_writes_last() {
     let partial = cluster
         .machine("narrowed")
         .snapshot_every(1)
+        .allow_data_loss(true)
         .start(Partial::default);
     let partial = partial.unwrap().timeout(DEADLINE);
     partial.command(&add).await.unwrap();
@@ -351,6 +382,7 @@ async fn extended_release_that_drops_a_field_compacts_a_short_log() {
     let partial = cluster
         .machine("migrated")
         .snapshot_every(1)
+        .allow_data_loss(true)
         .start(Partial::default)
         .unwrap()
         .timeout(DEADLINE);
@@ -389,6 +421,72 @@ async fn extended_replica_with_another_initial_state_than_elixir_never_writes() 
     );
     assert_eq!(machine.info().await.unwrap().snapshot, None);
     assert!(logs::containing(Level::ERROR, "misported")[0].contains("cannot reproduce"));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_replica_that_drops_a_field_keeps_the_snapshot() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let large = Count::Add("a".repeat(100 * 1024), 1);
+    let whole = cluster.machine("kept").snapshot_every(1);
+    let first = whole.start(Counters::default).unwrap().timeout(DEADLINE);
+    first.command(&large).await.unwrap();
+    await_snapshot(&first, 1).await;
+    first.stop().await;
+
+    // Half of the log makes any other replica write.
+    let partial = cluster.machine("kept").snapshot_every(1);
+    let partial = partial.start(Partial::default).unwrap().timeout(DEADLINE);
+    for _ in 0..100 {
+        partial.command(&large).await.unwrap();
+    }
+    assert_eq!(partial.info().await.unwrap().snapshot, Some(1));
+    assert!(logs::containing(Level::ERROR, "machine kept")[0].contains("allow_data_loss"));
+
+    let again = whole.start(Counters::default).unwrap().timeout(DEADLINE);
+    let total = again.query(|state| state.counters.values().sum::<i64>());
+    assert_eq!(total.await.unwrap(), 101);
+    node.stop().await;
+}
+
+/// A state that [`Partial`] cannot decode after an odd number of commands.
+#[derive(Default, Serialize, Deserialize)]
+struct Signed {
+    done: i64,
+}
+
+impl StateMachine for Signed {
+    type Command = Count;
+    type Reply = ();
+
+    fn handle_command(&mut self, _: Count) {
+        self.done = if self.done == 0 { -1 } else { 0 };
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_outlasts_a_snapshot_that_it_cannot_decode() {
+    let (node, cluster) = single_node().await;
+    let old = cluster.machine("signed").snapshot_every(1);
+    let old = old.start(Partial::default).unwrap().timeout(DEADLINE);
+    old.query(|_| ()).await.unwrap();
+    let pid = old.pid().clone();
+    let new = cluster.machine("signed").snapshot_every(1);
+    let new = new.start(Signed::default).unwrap().timeout(DEADLINE);
+    let add = Count::Add("a".into(), 1);
+
+    new.command(&add).await.unwrap();
+    await_snapshot(&new, 1).await;
+    let refused = old.query(|state| state.done).await;
+    assert!(matches!(refused, Err(LeadershipError::Refused(_))));
+    let refused = old.command(&add).await;
+    assert!(matches!(refused, Err(LeadershipError::Refused(_))));
+
+    new.command(&add).await.unwrap();
+    await_snapshot(&new, 2).await;
+    assert_eq!(old.query(|state| state.done).await.unwrap(), 0);
+    assert_eq!(*old.pid(), pid);
     node.stop().await;
 }
 
