@@ -29,7 +29,7 @@
 //! 2. Reply to each [`Question`] with [`Replica::answer`], and poll again.
 //! 3. Reply once to each [`Request`].
 //! 4. Pass changes and replies in the order in which the cluster sent them. The replies to
-//!    listings may come at any time.
+//!    listings may come at any time, and that to a watch may follow its first changes.
 //!
 //! # Reading path
 //!

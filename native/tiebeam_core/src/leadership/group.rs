@@ -433,8 +433,12 @@ impl Group {
             }
             Command::Watch { watch, prefix } => {
                 let limit = super::machine::MAX_WATCHES;
+                let since = match cx.mutations.contains(Mutation::WatchesFromLogIndex) {
+                    true => cx.copy.applied.min_revision(),
+                    false => cx.copy.revision(),
+                };
                 match cx.copy.watches.insert(watch, prefix) {
-                    true => cx.reply(call, Answer::Done(cx.copy.revision().0)),
+                    true => cx.reply(call, Answer::Done(since.0)),
                     false => cx.reply(call, Answer::Busy { limit }),
                 }
             }

@@ -107,8 +107,8 @@ pub struct Replica<C, Q, E> {
     probe: Option<u64>,
 
     log: Log,
-    /// The changes that wait for a reply from the cluster, before they are applied.
-    received: Vec<Record>,
+    /// The changes that wait for a reply from the cluster, with their revisions.
+    received: Vec<(u64, Record)>,
     /// Whether no such reply is about to arrive.
     needs_barrier: bool,
     barrier: Option<u64>,

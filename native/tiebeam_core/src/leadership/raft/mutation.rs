@@ -92,6 +92,8 @@ pub enum Mutation {
     DoubtForgotten,
     /// A leader serves its own node's reads from local state.
     LeaderReadsLocally,
+    /// A watch starts at the log index, which falls behind the revisions after a merge.
+    WatchesFromLogIndex,
     /// A disconnected voter is replaced almost immediately, as if permanently lost.
     GoneAtOnce,
     /// A node that leaves does not give up its vote.

@@ -59,7 +59,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             (Record::Batch(batch), None) if self.batches.is_in_flight(&batch.key) => {}
             _ => self.needs_barrier = true,
         }
-        self.received.push(record);
+        self.received.push((revision, record));
     }
 
     /// Begins to apply the received changes, which must be all up to some revision.
@@ -70,7 +70,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.needs_barrier = false;
         let mut batches = Vec::new();
         let mut latest: Option<Snapshot> = None;
-        for record in take(&mut self.received) {
+        for (_, record) in take(&mut self.received) {
             match record {
                 Record::Batch(batch) => batches.push(batch),
                 Record::Snapshot(snapshot) if self.refusal.is_none() => latest = Some(snapshot),

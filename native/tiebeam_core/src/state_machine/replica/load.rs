@@ -70,6 +70,8 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     /// Begins a load. The host keeps its state until the replica has all that it needs.
     pub(super) fn load(&mut self) {
         self.barrier = None;
+        self.since = 0;
+        self.received.clear();
         let prefix = self.keys.machine.clone();
         self.request_for(Load::default(), Step::Watch, Request::Watch { prefix });
     }
@@ -102,7 +104,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 // A node that has emptied its copy has yet to catch up with another Raft group.
                 self.is_catching_up |= take(&mut self.has_new_server) || since <= self.log.revision;
                 self.since = since;
-                self.received.clear();
+                self.received.retain(|(revision, _)| *revision > since);
                 let prefix = self.keys.machine.clone();
                 self.request_for(load, Step::Keys, Request::List { prefix });
             }
@@ -142,7 +144,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     }
 
     fn replace_state(&mut self, mut load: Load) {
-        if !(self.received.iter()).all(|record| matches!(record, Record::Batch(_))) {
+        if !(self.received.iter()).all(|(_, record)| matches!(record, Record::Batch(_))) {
             return self.load();
         }
         let question = match (&load.snapshot, load.state.take()) {
@@ -186,7 +188,8 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.log = Log::new(&self.settings, load.snapshot);
         self.spacing = Spacing::new(self.settings.limits, stored);
         self.watch(None);
-        (self.received).extend(load.batches.into_iter().map(Record::Batch));
+        let batches = load.batches.into_iter();
+        (self.received).extend(batches.map(|batch| (batch.revision, Record::Batch(batch))));
         self.catch_up();
     }
 
