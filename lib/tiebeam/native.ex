@@ -587,7 +587,7 @@ defmodule Tiebeam.Native do
           | {:given_back, slot, token :: pos_integer, done :: boolean}
           | {:lost | :suspend | :resume, slot, token :: pos_integer}
           | :server_gone
-          | {:started | :ended | :hand_on | :decline | :movable, slot}
+          | {:started | :ended | :hand_on | :decline | :movable | :prolong, slot}
           | :follower_ended
           | {:ordered, admin_request, call :: non_neg_integer}
           | :stop
@@ -631,6 +631,13 @@ defmodule Tiebeam.Native do
           {timeout :: non_neg_integer, linger} | nil
         when linger: tuple
   def linger_timeout(_linger, _now, _wakeup), do: :erlang.nif_error(missing())
+
+  @doc """
+  Returns the limits within which casts outlast a move or a stop. Times are in milliseconds. See
+  `tiebeam_core::placement::casts`.
+  """
+  @spec cast_limits(release_timeout :: non_neg_integer) :: %{atom => non_neg_integer}
+  def cast_limits(_release_timeout), do: :erlang.nif_error(missing())
 
   @doc "Creates a slot reconciler."
   @spec keeper_new(reconciler_settings) :: reconciler

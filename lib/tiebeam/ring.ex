@@ -85,7 +85,7 @@ defmodule Tiebeam.Ring do
   - `:own_timeout` - the timeout for `c:on_own/3`, in milliseconds or `:infinity`. Default:
     30,000.
   - `:release_timeout` - the timeout for `c:on_release/3`, including the calls queued ahead of it.
-    Default: 5,000.
+    Queued casts extend it: see `cast/3`. Default: 5,000.
   - `:lost_timeout` - the timeout for `c:on_release/3` after the claim is lost. Must be less than
     an eighth of the cluster's `:session_ttl`: the owner detects the loss a quarter of the TTL
     before another node can own the partition, and half of that margin is reserved for clock
@@ -257,7 +257,7 @@ defmodule Tiebeam.Ring do
 
     Arguments.check!(options, :followers, "a number", &(is_integer(&1) and &1 in 0..max_slots))
     %{partitions: partitions, followers: followers} = options
-    metadata = %{partitions: partitions}
+    metadata = %{partitions: partitions, cast_waits: true, passes_casts: true}
 
     Manager.start_link(%Manager{
       cluster: options.cluster,
@@ -287,14 +287,10 @@ defmodule Tiebeam.Ring do
     Reporter.log(
       Table.Config.reporter(cluster),
       :warning,
-      "#{inspect(cluster)}: the ring #{inspect(name)} dropped #{count} casts: #{explain(cause)}"
+      "#{inspect(cluster)}: the ring #{inspect(name)} dropped #{count} casts: " <>
+        Manager.Casts.explain(cause)
     )
   end
-
-  defp explain(:dropped_cast), do: "their partition moved or failed; a call would wait for it"
-
-  defp explain(:misrouted_cast),
-    do: "their key belongs to another partition; use the same :partitions on all nodes"
 
   defp handler!({module, argument}) when is_atom(module) and module != nil,
     do: {loaded!(module), argument}
@@ -314,7 +310,7 @@ defmodule Tiebeam.Ring do
 
   @doc """
   Returns the child specification. The ring shuts down gracefully, within about
-  `:release_timeout`.
+  `:release_timeout` unless it has a backlog of casts: see `cast/3`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -409,12 +405,24 @@ defmodule Tiebeam.Ring do
 
   One process's casts for a key are handled in order, and before its next call for that key. An
   Elixir partition keeps that order across all its keys: as with a `GenServer`, a slow cast delays
-  them all, and two partitions that call each other wait until a call times out. The owner drops
-  the casts that arrive while the partition moves or restarts, and logs their number.
+  them all, and two partitions that call each other wait until a call times out. A Rust owner breaks
+  such a deadlock instead, so there a partition's call can overtake a cast that waits for a ring.
+  See `RingHandler::handle_cast` for the timings.
 
-  A Rust owner breaks such a deadlock instead, so a call can overtake a cast that waits for a ring.
-  The owner then logs a warning, unless another cast made that call. See `RingHandler::handle_cast`
-  for the timings.
+  ## Moves and stops
+
+  A cast that returned `:ok` is handled once, even if its partition moves or restarts. A released
+  partition handles its backlog for `:release_timeout`. The next owner gets the rest, and the casts
+  that arrived meanwhile, and handles them first. A cast can be overtaken only if it reaches the
+  old owner after the new one has begun to serve. Between two owners, the result is
+  `{:error, :no_owner}`.
+
+  If no other node can take over, the partition goes on for as long as its casts finish, up to six
+  times `:release_timeout`. A stop then waits up to 10 s for the next owners to fetch their casts,
+  so with the default it takes at most 52 s.
+
+  The owner drops what remains after that, and the casts of a partition whose claim it loses, and
+  logs their number. A crash of its node loses them too.
   """
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}

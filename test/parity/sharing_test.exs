@@ -226,6 +226,24 @@ defmodule Parity.SharingTest do
     end
   end
 
+  for from <- @kinds, to <- @kinds do
+    test "a ring's casts stay whole and in order while it moves from #{from} to #{to}", c do
+      [old, _] = of_kind(c, unquote(from))
+      [_, new] = of_kind(c, unquote(to))
+      # The backlog takes longer.
+      settings = %{release_timeout: 1_000}
+      join(c, [old, new], :ring, c.name, settings)
+      await_partitions(c, [old, new])
+      key = Enum.find(@keys, &(on(c.voter, Ring, :node_for, [{Parity, c.name}, &1]) == old.node))
+      stop = {:erpc, :call, [old.node, Sharing, :leave, [c.name]]}
+
+      assert [{count, numbers}] = on(c.voter, Sharing, :cast_during, [c.name, [key], 100, stop])
+      assert numbers == Enum.to_list(1..count)
+      refute warned?(c, [old, new], "dropped")
+      leave(c, [new], c.name)
+    end
+  end
+
   test "Rust's processes answer system messages, or refuse them", c do
     [%{node: node} = rust, _] = of_kind(c, :rust)
     names = for feature <- ~w(ring pool singleton machine)a, do: {feature, "#{c.name}#{feature}"}

@@ -10,6 +10,25 @@ defmodule Tiebeam.RingTest do
   @cluster MyApp.Cluster
   @ring {@cluster, "r"}
 
+  defmodule Slow do
+    use Ring
+
+    @impl true
+    def on_own(_partition, _token, test), do: {:ok, {test, 0}}
+
+    @impl true
+    def on_release(_partition, _reason, {test, handled}), do: send(test, {:released, handled})
+
+    @impl true
+    def handle_call(_partition, _key, :ping, state), do: {:reply, :pong, state}
+
+    @impl true
+    def handle_cast(_partition, _key, n, {test, handled}) when n == handled + 1 do
+      Process.sleep(50)
+      {:noreply, {test, n}}
+    end
+  end
+
   setup_all do: Support.SingleVoter.start(@cluster)
 
   # Waits for the registry to remove the previous test's ring.
@@ -40,17 +59,52 @@ defmodule Tiebeam.RingTest do
     assert Ring.call(@ring, :key, :get, 30_000) == {:ok, nil}
 
     log =
-      Support.Notices.capture_notices(@ring, fn ->
+      capture_log(fn ->
         for n <- 1..100, do: :ok = Ring.cast(@ring, :key, n)
         assert Ring.call(@ring, :key, :get, 30_000) == {:ok, 100}
         assert Ring.call(@ring, :key, :hang, 1) == {:error, :timeout}
         for n <- 1..3, do: :ok = Ring.cast(@ring, :key, n)
         assert Ring.drain(@ring) == :ok
         GenServer.cast(manager(), {:ring_cast, 0, :key, :late})
+        stop_supervised!({Ring, @cluster, "r"})
       end)
 
     counts = for [_, n] <- Regex.scan(~r/"r" dropped (\d+) casts/, log), do: String.to_integer(n)
     assert Enum.sum(counts) == 4
+  end
+
+  test "queued casts outlast a restart of their partition" do
+    start(partitions: 1)
+    assert Ring.call(@ring, :key, :get, 30_000) == {:ok, nil}
+    [partition] = Map.keys(:sys.get_state(manager()).runners)
+    :sys.suspend(partition)
+    for n <- 1..3, do: :ok = Ring.cast(@ring, n, n)
+    :sys.get_state(manager())
+
+    capture_log(fn ->
+      Process.exit(partition, :kill)
+      assert_receive {:own, 0, token, nil}
+      assert_receive {:own, 0, ^token, nil}
+    end)
+
+    for n <- 1..3, do: assert(Ring.call(@ring, n, :get, 30_000) == {:ok, n})
+  end
+
+  @tag :extended
+  test "the last node handles a backlog beyond the release timeout, up to a limit" do
+    start(partitions: 1, release_timeout: 500, handler: {Slow, self()})
+    eventually(fn -> Ring.owned(@ring) == [0] end)
+    assert Ring.call(@ring, :key, :ping, 30_000) == {:ok, :pong}
+
+    log =
+      capture_log(fn ->
+        for n <- 1..1_000, do: :ok = Ring.cast(@ring, :key, n)
+        stop_supervised!({Ring, @cluster, "r"})
+      end)
+
+    assert_received {:released, handled}
+    assert handled in 15..100
+    assert log =~ "dropped #{1_000 - handled} casts: no other node took over"
   end
 
   test "a single node owns and releases every partition" do

@@ -129,12 +129,19 @@ defmodule Tiebeam.Net.Forwarder do
     for {{to, _request}, index} <- calls, do: {to, Map.get(results, index, {:error, :timeout})}
   end
 
+  @doc """
+  Makes the caller's later calls to other nodes carry `mark` in their tag, which OTP returns unread.
+  """
+  @spec mark_calls(atom) :: term
+  def mark_calls(mark), do: Process.put(__MODULE__, mark)
+
   # The forwarder sends `{reply_to, index, result}` to that alias of the caller.
   defp send_request(reply_to, index, process, request) do
     {caller, relay} = {self(), Process.get({__MODULE__, node_of(process)})}
+    mark = Process.get(__MODULE__)
 
     spawn(fn ->
-      with {_status, _value} = result <- forward_call(process, request, caller, relay),
+      with {_status, _value} = result <- forward_call(process, request, caller, relay, mark),
            do: send(reply_to, {reply_to, index, result})
     end)
   end
@@ -143,12 +150,12 @@ defmodule Tiebeam.Net.Forwarder do
   #
   # As in OTP's calls, the tag contains the monitor reference. The demonitor tells a Rust server
   # that the call was abandoned.
-  @dialyzer {:no_improper_lists, forward_call: 4}
-  defp forward_call(process, request, caller, relay) do
+  @dialyzer {:no_improper_lists, forward_call: 5}
+  defp forward_call(process, request, caller, relay, mark) do
     Scanner.exempt()
     caller_monitor = Process.monitor(caller)
     monitor = :erlang.monitor(:process, process, alias: :reply_demonitor)
-    tag = alias_tag(monitor)
+    tag = if mark, do: [alias_tag(monitor) | mark], else: alias_tag(monitor)
     if relay, do: Relay.flush(relay)
     send(process, gen_call({caller, tag}, request))
 

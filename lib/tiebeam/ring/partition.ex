@@ -6,7 +6,9 @@ defmodule Tiebeam.Ring.Partition do
   use GenServer
 
   alias Tiebeam.Native
+  alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Lease, Manager}
+  alias Tiebeam.Placement.Manager.Backlog
   alias Tiebeam.Registry.Name
 
   # In milliseconds. The manager never blocks on user code.
@@ -40,6 +42,8 @@ defmodule Tiebeam.Ring.Partition do
   @impl true
   def init(runner) do
     Process.put(__MODULE__, {runner.manager, runner.partition})
+    # All requests of the partition wait for its calls, so any of those may be part of a deadlock.
+    Forwarder.mark_calls(:cast_waits)
     {:ok, runner, {:continue, :own}}
   end
 
@@ -63,6 +67,9 @@ defmodule Tiebeam.Ring.Partition do
   @impl true
   def handle_call({:ring_call, partition, key, _request} = call, from, runner) do
     cond do
+      Backlog.skipped?() ->
+        {:reply, {:error, {:not_owner, nil}}, runner}
+
       not own_key?(runner, key) ->
         text = "key #{inspect(key)} does not belong to partition #{partition} of #{runner.count}"
         {:reply, {:error, {:bad_request, text}}, runner}
@@ -114,20 +121,19 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   @impl true
-  def handle_cast({{:ring_cast, partition, key, request}, backlog}, runner) do
-    cond do
-      not own_key?(runner, key) ->
-        send(runner.manager, {:notice, :misrouted_cast, partition})
-        Manager.Casts.handled(backlog)
-        {:noreply, runner}
+  def handle_cast({Backlog, _table, _id, _cell} = ticket, runner) do
+    if await_lease(runner),
+      do: {:noreply, Backlog.run(ticket, runner, &run_cast(runner, &1, &2, &3))},
+      else: release(runner, :lost)
+  end
 
-      await_lease(runner) ->
-        {:noreply, state} = runner.module.handle_cast(partition, key, request, runner.state)
-        Manager.Casts.handled(backlog)
-        {:noreply, %{runner | state: state}}
-
-      true ->
-        release(runner, :lost)
+  defp run_cast(runner, partition, key, request) do
+    if own_key?(runner, key) do
+      {:noreply, state} = runner.module.handle_cast(partition, key, request, runner.state)
+      %{runner | state: state}
+    else
+      send(runner.manager, {:notice, :misrouted_cast, partition})
+      runner
     end
   end
 

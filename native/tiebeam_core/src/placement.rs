@@ -45,6 +45,7 @@
 //! # Ok::<(), tiebeam_core::NodeNameError>(())
 //! ```
 
+pub mod casts;
 pub mod keeper;
 mod linger;
 mod participant;

@@ -78,6 +78,7 @@ enum EventTerm<'a> {
     Resume(usize, u64),
     Decline(usize),
     Movable(usize),
+    Prolong(usize),
     Stop,
 }
 
@@ -231,6 +232,7 @@ fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifR
         EventTerm::Resume(slot, token) => reconciler.resume(now, slot, token, &mut actions),
         EventTerm::Decline(slot) => reconciler.decline(now, slot, &mut actions),
         EventTerm::Movable(slot) => reconciler.movable(now, slot, &mut actions),
+        EventTerm::Prolong(slot) => reconciler.prolong(now, slot),
         event => reconciler.step(now, event_of(event)?, &mut actions),
     }
     let actions = actions
@@ -300,6 +302,7 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
         | EventTerm::Suspend(..)
         | EventTerm::Resume(..)
         | EventTerm::Decline(_)
+        | EventTerm::Prolong(_)
         | EventTerm::Movable(_) => return Err(Error::BadArg),
     })
 }

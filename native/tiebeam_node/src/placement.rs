@@ -13,10 +13,11 @@
 // The path of a cast to a ring:
 //
 // 1. `ring/routing` hashes the key, and `ring` sends the cast to the member with its partition.
-// 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`.
+// 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`. While
+//    the partition moves, `member/handover` keeps it for the next owner.
 // 3. `dispatch`, which the runner calls, moves it to the `schedule`, behind its key's other casts.
-// 4. A worker takes it from there. `ring` decodes it and runs the handler, which `running_casts`
-//    counts. A panic on a poisoned lock goes to `poison`.
+// 4. A worker takes it from there. `ring` decodes it and runs the handler. A panic on a poisoned
+//    lock goes to `poison`. After a release, `backlog` decides for how long this goes on.
 //
 // The path of a call:
 //
@@ -30,6 +31,7 @@
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
 // differ, and `restart` restarts a failed member or a replica of a state `machine`.
 
+mod backlog;
 mod call_span;
 mod callbacks;
 mod dispatch;
@@ -50,7 +52,6 @@ mod request;
 mod restart;
 mod ring;
 mod runner;
-mod running_casts;
 mod schedule;
 mod settings;
 mod singleton;

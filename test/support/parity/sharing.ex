@@ -46,6 +46,12 @@ defmodule Support.Parity.Sharing do
     def handle_call(_partition, _key, request, values), do: Store.serve(request, values)
 
     @impl true
+    def handle_cast(_partition, _key, {:note, key, number, to, delay}, values) do
+      Process.sleep(delay)
+      send(to, {key, number})
+      {:noreply, values}
+    end
+
     def handle_cast(_partition, _key, request, values),
       do: {:noreply, elem(Store.serve(request, values), 2)}
   end
@@ -75,8 +81,8 @@ defmodule Support.Parity.Sharing do
 
   @doc """
   Starts a participant, and returns its pid. `settings` is a map, with any of `:consistency`,
-  `:partitions`, `:followers`, `:replicas`, `:avoid` (a label's value), `:away_from`, `:threshold`
-  and `:snapshot_every`.
+  `:partitions`, `:followers`, `:replicas`, `:avoid` (a label's value), `:away_from`, `:threshold`,
+  `:release_timeout` and `:snapshot_every`.
   """
   def join(feature, name, settings) do
     child = child(feature, [cluster: Parity, name: name] ++ Enum.map(settings, &option/1))
@@ -121,6 +127,40 @@ defmodule Support.Parity.Sharing do
 
   @doc "Casts a `:put` to a ring. The result is whether the key had an owner."
   def cast(name, key, value), do: {:ok, Ring.cast({Parity, name}, key, {:put, key, value}) == :ok}
+
+  @doc """
+  Casts numbers to a ring until a function returns: first a slow backlog for each key, and then a stream.
+  Returns how many were accepted per key, and the numbers in the order of their handling. Not
+  exported by a Rust node.
+  """
+  def cast_during(name, keys, backlog, {module, function, arguments}) do
+    sent =
+      Enum.reduce(1..backlog, Map.new(keys, &{&1, 0}), fn _, sent -> note(name, sent, 20) end)
+
+    sent = stream(name, sent, Task.async(module, function, arguments))
+    for key <- keys, do: {:ok, _reply} = call(:ring, name, {:get, key})
+    for {key, count} <- sent, do: {count, notes(key, count)}
+  end
+
+  defp stream(name, sent, task),
+    do: if(Task.yield(task, 2), do: sent, else: stream(name, note(name, sent, 0), task))
+
+  defp note(name, sent, delay) do
+    Map.new(sent, fn {key, count} ->
+      result = Ring.cast({Parity, name}, key, {:note, key, count + 1, self(), delay})
+      {key, if(result == :ok, do: count + 1, else: count)}
+    end)
+  end
+
+  defp notes(_key, 0), do: []
+
+  defp notes(key, count) do
+    receive do
+      {^key, number} -> [number | notes(key, count - 1)]
+    after
+      5_000 -> []
+    end
+  end
 
   def children(name),
     do: {:ok, for({id, _pid} <- DynamicSupervisor.children({Parity, name}), do: id)}

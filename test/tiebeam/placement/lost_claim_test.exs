@@ -9,6 +9,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
   alias Tiebeam.{Codec, DynamicSupervisor, Lock, Pool, Ring, Singleton, Table}
   alias Tiebeam.Leadership.{Leases, Watchdog}
   alias Tiebeam.Placement.{Lease, Worker}
+  alias Tiebeam.Placement.Manager.Backlog
 
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
@@ -56,7 +57,9 @@ defmodule Tiebeam.Placement.LostClaimTest do
 
   test "a partition starts no handler" do
     call = {:"$gen_call", {self(), :tag}, {:ring_call, 0, "key", :request}}
-    cast = {:"$gen_cast", {{:ring_cast, 0, "key", :request}, nil}}
+    table = Backlog.new()
+    id = Backlog.insert(table, 0, :own, {"key", :request})
+    cast = {:"$gen_cast", {Backlog, table, id, Backlog.new_cell()}}
 
     for message <- [call, cast, :tick] do
       {:ok, token} = Lock.acquire(@cluster, make_ref())

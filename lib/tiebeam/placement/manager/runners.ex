@@ -13,6 +13,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   # | `{:decline, runner}`, `{:movable, runner}` | to the manager | it stays, or could move again |
   # | `{:hand_on, runner}` | to the manager | its work fails here, so another node should try |
   # | `{:detach, runner}` | to the manager | release the claim now; it exits in its own time |
+  # | `{:prolong, runner}` | to the manager | its release makes progress, so restart the timeout |
   # | `{:notice, key, item}` | to the manager | something for the `report` function |
   #
   # `Tiebeam.Placement.Worker` has the messages of pools and singletons.
@@ -34,7 +35,8 @@ defmodule Tiebeam.Placement.Manager.Runners do
     slots = Map.put(state.slots, slot, {runner, :open})
     spans = Map.put(state.spans, slot, start_span(state.manager, slot, token))
     state = %{state | token: token, suspended: nil, interrupted?: false}
-    %{state | slots: slots, runners: Map.put(state.runners, runner, slot), spans: spans}
+    state = %{state | slots: slots, runners: Map.put(state.runners, runner, slot), spans: spans}
+    Casts.started(state, slot)
   end
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
@@ -42,8 +44,12 @@ defmodule Tiebeam.Placement.Manager.Runners do
       when not is_dynamic_supervisor(manager),
       do: release(state, slot, :rebalance)
 
-  def release(state, slot, reason),
-    do: state |> notify(slot, {:release, reason}) |> put_status(slot, {:released, reason})
+  def release(state, slot, reason) do
+    state
+    |> notify(slot, {:release, reason})
+    |> put_status(slot, {:released, reason})
+    |> Casts.released(slot)
+  end
 
   @spec suspend(State.t(), Native.slot()) :: State.t()
   def suspend(state, slot) do
@@ -59,8 +65,11 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @spec reopen(State.t(), Native.slot()) :: State.t()
   def reopen(state, slot) do
     case state.slots do
-      %{^slot => {_runner, {:released, :balance}}} -> put_status(state, slot, :open)
-      _required -> state
+      %{^slot => {_runner, {:released, :balance}}} ->
+        state |> put_status(slot, :open) |> Casts.reopened(slot)
+
+      _required ->
+        state
     end
   end
 
@@ -167,13 +176,13 @@ defmodule Tiebeam.Placement.Manager.Runners do
         started?: true
     }
 
-    %{state | slots: slots, runners: Map.delete(state.runners, runner), spans: spans}
+    state = %{state | slots: slots, runners: Map.delete(state.runners, runner), spans: spans}
+    Casts.closed(state, slot, runner, reason)
   end
 
   defp fail_requests(state, runner, slot, reason) do
     order = if state.manager.retain, do: :concurrent, else: :serial
     text = exit_text(state, slot, reason)
-    state = Casts.fail(state, runner, slot)
     %{state | requests: Requests.fail(state.requests, runner, order, text)}
   end
 

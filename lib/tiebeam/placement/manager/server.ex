@@ -28,7 +28,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
       state = %State{manager: Settings.put_digest(manager), attributes: manager.attributes}
-      {:ok, start_reconciler(Admin.restore(state))}
+      {:ok, start_reconciler(Admin.restore(%{state | casts: Casts.new(manager)}))}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
       {:error, reason} -> {:stop, reason}
@@ -49,7 +49,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   @impl true
   def handle_call({:ring_call, slot, _key, _request} = request, from, state) do
     requests =
-      case state.slots do
+      case not Casts.fetching?(state, slot) and state.slots do
         %{^slot => {runner, :open}} -> Requests.forward(state.requests, runner, request, from)
         _ -> Requests.refuse(state.requests, from, remote_owner(state, slot))
       end
@@ -104,11 +104,8 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   @impl true
-  def handle_cast({:ring_cast, slot, _key, _request} = request, state),
-    do: {:noreply, Casts.forward(state, slot, request)}
-
   def handle_cast(:rebalance, state), do: state |> admin_request(:rebalance, nil) |> continue()
-  def handle_cast(_request, state), do: {:noreply, state}
+  def handle_cast(request, state), do: {:noreply, Casts.handle_cast(state, request)}
 
   @impl true
   def handle_info({:timeout, _timer, :wake}, state), do: state |> dispatch(:woke) |> continue()
@@ -126,7 +123,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     do: {:noreply, %{state | requests: Requests.complete(state.requests, runner, number, reply)}}
 
   def handle_info({event, runner}, %{runners: runners} = state)
-      when event in [:started, :hand_on, :movable] and is_map_key(runners, runner),
+      when event in [:started, :hand_on, :movable, :prolong] and is_map_key(runners, runner),
       do: state |> dispatch({event, runners[runner]}) |> continue()
 
   def handle_info({:decline, runner}, state) when is_map_key(state.runners, runner) do
@@ -234,8 +231,9 @@ defmodule Tiebeam.Placement.Manager.Server do
   def terminate(reason, state) do
     state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
     state = state |> dispatch(:stop) |> await_runners()
+    state = await_handover(state, System.monotonic_time(:millisecond))
     Groups.leave(state)
-    state = linger(state, System.monotonic_time(:microsecond), {0, nil})
+    state = state |> linger(System.monotonic_time(:microsecond), {0, nil}) |> Casts.close()
     Notices.flush(state.notices, state.manager.report)
     if reason in [:normal, :shutdown], do: Admin.forget(state.manager)
   end
@@ -244,14 +242,25 @@ defmodule Tiebeam.Placement.Manager.Server do
   # detached runners enforce the timeouts.
   defp await_runners(state) when state.stopped? and state.detached == %{}, do: state
 
-  defp await_runners(state) do
+  defp await_runners(state), do: state |> handle_next(:infinity) |> await_runners()
+
+  # The next owners ask only the members of the group for casts.
+  defp await_handover(state, began) do
+    case Casts.exit_delay(state, System.monotonic_time(:millisecond) - began) do
+      nil -> state
+      delay -> state |> handle_next(delay) |> await_handover(began)
+    end
+  end
+
+  defp handle_next(state, timeout) do
     receive do
       gen_call(from, request) -> handle_call(request, from, state)
       gen_cast(request) -> handle_cast(request, state)
       message -> handle_info(message, state)
+    after
+      timeout -> {:noreply, state}
     end
     |> next()
-    |> await_runners()
   end
 
   # Refuses late calls, so that their callers retry at the next owner.
@@ -263,7 +272,7 @@ defmodule Tiebeam.Placement.Manager.Server do
         gen_call(from, request) ->
           {true, request |> handle_call(from, state) |> next()}
 
-        gen_cast(request) ->
+        gen_cast(request) when request != {Casts, :poll} ->
           {true, next(handle_cast(request, state))}
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
@@ -370,9 +379,10 @@ defmodule Tiebeam.Placement.Manager.Server do
     {[{:published, joined? and Groups.workers_joined?(state)}], state}
   end
 
-  defp perform({operation, _slot, _, _} = action, state) when operation in [:claim, :give_back] do
+  defp perform({operation, slot, _, _} = action, state) when operation in [:claim, :give_back] do
     # A singleton with voters publishes nothing, so it may not monitor the server yet.
     state = if Manager.listed?(state.manager), do: state, else: monitor_server(state)
+    state = if operation == :claim, do: Casts.claiming(state, slot), else: state
     {ref, request} = request_claim(state, action)
     {[], %{state | pending: Map.put(state.pending, ref, request)}}
   end

@@ -21,7 +21,7 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `retired?`: whether the application has drained this node, which no operator can undo.
   # - `excluded?`: whether this is a supervisor that belongs to another kind of node.
   # - `mismatches`: the settings that differ between the participants.
-  # - `backlogs`: each runner's counter of unhandled casts.
+  # - `casts`: a ring's `Tiebeam.Placement.Manager.Casts`.
 
   alias Tiebeam.Placement.Manager.Requests
   alias Tiebeam.Server.Reporter
@@ -33,7 +33,7 @@ defmodule Tiebeam.Placement.Manager.State do
               [pending: %{}, slots: %{}, runners: %{}, detached: %{}, spans: %{}] ++
               [workers: %{}, children: %{}, listed: %{}, started?: false, interrupted?: false] ++
               [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
-              [pinned: [], cordoned?: false, retired?: false, excluded?: false, backlogs: %{}] ++
+              [pinned: [], cordoned?: false, retired?: false, excluded?: false, casts: nil] ++
               [mismatches: [], exit_reason: :normal, stopping?: false, stopped?: false]
 
   @type t :: %__MODULE__{}

@@ -38,6 +38,7 @@ struct Settings {
     away_from: Option<String>,
     threshold: Option<usize>,
     snapshot_every: Option<u64>,
+    release_timeout: Option<u64>,
 }
 
 impl Settings {
@@ -51,6 +52,8 @@ impl Settings {
     }
 
     fn apply(&self, ring: Ring) -> Ring {
+        let timeout = self.release_timeout.map(Duration::from_millis);
+        let ring = timeout.into_iter().fold(ring, Ring::release_timeout);
         ring.settle(SETTLE)
             .followers(self.followers.unwrap_or(0))
             .placement(self.placement())
@@ -69,6 +72,7 @@ impl Settings {
 enum Request {
     Put(u32, u32),
     Get(u32),
+    Note(u32, u32, Pid, u64),
 }
 
 type Reply = (Atom, Option<u32>);
@@ -83,7 +87,7 @@ impl StateMachine for Store {
     fn handle_command(&mut self, request: Request) -> Option<u32> {
         match request {
             Request::Put(key, value) => self.0.insert(key, value),
-            Request::Get(key) => self.0.get(&key).copied(),
+            Request::Get(key) | Request::Note(key, ..) => self.0.get(&key).copied(),
         }
     }
 }
@@ -98,7 +102,7 @@ impl GenServer for Store {
     }
 }
 
-struct Stores(Atom, Mutex<HashMap<u32, Store>>);
+struct Stores(Node, Mutex<HashMap<u32, Store>>);
 
 impl RingHandler for Stores {
     type Call = Request;
@@ -115,11 +119,19 @@ impl RingHandler for Stores {
     async fn handle_call(&self, partition: u32, _: Term, request: Request) -> Reply {
         let mut stores = self.1.lock().unwrap();
         let value = stores.entry(partition).or_default().handle_command(request);
-        (self.0.clone(), value)
+        (self.0.name().clone(), value)
     }
 
     async fn handle_cast(&self, partition: u32, key: Term, request: Request) {
-        self.handle_call(partition, key, request).await;
+        let Request::Note(key, number, to, millis) = request else {
+            self.handle_call(partition, key, request).await;
+            return;
+        };
+        if millis > 0 {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+        }
+        let note = Term::tuple([Term::from(key), Term::from(number)]);
+        self.0.send(&to, note).unwrap();
     }
 }
 
@@ -148,7 +160,7 @@ impl Sharing {
                 Participant::Standby(singleton.start_server(|_| Store::default())?)
             }
             Feature::Ring => {
-                let stores = Stores(self.node.name().clone(), Mutex::default());
+                let stores = Stores(self.node.clone(), Mutex::default());
                 Participant::Member(self.ring(name, &settings).start(stores)?)
             }
             Feature::Pool => {
@@ -218,7 +230,7 @@ impl Sharing {
     }
 
     async fn call(&self, feature: Feature, name: &str, request: Request) -> Result<Reply, Failure> {
-        let (Request::Put(key, _) | Request::Get(key)) = request;
+        let (Request::Put(key, _) | Request::Get(key) | Request::Note(key, ..)) = request;
         let (settings, participant) = self.lookup(name);
         Ok(match (feature, participant) {
             (Feature::Singleton, _) => {

@@ -5,15 +5,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_wire::Term;
+use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::backlog::{limit_partition, limit_worker};
 use super::dispatch::serve;
 use super::lease::Lease;
 use super::queue;
 use super::request::SlotRequest;
-use super::runner::{ReleaseReason, RunnerControl, Slot};
+use super::runner::{ReleaseReason, Report, RunnerControl, Slot};
 use super::task::Task;
 use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
@@ -48,6 +49,12 @@ pub(super) trait Callbacks: Send + Sync + 'static {
     fn failed(&self, slot: u32, reason: &Term) -> impl Future<Output = ()> + Send {
         let _ = (slot, reason);
         async {}
+    }
+
+    /// The process whose mailbox [`Self::release`] waits for.
+    fn worker(&self, slot: u32) -> Option<Pid> {
+        let _ = slot;
+        None
     }
 
     /// Called when another node is about to acquire the slot, or may already have.
@@ -89,11 +96,15 @@ async fn run_slot<W: Callbacks>(
 ) -> Result<(), Term> {
     let (slot, release_timeout) = (runner.number(), task.release_timeout);
     let Slot {
+        id,
         lease,
         control,
         requests,
-        ..
+        reports,
     } = runner;
+    // If the channel is full, the next report will do.
+    let prolong = || _ = reports.try_send((*id, Report::Prolong));
+    let backlog = Arc::clone(&requests.backlog);
     let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
     // A graceful release lets `on_acquire` finish.
     tokio::select! {
@@ -116,7 +127,8 @@ async fn run_slot<W: Callbacks>(
             tokio::select! {
                 biased;
                 () = wait_for(control, lost) => {}
-                _ = timeout(release_timeout, serving) => {}
+                () = serving => {}
+                () = limit_partition(&backlog, task, prolong) => {}
             }
         }
         failed
@@ -128,7 +140,12 @@ async fn run_slot<W: Callbacks>(
     cancel_calls(requests, calls).await;
     let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
     *releasing = true;
-    let _ = timeout(release_timeout, caught(work.release(slot, reason))).await;
+    let worker = work.worker(slot);
+    tokio::select! {
+        biased;
+        _ = caught(work.release(slot, reason)) => {}
+        () = limit_worker(worker, task, prolong) => {}
+    }
     Ok(())
 }
 

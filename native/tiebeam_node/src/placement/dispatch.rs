@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tiebeam_wire::Term;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 
 use super::callbacks::Callbacks;
 use super::lease::Lease;
-use super::queue::{self, Queued};
+use super::queue::{self, Backlog, Queued};
 use super::reentry;
 use super::schedule::{Job, Schedule};
 use super::task::Task;
@@ -30,6 +30,9 @@ pub(super) struct Partition {
     lease: Arc<Lease>,
     schedule: Mutex<Schedule>,
     wake_runner: Notify,
+    backlog: Arc<Backlog>,
+    /// Limits the running casts of all partitions of the ring.
+    permits: Arc<Semaphore>,
 }
 
 impl Partition {
@@ -43,6 +46,15 @@ impl Partition {
         result
     }
 
+    /// Waits until another cast may run. Returns `None` if the backlog is cut off first.
+    async fn permit(&self) -> Option<SemaphorePermit<'_>> {
+        tokio::select! {
+            biased;
+            permit = self.permits.acquire() => permit.ok().filter(|_| !self.backlog.is_cut_off()),
+            () = self.backlog.wait_for_cut_off() => None,
+        }
+    }
+
     async fn handle<W: Callbacks>(&self, work: &W, queued: Queued) {
         let (request, unhandled) = queued.start();
         let handler = pin!(caught(work.request(self.number, &self.lease, request)));
@@ -53,7 +65,8 @@ impl Partition {
     }
 }
 
-/// Handles requests until `released` completes, and then finishes the accepted work.
+/// Handles requests until `released` completes, and then finishes the accepted work, unless that is
+/// [cut off](Backlog::cut_off).
 pub(super) async fn serve<W: Callbacks>(
     work: &Arc<W>,
     (number, lease): (u32, &Arc<Lease>),
@@ -67,9 +80,12 @@ pub(super) async fn serve<W: Callbacks>(
         lease: Arc::clone(lease),
         schedule: Mutex::new(Schedule::new(task.orders_by_partition)),
         wake_runner: Notify::new(),
+        backlog: Arc::clone(&requests.backlog),
+        permits: Arc::clone(&task.cast_permits),
     });
     let mut released = pin!(released);
     let mut is_released = false;
+    let mut is_cut_off = false;
     loop {
         let is_full = {
             let mut schedule = partition.schedule.lock();
@@ -96,6 +112,14 @@ pub(super) async fn serve<W: Callbacks>(
                 requests.close();
                 continue;
             }
+            () = partition.backlog.wait_for_cut_off(),
+                if is_released && !is_cut_off && jobs.len() > 0 =>
+            {
+                is_cut_off = true;
+                requests.discard();
+                partition.schedule.lock().cut_off();
+                continue;
+            }
             () = partition.wake_runner.notified(), if jobs.len() > 0 => continue,
             Some(_) = jobs.join_next() => continue,
             Some(queued) = requests.recv(), if !is_full => queued,
@@ -115,8 +139,12 @@ pub(super) async fn serve<W: Callbacks>(
 fn spawn<W: Callbacks>(jobs: &mut Jobs<()>, job: Job, work: Arc<W>, partition: Arc<Partition>) {
     match job {
         Job::Concurrent(request) => jobs.spawn(async move {
-            let is_marked = request.request.is_marked();
-            reentry::call_scope(is_marked, partition.handle(&*work, request)).await;
+            if request.request.from.is_some() {
+                let is_marked = request.request.is_marked();
+                reentry::call_scope(is_marked, partition.handle(&*work, request)).await;
+            } else if let Some(_permit) = partition.permit().await {
+                partition.handle(&*work, request).await;
+            }
             // The end of the job wakes the runner.
             partition.schedule.lock().concurrent_finished();
         }),
@@ -125,11 +153,20 @@ fn spawn<W: Callbacks>(jobs: &mut Jobs<()>, job: Job, work: Arc<W>, partition: A
 }
 
 async fn run_worker<W: Callbacks>(work: Arc<W>, partition: Arc<Partition>, reserved: Option<Term>) {
+    let permit = match reserved {
+        Some(_) => None,
+        None => partition.permit().await,
+    };
+    if reserved.is_none() && permit.is_none() {
+        return;
+    }
     let mut next = partition.update(|schedule| schedule.first_cast(reserved));
     let mut yielded = Instant::now();
     while let Some((key, cast)) = next {
         reentry::cast_scope(&partition, key.clone(), partition.handle(&*work, cast)).await;
-        next = partition.update(|schedule| schedule.next_cast(&key));
+        // Other keys and partitions get their turn once the permits have run out.
+        let may_continue = permit.is_some() && partition.permits.available_permits() > 0;
+        next = partition.update(|schedule| schedule.next_cast(&key, may_continue));
         if next.is_some() && yielded.elapsed() >= TIME_SLICE {
             yield_now().await;
             yielded = Instant::now();

@@ -10,7 +10,7 @@ mod server;
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use tiebeam_wire::{Map, Pid, Term};
@@ -38,6 +38,7 @@ pub(super) fn publish(mut meta: Map, server: &Pid) -> Term {
 #[derive(Default)]
 pub(super) struct Gate {
     calls: Mutex<Calls>,
+    has_new_cast: AtomicBool,
     /// The lease that each callback needs to begin, if the server is
     /// [stopped when idle](Gate::freeze_if_idle).
     lease: Option<Arc<Lease>>,
@@ -61,8 +62,8 @@ impl Gate {
     /// Creates the gate of a server whose process may outlast `lease`, to finish a callback.
     pub(super) fn with_lease(lease: Arc<Lease>) -> Self {
         Self {
-            calls: Mutex::default(),
             lease: Some(lease),
+            ..Self::default()
         }
     }
 
@@ -115,6 +116,11 @@ impl Gate {
                 let _ = timeout_at(deadline, from.closed()).await;
             }
         }
+    }
+
+    /// Whether the server has taken a cast from its mailbox since the last call of this method.
+    pub(super) fn take_new_cast(&self) -> bool {
+        self.has_new_cast.swap(false, Ordering::Relaxed)
     }
 
     /// Whether a caller still waits for a reply that the server has deferred.
@@ -321,6 +327,7 @@ impl<S: GenServer> GenServer for Gated<S> {
 
     async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
         self.begin_callback(process).await;
+        self.gate.has_new_cast.store(true, Ordering::Relaxed);
         let flow = self.server.handle_cast(message, process).await;
         self.end_callback(process, matches!(flow, Flow::Stop(_)));
         flow

@@ -2,6 +2,7 @@
 //! reconciler ([`Keeper`]) and forwards requests to the slots.
 
 mod handle;
+mod handover;
 mod linger;
 mod requests;
 mod runners;
@@ -32,6 +33,7 @@ use crate::util::deferred_log;
 use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
+use handover::Handover;
 use linger::linger;
 use runners::Runners;
 use stand_in::StandIn;
@@ -72,11 +74,12 @@ struct Driver<W: Work> {
     origin: Instant,
     work: Arc<W>,
     runners: Runners,
+    handover: Handover,
     /// Claim requests and runners. They are cancelled before the claimant exits.
     jobs: Jobs<JobResult>,
     /// The process that owns the claims and is notified of their loss.
     claimant: Process,
-    /// The reconciler's last actions, which wait for the detached runners.
+    /// The reconciler's last actions, which wait for the detached runners and the handover.
     final_actions: Vec<Action>,
     /// Callers awaiting a reply from the reconciler, by call id.
     callers: BTreeMap<u64, Caller>,
@@ -112,7 +115,12 @@ impl<W: Work> Drop for Driver<W> {
 }
 
 impl<W: Work> Driver<W> {
-    fn new(task: Arc<Task>, work: W, stand_in: StandIn) -> Result<Self, LeadershipError> {
+    fn new(
+        task: Arc<Task>,
+        work: W,
+        stand_in: StandIn,
+        pid: &Pid,
+    ) -> Result<Self, LeadershipError> {
         let node = task.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
         let mut reconciler = Keeper::new(task.reconciler_settings(own, stand_in.participant()));
@@ -123,6 +131,8 @@ impl<W: Work> Driver<W> {
         if task.kind == "ring" {
             reconciler = reconciler.eager();
         }
+        let runners = Runners::new(&task);
+        let dropped = Arc::clone(&runners.dropped_casts);
         Ok(Self {
             reconciler,
             leaving: task.cluster.leaving()?,
@@ -130,7 +140,8 @@ impl<W: Work> Driver<W> {
             work: Arc::new(work),
             jobs: node.runtime().jobs(),
             claimant: node.spawn_anonymous()?,
-            runners: Runners::new(&task),
+            runners,
+            handover: Handover::new(Arc::clone(&task), pid.clone(), dropped),
             final_actions: Vec::new(),
             callers: BTreeMap::new(),
             calls: 0,
@@ -176,6 +187,7 @@ impl<W: Work> Driver<W> {
         while !self.stopped {
             let deadline = self.reconciler.deadline();
             let due = deadline.map(|at| self.origin + Duration::from_micros(at.as_micros()));
+            let poll_at = self.handover.deadline();
             let event = tokio::select! {
                 biased;
                 signal = self.claimant.recv() => match signal {
@@ -215,6 +227,10 @@ impl<W: Work> Driver<W> {
                     self.runner_reported(id, report, &own).await;
                     None
                 }
+                () = sleep_until(poll_at.unwrap_or_else(Instant::now)), if poll_at.is_some() => {
+                    self.handover.poll(&self.runners);
+                    None
+                }
                 never = &mut background => match never {},
                 never = &mut drop_log => match never {},
                 () = claims.lagging_changed(is_lagging) => {
@@ -231,8 +247,10 @@ impl<W: Work> Driver<W> {
                 self.step(event, &own).await;
             }
             if !self.runners.has_detached() {
-                for action in std::mem::take(&mut self.final_actions) {
-                    self.execute(action, &own).await;
+                if !self.final_actions.is_empty() && self.handover.may_exit() {
+                    for action in std::mem::take(&mut self.final_actions) {
+                        self.execute(action, &own).await;
+                    }
                 }
                 for caller in self.drains.drain(..) {
                     let _ = caller.reply_term(Term::atom("ok"));
@@ -244,6 +262,7 @@ impl<W: Work> Driver<W> {
         let (node, is_ring) = (self.task.node().clone(), self.task.kind == "ring");
         let has_peers = || !node.router().connections().is_empty();
         linger(&mut process, is_ring, has_peers, |it| _ = self.receive(it)).await;
+        self.handover.close();
         self.runners.dropped_casts.flush();
         deferred_log::flush().await;
         let failed = self.failed.take().filter(|_| !self.is_drained);
@@ -466,6 +485,7 @@ impl<W: Work> Driver<W> {
     // ---- claims and runners
 
     fn claim(&mut self, slot: usize, (wait, queued): (Duration, bool), own: Pid) {
+        self.handover.claiming(slot as u32);
         if self.task.is_eventual() {
             self.registered += 1;
             let (task, token) = (self.task.clone(), self.registered);
@@ -524,6 +544,7 @@ impl<W: Work> Driver<W> {
         let limits = self.task.node().router().limits();
         let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;
+        self.handover.started(slot.number(), &self.runners);
         let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
         self.jobs
             .spawn(async move { JobResult::Exited(id, caught(runner).await.flatten()) });
@@ -541,6 +562,7 @@ impl<W: Work> Driver<W> {
             Report::Relocate => reconciler.hand_on(now, id.slot, actions),
             Report::Decline => reconciler.decline(now, id.slot, actions),
             Report::Movable => reconciler.movable(now, id.slot, actions),
+            Report::Prolong => reconciler.prolong(now, id.slot),
             Report::Detach => reconciler.step(now, Event::Ended(id.slot), actions),
         })
         .await;
@@ -571,10 +593,11 @@ impl<W: Work> Driver<W> {
                     warn!(task = %self.task.group(), slot, "slot failed: {reason}");
                     self.failure = reason;
                 }
-                Some(match self.runners.remove(id) {
-                    true => Event::Ended(slot),
-                    false => Event::Woke,
-                })
+                let Some(runner) = self.runners.remove(id) else {
+                    return Some(Event::Woke);
+                };
+                self.handover.exited(slot as u32, runner);
+                Some(Event::Ended(slot))
             }
             JobResult::Unfollowed => None,
         }

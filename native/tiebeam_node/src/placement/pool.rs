@@ -10,13 +10,14 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use serde::Serialize;
 use tiebeam_core::NodeName;
+use tiebeam_core::placement::casts::BacklogPlan;
 use tiebeam_core::placement::keeper::Sharing;
 use tiebeam_core::placement::supervision::ReleasePlan;
 use tiebeam_core::placement::{self, DEFAULT_WEIGHT, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::callbacks::{self, Callbacks};
 use super::gate::{self, Gate, Gated, Kind, ServerProcess, Target};
@@ -143,10 +144,12 @@ impl ClusterPool {
     task_settings!();
 
     /// Sets how long a stopping worker has to handle its remaining messages before it is killed.
-    /// Defaults to five seconds.
+    /// By default it has five seconds, or up to 35 while its mailbox shrinks. The number of messages
+    /// that it leaves is logged.
     #[must_use]
     pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
         self.task.release_timeout = release_timeout;
+        self.task.limits_shutdown = true;
         self
     }
 
@@ -339,6 +342,10 @@ impl ClusterPool {
     }
 
     /// Casts a request to a worker without blocking. Returns false if no worker is known.
+    ///
+    /// A worker handles its casts before a graceful stop, within [`ClusterPool::release_timeout`].
+    /// Casts keep their order only per worker: when a key moves, its new worker does not wait for
+    /// the old one. A [`Ring`](crate::Ring) does.
     pub fn cast<R: Serialize + ?Sized>(
         &self,
         route: Route,
@@ -397,6 +404,20 @@ struct Worker {
     node: Node,
     server: ServerProcess,
     gate: Arc<Gate>,
+}
+
+impl Worker {
+    /// Waits for the casts of senders that have not seen the worker leave its group.
+    async fn await_late_casts(&self, plan: BacklogPlan) {
+        self.gate.take_new_cast();
+        let quiet = async {
+            sleep(std_duration(plan.quiet)).await;
+            while self.gate.take_new_cast() {
+                sleep(std_duration(plan.quiet)).await;
+            }
+        };
+        let _ = timeout(std_duration(plan.late), quiet).await;
+    }
 }
 
 impl<F> Workers<F> {
@@ -467,14 +488,14 @@ where
     }
 
     async fn hold(&self, slot: u32, _lease: &Arc<Lease>) -> Term {
-        let pid = self
-            .running()
-            .get(&slot)
-            .map(|worker| worker.server.pid().clone());
-        if let Some(pid) = pid {
+        if let Some(pid) = self.worker(slot) {
             return self.task.node().wait_for_exit(&pid).await;
         }
         Term::atom("noproc")
+    }
+
+    fn worker(&self, slot: u32) -> Option<Pid> {
+        Some(self.running().get(&slot)?.server.pid().clone())
     }
 
     fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send {
@@ -489,7 +510,13 @@ where
             let offers = self.task.cluster.offers();
             // If this fails, the worker still leaves the group when it exits.
             let _ = offers.remove(self.group.clone(), worker.server.pid()).await;
-            let plan = ReleasePlan::new(core_duration(self.task.release_timeout));
+            let release_timeout = core_duration(self.task.release_timeout);
+            if !self.task.is_singleton() {
+                worker
+                    .await_late_casts(BacklogPlan::new(release_timeout))
+                    .await;
+            }
+            let plan = ReleasePlan::new(release_timeout);
             let drained = worker.gate.drain(&worker.node, worker.server.pid());
             let _ = timeout(std_duration(plan.replies), drained).await;
             if worker.gate.owes_replies() {

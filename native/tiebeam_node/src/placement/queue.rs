@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Notify, mpsc};
+use tiebeam_wire::Term;
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::sleep;
 
 use super::request::SlotRequest;
@@ -26,8 +27,11 @@ const LOG_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     Full,
-    Stopped,
-    Backlog,
+    Misrouted,
+    Lost,
+    Cancelled,
+    NoOwner,
+    Unreachable,
 }
 
 /// A participant's dropped casts that have not been logged yet.
@@ -48,9 +52,11 @@ impl DroppedCasts {
         })
     }
 
-    pub(super) fn add(&self, cause: Cause) {
-        *self.counts.lock().entry(cause).or_default() += 1;
-        self.added.notify_one();
+    pub(super) fn add(&self, cause: Cause, count: usize) {
+        if count > 0 {
+            *self.counts.lock().entry(cause).or_default() += count;
+            self.added.notify_one();
+        }
     }
 
     pub(super) async fn log(self: Arc<Self>) -> Infallible {
@@ -69,12 +75,18 @@ impl DroppedCasts {
                     "their partition's queue is full; use calls for backpressure, or raise \
                      Limits::mailbox and Limits::mailbox_bytes"
                 }
-                Cause::Stopped => "their partition moved or failed; a call would wait for it",
-                Cause::Backlog => {
-                    "their partition moved or failed before it had handled them; raise \
-                     Ring::release_timeout, or set Ring::concurrent_casts if their order does not \
-                     matter"
+                Cause::Misrouted => {
+                    "their key belongs to another partition; use the same `partitions` on all nodes"
                 }
+                Cause::Lost => "this node lost their partition; a call would wait for it",
+                Cause::Cancelled => {
+                    "their partition stopped while it handled them; raise Ring::release_timeout"
+                }
+                Cause::NoOwner => {
+                    "no other node took over their partition; raise Ring::release_timeout, or use \
+                     calls for backpressure"
+                }
+                Cause::Unreachable => "the connection to their partition's next owner is busy",
             };
             deferred_log::sync_scope(|| {
                 warn!("the ring {} dropped {count} casts: {cause}", self.ring);
@@ -89,130 +101,228 @@ impl Drop for DroppedCasts {
     }
 }
 
-/// The sizes of a queue.
-#[derive(Default)]
-struct Usage {
+/// A cast that is in no queue.
+pub(super) struct Cast {
+    key: Term,
+    request: Term,
+}
+
+impl Cast {
+    pub(super) fn new(key: Term, request: Term) -> Self {
+        Self { key, request }
+    }
+
+    /// Reads `{Key, Request}`.
+    pub(super) fn from_pair(pair: Term) -> Option<Self> {
+        let Term::Tuple(elements) = pair else {
+            return None;
+        };
+        let [key, request] = elements.try_into().ok()?;
+        Some(Self { key, request })
+    }
+
+    /// Returns the key and the request, for another node.
+    pub(super) fn into_terms(mut self) -> [Term; 2] {
+        self.request.decode_deferred();
+        [self.key, self.request]
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        held(&self.key) + held(&self.request)
+    }
+}
+
+impl From<Cast> for SlotRequest {
+    fn from(Cast { key, request }: Cast) -> Self {
+        let from = None;
+        Self { key, request, from }
+    }
+}
+
+/// The requests that a runner has accepted and not finished.
+pub(super) struct Backlog {
     calls: AtomicUsize,
     casts: AtomicUsize,
     cast_bytes: AtomicUsize,
+    /// The numbers of casts that have been accepted and finished.
+    accepted: AtomicU64,
+    finished: AtomicU64,
+    /// The casts that the runner will not start, with their numbers.
+    returned: Mutex<Vec<(u64, Cast)>>,
+    is_cut_off: watch::Sender<bool>,
+    dropped: Arc<DroppedCasts>,
+}
+
+impl Backlog {
+    pub(super) fn finished(&self) -> u64 {
+        self.finished.load(Relaxed)
+    }
+
+    /// Tells the runner to start no further cast.
+    pub(super) fn cut_off(&self) {
+        self.is_cut_off.send_replace(true);
+    }
+
+    pub(super) fn is_cut_off(&self) -> bool {
+        *self.is_cut_off.borrow()
+    }
+
+    pub(super) async fn wait_for_cut_off(&self) {
+        // The sender is in `self`.
+        let _ = self.is_cut_off.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Takes the casts that a runner has left, in their order.
+    pub(super) fn take_returned(&self) -> Vec<Cast> {
+        let mut returned = std::mem::take(&mut *self.returned.lock());
+        returned.sort_unstable_by_key(|(number, _)| *number);
+        returned.into_iter().map(|(_, cast)| cast).collect()
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.dropped.add(Cause::NoOwner, self.returned.lock().len());
+    }
 }
 
 /// Creates a queue with a mailbox's limits for casts. Calls have a lower limit, because their
 /// callers retry until they time out, whereas a queued call is handled however late.
 pub(super) fn channel(limits: &Limits, dropped: &Arc<DroppedCasts>) -> (Sender, Receiver) {
-    let ((sender, receiver), usage) = (mpsc::unbounded_channel(), Arc::<Usage>::default());
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let backlog = Arc::new(Backlog {
+        calls: AtomicUsize::new(0),
+        casts: AtomicUsize::new(0),
+        cast_bytes: AtomicUsize::new(0),
+        accepted: AtomicU64::new(0),
+        finished: AtomicU64::new(0),
+        returned: Mutex::default(),
+        is_cut_off: watch::Sender::new(false),
+        dropped: Arc::clone(dropped),
+    });
     let sender = Sender {
         sender,
-        usage: Arc::clone(&usage),
-        dropped: Arc::clone(dropped),
+        backlog: Arc::clone(&backlog),
         max_casts: limits.mailbox,
         max_bytes: limits.mailbox_bytes,
     };
-    let dropped = Arc::clone(dropped);
-    (sender, Receiver { receiver, dropped })
+    (sender, Receiver { receiver, backlog })
 }
 
 pub(super) struct Sender {
     sender: mpsc::UnboundedSender<Queued>,
-    usage: Arc<Usage>,
-    dropped: Arc<DroppedCasts>,
+    pub(super) backlog: Arc<Backlog>,
     max_casts: usize,
     max_bytes: usize,
 }
 
 impl Sender {
-    /// Enqueues a request. If the queue is full or closed, a caller retries, and a cast is dropped.
+    /// Enqueues a request. If the queue is full, a caller retries, and a cast is dropped. If it is
+    /// closed, a caller retries, and a cast is [returned](Backlog::take_returned).
     pub(super) fn send(&self, request: SlotRequest) {
-        let (usage, mut bytes, mut unhandled) = (&self.usage, 0, Unhandled(None));
-        if request.from.is_some() {
-            if usage.calls.load(Relaxed) >= MAX_CALLS {
+        let backlog = &self.backlog;
+        let share = if request.from.is_some() {
+            if backlog.calls.load(Relaxed) >= MAX_CALLS {
                 return;
             }
-            usage.calls.fetch_add(1, Relaxed);
-        } else if self.sender.is_closed() {
-            return self.dropped.add(Cause::Stopped);
+            backlog.calls.fetch_add(1, Relaxed);
+            Share::Call
         } else {
-            bytes = held(&request.key) + held(&request.request);
+            let bytes = held(&request.key) + held(&request.request);
             // An empty queue accepts a cast of any size.
-            let queued = usage.cast_bytes.load(Relaxed);
+            let queued = backlog.cast_bytes.load(Relaxed);
             let exceeds_bytes = queued > 0 && queued + bytes > self.max_bytes;
-            if exceeds_bytes || usage.casts.load(Relaxed) >= self.max_casts {
-                return self.dropped.add(Cause::Full);
+            if exceeds_bytes || backlog.casts.load(Relaxed) >= self.max_casts {
+                return backlog.dropped.add(Cause::Full, 1);
             }
-            usage.casts.fetch_add(1, Relaxed);
-            usage.cast_bytes.fetch_add(bytes, Relaxed);
-            unhandled = Unhandled(Some(Arc::clone(&self.dropped)));
-        }
-        let share = Share {
-            usage: Arc::clone(usage),
-            cast_bytes: request.from.is_none().then_some(bytes),
+            backlog.casts.fetch_add(1, Relaxed);
+            backlog.cast_bytes.fetch_add(bytes, Relaxed);
+            let number = backlog.accepted.fetch_add(1, Relaxed);
+            Share::Cast { number, bytes }
         };
         let _ = self.sender.send(Queued {
             request,
             arrival: Instant::now(),
+            backlog: Arc::clone(backlog),
             share: Some(share),
-            unhandled,
         });
     }
 }
 
 /// A request that has not started. It counts toward the queue's limits even once it is received.
+/// Dropping it refuses a call, and [returns](Backlog::take_returned) a cast.
 pub(super) struct Queued {
     pub(super) request: SlotRequest,
     pub(super) arrival: Instant,
+    backlog: Arc<Backlog>,
     share: Option<Share>,
-    unhandled: Unhandled,
+}
+
+/// What a request adds to its [`Backlog`].
+enum Share {
+    Call,
+    Cast { number: u64, bytes: usize },
 }
 
 impl Queued {
     /// Stops counting this request toward the queue's limits.
     pub(super) fn leave_queue(&mut self) {
-        self.share = None;
-    }
-
-    pub(super) fn start(self) -> (SlotRequest, Unhandled) {
-        (self.request, self.unhandled)
-    }
-}
-
-/// One request's share of a queue's [`Usage`].
-struct Share {
-    usage: Arc<Usage>,
-    /// `None` for a call.
-    cast_bytes: Option<usize>,
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        if let Some(bytes) = self.cast_bytes {
-            self.usage.casts.fetch_sub(1, Relaxed);
-            self.usage.cast_bytes.fetch_sub(bytes, Relaxed);
-        } else {
-            self.usage.calls.fetch_sub(1, Relaxed);
+        match self.share.take() {
+            Some(Share::Call) => _ = self.backlog.calls.fetch_sub(1, Relaxed),
+            Some(Share::Cast { bytes, .. }) => {
+                self.backlog.casts.fetch_sub(1, Relaxed);
+                self.backlog.cast_bytes.fetch_sub(bytes, Relaxed);
+            }
+            None => {}
         }
+    }
+
+    pub(super) fn start(mut self) -> (SlotRequest, Unhandled) {
+        self.leave_queue();
+        let request = self.take_request();
+        let backlog = request.from.is_none().then(|| Arc::clone(&self.backlog));
+        (request, Unhandled(backlog))
+    }
+
+    fn take_request(&mut self) -> SlotRequest {
+        let empty = Cast::new(Term::Integer(0), Term::Integer(0));
+        std::mem::replace(&mut self.request, empty.into())
+    }
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        let Some(Share::Cast { number, .. }) = self.share else {
+            return self.leave_queue();
+        };
+        let SlotRequest { key, request, .. } = self.take_request();
+        let cast = Cast { key, request };
+        self.backlog.returned.lock().push((number, cast));
     }
 }
 
 /// Counts a cast as dropped, unless its handler finishes.
-pub(super) struct Unhandled(Option<Arc<DroppedCasts>>);
+pub(super) struct Unhandled(Option<Arc<Backlog>>);
 
 impl Unhandled {
     pub(super) fn disarm(mut self) {
-        self.0 = None;
+        if let Some(backlog) = self.0.take() {
+            backlog.finished.fetch_add(1, Relaxed);
+        }
     }
 }
 
 impl Drop for Unhandled {
     fn drop(&mut self) {
-        if let Some(dropped) = &self.0 {
-            dropped.add(Cause::Backlog);
+        if let Some(backlog) = &self.0 {
+            backlog.dropped.add(Cause::Cancelled, 1);
         }
     }
 }
 
 pub(super) struct Receiver {
     receiver: mpsc::UnboundedReceiver<Queued>,
-    dropped: Arc<DroppedCasts>,
+    pub(super) backlog: Arc<Backlog>,
 }
 
 impl Receiver {
@@ -226,15 +336,15 @@ impl Receiver {
 
     /// Warns, at a limited rate for the whole ring, that a key's casts are falling behind.
     pub(super) fn warn_of_backlog(&self, partition: u32) {
-        let ring = &self.dropped.ring;
-        if self.dropped.warnings.lock().is_due("backlog") {
+        let ring = &self.backlog.dropped.ring;
+        if self.backlog.dropped.warnings.lock().is_due("backlog") {
             deferred_log::sync_scope(|| {
                 warn!(
                     partition,
-                    "the ring {ring} has a backlog: casts for one key arrive faster than they are \
-                     handled, so its calls wait, and a move or stop may drop casts; set \
-                     Ring::concurrent_casts if their order does not matter, or use calls for \
-                     backpressure"
+                    "the ring {ring} has a backlog: casts arrive faster than they are handled, so \
+                     calls for their keys wait; use calls for backpressure, set \
+                     Ring::concurrent_casts for a busy key, or raise Ring::max_running_casts for \
+                     many slow ones"
                 );
             });
         }
@@ -242,8 +352,8 @@ impl Receiver {
 
     /// Warns, at a limited rate for the whole ring, that a call may have missed its caller's casts.
     pub(super) fn warn_of_overtaking(&self, partition: u32, callee: &Name) {
-        let ring = &self.dropped.ring;
-        if self.dropped.warnings.lock().is_due("overtaking") {
+        let ring = &self.backlog.dropped.ring;
+        if self.backlog.dropped.warnings.lock().is_due("overtaking") {
             deferred_log::sync_scope(|| {
                 warn!(
                     partition,

@@ -4,10 +4,10 @@
 //! other. The cycle can span rings and nodes, so it is detected by a timeout, after which calls
 //! overtake the cast. Later casts still wait: no handler waits for a cast except through a call.
 //!
-//! Only a call that a cast waits for can be part of a cycle. Such calls are *marked*, and overtake
-//! first. The others follow after [`DEADLOCK_TIMEOUT`], because a spawned task or another server
-//! does not pass the mark on. Nor does a participant in Elixir, so in its ring all calls overtake
-//! together.
+//! Only a call that a cast waits for can be part of a cycle. Such calls are *marked*, and no others
+//! overtake. A spawned task or another server does not pass the mark on, so a cycle through one lasts
+//! until a call times out. If the called ring has a participant that sets no marks, all calls
+//! overtake.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::Term;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 use super::dispatch::Partition;
 use super::request::CAST_WAITS;
@@ -27,8 +27,7 @@ use crate::term::name::Name;
 /// handler or a move usually takes, and well within a caller's default timeout.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for marked calls, if the cast calls another key of its own ring, where cycles are
-/// common.
+/// The same if the cast calls another key of its own ring, where cycles are common.
 const OWN_RING_TIMEOUT: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
@@ -86,15 +85,13 @@ pub(super) async fn break_deadlock(ring: &Task, callee: &Name) -> Infallible {
     pending().await
 }
 
-/// Opens the key of a waiting cast to marked calls, and then to all.
+/// Opens the key of a waiting cast to the calls that may be part of a cycle.
 async fn open_key(partition: &Partition, key: &Term, ring: &Task, callee: &Name) {
     let is_own_ring = partition.ring == ring.name;
     let is_one_order = partition.update(|schedule| schedule.has_shared_key());
     if is_one_order && !is_own_ring {
         return;
     }
-    let deadline = Instant::now() + DEADLOCK_TIMEOUT;
-    let open = |to| partition.update(|schedule| schedule.open(key, to, &ring.name));
     // Two busy keys that call each other would otherwise wait again for every cast.
     let overtaken_by = partition.update(|schedule| schedule.overtaken_by(key));
     let calls_itself = is_own_ring && (is_one_order || callee.to_term() == *key);
@@ -105,9 +102,9 @@ async fn open_key(partition: &Partition, key: &Term, ring: &Task, callee: &Name)
         };
         sleep(timeout).await;
     }
-    if overtaken_by < Some(Calls::All) && ring.all_support(CAST_WAITS) {
-        open(Calls::Marked);
-        sleep_until(deadline).await;
-    }
-    open(Calls::All);
+    let to = match ring.all_support(CAST_WAITS) {
+        true => Calls::Marked,
+        false => Calls::All,
+    };
+    partition.update(|schedule| schedule.open(key, to, &ring.name));
 }

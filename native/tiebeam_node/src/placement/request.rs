@@ -9,6 +9,9 @@ use crate::term::typed;
 /// The mark of a call that a cast waits for, and the metadata key of a participant that sets it.
 pub(super) const CAST_WAITS: &str = "cast_waits";
 
+/// The metadata key of a participant that fetches and passes on casts when a partition moves.
+pub(super) const PASSES_CASTS: &str = "passes_casts";
+
 /// A call or a cast.
 pub(super) struct SlotRequest {
     pub(super) key: Term,

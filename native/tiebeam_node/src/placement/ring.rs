@@ -14,6 +14,7 @@ use tiebeam_core::NodeName;
 use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::call_span::CallSpan;
@@ -22,9 +23,8 @@ use super::lease::Lease;
 use super::member::TaskMember;
 use super::poison::Poisoned;
 use super::reentry;
-use super::request::{CAST_WAITS, SlotRequest, failed, tagged_error};
+use super::request::{CAST_WAITS, PASSES_CASTS, SlotRequest, failed, tagged_error};
 use super::runner::{ReleaseReason, Slot, Work};
-use super::running_casts::RunningCasts;
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{SlotHolder, Task};
 use crate::cluster::leadership::{LeadershipError, Token};
@@ -92,29 +92,26 @@ pub trait RingHandler: Send + Sync + 'static {
     /// Handles a cast for a key in the partition. The default does nothing.
     ///
     /// A key's casts run one at a time, in order, and a call waits for the earlier casts of its
-    /// key. Other keys do not wait, so a burst over many keys runs as many handlers at once. To
-    /// limit them, [acquire a semaphore](crate::guide::porting#the-state-of-a-ring) here, or set
-    /// [`Ring::order_by_partition`]. The node logs a warning if a ring runs more than 1,024 casts
-    /// at once, or if a cast has waited for two seconds; see [`Ring::concurrent_casts`].
+    /// key. The casts of different keys run concurrently, up to [`Ring::max_running_casts`]. The
+    /// node logs a warning if a cast has waited for two seconds.
     ///
     /// # Calling a ring
     ///
-    /// Casts that call each other's keys would deadlock, so calls can overtake a cast that waits
-    /// for a ring, and the casts behind it. The casts themselves stay in order.
+    /// Casts that call each other's keys would deadlock. So if a cast waits for a ring, it and the
+    /// casts behind it can be overtaken by the calls that another cast, or an Elixir partition,
+    /// waits for. The casts themselves stay in order.
     ///
-    /// | the cast calls | a call that a cast waits for overtakes | any other call overtakes |
-    /// |---|---|---|
-    /// | its own key | immediately | after 2 s |
-    /// | another key of its ring | after 250 ms | after 2 s |
-    /// | another ring | after 2 s | after 2 s |
+    /// | the cast calls | such a call overtakes |
+    /// |---|---|
+    /// | its own key | immediately |
+    /// | another key of its ring | after 250 ms |
+    /// | another ring | after 2 s |
+    ///
+    /// Once one has overtaken, others do so immediately for as long as the key stays busy.
     ///
     /// A cast waits for its own calls, and for those that their [`handle_call`](Self::handle_call)
-    /// makes, but not for the calls of a spawned task. If any other call overtakes, the node logs a
-    /// warning. Once one kind of call has overtaken, it does so immediately for as long as the key
-    /// stays busy.
-    ///
-    /// While the called ring has a participant in Elixir, which cannot tell the kinds apart, all
-    /// calls count as the first kind.
+    /// makes. The calls of a spawned task or another server never overtake, so a cycle through one
+    /// lasts until a call times out.
     fn handle_cast(
         &self,
         partition: u32,
@@ -235,11 +232,19 @@ impl Ring {
 
     /// Sets whether this node handles the casts of one key concurrently, like calls. They then take
     /// effect in any order, and calls do not wait for them. Use it if a key's casts can arrive
-    /// faster than they are handled: a release drops the backlog that remains after
-    /// [`release_timeout`](Self::release_timeout). Defaults to false.
+    /// faster than they are handled. Defaults to false.
     #[must_use]
     pub fn concurrent_casts(mut self, is_concurrent: bool) -> Self {
         self.task.has_concurrent_casts = is_concurrent;
+        self
+    }
+
+    /// Sets how many casts this node handles at once, in all its partitions. Further casts wait,
+    /// unless a call waits for them. Raise it if casts are slow and arrive fast: 1,000 a second that
+    /// take two seconds each need 2,000. Defaults to 768, and is at least 1.
+    #[must_use]
+    pub fn max_running_casts(mut self, max: usize) -> Self {
+        self.task.cast_permits = Arc::new(Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS)));
         self
     }
 
@@ -257,6 +262,11 @@ impl Ring {
 
     /// Sets the release timeout, which applies first to a partition's in-flight calls and queued
     /// casts, and then to [`RingHandler::on_release`]. Defaults to five seconds each.
+    ///
+    /// The casts that have not started by then go to the next owner, and the running ones get the
+    /// timeout once more. If no other node can take over, the partition goes on for as long as its
+    /// casts finish, up to six timeouts. A stop then waits up to 10 s for the next owners to fetch
+    /// their casts, so with the default it takes at most 52 s.
     ///
     /// For a [`DynamicSupervisor`](crate::DynamicSupervisor), it is the time that a moving child
     /// has to reply and hand off its state, by default 10 seconds. If set, it also cuts a longer
@@ -279,11 +289,12 @@ impl Ring {
         let handler = Arc::new(handler);
         let poisoned = Arc::new(Poisoned::new(&self.task));
         let mut task = self.task.clone();
-        task.meta.push((CAST_WAITS, Term::atom("true")));
+        let features = [CAST_WAITS, PASSES_CASTS];
+        task.meta
+            .extend(features.map(|it| (it, Term::atom("true"))));
         task.start(move |task| Partitions {
             handler: Arc::clone(&handler),
             poisoned: Arc::clone(&poisoned),
-            running_casts: RunningCasts::new(task.name.clone()),
             name: task.name.clone(),
             partitions: task.slots,
             warnings: Mutex::default(),
@@ -417,9 +428,13 @@ impl Ring {
 
     /// Casts a request to a key's owner without blocking. Returns false if no owner is known.
     ///
+    /// The cast is handled once, in the order of its key, even if its partition moves or restarts.
+    /// It is lost if the owner crashes or loses its claim, or stops while no other node can take
+    /// over: see [`Ring::release_timeout`].
+    ///
     /// A Rust owner queues casts per partition, up to [`Limits::mailbox`](crate::Limits::mailbox)
-    /// and [`mailbox_bytes`](crate::Limits::mailbox_bytes). It drops further casts with a warning,
-    /// and also those that arrive while the partition moves.
+    /// and [`mailbox_bytes`](crate::Limits::mailbox_bytes). It drops further casts, and logs their
+    /// number.
     pub fn cast<R: Serialize + ?Sized>(
         &self,
         key: impl Into<Name>,
@@ -492,7 +507,6 @@ impl From<CallError> for RingError {
 struct Partitions<H> {
     handler: Arc<H>,
     poisoned: Arc<Poisoned>,
-    running_casts: RunningCasts,
     name: Name,
     partitions: u32,
     warnings: Mutex<LogThrottle>,
@@ -589,13 +603,10 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
                 Ok(reply) => from.encode(&reply),
                 Err(reason) => self.panicked(slot, &reason),
             },
-            (Ok(cast), None) => {
-                let _running = self.running_casts.enter();
-                match caught(self.handler.handle_cast(slot, key, cast)).await {
-                    Ok(()) => return,
-                    Err(reason) => self.panicked(slot, &reason),
-                }
-            }
+            (Ok(cast), None) => match caught(self.handler.handle_cast(slot, key, cast)).await {
+                Ok(()) => return,
+                Err(reason) => self.panicked(slot, &reason),
+            },
             (Err(reason), Some(_)) => reason,
             (Err(reason), None) => return debug!("ignored an invalid cast: {reason}"),
         };

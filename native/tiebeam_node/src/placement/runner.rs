@@ -107,6 +107,8 @@ pub(super) enum Report {
     Movable,
     /// The runner gives up the slot's claim, but keeps running.
     Detach,
+    /// The released runner is making progress, and needs more time.
+    Prolong,
 }
 
 /// Why a node releases a partition or worker.

@@ -3,7 +3,7 @@
 //! A key's casts run one at a time, in order, and a call waits for the earlier casts of its key.
 //! Everything else is concurrent. The partition's runner adds requests and spawns [`Job`]s. A
 //! worker is a job that handles the casts of one key after another, which spares a burst of quick
-//! casts a task for each.
+//! casts a task for each. Unless a call waits for its key, it needs one of the ring's permits.
 //!
 //! The one exception to this order is a key that [`reentry`](super::reentry) has *opened*: calls
 //! then overtake its casts. `schedule/simulation.rs` checks these rules against a model.
@@ -25,8 +25,8 @@ use crate::term::name::Name;
 /// may end a deadlock, have as much room again.
 const MAX_WAITING_CALLS: usize = 16 * MAX_CALLS;
 
-/// Maximum number of workers. Those beyond [`MAX_CALLS`] start only for a key that a call waits
-/// for, because the others may all be waiting for such calls.
+/// Maximum number of workers up to which a key that a call waits for gets one without a permit. The
+/// casts that have the permits may all be waiting for such calls.
 const MAX_WORKERS: usize = 16 * MAX_CALLS;
 
 /// A key has a backlog once a cast has waited this long: well before calls and releases time out.
@@ -188,7 +188,7 @@ impl Schedule {
 
     /// Any worker may block in its handler, so a ready key always needs one that is free.
     fn needs_spare(&self) -> bool {
-        !self.ready.is_empty() && !self.has_spare && self.workers < MAX_CALLS
+        !self.ready.is_empty() && !self.has_spare
     }
 
     pub(super) fn next_job(&mut self) -> Option<Job> {
@@ -228,8 +228,8 @@ impl Schedule {
     }
 
     /// Records that a worker has finished a cast, and returns its next one. Without one, the worker
-    /// must exit.
-    pub(super) fn next_cast(&mut self, name: &Term) -> Option<Cast> {
+    /// must exit. Unless it `may_continue`, it only gets a cast that a call waits for.
+    pub(super) fn next_cast(&mut self, name: &Term, may_continue: bool) -> Option<Cast> {
         if let Some(key) = self.keys.get_mut(name) {
             key.finished += 1;
             key.opening = None;
@@ -239,18 +239,36 @@ impl Schedule {
                 self.startable
                     .extend(calls.drain(..due).map(|(_, call)| call));
             }
+            let has_callers = !(key.marked_calls.is_empty() && key.other_calls.is_empty());
+            if key.casts.is_empty() {
+                self.keys.remove(name);
+            } else if may_continue || has_callers {
+                return self.pop_cast(name);
+            } else {
+                self.last_position += 1;
+                key.position = Some(self.last_position);
+                self.ready.insert(self.last_position, name.clone());
+            }
         }
-        self.pop_cast(name).or_else(|| {
-            self.keys.remove(name);
-            self.take_ready_key()
-        })
+        if may_continue {
+            return self.take_ready_key();
+        }
+        self.workers -= 1;
+        None
+    }
+
+    /// Drops the casts that have not started, and the calls that wait for any cast.
+    pub(super) fn cut_off(&mut self) {
+        self.keys.clear();
+        self.ready.clear();
+        self.reserved.clear();
+        self.waiting_calls = 0;
+        self.startable.retain(|it| it.request.from.is_some());
     }
 
     fn take_ready_key(&mut self) -> Option<Cast> {
-        let ready = self.ready.first_entry();
-        let name = ready.filter(|_| self.workers <= MAX_CALLS);
-        let name = name.map(|entry| entry.remove());
-        let cast = name.and_then(|name| self.pop_cast(&name));
+        let ready = self.ready.pop_first();
+        let cast = ready.and_then(|(_, name)| self.pop_cast(&name));
         self.workers -= usize::from(cast.is_none());
         cast
     }

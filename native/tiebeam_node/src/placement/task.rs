@@ -10,6 +10,7 @@
 //! `tests/vectors/task_names.txt` has the shared test vectors.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::leadership::group::{Condition, Stopped};
@@ -17,6 +18,7 @@ use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
+use tokio::sync::Semaphore;
 
 use super::eventual::RANKS_BY_NAME;
 use super::mismatch::SETTINGS;
@@ -32,6 +34,9 @@ use crate::util::time::core_duration;
 
 const DEFAULT_SETTLE: Duration = Duration::from_millis(500);
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Leaves a quarter of the usual limit of open files, if each cast opens one.
+const DEFAULT_RUNNING_CASTS: usize = 768;
 
 /// The same defaults as those of Elixir's `Supervisor`.
 const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
@@ -52,7 +57,7 @@ pub(super) struct Task {
     pub(super) max_per_node: usize,
     pub(super) settle: Duration,
     pub(super) release_timeout: Duration,
-    /// Whether `release_timeout` also applies to a child's own shutdown.
+    /// Whether `release_timeout` also applies to a child's own shutdown, or a worker's backlog.
     pub(super) limits_shutdown: bool,
     /// Placement constraints and rebalancing policy.
     pub(super) policy: Policy,
@@ -74,6 +79,8 @@ pub(super) struct Task {
     pub(super) has_concurrent_casts: bool,
     /// Whether all keys of a slot share one order.
     pub(super) orders_by_partition: bool,
+    /// Limits the running casts of all slots.
+    pub(super) cast_permits: Arc<Semaphore>,
 }
 
 /// The last known owner of a partition or replica.
@@ -109,6 +116,7 @@ impl Task {
             retains_claims: false,
             has_concurrent_casts: false,
             orders_by_partition: false,
+            cast_permits: Arc::new(Semaphore::new(DEFAULT_RUNNING_CASTS)),
         }
     }
 
@@ -377,6 +385,13 @@ impl Task {
     pub(super) fn eligible(&self) -> Vec<NodeName> {
         let (nodes, _) = self.nodes();
         self.with_view(&nodes, &[], |view| view.eligible().cloned().collect())
+    }
+
+    /// Whether another node would claim a slot that this one releases. Reads local tables.
+    pub(super) fn has_successor(&self) -> bool {
+        let (mut nodes, _) = self.nodes();
+        nodes.retain(|node, it| !it.cordoned && node.as_str() != self.node().name().as_str());
+        self.with_view(&nodes, &[], |view| view.eligible().next().is_some())
     }
 
     /// Returns a slot's followers, in order of succession. Reads local tables.

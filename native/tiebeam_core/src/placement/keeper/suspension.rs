@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::slot::{Slot, SlotState};
-use super::{Action, Keeper, RELEASE_TIMEOUT};
+use super::{Action, Keeper, RELEASE_TIMEOUT, Reason};
 use crate::time::{Duration, Instant};
 
 /// A timer that fires this late indicates that the node stalled.
@@ -56,6 +56,21 @@ impl Keeper {
             self.replan(now);
         }
         self.advance(now, actions);
+    }
+
+    /// Reports that a released runner is making progress with its backlog, and restarts its release
+    /// timeout. The driver ends such reports as its [plan](crate::placement::casts::BacklogPlan)
+    /// says. The timeout after a lost claim is never restarted.
+    pub fn prolong(&mut self, now: Instant, slot: usize) {
+        if let Some(held) = self.slots.get(&slot)
+            && held.state == SlotState::Stopping
+            && held.required != Some(Reason::Lost)
+            && held.until.is_some()
+        {
+            let until = now + self.settings.limits.release;
+            self.stop = self.stop.map(|stop| stop.max(until + RELEASE_TIMEOUT));
+            self.enter(slot, SlotState::Stopping, Some(until));
+        }
     }
 
     pub(super) fn has_suspended(&self) -> bool {

@@ -69,7 +69,12 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
 
     fn run(&self, process: Process) -> Result<Channel, LeadershipError> {
         let work = (self.work)(&self.task);
-        let driver = Driver::new(Arc::clone(&self.task), work, self.stand_in.clone())?;
+        let driver = Driver::new(
+            Arc::clone(&self.task),
+            work,
+            self.stand_in.clone(),
+            process.pid(),
+        )?;
         let is_moving = driver.moving.subscribe();
         let (commands, receiver) = mpsc::unbounded_channel();
         // A stalled log must not keep the participant from stopping its work.

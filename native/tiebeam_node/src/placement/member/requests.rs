@@ -6,7 +6,7 @@ use tiebeam_wire::{Pid, Term};
 use super::{Caller, Driver};
 use crate::node::process::{Process, ReplyTo, Signal};
 use crate::placement::eventual;
-use crate::placement::queue::Cause;
+use crate::placement::queue::Cast;
 use crate::placement::request::{self, SlotRequest, not_owner, tagged_error};
 use crate::placement::runner::Work;
 
@@ -41,7 +41,7 @@ impl<W: Work> Driver<W> {
     }
 
     /// Handles a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`,
-    /// or an admin request for the reconciler.
+    /// a peer's message about such casts, or an admin request for the reconciler.
     pub(super) fn receive(&mut self, signal: Signal) -> Option<Event> {
         let (tag, request, from) = match signal {
             signal if self.task.is_eventual() && eventual::is_name_lost(&signal) => {
@@ -71,7 +71,10 @@ impl<W: Work> Driver<W> {
                     None => ("ring_call", request, Some(from)),
                 }
             }
-            Signal::Cast(request) => ("ring_cast", request, None),
+            Signal::Cast(message) => {
+                let request = self.handover.receive(message, &self.runners)?;
+                ("ring_cast", request, None)
+            }
             _ => return None,
         };
         let (from, refusal) = self.forward(tag, request, from)?;
@@ -82,7 +85,7 @@ impl<W: Work> Driver<W> {
 
     /// Forwards a request to its slot. On failure, returns the caller and the error reply.
     fn forward(
-        &self,
+        &mut self,
         tag: &str,
         mut request: Term,
         from: Option<ReplyTo>,
@@ -90,16 +93,18 @@ impl<W: Work> Driver<W> {
         let Some((slot, key, request)) = open(tag, &mut request) else {
             return Some((from?, tagged_error("bad_request", request)));
         };
-        let Some(runner) = self.runners.get(slot as usize) else {
-            let Some(from) = from else {
-                self.runners.dropped_casts.add(Cause::Stopped);
-                return None;
-            };
+        let Some(from) = from else {
+            let cast = Cast::new(key, request);
+            self.handover.accept(slot, cast, &self.runners);
+            return None;
+        };
+        let runner = self.runners.get(slot as usize);
+        let Some(runner) = runner.filter(|_| !self.handover.is_fetching(slot)) else {
             let holder = self.task.holder(slot);
             let node = holder.map(|holder| Term::from(holder.pid.node));
             return Some((from, not_owner(node)));
         };
-        let from = from.map(request::Caller::new);
+        let from = Some(request::Caller::new(from));
         runner.requests.send(SlotRequest { key, request, from });
         None
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 use crate::placement::lease::Lease;
-use crate::placement::queue::{self, DroppedCasts};
+use crate::placement::queue::{self, Backlog, DroppedCasts};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, RunnerId, Slot};
 use crate::placement::task::Task;
 use crate::setup::Limits;
@@ -29,6 +29,14 @@ impl Runner {
                 (control.release, control.is_optional) = (Some(reason), is_optional);
             }
         });
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.control.borrow().release == Some(ReleaseReason::Lost)
+    }
+
+    pub(super) fn backlog(&self) -> Arc<Backlog> {
+        Arc::clone(&self.requests.backlog)
     }
 
     pub(super) fn kill(&self) {
@@ -115,9 +123,12 @@ impl Runners {
         }
     }
 
-    /// Removes a runner that has exited. Returns whether it still had its slot.
-    pub(super) fn remove(&mut self, id: RunnerId) -> bool {
-        self.detached.remove(&id).is_none() && self.attached.remove(&id.slot).is_some()
+    /// Removes a runner that has exited. Returns it if it still had its slot.
+    pub(super) fn remove(&mut self, id: RunnerId) -> Option<Runner> {
+        match self.detached.remove(&id) {
+            Some(_) => None,
+            None => self.attached.remove(&id.slot),
+        }
     }
 
     /// Releases all runners, including those that the slot reconciler has already released.

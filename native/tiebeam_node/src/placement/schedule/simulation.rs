@@ -209,7 +209,7 @@ impl World {
         (order.is_running, order.open_to) = (false, None);
         order.overtaken_by.take_if(|_| order.casts.is_empty());
         self.release(at);
-        let cast = self.schedule.next_cast(&name);
+        let cast = self.schedule.next_cast(&name, self.random.below(4) > 0);
         self.start_cast(cast);
     }
 

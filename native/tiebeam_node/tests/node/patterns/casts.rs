@@ -1,5 +1,6 @@
 //! The order and the limits of a ring's casts.
 
+mod moves;
 mod overtaking;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ use crate::logs;
 #[derive(Serialize, Deserialize)]
 enum Request {
     Push(usize),
+    /// A push that takes this many milliseconds.
+    Slow(usize, u64),
     Pad(String),
     Count,
     Block,
@@ -53,6 +56,10 @@ impl RingHandler for List {
     async fn handle_call(&self, _: u32, _: Term, request: Request) -> usize {
         match request {
             Request::Push(item) => self.items.lock().unwrap().push(item),
+            Request::Slow(item, millis) => {
+                tokio::time::sleep(Duration::from_millis(millis)).await;
+                self.items.lock().unwrap().push(item);
+            }
             Request::Pad(_) | Request::Count => {}
             Request::Block => {
                 self.blocked.send_modify(|count| *count += 1);
@@ -179,7 +186,7 @@ async fn call_waits_only_for_its_key_when_all_workers_are_busy() {
     for key in 0..1100_u32 {
         assert!(ring.cast(key, &Request::Block).unwrap());
     }
-    list.await_blocked(1024).await;
+    list.await_blocked(768).await;
     cast(&ring, Request::Push(0));
     assert_eq!(call(&ring, Request::Count).await, 1);
     list.barrier.close();
@@ -210,30 +217,41 @@ async fn extended_backlog_is_logged_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn burst_over_many_keys_runs_at_once_with_one_warning() {
-    logs::capture();
+async fn burst_over_many_keys_waits_for_the_running_casts() {
     let (node, cluster) = single_node().await;
     for (name, is_concurrent) in [("flooded", false), ("swamped", true)] {
         let ring = cluster.ring(name, 4).concurrent_casts(is_concurrent);
-        let (_, list) = start_list(&ring).await;
-        // Casts that have finished do not count.
-        for key in 0..100_u32 {
-            let _: usize = ring.call(key, &Request::Count, DEADLINE).await.unwrap();
-            assert!(ring.cast(key, &Request::Push(0)).unwrap());
-        }
-        until("the casts", || list.items.lock().unwrap().len() == 100).await;
-        let text = format!("{name}\">> runs more than 1024 casts");
-        let warnings = || logs::containing(Level::WARN, &text);
-        (0..1000_u32).for_each(|key| assert!(ring.cast(key, &Request::Block).unwrap()));
-        list.await_blocked(1000).await;
-        assert!(warnings().is_empty());
-        (1000..1500_u32).for_each(|key| assert!(ring.cast(key, &Request::Block).unwrap()));
-        list.await_blocked(1500).await;
-        until("the warning", || !warnings().is_empty()).await;
-        let remedies = ["semaphore", "order_by_partition"];
-        assert!(matches!(&warnings()[..], [only] if remedies.iter().all(|it| only.contains(it))));
+        let (_, list) = start_list(&ring.clone().max_running_casts(10)).await;
+        let read_all = async || {
+            for key in 1000..1100_u32 {
+                let _: usize = ring.call(key, &Request::Count, DEADLINE).await.unwrap();
+            }
+        };
+        read_all().await;
+        (0..500_u32).for_each(|key| assert!(ring.cast(key, &Request::Block).unwrap()));
+        list.await_blocked(10).await;
+        read_all().await;
+        assert_eq!(*list.blocked.borrow(), 10);
         list.barrier.close();
+        list.await_blocked(500).await;
     }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_take_turns_when_the_permits_run_out() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("turns", 1).max_running_casts(1);
+    let (_, list) = start_list(&ring).await;
+    cast(&ring, Request::Block);
+    list.await_blocked(1).await;
+    (1..100).for_each(|item| cast(&ring, Request::Push(item)));
+    assert!(ring.cast("other", &Request::Push(0)).unwrap());
+    // Its reply shows that the partition has received the casts.
+    let _: usize = ring.call("idle", &Request::Count, DEADLINE).await.unwrap();
+    list.barrier.close();
+    until("the casts", || list.items.lock().unwrap().len() == 100).await;
+    list.assert_counts_to(100);
     node.stop().await;
 }
 
@@ -383,7 +401,8 @@ async fn casts_that_miss_the_release_are_logged() {
     let late = Term::parse("{ring_cast, 0, key, late}").unwrap();
     node.cast_term(member.pid(), late).unwrap();
     member.drain().await;
-    await_drops("stuck", "moved or failed", 4).await;
+    await_drops("stuck", "no other node took over", 3).await;
+    await_drops("stuck", "while it handled them", 1).await;
     node.stop().await;
 }
 

@@ -124,3 +124,24 @@ fn drain_awaits_killed_runner_after_stall_in_shutdown() {
     let end = [Action::Withdraw, reply(Ok(())), Action::End];
     assert_eq!(driver.wait(SECOND.times(2)), end);
 }
+
+#[test]
+fn progress_restarts_the_release_timeout_of_a_stop() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.handle(Event::Stop);
+    for _ in 0..5 {
+        assert_eq!(driver.wait(SECOND.times(4)), []);
+        driver.call(|reconciler, now, _| reconciler.prolong(now, 0));
+    }
+    assert_eq!(driver.wait(SECOND.times(4)), []);
+    assert_eq!(driver.wait(SECOND), [kill(0, true)]);
+}
+
+#[test]
+fn progress_does_not_delay_the_kill_after_a_loss() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.admin_request(Order::Drain);
+    driver.handle(Event::Lost { slot: 0, token: 1 });
+    driver.call(|reconciler, now, _| reconciler.prolong(now, 0));
+    assert_eq!(driver.wait(Duration::from_millis(50)), [kill(0, true)]);
+}

@@ -11,8 +11,8 @@ use super::*;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum Hop {
     To(u32),
-    /// A call from a spawned task, with a timeout in milliseconds.
-    Spawned(u32, u64),
+    /// A call from a spawned task.
+    Spawned(u32),
     /// Waits for the test.
     Block,
 }
@@ -44,11 +44,11 @@ impl Chain {
             return Some(self.finished.load(SeqCst));
         };
         let (ring, rest) = (self.ring.clone(), rest.to_vec());
-        let call = async move |key: u32, timeout| ring.call(key, &rest, timeout).await.ok()?;
+        let call = async move |key: u32| ring.call(key, &rest, DEADLINE).await.ok()?;
         match *hop {
-            Hop::To(key) => call(key, DEADLINE).await,
-            Hop::Spawned(key, millis) => {
-                let task = async move { call(key, Duration::from_millis(millis)).await };
+            Hop::To(key) => call(key).await,
+            Hop::Spawned(key) => {
+                let task = async move { call(key).await };
                 tokio::spawn(task).await.unwrap()
             }
             Hop::Block => self.barrier.acquire().await.err().map(|_| 0),
@@ -112,35 +112,23 @@ async fn caller_reads_its_casts_although_they_call_their_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn extended_call_back_from_a_spawned_task_overtakes_with_a_warning() {
-    logs::capture();
-    let (node, cluster) = single_node().await;
-    let ring = cluster.ring("spawning", 1);
-    let chain = Chain::start(ring.clone(), ring.clone()).await;
-    // Too many to wait two seconds each.
-    cast(&ring, &[Hop::To(1), Hop::Spawned(0, 60_000)], 100);
-    until("the casts", || chain.finished.load(SeqCst) == 100).await;
-    until("the warning", || warnings("spawning").len() == 1).await;
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn extended_call_that_overtakes_a_slow_cast_is_logged() {
-    logs::capture();
+async fn extended_call_waits_for_a_cast_that_waits_for_a_slow_ring() {
     let (node, cluster) = single_node().await;
     let [ring, slow] = ["waiting", "sluggish"].map(|name| cluster.ring(name, 1));
     let callee = Chain::start(slow.clone(), slow.clone()).await;
     Chain::start(ring.clone(), slow).await;
     cast(&ring, &[Hop::To(1), Hop::Block], 1);
-    assert_eq!(read(&ring).await, 0);
-    until("the warning", || !warnings("waiting").is_empty()).await;
-    assert!(warnings("waiting")[0].contains("sluggish"));
+    // Longer than it takes to break a deadlock.
+    let early = ring.call::<_, usize>(0, &[] as &[Hop], Duration::from_secs(3));
+    assert!(early.await.is_err());
     callee.barrier.close();
+    assert_eq!(read(&ring).await, 1);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_calls_overtake_beside_a_participant_that_sets_no_marks() {
+    logs::capture();
     let (node, cluster) = single_node().await;
     let ring = cluster.ring("mixed", 1);
     let chain = Chain::start(ring.clone(), ring.clone()).await;
@@ -153,9 +141,9 @@ async fn all_calls_overtake_beside_a_participant_that_sets_no_marks() {
     let joined = groups.join_with(group, participant.pid(), &meta);
     joined.await.unwrap();
     until("the join", || ring.operator().participants().len() == 2).await;
-    // This call would time out before the calls without a mark overtake.
-    cast(&ring, &[Hop::To(0), Hop::Spawned(0, 1_900)], 1);
+    cast(&ring, &[Hop::To(0), Hop::Spawned(0)], 1);
     until("the cast", || chain.finished.load(SeqCst) == 1).await;
+    until("the warning", || !warnings("mixed").is_empty()).await;
     other.stop().await;
     node.stop().await;
 }
