@@ -119,6 +119,8 @@ defmodule GuidesTest do
      [{"native/tiebeam_core/src/leadership/raft/configuration.rs", "const MAX_MEMBERS: usize = "}]},
     {"key watches per node",
      [{"native/tiebeam_core/src/leadership/machine/watch.rs", "const MAX_WATCHES: usize = "}]},
+    {"running casts of a ring on a Rust node",
+     [{"native/tiebeam_node/src/placement/task.rs", "const DEFAULT_RUNNING_CASTS: usize = "}]},
     {"partitions per ring",
      [
        {"native/tiebeam_core/src/placement.rs", "const MAX_SLOTS: usize = "},
