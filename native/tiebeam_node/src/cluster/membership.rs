@@ -12,8 +12,8 @@ mod settings;
 pub use capability::{Announced, Announcement, Capabilities};
 pub use config::{ClusterConfig, ClusterError};
 pub use event::{ClusterEvent, ClusterEvents};
-pub(crate) use handle::suspects;
 pub use handle::{ClusterHandle, CommandError};
+pub(crate) use handle::{PlacementUpdates, suspects};
 pub use metrics::METRICS_CONTENT_TYPE;
 pub use tiebeam_core::health::HealthError;
 pub use tiebeam_core::{

@@ -173,7 +173,7 @@ impl<W: Work> Driver<W> {
         let mut background = std::pin::pin!(work.background());
         let mut drop_log = std::pin::pin!(Arc::clone(&self.runners.dropped_casts).log());
         let (mut served, mut is_lagging) = (true, false);
-        let mut updates = self.task.cluster.placement_updates();
+        let mut updates = self.task.updates();
         if self.task.followers > 0 {
             let (follow, followed) = watch::channel(BTreeSet::new());
             self.followed = Some(follow);

@@ -26,7 +26,7 @@ use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant, weight_of};
 use super::singleton::SingletonHolder;
 use crate::cluster::leadership::{Claims, LeaseReader, Token};
-use crate::cluster::membership::{ClusterHandle, suspects};
+use crate::cluster::membership::{ClusterHandle, PlacementUpdates, suspects};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::term::name::Name;
@@ -166,6 +166,11 @@ impl Task {
 
     pub(super) fn node(&self) -> &Node {
         self.cluster.node()
+    }
+
+    /// Subscribes to the changes of what [`Task::seen`] reads.
+    pub(super) fn updates(&self) -> PlacementUpdates {
+        self.cluster.placement_updates()
     }
 
     /// Returns the holder of a slot, from a local table.

@@ -52,7 +52,7 @@ impl StandIn {
         let task = Some(&self.task).filter(|task| !task.is_singleton())?;
         let mut process = task.node().spawn_anonymous().ok()?;
         process.refuse_system_messages();
-        let (groups, mut updates) = (task.cluster.groups(), task.cluster.placement_updates());
+        let (groups, mut updates) = (task.cluster.groups(), task.updates());
         let mut published = None;
         while running_participant(task).is_none() {
             let next = Participant {
