@@ -77,8 +77,8 @@ defmodule Tiebeam.DynamicSupervisor do
       cart = Supervisor.child_spec({MyApp.Cart, user}, restart: :transient)
       {:ok, total} = Tiebeam.DynamicSupervisor.call(carts, user, :total, start: cart)
 
-  Such a child may stop with `:normal` whenever it is idle. A call that arrives at that moment
-  starts a new process.
+  Such a child may stop with `:normal` whenever it is idle. A call or cast that arrives at that
+  moment starts a new process.
 
   ## State
 
@@ -548,7 +548,7 @@ defmodule Tiebeam.DynamicSupervisor do
   @spec call(t, id, request :: term, keyword | timeout) ::
           {:ok, reply :: term} | {:error, call_error}
   def call({cluster, name} = supervisor, id, request, options \\ []) do
-    {locator, timeout} = locator(supervisor, id, options)
+    {locator, %{timeout: timeout}} = locator(supervisor, id, options)
     metadata = %{cluster: cluster, supervisor: name, id: id}
 
     Telemetry.routed_span([:dynamic_supervisor, :call], metadata, fn ->
@@ -561,20 +561,23 @@ defmodule Tiebeam.DynamicSupervisor do
   request. Takes the same options.
 
   After `:ok`, the child handles the request before it moves, unless it exits by itself first.
+  With `:start`, only a crash or `terminate_child/3` drops the request, with a warning. A child that
+  stops normally starts again from its stored specification, and handles its remaining casts in
+  order.
   """
   @spec cast(t, id, request :: term, keyword | timeout) :: :ok | {:error, call_error}
   def cast(supervisor, id, request, options \\ []) do
-    {locator, timeout} = locator(supervisor, id, options)
-    Gate.Caller.cast(locator, request, timeout)
+    {locator, options} = locator(supervisor, id, options)
+    Gate.Caller.cast(locator, request, options.timeout, options.start != nil)
   end
 
   defp locator(supervisor, id, options) do
-    %{timeout: timeout, start: start} = Arguments.call_options!(options, start: nil)
+    %{start: start} = options = Arguments.call_options!(options, start: nil)
     check_id!(supervisor, id)
     child = start && start |> with_id(id) |> Child.new!()
     if child, do: Report.anonymous_functions(supervisor, child)
     find = &Locator.find(supervisor, id, child, &1)
-    {{elem(supervisor, 0), find, fn -> List.wrap(whereis(supervisor, id)) end}, timeout}
+    {{elem(supervisor, 0), find, fn -> List.wrap(whereis(supervisor, id)) end}, options}
   end
 
   defp with_id(%{} = child, id), do: Map.put(child, :id, id)

@@ -86,6 +86,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
        when is_map_key(runners, runner),
        do: exited(state, runner, {exit, reason})
 
+  defp handle({:casts_left, runner, casts, made_progress?}, %{runners: runners} = state)
+       when is_map_key(runners, runner) do
+    id = runners[runner]
+    step(put_in(state.casts[id], casts), {:casts_left, id, made_progress?})
+  end
+
   defp handle({:facts, runner, facts}, %{runners: runners} = state)
        when is_map_key(runners, runner),
        do: put_in(state.processes[runners[runner]].facts, facts)

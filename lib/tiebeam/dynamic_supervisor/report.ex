@@ -100,6 +100,11 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       "busy, or had a task, a port or a socket, or a call that timed out"
   end
 
+  defp text(:casts_dropped, children, _cause) do
+    "dropped acknowledged casts to #{children}: each crashed or was stopped before it took " <>
+      "them, or failed to start again"
+  end
+
   defp text(:slow_stop, children, _cause) do
     "still waiting for #{children} to exit; the platform must wait for the whole :shutdown " <>
       "before it kills this node"

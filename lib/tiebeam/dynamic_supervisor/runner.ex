@@ -6,6 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # |---|---|
   # | `{:started, runner, result, hands_off?, {type, modules}}` | the start function's result |
   # | `{:failed, runner, exit, reason}` | the start has failed |
+  # | `{:casts_left, runner, casts, made_progress?}` | the child has exited before it took these |
   # | `{:facts, runner, map}` | what only the runner knows about the exit that follows |
 
   @behaviour Tiebeam.Placement.Runner
@@ -22,7 +23,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     link_warned: false
   }
 
-  @type start :: {spec :: binary, state :: binary | nil, await_ready? :: boolean}
+  @type start :: {spec :: binary, state :: binary | nil, await_ready? :: boolean, [Gate.cast()]}
 
   @doc "Starts the runner, linked to the caller, without waiting for it."
   @spec start_link(Config.t(), Store.t(), Store.id(), start) :: pid
@@ -46,7 +47,8 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   def find(_other), do: nil
 
   @impl true
-  def start(runner, {config, %{lease: lease} = store, id, {spec, state, await_ready?}, floor}) do
+  def start(runner, {config, %{lease: lease} = store, id, start, floor}) do
+    {spec, state, await_ready?, casts} = start
     OTP.pose_as_supervisor(__MODULE__)
     Process.put(__MODULE__, {lease, floor})
     child = spec |> Child.decode() |> Child.prepend_arguments(config.extra_arguments)
@@ -63,6 +65,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
       send(runner.owner, {:started, self(), result, module != nil, {child.type, child.modules}})
       read_state = module && {Handoff, :read, [pid, module, limits.max_state_bytes]}
       timeouts = {limits.replies, limits.states}
+      gate = Gate.resend(gate, casts)
       %{runner | pid: pid, gate: gate, spec: child, timeouts: timeouts, read_state: read_state}
     else
       failure ->
@@ -100,7 +103,12 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   defp start_failure(_runner, not_started), do: not_started
 
   @impl true
-  def exited(runner, reason), do: send(runner.owner, {:facts, self(), facts(runner, reason)})
+  def exited(%{gate: gate} = runner, reason) do
+    with [_ | _] = casts <- Gate.unhandled_casts(gate),
+         do: send(runner.owner, {:casts_left, self(), casts, gate.taken > 0})
+
+    send(runner.owner, {:facts, self(), facts(runner, reason)})
+  end
 
   defp facts(runner, reason) do
     %{

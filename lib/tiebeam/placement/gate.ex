@@ -17,6 +17,10 @@ defmodule Tiebeam.Placement.Gate do
   # Each call follows a system message. A server that exits without having replied to that message
   # cannot have taken the call.
   #
+  # A cast that may start its server on demand has `:start` as its receipt. From the first one on,
+  # casts follow such a message too, and are kept until the reply, for the server's next process. A
+  # Rust server needs none of that, because it acknowledges only the casts that it has taken.
+  #
   # Requests and replies pass only while the lease is valid, and are held otherwise. The gate's
   # process must suspend the server on time, so it blocks on neither a connection nor the log.
 
@@ -25,6 +29,7 @@ defmodule Tiebeam.Placement.Gate do
   alias Tiebeam.{OTP, Table}
   alias Tiebeam.Descendants.{PollTimer, Scanner}
   alias Tiebeam.Placement.Lease
+  alias Tiebeam.Registry.Listing
   alias Tiebeam.Server.Reporter
 
   # Maximum number of held requests. Further callers time out, or retry when the gate exits.
@@ -32,14 +37,24 @@ defmodule Tiebeam.Placement.Gate do
 
   @enforce_keys [:server, :lease, :observable?]
   defstruct @enforce_keys ++
-              [:alias, :held, sent: 0, taken: 0, pending: %{}, senders: %{}, admitting?: true]
+              [
+                :alias,
+                :held,
+                :casts,
+                sent: 0,
+                taken: 0,
+                pending: %{},
+                senders: %{},
+                admitting?: true
+              ]
 
   @typedoc """
-  Calls are numbered; `sent` is the last number, and `taken` the last one that the server may have
+  Requests are numbered; `sent` is the last number, and `taken` the last one that the server may have
   seen. Unless the server is `observable?`, that is every forwarded call. `alias` is `nil` until
   the first request. `held` is `nil` unless the lease is being polled; its lists are newest first,
   and `count` includes the dropped requests. `senders` has the monitors of the processes that are
-  sending a reply over a busy connection.
+  sending a reply over a busy connection. `casts` has those that the server has not taken, or is
+  `nil` if none are kept.
   """
   @type t :: %__MODULE__{
           server: pid,
@@ -48,6 +63,7 @@ defmodule Tiebeam.Placement.Gate do
           admitting?: boolean,
           held: %{requests: [tuple], replies: [tuple], count: non_neg_integer} | nil,
           alias: reference | nil,
+          casts: :queue.queue({pos_integer, cast}) | nil,
           taken: non_neg_integer,
           sent: non_neg_integer,
           senders: %{reference => true},
@@ -55,6 +71,9 @@ defmodule Tiebeam.Placement.Gate do
             pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}
           }
         }
+
+  @typedoc "A cast that has been acknowledged."
+  @type cast :: {request :: term, starts? :: boolean}
 
   @dialyzer :no_improper_lists
 
@@ -110,9 +129,53 @@ defmodule Tiebeam.Placement.Gate do
     %{gate | sent: number, pending: Map.put(gate.pending, number, {from, receipt, timer})}
   end
 
-  defp forward(gate, {:"$tiebeam_cast", _receipt, _timeout, request}, from) do
+  defp forward(gate, {:"$tiebeam_cast", receipt, _timeout, request}, from),
+    do: gate |> with_alias() |> cast({request, receipt == :start}) |> reply(from, :ok)
+
+  defp cast(%{observable?: true} = gate, {request, starts?} = cast)
+       when starts? or gate.casts != nil do
+    number = gate.sent + 1
+    OTP.request_ack(gate.server, {gate.alias, number})
     GenServer.cast(gate.server, request)
-    gate |> reply(from, :ok) |> with_alias()
+    %{gate | sent: number, casts: :queue.in({number, cast}, gate.casts || :queue.new())}
+  end
+
+  defp cast(gate, {request, _starts?}) do
+    GenServer.cast(gate.server, request)
+    gate
+  end
+
+  defp forget_taken(%{casts: casts} = gate) do
+    case casts && :queue.peek(casts) do
+      {:value, {number, _cast}} when number <= gate.taken ->
+        forget_taken(%{gate | casts: :queue.drop(casts)})
+
+      _none ->
+        gate
+    end
+  end
+
+  @doc "Passes on the `unhandled_casts/1` of the server's previous process, ahead of any request."
+  @spec resend(t, [cast]) :: t
+  def resend(gate, []), do: gate
+
+  def resend(gate, casts) do
+    # A server that has exited already can no longer be recognized, and takes nothing.
+    observable? = gate.observable? or Listing.exited?(gate.server)
+    gate = with_alias(%{gate | observable?: observable?, casts: :queue.new()})
+    Enum.reduce(casts, gate, &cast(&2, &1))
+  end
+
+  @doc """
+  Returns the casts that the server of a closed gate did not take, in order, if one of them may
+  start it on demand.
+  """
+  @spec unhandled_casts(t) :: [cast]
+  def unhandled_casts(%{casts: nil}), do: []
+
+  def unhandled_casts(gate) do
+    casts = for {_number, cast} <- :queue.to_list(gate.casts), do: cast
+    if List.keymember?(casts, true, 1), do: casts, else: []
   end
 
   defp start_holding(%{held: nil} = gate),
@@ -173,7 +236,8 @@ defmodule Tiebeam.Placement.Gate do
     end
   end
 
-  def handle_info(%{alias: alias} = gate, {{alias, number}, _ack}), do: %{gate | taken: number}
+  def handle_info(%{alias: alias} = gate, {{alias, number}, _ack}),
+    do: forget_taken(%{gate | taken: number})
 
   def handle_info(gate, {__MODULE__, :poll}),
     do: if(Lease.valid?(gate.lease), do: replay(gate), else: poll(gate))
@@ -208,8 +272,8 @@ defmodule Tiebeam.Placement.Gate do
   Sends the last replies, if the lease is valid, and the receipts. The server must have exited,
   and the gate's process must exit next.
   """
-  @spec close(t) :: :ok
-  def close(%{alias: nil}), do: :ok
+  @spec close(t) :: t
+  def close(%{alias: nil} = gate), do: gate
 
   def close(gate) do
     gate = gate |> stop_admitting() |> replay() |> read_mailbox()
@@ -220,6 +284,7 @@ defmodule Tiebeam.Placement.Gate do
         do: GenServer.reply(receipt, :received)
 
     await_senders(gate.senders)
+    gate
   end
 
   # Their replies must arrive before the gate's exit signal.

@@ -523,7 +523,7 @@ defmodule Tiebeam.Placement.Runner do
     if runner.phase != :running or not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
     with {_step, task} <- runner.status, do: Descendants.kill(task)
     for from <- runner.callers, do: GenServer.reply(from, :ok)
-    if runner.gate, do: Gate.close(runner.gate)
+    runner = %{runner | gate: runner.gate && Gate.close(runner.gate)}
     Process.flag(:priority, :normal)
     runner.module.exited(runner, with({:shutdown, {:exited, reason}} <- reason, do: reason))
   end

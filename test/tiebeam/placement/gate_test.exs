@@ -129,6 +129,81 @@ defmodule Tiebeam.Placement.GateTest do
     end
   end
 
+  # Reports each cast that it handles. `terminate/2` waits for `:go`.
+  defmodule Idler do
+    use GenServer
+
+    def start_link(test), do: GenServer.start_link(__MODULE__, test)
+    def init(test), do: {:ok, test}
+    def handle_cast({:stop, reason}, test), do: {:stop, reason, test}
+    def handle_cast(number, test), do: send(test, {:handled, number}) && {:noreply, test}
+
+    def terminate(_reason, test) do
+      send(test, {:terminating, self()})
+      receive do: (:go -> :ok)
+    end
+  end
+
+  for consistency <- [:strong, :eventual], restart <- [:permanent, :transient, :temporary] do
+    describe "casts to a terminating #{restart} child, #{consistency}:" do
+      setup do
+        options = [cluster: @cluster, name: "#{System.unique_integer()}", settle: 0]
+        spec = {DynamicSupervisor, [consistency: unquote(consistency)] ++ options}
+        start_supervised!(spec, id: :host)
+        supervisor = {@cluster, options[:name]}
+        start = [start: Supervisor.child_spec({Idler, self()}, restart: unquote(restart))]
+
+        %{
+          supervisor: supervisor,
+          cast: &(:ok = DynamicSupervisor.cast(supervisor, 1, &1, start ++ @options))
+        }
+      end
+
+      test "are handled once and in order, also in a stop", %{cast: cast} do
+        for reason <- [:normal, :shutdown, {:shutdown, :idle}, :normal] do
+          cast.({:stop, reason})
+          assert_receive {:terminating, pid}
+          Enum.each(1..3, cast)
+          send(pid, :go)
+          Enum.each(4..50, cast)
+          assert handled(50) == Enum.to_list(1..50)
+        end
+
+        cast.({:stop, :normal})
+        assert_receive {:terminating, pid}
+        Enum.each(1..3, cast)
+        {:parent, runner} = Process.info(pid, :parent)
+
+        spawn_link(fn ->
+          eventually(fn -> :sys.get_state(runner).status != :serving end)
+          send(pid, :go)
+        end)
+
+        stop_supervised!(:host)
+        assert handled(3) == [1, 2, 3]
+        refute_received {:handled, _number}
+      end
+
+      if restart == :transient do
+        test "start no finished child without :start", %{supervisor: supervisor, cast: cast} do
+          cast.({:stop, :normal})
+          assert_receive {:terminating, pid}
+          assert DynamicSupervisor.cast(supervisor, 1, 1) == :ok
+          send(pid, :go)
+          eventually(fn -> DynamicSupervisor.count_children(supervisor).specs == 0 end)
+          refute_received {:handled, _number}
+        end
+      end
+    end
+  end
+
+  defp handled(count) do
+    for _cast <- 1..count do
+      assert_receive {:handled, number}
+      number
+    end
+  end
+
   test "casts wait for the process" do
     cast = Task.async(fn -> Singleton.cast(@name, :up, @options) end)
     start(:singleton)

@@ -39,6 +39,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:runs_elsewhere, id}
           | {:drained, id, {:state, binary} | :stateless | :failed}
           | {:stopping, id, timeout :: non_neg_integer}
+          | {:casts_left, id, made_progress? :: boolean}
           | {:exited, id, Child.exit()}
           | {:release, :balance | :move | :shutdown}
 
@@ -61,7 +62,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
 
   @type notice ::
           (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
-          | :shutdown_cut_short
+          | (:shutdown_cut_short | :casts_dropped)
           | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)
           | {:state_dropped, cause :: atom}
 
@@ -100,7 +101,15 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   defp size(_core, {:store, {:created, _generation}}), do: 1
 
   defp size(_core, event)
-       when elem(event, 0) in [:request, :started, :drained, :stopping, :exited, :complete],
+       when elem(event, 0) in [
+              :request,
+              :started,
+              :drained,
+              :stopping,
+              :casts_left,
+              :exited,
+              :complete
+            ],
        do: 1
 
   defp size(core, _event), do: core.children

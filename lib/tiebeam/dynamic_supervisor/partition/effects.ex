@@ -18,7 +18,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     do: %{state | store_task: start_task(state, request)}
 
   def perform(state, {:start, id, spec, handoff, await_ready?}, _cause),
-    do: Processes.start(state, id, {spec, handoff, await_ready?})
+    do: Processes.start(state, id, {spec, handoff, await_ready?, Map.get(state.casts, id, [])})
 
   def perform(state, {:register, id}, _cause), do: Processes.register(state, id)
   def perform(state, {:kill, id}, _cause), do: Processes.kill(state, id)
@@ -70,6 +70,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   def perform(state, {:notify, id, :recovered}, _cause) do
     Failing.delete(state.config, Child.decode_id(id))
     %{state | failing: Map.delete(state.failing, id)}
+  end
+
+  def perform(state, {:notify, id, :casts_dropped}, cause) do
+    report(state, id, :casts_dropped, cause)
+    %{state | casts: Map.delete(state.casts, id)}
   end
 
   def perform(state, {:notify, id, notice}, cause) do

@@ -25,8 +25,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   end
 
   @spec started(State.t(), Core.id(), pid, hands_off? :: boolean, State.kind()) :: State.t()
-  def started(state, id, pid, hands_off?, kind),
-    do: update_in(state.processes[id], &%{&1 | pid: pid, kind: kind, hands_off?: hands_off?})
+  def started(state, id, pid, hands_off?, kind) do
+    state = %{state | casts: Map.delete(state.casts, id)}
+    update_in(state.processes[id], &%{&1 | pid: pid, kind: kind, hands_off?: hands_off?})
+  end
 
   @doc "Returns the children that have started, and the runners of the others."
   @spec list(State.t()) :: [Tree.entry()]

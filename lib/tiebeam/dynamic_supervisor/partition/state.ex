@@ -9,7 +9,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
   @enforce_keys [:config, :manager, :store, :core]
   defstruct @enforce_keys ++
               [:store_task, :rejection, :suspended, next_request: 0] ++
-              [shutting_down?: false, exited?: false] ++
+              [shutting_down?: false, exited?: false, casts: %{}] ++
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
   @typedoc "The `:type` and `:modules` of a child's specification."
@@ -33,6 +33,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
   - `suspended` - the deadline for suspending the children, or `nil` while the lease is valid.
   - `requests` - the callers for each child, by request number.
   - `results` - the start function's result, while a child has callers.
+  - `casts` - those that wait for a child's next process.
   - `failing` - the children that were reported as failing.
   """
   @type t :: %__MODULE__{
@@ -50,6 +51,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           runners: %{pid => Core.id()},
           requests: %{Core.id() => %{non_neg_integer => {GenServer.from(), Child.t() | nil}}},
           results: %{Core.id() => tuple},
+          casts: %{Core.id() => [Tiebeam.Placement.Gate.cast()]},
           failing: %{Core.id() => true}
         }
 end

@@ -30,10 +30,15 @@ defmodule Tiebeam.Placement.Gate.Caller do
           {{:ok, term} | {:error, term}, node | nil}
   def call(locator, request, timeout), do: run(locator, {:"$tiebeam_call", request}, timeout)
 
-  @doc "Like `call/3`, but returns as soon as the cast is delivered."
-  @spec cast(locator, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
-  def cast(locator, request, timeout) do
-    {result, _node} = run(locator, {:"$tiebeam_cast", request}, timeout)
+  @doc """
+  Like `call/3`, but returns as soon as the cast is delivered. With `starts?`, a process that stops
+  by itself before it takes the cast is started again.
+  """
+  @spec cast(locator, request :: term, timeout :: pos_integer, starts? :: boolean) ::
+          :ok | {:error, term}
+  def cast(locator, request, timeout, starts? \\ false) do
+    kind = if starts?, do: :starting_cast, else: :"$tiebeam_cast"
+    {result, _node} = run(locator, {kind, request}, timeout)
     with {:ok, _ack} <- result, do: :ok
   end
 
@@ -132,7 +137,13 @@ defmodule Tiebeam.Placement.Gate.Caller do
   defp deliver(pid, %{gate: gate}, {kind, request}, timeout, replaced?) when is_pid(gate) do
     alias = :erlang.alias()
 
-    gated = {kind, {self(), alias_tag(alias)}, timeout, request}
+    gated =
+      case kind do
+        :starting_cast when gate != pid -> {:"$tiebeam_cast", :start, timeout, request}
+        :starting_cast -> {:"$tiebeam_cast", {self(), alias_tag(alias)}, timeout, request}
+        kind -> {kind, {self(), alias_tag(alias)}, timeout, request}
+      end
+
     result = Forwarder.call_one(gate, gated, timeout, replaced?)
     :erlang.unalias(alias)
 
@@ -155,7 +166,7 @@ defmodule Tiebeam.Placement.Gate.Caller do
   defp deliver(pid, _metadata, {:"$tiebeam_call", request}, timeout, replaced?),
     do: pid |> Forwarder.call_one(request, timeout, replaced?) |> classify(:exited)
 
-  defp deliver(pid, _metadata, {:"$tiebeam_cast", request}, _timeout, _replaced?),
+  defp deliver(pid, _metadata, {_cast, request}, _timeout, _replaced?),
     do: with(:ok <- Forwarder.cast(pid, request), do: {:ok, :ok})
 
   defp classify({:error, :noproc}, _exit), do: {:failed, :not_delivered, :noproc}

@@ -62,6 +62,7 @@ pub(super) enum NoticeTerm {
     MovedWithoutState,
     StartedWithoutState,
     CopyStopped,
+    CastsDropped,
     StateDropped(CauseTerm),
 }
 
@@ -143,6 +144,7 @@ fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
         Notice::MovedWithoutState => NoticeTerm::MovedWithoutState,
         Notice::StartedWithoutState => NoticeTerm::StartedWithoutState,
         Notice::CopyStopped => NoticeTerm::CopyStopped,
+        Notice::CastsDropped => NoticeTerm::CastsDropped,
         Notice::StateDropped(cause) => NoticeTerm::StateDropped(match cause {
             DropCause::HandoffFailed => CauseTerm::HandoffFailed,
             DropCause::Busy => CauseTerm::Busy,

@@ -22,6 +22,7 @@ pub(super) enum EventTerm<'a> {
     RunsElsewhere(Binary<'a>),
     Drained(Binary<'a>, HandoffTerm<'a>),
     Stopping(Binary<'a>, u64),
+    CastsLeft(Binary<'a>, bool),
     Exited(Binary<'a>, ExitTerm),
     Suspend,
     Resume,
@@ -68,6 +69,10 @@ impl From<EventTerm<'_>> for Event {
             EventTerm::Stopping(id, timeout) => {
                 Self::Stopping(decode_id(id), Duration::from_millis(timeout))
             }
+            EventTerm::CastsLeft(id, made_progress) => Self::CastsLeft {
+                id: decode_id(id),
+                made_progress,
+            },
             EventTerm::Exited(id, exit) => Self::Exited(decode_id(id), exit.into()),
             EventTerm::Suspend => Self::Suspend,
             EventTerm::Resume => Self::Resume,

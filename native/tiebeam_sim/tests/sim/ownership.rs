@@ -121,6 +121,7 @@ const SUPERVISOR_EVENTS: &[&str] = &[
 const LIVES_EVENTS: &[&str] = &[
     "exits beside a copy",
     "lives",
+    "requests for reused ids",
     "reservations",
     "writes to carts",
 ];

@@ -11,6 +11,7 @@
 //! | `ticket` | refusing a late request |
 //! | `lifecycle` | a child's next step, and its start |
 //! | `exits` | restarts, backoff and deletion |
+//! | `casts` | restarting a child for the casts that it left unhandled |
 //! | `release` | paced handoff, reservations, and the partition's exit |
 //! | `queue` | the order, batching and retries of store requests |
 //!
@@ -23,6 +24,7 @@
 //! 4. After [`Effect::Detach`], the partition touches only the children that it has reserved, and
 //!    the next owner only the others.
 
+mod casts;
 mod child;
 mod effect;
 mod event;
@@ -225,6 +227,7 @@ impl Partition {
             Event::RunsElsewhere(id) => self.on_runs_elsewhere(&id),
             Event::Drained(id, handoff) => self.on_drained(&id, handoff),
             Event::Stopping(id, timeout) => self.on_stopping(&id, timeout),
+            Event::CastsLeft { id, made_progress } => self.on_casts_left(&id, made_progress),
             Event::Exited(id, exit) => self.on_exited(&id, exit),
             Event::Suspend => self.suspend(),
             Event::Resume => self.resume(),
@@ -237,7 +240,7 @@ impl Partition {
 
     fn on_timer(&mut self, timer: Timer) {
         match timer {
-            Timer::Backoff(id) => self.advance(&id),
+            Timer::Backoff(id) => self.on_backoff(&id),
             Timer::Healthy(id) => self.on_healthy(&id),
             Timer::RetryStore => self.retry_store_request(),
             Timer::Flush(job) => self.store.push_once(job),

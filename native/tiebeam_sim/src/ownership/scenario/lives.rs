@@ -12,11 +12,18 @@ pub(crate) enum LivesScenario {
     Deploy,
     Pause,
     Netsplit,
+    /// A netsplit in which users terminate the carts beyond it, and start them again.
+    Reuse,
 }
 
 impl LivesScenario {
     pub(crate) fn from_seed(seed: u64) -> Self {
-        [Self::Deploy, Self::Pause, Self::Netsplit, Self::Netsplit][(seed % 4) as usize]
+        match seed % 8 {
+            0 | 4 => Self::Deploy,
+            1 | 5 => Self::Pause,
+            7 => Self::Reuse,
+            _ => Self::Netsplit,
+        }
     }
 }
 
@@ -38,7 +45,9 @@ impl World {
                 let duration = self.random_between(3_000, 12_000);
                 self.pause(node, duration);
             }
-            LivesScenario::Netsplit => self.split_carts(home, node)?,
+            LivesScenario::Netsplit | LivesScenario::Reuse => {
+                self.split_carts(scenario, home, node)?
+            }
         }
         self.workload.shoppers = everyone;
         Ok(())
@@ -46,7 +55,12 @@ impl World {
 
     /// Writes to a copy may be dropped, so users stay away from the carts beyond the netsplit, and
     /// from all carts until one process of each remains.
-    fn split_carts(&mut self, home: usize, node: usize) -> Result<(), Violation> {
+    fn split_carts(
+        &mut self,
+        scenario: LivesScenario,
+        home: usize,
+        node: usize,
+    ) -> Result<(), Violation> {
         self.workload.shoppers = None;
         self.wait(100, 100)?;
         self.eventually(Self::converged)?;
@@ -64,9 +78,13 @@ impl World {
 
         self.finish_copies();
         self.wait(500, 500)?;
-        for id in beyond {
-            if self.one_in(2) {
-                Caller::spawn(self, home, id, Operation::Start, None);
+        if scenario == LivesScenario::Reuse {
+            self.reuse_ids(home, &beyond)?;
+        } else {
+            for id in beyond {
+                if self.one_in(2) {
+                    Caller::spawn(self, home, id, Operation::Start, None);
+                }
             }
         }
         self.workload.shoppers = Some((home, near));
@@ -105,6 +123,18 @@ impl World {
         self.eventually(Self::converged)?;
         self.check_history();
         self.result()
+    }
+
+    /// Gives each id a later life, while its first one still runs beyond the netsplit.
+    fn reuse_ids(&mut self, home: usize, ids: &[Id]) -> Result<(), Violation> {
+        for operation in [Operation::Start, Operation::Terminate, Operation::Start] {
+            for id in ids {
+                self.counters.count("requests for reused ids");
+                Caller::spawn(self, home, *id, operation, None);
+            }
+            self.wait(2_000, 2_000)?;
+        }
+        Ok(())
     }
 
     /// Some of the copies exit by themselves, on both sides.

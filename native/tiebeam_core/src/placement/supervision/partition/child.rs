@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 
+use super::casts::Casts;
 use super::{Reply, RequestId, Spec, State};
 use crate::placement::supervision::{History, Restart};
 use crate::time::{Duration, Instant};
@@ -37,6 +38,9 @@ pub(super) struct Child {
     pub(super) needs_reload: bool,
     /// The request that creates or deletes the child, and its reply if that succeeds.
     pub(super) caller: Option<(RequestId, Reply)>,
+    pub(super) casts: Casts,
+    /// The number of consecutive processes that left all their casts unhandled.
+    pub(super) futile_starts: u8,
     pub(super) history: History,
     pub(super) health: Health,
     pub(super) probe: Probe,
@@ -106,6 +110,8 @@ impl Child {
             needs_update: false,
             needs_reload: false,
             caller: None,
+            casts: Casts::None,
+            futile_starts: 0,
             health: Health::Healthy,
             probe: Probe::Off,
         }

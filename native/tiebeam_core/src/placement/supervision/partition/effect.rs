@@ -132,6 +132,8 @@ pub enum Notice {
     StartedWithoutState,
     /// It was stopped without a handoff, because another copy prevails or has ended.
     CopyStopped,
+    /// No process will get the casts of [`Event::CastsLeft`](super::Event::CastsLeft).
+    CastsDropped,
 }
 
 /// Why a child's state was dropped.

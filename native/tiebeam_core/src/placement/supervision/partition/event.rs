@@ -43,6 +43,15 @@ pub enum Event {
     /// A child that was told to [stop](super::Effect::Stop) has this long to exit, by its
     /// specification. A release waits for it even beyond its own timeout.
     Stopping(ChildId, Duration),
+    /// Precedes the `Exited` of a process that left acknowledged casts in its mailbox, of which one
+    /// may start the child on demand. The host passes them to the child's next process, unless it
+    /// gets [`Notice::CastsDropped`](super::Notice::CastsDropped).
+    CastsLeft {
+        /// The child.
+        id: ChildId,
+        /// Whether the process took any request.
+        made_progress: bool,
+    },
     /// A child's process has exited, or its start has failed or was aborted. See
     /// [`ExitFacts`](crate::placement::supervision::ExitFacts).
     Exited(ChildId, Exit),

@@ -48,7 +48,9 @@ impl Partition {
                 if was_stateless {
                     self.report_reset(id, exit);
                 }
-                self.decide(id, exit, uptime);
+                if !self.restarts_for_casts(id, exit) {
+                    self.decide(id, exit, uptime);
+                }
             }
             Record::Deleting | Record::Deleted => {}
         }
@@ -141,7 +143,7 @@ impl Partition {
                 if self.children[id].is_single_use() {
                     self.notify(id, Notice::TemporaryEnded);
                 }
-                self.delete(id, Job::Abandon);
+                self.abandon(id);
             }
             _ if self.release.is_some() => {}
             // It was failing on its previous node.
@@ -170,9 +172,18 @@ impl Partition {
             }
             Verdict::GiveUp => {
                 self.notify(id, Notice::GaveUp);
-                self.delete(id, Job::Abandon);
+                self.abandon(id);
             }
         }
+    }
+
+    /// Without voters, the store keeps a child that has a state, so the one that it could not use
+    /// goes first.
+    fn abandon(&mut self, id: &ChildId) {
+        if self.settings.eventual && self.children[id].state.is_some() {
+            self.discard_stored_states(id);
+        }
+        self.delete(id, Job::Abandon);
     }
 
     /// Jitter keeps children that failed together from retrying together.

@@ -4,6 +4,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::casts::Casts;
 use super::child::{Health, Probe, Process, Record};
 use super::mutation::Mutation;
 use super::queue::Job;
@@ -49,6 +50,9 @@ impl Partition {
         };
         self.timers.cancel(&Timer::Backoff(id.clone()));
         self.on_child_left(id);
+        if child.casts != Casts::None {
+            self.notify(id, Notice::CastsDropped);
+        }
         if child.health != Health::Healthy {
             self.notify(id, Notice::Recovered);
         }
@@ -83,7 +87,8 @@ impl Partition {
         if !self.is_due(id) {
             return;
         }
-        if self.children[id].is_single_use() {
+        let child = &self.children[id];
+        if child.is_single_use() && child.casts == Casts::None {
             self.notify(id, Notice::TemporaryEnded);
             self.delete(id, Job::Abandon);
         } else {
@@ -98,6 +103,9 @@ impl Partition {
         let offered = child.state.as_ref().filter(|_| child.record != Record::New);
         let state = offered.filter(|_| child.probe != Probe::WithoutState);
         child.process = Process::Starting;
+        if child.casts == Casts::Waiting {
+            child.casts = Casts::Offered;
+        }
         child.inherited_age = state.and_then(|state| state.age).unwrap_or(Duration::ZERO);
         self.starting.insert(id.clone());
         self.effects.push(Effect::Start {
@@ -114,6 +122,7 @@ impl Partition {
         let Some(child) = child.filter(|child| child.process == Process::Starting) else {
             return;
         };
+        child.casts = Casts::None;
         let is_new = child.record == Record::New;
         if child.probe == Probe::WithoutState && !is_new {
             child.probe = Probe::WithState;

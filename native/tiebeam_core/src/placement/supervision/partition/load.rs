@@ -114,6 +114,8 @@ impl Partition {
     /// The store has decided whether this node's copy of a child continues.
     pub(super) fn on_restored(&mut self, id: &ChildId, continues: bool) {
         if !continues {
+            // The id's later life is a new child here, whose name or state must get time to arrive.
+            self.reserved.remove(id);
             self.mark_deleted(id, Record::Stored);
         } else if let Some(child) = self.children.get_mut(id)
             && let Some(generation) = child.later_generation.take()
@@ -121,6 +123,20 @@ impl Partition {
             child.spec.generation = generation;
         }
         self.reload(Some(vec![id.clone()]));
+    }
+
+    /// A start checks whether the child runs elsewhere. A temporary child would be abandoned
+    /// instead of started, so it needs another load for that.
+    pub(super) fn on_backoff(&mut self, id: &ChildId) {
+        let is_stranded = |child: &Child| {
+            child.is_single_use()
+                && (child.record, child.process) == (Record::Stored, Process::Idle)
+        };
+        if self.settings.eventual && self.children.get(id).is_some_and(is_stranded) {
+            self.reserved.insert(id.clone());
+            self.reload(Some(vec![id.clone()]));
+        }
+        self.advance(id);
     }
 
     fn merge_spec(&mut self, id: &ChildId, stored: Option<Spec>) {

@@ -16,6 +16,7 @@ mod window;
 use alloc::format;
 use alloc::vec::Vec;
 
+use super::casts::Casts;
 use super::child::{Child, Process, Record};
 use super::mutation::Mutation;
 use super::queue::{Job, RETRY_DELAY};
@@ -179,6 +180,8 @@ impl Partition {
         match child.process {
             // Without voters, only its name keeps the next owner from starting it without a state.
             Process::Drained if !(self.settings.eventual && child.is_unsaved) => self.stop(id),
+            Process::Idle if child.casts == Casts::Waiting && self.is_suspended => {}
+            Process::Idle if child.casts == Casts::Waiting => self.start(id),
             Process::Idle if !child.is_unsaved && !child.needs_update => self.forget(id),
             _ => {}
         }
@@ -431,6 +434,9 @@ impl Partition {
         for (id, child) in core::mem::take(&mut self.children) {
             if child.has_volatile_state() {
                 self.notify(&id, Notice::StateDropped(cause));
+            }
+            if child.casts != Casts::None {
+                self.notify(&id, Notice::CastsDropped);
             }
             if matches!(child.process, Process::Stopping(_)) {
                 self.notify(&id, Notice::ShutdownCutShort);

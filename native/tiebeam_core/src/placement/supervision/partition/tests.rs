@@ -1,6 +1,8 @@
 //! Scenarios for one partition. The simulator runs whole clusters.
 
+mod casts;
 mod handoff;
+mod lives;
 
 use alloc::boxed::Box;
 use alloc::vec;

@@ -276,10 +276,11 @@ impl Replica {
     }
 
     fn abandon(&self, partition: u32, id: &ChildId) -> Option<Entry> {
-        let entry = self.table.known_child(partition, id)?.next(None, &self.me);
-        Some(Entry {
+        let stored = self.table.known_child(partition, id)?;
+        // A copy has handed off its state since the owner's decision, and continues with that.
+        stored.state.is_none().then(|| Entry {
             spec: None,
-            ..entry
+            ..stored.next(None, &self.me)
         })
     }
 

@@ -38,6 +38,23 @@ fn exit_ends_only_younger_copy() {
 }
 
 #[test]
+fn abandonment_keeps_handed_off_state() {
+    // The orders of the abandonment, the save and the end of the netsplit.
+    for order in ["ash", "ahs", "sha"] {
+        let (mut net, _) = split();
+        for step in order.chars() {
+            match step {
+                'a' => drop(net.request(1, Abandon(id(1)))),
+                's' => drop(net.request(0, save(1, 60))),
+                _ => heal(&mut net),
+            }
+        }
+        net.run(1_000);
+        assert_eq!(net.ages(2), [60], "{order}");
+    }
+}
+
+#[test]
 fn exit_drops_only_younger_state() {
     for (exits, moves, ages) in [(1, 0, vec![60]), (0, 1, vec![])] {
         // The orders of the finish, the save and the end of the netsplit.
