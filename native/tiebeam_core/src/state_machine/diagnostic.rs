@@ -31,7 +31,7 @@ pub(super) enum Diagnostic {
 
 impl Diagnostic {
     fn text(&self, settings: &Settings) -> String {
-        let name = &settings.name;
+        let name = String::from_utf8_lossy(&settings.name);
         let (iteration, option) = match settings.kind {
             Kind::Rust => (
                 "the iteration order of a map or set differs between nodes, so iterate a BTreeMap \

@@ -157,12 +157,14 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(name: &str) -> Self {
+    pub(super) fn new(name: impl AsRef<[u8]>) -> Self {
+        let key =
+            |start: &str, end: &str| [start.as_bytes(), name.as_ref(), end.as_bytes()].concat();
         Self {
-            machine: format!("tiebeam/machine/{name}/").into(),
-            batches: format!("tiebeam/machine/{name}/c/").into(),
-            snapshot: format!("tiebeam/machine/{name}/snapshot").into(),
-            chunks: format!("tiebeam/snapshot/{name}/").into(),
+            machine: key("tiebeam/machine/", "/"),
+            batches: key("tiebeam/machine/", "/c/"),
+            snapshot: key("tiebeam/machine/", "/snapshot"),
+            chunks: key("tiebeam/snapshot/", "/"),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The settings and limits of a replica.
 
-use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::leadership::machine::MAX_STORE_BYTES;
 use crate::membership::Kind;
@@ -19,8 +19,8 @@ pub const MAX_QUEUED_COMMANDS: usize = 4096;
 /// The settings of a [`Replica`](super::Replica).
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The machine's name, which is part of its keys.
-    pub name: String,
+    /// The machine's name, which is part of its keys. On the BEAM, it need not be text.
+    pub name: Vec<u8>,
     /// The host's language.
     pub kind: Kind,
     /// A random number, from which the replica derives the keys that only it writes.
@@ -40,9 +40,9 @@ impl Settings {
     pub const SNAPSHOT_EVERY: u64 = 1000;
 
     /// Returns the default settings.
-    pub fn new(name: &str, kind: Kind, seed: u64) -> Self {
+    pub fn new(name: impl AsRef<[u8]>, kind: Kind, seed: u64) -> Self {
         Self {
-            name: name.into(),
+            name: name.as_ref().into(),
             kind,
             seed,
             snapshot_every: Self::SNAPSHOT_EVERY,
