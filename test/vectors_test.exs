@@ -8,25 +8,11 @@ defmodule VectorsTest do
   alias Tiebeam.Placement.{Eventual, Manager, Strong}
   alias Tiebeam.Registry.{Key, SupervisedChild}
   alias Tiebeam.RustService.BusyPoll
-  alias Tiebeam.StateMachine.{Log, Snapshot, Writer}
+  alias Tiebeam.StateMachine.Callbacks
 
-  test "the state machine log matches the shared vectors" do
-    replay("machine_log.txt", fn [operation | arguments], log ->
-      log_step(operation, Enum.map(arguments, &log_argument/1), log)
-    end)
-  end
-
-  test "the snapshot writer matches the shared vectors" do
-    replay("machine_writer.txt", fn words, nil -> {writer_step(words), nil} end)
-  end
-
-  test "the leftovers of a snapshot match the shared vectors" do
-    replay("machine_leftovers.txt", fn
-      ["snapshot", at, revision, id], _snapshot ->
-        {:ok, %{at: String.to_integer(at), revision: String.to_integer(revision), id: id}}
-
-      [key, revision], snapshot ->
-        {Snapshot.fate("m", snapshot, {key, String.to_integer(revision)}), snapshot}
+  test "the check of a restored state matches the shared vectors" do
+    replay("machine_preserves.txt", fn ["preserves", stored, own], nil ->
+      {Callbacks.preserves?(term(stored), term(own)), nil}
     end)
   end
 
@@ -168,62 +154,6 @@ defmodule VectorsTest do
       0 -> []
     end
   end
-
-  defp log_argument(word) do
-    case integers(String.split(word, ":")) do
-      [number] ->
-        number
-
-      [revision, count] ->
-        %{revision: revision, commands: List.duplicate(:command, count)}
-
-      [at, revision, count, digest] ->
-        %{at: at, revision: revision, count: count, digest: <<digest>>}
-    end
-  end
-
-  defp log_step("new", [every | snapshot], _log), do: {:ok, Log.new(every, List.first(snapshot))}
-
-  defp log_step("next", arguments, log) do
-    {snapshot, batches} = Enum.split_with(arguments, &is_map_key(&1, :at))
-
-    case Log.next(log, batches, List.first(snapshot)) do
-      {:ok, batches} -> {"[#{Enum.map_join(batches, ", ", & &1.revision)}]", log}
-      :behind -> {:behind, log}
-    end
-  end
-
-  defp log_step("apply", [batch, bytes, digest], log) do
-    case Log.applied(log, Map.put(batch, :bytes, bytes)) do
-      {true, log} -> {:checkpoint, Log.checkpoint(log, <<digest>>)}
-      {false, log} -> {:ok, log}
-    end
-  end
-
-  defp log_step("checkpoint", [digest], log),
-    do: {:ok, log |> Log.end_interval() |> Log.checkpoint(<<digest>>)}
-
-  defp log_step("stored", [snapshot], log) do
-    case Log.snapshot(log, snapshot) do
-      {:ok, log} -> {Log.covered(log), log}
-      :diverged -> {:diverged, log}
-    end
-  end
-
-  defp log_step("lacks", [snapshot], log), do: {Log.lacks_checkpoint?(log, snapshot), log}
-  defp log_step("full", [], log), do: {Log.full(log) != nil, log}
-  defp log_step("accepts", [from, to, max], log), do: {Log.accepts?(log, from, to, max), log}
-
-  defp writer_step(["snapshot", id, reproduced]),
-    do: Writer.after_snapshot(%{id: id}, reproduced == "true")
-
-  defp writer_step(["batch", key, beam]),
-    do: Writer.after_first_batch(key, fn -> String.duplicate("01", 16) end, beam == "running")
-
-  defp writer_step(["delay", priority]),
-    do: Writer.delay(String.to_atom(priority), Tiebeam.StateMachine.Replica.__struct__().takeover)
-
-  defp writer_step(["preserves", stored, own]), do: Writer.preserves?(term(stored), term(own))
 
   defp term(text) do
     {:ok, tokens, _location} = :erl_scan.string(String.to_charlist(text <> "."))

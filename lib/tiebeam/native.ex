@@ -733,6 +733,33 @@ defmodule Tiebeam.Native do
   @spec partition_step_long(partition, now :: non_neg_integer, partition_event) :: partition_step
   def partition_step_long(_partition, _now, _event), do: :erlang.nif_error(missing())
 
+  @typedoc "A state machine's replica: see `Tiebeam.StateMachine.Core`."
+  @opaque machine :: reference
+
+  @type machine_event :: Tiebeam.StateMachine.Core.event()
+  @type machine_answer :: Tiebeam.StateMachine.Core.answer() | nil
+  @type machine_step :: {[Tiebeam.StateMachine.Core.effect()], Tiebeam.StateMachine.Core.status()}
+
+  @spec machine_new(name :: binary, pos_integer, boolean, seed :: non_neg_integer) :: machine
+  def machine_new(_name, _snapshot_every, _allow_data_loss?, _seed),
+    do: :erlang.nif_error(missing())
+
+  @spec machine_step(machine, non_neg_integer, machine_answer, [machine_event]) :: machine_step
+  def machine_step(_machine, _now, _answer, _events), do: :erlang.nif_error(missing())
+
+  @doc "Like `machine_step/4`, on a dirty scheduler."
+  @spec machine_step_long(machine, non_neg_integer, machine_answer, [machine_event]) ::
+          machine_step
+  def machine_step_long(_machine, _now, _answer, _events), do: :erlang.nif_error(missing())
+
+  @doc "Returns the canonical form of a term, or the offset of a part that is not plain data."
+  @spec machine_encode(encoded) :: {:ok, binary} | {:error, offset :: non_neg_integer}
+  def machine_encode(_term), do: :erlang.nif_error(missing())
+
+  @doc "Like `machine_encode/1`, on a dirty scheduler."
+  @spec machine_encode_long(encoded) :: {:ok, binary} | {:error, offset :: non_neg_integer}
+  def machine_encode_long(_term), do: :erlang.nif_error(missing())
+
   @type replica_event :: Tiebeam.DynamicSupervisor.Replica.Core.event()
 
   @typedoc "`nil` if the event is malformed."

@@ -82,10 +82,11 @@ defmodule Tiebeam.StateMachine do
   command's revision is logged. To recover, deploy code that can apply it. Return errors as
   replies instead of raising.
 
-  Every `:snapshot_every` commands, the replicas compare state digests. A replica whose state
-  differs from the snapshot logs an error, exits with `{:diverged, commands}`, and restarts from
-  the snapshot. A replica that drops or changes part of the stored state logs that, and
-  [leaves the snapshots to others](#module-who-writes-a-snapshot).
+  The replicas compare their states with each snapshot. One that differs, as while a deploy adds a
+  field to a struct, logs an error and reloads the snapshot. It keeps running, and its callers wait.
+
+  A replica that cannot load the snapshot, as when `c:restore/1` raises, fails to start. If it is
+  already running, it returns `{:error, :unreadable}` until it can load a later one.
 
   ## How commands are stored
 
@@ -93,16 +94,18 @@ defmodule Tiebeam.StateMachine do
   Concurrent callers on one node share a batch. A node that starts or reconnects begins from the
   latest snapshot.
 
-  A snapshot is written every `:snapshot_every` commands or 4 MiB of commands, by the node that
-  sent the last one, or by another node if that one is gone. Older commands are then deleted.
-  While 16 MiB of commands are not covered by a snapshot, new ones are rejected with
+  A snapshot is written every `:snapshot_every` commands, by the node that sent the last one, or by
+  another node if that one is gone. Older commands are then deleted. So that a command's cost does
+  not grow with the state, that interval is multiplied by the state's size in units of 64 KiB, while
+  the store has room. A snapshot follows 8 MiB of commands at the latest, which bounds the replay at
+  a start. While 16 MiB of commands are not covered by a snapshot, new ones are rejected with
   `{:error, {:busy, limit}}`.
 
   With disk storage and a single caller, a command takes about 25% longer than a `Tiebeam.KV` put:
   after a snapshot, each batch of commands is deleted by a separate write.
 
   The maximum size in the external term format is 110 KiB for a command, and 8 MiB for the state.
-  Keep the state much smaller, because every replica serializes it periodically. All state
+  A replica answers nothing while it serializes its state, about 20 ms per megabyte. All state
   machines in a cluster share the 64 MiB of `Tiebeam.KV`. Leave room for two snapshots of each.
   What a crashed writer leaves behind is deleted with the next snapshot or, once the machine has a
   snapshot, when it finds the store full.
@@ -118,12 +121,15 @@ defmodule Tiebeam.StateMachine do
   keys or fields passes this check. A Rust struct fails it if it lacks a field, or reads a `MapSet`
   as a `BTreeSet`.
 
-  | the state was written in | a replica that reproduces it writes | any other replica writes |
-  |---|---|---|
-  | the replica's language | immediately | if no snapshot appears for 25 s, so that a release can drop a field |
-  | the other language | if no snapshot appears for 15 s | never |
+  | the replica | writes a snapshot |
+  |---|---|
+  | reproduces a state that was written in its language | immediately |
+  | reproduces a state that was written in the other language | if none appears for 15 s |
+  | cannot reproduce the state | never, and logs `cannot reproduce` |
+  | cannot reproduce it, and has `allow_data_loss: true` | if none appears for 25 s |
 
-  A replica stops waiting after 8 MiB of commands, or when the store is three quarters full.
+  A replica stops waiting after 8 MiB of commands, or when the store is three quarters full. If no
+  running replica may write, commands are rejected after 16 MiB.
 
   Before the first snapshot, the state counts as written in the language that sent the first
   command, and a replica in the other language must have exactly the same initial state. An Elixir
@@ -138,8 +144,11 @@ defmodule Tiebeam.StateMachine do
     Required.
   - `:argument` - passed to `c:init/1`, which must return the same state on all nodes. Default:
     `nil`.
-  - `:snapshot_every` - the number of commands between snapshots. Must be the same on all nodes.
-    Default: 1,000.
+  - `:snapshot_every` - the number of commands between the snapshots of a small state. Must be the
+    same on all nodes. Default: 1,000.
+  - `:allow_data_loss` - lets this replica overwrite a snapshot that it cannot reproduce. Set it in
+    a release whose `c:restore/1` drops or converts data, and remove it in the next. Default:
+    `false`.
   - `:process` - the replica's registered name. Default: the module.
   """
 
@@ -161,12 +170,14 @@ defmodule Tiebeam.StateMachine do
   - `{:failed, text}` - `c:handle_query/2` failed.
   - `:restoring` - a backup of the machine is being restored. Try again later, or repeat the
     restore if it was interrupted.
+  - `:unreadable` - the replica cannot load the latest snapshot, and has logged why.
   """
   @type error ::
           Leader.error()
           | {:too_long, :command, bytes :: pos_integer, limit :: pos_integer}
           | {:failed, String.t()}
           | :restoring
+          | :unreadable
 
   @typedoc """
   A replica's progress: it has applied `:commands` commands, up to `:revision`, and the latest
@@ -250,11 +261,18 @@ defmodule Tiebeam.StateMachine do
   # In milliseconds.
   @info_timeout 10_000
 
-  @defaults [cluster: nil, name: nil, argument: nil, snapshot_every: 1_000, process: nil]
+  @defaults [
+    cluster: nil,
+    name: nil,
+    argument: nil,
+    snapshot_every: 1_000,
+    allow_data_loss: false,
+    process: nil
+  ]
 
   @doc """
   Starts the local replica, linked to the caller. Returns `{:error, {:no_group, text}}` if this
-  node is not in a Raft group.
+  node is not in a Raft group, and `{:error, {:unreadable, text}}` if it cannot load the snapshot.
   """
   @spec start_link(module, keyword) :: GenServer.on_start()
   def start_link(module, options) do
@@ -268,6 +286,7 @@ defmodule Tiebeam.StateMachine do
         "a number from 1 to 1,000,000",
         &(is_integer(&1) and &1 in 1..1_000_000)
       )
+      |> Arguments.check!(:allow_data_loss, "a boolean", &is_boolean/1)
 
     Replica.start_link(
       %{options | process: options.process || module}

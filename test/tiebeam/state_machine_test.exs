@@ -4,9 +4,8 @@ defmodule Tiebeam.StateMachineTest do
   import ExUnit.CaptureLog
   import Support.Eventually
 
-  alias Support.Bank
+  alias Support.{Bank, Replicas}
   alias Tiebeam.{KV, StateMachine}
-  alias Tiebeam.StateMachine.Encoding
 
   @cluster __MODULE__.Cluster
 
@@ -118,10 +117,12 @@ defmodule Tiebeam.StateMachineTest do
   test "a chunked snapshot loads and prunes old chunks", %{name: name} do
     bank(name, snapshot_every: 1)
     {:ok, :ok} = Bank.command({:fill, 700_000})
+    eventually(fn -> StateMachine.info(Bank).snapshot == 1 end)
+    # The interval of this state is ten times as long.
     {:ok, :ok} = Bank.command({:fill, 600_000})
-    {:ok, :ok} = Bank.command({:deposit, "a", 1})
+    for _ <- 1..9, do: {:ok, :ok} = Bank.command({:deposit, "a", 1})
     parts = fn -> @cluster |> KV.list("tiebeam/snapshot/#{name}/") |> elem(1) |> length() end
-    eventually(fn -> match?(%{snapshot: 3}, StateMachine.info(Bank)) and parts.() == 6 end)
+    eventually(fn -> match?(%{snapshot: 11}, StateMachine.info(Bank)) and parts.() == 6 end)
     stop_supervised!(Bank)
     bank(name, snapshot_every: 1)
     assert {:ok, %{"filled" => filled}} = Bank.query(:all)
@@ -139,29 +140,119 @@ defmodule Tiebeam.StateMachineTest do
     assert {:error, {%RuntimeError{}, _}} = Bank.start_link(options)
   end
 
-  test "a diverged replica restarts from the snapshot", %{name: name} do
-    Process.flag(:trap_exit, true)
-    {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2)
-
-    {:ok, second} =
-      Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
+  test "a diverged replica reloads in place", %{name: name} do
+    first = bank(name, snapshot_every: 2)
+    second = bank(name, snapshot_every: 2, process: :second_bank)
 
     log =
       capture_log(fn ->
         assert StateMachine.command(first, :odd) == {:ok, :ok}
         assert StateMachine.command(first, {:deposit, "a", 1}) == {:ok, :ok}
-        assert_receive {:EXIT, ^second, {:diverged, 2}}, 30_000
+        eventually(fn -> StateMachine.info(second) == StateMachine.info(first) end)
       end)
 
     assert log =~ "diverged from the snapshot after 2 commands"
     assert log =~ "the order of a map's keys differs between nodes"
+    assert StateMachine.command(second, {:deposit, "a", 1}) == {:ok, :ok}
+    assert StateMachine.query(second, :all) == StateMachine.query(first, :all)
 
-    {:ok, second} =
-      Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
+    stop_supervised!(Bank)
+    assert %{reloads: 1, error: error} = Replicas.status(@cluster, name)
+    assert error =~ "diverged"
+  end
 
-    # The first replica may see its own snapshot later than the second does.
-    eventually(fn -> StateMachine.info(second) == StateMachine.info(first) end)
-    for pid <- [first, second], do: GenServer.stop(pid)
+  defmodule Picky do
+    use Tiebeam.StateMachine
+
+    @impl true
+    def handle_command(:odd, bank), do: {:reply, :ok, bank}
+    def handle_command(command, bank), do: Bank.handle_command(command, bank)
+
+    @impl true
+    defdelegate handle_query(query, bank), to: Bank
+
+    @impl true
+    def restore(%{"filled" => "x"}), do: raise("unknown field")
+    def restore(bank), do: bank
+  end
+
+  @tag :capture_log
+  test "a replica that cannot load a snapshot waits for the next, or fails to start", %{
+    name: name
+  } do
+    Process.flag(:trap_exit, true)
+    {:ok, initial} = Bank.init(nil)
+    options = [cluster: @cluster, name: name, snapshot_every: 2, argument: initial]
+    bank(name, snapshot_every: 2)
+    picky = start_supervised!({Picky, options})
+
+    for command <- [:odd, {:fill, 1}], do: {:ok, :ok} = Bank.command(command)
+    eventually(fn -> Picky.query(:total) == {:error, :unreadable} end)
+    assert Picky.query(:total, consistency: :local) == {:error, :unreadable}
+    assert Picky.command({:deposit, "a", 1}) == {:error, :unreadable}
+    assert {:error, {:unreadable, text}} = Picky.start_link([process: :late] ++ options)
+    assert text =~ "unknown field"
+
+    for command <- [{:fill, 2}, {:deposit, "a", 5}], do: {:ok, :ok} = Bank.command(command)
+    eventually(fn -> StateMachine.query(picky, :total) == {:ok, 5} end)
+  end
+
+  defmodule Encodings do
+    use Tiebeam.StateMachine
+
+    @impl true
+    def handle_command(_padding, state), do: {:reply, :ok, state}
+
+    @impl true
+    def handle_query(:encodings, _state), do: Process.get(:encodings, 0)
+
+    @impl true
+    def snapshot(state) do
+      Process.put(:encodings, Process.get(:encodings, 0) + 1)
+      state
+    end
+  end
+
+  test "a large state is encoded less often, and its log stays short", %{name: name} do
+    state = :binary.copy("s", 50 * 64 * 1024)
+
+    start_supervised!(
+      {Encodings, cluster: @cluster, name: name, argument: state, snapshot_every: 1}
+    )
+
+    for _ <- 1..120, do: {:ok, :ok} = Encodings.command(nil, 60_000)
+    # The initial state, and those after 1, 51 and 101 commands.
+    assert Encodings.query(:encodings, 60_000) == {:ok, 4}
+
+    # These reach 4 MiB before the next 50 commands.
+    padding = :binary.copy("p", 109 * 1024)
+    for _ <- 1..31, do: {:ok, :ok} = Encodings.command(nil, 60_000)
+    for _ <- 1..40, do: {:ok, :ok} = Encodings.command(padding, 60_000)
+    eventually(fn -> length(keys(name)) < 5 end)
+  end
+
+  test "a name need not be text" do
+    name = <<255, 0, ?", 254>>
+    bank(name)
+    assert Bank.command({:deposit, "a", 5}) == {:ok, :ok}
+    assert [_batch] = keys(name)
+    assert String.valid?(Tiebeam.Metrics.prometheus(@cluster))
+  end
+
+  @tag :extended
+  test "a replica that is far behind reloads", %{name: name} do
+    replica = bank(name, snapshot_every: 100_000)
+    :sys.suspend(replica)
+    batch = :erlang.term_to_binary([{:deposit, "a", 1}])
+
+    put =
+      &({:ok, _} = KV.put(@cluster, "tiebeam/machine/#{name}/c/0/#{&1}", batch, timeout: 60_000))
+
+    1..20_100 |> Task.async_stream(put, max_concurrency: 64, timeout: :infinity) |> Stream.run()
+    :sys.resume(replica)
+
+    assert Bank.query(:total, 60_000) == {:ok, 20_100}
+    assert %{reloads: 1} = Replicas.status(@cluster, name)
   end
 
   defmodule Loads do
@@ -199,18 +290,13 @@ defmodule Tiebeam.StateMachineTest do
     assert Loads.query(:loads) == {:ok, 0}
   end
 
-  test "another replica takes over a stalled snapshot", %{name: name} do
-    {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5)
-
-    {:ok, second} =
-      Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5, process: :second_bank)
-
-    # The first replica appears stuck writing a snapshot. The second takes over shortly.
-    :sys.replace_state(first, &%{&1 | writer: self()})
-    :sys.replace_state(second, &%{&1 | takeover: 50})
-    for _ <- 1..5, do: {:ok, :ok} = StateMachine.command(first, {:deposit, "a", 1})
-    eventually(fn -> match?(%{snapshot: 5}, StateMachine.info(second)) end)
-    for pid <- [first, second], do: GenServer.stop(pid)
+  test "a replica takes over the snapshot of a node that is gone", %{name: name} do
+    replica = bank(name, snapshot_every: 2)
+    batch = :erlang.term_to_binary([{:deposit, "a", 1}, {:deposit, "a", 2}])
+    {:ok, _revision} = KV.put(@cluster, "tiebeam/machine/#{name}/c/0/0", batch)
+    assert Bank.query(:total) == {:ok, 3}
+    Replicas.advance(replica, 10_000)
+    eventually(fn -> match?(%{snapshot: 2}, StateMachine.info(Bank)) end)
   end
 
   @tag capture_log: true
@@ -225,27 +311,6 @@ defmodule Tiebeam.StateMachineTest do
     assert {:ok, b} = Bank.query({:balance, "b"})
     assert b >= 7 and rem(b, 7) == 0
     assert Bank.query({:balance, "a"}) == {:ok, 0}
-  end
-
-  test "state encoding matches Rust nodes" do
-    lines =
-      "native/tiebeam_node/tests/vectors/states.txt"
-      |> File.read!()
-      |> String.split("\n", trim: true)
-
-    for line <- lines, not String.starts_with?(line, "# ") do
-      [text, hex] = String.split(line, " = ")
-      {:ok, tokens, _} = :erl_scan.string(String.to_charlist(text <> "."))
-      {:ok, expressions} = :erl_parse.parse_exprs(tokens)
-      {:value, term, _} = :erl_eval.exprs(expressions, [])
-      assert Base.encode16(Encoding.encode(term), case: :lower) == hex, text
-    end
-
-    # These terms must round-trip through `binary_to_term/1`.
-    for term <- [self(), make_ref(), {:a, [self()]}],
-        do: assert(:erlang.binary_to_term(Encoding.encode(term)) == term)
-
-    assert_raise ArgumentError, ~r/is not plain data/, fn -> Encoding.encode([fn -> 1 end]) end
   end
 
   defmodule InitReporter do
@@ -315,6 +380,7 @@ defmodule Tiebeam.StateMachineTest do
           {[cluster: @cluster], ~r/:name must be/},
           {[cluster: @cluster, name: "a/b"], ~r/without "\/"/},
           {[cluster: @cluster, name: name, snapshot_every: 0], ~r/:snapshot_every must be/},
+          {[cluster: @cluster, name: name, allow_data_loss: 1], ~r/:allow_data_loss must be/},
           {[cluster: @cluster, name: name, nome: 1], ~r/unknown option :nome/}
         ] do
       assert_raise ArgumentError, message, fn -> Bank.start_link(options) end

@@ -26,6 +26,7 @@ use crate::partition::PartitionResource;
 use crate::reconciler::Slots;
 use crate::replica::ReplicaResource;
 use crate::shared_binary::SharedBytes;
+use crate::state_machine::MachineResource;
 use crate::store::Disk;
 
 /// Identifies the sources of this library. `Tiebeam.Native` searches the file for this text before
@@ -94,7 +95,7 @@ unsafe extern "C" fn upgrade(
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 14]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 15]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -111,6 +112,7 @@ fn open_types(env: Env<'_>) -> bool {
             "bytes",
             "backlog",
             "listing",
+            "machine",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -129,6 +131,7 @@ fn open_types(env: Env<'_>) -> bool {
         bytes,
         backlog,
         listing,
+        machine,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -144,6 +147,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<SharedBytes>(env, bytes)
         && open_type::<Backlog>(env, backlog)
         && open_type::<Listing>(env, listing)
+        && open_type::<MachineResource>(env, machine)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

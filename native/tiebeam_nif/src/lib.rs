@@ -33,6 +33,7 @@ mod replica;
 mod requested;
 mod setting;
 mod shared_binary;
+mod state_machine;
 mod status;
 mod store;
 mod supervision;

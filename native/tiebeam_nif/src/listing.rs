@@ -29,6 +29,12 @@ impl Listing {
     pub(crate) fn new(rows: &Rows) -> ResourceArc<Self> {
         ResourceArc::new(Self(Mutex::new((Arc::clone(rows), 0))))
     }
+
+    /// Removes all rows, for a caller that needs no terms.
+    pub(crate) fn take_all(&self) -> Vec<(Vec<u8>, Stored)> {
+        let mut listing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::unwrap_or_clone(std::mem::take(&mut listing.0))
+    }
 }
 
 /// `listing_take(listing) :: {[{key, value, revision}], more?}`

@@ -38,6 +38,7 @@ enum Request {
     Query(String),
     Snapshot(String),
     RestartReplicas,
+    Metrics,
     Cas(String, u64, u64),
     Get(String, u64),
     Mirror,
@@ -228,6 +229,7 @@ impl Features {
                 self.machines = start_machines(&self.cluster)?;
                 Ok(Term::atom("nil"))
             }
+            Request::Metrics => to_term(&self.cluster.prometheus()),
             Request::Cas(key, revision, value) => {
                 match kv.cas(key, Expected::Revision(revision), &value).await {
                     Err(LeadershipError::Differs { revision }) => {

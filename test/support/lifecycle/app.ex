@@ -11,6 +11,7 @@ defmodule Support.Lifecycle.App do
   | `{:query, machine}` | the list, from a linearizable query |
   | `{:snapshot, machine}` | the number of commands in the latest snapshot, or `nil` |
   | `:restart_replicas` | `nil` |
+  | `:metrics` | the text for Prometheus |
   | `{:cas, key, revision, value}` | the new revision, or `{:differs, revision}` |
   | `{:get, key, min_revision}` | `{value, revision}` or `nil` |
   | `:mirror` | see `Support.Lifecycle.App.Mirror` |
@@ -139,7 +140,7 @@ defmodule Support.Lifecycle.App do
     do: StateMachine.command(replica(machine), item, @options)
 
   def request({:query, machine}),
-    do: StateMachine.query(replica(machine), :items, [consistency: :linear] ++ @options)
+    do: StateMachine.query(replica(machine), :items, @options)
 
   def request({:snapshot, machine}), do: {:ok, StateMachine.info(replica(machine)).snapshot}
 
@@ -151,6 +152,8 @@ defmodule Support.Lifecycle.App do
 
     {:ok, nil}
   end
+
+  def request(:metrics), do: {:ok, Tiebeam.Metrics.prometheus(Lifecycle)}
 
   def request({:cas, key, revision, value}) do
     with {:error, {:differs, _revision} = reply} <-

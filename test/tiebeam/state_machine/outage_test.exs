@@ -2,6 +2,8 @@
 defmodule Tiebeam.StateMachine.OutageTest do
   use Support.NodeCase
 
+  alias Tiebeam.StateMachine
+
   @cluster __MODULE__.Cluster
 
   defmodule Slow do
@@ -9,21 +11,27 @@ defmodule Tiebeam.StateMachine.OutageTest do
 
     @impl true
     def handle_command(:add, count), do: {:reply, count + 1, count + 1}
-
-    @impl true
-    def handle_query({:sleep, milliseconds}, _count), do: Process.sleep(milliseconds)
   end
 
-  test "a command behind a slow query fails as any other in an outage" do
+  test "a command behind a slow callback fails as any other in an outage" do
     voters = [node(), :"absent@127.0.0.1"]
     start_supervised!({Tiebeam, name: @cluster, voters: voters, data_dir: :memory})
     replica = start_supervised!({Slow, cluster: @cluster, name: "slow", argument: 0})
-    :sys.replace_state(replica, &%{&1 | catching_up?: false})
     {:error, outage} = Slow.command(:add, 10)
     assert outage != :unknown
 
-    query = :gen_server.send_request(replica, {:query, {:sleep, 500}, :local, 30_000})
+    # Without a quorum, no query or command gets as far as its callback.
+    test = self()
+
+    callback = fn state ->
+      send(test, :blocked)
+      StateMachine.Call.measure(fn -> Process.sleep(500) end)
+      state
+    end
+
+    task = Task.async(:sys, :replace_state, [replica, callback])
+    assert_receive :blocked
     assert Slow.command(:add, 10) == {:error, outage}
-    assert :gen_server.receive_response(query, 30_000) == {:reply, {:ok, :ok}}
+    Task.await(task, 30_000)
   end
 end

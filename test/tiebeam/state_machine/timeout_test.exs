@@ -2,7 +2,7 @@
 defmodule Tiebeam.StateMachine.TimeoutTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, Net}
+  alias Support.{Beam, BeamMember, Net, Replicas}
   alias Tiebeam.StateMachine
 
   @cluster __MODULE__.Cluster
@@ -65,6 +65,39 @@ defmodule Tiebeam.StateMachine.TimeoutTest do
     blocked(replica, :query, fn -> {:error, _busy} = Slow.query(:count, 10) end)
     :sys.resume(:tiebeam)
     assert :gen_server.receive_response(waiting, 30_000) == {:reply, {:error, {:busy, 1}}}
+  end
+
+  test "the status and the metrics show a replica that is in a callback", %{replica: replica} do
+    {:ok, 1} = Slow.command(:add, 30_000)
+    %{revision: revision} = StateMachine.info(Slow)
+
+    other =
+      start_supervised!({Slow, cluster: @cluster, name: "slow", argument: 0, process: :other})
+
+    blocked(replica, :query, fn ->
+      for count <- 2..4, do: {:ok, ^count} = StateMachine.command(other, :add, 30_000)
+
+      assert %{revision: ^revision, commands: 1, lag: 3, bytes: 3, reloads: 0, error: nil} =
+               Replicas.status(@cluster, "slow")
+
+      metrics = Tiebeam.Metrics.prometheus(@cluster)
+
+      for {metric, value} <- [
+            revision: revision,
+            bytes: 3,
+            lag: 3,
+            reloads_total: 0,
+            last_error_seconds: 0
+          ],
+          do: assert(metrics =~ ~s(\ntiebeam_state_machine_#{metric}{name="slow"} #{value}\n))
+
+      assert ExUnit.CaptureIO.capture_io(fn -> Tiebeam.Status.print(@cluster) end) =~
+               ~r/^"slow" +#{revision} +3 +3 +0 +-$/m
+    end)
+
+    eventually(fn -> Replicas.status(@cluster, "slow").lag == 0 end)
+    for id <- [Slow, :other], do: stop_supervised!(id)
+    assert Replicas.status(@cluster, "slow") == nil
   end
 
   @tag :extended

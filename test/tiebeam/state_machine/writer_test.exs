@@ -5,6 +5,7 @@ defmodule Tiebeam.StateMachine.WriterTest do
   import ExUnit.CaptureLog
   import Support.Eventually
 
+  alias Support.Replicas
   alias Tiebeam.{KV, StateMachine}
   alias Tiebeam.StateMachine.Encoding
 
@@ -36,24 +37,28 @@ defmodule Tiebeam.StateMachine.WriterTest do
 
   defp digest(state), do: Base.encode16(:erlang.md5(Encoding.encode(state)), case: :lower)
 
-  defp start(name, every),
-    do: start_supervised!({Counter, cluster: @cluster, name: name, snapshot_every: every})
+  defp start(name, every, options \\ []),
+    do:
+      start_supervised!(
+        {Counter, [cluster: @cluster, name: name, snapshot_every: every] ++ options}
+      )
 
   defp snapshot, do: StateMachine.info(Counter).snapshot || 0
 
-  # Fires the timer after which a replica writes a missing snapshot, and awaits any write.
-  defp take_over do
-    send(Counter, {:take_over, :sys.get_state(Counter).timer})
-    await_writer()
-  end
+  # Whether the replica has begun to write a snapshot. Its first chunk precedes this write.
+  defp writes?(name) do
+    :sys.get_state(Counter)
+    put("barrier", nil)
+    {:ok, chunks} = KV.list(@cluster, "tiebeam/snapshot/#{name}/")
 
-  defp await_writer do
-    eventually(fn -> :sys.get_state(Counter).writer == nil end)
-    {:error, {:failed, _text}} = Counter.query(:none, consistency: :linear, timeout: 60_000)
+    Enum.any?(chunks, fn {key, _chunk, _revision} ->
+      not String.contains?(key, "/#{name}/0/") and not String.contains?(key, "/#{name}/0-")
+    end)
   end
 
   for {stored, writes?} <- [
         {{:snapshot, "0", %{count: 1}}, true},
+        {{:snapshot, "0-beam", %{count: 1, dropped: 1}}, false},
         {{:snapshot, "0-rust", %{count: 1}}, true},
         {{:snapshot, "0-rust", %{count: 1, dropped: 1}}, false},
         {{:batch, nil, nil}, true},
@@ -65,8 +70,8 @@ defmodule Tiebeam.StateMachine.WriterTest do
       store(name, unquote(Macro.escape(stored)))
       log = capture_log(fn -> start(name, 2) end)
       for _ <- 1..2, do: {:ok, :ok} = Counter.command(nil, timeout: 60_000)
-      take_over()
-      assert {snapshot() > 1, log =~ "cannot reproduce"} == unquote({writes?, not writes?})
+      Replicas.advance(Counter, 60_000)
+      assert {writes?(name), log =~ "cannot reproduce"} == unquote({writes?, not writes?})
     end
   end
 
@@ -76,24 +81,26 @@ defmodule Tiebeam.StateMachine.WriterTest do
     {:ok, [{key, _batch, _revision}]} = KV.list(@cluster, "tiebeam/machine/#{name}/")
     assert String.ends_with?(key, "-beam-" <> digest(%{count: 0}))
     {:ok, :ok} = Counter.command(nil, timeout: 60_000)
-    await_writer()
+    eventually(fn -> snapshot() == 2 end)
     {:ok, [{key, _chunk, _revision}]} = KV.list(@cluster, "tiebeam/snapshot/#{name}/")
     assert String.ends_with?(key, "-beam/0000")
   end
 
-  test "a release that drops a field writes after the others' turns", %{name: name} do
-    store(name, {:snapshot, "0-beam", %{count: 1, dropped: 1}})
-    assert capture_log(fn -> start(name, 2) end) =~ "cannot reproduce"
-    :sys.replace_state(Counter, &%{&1 | takeover: 600_000})
-    for _ <- 1..2, do: {:ok, :ok} = Counter.command(nil, timeout: 60_000)
-    await_writer()
-    assert snapshot() == 1
-    take_over()
-    assert snapshot() == 3
+  for kind <- ["beam", "rust"] do
+    test "a release that declares a loss of #{kind} data writes after the others' turns", %{
+      name: name
+    } do
+      store(name, {:snapshot, "0-#{unquote(kind)}", %{count: 1, dropped: 1}})
+      assert capture_log(fn -> start(name, 2, allow_data_loss: true) end) =~ "cannot reproduce"
+      for _ <- 1..2, do: {:ok, :ok} = Counter.command(nil, timeout: 60_000)
+      refute writes?(name)
+      Replicas.advance(Counter, 30_000)
+      eventually(fn -> snapshot() == 3 end)
+    end
   end
 
   @tag :extended
-  test "a release that drops a field writes before the store fills", %{name: name} do
+  test "a release that declares a loss writes before the store fills", %{name: name} do
     keys = for i <- 1..500, do: "filler/#{i}"
     used = fn -> Tiebeam.Table.Status.get(@cluster).store.bytes end
 
@@ -106,18 +113,34 @@ defmodule Tiebeam.StateMachine.WriterTest do
     for key <- keys, do: {:ok, _revision} = KV.put(@cluster, key, value, timeout: 60_000)
     eventually(fn -> used.() > 500 * 102_400 end)
     store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
-    start(name, 2)
+    start(name, 2, allow_data_loss: true)
     for _ <- 1..2, do: {:ok, :ok} = Counter.command(nil, timeout: 60_000)
-    await_writer()
-    assert snapshot() == 3
+    assert writes?(name)
   end
 
   @tag :extended
-  test "a release that drops a field writes before the log fills", %{name: name} do
+  test "a release that declares a loss writes before the log fills", %{name: name} do
+    store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
+    start(name, 1_000, allow_data_loss: true)
+    for _ <- 1..85, do: {:ok, :ok} = Counter.command(:binary.copy("x", 102_400), timeout: 60_000)
+    assert writes?(name)
+  end
+
+  @tag :extended
+  test "a release that drops a field silently rejects commands, and loses none", %{name: name} do
     store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
     start(name, 1_000)
-    :sys.replace_state(Counter, &%{&1 | takeover: 600_000})
-    for _ <- 1..85, do: {:ok, :ok} = Counter.command(:binary.copy("x", 102_400), timeout: 60_000)
-    eventually(fn -> snapshot() > 80 end)
+    command = fn -> Counter.command(:binary.copy("x", 102_400), timeout: 60_000) end
+    replies = for _ <- 1..170, do: command.()
+    assert [{:ok, :ok}, {:error, {:busy, _limit}}] = Enum.dedup(replies)
+    refute writes?(name)
+    assert Replicas.status(@cluster, name).error =~ "allow_data_loss"
+
+    stop_supervised!(Counter)
+    start(name, 1_000, allow_data_loss: true)
+    Replicas.advance(Counter, 30_000)
+    eventually(fn -> snapshot() > 1 end)
+    assert StateMachine.info(Counter).commands == 1 + Enum.count(replies, &(&1 == {:ok, :ok}))
+    assert command.() == {:ok, :ok}
   end
 end
