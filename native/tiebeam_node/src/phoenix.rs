@@ -35,4 +35,4 @@ mod topics;
 
 pub use message::Broadcast;
 pub use pubsub::{PubSub, PubSubError};
-pub use topics::{MAX_WAITING, Subscription};
+pub use topics::Subscription;

@@ -175,6 +175,7 @@ pub struct Process {
     concurrent_calls: ConcurrentCalls,
     /// The peer that delivered the last signal, if it was a remote message.
     last_peer: Option<Atom>,
+    last_bytes: usize,
     /// Whether the process exits when its task finishes, instead of on drop.
     managed: bool,
     refuses_system_messages: bool,
@@ -193,6 +194,7 @@ impl Process {
             receiver,
             concurrent_calls: ConcurrentCalls::default(),
             last_peer: None,
+            last_bytes: 0,
             managed,
             refuses_system_messages: false,
         }
@@ -229,9 +231,15 @@ impl Process {
         self.last_peer.as_ref().unwrap_or_else(|| self.node.name())
     }
 
+    /// What the last received signal counted towards the mailbox's size limit, in bytes.
+    pub(crate) fn last_bytes(&self) -> usize {
+        self.last_bytes
+    }
+
     /// Converts a dequeued mailbox item to a signal.
     fn received(&mut self, mut item: Item) -> Option<Signal> {
         self.entry.mailbox.on_dequeue(&item);
+        self.last_bytes = item.bytes();
         self.last_peer = match &mut item {
             Item::Message { peer, .. } => peer.take(),
             _ => None,

@@ -313,7 +313,9 @@ impl PubSub {
     }
 
     fn dispatch(&self, topic: &str, message: &Term) {
-        self.server.topics.dispatch(&Binary::from(topic), message);
+        self.server
+            .topics
+            .dispatch(&Binary::from(topic), message, 0);
     }
 }
 

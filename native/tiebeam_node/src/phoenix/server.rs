@@ -57,7 +57,7 @@ impl Server {
         process.register(groups.first().as_str())?;
         let server = Arc::new(Self {
             groups,
-            topics: Topics::new(),
+            topics: Topics::new(node.router().limits().clone()),
             dispatchers: Dispatchers::default(),
             warnings: Mutex::default(),
             process: Arc::clone(process.entry()),
@@ -127,7 +127,9 @@ async fn serve(
         tokio::select! {
             signal = process.recv() => match signal {
                 Some(Signal::Message(message)) => match forwarded(message) {
-                    Some((topic, message)) => server.topics.dispatch(&topic, &message),
+                    Some((topic, message)) => {
+                        server.topics.dispatch(&topic, &message, process.last_bytes());
+                    }
                     None => debug!(name = %server.groups.first(), "ignored an unexpected message"),
                 },
                 Some(Signal::Call(call)) => {

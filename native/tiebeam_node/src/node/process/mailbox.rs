@@ -40,12 +40,24 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Message { bytes, .. } => *bytes,
             _ => 0,
         }
     }
+}
+
+impl Limits {
+    /// Whether a mailbox with `len` messages of `queued` bytes would accept one of size `bytes`.
+    pub(crate) fn fits_mailbox(&self, len: usize, queued: usize, bytes: usize) -> bool {
+        len < self.mailbox && !exceeds(queued, bytes, self.mailbox_bytes)
+    }
+}
+
+/// An empty mailbox accepts a message of any size.
+fn exceeds(queued: usize, bytes: usize, limit: usize) -> bool {
+    bytes > 0 && queued > 0 && queued + bytes > limit
 }
 
 /// The sending end of a mailbox, with its limits.
@@ -130,9 +142,8 @@ impl Mailbox {
         }
         let bytes = item.bytes();
         let long = self.len.fetch_add(1, Ordering::Relaxed) >= self.limit;
-        // An empty mailbox accepts a message of any size.
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let exceeds_bytes = bytes > 0 && before > 0 && before + bytes > self.bytes_limit;
+        let exceeds_bytes = exceeds(before, bytes, self.bytes_limit);
         let bounded = match item {
             Item::Message { .. } => true,
             Item::Killed => false,
