@@ -1,6 +1,8 @@
 //! Worker pools: load balancing across identical local servers.
 
 mod balance;
+mod flush;
+mod relay;
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,26 +12,24 @@ use std::time::Duration;
 use serde::Serialize;
 use tiebeam_core::Random;
 use tiebeam_wire::{Atom, Pid, Term};
-use tokio::task::JoinSet;
+use tokio::sync::Notify;
 
-use crate::actor::supervisor::{ChildSpec, Strategy, Supervisor, SupervisorRef};
+use crate::actor::supervisor::{ChildSpec, Shutdown, Strategy, Supervisor, SupervisorRef};
 use crate::node::error::{CallError, SendError, SpawnError};
-use crate::node::gen_server::{Answer, Flow, GenServer, inspect, is_serving};
+use crate::node::gen_server::{Answer, Flow, GenServer, is_serving};
+use crate::node::process::entry::Entry;
 use crate::node::process::{Permits, Process, ReplyTo, Signal};
-use crate::node::{Node, Outcome, PendingRequest, WeakNode};
+use crate::node::{Node, PendingRequest, WeakNode};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::typed;
-use crate::util::log::debug;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::deadline_in;
 use balance::{Balancer, NoWorker};
+use relay::Backlog;
 
 pub use balance::Balance;
-
-/// Maximum number of in-flight calls relayed by a named pool's process. Each uses a few hundred
-/// bytes. With the default queue length, most pools fill their worker queues first.
-const MAX_RELAYED: usize = 65_536;
+pub(crate) use flush::FLUSH_TIMEOUT;
 
 /// Worker pool settings: size, queue length and load balancing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct PoolSettings {
     pub balance: Balance,
     /// Maximum number of queued requests per worker, excluding the one in progress. Defaults to
     /// 1,000. When all queues are full, requests fail fast with [`PoolError::Busy`] instead of
-    /// waiting.
+    /// waiting. Only casts to the pool's name wait, because their senders cannot be told.
     pub queue: usize,
     /// Local name of the pool, for `GenServer.call({:name, :"rust@host"}, request)`. Unnamed by
     /// default.
@@ -136,8 +136,15 @@ impl PoolSettings {
 ///
 /// A named pool forwards calls and casts from any node. It replies `{error, busy}` or
 /// `{error, no_worker}` where a Rust caller would get an error, and `{error, {down, Reason}}` if
-/// the worker exits before replying. A cast that no worker can accept is logged and dropped.
-/// `:sys.get_state/1` returns its workers. It refuses to be suspended or stopped through `:sys`.
+/// the worker exits before replying. `:sys.get_state/1` returns its workers. It refuses to be
+/// suspended or stopped through `:sys`.
+///
+/// Casts to the name wait until a worker has room, up to the [limits](crate::Limits::mailbox) of a
+/// mailbox, and the pool is busy meanwhile. Further casts are dropped, and their number is logged.
+///
+/// When its supervisor stops or its node shuts down gracefully, the pool first handles its casts,
+/// for up to 15 s, and logs how many are left. [`WorkerPool::cast`] then returns
+/// [`PoolError::Down`].
 #[derive(Clone)]
 pub struct WorkerPool(Arc<Shared>);
 
@@ -147,6 +154,23 @@ struct Shared {
     /// Held from selection until the request is sent, so that the next selection sees the new load.
     balancer: Mutex<Balancer>,
     slots: Vec<Mutex<Option<WorkerSlot>>>,
+    /// Locked before `balancer`.
+    backlog: Mutex<Backlog>,
+    /// Notified when a worker starts or finishes a request.
+    has_room: Notify,
+    relay: Mutex<Option<Arc<Entry>>>,
+    /// Whether the pool has accepted a cast. A stop does not wait for a pool of calls.
+    has_casts: AtomicBool,
+    is_stopping: AtomicBool,
+}
+
+impl fmt::Display for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.settings.name {
+            Some(name) => write!(f, "the worker pool {name}"),
+            None => f.write_str("a worker pool"),
+        }
+    }
 }
 
 /// The current process of a worker.
@@ -224,13 +248,18 @@ impl WorkerPool {
             balancer: Mutex::new(Balancer::new(settings.balance, random)),
             slots: (0..settings.size).map(|_| Mutex::default()).collect(),
             worker: Box::new(worker),
+            backlog: Mutex::default(),
+            has_room: Notify::new(),
+            relay: Mutex::default(),
+            has_casts: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             settings,
         }))
     }
 
     /// Returns the pool's supervisor, to start directly or nest in another
-    /// ([`ChildSpec::supervisor`]). Its children are `{worker, 1}` to `{worker, N}`, plus `pool` if
-    /// the pool is named. It allows three restarts per worker in five seconds; override that with
+    /// ([`ChildSpec::supervisor`]). Its children are `{worker, 1}` to `{worker, N}`, and `pool`.
+    /// It allows three restarts per worker in five seconds; override that with
     /// [`Supervisor::intensity`].
     pub fn supervisor(&self) -> Supervisor {
         let shared = &self.0;
@@ -241,13 +270,20 @@ impl WorkerPool {
         for index in 0..shared.settings.size {
             supervisor = supervisor.child((shared.worker)(index, Arc::clone(shared)));
         }
+        let pool = self.clone();
+        let relay = ChildSpec::new("pool", move |process, startup| {
+            let pool = pool.clone();
+            Box::pin(async move {
+                process.trap_exit(true);
+                pool.0.attach(&process);
+                startup.started();
+                relay::run(pool, process).await
+            })
+        });
+        let relay = relay.shutdown(Shutdown::Timeout(relay::SHUTDOWN));
         match &shared.settings.name {
-            Some(name) => {
-                let pool = self.clone();
-                let relay = ChildSpec::process("pool", move |process| relay(pool.clone(), process));
-                supervisor.child(relay.named(name))
-            }
-            None => supervisor,
+            Some(name) => supervisor.child(relay.named(name)),
+            None => supervisor.child(relay),
         }
     }
 
@@ -323,12 +359,14 @@ impl WorkerPool {
     /// Casts a message to a worker, like [`Node::cast`].
     pub fn cast<R: Serialize + ?Sized>(&self, message: &R) -> Result<(), PoolError> {
         let message = typed::to_term(message).map_err(|error| SendError::Encode(error.to_string()));
-        self.cast_term(message.map_err(CallError::from)?)
-    }
-
-    fn cast_term(&self, message: Term) -> Result<(), PoolError> {
-        let sent = self.0.dispatch(|node, pid| node.cast_term(pid, message))?;
-        Ok(sent.map_err(CallError::from)?)
+        let message = message.map_err(CallError::from)?;
+        self.0.dispatch(|node, pid| {
+            if self.0.is_stopping.load(Ordering::SeqCst) {
+                return Err(PoolError::Down);
+            }
+            self.0.has_casts.store(true, Ordering::Relaxed);
+            Ok(node.cast_term(pid, message).map_err(CallError::from)?)
+        })?
     }
 }
 
@@ -339,75 +377,6 @@ impl fmt::Debug for WorkerPool {
             .field("workers", &self.workers())
             .finish_non_exhaustive()
     }
-}
-
-/// The process of a named pool: forwards requests to workers and relays their replies.
-async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
-    let mut waiting = JoinSet::new();
-    loop {
-        let signal = tokio::select! {
-            signal = process.recv() => signal,
-            Some(_) = waiting.join_next() => continue,
-        };
-        match signal {
-            Some(Signal::Call(call)) => {
-                let (request, from) = call.into_parts();
-                if waiting.len() >= MAX_RELAYED {
-                    reply_to(from, error("busy"));
-                    continue;
-                }
-                match pool.send_request(request, Some(from.pid())) {
-                    Ok((node, query)) => {
-                        let relays = node.runtime().relays().clone();
-                        let replying = async move {
-                            let outcome = tokio::select! {
-                                outcome = query.outcome() => outcome,
-                                // Dropping the pending request propagates the cancellation to the
-                                // worker.
-                                () = from.closed() => return,
-                            };
-                            let reply = match outcome {
-                                Some(Outcome::Reply(reply)) => reply,
-                                Some(Outcome::Down(reason)) => down(reason),
-                                Some(Outcome::Refused(reason)) => down(reason.into()),
-                                None => down(Term::atom("shutdown")),
-                            };
-                            drop(node);
-                            reply_to(from, reply);
-                        };
-                        waiting.spawn_on(replying, &relays);
-                    }
-                    Err(PoolError::Busy { .. }) => reply_to(from, error("busy")),
-                    Err(PoolError::Down | PoolError::Call(_)) => reply_to(from, error("no_worker")),
-                }
-            }
-            Some(Signal::Cast(message)) => {
-                if let Err(error) = pool.cast_term(message) {
-                    debug!("dropped a cast to a pool: {error}");
-                }
-            }
-            Some(signal) => {
-                let workers = || Term::List(pool.workers().iter().map(Term::from).collect());
-                inspect(&signal, &process, workers).await;
-            }
-            None => return Ok(()),
-        }
-    }
-}
-
-fn reply_to(from: ReplyTo, reply: Term) {
-    if let Err(error) = from.reply_term(reply) {
-        debug!("failed to send reply: {error}");
-    }
-}
-
-fn error(reason: &'static str) -> Term {
-    Term::tuple([Term::atom("error"), Term::atom(reason)])
-}
-
-fn down(reason: Term) -> Term {
-    let down = Term::tuple([Term::atom("down"), reason]);
-    Term::tuple([Term::atom("error"), down])
 }
 
 /// Wraps the application's server to fill its slot after `init` and track when it is busy.
@@ -431,6 +400,7 @@ impl<S: GenServer> GenServer for Worker<S> {
             busy: Arc::clone(&self.busy),
             permits: process.permits().clone(),
         });
+        self.pool.has_room.notify_one();
         Ok(())
     }
 
@@ -440,17 +410,17 @@ impl<S: GenServer> GenServer for Worker<S> {
         from: &ReplyTo,
         process: &Process,
     ) -> Answer<S::Reply> {
-        let _busy = Busy::new(&self.busy);
+        let _busy = Busy::new(&self.busy, &self.pool.has_room);
         self.server.handle_call(request, from, process).await
     }
 
     async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
-        let _busy = Busy::new(&self.busy);
+        let _busy = Busy::new(&self.busy, &self.pool.has_room);
         self.server.handle_cast(message, process).await
     }
 
     async fn handle_info(&mut self, signal: Signal, process: &Process) -> Flow {
-        let _busy = Busy::new(&self.busy);
+        let _busy = Busy::new(&self.busy, &self.pool.has_room);
         self.server.handle_info(signal, process).await
     }
 
@@ -468,18 +438,22 @@ impl<S: GenServer> GenServer for Worker<S> {
 }
 
 /// Marks a worker as busy until this is dropped.
-struct Busy<'a>(&'a AtomicBool);
+struct Busy<'a> {
+    busy: &'a AtomicBool,
+    has_room: &'a Notify,
+}
 
 impl<'a> Busy<'a> {
-    fn new(busy: &'a AtomicBool) -> Self {
+    fn new(busy: &'a AtomicBool, has_room: &'a Notify) -> Self {
         busy.store(true, Ordering::Relaxed);
-        Self(busy)
+        Self { busy, has_room }
     }
 }
 
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
+        self.busy.store(false, Ordering::Relaxed);
+        self.has_room.notify_one();
     }
 }
 
@@ -498,8 +472,8 @@ pub enum PoolError {
         /// The queue limit per worker.
         queue: usize,
     },
-    /// No worker is running: the pool has not started, or all workers are restarting. Nothing was
-    /// sent.
+    /// No worker is running: the pool has not started or is stopping, or all workers are
+    /// restarting. Nothing was sent.
     #[error("no pool worker is running")]
     Down,
     /// The request to the selected worker failed.

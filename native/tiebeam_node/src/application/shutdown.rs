@@ -2,15 +2,20 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use crate::actor::FLUSH_TIMEOUT;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
+use crate::util::time::deadline_in;
 
 /// Default time for running calls to finish at shutdown: twice a caller's default timeout.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ClusterHandle {
     /// Shuts the node down gracefully: [drains](Node::drain) its calls for up to ten seconds,
-    /// [leaves](Self::leave) this cluster, and [stops](Node::stop) the node.
+    /// waits for the casts of its [worker pools](crate::WorkerPool), [leaves](Self::leave) this
+    /// cluster, and [stops](Node::stop) the node.
     ///
     /// # Cancel safety
     /// Dropping the future skips the steps that have not begun.
@@ -31,9 +36,14 @@ pub(super) async fn drain(node: &Node, timeout: Duration) {
 }
 
 pub(crate) async fn leave_and_stop(node: &Node, cluster: Option<&ClusterHandle>) {
+    // The workers may need the cluster, and the work that the leave stops may still cast to them.
+    let deadline = deadline_in(FLUSH_TIMEOUT);
+    node.flush_worker_pools(deadline).await;
+    let remaining = deadline.saturating_duration_since(Instant::now());
     if let Some(cluster) = cluster {
         cluster.leave().await;
     }
     node.finish_forwarded_calls().await;
+    node.close_worker_pools(deadline_in(remaining)).await;
     node.stop().await;
 }

@@ -163,7 +163,8 @@ impl ChildSpec {
         spec
     }
 
-    fn new(
+    /// Like [`ChildSpec::process`], but `body` reports when the start is complete.
+    pub(crate) fn new(
         id: impl Into<ChildId>,
         body: impl Fn(Process, Startup) -> Running + Send + Sync + 'static,
     ) -> Self {

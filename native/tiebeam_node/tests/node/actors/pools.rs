@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tiebeam_node::{
-    Balance, CallError, ChildSpec, PoolError, PoolSettings, Strategy, Supervisor, WorkerPool,
+    Balance, CallError, ChildSpec, ClusterConfig, PoolError, PoolSettings, Strategy, Supervisor,
+    WorkerPool,
 };
 use tokio::sync::Semaphore;
 
@@ -261,4 +262,72 @@ async fn remote_nodes_call_pool_by_name() {
     .await;
     other.stop().await;
     node.stop().await;
+}
+
+/// Casts far more than the queues hold. The last message shows that the pool has read them all.
+async fn flood(from: &Node, pool: (&str, &str), casts: usize) {
+    for _ in 0..casts {
+        from.cast(pool, &Ask::Wait).unwrap();
+    }
+    let reply = from.call_term(pool, term("who"), DEADLINE).await;
+    assert_eq!(reply.unwrap(), term("{error, busy}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_to_the_name_wait_up_to_the_mailbox_limit() {
+    let mut config = Config::new("burst@127.0.0.1", Cookie::new("secret"))
+        .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+        .epmd(EpmdMode::None, 0);
+    config.limits.mailbox = 100;
+    let node = Node::start(config).await.unwrap();
+    let other = start_node("casts", &[&node]).await;
+    other.connect("burst@127.0.0.1").await.unwrap();
+    let (pool, gate) = pool(PoolSettings::new(2).queue(3).named("pool"));
+    let supervisor = pool.start(&node).await.unwrap();
+    for count in 1..=2 {
+        pool.cast(&Ask::Wait).unwrap();
+        gate.reached(count).await;
+    }
+    for _ in 0..3 {
+        flood(&other, ("pool", "burst@127.0.0.1"), 50).await;
+    }
+    gate.permits.add_permits(1000);
+    supervisor.stop().await;
+    assert_eq!(gate.waiting.load(Ordering::SeqCst), 2 + 2 * 3 + 100);
+    other.stop().await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn supervisor_stop_waits_for_casts() {
+    let node = start_node("stops", &[]).await;
+    let (pool, gate) = pool(PoolSettings::new(2).queue(usize::MAX));
+    let supervisor = pool.start(&node).await.unwrap();
+    let mut accepted = 0;
+    let mut cast = || pool.cast(&Ask::Wait).map(|()| accepted += 1);
+    cast().unwrap();
+    let stop = tokio::spawn(async move { supervisor.stop().await });
+    let refusal = eventually("the pool refuses casts", || cast().err()).await;
+    assert!(matches!(refusal, PoolError::Down), "{refusal:?}");
+    gate.permits.add_permits(accepted);
+    stop.await.unwrap();
+    assert_eq!(gate.permits.available_permits(), 0);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_shutdown_waits_for_casts() {
+    let node = start_node("leaves", &[]).await;
+    let cluster = node.cluster(ClusterConfig::fast()).await.unwrap();
+    let (pool, gate) = pool(PoolSettings::new(2).queue(3).named("pool"));
+    pool.start(&node).await.unwrap();
+    flood(&node, ("pool", "leaves@127.0.0.1"), 200).await;
+    let release = async {
+        for _ in 0..200 {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            gate.permits.add_permits(1);
+        }
+    };
+    tokio::join!(cluster.shutdown(), release);
+    assert_eq!(gate.permits.available_permits(), 0);
 }

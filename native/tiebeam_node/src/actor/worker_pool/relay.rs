@@ -1,0 +1,195 @@
+//! A pool's own process: forwards requests to the workers, and delays their stop for the casts.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tiebeam_wire::Term;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::flush::{FLUSH_TIMEOUT, POLL_INTERVAL, Pools};
+use super::{PoolError, Shared, WorkerPool};
+use crate::node::Outcome;
+use crate::node::gen_server::inspect;
+use crate::node::process::{Call, Process, ReplyTo, Signal};
+use crate::setup::Limits;
+use crate::util::log::{debug, warn};
+use crate::util::time::deadline_in;
+
+/// Maximum number of in-flight calls relayed by a named pool's process. Each uses a few hundred
+/// bytes. With the default queue length, most pools fill their worker queues first.
+const MAX_RELAYED: usize = 65_536;
+
+/// How long the supervisor waits for this process.
+pub(super) const SHUTDOWN: Duration = FLUSH_TIMEOUT.saturating_add(Duration::from_secs(1));
+
+/// Casts to the pool's name that wait for room in a worker's queue.
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// The casts, each with its size.
+    casts: VecDeque<(Term, usize)>,
+    bytes: usize,
+    /// Number of casts dropped since the backlog was last empty.
+    dropped: usize,
+}
+
+impl Backlog {
+    pub(super) fn len(&self) -> usize {
+        self.casts.len()
+    }
+
+    fn push(&mut self, cast: Term, bytes: usize, limits: &Limits) -> bool {
+        let has_room = limits.fits_mailbox(self.len(), self.bytes, bytes);
+        if has_room {
+            self.casts.push_back((cast, bytes));
+            self.bytes += bytes;
+        } else {
+            self.dropped += 1;
+        }
+        has_room
+    }
+
+    /// Discards the casts, and returns their number with that of the unreported drops.
+    pub(super) fn discard(&mut self) -> usize {
+        let backlog = std::mem::take(self);
+        backlog.len() + backlog.dropped
+    }
+}
+
+impl Shared {
+    /// Makes this the pool's process, and opens the pool.
+    pub(super) fn attach(self: &Arc<Self>, process: &Process) {
+        self.is_stopping.store(false, Ordering::SeqCst);
+        *self.relay.lock() = Some(Arc::clone(process.entry()));
+        process.node().extension::<Pools>().insert(self);
+    }
+
+    /// Moves casts from the backlog to the workers, and returns whether any remain.
+    fn feed(&self) -> bool {
+        let mut backlog = self.backlog.lock();
+        while backlog.len() > 0 {
+            let sent = self.dispatch(|node, pid| {
+                if let Some((cast, bytes)) = backlog.casts.pop_front() {
+                    backlog.bytes -= bytes;
+                    // An error means that the node is stopping.
+                    let _ = node.cast_term(pid, cast);
+                }
+            });
+            if sent.is_err() {
+                return true;
+            }
+        }
+        let dropped = backlog.discard();
+        drop(backlog);
+        if dropped > 0 {
+            warn!("{self} dropped {dropped} casts while its backlog was full");
+        }
+        false
+    }
+
+    fn accept(&self, cast: Term, process: &Process) {
+        self.has_casts.store(true, Ordering::Relaxed);
+        let mut backlog = self.backlog.lock();
+        let limits = process.node().router().limits();
+        if !backlog.push(cast, process.last_bytes(), limits) && backlog.dropped == 1 {
+            drop(backlog);
+            warn!(
+                "{self} is dropping casts, its backlog is full; use calls for backpressure, or \
+                 raise Limits::mailbox and Limits::mailbox_bytes"
+            );
+        }
+    }
+}
+
+/// Expects `process` to trap exits.
+pub(super) async fn run(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
+    let shared = &pool.0;
+    let mut replies = JoinSet::new();
+    let Some(reason) = serve(&pool, &mut process, &mut replies).await else {
+        return Ok(());
+    };
+    if reason.is_atom("shutdown") {
+        tokio::select! {
+            () = shared.close(deadline_in(FLUSH_TIMEOUT)) => {}
+            _ = serve(&pool, &mut process, &mut replies) => {}
+        }
+    }
+    Err(reason)
+}
+
+/// Returns the reason of an exit signal, or `None` if the process was killed.
+async fn serve(
+    pool: &WorkerPool,
+    process: &mut Process,
+    replies: &mut JoinSet<()>,
+) -> Option<Term> {
+    loop {
+        let is_full = pool.0.feed();
+        let signal = tokio::select! {
+            signal = process.recv() => signal?,
+            Some(_) = replies.join_next() => continue,
+            () = pool.0.has_room.notified(), if is_full => continue,
+            // Concurrent calls finish without a notification.
+            () = async { sleep(POLL_INTERVAL).await }, if is_full => continue,
+        };
+        match signal {
+            // It must not overtake the backlog.
+            Signal::Call(call) if is_full && !pool.workers().is_empty() => {
+                reply_to(call.into_parts().1, error("busy"));
+            }
+            Signal::Call(call) => forward(pool, call, replies),
+            Signal::Cast(cast) => pool.0.accept(cast, process),
+            Signal::Exit { reason, .. } if !reason.is_atom("normal") => return Some(reason),
+            signal => {
+                let workers = || Term::List(pool.workers().iter().map(Term::from).collect());
+                inspect(&signal, process, workers).await;
+            }
+        }
+    }
+}
+
+fn forward(pool: &WorkerPool, call: Call, replies: &mut JoinSet<()>) {
+    let (request, from) = call.into_parts();
+    if replies.len() >= MAX_RELAYED {
+        return reply_to(from, error("busy"));
+    }
+    let (node, query) = match pool.send_request(request, Some(from.pid())) {
+        Ok(sent) => sent,
+        Err(PoolError::Busy { .. }) => return reply_to(from, error("busy")),
+        Err(PoolError::Down | PoolError::Call(_)) => return reply_to(from, error("no_worker")),
+    };
+    let relays = node.runtime().relays().clone();
+    let replying = async move {
+        let outcome = tokio::select! {
+            outcome = query.outcome() => outcome,
+            // Dropping the pending request propagates the cancellation to the worker.
+            () = from.closed() => return,
+        };
+        let reply = match outcome {
+            Some(Outcome::Reply(reply)) => reply,
+            Some(Outcome::Down(reason)) => down(reason),
+            Some(Outcome::Refused(reason)) => down(reason.into()),
+            None => down(Term::atom("shutdown")),
+        };
+        drop(node);
+        reply_to(from, reply);
+    };
+    replies.spawn_on(replying, &relays);
+}
+
+fn reply_to(from: ReplyTo, reply: Term) {
+    if let Err(error) = from.reply_term(reply) {
+        debug!("failed to send reply: {error}");
+    }
+}
+
+fn error(reason: &'static str) -> Term {
+    Term::tuple([Term::atom("error"), Term::atom(reason)])
+}
+
+fn down(reason: Term) -> Term {
+    let down = Term::tuple([Term::atom("down"), reason]);
+    Term::tuple([Term::atom("error"), down])
+}
