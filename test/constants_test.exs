@@ -26,7 +26,7 @@ defmodule ConstantsTest do
      "PART_BYTES"},
     {"state_machine/replica.ex", :takeover_delay, "node/src/placement/machine/writer",
      "TAKEOVER_DELAY"},
-    {"outbox.ex", :default_retention, "node/src/cluster/delivery", "DEFAULT_RETENTION"},
+    {"outbox.ex", :stop_timeout, "core/src/delivery", "STOP_TIMEOUT"},
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
     {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "EPMD_RELEASE_DELAY"},
     {"server/contacts.ex", :code_check_delay, "node/src/cluster/driver", "CODE_CHECK_DELAY"}

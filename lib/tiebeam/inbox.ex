@@ -23,9 +23,16 @@ defmodule Tiebeam.Inbox do
           do: Map.update(state, customer, amount, &(&1 + amount))
       end
 
-  Each message arrives as a call, and the reply `:ok` acknowledges it. On any other reply, the
-  sender drops the message and logs the reply. If the process exits before replying, the message
-  is redelivered with a backoff of one second to one minute.
+  Each message arrives as a call, and the reply decides what its sender does:
+
+  | reply | result |
+  |---|---|
+  | `:ok` or `{:ok, result}` | the message is acknowledged |
+  | `{:error, reason}` or `:error` | it was not handled, and is redelivered as a new message |
+  | `{:reject, reason}` | it can never be handled: the sender logs and drops it |
+  | any other, or the process exits | it is redelivered, and skipped if `handle/4` has completed |
+
+  Redeliveries have a backoff of one second to one minute.
 
   Handled messages are recorded per node, so the record survives restarts of the receiver and of
   the cluster's child. It holds up to one million messages from 4,096 senders.

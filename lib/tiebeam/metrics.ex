@@ -112,6 +112,7 @@ defmodule Tiebeam.Metrics do
       raft(Table.Status.get(cluster)),
       witness(health[:witness]),
       machines(Table.Machines.list(cluster)),
+      outbox(Table.Outbox.get(cluster)),
       counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
       "# EOF\n"
@@ -160,6 +161,13 @@ defmodule Tiebeam.Metrics do
       rows = for it <- machines, do: row(~s(#{series}{name="#{label(it.name)}"}), value.(it))
       [describe(name, type, help) | rows]
     end
+  end
+
+  defp outbox(%{messages: messages, dropped: dropped}) do
+    [
+      gauge("outbox_messages", "Number of messages that wait in this node's outbox", messages),
+      counter("outbox_dropped", "Outbox messages that were rejected or lost", dropped)
+    ]
   end
 
   defp label(name) do

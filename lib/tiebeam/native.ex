@@ -669,20 +669,36 @@ defmodule Tiebeam.Native do
   @type outbox_event ::
           :woke
           | {:found, target :: binary, receivers :: [binary]}
-          | {:answered | :failed, copy :: non_neg_integer}
+          | {:answered | :declined | :failed, copy :: non_neg_integer}
+          | :stop
+          | {:peers, nodes :: [String.t()]}
+          | {:taken, offer :: non_neg_integer, count :: non_neg_integer | nil}
+
+  @type outbox_id :: {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}
+
+  @typedoc "The core's `delivery::Parcel`. Times are in milliseconds."
+  @type outbox_parcel ::
+          {age :: non_neg_integer, expires_in :: non_neg_integer | nil, served :: [binary],
+           copies :: [{outbox_id, member :: binary | nil}]}
 
   @type outbox_action ::
           {:look, target :: binary}
           | {:send, copy :: non_neg_integer, message :: non_neg_integer, receiver :: binary,
-             oldest :: non_neg_integer}
-          | {:forget, message :: non_neg_integer, undelivered :: non_neg_integer}
+             outbox_id}
+          | {:cancel, copy :: non_neg_integer}
+          | {:forget, message :: non_neg_integer, loss :: String.t() | nil}
+          | {:overdue, message :: non_neg_integer, seconds :: non_neg_integer}
+          | :find_peers
+          | {:offer, offer :: non_neg_integer, peer :: String.t(), continued? :: boolean,
+             [{message :: non_neg_integer, outbox_parcel}]}
+          | :stopped
 
-  @spec outbox_new :: outbox
-  def outbox_new, do: :erlang.nif_error(missing())
+  @spec outbox_new(id :: <<_::96>>) :: outbox
+  def outbox_new(_id), do: :erlang.nif_error(missing())
 
   @doc """
-  Enqueues a message of size `bytes` for up to `time` milliseconds. Returns its number, or an
-  error if the outbox is full. `copies` is `nil` if the target is a name.
+  Enqueues a message of size `bytes` that expires after `time` milliseconds, if any. Returns its
+  number, or an error if the outbox is full. `copies` is `nil` if the target is a name.
   """
   @spec outbox_keep(
           outbox,
@@ -690,9 +706,24 @@ defmodule Tiebeam.Native do
           target :: binary,
           copies :: pos_integer | nil,
           bytes :: non_neg_integer,
-          time :: pos_integer
+          time :: pos_integer | nil
         ) :: {:ok, message :: non_neg_integer} | {:error, String.t()}
   def outbox_keep(_outbox, _now, _target, _copies, _bytes, _time),
+    do: :erlang.nif_error(missing())
+
+  @spec outbox_accepts(outbox, continued? :: boolean) :: boolean
+  def outbox_accepts(_outbox, _continued?), do: :erlang.nif_error(missing())
+
+  @doc "Enqueues a peer's message. Returns its number, or `nil` if the outbox is full."
+  @spec outbox_adopt(
+          outbox,
+          now :: non_neg_integer,
+          target :: binary,
+          ordered? :: boolean,
+          bytes :: non_neg_integer,
+          outbox_parcel
+        ) :: non_neg_integer | nil
+  def outbox_adopt(_outbox, _now, _target, _ordered?, _bytes, _parcel),
     do: :erlang.nif_error(missing())
 
   @doc "Passes an event that happened at `now` (microseconds, never decreasing) to an outbox."

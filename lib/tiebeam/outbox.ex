@@ -12,12 +12,13 @@ defmodule Tiebeam.Outbox do
       {:ok, 3} = Tiebeam.Outbox.publish(MyApp.Cluster, "caches", {:drop, 7})    # to a group
 
   The receiver passes the message to `Tiebeam.Inbox`, and may be on any BEAM or Rust node. The
-  message is redelivered if the receiver restarts, moves to another node or is cut off.
+  message is redelivered if the receiver restarts, moves to another node, is cut off or replies
+  with an error.
 
   ## Guarantees
 
-  - A message is handled at least once, provided that the sending node and its outbox stay up and
-    a receiver appears within `:retention`. Expired messages are logged.
+  - A message is handled at least once, unless the sending node or its outbox crashes, or the
+    receiver rejects it. It expires only if you set `:retention`.
   - A message is deduplicated across all processes that held the name on one node. It may be
     handled twice if the receiver crashes while handling it, or if the name moves to another node
     before the acknowledgement arrives. A process that loses the name has five seconds to reply
@@ -25,17 +26,25 @@ defmodule Tiebeam.Outbox do
   - If a group member exits before handling a message, its copy goes to the next member that has
     not received it.
   - Messages to one name arrive in send order, even if the name moves. A message is overtaken only
-    after it has failed four times, to avoid head-of-line blocking.
+    after it has failed four times, to avoid head-of-line blocking. One that gets an error reply
+    is overtaken by those that the receiver has already been sent.
   - Messages to a group arrive in order, except for redeliveries.
 
-  Messages are held in memory on the sending node, and *are lost with it*. On graceful shutdown,
-  the outbox waits up to five seconds for them to be handled. If a message must survive its
-  sender, write it to `Tiebeam.KV` or a database first.
+  ## Shutdown
+
+  A stopping outbox waits up to five seconds for its receivers. It then hands the remaining messages
+  to the outbox of another BEAM or Rust node, so start one on every node. This takes at most 15 s in
+  all. Put the outbox before the children that use it, so that it stops after them.
+
+  Messages are held in memory, and *are lost if the node crashes*, or stops while no other outbox
+  has room for them. If a message must survive that, write it to `Tiebeam.KV` or a database first.
 
   ## Limits
 
-  An outbox holds up to 65,536 messages and 64 MiB. Beyond that, `send/4` returns
-  `{:error, {:full, text}}`. A message to a group counts once per member.
+  An outbox holds up to 65,536 messages and 64 MiB. A message to a group counts once per member. A
+  full outbox evicts messages that have waited for an hour and have no `:retention`. Otherwise
+  `send/4` returns `{:error, {:full, text}}`. Every lost message is logged, and counted in
+  `Tiebeam.Metrics`.
 
   ## Options
 
@@ -50,6 +59,7 @@ defmodule Tiebeam.Outbox do
 
   alias Tiebeam.{Arguments, Group, Native, Registry, Table}
   alias Tiebeam.Net.Relay
+  alias Tiebeam.Outbox.{Intake, Wire}
 
   @typedoc """
   Why a message was rejected: the outbox is full, it is not running on this node, or the name is
@@ -60,17 +70,24 @@ defmodule Tiebeam.Outbox do
   @typedoc "How long a message is kept, in milliseconds."
   @type option :: {:retention, pos_integer}
 
-  # An hour, in milliseconds.
-  @default_retention 3_600_000
+  # The core's limit for a stop, in milliseconds. The supervisor waits slightly longer.
+  @stop_timeout 15_000
 
-  # In milliseconds. The supervisor waits slightly longer.
-  @drain_timeout 5_000
+  # Minimum interval between warnings about retries, in microseconds.
+  @warning_interval 600_000_000
 
-  # `messages` holds each message's target, payload, copy count and retention time. `forwarders`
-  # maps nodes to forwarders, `copies` maps in-flight copies to their forwarder, and `sent` maps
-  # messages to their sent copies.
-  @enforce_keys [:cluster, :outbox, :sender, :origin]
-  defstruct @enforce_keys ++ [:timer, messages: %{}, forwarders: %{}, copies: %{}, sent: %{}]
+  # `messages` holds each message's target and payload. `forwarders` maps nodes to forwarders, and
+  # `copies` maps in-flight copies to their forwarder and message.
+  @enforce_keys [:cluster, :outbox, :tag, :origin, :counters, :intake]
+  defstruct @enforce_keys ++
+              [
+                :timer,
+                stopped?: false,
+                quiet_until: 0,
+                messages: %{},
+                forwarders: %{},
+                copies: %{}
+              ]
 
   @doc "Starts the outbox of this node, linked to the caller."
   @spec start_link(keyword) :: GenServer.on_start()
@@ -89,7 +106,7 @@ defmodule Tiebeam.Outbox do
     %{
       id: {__MODULE__, options[:cluster]},
       start: {__MODULE__, :start_link, [options]},
-      shutdown: @drain_timeout + 1_000
+      shutdown: @stop_timeout + 1_000
     }
   end
 
@@ -99,8 +116,8 @@ defmodule Tiebeam.Outbox do
   Sends a message to the current or future holder of a `Tiebeam.Registry` name. Returns once the
   message is enqueued.
 
-  The `:retention` option is the time until the message expires, in milliseconds. Default: one
-  hour.
+  The `:retention` option is the time until the message expires, in milliseconds. By default it
+  does not expire.
   """
   @spec send(Tiebeam.name(), Registry.name(), message :: term, [option]) ::
           :ok | {:error, error}
@@ -135,8 +152,8 @@ defmodule Tiebeam.Outbox do
   defp enqueue(cluster, target, copies, message, options) do
     %{retention: retention} =
       options
-      |> Arguments.options!(retention: @default_retention)
-      |> Arguments.check!(:retention, "milliseconds", &(is_integer(&1) and &1 > 0))
+      |> Arguments.options!(retention: nil)
+      |> Arguments.check!(:retention, "milliseconds", &(&1 == nil or (is_integer(&1) and &1 > 0)))
 
     case Process.whereis(process(cluster)) do
       nil -> {:error, :not_started}
@@ -153,91 +170,148 @@ defmodule Tiebeam.Outbox do
     {:ok,
      %__MODULE__{
        cluster: cluster,
-       outbox: Native.outbox_new(),
-       sender: :crypto.strong_rand_bytes(12),
-       origin: System.monotonic_time(:microsecond)
+       outbox: Native.outbox_new(:crypto.strong_rand_bytes(12)),
+       tag: make_ref(),
+       origin: System.monotonic_time(:microsecond),
+       counters: Table.Outbox.open(cluster),
+       intake: Intake.start_link(cluster)
      }}
   end
 
   @impl true
   def handle_call({:keep, target, copies, message, retention}, _from, state) do
-    case insert(state, target, copies, message, retention) do
-      {:ok, state} -> {:reply, :ok, step(state, :woke)}
-      {:error, text} -> {:reply, {:error, {:full, text}}, state}
+    key = :erlang.term_to_binary(target)
+    group_size = if match?({:group, _group}, target), do: copies
+    bytes = :erlang.external_size(message)
+
+    case Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, retention) do
+      {:ok, number} ->
+        {:reply, :ok, step(put_in(state.messages[number], {target, message}), :woke)}
+
+      {:error, text} ->
+        {:reply, {:error, {:full, text}}, step(state, :woke)}
+    end
+  end
+
+  def handle_call({:adopt, continued?, messages}, _from, state) do
+    if Native.outbox_accepts(state.outbox, continued?) do
+      adopted = Enum.reduce_while(messages, state, &adopt/2)
+      {:reply, map_size(adopted.messages) - map_size(state.messages), step(adopted, :woke)}
+    else
+      {:reply, nil, state}
     end
   end
 
   def handle_call(:count, _from, state), do: {:reply, map_size(state.messages), state}
 
-  defp insert(state, target, copies, message, retention) do
+  defp adopt({{kind, _name} = target, message, parcel}, state) do
+    key = :erlang.term_to_binary(target)
     bytes = :erlang.external_size(message)
 
-    key = :erlang.term_to_binary(target)
-    group_size = if match?({:group, _group}, target), do: copies
-
-    with {:ok, number} <-
-           Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, retention),
-         do: {:ok, put_in(state.messages[number], {target, message})}
+    case Native.outbox_adopt(state.outbox, now(state), key, kind == :name, bytes, parcel) do
+      nil -> {:halt, state}
+      number -> {:cont, put_in(state.messages[number], {target, message})}
+    end
   end
 
   @impl true
   def handle_info({:timeout, timer, :wake}, %{timer: {timer, _deadline}} = state),
     do: {:noreply, step(%{state | timer: nil}, :woke)}
 
-  def handle_info({sender, :answered, {copy, reply}}, %{sender: sender} = state) do
-    if reply != :ok,
-      do:
-        Logger.warning(
-          "#{inspect(state.cluster)}: a receiver refused a message: #{inspect(reply)}"
-        )
+  def handle_info({tag, :answered, {{:offer, offer}, count}}, %{tag: tag} = state),
+    do: {:noreply, step(state, {:taken, offer, if(is_integer(count) and count >= 0, do: count)})}
 
-    {:noreply, complete(state, {:answered, copy})}
-  end
+  def handle_info({tag, :failed, {:offer, offer}}, %{tag: tag} = state),
+    do: {:noreply, step(state, {:taken, offer, nil})}
 
-  def handle_info({sender, :failed, copy}, %{sender: sender} = state),
+  def handle_info({tag, :answered, {copy, reply}}, %{tag: tag, copies: copies} = state)
+      when is_map_key(copies, copy),
+      do: {:noreply, handle_reply(state, copy, reply)}
+
+  def handle_info({tag, :failed, copy}, %{tag: tag} = state),
     do: {:noreply, complete(state, {:failed, copy})}
+
+  def handle_info({:EXIT, intake, _reason}, %{intake: intake} = state),
+    do: {:noreply, %{state | intake: Intake.start_link(state.cluster)}}
 
   # A stopped forwarder has reported all its copies, but a killed one has not.
   def handle_info({:EXIT, forwarder, _reason}, state) do
     forwarders = Map.reject(state.forwarders, &match?({_node, ^forwarder}, &1))
     state = step(%{state | forwarders: forwarders}, :woke)
-    failed = for {copy, ^forwarder} <- state.copies, do: {:failed, copy}
+    failed = for {copy, {^forwarder, _number}} <- state.copies, do: {:failed, copy}
     {:noreply, Enum.reduce(failed, state, &complete(&2, &1))}
   end
 
   def handle_info(_message, state), do: {:noreply, state}
 
-  @impl true
-  def terminate(_reason, state) do
-    timer = :erlang.start_timer(@drain_timeout, self(), :drain_timeout)
+  defp handle_reply(state, copy, reply) do
+    {_forwarder, number} = state.copies[copy]
+    {target, _message} = state.messages[number]
 
-    case drain(state, timer) do
-      0 ->
-        :ok
+    case Wire.read_reply(reply) do
+      :ok ->
+        complete(state, {:answered, copy})
 
-      lost ->
-        Logger.error(
-          "#{inspect(state.cluster)}: outbox stopped, #{lost} undelivered messages are lost"
-        )
+      :reject ->
+        Table.Outbox.add_dropped(state.counters, 1)
+        log(state, :warning, "#{inspect(target)} rejected a message: #{inspect(reply)}")
+        complete(state, {:answered, copy})
+
+      :error ->
+        state |> warn_of_retry(target, reply) |> complete({:declined, copy})
+
+      :unknown ->
+        state |> warn_of_retry(target, reply) |> complete({:failed, copy})
     end
   end
 
-  defp drain(%{messages: messages}, _timer) when messages == %{}, do: 0
+  defp warn_of_retry(state, target, reply) do
+    if now(state) < state.quiet_until do
+      state
+    else
+      text =
+        "retrying a message to #{inspect(target)}, which replied #{inspect(reply)}; reply :ok " <>
+          "to acknowledge it, or {:reject, reason} to drop it"
 
-  defp drain(state, timer) do
+      log(state, :warning, text)
+      %{state | quiet_until: now(state) + @warning_interval}
+    end
+  end
+
+  @impl true
+  def terminate(_reason, state) do
+    lost = map_size(drain(step(state, :stop)).messages)
+    Table.Outbox.put_messages(state.counters, 0)
+    Table.Outbox.add_dropped(state.counters, lost)
+
+    if lost > 0 do
+      text =
+        "outbox stopped, #{lost} undelivered messages are lost; keep a node with an outbox running"
+
+      log(state, :error, text)
+    end
+  end
+
+  defp drain(%{stopped?: true} = state), do: state
+
+  defp drain(state) do
     receive do
-      {:timeout, ^timer, :drain_timeout} ->
-        map_size(state.messages)
-
-      gen_call(from, _request) ->
+      gen_call(from, {:keep, _target, _copies, _message, _retention}) ->
         GenServer.reply(from, {:error, :not_started})
-        drain(state, timer)
+        drain(state)
+
+      gen_call(from, request) ->
+        {:reply, reply, state} = handle_call(request, from, state)
+        GenServer.reply(from, reply)
+        drain(state)
 
       message ->
         {:noreply, state} = handle_info(message, state)
-        drain(state, timer)
+        drain(state)
     end
   end
+
+  defp log(state, level, text), do: Logger.log(level, "#{inspect(state.cluster)}: #{text}")
 
   # ---- the state machine in the NIF
 
@@ -247,45 +321,83 @@ defmodule Tiebeam.Outbox do
   defp step(state, event) do
     {actions, deadline} = Native.outbox_step(state.outbox, now(state), event)
     # Set the timer first, because steps triggered by the actions update it.
-    Enum.reduce(actions, set_timer(state, deadline), &perform/2)
+    state = Enum.reduce(actions, set_timer(state, deadline), &perform/2)
+    Table.Outbox.put_messages(state.counters, map_size(state.messages))
+    state
   end
 
   defp perform({:look, target}, state),
     do: step(state, {:found, target, receivers(state.cluster, target)})
 
-  defp perform({:send, copy, number, receiver, oldest}, state) do
+  defp perform({:send, copy, number, receiver, id}, state) do
     {_target, message} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
     # A process that lost the name may still have this copy.
-    with %{^copy => previous} <- state.copies, do: send(previous, {:cancel, [copy]})
-    {forwarder, state} = forwarder(state, node(pid))
-
-    # Receivers identify a sender by 16 bytes, and must treat each number series as a separate
-    # sender. The last four bytes are therefore the series.
-    <<series::binary-4, _rest::binary>> = <<copy::64>>
-    request = {:"$tiebeam_delivery", {state.sender <> series, copy, oldest}, message}
-    send(forwarder, {:call, copy, pid, request})
-    sent = Map.update(state.sent, number, [copy], &[copy | &1])
-    %{state | copies: Map.put(state.copies, copy, forwarder), sent: sent}
+    {forwarder, state} = forwarder(perform({:cancel, copy}, state), node(pid))
+    send(forwarder, {:call, copy, pid, {:"$tiebeam_delivery", id, message}})
+    put_in(state.copies[copy], {forwarder, number})
   end
 
-  defp perform({:forget, number, undelivered}, state) do
+  defp perform({:cancel, copy}, state) do
+    {call, copies} = Map.pop(state.copies, copy)
+    with {forwarder, _number} <- call, do: send(forwarder, {:cancel, [copy]})
+    %{state | copies: copies}
+  end
+
+  defp perform({:forget, number, loss}, state) do
     {{target, _message}, messages} = Map.pop!(state.messages, number)
-    {copies, sent} = Map.pop(state.sent, number, [])
 
-    state =
-      %{state | messages: messages, copies: Map.drop(state.copies, copies), sent: sent}
+    if loss do
+      Table.Outbox.add_dropped(state.counters, 1)
+      log(state, :error, "failed to deliver a message to #{inspect(target)}: #{loss}")
+    end
 
-    if undelivered > 0 do
-      Logger.error(
-        "#{inspect(state.cluster)}: failed to deliver a message to #{inspect(target)}: " <>
-          "retention time expired"
-      )
+    %{state | messages: messages}
+  end
 
-      for {_node, forwarder} <- state.forwarders, do: send(forwarder, {:cancel, copies})
+  defp perform({:overdue, number, seconds}, state) do
+    {target, _message} = state.messages[number]
+
+    text =
+      "a message to #{inspect(target)} has waited for #{seconds} s, and the outbox holds " <>
+        "#{map_size(state.messages)}"
+
+    log(state, :warning, text)
+    state
+  end
+
+  defp perform(:find_peers, state), do: step(state, {:peers, peers(state.cluster)})
+
+  defp perform({:offer, offer, peer, continued?, parcels}, state) do
+    messages =
+      for {number, parcel} <- parcels do
+        {target, message} = state.messages[number]
+        {target, message, parcel}
+      end
+
+    node = String.to_existing_atom(peer)
+    {forwarder, state} = forwarder(state, node)
+
+    case Table.if_running(nil, fn -> Wire.intake(Table.process(state.cluster)) end) do
+      nil ->
+        send(self(), {state.tag, :failed, {:offer, offer}})
+
+      name ->
+        send(forwarder, {:call, {:offer, offer}, {name, node}, Wire.offer(continued?, messages)})
     end
 
     state
+  end
+
+  defp perform(:stopped, state), do: %{state | stopped?: true}
+
+  defp peers(cluster) do
+    connected = Node.list(:connected)
+
+    for %{status: :alive, kind: kind, node: node} when kind != :plain <-
+          Table.if_running([], fn -> Tiebeam.members(cluster) end),
+        node in connected,
+        do: Atom.to_string(node)
   end
 
   # Returns a node's own forwarder, so that it cannot delay the other nodes. Before starting a new
@@ -296,7 +408,7 @@ defmodule Tiebeam.Outbox do
   defp forwarder(state, node) do
     {forwarders, disconnected} = Map.split(state.forwarders, [node() | Node.list(:connected)])
     for {_node, forwarder} <- disconnected, do: send(forwarder, :done)
-    forwarder = Relay.start(nil, self(), state.sender)
+    forwarder = Relay.start(nil, self(), state.tag)
     Process.link(forwarder)
     {forwarder, %{state | forwarders: Map.put(forwarders, node, forwarder)}}
   end

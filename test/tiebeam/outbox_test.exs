@@ -2,10 +2,11 @@
 defmodule Tiebeam.OutboxTest do
   use ExUnit.Case
 
+  import ExUnit.{CaptureIO, CaptureLog}
   import Support.Eventually
 
-  alias Support.{Beam, BeamMember, InboxReceiver, Net, RustMember}
-  alias Tiebeam.{Group, Inbox, Outbox, Registry}
+  alias Support.{Beam, BeamMember, InboxReceiver, Net, OsProcess, RustMember}
+  alias Tiebeam.{Group, Inbox, Metrics, Outbox, Registry, Status}
 
   @cluster BeamMember.cluster()
 
@@ -21,6 +22,19 @@ defmodule Tiebeam.OutboxTest do
   defp start_local(name, group \\ nil) do
     :ok = InboxReceiver.start(@cluster, name, group)
     on_exit(fn -> InboxReceiver.stop(name) end)
+  end
+
+  # Receives a delivery, and replies. Returns its message, unless that is a duplicate.
+  defp handle_next(reply) do
+    assert_receive {:"$gen_call", from, delivery}, 30_000
+    handled = Inbox.handle(@cluster, delivery, [], &[&1 | &2])
+    GenServer.reply(from, reply)
+    handled
+  end
+
+  defp metric(name) do
+    [_row, value] = Regex.run(~r/^tiebeam_outbox_#{name} (\d+)$/m, Metrics.prometheus(@cluster))
+    String.to_integer(value)
   end
 
   test "a message survives a missing or crashed receiver" do
@@ -137,6 +151,79 @@ defmodule Tiebeam.OutboxTest do
     eventually(fn -> rust.node in Node.list() end)
     :ok = :erpc.call(rust.node, :fixture, :posted, [])
     assert InboxReceiver.handled() == [{:cut, rust.node}]
+  end
+
+  test "the reply decides whether a message is retried" do
+    :ok = Registry.register(@cluster, "till", self())
+    dropped = metric("dropped_total")
+    :ok = Outbox.send(@cluster, "till", :tea)
+
+    log =
+      capture_log(fn ->
+        assert handle_next({:error, :busy}) == [:tea]
+        assert handle_next(:what?) == [:tea]
+        assert metric("messages") == 1
+        assert capture_io(fn -> Status.print(@cluster) end) =~ ~r/^outbox +1 waiting/m
+        assert handle_next({:ok, 7}) == []
+        :ok = Outbox.send(@cluster, "till", :poison)
+        assert handle_next({:reject, :unknown_item}) == [:poison]
+        eventually(fn -> Outbox.count(@cluster) == 0 end)
+      end)
+
+    assert log =~ ~s(retrying a message to {:name, "till"}, which replied {:error, :busy})
+    assert log =~ "rejected a message: {:reject, :unknown_item}"
+    assert {metric("messages"), metric("dropped_total")} == {0, dropped + 1}
+  end
+
+  # The receiver reads its mailbox only at the end, when it has a copy from each of three outboxes.
+  @tag :extended
+  test "stopping outboxes pass their messages on, in order and without duplicates" do
+    rust =
+      RustMember.start(Net.name("r"), join: [node()], cluster_id: "outbox", args: ["--fixture"])
+
+    eventually(fn -> Tiebeam.member(@cluster, rust.node) != nil end)
+    :ok = Registry.register(@cluster, "slow", self())
+    :ok = Group.join(@cluster, "tills", self())
+    start_local("member", "tills")
+    for n <- 1..1_200, do: :ok = Outbox.send(@cluster, "slow", n)
+    assert Outbox.publish(@cluster, "tills", :news) == {:ok, 2}
+    :ok = Outbox.send(@cluster, {:absent, 1}, {:later, &Enum.sum/1}, retention: 600_000)
+    dropped = metric("dropped_total")
+
+    stop_supervised!({Outbox, @cluster})
+    start_supervised!({Outbox, cluster: @cluster})
+    OsProcess.signal(rust.process, :TERM)
+    assert {0, _output} = OsProcess.await_exit(rust.process, :infinity)
+    assert Outbox.count(@cluster) == 1_202
+
+    start_local({:absent, 1})
+    handled = Enum.flat_map(1..(3 * 1_201), fn _ -> handle_next(:ok) end)
+    assert handled == Enum.to_list(1..1_200) ++ [:news]
+    eventually(fn -> Outbox.count(@cluster) == 0 end)
+    assert InboxReceiver.handled() == [:news, {:later, &Enum.sum/1}]
+    assert metric("dropped_total") == dropped
+  end
+
+  @tag :extended
+  test "a stop logs and counts what no peer takes" do
+    peer = BeamMember.start(Net.name("b"), join: [node()], cluster_id: "outbox")
+    eventually(fn -> Tiebeam.member(@cluster, peer.node) != nil end)
+    dropped = metric("dropped_total")
+    for n <- 1..3, do: :ok = Outbox.send(@cluster, "nobody", n)
+    log = capture_log(fn -> stop_supervised!({Outbox, @cluster}) end)
+    assert log =~ "3 undelivered messages are lost"
+    assert {metric("messages"), metric("dropped_total")} == {0, dropped + 3}
+  end
+
+  test "an invalid offer is refused" do
+    parcel = {0, nil, [], [{{<<0::128>>, 0, 0}, nil}]}
+    valid = {{:name, "till"}, :tea, parcel}
+    offer = &GenServer.call(:tiebeam_outbox, {:"$tiebeam_outbox", false, &1})
+    eventually(fn -> Process.whereis(:tiebeam_outbox) != nil end)
+    assert offer.(:nonsense) == nil
+    assert offer.([valid, {{:name, "till"}, :tea, put_elem(parcel, 0, -1)}, valid]) == 1
+    assert Registry.register(@cluster, "till", self()) == :ok
+    assert handle_next(:ok) == [:tea]
   end
 
   test "invalid, excess and expired messages are reported" do

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Status.Inventory do
   @moduledoc false
   # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node, and of
-  # this node's state machines.
+  # this node's state machines and outbox.
 
   alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.Scan
@@ -31,6 +31,7 @@ defmodule Tiebeam.Status.Inventory do
       failing: failing(cluster),
       unowned: unowned(cluster),
       placement: placement(inventory.shares),
+      outbox: Table.Outbox.get(cluster),
       state_machines:
         rows(for row <- Table.Machines.list(cluster), do: %{row | name: Names.text(row.name)})
     }

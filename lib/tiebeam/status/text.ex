@@ -17,6 +17,7 @@ defmodule Tiebeam.Status.Text do
       ["singletons", reason && "cannot run: #{reason}"],
       ["children", if(cluster.failing.count > 0, do: "#{cluster.failing.count} failing")],
       ["work", if(cluster.unowned.count > 0, do: "#{cluster.unowned.count} without an owner")],
+      ["outbox", outbox(cluster.outbox)],
       ["leader", cluster.store && (cluster.leader || "none")],
       ["voters", cluster.store && quorum(cluster.quorum)],
       ["zones", zones(cluster.quorum[:majority_zone])],
@@ -81,6 +82,9 @@ defmodule Tiebeam.Status.Text do
 
   defp quorum(%{voters: voters, alive: alive, needed: needed}),
     do: "#{alive} of #{length(voters)} alive, #{needed} needed"
+
+  defp outbox(%{messages: 0, dropped: 0}), do: nil
+  defp outbox(outbox), do: "#{outbox.messages} waiting, #{outbox.dropped} dropped"
 
   defp zones(nil), do: nil
   defp zones(zone), do: "#{zone} holds a majority of the voters"

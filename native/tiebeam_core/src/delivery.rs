@@ -20,24 +20,25 @@
 //! capacity. If one copy is retained while very many others are sent, those start a new series of
 //! numbers. Receivers treat each series as a separate sender.
 //!
+//! An outbox that stops ([`Event::Stop`]) hands its remaining messages to a peer's outbox.
+//!
 //! ```
 //! use tiebeam_core::delivery::{Action, Event, Inbox, Outbox};
-//! use tiebeam_core::{Duration, Instant};
+//! use tiebeam_core::Instant;
 //!
 //! let (now, mut actions) = (Instant::ZERO, Vec::new());
-//! let (mut outbox, mut inbox) = (Outbox::default(), Inbox::default());
-//! let message = outbox.keep(now, "billing", 1, 100, Duration::from_secs(60))?;
+//! let (mut outbox, mut inbox) = (Outbox::new([7; 12]), Inbox::default());
+//! let message = outbox.keep(now, "billing", 1, 100, None)?;
 //! outbox.step(now, Event::Woke, &mut actions);
 //! assert_eq!(actions, [Action::Look("billing")]);
 //! outbox.step(now, Event::Found { target: "billing", receivers: vec!["pid"] }, &mut actions);
-//! let copy = 0;
-//! assert_eq!(actions[1], Action::Send { copy, message, receiver: "pid", oldest: 0 });
+//! let Action::Send { copy, id, .. } = actions[1] else { unreachable!() };
 //!
-//! assert!(inbox.is_new("sender", copy, 0)); // first delivery
-//! inbox.handled(&"sender", copy);
-//! assert!(!inbox.is_new("sender", copy, 0)); // a duplicate
+//! assert!(inbox.is_new(id.sender, id.copy, id.oldest)); // first delivery
+//! inbox.handled(&id.sender, id.copy);
+//! assert!(!inbox.is_new(id.sender, id.copy, id.oldest)); // a duplicate
 //! outbox.step(now, Event::Answered(copy), &mut actions);
-//! assert_eq!(actions[2], Action::Forget { message, undelivered: 0 });
+//! assert_eq!(actions[2], Action::Forget { message, loss: None });
 //! # Ok::<(), tiebeam_core::delivery::Full>(())
 //! ```
 
@@ -48,4 +49,6 @@ mod sequencer;
 mod tests;
 
 pub use inbox::{Inbox, MAX_HANDLED, MAX_SENDERS};
-pub use outbox::{Action, Event, Full, MAX_KEPT, MAX_KEPT_BYTES, Outbox};
+pub use outbox::{
+    Action, Event, Full, Id, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox, Parcel, STOP_TIMEOUT,
+};

@@ -3,9 +3,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustler::{Atom, Binary, Env, NifTaggedEnum, ResourceArc};
-use tiebeam_core::delivery::{Action, Event, Inbox, Outbox};
-use tiebeam_core::{Duration, Instant};
+use rustler::{Atom, Binary, Env, NifResult, NifTaggedEnum, ResourceArc};
+use tiebeam_core::delivery::{Action, Event, Id, Inbox, Outbox, Parcel};
+use tiebeam_core::{Duration, Instant, NodeName};
 
 use crate::terms::binary;
 
@@ -18,6 +18,12 @@ type Bytes = Vec<u8>;
 pub(crate) struct StoredMessage(Mutex<Outbox<Bytes, Bytes>>);
 
 impl rustler::Resource for StoredMessage {}
+
+impl StoredMessage {
+    fn outbox(&self) -> MutexGuard<'_, Outbox<Bytes, Bytes>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 pub(crate) struct Handled(Mutex<Inbox<Bytes>>);
 
@@ -35,45 +41,142 @@ enum EventTerm<'a> {
     /// `{found, target, receivers}`
     Found(Binary<'a>, Vec<Binary<'a>>),
     Answered(u64),
+    Declined(u64),
     Failed(u64),
+    Stop,
+    Peers(Vec<String>),
+    /// `{taken, offer, count | nil}`
+    Taken(u64, Option<usize>),
 }
 
 #[derive(NifTaggedEnum)]
 enum ActionTerm<'a> {
     Look(Binary<'a>),
-    /// `{send, copy, message, receiver, oldest}`
-    Send(u64, u64, Binary<'a>, u64),
-    /// `{forget, message, undelivered}`
-    Forget(u64, usize),
+    /// `{send, copy, message, receiver, id}`
+    Send(u64, u64, Binary<'a>, IdTerm<'a>),
+    Cancel(u64),
+    /// `{forget, message, loss | nil}`
+    Forget(u64, Option<String>),
+    /// `{overdue, message, seconds}`
+    Overdue(u64, u64),
+    FindPeers,
+    /// `{offer, offer, peer, continued?, [{message, parcel}]}`
+    Offer(u64, String, bool, Vec<(u64, ParcelTerm<'a>)>),
+    Stopped,
 }
 
-/// `outbox_new() :: outbox`
+/// `{sender, copy, oldest}`
+type IdTerm<'a> = (Binary<'a>, u64, u64);
+
+/// `{age, expires_in | nil, served, [{id, member | nil}]}`, in milliseconds.
+type ParcelTerm<'a> = (
+    u64,
+    Option<u64>,
+    Vec<Binary<'a>>,
+    Vec<(IdTerm<'a>, Option<Binary<'a>>)>,
+);
+
+fn bytes(binary: Binary<'_>) -> Bytes {
+    binary.as_slice().to_vec()
+}
+
+fn array<const N: usize>(binary: Binary<'_>) -> NifResult<[u8; N]> {
+    binary
+        .as_slice()
+        .try_into()
+        .map_err(|_| rustler::Error::BadArg)
+}
+
+fn id_term<'a>(env: Env<'a>, id: &Id) -> IdTerm<'a> {
+    (binary(env, &id.sender), id.copy, id.oldest)
+}
+
+fn parcel_term<'a>(env: Env<'a>, parcel: &Parcel<Bytes>) -> ParcelTerm<'a> {
+    let millis = |time: Duration| time.as_micros() / 1000;
+    let pid = |pid: &Bytes| binary(env, pid);
+    let copies = parcel.copies.iter();
+    let copies = copies.map(|(id, member)| (id_term(env, id), member.as_ref().map(pid)));
+    (
+        millis(parcel.age),
+        parcel.expires_in.map(millis),
+        parcel.served.iter().map(pid).collect(),
+        copies.collect(),
+    )
+}
+
+fn parcel_of(term: ParcelTerm<'_>) -> NifResult<Parcel<Bytes>> {
+    let (age, expires_in, served, copies) = term;
+    let copies = copies.into_iter().map(|((sender, copy, oldest), member)| {
+        let sender = array(sender)?;
+        Ok((
+            Id {
+                sender,
+                copy,
+                oldest,
+            },
+            member.map(bytes),
+        ))
+    });
+    Ok(Parcel {
+        age: Duration::from_millis(age),
+        expires_in: expires_in.map(Duration::from_millis),
+        served: served.into_iter().map(bytes).collect(),
+        copies: copies.collect::<NifResult<_>>()?,
+    })
+}
+
+/// `outbox_new(id) :: outbox`
 #[rustler::nif]
-fn outbox_new() -> ResourceArc<StoredMessage> {
-    ResourceArc::new(StoredMessage(Mutex::default()))
+fn outbox_new(id: Binary<'_>) -> NifResult<ResourceArc<StoredMessage>> {
+    let outbox = Outbox::new(array(id)?);
+    Ok(ResourceArc::new(StoredMessage(Mutex::new(outbox))))
 }
 
-/// `outbox_keep(outbox, now, target, copies, bytes, time) :: {:ok, message} | {:error, text}`
+/// `outbox_keep(outbox, now, target, copies, size, time) :: {:ok, message} | {:error, text}`
 ///
-/// `time` is in milliseconds. `copies` is `nil` for a message to a name, which is delivered in
-/// order.
+/// `time` is in milliseconds, or `nil`. `copies` is `nil` for a message to a name, which is
+/// delivered in order.
 #[rustler::nif]
 fn outbox_keep(
     outbox: ResourceArc<StoredMessage>,
     now: u64,
     target: Binary<'_>,
     copies: Option<u32>,
-    bytes: usize,
-    time: u64,
+    size: usize,
+    time: Option<u64>,
 ) -> Result<u64, String> {
-    let (now, time) = (Instant::from_micros(now), Duration::from_millis(time));
-    let target = target.as_slice().to_vec();
-    let mut outbox = outbox.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let now = Instant::from_micros(now);
+    let time = time.map(Duration::from_millis);
+    let mut outbox = outbox.outbox();
     let enqueued = match copies {
-        Some(copies) => outbox.keep(now, target, copies, bytes, time),
-        None => outbox.keep_ordered(now, target, bytes, time),
+        Some(copies) => outbox.keep(now, bytes(target), copies, size, time),
+        None => outbox.keep_ordered(now, bytes(target), size, time),
     };
     enqueued.map_err(|full| full.to_string())
+}
+
+/// `outbox_accepts(outbox, continued?) :: boolean`
+#[rustler::nif]
+fn outbox_accepts(outbox: ResourceArc<StoredMessage>, is_continued: bool) -> bool {
+    outbox.outbox().accepts(is_continued)
+}
+
+/// `outbox_adopt(outbox, now, target, ordered?, size, parcel) :: message | nil`
+#[rustler::nif]
+fn outbox_adopt(
+    outbox: ResourceArc<StoredMessage>,
+    now: u64,
+    target: Binary<'_>,
+    ordered: bool,
+    size: usize,
+    parcel: ParcelTerm<'_>,
+) -> NifResult<Option<u64>> {
+    let now = Instant::from_micros(now);
+    let parcel = parcel_of(parcel)?;
+    let adopted = outbox
+        .outbox()
+        .adopt(now, bytes(target), ordered, size, parcel);
+    Ok(adopted.ok())
 }
 
 /// `outbox_step(outbox, now, event) :: {actions, deadline | nil}`. Times are microseconds.
@@ -84,7 +187,6 @@ fn outbox_step<'a>(
     now: u64,
     event: EventTerm<'a>,
 ) -> (Vec<ActionTerm<'a>>, Option<u64>) {
-    let bytes = |binary: Binary<'_>| binary.as_slice().to_vec();
     let event = match event {
         EventTerm::Woke => Event::Woke,
         EventTerm::Found(target, receivers) => Event::Found {
@@ -92,26 +194,51 @@ fn outbox_step<'a>(
             receivers: receivers.into_iter().map(bytes).collect(),
         },
         EventTerm::Answered(copy) => Event::Answered(copy),
+        EventTerm::Declined(copy) => Event::Declined(copy),
         EventTerm::Failed(copy) => Event::Failed(copy),
+        EventTerm::Stop => Event::Stop,
+        EventTerm::Peers(peers) => {
+            Event::Peers(peers.iter().flat_map(|it| NodeName::parse(it)).collect())
+        }
+        EventTerm::Taken(offer, count) => Event::Taken { offer, count },
     };
     let mut actions = Vec::new();
-    let mut outbox = outbox.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut outbox = outbox.outbox();
     outbox.step(Instant::from_micros(now), event, &mut actions);
-    let actions = actions.into_iter().map(|action| match action {
+    let actions = actions.into_iter().map(|action| action_term(env, action));
+    let deadline = outbox.deadline().map(Instant::as_micros);
+    (actions.collect(), deadline)
+}
+
+fn action_term(env: Env<'_>, action: Action<Bytes, Bytes>) -> ActionTerm<'_> {
+    match action {
         Action::Look(target) => ActionTerm::Look(binary(env, &target)),
         Action::Send {
             copy,
             message,
             receiver,
-            oldest,
-        } => ActionTerm::Send(copy, message, binary(env, &receiver), oldest),
-        Action::Forget {
-            message,
-            undelivered,
-        } => ActionTerm::Forget(message, undelivered),
-    });
-    let deadline = outbox.deadline().map(Instant::as_micros);
-    (actions.collect(), deadline)
+            id,
+        } => ActionTerm::Send(copy, message, binary(env, &receiver), id_term(env, &id)),
+        Action::Cancel(copy) => ActionTerm::Cancel(copy),
+        Action::Forget { message, loss } => {
+            ActionTerm::Forget(message, loss.map(|loss| loss.to_string()))
+        }
+        Action::Overdue { message, age } => {
+            ActionTerm::Overdue(message, age.as_micros() / 1_000_000)
+        }
+        Action::FindPeers => ActionTerm::FindPeers,
+        Action::Offer {
+            offer,
+            peer,
+            is_continued,
+            parcels,
+        } => {
+            let parcels = parcels.iter();
+            let parcels = parcels.map(|(message, parcel)| (*message, parcel_term(env, parcel)));
+            ActionTerm::Offer(offer, peer.to_string(), is_continued, parcels.collect())
+        }
+        Action::Stopped => ActionTerm::Stopped,
+    }
 }
 
 /// `inbox_new() :: inbox`

@@ -1,10 +1,19 @@
 //! Sender-side retention and retries.
 
+mod numbers;
+mod shutdown;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::sequencer::Sequencer;
+use crate::NodeName;
 use crate::time::{Duration, Instant};
+use numbers::Numbers;
+use shutdown::Shutdown;
+
+pub use numbers::Id;
+pub use shutdown::{Parcel, STOP_TIMEOUT};
 
 /// Maximum number of retained copies, and maximum span of their sequence numbers within a series.
 /// Also bounds a receiver's state per sender.
@@ -12,6 +21,13 @@ pub const MAX_KEPT: u64 = 65_536;
 
 /// Maximum total size of retained messages, in bytes.
 pub const MAX_KEPT_BYTES: usize = 64 * 1024 * 1024;
+
+/// How long a message without a retention time must have waited before a full outbox evicts it.
+/// Messages whose receiver never returns would otherwise fill the outbox for good.
+const EVICTION_AGE: Duration = Duration::from_secs(3600);
+
+/// When the oldest message is first reported as overdue, and the interval between such reports.
+const OVERDUE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(600));
 
 /// Initial and maximum backoff between receiver lookups. A restarting process regains its name
 /// quickly.
@@ -39,10 +55,26 @@ pub enum Event<T, R> {
         /// Its processes.
         receivers: Vec<R>,
     },
-    /// A receiver acknowledged this copy.
+    /// A receiver acknowledged this copy, or rejected it for good.
     Answered(u64),
-    /// The call with this copy failed: the receiver, its node or the connection is gone.
+    /// A receiver replied to this copy with an error. It is retried under a new [`Id`], because the
+    /// receiver's inbox may have recorded the failed attempt.
+    Declined(u64),
+    /// The outcome of the call with this copy is unknown: the receiver, its node or the connection
+    /// is gone, or the reply has no meaning.
     Failed(u64),
+    /// Begins a graceful stop, which ends with [`Action::Stopped`] within [`STOP_TIMEOUT`].
+    Stop,
+    /// The reply to [`Action::FindPeers`].
+    Peers(Vec<NodeName>),
+    /// The result of an [`Action::Offer`].
+    Taken {
+        /// The offer.
+        offer: u64,
+        /// How many of its first messages the peer has adopted. `None` if it has no outbox, is
+        /// stopping, or is gone.
+        count: Option<usize>,
+    },
 }
 
 /// An effect for the driver to perform, in order.
@@ -50,26 +82,61 @@ pub enum Event<T, R> {
 pub enum Action<T, R> {
     /// Look up the name's holder, or the group's members.
     Look(T),
-    /// Call the receiver with a copy of a message. Report the result as [`Event::Answered`] or
-    /// [`Event::Failed`].
+    /// Call the receiver with a copy of a message. Report the result as [`Event::Answered`],
+    /// [`Event::Declined`] or [`Event::Failed`].
     Send {
-        /// The copy's sequence number. The upper 32 bits are the series, which receivers must treat
-        /// as a separate sender.
+        /// Identifies the call in events. Abandon an earlier call with the same number.
         copy: u64,
         /// The message.
         message: u64,
         /// The process.
         receiver: R,
-        /// Sequence number of the oldest retained copy in the same series.
-        oldest: u64,
+        /// Identifies the copy to the receiver.
+        id: Id,
     },
-    /// Drop a message that is fully acknowledged or has expired.
+    /// Abandon the call with this copy.
+    Cancel(u64),
+    /// Drop a message.
     Forget {
         /// The message.
         message: u64,
-        /// Number of unacknowledged copies.
-        undelivered: usize,
+        /// Why it is lost, unless it was acknowledged or a peer has adopted it.
+        loss: Option<Loss>,
     },
+    /// Warn that the oldest message is still waiting.
+    Overdue {
+        /// The message.
+        message: u64,
+        /// How long it has waited.
+        age: Duration,
+    },
+    /// List the other members that are alive and connected.
+    FindPeers,
+    /// Ask a peer's outbox to [adopt](Outbox::adopt) these messages, in order. Report the result as
+    /// [`Event::Taken`].
+    Offer {
+        /// Identifies the offer.
+        offer: u64,
+        /// The peer.
+        peer: NodeName,
+        /// Whether this peer has adopted the previous batch; see [`Outbox::accepts`].
+        is_continued: bool,
+        /// The messages.
+        parcels: Vec<(u64, Parcel<R>)>,
+    },
+    /// The stop has ended. Any remaining messages are delivered for as long as the outbox runs.
+    Stopped,
+}
+
+/// Why a message was dropped undelivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    /// Its retention time has passed.
+    #[error("retention time expired")]
+    Expired,
+    /// It made room for a newer message.
+    #[error("evicted from the full outbox after more than an hour")]
+    Evicted,
 }
 
 /// The outbox is full, so the message was rejected.
@@ -100,36 +167,15 @@ pub struct Outbox<T, R> {
     retries: BTreeSet<(Instant, u64)>,
     /// When each message expires.
     expiries: BTreeSet<(Instant, u64)>,
-}
-
-/// The sequence numbers that identify copies to receivers.
-#[derive(Debug, Default)]
-struct Numbers {
-    /// The next sequence number to assign.
-    next: u64,
-    /// Sent and still retained copies, by sequence number.
-    copies: BTreeMap<u64, u64>,
-}
-
-impl Numbers {
-    /// Returns the oldest retained sequence number in the series of `number`.
-    fn oldest(&self, number: u64) -> u64 {
-        let series = number & !u64::from(u32::MAX);
-        let oldest = self.copies.range(series..number).next();
-        oldest.map_or(number, |(oldest, _)| *oldest)
-    }
-
-    fn assign_sequence(&mut self, copy: u64) -> u64 {
-        // Receivers treat a copy as handled if it is more than `MAX_KEPT` behind a later one. Start
-        // a new series while such an old copy is retained.
-        if self.next - self.oldest(self.next) >= MAX_KEPT {
-            self.next = (self.next | u64::from(u32::MAX)) + 1;
-        }
-        let number = self.next;
-        self.next += 1;
-        self.copies.insert(number, copy);
-        number
-    }
+    /// From when each message that does not expire can be evicted.
+    evictions: BTreeSet<(Instant, u64)>,
+    /// The effects of evictions, until the next step.
+    evicted: Vec<Action<T, R>>,
+    /// The earliest time for the next [`Action::Overdue`].
+    quiet_until: Instant,
+    shutdown: Option<Shutdown>,
+    /// The number of the latest offer.
+    offers: u64,
 }
 
 #[derive(Debug)]
@@ -137,10 +183,24 @@ struct Message<T, R> {
     target: T,
     ordered: bool,
     bytes: usize,
-    expires_at: Instant,
+    inserted_at: Instant,
+    /// How long it had waited in other outboxes.
+    earlier_age: Duration,
+    expires_at: Option<Instant>,
     unacked: BTreeSet<u64>,
     /// Processes with an in-flight or acknowledged copy.
     served: BTreeSet<R>,
+}
+
+impl<T, R> Message<T, R> {
+    fn age(&self, now: Instant) -> Duration {
+        self.earlier_age.plus(now.since(self.inserted_at))
+    }
+
+    fn evictable_at(&self) -> Instant {
+        let waited = self.earlier_age.as_micros();
+        self.inserted_at + Duration::from_micros(EVICTION_AGE.as_micros().saturating_sub(waited))
+    }
 }
 
 #[derive(Debug)]
@@ -148,6 +208,10 @@ struct Delivery<R> {
     message: u64,
     /// The sequence number. Unsent copies have none, so they do not hold back the window.
     number: Option<u64>,
+    /// The ID that a peer has given the copy.
+    adopted: Option<Id>,
+    /// The group member that a peer has sent the copy to. Only that one can recognize it.
+    reserved: Option<R>,
     state: DeliveryState<R>,
     failures: u32,
 }
@@ -179,23 +243,6 @@ struct TargetQueue<R> {
     empty_lookups: u32,
 }
 
-impl<T, R> Default for Outbox<T, R> {
-    fn default() -> Self {
-        Self {
-            next: 0,
-            numbers: Numbers::default(),
-            bytes: 0,
-            messages: BTreeMap::new(),
-            copies: BTreeMap::new(),
-            queues: BTreeMap::new(),
-            sequencers: BTreeMap::new(),
-            searches: BTreeSet::new(),
-            retries: BTreeSet::new(),
-            expiries: BTreeSet::new(),
-        }
-    }
-}
-
 impl<R> Default for TargetQueue<R> {
     fn default() -> Self {
         Self {
@@ -209,8 +256,29 @@ impl<R> Default for TargetQueue<R> {
 }
 
 impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
-    /// Enqueues `copies` copies (at least one) of a message of size `bytes`, to be retained for at
-    /// most `time`. Returns the message ID.
+    /// Creates an empty outbox. `id` must be random: receivers tell outboxes apart by it.
+    pub const fn new(id: [u8; 12]) -> Self {
+        Self {
+            next: 0,
+            numbers: Numbers::new(id),
+            bytes: 0,
+            messages: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            sequencers: BTreeMap::new(),
+            searches: BTreeSet::new(),
+            retries: BTreeSet::new(),
+            expiries: BTreeSet::new(),
+            evictions: BTreeSet::new(),
+            evicted: Vec::new(),
+            quiet_until: Instant::ZERO,
+            shutdown: None,
+            offers: 0,
+        }
+    }
+
+    /// Enqueues `copies` copies (at least one) of a message of size `bytes`, which expires after
+    /// `time`, if given. Returns the message ID. [`Event::Woke`] is then due, whatever the result.
     #[doc(alias = "enqueue")]
     pub fn keep(
         &mut self,
@@ -218,52 +286,81 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         target: T,
         copies: u32,
         bytes: usize,
-        time: Duration,
+        time: Option<Duration>,
+    ) -> Result<u64, Full> {
+        self.insert(now, target, copies, bytes, time, Duration::ZERO)
+    }
+
+    fn insert(
+        &mut self,
+        now: Instant,
+        target: T,
+        copies: u32,
+        bytes: usize,
+        time: Option<Duration>,
+        earlier_age: Duration,
     ) -> Result<u64, Full> {
         let copies = u64::from(copies.max(1));
+        self.make_room(now, copies, bytes)?;
         let (message, next) = (self.next, self.next + copies);
-        // An empty outbox accepts one oversized message.
-        let long = self.bytes > 0 && self.bytes.saturating_add(bytes) > MAX_KEPT_BYTES;
-        if long || self.copies.len() as u64 + copies > MAX_KEPT {
-            return Err(Full);
-        }
         self.next = next;
         self.bytes += bytes;
         for copy in message..next {
             let fresh = Delivery {
                 message,
                 number: None,
+                adopted: None,
+                reserved: None,
                 state: DeliveryState::Queued,
                 failures: 0,
             };
             self.copies.insert(copy, fresh);
         }
         self.enqueue(now, &target, message..next);
-        let expires_at = now + time;
-        self.expiries.insert((expires_at, message));
         let stored = Message {
             target,
             ordered: false,
             bytes,
-            expires_at,
+            inserted_at: now,
+            earlier_age,
+            expires_at: time.map(|time| now + time),
             unacked: (message..next).collect(),
             served: BTreeSet::new(),
         };
+        match stored.expires_at {
+            Some(at) => self.expiries.insert((at, message)),
+            None => self.evictions.insert((stored.evictable_at(), message)),
+        };
         self.messages.insert(message, stored);
         Ok(message)
+    }
+
+    fn make_room(&mut self, now: Instant, copies: u64, bytes: usize) -> Result<(), Full> {
+        for _ in 0..MAX_STEP {
+            // An empty outbox accepts one oversized message.
+            let long = self.bytes > 0 && self.bytes.saturating_add(bytes) > MAX_KEPT_BYTES;
+            if !long && self.copies.len() as u64 + copies <= MAX_KEPT {
+                return Ok(());
+            }
+            let message = pop_due(&mut self.evictions, now).ok_or(Full)?;
+            let mut evicted = core::mem::take(&mut self.evicted);
+            self.forget(now, message, Some(Loss::Evicted), &mut evicted);
+            self.evicted = evicted;
+        }
+        Err(Full)
     }
 
     /// Like [`Outbox::keep`], for a target with a single receiver: a name. The message does not
     /// overtake earlier ones that have to be sent again, unless one of them keeps failing.
     ///
     /// If a process that lost the name does not reply for five seconds, its copies are sent to the
-    /// new holder. The host should abandon the earlier call of such a copy.
+    /// new holder.
     pub fn keep_ordered(
         &mut self,
         now: Instant,
         target: T,
         bytes: usize,
-        time: Duration,
+        time: Option<Duration>,
     ) -> Result<u64, Full> {
         let number = self.keep(now, target, 1, bytes, time)?;
         if let Some(message) = self.messages.get_mut(&number) {
@@ -285,27 +382,58 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
     /// Returns when [`Event::Woke`] is due.
     pub fn deadline(&self) -> Option<Instant> {
         let search = self.searches.first().map(|(at, _)| *at);
-        let times = [self.retries.first(), self.expiries.first()];
-        let times = times.into_iter().flatten().map(|(at, _)| *at);
-        times.chain(search).min()
+        let retry = self.retries.first().map(|(at, _)| *at);
+        let sends = search.into_iter().chain(retry);
+        let others = [
+            self.expiries.first().map(|(at, _)| *at),
+            self.overdue_at(),
+            self.shutdown.as_ref().map(Shutdown::deadline),
+        ];
+        let sends = sends.filter(|_| !self.is_handing_off());
+        sends.chain(others.into_iter().flatten()).min()
     }
 
     /// Handles an event, and appends its effects to `actions`.
     pub fn step(&mut self, now: Instant, event: Event<T, R>, actions: &mut Vec<Action<T, R>>) {
+        actions.append(&mut self.evicted);
         match event {
-            Event::Woke => {
-                for _ in 0..MAX_STEP {
-                    let Some(message) = pop_due(&mut self.expiries, now) else {
-                        break;
-                    };
-                    self.forget(now, message, actions);
-                }
-                self.search(now, actions);
-            }
+            Event::Woke => self.on_timer(now, actions),
             Event::Found { target, receivers } => self.on_lookup(now, &target, receivers, actions),
             Event::Answered(copy) => self.on_ack(now, copy, actions),
-            Event::Failed(copy) => self.failed(now, copy),
+            Event::Declined(copy) => self.declined(now, copy),
+            Event::Failed(copy) => _ = self.failed(now, copy),
+            Event::Stop => _ = self.shutdown.get_or_insert_with(|| Shutdown::new(now)),
+            Event::Peers(peers) => self.on_peers(now, peers, actions),
+            Event::Taken { offer, count } => self.on_taken(now, offer, count, actions),
         }
+        if self.is_empty() {
+            self.end_shutdown(actions);
+        }
+    }
+
+    fn on_timer(&mut self, now: Instant, actions: &mut Vec<Action<T, R>>) {
+        for _ in 0..MAX_STEP {
+            let Some(message) = pop_due(&mut self.expiries, now) else {
+                break;
+            };
+            self.forget(now, message, Some(Loss::Expired), actions);
+        }
+        if self.overdue_at().is_some_and(|at| at <= now)
+            && let Some((&message, oldest)) = self.messages.first_key_value()
+        {
+            self.quiet_until = now + OVERDUE.1;
+            let age = oldest.age(now);
+            actions.push(Action::Overdue { message, age });
+        }
+        self.on_shutdown_timer(now, actions);
+        if !self.is_handing_off() {
+            self.search(now, actions);
+        }
+    }
+
+    fn overdue_at(&self) -> Option<Instant> {
+        let (_, oldest) = self.messages.first_key_value()?;
+        Some((oldest.inserted_at + OVERDUE.0).max(self.quiet_until))
     }
 
     /// Queues copies for their target, and schedules an immediate lookup.
@@ -334,14 +462,16 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             let Some(copy) = pop_due(&mut self.retries, now) else {
                 break;
             };
-            let Some(paused) = self.copies.get_mut(&copy) else {
+            let Some(message) = self.copies.get(&copy).map(|copy| copy.message) else {
                 continue;
             };
-            paused.state = DeliveryState::Queued;
-            if let Some(message) = self.messages.get(&paused.message) {
-                let target = message.target.clone();
-                self.enqueue(now, &target, [copy]);
-                self.unblock(now, &target, copy);
+            let Some(target) = self.messages.get(&message).map(|it| it.target.clone()) else {
+                continue;
+            };
+            let earlier = self.sequencers.get(&target);
+            let earlier = earlier.map(|sequencer| sequencer.declined_before(copy, MAX_STEP));
+            for copy in earlier.into_iter().flatten().chain([copy]) {
+                self.requeue(now, &target, copy);
             }
         }
         let mut budget = MAX_STEP;
@@ -353,6 +483,18 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
                 budget = budget.saturating_sub(queue.new.len() + queue.deferred.len());
                 actions.push(Action::Look(target));
             }
+        }
+    }
+
+    /// Ends the backoff of a copy.
+    fn requeue(&mut self, now: Instant, target: &T, copy: u64) {
+        if let Some(paused) = self.copies.get_mut(&copy)
+            && let DeliveryState::Backoff(until) = paused.state
+        {
+            paused.state = DeliveryState::Queued;
+            self.retries.remove(&(until, copy));
+            self.enqueue(now, target, [copy]);
+            self.unblock(now, target, copy);
         }
     }
 
@@ -385,7 +527,11 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             if free.0 != Some(found.message) {
                 free = (Some(found.message), queue.receivers.iter());
             }
-            if let Some(receiver) = free.1.find(|candidate| !message.served.contains(candidate)) {
+            let reserved = found.reserved.as_ref();
+            let receiver = reserved
+                .and_then(|reserved| queue.receivers.iter().find(|member| *member == reserved))
+                .or_else(|| free.1.find(|candidate| !message.served.contains(candidate)));
+            if let Some(receiver) = receiver {
                 if message.ordered {
                     let sequencer = self.sequencers.entry(target.clone());
                     let sequencer = sequencer.or_insert_with(|| Sequencer::new(receiver.clone()));
@@ -398,17 +544,18 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
                     }
                     sequencer.sent(copy, receiver);
                 }
+                if let Some(reserved) = found.reserved.take() {
+                    message.served.remove(&reserved);
+                }
                 message.served.insert(receiver.clone());
                 found.state = DeliveryState::Sent(receiver.clone());
                 queue.empty_lookups = 0;
-                let number = *found
-                    .number
-                    .get_or_insert_with(|| self.numbers.assign_sequence(copy));
+                let (number, id) = self.numbers.identify(copy, found);
                 actions.push(Action::Send {
                     copy: number,
                     message: found.message,
                     receiver: receiver.clone(),
-                    oldest: self.numbers.oldest(number),
+                    id,
                 });
             } else {
                 queue.deferred.insert(copy);
@@ -473,61 +620,84 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             return;
         };
         message.unacked.remove(&copy);
-        let (target, end, done) = (
-            message.target.clone(),
-            message.expires_at,
-            message.unacked.is_empty(),
-        );
+        let target = message.target.clone();
+        let is_done = message.unacked.is_empty();
         self.drop_copy(now, &target, copy);
-        if done {
-            self.expiries.remove(&(end, key));
-            self.forget(now, key, actions);
+        if is_done {
+            self.forget(now, key, None, actions);
+        }
+        if let Some(shutdown) = &mut self.shutdown {
+            shutdown.progress_at = now;
         }
     }
 
-    fn failed(&mut self, now: Instant, number: u64) {
-        let Some(&copy) = self.numbers.copies.get(&number) else {
-            return;
-        };
-        let Some(failed) = self.copies.get_mut(&copy) else {
-            return;
+    /// Schedules the retry of a copy that is in flight, and returns its key.
+    fn failed(&mut self, now: Instant, number: u64) -> Option<u64> {
+        let copy = *self.numbers.copies.get(&number)?;
+        let failed = self.copies.get_mut(&copy)?;
+        let message = self.messages.get_mut(&failed.message)?;
+        let DeliveryState::Sent(receiver) = &failed.state else {
+            return None;
         };
         // The receiver may still be alive behind a broken connection.
-        if let (DeliveryState::Sent(receiver), Some(message)) =
-            (&failed.state, self.messages.get_mut(&failed.message))
+        message.served.remove(receiver);
+        let retry_at = now + RETRY_BACKOFF.0.doubled(failed.failures, RETRY_BACKOFF.1);
+        let sequencer = self.sequencers.get_mut(&message.target);
+        let sequencer = sequencer.filter(|_| message.ordered);
+        if sequencer
+            .as_ref()
+            .is_none_or(|sequencer| !sequencer.has_predecessor(copy))
         {
-            message.served.remove(receiver);
-            let retry_at = now + RETRY_BACKOFF.0.doubled(failed.failures, RETRY_BACKOFF.1);
-            let sequencer = self.sequencers.get_mut(&message.target);
-            let sequencer = sequencer.filter(|_| message.ordered);
-            if sequencer
-                .as_ref()
-                .is_none_or(|sequencer| !sequencer.has_predecessor(copy))
-            {
-                failed.failures = failed.failures.saturating_add(1);
-            }
-            failed.state = DeliveryState::Backoff(retry_at);
-            self.retries.insert((retry_at, copy));
-            if let Some(sequencer) = sequencer {
-                sequencer.failed(copy, failed.failures);
-                let target = message.target.clone();
-                self.search_at(now, &target);
-            }
+            failed.failures = failed.failures.saturating_add(1);
+        }
+        failed.state = DeliveryState::Backoff(retry_at);
+        self.retries.insert((retry_at, copy));
+        if let Some(sequencer) = sequencer {
+            sequencer.failed(copy, failed.failures);
+            let target = message.target.clone();
+            self.search_at(now, &target);
+        }
+        Some(copy)
+    }
+
+    fn declined(&mut self, now: Instant, number: u64) {
+        let Some(key) = self.failed(now, number) else {
+            return;
+        };
+        let Some(copy) = self.copies.get_mut(&key) else {
+            return;
+        };
+        self.numbers.copies.remove(&number);
+        copy.number = None;
+        copy.adopted = None;
+        if let Some(message) = self.messages.get(&copy.message)
+            && let Some(sequencer) = self.sequencers.get_mut(&message.target)
+        {
+            sequencer.declined(key);
         }
     }
 
-    fn forget(&mut self, now: Instant, message: u64, actions: &mut Vec<Action<T, R>>) {
+    fn forget(
+        &mut self,
+        now: Instant,
+        message: u64,
+        loss: Option<Loss>,
+        actions: &mut Vec<Action<T, R>>,
+    ) {
         let Some(forgotten) = self.messages.remove(&message) else {
             return;
         };
         self.bytes -= forgotten.bytes;
+        match forgotten.expires_at {
+            Some(at) => self.expiries.remove(&(at, message)),
+            None => self.evictions.remove(&(forgotten.evictable_at(), message)),
+        };
         for copy in &forgotten.unacked {
+            let number = self.copies.get(copy).and_then(|copy| copy.number);
+            actions.extend(number.map(Action::Cancel));
             self.drop_copy(now, &forgotten.target, *copy);
         }
-        actions.push(Action::Forget {
-            message,
-            undelivered: forgotten.unacked.len(),
-        });
+        actions.push(Action::Forget { message, loss });
     }
 
     fn drop_copy(&mut self, now: Instant, target: &T, copy: u64) {

@@ -1,6 +1,7 @@
 //! Keeps the messages to one name in order while the name moves to another process.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use crate::time::{Duration, Instant};
 
@@ -20,6 +21,8 @@ pub(super) struct Sequencer<R> {
     in_flight: BTreeSet<u64>,
     /// Copies that wait for a retry.
     retrying: BTreeSet<u64>,
+    /// Copies that hold back no others, and whose last attempt got an error reply.
+    declined: BTreeSet<u64>,
     /// When the name was first seen with another process.
     moved_at: Option<Instant>,
 }
@@ -30,12 +33,13 @@ impl<R: Clone + Eq> Sequencer<R> {
             receiver,
             in_flight: BTreeSet::new(),
             retrying: BTreeSet::new(),
+            declined: BTreeSet::new(),
             moved_at: None,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.in_flight.is_empty() && self.retrying.is_empty()
+        self.in_flight.is_empty() && self.retrying.is_empty() && self.declined.is_empty()
     }
 
     /// Whether `copy` must not be sent to `receiver` yet.
@@ -79,9 +83,23 @@ impl<R: Clone + Eq> Sequencer<R> {
         }
     }
 
+    /// Notes that the latest failure of `copy` was an error reply.
+    pub(super) fn declined(&mut self, copy: u64) {
+        if !self.retrying.contains(&copy) {
+            self.declined.insert(copy);
+        }
+    }
+
+    /// Returns up to `limit` copies to retry ahead of `copy`. They do not crash their receiver, and
+    /// if it declines every message for a while, they must not end up behind the later ones.
+    pub(super) fn declined_before(&self, copy: u64, limit: usize) -> Vec<u64> {
+        self.declined.range(..copy).take(limit).copied().collect()
+    }
+
     /// Records that `copy` was acknowledged, expired or requeued.
     pub(super) fn remove(&mut self, copy: u64) {
         self.in_flight.remove(&copy);
         self.retrying.remove(&copy);
+        self.declined.remove(&copy);
     }
 }

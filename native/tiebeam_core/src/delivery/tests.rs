@@ -1,12 +1,15 @@
+mod shutdown;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::vec::Vec;
 
-use super::{Action, Event, Full, Inbox, MAX_KEPT, MAX_KEPT_BYTES, Outbox};
+use super::{Action, Event, Full, Inbox, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox};
 use crate::{Duration, Instant, Random};
 
 type Actions = Vec<Action<&'static str, u32>>;
 
-const LONG: Duration = Duration::from_secs(3600);
+const ID: [u8; 12] = [7; 12];
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// Steps the outbox, with these members of each group, and returns the copies that are sent, in
 /// order: `(copy, receiver)`.
@@ -27,7 +30,7 @@ fn step(
                     events.push(Event::Found { target, receivers });
                 }
                 Action::Send { copy, receiver, .. } => sent.push((copy, receiver)),
-                Action::Forget { .. } => {}
+                _ => {}
             }
         }
     }
@@ -36,8 +39,8 @@ fn step(
 
 #[test]
 fn message_reaches_replacement_receiver_once() {
-    let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
-    outbox.keep(now, "group", 2, 1, LONG).unwrap();
+    let (mut outbox, now) = (Outbox::new(ID), Instant::ZERO);
+    outbox.keep(now, "group", 2, 1, None).unwrap();
     let sent = step(&mut outbox, now, Event::Woke, &[7, 8]);
     assert_eq!(sent, [(0, 7), (1, 8)]);
     assert_eq!(step(&mut outbox, now, Event::Answered(0), &[]), []);
@@ -55,17 +58,17 @@ fn message_reaches_replacement_receiver_once() {
 /// message is sent.
 #[test]
 fn queued_messages_stay_ordered() {
-    let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
+    let (mut outbox, mut now) = (Outbox::new(ID), Instant::ZERO);
     const WAITING: u64 = 1200;
     for _ in 0..WAITING {
-        outbox.keep(now, "name", 1, 1, LONG).unwrap();
+        outbox.keep(now, "name", 1, 1, None).unwrap();
     }
     for _ in 0..8 {
         assert_eq!(step(&mut outbox, now, Event::Woke, &[]), []);
         now = outbox.deadline().unwrap();
     }
     now = Instant::from_micros(now.as_micros() - 1);
-    outbox.keep(now, "name", 1, 1, LONG).unwrap();
+    outbox.keep(now, "name", 1, 1, None).unwrap();
     let mut sent = Vec::new();
     while outbox.deadline().unwrap() <= now {
         sent.extend(step(&mut outbox, now, Event::Woke, &[7]));
@@ -77,9 +80,9 @@ fn queued_messages_stay_ordered() {
 /// Each message to the group has a copy for a member that never returns.
 #[test]
 fn undeliverable_message_blocks_no_others() {
-    let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
+    let (mut outbox, mut now) = (Outbox::new(ID), Instant::ZERO);
     for message in 0..2000 {
-        outbox.keep(now, "group", 2, 1, LONG).unwrap();
+        outbox.keep(now, "group", 2, 1, None).unwrap();
         let sent = step(&mut outbox, now, Event::Woke, &[7]);
         assert_eq!(sent, [(message, 7)]);
         now = now + Duration::from_millis(1);
@@ -88,36 +91,70 @@ fn undeliverable_message_blocks_no_others() {
 
 #[test]
 fn message_expires_after_retention() {
-    let mut outbox = Outbox::<&str, u32>::default();
-    let message = outbox.keep(Instant::ZERO, "nobody", 3, 1, LONG).unwrap();
+    let mut outbox = Outbox::<&str, u32>::new(ID);
+    let message = outbox
+        .keep(Instant::ZERO, "nobody", 3, 1, Some(HOUR))
+        .unwrap();
     let mut actions = Actions::new();
-    outbox.step(Instant::ZERO + LONG, Event::Woke, &mut actions);
-    let undelivered = 3;
-    assert_eq!(
-        actions,
-        [Action::Forget {
-            message,
-            undelivered
-        }]
-    );
+    outbox.step(Instant::ZERO + HOUR, Event::Woke, &mut actions);
+    let loss = Some(Loss::Expired);
+    assert_eq!(actions, [Action::Forget { message, loss }]);
     assert!(outbox.is_empty() && outbox.deadline().is_none());
 }
 
 #[test]
+fn message_without_retention_waits_and_is_reported() {
+    let mut outbox = Outbox::<&str, u32>::new(ID);
+    let message = outbox.keep_ordered(Instant::ZERO, "name", 1, None).unwrap();
+    let age = HOUR.times(24 * 365);
+    let mut actions = Actions::new();
+    outbox.step(Instant::ZERO + age, Event::Woke, &mut actions);
+    outbox.step(Instant::ZERO + age, Event::Woke, &mut actions);
+    assert_eq!(
+        actions,
+        [Action::Overdue { message, age }, Action::Look("name")]
+    );
+}
+
+#[test]
+fn full_outbox_evicts_only_old_messages_without_retention() {
+    let mut outbox = Outbox::<&str, u32>::new(ID);
+    let half = MAX_KEPT_BYTES / 2;
+    outbox
+        .keep(Instant::ZERO, "kept", 1, half, Some(HOUR.times(2)))
+        .unwrap();
+    let message = outbox.keep(Instant::ZERO, "gone", 1, half, None).unwrap();
+    assert_eq!(
+        outbox.keep(Instant::from_millis(3_599_000), "new", 1, 1, None),
+        Err(Full)
+    );
+    let now = Instant::ZERO + HOUR;
+    outbox.keep(now, "new", 1, half, None).unwrap();
+    assert_eq!(outbox.keep(now, "new", 1, 1, None), Err(Full));
+    let mut actions = Actions::new();
+    outbox.step(now, Event::Woke, &mut actions);
+    let loss = Some(Loss::Evicted);
+    assert_eq!(
+        (&actions[0], outbox.len()),
+        (&Action::Forget { message, loss }, 2)
+    );
+}
+
+#[test]
 fn full_outbox_rejects_until_delivery() {
-    let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
+    let (mut outbox, now) = (Outbox::new(ID), Instant::ZERO);
     for _ in 0..MAX_KEPT {
-        outbox.keep(now, "name", 1, 1, LONG).unwrap();
+        outbox.keep(now, "name", 1, 1, None).unwrap();
     }
-    assert_eq!(outbox.keep(now, "name", 1, 1, LONG), Err(Full));
+    assert_eq!(outbox.keep(now, "name", 1, 1, None), Err(Full));
     step(&mut outbox, now, Event::Woke, &[1]);
     step(&mut outbox, now, Event::Answered(1), &[]);
-    assert_eq!(outbox.keep(now, "name", 2, 1, LONG), Err(Full));
-    outbox.keep(now, "name", 1, 1, LONG).unwrap();
+    assert_eq!(outbox.keep(now, "name", 2, 1, None), Err(Full));
+    outbox.keep(now, "name", 1, 1, None).unwrap();
 
-    let mut outbox = Outbox::<&str, u32>::default();
-    outbox.keep(now, "name", 1, MAX_KEPT_BYTES, LONG).unwrap();
-    assert_eq!(outbox.keep(now, "name", 1, 1, LONG), Err(Full));
+    let mut outbox = Outbox::<&str, u32>::new(ID);
+    outbox.keep(now, "name", 1, MAX_KEPT_BYTES, None).unwrap();
+    assert_eq!(outbox.keep(now, "name", 1, 1, None), Err(Full));
 }
 
 /// Sends a responsive receiver more messages than fit in its deduplication window. Returns the
@@ -125,7 +162,7 @@ fn full_outbox_rejects_until_delivery() {
 fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
     let mut abandoned = Vec::new();
     for _ in 0..=MAX_KEPT {
-        outbox.keep(now, "name", 1, 1, LONG).unwrap();
+        outbox.keep(now, "name", 1, 1, None).unwrap();
         let mut events = Vec::from([Event::Woke]);
         while let Some(event) = events.pop() {
             let mut actions = Actions::new();
@@ -136,13 +173,11 @@ fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
                     Some(Event::Found { target, receivers })
                 }
                 Action::Send { copy, .. } => Some(Event::Answered(copy)),
-                Action::Forget {
-                    message,
-                    undelivered,
-                } => {
-                    abandoned.extend((undelivered > 0).then_some(message));
+                Action::Forget { message, loss } => {
+                    abandoned.extend(loss.map(|_| message));
                     None
                 }
+                _ => None,
             }));
         }
     }
@@ -151,8 +186,8 @@ fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
 
 #[test]
 fn message_without_receiver_waits_without_blocking() {
-    let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
-    outbox.keep(now, "nobody yet", 1, 1, LONG).unwrap();
+    let (mut outbox, now) = (Outbox::new(ID), Instant::ZERO);
+    outbox.keep(now, "nobody yet", 1, 1, None).unwrap();
     assert_eq!(send_many(&mut outbox, now), []);
     assert_eq!(outbox.len(), 1);
     let later = now + Duration::from_secs(5);
@@ -165,9 +200,9 @@ fn message_without_receiver_waits_without_blocking() {
 #[test]
 fn slow_receiver_causes_no_blocking_or_duplicates() {
     for (exited, handled) in [(true, true), (true, false), (false, true), (false, false)] {
-        let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
+        let (mut outbox, now) = (Outbox::new(ID), Instant::ZERO);
         let mut inbox = Inbox::default();
-        outbox.keep(now, "slow", 1, 1, LONG).unwrap();
+        outbox.keep(now, "slow", 1, 1, None).unwrap();
         assert_eq!(step(&mut outbox, now, Event::Woke, &[8]), [(0, 8)]);
         if handled {
             assert!(inbox.is_new(0, 0, 0));
@@ -177,15 +212,15 @@ fn slow_receiver_causes_no_blocking_or_duplicates() {
             step(&mut outbox, now, Event::Failed(0), &[]);
         }
         assert_eq!(send_many(&mut outbox, now), []);
-        outbox.keep(now, "name", 1, 1, LONG).unwrap();
+        outbox.keep(now, "name", 1, 1, None).unwrap();
         let mut actions = Actions::new();
         outbox.step(now, Event::Woke, &mut actions);
         let (target, receivers) = ("name", Vec::from([7]));
         outbox.step(now, Event::Found { target, receivers }, &mut actions);
-        let Some(&Action::Send { copy, oldest, .. }) = actions.last() else {
+        let Some(&Action::Send { copy, id, .. }) = actions.last() else {
             panic!("the next message waits: {actions:?}");
         };
-        assert!(inbox.is_new(copy >> 32, copy, oldest));
+        assert!(inbox.is_new(copy >> 32, id.copy, id.oldest));
         step(&mut outbox, now, Event::Answered(copy), &[]);
 
         if !exited {
@@ -218,7 +253,7 @@ fn inbox_history_is_bounded_by_retention() {
 fn messages_are_handled_once_under_faults() {
     for seed in 0..200 {
         let mut random = Random::from_seed(seed);
-        let mut outbox = Outbox::default();
+        let mut outbox = Outbox::new(ID);
         let mut inbox = Inbox::default();
         let (mut now, mut sent, mut retained) = (Instant::ZERO, 0, 0_u64);
         let mut handled = BTreeMap::<u64, u32>::new();
@@ -227,7 +262,7 @@ fn messages_are_handled_once_under_faults() {
         while sent < 40 || !outbox.is_empty() {
             if sent < 40 && random.below(2) == 0 {
                 let copies = 1 + random.below(3) as u32;
-                outbox.keep(now, "group", copies, 1, LONG).unwrap();
+                outbox.keep(now, "group", copies, 1, None).unwrap();
                 (sent, retained) = (sent + 1, retained + u64::from(copies));
             }
             if random.below(4) == 0 {
@@ -271,11 +306,11 @@ fn run_until(outbox: &mut Outbox<&'static str, u32>, until: u64, holder: u32) ->
 
 /// Returns an outbox that has sent two ordered messages to process 7, and queued a third.
 fn two_in_flight() -> Outbox<&'static str, u32> {
-    let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
-    outbox.keep_ordered(now, "name", 1, LONG).unwrap();
-    outbox.keep_ordered(now, "name", 1, LONG).unwrap();
+    let (mut outbox, now) = (Outbox::new(ID), Instant::ZERO);
+    outbox.keep_ordered(now, "name", 1, None).unwrap();
+    outbox.keep_ordered(now, "name", 1, None).unwrap();
     assert_eq!(run_until(&mut outbox, 0, 7), [(0, 7), (1, 7)]);
-    outbox.keep_ordered(now, "name", 1, LONG).unwrap();
+    outbox.keep_ordered(now, "name", 1, None).unwrap();
     outbox
 }
 
@@ -328,4 +363,58 @@ fn poison_message_stops_blocking_queue() {
         sent = run_until(&mut outbox, now + 100, holder);
     }
     assert_eq!(handled, [1, 2]);
+}
+
+/// Runs ten messages past a receiver that passes each through its inbox, and then declines it if
+/// `declines(now, message)`. Returns the others.
+fn handled_despite(declines: impl Fn(Instant, u64) -> bool) -> Vec<u64> {
+    let mut outbox = Outbox::new(ID);
+    let mut inbox = Inbox::default();
+    let mut handled = Vec::new();
+    for _ in 0..10 {
+        outbox.keep_ordered(Instant::ZERO, "name", 1, None).unwrap();
+    }
+    while let Some(now) = outbox.deadline().filter(|at| *at < Instant::ZERO + HOUR) {
+        let mut actions = Actions::new();
+        outbox.step(now, Event::Woke, &mut actions);
+        if actions.contains(&Action::Look("name")) {
+            let (target, receivers) = ("name", Vec::from([7]));
+            outbox.step(now, Event::Found { target, receivers }, &mut actions);
+        }
+        for action in actions {
+            let Action::Send {
+                copy, message, id, ..
+            } = action
+            else {
+                continue;
+            };
+            assert!(inbox.is_new(id.sender, id.copy, id.oldest));
+            inbox.handled(&id.sender, id.copy);
+            let event = if declines(now, message) {
+                Event::Declined(copy)
+            } else {
+                handled.push(message);
+                Event::Answered(copy)
+            };
+            outbox.step(now, event, &mut Actions::new());
+        }
+    }
+    assert_eq!(outbox.len() + handled.len(), 10);
+    handled
+}
+
+#[test]
+fn order_survives_errors_of_any_duration() {
+    for seconds in 1..200 {
+        let handled = handled_despite(|now, _| now < Instant::from_millis(seconds * 1000));
+        assert_eq!(handled, Vec::from_iter(0..10), "{seconds} s");
+    }
+}
+
+#[test]
+fn declined_messages_block_no_others() {
+    assert_eq!(
+        handled_despite(|_, message| message < 3),
+        Vec::from_iter(3..10)
+    );
 }

@@ -41,6 +41,7 @@ pub(crate) async fn leave_and_stop(node: &Node, cluster: Option<&ClusterHandle>)
     node.flush_worker_pools(deadline).await;
     let remaining = deadline.saturating_duration_since(Instant::now());
     if let Some(cluster) = cluster {
+        cluster.close_outboxes_on_leave();
         cluster.leave().await;
     }
     node.finish_forwarded_calls().await;

@@ -4,4 +4,5 @@ mod inbox;
 mod outbox;
 
 pub use inbox::{Delivery, Handled, Inbox, Receipt};
+pub(in crate::cluster) use outbox::OutboxStatus;
 pub use outbox::{Outbox, OutboxError};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tiebeam_node::{
     Call, ClusterConfig, ClusterHandle, Config, Cookie, Delivery, EpmdMode, FromTerm, Handled,
-    Node, OutboxError, Process, Signal, Term,
+    Node, OutboxError, Process, Receipt, Signal, Term,
 };
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
@@ -125,5 +125,23 @@ async fn messages_survive_cluster_restart() {
         handle(&mut consumer, &restarted).await.as_deref(),
         Some("milk")
     );
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn failed_message_is_retried_until_rejected() {
+    let (node, cluster) = member().await;
+    let outbox = cluster.start_outbox().unwrap();
+    let mut consumer = receiver(&node, &cluster, "till").await;
+    outbox.send("till", "tea").await.unwrap();
+    for reply in [Receipt::failed, Receipt::rejected] {
+        let call = call(&mut consumer).await;
+        let delivery = Delivery::<String>::from_term(call.request()).unwrap();
+        let (message, receipt) = cluster.inbox().open(delivery);
+        assert_eq!(message.as_deref(), Some("tea"));
+        call.reply(&reply(receipt, "closed")).unwrap();
+    }
+    let delivered = tokio::time::timeout(DEADLINE, outbox.delivered());
+    delivered.await.unwrap();
     node.stop().await;
 }

@@ -50,9 +50,11 @@ const SENDER_BYTES: usize = 16;
 /// }
 /// ```
 ///
-/// If the process exits before replying, the message is redelivered, with a backoff from one second
-/// to one minute. Handled messages are tracked per node, so deduplication survives process
-/// restarts. It covers up to a million messages from 4,096 senders.
+/// If the process exits before replying, or replies with [`Receipt::failed`], the message is
+/// redelivered, with a backoff from one second to one minute. [`Receipt::rejected`] drops it.
+///
+/// Handled messages are tracked per node, so deduplication survives process restarts. It covers up
+/// to a million messages from 4,096 senders.
 #[derive(Clone, Default)]
 pub struct Inbox(Arc<Mutex<delivery::Inbox<[u8; SENDER_BYTES]>>>);
 
@@ -130,12 +132,27 @@ impl Receipt {
         self.inbox.rules().handled(&self.id.sender, self.id.copy);
         Handled::Ok
     }
+
+    /// Returns the reply for a message that cannot be handled now. The sender retries it.
+    pub fn failed(self, reason: impl fmt::Display) -> Handled {
+        Handled::Error(reason.to_string())
+    }
+
+    /// Returns the reply for a message that can never be handled. The sender logs and drops it.
+    pub fn rejected(self, reason: impl fmt::Display) -> Handled {
+        Handled::Reject(reason.to_string())
+    }
 }
 
-/// The acknowledgement of a handled message: the atom `ok`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+/// A receiver's reply to a message, made by its [`Receipt`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum Handled {
-    /// The message was handled.
+    /// The message was handled: `:ok`.
     Ok,
+    /// The message must be retried: `{:error, reason}`.
+    Error(String),
+    /// The message must be dropped: `{:reject, reason}`.
+    Reject(String),
 }

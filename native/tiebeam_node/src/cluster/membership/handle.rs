@@ -365,10 +365,10 @@ impl ClusterHandle {
     }
 
     /// Leaves the cluster gracefully. The node drains its rings, pools and singletons like
-    /// [`TaskMember::drain`](crate::TaskMember::drain), notifies all members, releases its locks
-    /// and names, and transfers leadership. Its connections stay open. Returns once these steps are
-    /// complete or in flight. Does nothing if the node has already left or the cluster server has
-    /// exited.
+    /// [`TaskMember::drain`](crate::TaskMember::drain), empties its [outboxes](crate::Outbox),
+    /// notifies all members, releases its locks and names, and transfers leadership. Its
+    /// connections stay open. Returns once these steps are complete or in flight. Does nothing if
+    /// the node has already left or the cluster server has exited.
     ///
     /// Call this before [`Node::stop`](crate::Node::stop), so that other members see the node as
     /// *left* instead of *dead*. To rejoin, call [`Node::cluster`](crate::Node::cluster) and
@@ -390,6 +390,7 @@ impl ClusterHandle {
     async fn leave_gracefully(&self) {
         self.leaving.send_replace(true);
         self.leaving.closed().await;
+        self.flush_outboxes().await;
         // If the driver has exited, this node is no longer a member anyway.
         let leave = self.command(Command::Leave).await;
         if leave == Err(CommandError::Left) && self.leadership.is_participant {

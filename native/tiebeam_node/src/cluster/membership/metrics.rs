@@ -128,6 +128,12 @@ impl Exposition {
             self.witness(&status);
         }
         self.machines(&read_machines(cluster));
+        let outbox = cluster.outbox_status();
+        let help = "Number of messages that wait in this node's outbox";
+        self.gauge("outbox_messages", help, outbox.messages as f64);
+        let help = "Outbox messages that were rejected or lost";
+        self.describe("outbox_dropped", "counter", help);
+        self.row("outbox_dropped_total", outbox.dropped);
         let metrics = cluster.metrics();
         for (name, help, value) in [
             ("stalls", "Stalls detected on this node", health.stalls),

@@ -1,5 +1,5 @@
 //! Inventory of singletons, supervisors, rings, pools, locks and failing children, by node, and of
-//! this node's state machines.
+//! this node's state machines and outboxes.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use tiebeam_wire::{Atom, Term};
 use super::machines::{self, MachineRow};
 use super::names::{self, NameRow};
 use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, Rows, is_internal, text};
+use crate::cluster::delivery::OutboxStatus;
 use crate::cluster::leadership::replica::holder;
 use crate::cluster::leadership::{LeaseReader, Token};
 use crate::cluster::membership::ClusterHandle;
@@ -28,6 +29,7 @@ pub struct Inventory {
     unowned: Rows<Unowned>,
     placement: Rows<Placed>,
     state_machines: Rows<MachineRow>,
+    outbox: OutboxStatus,
 }
 
 #[derive(Debug, Serialize)]
@@ -173,6 +175,7 @@ impl Inventory {
             unowned: cluster.unowned().iter().map(Unowned::new).collect(),
             placement: shares.0.into_iter().map(Placed::new).collect(),
             state_machines: machines::read(cluster).into_iter().map(quoted).collect(),
+            outbox: cluster.outbox_status(),
         }
     }
 }

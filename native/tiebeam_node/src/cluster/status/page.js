@@ -183,6 +183,13 @@ function showMachines(machines = { count: 0, list: [] }) {
   )), "None");
 }
 
+// A node of `e005deb` lacks these counts too.
+function showOutbox({ messages, dropped } = { messages: 0, dropped: 0 }) {
+  at("outbox-tile").hidden = messages + dropped === 0;
+  put("outbox", number(messages), dropped ? "warning" : "");
+  put("outbox-note", dropped ? `in the outbox, ${number(dropped)} dropped` : "in the outbox");
+}
+
 function bar(fraction) {
   const filled = element("div");
   filled.style.width = `${Math.round(100 * fraction)}%`;
@@ -255,6 +262,7 @@ function showStatus(status) {
   showUnowned(cluster.unowned);
   showFailing(cluster.failing);
   showMachines(cluster.state_machines);
+  showOutbox(cluster.outbox);
   showHolders("singletons", cluster.singletons, "No active singletons", stateCell);
   showHolders("locks", cluster.locks, "No locks held");
 }
