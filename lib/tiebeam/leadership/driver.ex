@@ -392,8 +392,9 @@ defmodule Tiebeam.Leadership.Driver do
        when kind in [:ring, :pool] and is_integer(slot),
        do: Table.Managers.notify(state.members, kind, task)
 
-  # Any ring or pool may be placed away from this singleton.
-  defp notify_manager(state, :singleton, _name), do: Table.Managers.notify_all(state.members)
+  defp notify_manager(state, :singleton, name),
+    do: Table.Managers.notify_concerned(state.members, name)
+
   defp notify_manager(_state, _kind, _name), do: :ok
 
   defp put_leader(state, leader, term) do

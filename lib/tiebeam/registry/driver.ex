@@ -55,7 +55,7 @@ defmodule Tiebeam.Registry.Driver do
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
   # names per scope, and `dirty_scopes` lists the scopes whose count row is stale.
-  # `placement_changed?` is whether ring, pool and singleton managers must be notified of a
+  # `changed_tasks` names the rings, pools and singletons whose managers must be notified of a
   # change. `replaying` holds the entries that stayed in the tables, but that a new core has not
   # confirmed yet. `purges` await further batches from the core, oldest first.
   @enforce_keys [:cluster, :reporter, :members, :groups, :notifier, :holders, :claims]
@@ -64,7 +64,7 @@ defmodule Tiebeam.Registry.Driver do
                 resolvers: %{},
                 counts: %{},
                 dirty_scopes: [],
-                placement_changed?: false,
+                changed_tasks: [],
                 replaying: %{},
                 purges: []
               ]
@@ -169,7 +169,7 @@ defmodule Tiebeam.Registry.Driver do
   # Subscribers already know the entry, but a crash may have interrupted its indexing.
   defp confirm(state, key, event) do
     Views.apply_event(state.notifier.views, event)
-    %{state | replaying: Map.delete(state.replaying, key), placement_changed?: true}
+    mark_placement(%{state | replaying: Map.delete(state.replaying, key)}, elem(key, 1))
   end
 
   @doc """
@@ -755,15 +755,17 @@ defmodule Tiebeam.Registry.Driver do
 
   # Records that the managers must be notified once the rows are written.
   defp mark_placement(state, name) when is_placement_name(name),
-    do: %{state | placement_changed?: true}
+    do: %{state | changed_tasks: [elem(name, 2) | state.changed_tasks]}
 
   defp mark_placement(state, _name), do: state
 
-  defp notify_managers(%{placement_changed?: false} = state), do: state
+  defp notify_managers(%{changed_tasks: []} = state), do: state
 
   defp notify_managers(state) do
-    Table.Managers.notify_all(state.members)
-    %{state | placement_changed?: false}
+    for name <- Enum.uniq(state.changed_tasks),
+        do: Table.Managers.notify_concerned(state.members, name)
+
+    %{state | changed_tasks: []}
   end
 
   defp count(state, @children, {supervisor, _id}, by) do

@@ -25,9 +25,10 @@ defmodule Tiebeam.Table.Managers do
 
   @doc "Stores a manager, unless another live process is stored."
   @spec put_new(atom, kind, Tiebeam.Registry.name(), manager) :: :ok | {:error, pid}
-  def put_new(cluster, kind, name, {pid, _policy} = manager) do
+  def put_new(cluster, kind, name, {pid, policy} = manager) do
     members = read(cluster, fn -> members_of(cluster) end)
     key = key(kind, name)
+    if policy.away_from != nil, do: :ets.insert(members, {avoidance(policy.away_from, key)})
 
     case not :ets.insert_new(members, {key, manager}) and :ets.lookup(members, key) do
       false ->
@@ -52,7 +53,13 @@ defmodule Tiebeam.Table.Managers do
 
   @spec delete(atom, kind, Tiebeam.Registry.name(), pid) :: :ok
   def delete(cluster, kind, name, pid) do
-    :ets.match_delete(members_of(cluster), {key(kind, name), {pid, :_}})
+    {members, key} = {members_of(cluster), key(kind, name)}
+
+    for {_key, {^pid, policy}} = row <- :ets.lookup(members, key) do
+      :ets.delete(members, avoidance(policy.away_from, key))
+      :ets.delete_object(members, row)
+    end
+
     :ok
   end
 
@@ -92,12 +99,22 @@ defmodule Tiebeam.Table.Managers do
 
   @doc "Notifies a manager, if there is one, that its claims changed."
   @spec notify(:ets.table(), kind, Tiebeam.Registry.name()) :: :ok
-  def notify(members, kind, name) do
-    for {_key, {pid, _policy}} <- :ets.lookup(members, key(kind, name)), do: send(pid, :changed)
+  def notify(members, kind, name), do: send_changed(members, key(kind, name))
+
+  @doc "Notifies the managers of this name, and those that are placed away from it."
+  @spec notify_concerned(:ets.table(), Tiebeam.Registry.name()) :: :ok
+  def notify_concerned(members, name) do
+    own = for kind <- [:ring, :pool, :singleton, :replica], do: key(kind, name)
+    avoiding = :ets.select(members, [{{avoidance(name, :"$1")}, [], [:"$1"]}])
+    Enum.each(own ++ avoiding, &send_changed(members, &1))
+  end
+
+  defp send_changed(members, key) do
+    for {_key, {pid, _policy}} <- :ets.lookup(members, key), do: send(pid, :changed)
     :ok
   end
 
-  @doc "Notifies all managers that the participants or the leader changed."
+  @doc "Notifies all managers that the suspects or the leader changed."
   @spec notify_all(:ets.table()) :: :ok
   def notify_all(members) do
     for pid <- :ets.select(members, [{{{:manager, :_, :_}, {:"$1", :_}}, [], [:"$1"]}]),
@@ -107,4 +124,5 @@ defmodule Tiebeam.Table.Managers do
   end
 
   defp key(kind, name), do: {:manager, kind, Key.from_name(name)}
+  defp avoidance(away_from, key), do: {:away_from, Key.from_name(away_from), key}
 end
