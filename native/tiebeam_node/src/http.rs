@@ -4,6 +4,7 @@
 
 mod page;
 mod server;
+mod socket;
 mod status;
 
 use axum::Router;

@@ -19,12 +19,16 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::socket::Socket;
 use super::{Endpoints, page};
 use crate::util::log::debug;
 
 /// Maximum number of concurrent connections. A browser and a few monitors need only a handful.
-/// Beyond it, a new connection evicts the oldest, which has been served or is idle.
+/// Beyond it, a new connection evicts the oldest that has no unread request.
 const MAX_CONNECTIONS: usize = 64;
+
+/// How long a new connection waits if all others have an unread request.
+const READ_DELAY: Duration = Duration::from_millis(1);
 
 /// Retry delay after `accept` fails, typically for lack of file descriptors.
 const NO_SOCKET: Duration = Duration::from_millis(100);
@@ -108,25 +112,44 @@ impl Server {
                 }
             };
             while connections.try_join_next().is_some() {}
-            oldest.retain(|connection: &AbortHandle| !connection.is_finished());
-            if connections.len() >= MAX_CONNECTIONS {
-                if let Some(connection) = oldest.pop_front() {
-                    connection.abort();
-                }
-                // An aborted task keeps its socket until the runtime next schedules it.
-                connections.join_next().await;
+            if oldest.len() >= MAX_CONNECTIONS {
+                evict(&mut oldest).await;
             }
+            let socket = Socket::new(stream);
             let service = TowerToHyperService::new(router_for(peer.ip()));
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 // Probes such as `nc -N` close their side before they read the response.
                 .half_close(true)
-                .serve_connection(TokioIo::new(stream), service);
-            oldest.push_back(connections.spawn(async move {
+                .serve_connection(TokioIo::new(socket.clone()), service);
+            let served = socket.clone();
+            let task = connections.spawn(async move {
                 // An error means that the client disconnected or never sent a request.
                 let _result = connection.await;
-            }));
+                served.close();
+            });
+            oldest.push_back((socket, task));
         }
+    }
+}
+
+/// Makes room for one connection. It waits for the runtime only if no request has been read yet.
+async fn evict(oldest: &mut VecDeque<(Socket, AbortHandle)>) {
+    oldest.retain(|(socket, _)| !socket.is_closed());
+    if oldest.len() < MAX_CONNECTIONS {
+        return;
+    }
+    let find_idle = || {
+        oldest
+            .iter()
+            .position(|(socket, _)| !socket.has_unread_bytes())
+    };
+    if find_idle().is_none() {
+        tokio::time::sleep(READ_DELAY).await;
+    }
+    if let Some((socket, task)) = oldest.remove(find_idle().unwrap_or(0)) {
+        socket.close();
+        task.abort();
     }
 }
 

@@ -1,8 +1,10 @@
 //! The endpoints in an application's router, and the connection limit. CLI tests cover the rest.
 
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -11,6 +13,7 @@ use tiebeam_node::http::{Endpoints, Server};
 use tiebeam_node::testing::{TestCluster, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::unconstrained;
 
 async fn serve(router: Router) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -112,29 +115,49 @@ async fn health_fails_after_a_system_process_exits() {
     }
 }
 
-/// The runtime has one thread, so no evicted connection closes while the server keeps accepting.
+/// The runtime has one thread, which the test blocks. The limit thus holds without any help from
+/// the connections' tasks, and a probe does not wait for them.
 #[tokio::test]
 async fn burst_of_connections_stays_within_the_limit() {
     const LIMIT: usize = 64;
     let cluster = TestCluster::start(1).await;
     let server = Server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-    let mut clients = Vec::new();
-    for _ in 0..LIMIT + 36 {
-        clients.push(TcpStream::connect(server.address()).await.unwrap());
+    let mut probe = TcpStream::connect(server.address()).await.unwrap();
+    probe
+        .write_all(b"GET /health HTTP/1.0\r\n\r\n")
+        .await
+        .unwrap();
+    let mut idle = Vec::new();
+    for _ in 0..LIMIT + 35 {
+        let client = TcpStream::connect(server.address()).await.unwrap();
+        idle.push(client.into_std().unwrap());
     }
 
-    let metrics = tokio::runtime::Handle::current().metrics();
-    let mut serving = pin!(server.serve(Endpoints::for_node(cluster.node(0))));
-    let (other_tasks, mut peak) = (metrics.num_alive_tasks(), 0);
-    let measuring = poll_fn(|cx| {
-        let poll = serving.as_mut().poll(cx);
-        peak = peak.max(metrics.num_alive_tasks());
-        poll
-    });
-    let (last_evicted, mut response) = (&mut clients[35], Vec::new());
-    tokio::select! {
-        never = measuring => match never {},
-        _closed = last_evicted.read_to_end(&mut response) => {}
+    let mut serving = pin!(unconstrained(
+        server.serve(Endpoints::for_node(cluster.node(0)))
+    ));
+    assert!(
+        poll_fn(|cx| Poll::Ready(serving.as_mut().poll(cx)))
+            .await
+            .is_pending()
+    );
+    let (evicted, kept) = idle.split_at(36);
+    for client in evicted {
+        client.set_nonblocking(false).unwrap();
+        client
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
+        assert_eq!(client.peek(&mut [0]).unwrap(), 0);
     }
-    assert_eq!(peak - other_tasks, LIMIT);
+    for client in kept {
+        assert_eq!(
+            client.peek(&mut [0]).unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
+    }
+
+    // It is the oldest, but its request had not been read.
+    let mut response = String::new();
+    probe.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.0 200"), "{response}");
 }
