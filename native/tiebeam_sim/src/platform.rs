@@ -25,11 +25,13 @@
 //! | `starts`, `restarts` | the sweep of [`World::first_start`] |
 //! | `stops` | the sweep of [`World::stopping`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
+//! | `machines` | the state machine and the scenarios of [`World::machines`] |
 //! | `check` | the [rules](Rule) |
 
 mod accidents;
 mod applications;
 mod check;
+mod machines;
 mod network;
 mod node;
 mod operations;
@@ -46,7 +48,8 @@ mod workload;
 mod world;
 
 pub use check::{Rule, Violation};
-pub use plan::CYCLE;
+pub use machines::MachineReplica;
+pub use plan::{CYCLE, MACHINE_CYCLE};
 pub use starts::STARTS;
 pub use stops::{critical_stops, stop_count};
 pub use world::World;
@@ -79,6 +82,11 @@ pub fn run_accident_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
 /// Like [`run_seeds`], with a StatefulSet or a Deployment.
 pub fn run_kubernetes_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
     run_worlds(World::kubernetes, " --kubernetes", first, count)
+}
+
+/// Like [`run_seeds`], with a replicated state machine.
+pub fn run_machine_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::machines, " --machine", first, count)
 }
 
 /// Runs every `step`-th first start, beginning with the seed `first`. Returns the violations, and a

@@ -12,8 +12,6 @@
 pub enum Mutation {
     /// A writer in a full store gives up, although leftovers take the room that it needs.
     KeepsLeftovers,
-    /// A writer replaces whichever snapshot is stored.
-    CommitsBlindly,
     /// A writer deletes its chunks although it may have committed them.
     DiscardsInDoubt,
     /// A replica continues although a snapshot covers batches that it has missed.

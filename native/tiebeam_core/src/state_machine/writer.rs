@@ -310,10 +310,7 @@ impl<E> Writer<E> {
         self.queue.push_back(Request::Put {
             key: cx.keys.snapshot.clone(),
             value: snapshot.encode(),
-            expect: match cx.mutations.contains(Mutation::CommitsBlindly) {
-                true => Expect::Anything,
-                false => Expect::Revision(expected),
-            },
+            expect: Expect::Revision(expected),
         });
     }
 

@@ -6,12 +6,19 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tiebeam_sim::platform::{
-    World, run_accident_seeds, run_kubernetes_seeds, run_mixed_seeds, run_seeds,
+    World, run_accident_seeds, run_kubernetes_seeds, run_machine_seeds, run_mixed_seeds, run_seeds,
     run_witnessed_seeds, sweep_starts, sweep_stops,
 };
 
 /// The options that do not apply to a sweep.
-const UNSWEPT: [&str; 5] = ["witness", "mixed", "accident", "kubernetes", "seeds"];
+const UNSWEPT: [&str; 6] = [
+    "witness",
+    "mixed",
+    "accident",
+    "kubernetes",
+    "machine",
+    "seeds",
+];
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
 #[derive(Parser)]
@@ -34,6 +41,9 @@ struct Arguments {
     /// Let operators scale, deploy and roll back a StatefulSet or a Deployment.
     #[arg(long, conflicts_with_all = ["witness", "mixed", "accident"])]
     kubernetes: bool,
+    /// Run a replicated state machine on all nodes.
+    #[arg(long, conflicts_with_all = ["witness", "mixed", "accident", "kubernetes"])]
+    machine: bool,
     /// Start a new cluster, of which some nodes are late.
     #[arg(long, group = "swept", conflicts_with_all = UNSWEPT)]
     start: bool,
@@ -67,6 +77,8 @@ fn main() -> ExitCode {
                 run_accident_seeds
             } else if arguments.kubernetes {
                 run_kubernetes_seeds
+            } else if arguments.machine {
+                run_machine_seeds
             } else {
                 run_seeds
             };
@@ -83,6 +95,8 @@ fn main() -> ExitCode {
                 World::accident
             } else if arguments.kubernetes {
                 World::kubernetes
+            } else if arguments.machine {
+                World::machines
             } else if arguments.start {
                 World::first_start
             } else if arguments.stop {

@@ -42,6 +42,9 @@ pub enum Rule {
     EmptyStore,
     /// A node that cannot join the working Raft group gets no traffic, and names the remedy.
     Stranded,
+    /// A state machine applies each acknowledged command once, its replicas agree, and its queries
+    /// are as recent as they ask to be.
+    Replication,
 }
 
 /// A broken rule.
@@ -239,6 +242,7 @@ impl World {
             Scenario::Pods if !self.plan.has_volumes => 2,
             Scenario::Accident(Accident::CrashLoop) => 2,
             Scenario::Accident(accident) if accident.has_two_groups() => 2,
+            Scenario::Machine(scenario) if scenario.has_two_groups() => 2,
             _ => 1,
         };
         self.require(

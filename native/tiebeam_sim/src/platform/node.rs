@@ -8,12 +8,13 @@ use tiebeam_core::leadership::group::{
     self, Answer, Command, Disk, Phase, Policy, Readiness, Report, Request, Row, Stopped, Stored,
     Timing, Upkeep, Voters,
 };
-use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::leadership::machine::{Expect, WatchId};
 use tiebeam_core::leadership::{Index, MemberId};
 use tiebeam_core::{
     CallId, Cluster, Config, Contact, Duration, Event, Instant, NodeName, Question, Task,
 };
 
+use super::machines::Host;
 use super::network::Link;
 use super::world::{Due, Id, Outcome, World};
 
@@ -41,10 +42,12 @@ pub(super) struct Machine {
 }
 
 #[derive(Debug)]
-enum Call {
+pub(super) enum Call {
     Acquire,
     Put(Vec<u8>),
     Change,
+    /// A request of the replica with this watch, and its id.
+    Replica(WatchId, u64, tiebeam_core::state_machine::Request),
 }
 
 #[derive(Debug)]
@@ -83,6 +86,8 @@ pub(super) struct Node {
     /// The token with which it was granted the singleton.
     pub(super) singleton: Option<Index>,
     pub(super) leads_until: Instant,
+    /// Its replica of the state machine.
+    pub(super) host: Option<Host>,
     calls: BTreeMap<CallId, Call>,
     last_call: u64,
     wakes_at: Option<Instant>,
@@ -199,6 +204,7 @@ impl World {
             keys: BTreeSet::new(),
             singleton: None,
             leads_until: Instant::ZERO,
+            host: None,
             calls: BTreeMap::new(),
             last_call: 0,
             wakes_at: None,
@@ -332,7 +338,7 @@ impl World {
             self.request(id, Call::Put(key), put)?;
         }
         self.schedule(self.now + WORK_INTERVAL, id, Due::Work);
-        Ok(())
+        self.call_replica(id)
     }
 
     pub(super) fn leave(&mut self, id: Id) -> Outcome {
@@ -347,15 +353,22 @@ impl World {
         self.request(id, Call::Change, command)
     }
 
-    fn request(&mut self, id: Id, pending: Call, command: Command) -> Outcome {
+    pub(super) fn request(&mut self, id: Id, pending: Call, command: Command) -> Outcome {
+        self.request_within(id, pending, command, REQUEST_TIMEOUT)
+    }
+
+    pub(super) fn request_within(
+        &mut self,
+        id: Id,
+        pending: Call,
+        command: Command,
+        timeout: Duration,
+    ) -> Outcome {
         let node = &mut self.nodes[id];
         node.last_call += 1;
         let call = CallId(node.last_call);
         node.calls.insert(call, pending);
-        let command = tiebeam_core::Command::Leadership(Request {
-            command,
-            timeout: REQUEST_TIMEOUT,
-        });
+        let command = tiebeam_core::Command::Leadership(Request { command, timeout });
         self.step(id, Event::Asked { call, command })
     }
 
@@ -387,6 +400,9 @@ impl World {
         for report in ready.reports {
             self.report(id, report)?;
         }
+        for watch in ready.ended_watches {
+            self.watch_ended(id, watch);
+        }
         for disk in ready.writes {
             let latency = self.write_latency(id);
             let node = &mut self.nodes[id];
@@ -412,6 +428,10 @@ impl World {
                 (Some(Call::Put(key)), tiebeam_core::Answer::Leadership(Answer::Done(_))) => {
                     self.acknowledged(id, key)
                 }
+                (
+                    Some(Call::Replica(watch, number, request)),
+                    tiebeam_core::Answer::Leadership(answer),
+                ) => self.store_answered(id, watch, number, &request, answer),
                 _ => {}
             }
         }
@@ -430,13 +450,22 @@ impl World {
     }
 
     fn report(&mut self, id: Id, report: Report) -> Outcome {
-        if !matches!(report, Report::Row(_) | Report::Lease { .. }) {
+        if !matches!(
+            report,
+            Report::Row(_) | Report::Lease { .. } | Report::Watched { .. }
+        ) {
             self.trace(id, format_args!("{report:?}"));
         }
         match report {
             Report::Lease { term, until } => return self.leased(id, term, until),
             Report::Row(Row::Put { key, .. }) => drop(self.nodes[id].keys.insert(key)),
             Report::Row(Row::Deleted { key }) => drop(self.nodes[id].keys.remove(&key)),
+            Report::Watched {
+                watch,
+                key,
+                stored,
+                revision,
+            } => return self.key_changed(id, watch, key, stored, revision),
             Report::Lost(_) => self.nodes[id].singleton = None,
             Report::Members { voters, .. } => self.nodes[id].voters = voters,
             _ => {}

@@ -7,6 +7,7 @@ use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::{Duration, NodeName, Random};
 
 use super::accidents::{ACCIDENTS, Accident};
+use super::machines::{MACHINE_SCENARIOS, MachineScenario};
 use super::restarts::Restart;
 use super::starts::Start;
 use super::stops::Stop;
@@ -15,6 +16,9 @@ use super::workload::Controller;
 
 /// Seeds that differ by a multiple of this run the same scenario.
 pub const CYCLE: u64 = SCENARIOS.len() as u64;
+
+/// Like [`CYCLE`], with a state machine.
+pub const MACHINE_CYCLE: u64 = MACHINE_SCENARIOS.len() as u64;
 
 const SCENARIOS: [Scenario; 16] = [
     Scenario::Deploys,
@@ -52,6 +56,7 @@ pub(super) enum Scenario {
     Pods,
     TwoApplications,
     Accident(Accident),
+    Machine(MachineScenario),
     Workload(Controller),
     Start(Start),
     Restart(Restart),
@@ -160,6 +165,17 @@ impl Plan {
         }
     }
 
+    pub(super) fn machines(seed: u64, random: &mut Random) -> Self {
+        let plan = Self::accident(0, random);
+        Self {
+            scenario: Scenario::Machine(MACHINE_SCENARIOS[(seed % MACHINE_CYCLE) as usize]),
+            // The small store must hold the commands that arrive while a snapshot is written.
+            round_trip: plan.round_trip.min(Duration::from_millis(40)),
+            dns_lag: Duration::ZERO,
+            ..plan
+        }
+    }
+
     pub(super) fn kubernetes(seed: u64, random: &mut Random) -> Self {
         let controller = [Controller::StatefulSet, Controller::Deployment][(seed % 2) as usize];
         let plan = Self::new(0, random);
@@ -207,6 +223,7 @@ impl Plan {
         match self.scenario {
             Scenario::TwoGroups | Scenario::Neighbour => true,
             Scenario::Accident(accident) => accident.has_two_groups(),
+            Scenario::Machine(scenario) => scenario.has_two_groups(),
             _ => false,
         }
     }

@@ -36,6 +36,7 @@ impl World {
             Scenario::Pods => self.pods_without_volumes(),
             Scenario::TwoApplications => self.two_applications(),
             Scenario::Accident(accident) => self.run_accident(accident),
+            Scenario::Machine(scenario) => self.run_machine(scenario),
             Scenario::Workload(controller) => self.run_workload(controller),
             Scenario::Start(start) => self.run_start(start),
             Scenario::Restart(restart) => self.run_restart(restart),

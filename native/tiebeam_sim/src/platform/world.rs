@@ -8,6 +8,7 @@ use tiebeam_core::leadership::group::{Disk, Phase, Stored, WitnessCall, WitnessR
 use tiebeam_core::{Cluster, Contact, Duration, Event, Instant, Random};
 
 use super::check::{History, Violation};
+use super::machines::{Input, Ledger, MachineReplica};
 use super::network::Network;
 use super::node::Node;
 use super::plan::Plan;
@@ -47,6 +48,7 @@ pub(super) enum Due {
     Phase(Phase),
     Discover,
     Work,
+    Replica(Input),
     /// The application has stopped, and the node leaves the cluster.
     Leave,
     Kill,
@@ -63,8 +65,10 @@ pub struct World {
     pub(super) network: Network,
     pub(super) database: Database,
     pub(super) history: History,
+    pub(super) ledger: Ledger,
     pub(super) counters: Counters,
     pub(super) mutant: fn(&mut Cluster),
+    pub(super) replica_mutant: Box<dyn Fn(&mut MachineReplica)>,
     queue: BTreeMap<(Instant, u64), (Id, Due)>,
     scheduled: u64,
     is_traced: bool,
@@ -89,6 +93,11 @@ impl World {
     /// Creates the world with an accident that a seed selects.
     pub fn accident(seed: u64) -> Self {
         Self::with_plan(seed, Plan::accident)
+    }
+
+    /// Creates the world with a replicated state machine that a seed selects.
+    pub fn machines(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::machines)
     }
 
     /// Creates the world with a StatefulSet or a Deployment that a seed selects.
@@ -122,8 +131,10 @@ impl World {
             network: Network::default(),
             database: Database::default(),
             history: History::default(),
+            ledger: Ledger::default(),
             counters: Counters::default(),
             mutant: |_| {},
+            replica_mutant: Box::new(|_| {}),
             queue: BTreeMap::new(),
             scheduled: 0,
             is_traced: false,
@@ -142,6 +153,13 @@ impl World {
     #[must_use]
     pub fn mutated(mut self, mutant: fn(&mut Cluster)) -> Self {
         self.mutant = mutant;
+        self
+    }
+
+    /// Applies `mutant` to every replica of the state machine when it starts.
+    #[must_use]
+    pub fn with_replicas(mut self, mutant: impl Fn(&mut MachineReplica) + 'static) -> Self {
+        self.replica_mutant = Box::new(mutant);
         self
     }
 
@@ -174,6 +192,11 @@ impl World {
         (0..self.nodes.len())
             .filter(|&id| self.nodes[id].is_running())
             .collect()
+    }
+
+    pub(super) fn any_node(&mut self) -> Id {
+        let running = self.running();
+        running[self.pick(0..=running.len() - 1)]
     }
 
     pub(super) fn pass(&mut self, span: Duration) -> Outcome {
@@ -234,6 +257,7 @@ impl World {
             (Due::Phase(phase), _) => self.set_phase(id, phase)?,
             (Due::Discover, _) => self.discover(id)?,
             (Due::Work, _) => self.work(id)?,
+            (Due::Replica(input), _) => self.deliver_to_replica(id, input)?,
             (Due::Leave, _) => self.leave(id)?,
         }
         Ok(())

@@ -9,6 +9,7 @@ mod leadership_exhaustive;
 mod leadership_mutants;
 mod leadership_partitions;
 mod leadership_transcripts;
+mod machines;
 mod mutant_scenarios;
 mod mutants;
 mod ownership;

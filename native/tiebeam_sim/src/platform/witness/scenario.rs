@@ -449,11 +449,6 @@ impl World {
         id
     }
 
-    fn any_node(&mut self) -> Id {
-        let running = self.running();
-        running[self.pick(0..=running.len() - 1)]
-    }
-
     /// Separates a node from its peers, but not from the database.
     pub(super) fn cut_off(&mut self, id: Id) {
         self.trace(id, format_args!("! is cut off"));
