@@ -63,10 +63,8 @@ defmodule Tiebeam.StateMachine.Store do
   def event(store, {:tiebeam, _cluster, {:kv, :put, key, value, revision}}),
     do: {{:changed, key, Leadership.encode(value), revision}, store}
 
-  def event(%{prefix: prefix} = store, {:tiebeam, _cluster, {:kv, :delete, key, revision}}) do
-    reset? = match?(<<_prefix::binary-size(byte_size(prefix)), "reset">>, key)
-    {if(reset?, do: {:changed, key, nil, revision}), store}
-  end
+  def event(store, {:tiebeam, _cluster, {:kv, :delete, key, revision}}),
+    do: {if(key == store.prefix <> "reset", do: {:changed, key, nil, revision}), store}
 
   # The server has crashed, or this node has joined another Raft group or dropped out.
   def event(store, {:tiebeam, _cluster, {:kv, :unwatched, _prefix}}),

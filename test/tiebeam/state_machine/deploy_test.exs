@@ -75,8 +75,11 @@ defmodule Tiebeam.StateMachine.DeployTest do
     @tag timeout: 300_000
     test "a replica of #{commit} shares a state of #{size} bytes" do
       ebin = Path.expand("_build/upgrade/#{unquote(commit)}/_build/dev/lib/tiebeam/ebin")
-      assert File.dir?(ebin)
-      replicas = start([[], [args: ["-pa", ebin]], []], unquote(size))
+
+      [_new, {old, _replica} | _] =
+        replicas = start([[], [args: ["-pa", ebin]], []], unquote(size))
+
+      assert Path.dirname(Test.call(old, :code, :which, [StateMachine])) == ebin
       bill(replicas, 20)
       assert [_digest] = Enum.uniq(for replica <- replicas, do: call(replica, :info, []).digest)
     end
