@@ -10,9 +10,9 @@
 //! | integers to 128 bits | integer | |
 //! | `f32`, `f64` (finite) | float | integer, if the float represents it exactly |
 //! | `char` | binary of one character | code point, charlist, atom |
-//! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `undefined`, `null`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also chardata, so a list of strings is joined, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
+//! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `undefined`, `null`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also a charlist, which may be nested but holds no binary, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
 //! | `serde_bytes`, `&[u8]`, [`Binary`] | binary | iodata |
-//! | `Option` | `nil`, or the value; see [`undefined`] and [`gleam`] | `undefined`; `null`, unless the value reads it by name |
+//! | `Option` | `nil`, or the value; see [`undefined`] and [`gleam`] | `undefined` and `null`, unless the value reads them by name |
 //! | `()` | `nil` | `undefined`, `null`, `ok` |
 //! | unit struct | its name as an atom | |
 //! | newtype struct | the inner value | |
@@ -25,12 +25,40 @@
 //! | tuple variant | `{name, A, B}` | |
 //! | struct variant | `{name, #{field => Value}}` | proplist inside, [record](records) |
 //! | `IpAddr` | `{'V4', {A, B, C, D}}`; see [`inet`] | `{A, B, C, D}`, its text, its bytes |
-//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone, but not for `serde_json`'s null | `{ok, A, B}`, for a tuple |
+//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone, but not for `serde_json`'s null or an untagged unit variant | `{ok, A, B}`, for a tuple |
 //! | [`Term`], [`Atom`], [`Pid`], [`Port`], [`Reference`] | themselves | |
 //!
 //! Serde's renaming applies, so `#[serde(rename_all = "snake_case")]` yields idiomatic atoms.
 //! Structs with a flattened field and internally tagged enums write names as strings, unless they
 //! use [`names`].
+//!
+//! **Conversions.** A value that one kind of type writes is refused by every other kind, except as
+//! follows. Elements and fields convert by the same table. `Vec` stands for sets too, enum for
+//! `Result`, and `Date` for Elixir's other times and decimals. A [`Term`] reads everything.
+//!
+//! | a value of | is also read by | if it is |
+//! |---|---|---|
+//! | integer | float | exactly representable |
+//! | integer | `char` | a code point |
+//! | `char`, `String`, `Binary` | `char`, `String`, `Binary` | valid for that type |
+//! | `char`, `String`, `Binary` | `Vec`, array | read as bytes |
+//! | `String`, `Binary`, `Atom` | enum | the name of a unit variant |
+//! | `Atom`, enum | `String` | a name, and not the whole result of a call |
+//! | `Atom` | `char` | such a name of one character |
+//! | `Atom` | `bool` | `true` or `false` |
+//! | `Atom`, enum | `()` | `ok`, or absent |
+//! | `bool`, `()`, enum | `Atom` | written as an atom |
+//! | `Vec` | `char`, `String` | a charlist |
+//! | `Vec` | `Binary` | iodata |
+//! | `Vec`, tuple, array | tuple, array | of that length |
+//! | `Vec` | map, struct | a proplist |
+//! | tuple | enum, struct | tagged with the variant's or the struct's name |
+//! | enum | tuple | a variant with content |
+//! | map | struct, `Date` | keyed by the names of the fields |
+//! | struct, `Date` | map | read with names as keys |
+//! | `Date` | `String` | read as its text |
+//!
+//! Values in Tiebeam's store have [more lenient rules](stored).
 //!
 //! **Elixir structs.** A struct whose serde name begins with `Elixir.` is an Elixir struct: it is
 //! written with its `__struct__` key, and rejects other structs when read. A skipped field is
@@ -65,19 +93,24 @@
 //!
 //! **Mismatches.** An error starts with the path, and shows at most 200 bytes of the term. A struct
 //! refuses a foreign struct, or a non-empty map or proplist, that has none of its fields. A
-//! `String` refuses a list of control characters. Only a `Term`, an `Atom` or a variant of that
-//! name reads `nil`, `undefined` or `null` as an atom. Inside an `Option` it gets only `null`,
-//! because the other two are how `None` is written. A read that fails still consumes its term, so a
-//! field may ignore an invalid value with `T::deserialize(input).ok()`.
+//! `String` refuses a list of control characters. A map refuses two keys that it would read as one,
+//! such as `{:a, 1}` and `{"a", 1}`, unless only the key type's own parser equates them. A read
+//! that fails still consumes its term, so a field may ignore an invalid value with
+//! `T::deserialize(input).ok()`.
+//!
+//! **Absent values.** Only a `Term`, an `Atom` or a variant of that name reads `nil`, `undefined`
+//! or `null` as an atom. Inside an `Option`, all three read `null`, and a variant also `undefined`,
+//! except in [records] and with [`undefined`]. Writing `Some` of a variant that would be read as
+//! `None` is an error.
 //!
 //! **Behind `flatten`, `tag` and `untagged`**, data that JSON could express is read as `serde_json`
 //! reads it, in one pass: maps with string or atom keys, lists, text, numbers, booleans and `nil`.
 //! Other atoms are text, but never bytes. Colliding keys, an integer that `f64` would round and a
 //! float beyond the range of `f32` are still refused. Before a flattened `Option` or a catch-all
-//! `Term` takes such data, the other types get to convert it, as from a charlist. Only a list of
-//! strings goes to the `Term` before a `String` would join it. Serde's own rules apply to such
-//! data: a struct also reads a list of its fields, and one whose fields are all optional reads any
-//! map. An enum with both `tag` and `content` instead follows the rules of a plain field.
+//! `Term` takes such data, the other types get to convert it, as from a charlist. Serde's own rules
+//! apply to such data: a struct also reads a list of its fields, and one whose fields are all
+//! optional reads any map. An enum with both `tag` and `content` instead follows the rules of a
+//! plain field.
 //!
 //! In a value with any other term, such as a tuple, a pid or an Elixir struct, and in one that
 //! `serde_json` would refuse, such as a charlist for a `String`, a type reads what it reads as a
@@ -98,16 +131,19 @@
 //!
 //! **Untagged enums.** The first variant that reads a term wins, so list the variant with more
 //! fields first, and `i64` before `f64`. A variant that writes the term beats one that would
-//! convert it: `["a", "b"]` is a `Vec<String>` and `:a` an `Atom`, even after a `String`. As in
-//! JSON, `f64` takes an integer from a later `i64`, and `String` a name from a later enum.
-//! `%Deleted{}` is not read as `Created` if a later variant holds a struct called `Deleted` with at
-//! least as many fields.
+//! convert it: `[104, 105]` is a `Vec<u32>` and `:a` an `Atom`, even after a `String`. As in JSON,
+//! `f64` takes an integer from a later `i64`, and `String` a name from a later enum.
+//!
+//! An Elixir struct is refused if another variant's identifier is closer to its module, as
+//! `DeletedEvent` is to `%Deleted{}`, or if no name tells two variants with its fields apart. A
+//! variation such as `FullUser` may take a `%User{}` from `User`. With a `struct_tag!`, the module
+//! alone decides.
 //!
 //! **Ambiguous shapes.** These terms have two readings behind `untagged`, and may select another
 //! variant than in `serde_json` or than a plain field suggests. A tag on the variants avoids that.
 //!
 //! - A list that is also text, in a field that one variant reads as a `String`: a charlist such as
-//!   `[104, 105]` or `[7, 300]`, a list of strings, or `[]`, which is Erlang's `""`. That variant
+//!   `[104, 105]` or `[7, 300]`, a list of those, or `[]`, which is Erlang's `""`. That variant
 //!   may win over a later one that reads the field as a list, or ignores it. In a recursive enum
 //!   whose variants overlap, the later one may also get the text instead of the list.
 //! - In such an enum, `%{eq: :ok}` can become the unit variant `eq`, because `:ok` is also `()`.
@@ -134,6 +170,7 @@ pub mod gleam;
 pub mod inet;
 mod input;
 mod iodata;
+mod keys;
 mod layouts;
 pub mod names;
 mod null;
@@ -145,6 +182,7 @@ pub mod records;
 mod refused_struct;
 mod row_reader;
 mod row_writer;
+mod rules;
 mod serde_check;
 mod serializer;
 mod sets;
@@ -167,6 +205,9 @@ pub use error::Error;
 pub use layouts::Layout;
 #[doc(hidden)]
 pub use row_reader::RowPlan;
+pub use rules::stored;
+#[doc(hidden)]
+pub use rules::{read_result, storing};
 pub use serializer::Serializer;
 
 use input::{Input, TREE_BYTES};
@@ -209,13 +250,13 @@ pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Res
 }
 
 /// Like [`to_term`], but sorts the elements of each `HashSet` by `key`, so that equal values give
-/// equal terms.
+/// equal terms. It follows the rules for [`stored`] values.
 #[doc(hidden)]
 pub fn to_term_with_sorted_sets<T: Serialize + ?Sized>(
     value: &T,
     key: fn(&Term) -> Vec<u8>,
 ) -> Result<Term, Error> {
-    convert(value, usize::MAX, Some(key), |_| None)
+    stored(|| convert(value, usize::MAX, Some(key), |_| None))
 }
 
 /// Like [`to_term`], but a large value stays encoded. The term must only be sent to another node.

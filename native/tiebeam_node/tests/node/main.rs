@@ -32,6 +32,7 @@ mod registry_load;
 mod service_rows;
 #[path = "../skip/mod.rs"]
 mod skip;
+mod stored_values;
 mod streams;
 mod system_messages;
 mod testing;

@@ -28,6 +28,7 @@ mod reader;
 mod rejections;
 mod retry;
 mod review;
+mod shadowing;
 pub(super) mod trace;
 mod verify;
 
@@ -40,8 +41,8 @@ use budget::Budget;
 use content::Content;
 pub(super) use content::{Whole, marker, read_term};
 use fill::{Contest, Pass, Probe, Run};
-pub(super) use node::{FIELDS_MAX, is_named_after};
-use node::{Node, Role, Table, View};
+pub(super) use node::{Digest, FIELDS_MAX, Table, is_named_after};
+use node::{Node, Role, View};
 use plan::{Plan, Stage};
 use review::Verdict;
 use trace::Event;

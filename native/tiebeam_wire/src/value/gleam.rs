@@ -8,6 +8,7 @@
 //! | `None`, `Some(1)` | `None`, `Some(1)` | `none`, `{some, 1}` |
 //! | `Ok(())`, `Err(())` | `Ok(Nil)`, `Error(Nil)` | `{ok, nil}`, `{error, nil}` |
 //! | a struct or struct variant | a custom type | a [record](super::records), or an atom if it has no fields |
+//! | `HashSet`, `BTreeSet` | `Set` | `{set, #{1 => []}}` |
 //! | `UserId(7)`, `Point(1, 2)` | the same | `{user_id, 7}`, `{point, 1, 2}` |
 //!
 //! A newtype or tuple struct is tagged with its serde name in snake case, and is also read without

@@ -1,9 +1,13 @@
 //! Flattens iodata and chardata: nested lists of integers and binaries, whose tails may be binaries.
 
-use super::Error;
 use super::buffer::budget;
 use super::input::Input;
+use super::{Error, rules};
 use crate::decode::Head;
+
+/// Only the sender knows whether binaries in a list are several strings, or the parts of one.
+pub(super) const JOIN: &str = "join binaries with IO.chardata_to_string/1 or Enum.join/2, or read \
+    them as a Vec<String>";
 
 /// What the integers of a list stand for.
 #[derive(Clone, Copy, PartialEq)]
@@ -85,6 +89,10 @@ pub(super) fn flatten<'de>(
         let pushed = match head {
             Head::String(part) => part.iter().try_for_each(|byte| output.push((*byte).into())),
             Head::Integer(integer) if !is_tail => output.push(integer),
+            Head::Binary(_) if unit == Unit::Char && !rules::current().is_stored => {
+                let message = "expected a string, found a list that contains a binary";
+                return Err(Error::shape(message).with_hint(JOIN));
+            }
             Head::Binary(part) => {
                 output.has_text = true;
                 output.bytes.extend_from_slice(part);

@@ -1,20 +1,25 @@
-//! Reads `null` into an `Option` of a `Term`, an `Atom` or an enum with a variant of that name.
+//! Reads `null` into an `Option` of a `Term`, an `Atom` or an enum with a variant of that name, and
+//! `undefined` into an `Option` of such an enum.
 //!
-//! `None` is never written as `null`, so `Some` of such a value can come back as itself. An
-//! `Option` does not reveal its inner type. That type is therefore offered the atom, and if it
-//! declines, the enclosing value is read again.
+//! `None` is written as `nil`, so `Some` of such a value can come back as itself. An `Option` does
+//! not reveal its inner type. That type is therefore offered the atom, and if it declines, the
+//! enclosing value is read again.
+
+use std::cell::Cell;
 
 use serde::de::{self, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
 use super::buffer::trace::Guard;
 use super::embedded::{ATOM, TERM};
-use super::{Deserializer, Error, passthrough};
+use super::keys::Reading;
+use super::{Deserializer, Error, passthrough, rules};
 use crate::Term;
 
 pub(super) const NULL: &str = "null";
+pub(super) const UNDEFINED: &str = "undefined";
 
-/// What becomes of a `null` that an `Option` reads in the current field or element.
+/// What becomes of a `null` or an `undefined` that an `Option` reads in the current field or element.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Null {
     Offered,
@@ -24,17 +29,52 @@ pub(super) enum Null {
 }
 
 impl<'de> Deserializer<'de> {
-    pub(super) fn offer_null<V: Visitor<'de>>(&mut self, option: V) -> Result<V::Value, Error> {
+    /// Reads the next term, which is `nil`, `undefined` or `null`, for an `Option`.
+    pub(super) fn absent<V: Visitor<'de>>(
+        &mut self,
+        name: &str,
+        option: V,
+    ) -> Result<V::Value, Error> {
+        let offered = match name {
+            _ if self.null != Null::Offered => None,
+            NULL => Some(NULL),
+            UNDEFINED if !self.declining.contains(&typeid::of::<V>()) => {
+                rules::reads_undefined_by_name().then_some(UNDEFINED)
+            }
+            _ => None,
+        };
+        let Some(name) = offered else {
+            self.note(Reading::Absent);
+            self.input.head()?;
+            return option.visit_none();
+        };
+        self.input.head()?;
+        self.offer(name, option)
+    }
+
+    #[cold]
+    fn offer<V: Visitor<'de>>(&mut self, name: &'static str, option: V) -> Result<V::Value, Error> {
         let _guard = Guard::suspend();
-        let value = option.visit_some(Named);
+        let is_variant = &Cell::new(false);
+        let value = option.visit_some(Named { name, is_variant });
+        // A type that ignores errors has not read the atom, although it succeeds.
+        if name == UNDEFINED && !is_variant.get() {
+            self.declining.push(typeid::of::<V>());
+            self.null = Null::Declined;
+            return Err(Error::shape(String::new()));
+        }
         value.inspect_err(|_| self.null = Null::Declined)
     }
 }
 
-/// The atom `null`, which only the types that read it by name accept.
-struct Named;
+/// An atom that only the types that read it by name accept.
+struct Named<'a> {
+    name: &'static str,
+    /// Set if an enum has a variant of that name.
+    is_variant: &'a Cell<bool>,
+}
 
-impl<'de> de::Deserializer<'de> for Named {
+impl<'de> de::Deserializer<'de> for Named<'_> {
     type Error = Error;
 
     fn is_human_readable(&self) -> bool {
@@ -55,6 +95,7 @@ impl<'de> de::Deserializer<'de> for Named {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match name {
+            TERM | ATOM if self.name != NULL => self.deserialize_any(visitor),
             TERM => {
                 passthrough::stash(Term::atom(NULL));
                 visitor.visit_none()
@@ -70,8 +111,9 @@ impl<'de> de::Deserializer<'de> for Named {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match variants.contains(&NULL) {
-            true => visitor.visit_enum(NULL.into_deserializer()),
+        self.is_variant.set(variants.contains(&self.name));
+        match self.is_variant.get() {
+            true => visitor.visit_enum(self.name.into_deserializer()),
             false => self.deserialize_any(visitor),
         }
     }

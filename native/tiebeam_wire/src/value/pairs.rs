@@ -7,13 +7,15 @@ use std::mem::{Discriminant, discriminant};
 
 use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny};
 
-use super::Error;
 use super::buffer::trace::Guard;
 use super::buffer::{FIELDS_MAX, is_named_after};
 use super::containers::{Item, Kind, STRUCT, Source};
 use super::deserializer::{Deserializer, unexpected};
 use super::error::Field;
 use super::input::{Input, Position};
+use super::keys::{self, Reading};
+use super::passthrough::UNBUFFERED;
+use super::{Error, rules};
 use crate::decode::Head;
 
 /// The encoded atom `true`.
@@ -72,8 +74,12 @@ pub(super) struct Pairs<'s, 'de> {
     text_keys: Vec<Position<'de>>,
     key_type: Option<Discriminant<Head<'de>>>,
     may_collide: bool,
-    /// The other keys, if the pairs come from a list.
     other_keys: Vec<Position<'de>>,
+    /// Whether a key has parts, or another type than the one before it.
+    has_varied_keys: bool,
+    last_key_type: Option<Discriminant<Head<'de>>>,
+    /// Whether a key has a [noted](super::keys) conversion.
+    has_converted_key: bool,
 }
 
 /// The progress through [`Pairs::first`].
@@ -114,6 +120,9 @@ impl<'s, 'de> Pairs<'s, 'de> {
             key_type: None,
             may_collide: false,
             other_keys: Vec::new(),
+            has_varied_keys: false,
+            last_key_type: None,
+            has_converted_key: false,
             source,
         }
     }
@@ -162,12 +171,21 @@ impl<'s, 'de> Pairs<'s, 'de> {
         }
         let input = &self.deserializer.input;
         if self.may_collide
-            && let Some(key) = collision(input, self.text_keys.into_iter())
+            && let Some(key) = collision(input, self.text_keys.iter().copied())
         {
             return Err(Error::shape("two keys are read as the same string").in_key(key));
         }
-        if let Some(key) = duplicate(input, self.other_keys.into_iter()) {
+        if self.source.kind != Kind::Map
+            && let Some(key) = duplicate(input, self.other_keys.iter().copied())
+        {
             return Err(Error::shape("two keys are the same").in_key(key));
+        }
+        let all = || self.text_keys.iter().chain(&self.other_keys).copied();
+        if !rules::current().is_stored
+            && (self.has_converted_key || self.has_varied_keys && !keys::are_uniform(input, all()))
+            && let Some(key) = self.deserializer.keys.collision(input, all())
+        {
+            return Err(Error::shape("two keys are read as the same value").in_key(key));
         }
         match self.target {
             _ if self.is_claimed || self.is_empty => {}
@@ -196,7 +214,10 @@ impl<'s, 'de> Pairs<'s, 'de> {
         }
         match start {
             Some(start) => *input = start,
-            None => input.skip()?,
+            None => {
+                self.deserializer.note(Reading::Absent);
+                self.deserializer.input.skip()?;
+            }
         }
         Ok(!declares_name)
     }
@@ -233,10 +254,10 @@ impl<'s, 'de> Pairs<'s, 'de> {
         let Deserializer {
             input,
             fallbacks,
-            is_key,
+            keys,
             ..
         } = self.deserializer;
-        let is_plain = self.source.kind == Kind::Map && self.first.is_none() && !*is_key;
+        let is_plain = self.source.kind == Kind::Map && self.first.is_none() && !keys.is_open;
         while is_plain && self.source.remaining > 0 {
             if !fields.contains(&STRUCT) && input.pair(STRUCT, name).is_some() {
                 self.source.remaining -= 1;
@@ -324,6 +345,41 @@ impl<'s, 'de> Pairs<'s, 'de> {
                 return Ok(Some(key));
             }
         }
+    }
+
+    /// Reads the key of a map, and records what is needed to find out if it collides with another.
+    fn map_key<S: DeserializeSeed<'de>>(
+        &mut self,
+        head: &Head<'de>,
+        seed: S,
+    ) -> Result<S::Value, Error> {
+        let this = &mut *self.deserializer;
+        let has_parts = matches!(head, Head::Tuple(_) | Head::List(_) | Head::Map(_));
+        let (conversions, unbuffered) = (this.keys.conversions, UNBUFFERED.get());
+        let was_open = std::mem::replace(&mut this.keys.is_open, true);
+        (this.is_key, this.key_use) = (!has_parts, KeyUse::Term);
+        let key = this.consume(|this| seed.deserialize(this));
+        (this.is_key, this.keys.is_open) = (false, was_open);
+        if UNBUFFERED.get() != unbuffered {
+            // A variant of an untagged enum has read a term or an atom as such.
+            this.keys.insert(self.key, Reading::Exact);
+        }
+        let key_type = discriminant(head);
+        let last_type = self.last_key_type.replace(key_type);
+        self.has_varied_keys |= has_parts || last_type.is_some_and(|last| last != key_type);
+        self.has_converted_key |= this.keys.conversions != conversions;
+        self.is_native |= matches!(head, Head::Atom(key) if key == STRUCT);
+        if this.key_use == KeyUse::Term || matches!(head, Head::Tuple(_)) {
+            self.other_keys.push(self.key);
+            return key;
+        }
+        self.is_flattened |= this.key_use == KeyUse::Identifier;
+        self.text_keys.push(self.key);
+        // Keys of one type differ, unless they are lists or come from one.
+        self.may_collide |= *self.key_type.get_or_insert(key_type) != key_type
+            || matches!(head, Head::List(_))
+            || self.source.kind != Kind::Map;
+        key
     }
 
     /// Reads a term that is not next in the input.
@@ -438,27 +494,7 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                 .consume(|this| seed.deserialize(this))
                 .map(Some);
         }
-        self.is_native |= matches!(&head, Head::Atom(key) if key == STRUCT);
-        self.deserializer.is_key = !matches!(head, Head::Tuple(_) | Head::List(_) | Head::Map(_));
-        self.deserializer.key_use = KeyUse::Term;
-        let key = self.deserializer.consume(|this| seed.deserialize(this));
-        self.deserializer.is_key = false;
-        let key_use = match head {
-            Head::Tuple(_) => KeyUse::Term,
-            _ => self.deserializer.key_use,
-        };
-        if key_use != KeyUse::Term {
-            self.is_flattened |= key_use == KeyUse::Identifier;
-            self.text_keys.push(self.key);
-            // Keys of one type differ, unless they are lists or come from one.
-            self.may_collide |= *self.key_type.get_or_insert(discriminant(&head))
-                != discriminant(&head)
-                || matches!(head, Head::List(_))
-                || self.source.kind != Kind::Map;
-        } else if self.source.kind != Kind::Map {
-            self.other_keys.push(self.key);
-        }
-        key.map(Some)
+        self.map_key(&head, seed).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {

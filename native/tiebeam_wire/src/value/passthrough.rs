@@ -10,6 +10,8 @@ use crate::Term;
 thread_local! {
     /// The term in transit, until the receiving call takes it.
     static SLOT: Cell<Option<Term>> = const { Cell::new(None) };
+    /// Number of terms that were recovered from serde's buffer. It wraps around.
+    pub(super) static UNBUFFERED: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Stores a term for the other side of a serde call.

@@ -2,9 +2,9 @@
 
 use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 
-use super::Error;
 use super::deserializer::{Deserializer, is_absent};
 use super::error::{Field, missing};
+use super::{Error, rules};
 use crate::decode::Head;
 
 /// Reads the `len` elements that follow a record's tag.
@@ -23,7 +23,8 @@ pub(super) fn read<'de, V: Visitor<'de>>(
         index: 0,
         absent: None,
     };
-    match (visitor.visit_seq(&mut fields), fields.absent) {
+    let value = rules::with_undefined_as_none(|| visitor.visit_seq(&mut fields));
+    match (value, fields.absent) {
         (Ok(_), _) if fields.index < len => Err(Error::shape(format!(
             "expected a record with {} fields, found {len}",
             fields.index

@@ -31,6 +31,7 @@ use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};
 
 use super::embedded::is_ours;
+use super::rules;
 
 /// Reserved newtype name for a value that is written with structs as records.
 pub(super) const RECORDS: &str = "$tiebeam::Records";
@@ -44,11 +45,11 @@ pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Resul
     }
 }
 
-/// Deserializes a value as usual.
+/// Deserializes a value in which every `undefined` that an `Option` reads is `None`.
 pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
-    T::deserialize(deserializer)
+    rules::with_undefined_as_none(|| T::deserialize(deserializer))
 }
 
 /// A value that is written with structs as records; see [the module](self).

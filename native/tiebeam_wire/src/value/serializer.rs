@@ -16,10 +16,10 @@ use super::layouts::Layouts;
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::row_writer::{Field, RowWriter, is_unsearched};
-use super::sets::{self, SortKey, is_random_set};
+use super::sets::{self, SortKey, is_random_set, is_set};
 use super::undefined::UNDEFINED;
 use super::variant::has_key;
-use super::{Error, from_term, passthrough, to_term};
+use super::{Error, from_term, null, passthrough, rules, to_term};
 use crate::decode::{Decoder, Limits, tag};
 use crate::encode::{
     AtomWriter, InlineAtoms, header, try_write_term, write_big, write_binary, write_float,
@@ -33,6 +33,8 @@ pub struct Serializer<'a, A = InlineAtoms> {
     atoms: &'a mut A,
     /// The offset of the last `()` written: `Ok(())` is `ok`, not `{ok, nil}`.
     unit_at: Option<usize>,
+    /// Whether the type that wrote it has been checked.
+    is_unit_checked: bool,
     /// The offset of the last `Some` written.
     some_at: Option<usize>,
     /// Whether field names and enum tags are written as atoms instead of strings; see
@@ -71,6 +73,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             out,
             atoms,
             unit_at: None,
+            is_unit_checked: false,
             some_at: None,
             names_are_atoms: false,
             structs_are_records: false,
@@ -166,11 +169,33 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
     }
 
     /// Follows the content of a `Some`, a newtype or a variant, which began at `start`. A JSON null
-    /// is data, although serde presents it as `()`.
+    /// and an untagged unit variant are data, although serde presents them as `()`.
     #[inline]
-    fn end_content<T: ?Sized>(&mut self, start: usize) {
-        if self.unit_at == Some(start) && is_json::<T>() {
+    fn end_content<T: ?Sized>(&mut self, value: &T, start: usize) {
+        if self.unit_at != Some(start) {
+            return;
+        }
+        let is_data = match rules::current().is_stored {
+            true => is_json::<T>(),
+            false => !std::mem::replace(&mut self.is_unit_checked, true) && !is_unit(value),
+        };
+        if is_data {
             self.unit_at = None;
+        }
+    }
+
+    /// Fails if `Some` of this unit variant would be read as `None`.
+    fn check_some(&self, variant: &str) -> Result<(), Error> {
+        let is_none = match (variant, rules::current()) {
+            (_, rules) if rules.is_stored && !rules.is_storing => false,
+            (null::UNDEFINED, rules) => rules.is_stored || self.none == variant,
+            _ => variant == "nil",
+        };
+        match is_none {
+            true => Err(Error::shape(format!(
+                "Some of the variant {variant} would be read as None; rename the variant"
+            ))),
+            false => Ok(()),
         }
     }
 
@@ -179,7 +204,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
     fn content<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let start = self.out.len();
         value.serialize(&mut *self)?;
-        self.end_content::<T>(start);
+        self.end_content(value, start);
         Ok(())
     }
 
@@ -242,6 +267,21 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
 /// Whether a key or value of this type is a field name or an enum tag.
 fn is_name<T: ?Sized>() -> bool {
     typeid::of::<T>() == TypeId::of::<str>()
+}
+
+/// Whether this type has no other value than `()`, or is a pointer to that.
+fn is_unit<T: ?Sized>(value: &T) -> bool {
+    let name = type_name::<T>().trim_end_matches('>');
+    size_of_val(value) == 0 || name.strip_suffix("()").is_some_and(is_pointer)
+}
+
+/// Whether this is the start of a type name that consists of references and smart pointers.
+fn is_pointer(name: &str) -> bool {
+    let is_standard = |path: &str| {
+        let path = path.trim_start_matches('&').trim_start_matches("mut ");
+        path.is_empty() || path.starts_with("alloc::")
+    };
+    name.split('<').all(is_standard)
 }
 
 /// Whether this is `serde_json::Value`, or a pointer to it. Only the name can tell, since this
@@ -380,6 +420,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
 
     fn serialize_unit(self) -> Result<(), Error> {
         self.unit_at = Some(self.out.len());
+        self.is_unit_checked = false;
         self.atom("nil")
     }
 
@@ -393,6 +434,9 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         _index: u32,
         variant: &'static str,
     ) -> Result<(), Error> {
+        if self.some_at == Some(self.out.len()) {
+            self.check_some(variant)?;
+        }
         self.atom(Serializer::<A>::variant(name, variant))
     }
 
@@ -469,7 +513,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         self.atom(variant)?;
         let value_at = self.out.len();
         self.nested(value)?;
-        self.end_content::<T>(value_at);
+        self.end_content(value, value_at);
         if name == "Result" && !self.is_gleam && self.unit_at == Some(value_at) {
             self.out.truncate(start);
             return self.atom(variant);
@@ -489,6 +533,10 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     where
         I: IntoIterator<Item: Serialize>,
     {
+        if self.is_gleam && is_set::<I>() && !rules::current().is_stored {
+            self.constructor("set", 1)?;
+            return self.collect_map(elements.into_iter().map(|it| (it, &[(); 0][..])));
+        }
         let mut list = self.serialize_seq(None)?;
         let mut elements = elements.into_iter();
         elements

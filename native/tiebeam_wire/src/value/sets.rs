@@ -1,5 +1,5 @@
-//! Writes hash sets in a fixed order, for callers that compare encodings. Serde presents a set as a
-//! sequence, so only its type shows that the order means nothing.
+//! Recognizes sets, which serde presents as sequences, by the names of their types. Writes hash sets
+//! in a fixed order, for callers that compare encodings.
 
 use std::any::type_name;
 
@@ -10,14 +10,26 @@ use crate::decode::{Decoder, Limits};
 /// Returns the key by which an element of a set is sorted.
 pub(super) type SortKey = fn(&Term) -> Vec<u8>;
 
+/// Whether this is a set of the standard library or its namesake, or a reference to one.
+pub(super) fn is_set<T>() -> bool {
+    generic_name::<T>().is_some_and(|(name, _)| matches!(name, "HashSet" | "BTreeSet" | "IndexSet"))
+}
+
 /// Whether this is a `HashSet` of any crate with a randomly seeded hasher, or a reference to one.
 /// With a fixed hasher, nodes that do not sort may agree on the order, so it must stay.
 pub(super) fn is_random_set<T>() -> bool {
-    let (path, arguments) = type_name::<T>().split_once('<').unwrap_or_default();
-    // The name of a slice or an array begins with that of its elements.
-    let is_set = !path.contains(['[', '(']) && path.rsplit([':', '&']).next() == Some("HashSet");
     // The name omits a default hasher, which is random in std and in hashbrown.
-    is_set && second_argument(arguments).is_none_or(|hasher| hasher.contains("Random"))
+    generic_name::<T>().is_some_and(|(name, arguments)| {
+        name == "HashSet" && second_argument(arguments).is_none_or(|it| it.contains("Random"))
+    })
+}
+
+/// Returns the name of a generic type without its path, and its arguments.
+fn generic_name<T>() -> Option<(&'static str, &'static str)> {
+    let (path, arguments) = type_name::<T>().split_once('<')?;
+    // The name of a slice or an array begins with that of its elements.
+    let name = path.rsplit([':', '&']).next();
+    Some((name.filter(|_| !path.contains(['[', '(']))?, arguments))
 }
 
 /// Returns the generic arguments after the first, if there are any.

@@ -12,7 +12,7 @@ use serde::forward_to_deserialize_any;
 use super::buffer::{FIELDS_MAX, budget, marker, trace};
 use super::containers::{Item, Kind, STRUCT, Source};
 use super::input::{Input, Position};
-use super::{DEPTH_MAX, Error, number};
+use super::{DEPTH_MAX, Error, number, rules};
 use crate::decode::Head;
 
 /// What a single pass has met.
@@ -48,7 +48,7 @@ pub(super) struct Note<'de> {
 pub(super) enum Suspect {
     /// It may be a sequence of bytes, an address or a UUID.
     Binary,
-    /// It may be chardata, or an empty proplist.
+    /// It may be a charlist, iodata, or an empty proplist.
     List,
     /// A list that starts with an atom may be a proplist.
     Flags,
@@ -56,6 +56,8 @@ pub(super) enum Suspect {
     Atom,
     /// Some types read `null` by name.
     Null,
+    /// An enum may have a variant called `undefined`.
+    Undefined,
     /// A float may not hold it.
     Number,
     /// An Elixir struct may be a foreign one, a date or a set.
@@ -169,6 +171,8 @@ impl<'de> Next<'_, 'de> {
             {
                 if absent == "null" {
                     self.note(position, Suspect::Null);
+                } else if absent == "undefined" && rules::reads_undefined_by_name() {
+                    self.note(position, Suspect::Undefined);
                 }
                 trace::with(|trace| trace.add_absent(absent));
                 return visitor.visit_none();

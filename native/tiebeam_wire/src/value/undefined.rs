@@ -2,11 +2,13 @@
 //!
 //! This applies at every depth inside [`NoneAsUndefined`], or a field with
 //! `#[serde(default, with = "tiebeam_wire::value::undefined")]`. Both atoms are always read.
+//! Writing `Some` of a variant called `undefined` is an error there.
 
 use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};
 
 use super::embedded::is_ours;
+use super::rules;
 
 /// Reserved newtype name for a value that is written with `None` as `undefined`.
 pub(super) const UNDEFINED: &str = "$tiebeam::NoneAsUndefined";
@@ -20,11 +22,11 @@ pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Resul
     }
 }
 
-/// Deserializes a value as usual.
+/// Deserializes a value in which every `undefined` that an `Option` reads is `None`.
 pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
-    T::deserialize(deserializer)
+    rules::with_undefined_as_none(|| T::deserialize(deserializer))
 }
 
 /// A value that is written with `None` as `undefined`; see [the module](self).

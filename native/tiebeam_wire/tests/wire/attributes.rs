@@ -59,8 +59,11 @@ data! {
     struct Rgb(u8, u8, u8);
 }
 
+mod conversions;
 mod cost;
 mod json;
+mod keys;
+mod stored;
 mod untagged;
 
 /// Terms as programs send them.
@@ -227,25 +230,17 @@ fn is_refusal(difference: &str) -> bool {
 /// Describes each attribute that changes the result, other than by the rules of JSON.
 fn differences<T: Data>(value: &Term) -> Vec<String> {
     let (plain, lenient) = (read::<T>(value).ok(), only_from_json::<T>(value));
-    // As from JSON, a catch-all takes 128-bit integers, and lists of strings from a `String`.
-    let is_caught = |mode| match std::any::type_name::<T>() {
-        "u128" => json::from_erlang(value).is_some(),
-        name => {
-            let has_string = ["String", "User", "Profile"]
-                .iter()
-                .any(|it| name.contains(it));
-            mode == "untagged" && has_string && json::has_strings(value)
-        }
-    };
-    let is_right = |mode, result: &Result<Option<T>, String>| match result {
-        Ok(None) => plain.is_none() || is_caught(mode),
+    // As from JSON, a catch-all takes 128-bit integers.
+    let is_caught = std::any::type_name::<T>() == "u128" && json::from_erlang(value).is_some();
+    let is_right = |result: &Result<Option<T>, String>| match result {
+        Ok(None) => plain.is_none() || is_caught,
         Ok(read) => *read == plain || *read == lenient,
         Err(_) => plain.is_none(),
     };
     let name = std::any::type_name::<T>();
     let results = behind_attributes::<T>(value).into_iter();
     results
-        .filter(|(mode, result)| !is_right(*mode, result))
+        .filter(|(_, result)| !is_right(result))
         .map(|(mode, result)| format!("{value} as {name} behind {mode}: {result:?}, not {plain:?}"))
         .collect()
 }
@@ -635,7 +630,7 @@ fn control_characters_are_not_text() {
         never::<String>(list);
     }
     always("[10]", "\n".to_owned());
-    always("[27, \"[0m\", <<1>>]", "\x1b[0m\x01".to_owned());
+    always("[27, \"[0m\"]", "\x1b[0m".to_owned());
 }
 
 #[test]

@@ -238,8 +238,8 @@ fn proplist_flag_is_true() {
 }
 
 #[test]
-fn chardata_is_text() {
-    let text = r#"["é", [[8364], <<"é"/utf8>>, []], 233 | <<"!">>]"#;
+fn nested_charlist_is_text() {
+    let text = r#"["é", [[8364], "é", []], 233 | "!"]"#;
     assert_eq!(read::<String>(text).unwrap(), "é€éé!");
     for invalid in ["[[a]]", "[55296]", "[-1]", "[<<255>>]", "[97 | 98]"] {
         read::<String>(invalid).unwrap_err();

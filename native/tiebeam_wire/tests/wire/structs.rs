@@ -171,15 +171,65 @@ fn rename_is_lost_behind_buffers() {
 #[test]
 fn untagged_enum_can_dispatch_on_shape() {
     data! {
-        struct Admin { id: u64, level: u8 }
+        struct AdminUser { id: u64, level: u8 }
         struct Guest { id: String }
         struct User { id: u64 }
     }
-    let admin = Either::<_, User>::Left(Admin { id: 7, level: 1 });
+    let admin = Either::<_, User>::Left(AdminUser { id: 7, level: 1 });
     let pairs = format!("{A_USER}, level => 1");
     assert_eq!(modes(&admin, &pairs, |outcome| !outcome.reads), NONE);
     let user = Either::<Guest, _>::Right(User { id: 7 });
     assert_eq!(modes(&user, A_USER, |outcome| !outcome.reads), NONE);
+}
+
+#[test]
+fn struct_is_not_read_as_the_variant_of_another_module() {
+    data! {
+        struct Created { id: u64, note: Option<String> }
+        struct Deleted { id: u64 }
+        struct DeletedLater { id: u64, at: Option<u64> }
+        struct Renamed { id: u64, name: String }
+        struct CreatedEvent { id: u64 }
+        struct DeletedEvent { id: u64 }
+        struct UserDeleted { id: u64 }
+        struct OrderDeleted { id: u64 }
+        struct Removal { id: u64 }
+        struct Labelled { id: String }
+        struct Flattened { #[serde(flatten)] view: View }
+        #[serde(untagged)]
+        enum Event { Created { id: u64, note: Option<String> }, Deleted { id: u64 } }
+    }
+    fn event<T: Data>(module: &str) -> Result<T, String> {
+        read(&format!("#{{'__struct__' => 'Elixir.{module}', id => 7}}"))
+    }
+    #[track_caller]
+    fn refused<T: Data>(module: &str) {
+        let error = event::<T>(module).unwrap_err();
+        assert!(error.contains("struct_tag!"), "{error}");
+    }
+    refused::<Either<Created, Deleted>>("Deleted");
+    refused::<Either<Created, Deleted>>("OrderDeleted");
+    refused::<Either<DeletedLater, Deleted>>("Deleted");
+    refused::<Either<CreatedEvent, DeletedEvent>>("Order.Deleted");
+    refused::<Either<UserDeleted, OrderDeleted>>("Order.Deleted");
+    refused::<Either<Flattened, Deleted>>("Deleted");
+    refused::<Event>("Deleted");
+    // Its own variant comes first, and fails.
+    refused::<Either<Renamed, Deleted>>("Renamed");
+    // No name tells, but only a name could select the second variant.
+    refused::<Either<CreatedEvent, Removal>>("Deleted");
+
+    event::<Either<Created, Deleted>>("Created").unwrap();
+    event::<Either<Renamed, Deleted>>("Deleted").unwrap();
+    event::<Either<CreatedEvent, DeletedEvent>>("Order.Created").unwrap();
+    event::<Either<Removal, Labelled>>("Deleted").unwrap();
+    event::<Either<Removal, Renamed>>("Deleted").unwrap();
+    event::<Event>("Created").unwrap();
+
+    // The first variant of the field fails, which says nothing about those of the struct.
+    data! { struct Updated { id: Either<String, u64> } }
+    refused::<Either<Updated, Deleted>>("Deleted");
+    event::<Either<Updated, Deleted>>("Updated").unwrap();
 }
 
 #[test]

@@ -508,7 +508,7 @@ proptest! {
 }
 
 #[test]
-fn json_null_in_a_result_is_data() {
+fn only_unit_in_a_result_is_omitted() {
     #[derive(Serialize)]
     struct Wrapper<T>(T);
     #[derive(Serialize)]
@@ -521,18 +521,20 @@ fn json_null_in_a_result_is_data() {
         let results = [to_term(&Ok::<_, ()>(value)), to_term(&Err::<(), _>(value))];
         results.map(|term| term.unwrap().to_string())
     }
-    for bare in [
-        ok(&()),
-        ok(&Some(())),
-        ok(&Wrapper(())),
-        ok(&Found::Nothing),
-    ] {
+    for bare in [ok(&()), ok(&Some(())), ok(&Wrapper(())), ok(&Box::new(&()))] {
         assert_eq!(bare, ["ok", "error"]);
     }
     assert_eq!(ok(&Found::Count(1))[0], "{ok,1}");
     let null = serde_json::Value::Null;
     let boxed = Box::new(null.clone());
-    for data in [ok(&null), ok(&boxed), ok(&Some(&null)), ok(&Wrapper(&null))] {
+    for data in [
+        ok(&null),
+        ok(&boxed),
+        ok(&Some(&null)),
+        ok(&Wrapper(&null)),
+        ok(&Found::Nothing),
+        ok(&Wrapper(Found::Nothing)),
+    ] {
         assert_eq!(data, ["{ok,nil}", "{error,nil}"]);
     }
     let owned = Ok::<_, ()>(null);

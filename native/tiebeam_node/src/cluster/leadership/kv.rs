@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiebeam_core::leadership::group::{Answer, Command, Read, Request, RequestOptions, Stopped};
 use tiebeam_core::leadership::machine::{Expect, Stored, WatchId};
-use tiebeam_wire::{DecodeError, Term, decode};
+use tiebeam_wire::{DecodeError, Term, decode, value};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -142,10 +142,14 @@ impl From<Expected> for Expect {
 pub(in crate::cluster) fn encoded<T: Serialize + ?Sized>(
     value: &T,
 ) -> Result<Arc<[u8]>, LeadershipError> {
-    match tiebeam_wire::value::to_vec(value) {
+    match value::storing(|| value::to_vec(value)) {
         Ok(bytes) => Ok(bytes.into()),
         Err(error) => Err(LeadershipError::Value(error)),
     }
+}
+
+fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, typed::Error> {
+    value::stored(|| value::from_bytes(bytes))
 }
 
 impl Kv {
@@ -342,7 +346,7 @@ impl Kv {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<KvValue<T>>, LeadershipError> {
         let stored = self.stored(key.as_ref()).await?;
-        let read = |stored: Stored| match tiebeam_wire::value::from_bytes(&stored.value) {
+        let read = |stored: Stored| match decoded(&stored.value) {
             Ok(value) => Ok(KvValue {
                 value,
                 revision: stored.revision,
@@ -555,7 +559,7 @@ impl KvEntry {
     /// # Errors
     /// The value does not decode as `T`.
     pub fn value<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
-        tiebeam_wire::value::from_bytes(&self.value)
+        decoded(&self.value)
     }
 
     /// Returns the value as a term.

@@ -26,7 +26,7 @@ impl ClusterChild {
     pub fn new<A: Serialize + ?Sized>(factory: impl Into<String>, argument: &A) -> Self {
         Self {
             factory: factory.into(),
-            argument: typed::to_term(argument),
+            argument: value::storing(|| typed::to_term(argument)),
             restart: Restart::Permanent,
             shutdown: Shutdown::Timeout(Duration::from_secs(5)),
         }

@@ -473,7 +473,7 @@ fn start_failure(reason: Term, is_code_missing: bool) -> (Exit, Term) {
 
 /// Decodes a factory's argument, which runs user code but starts nothing.
 fn build(factory: &Factory, argument: &Term) -> Result<Body, Term> {
-    let built = catch_unwind(AssertUnwindSafe(|| factory(argument)));
+    let built = catch_unwind(AssertUnwindSafe(|| value::stored(|| factory(argument))));
     built.map_err(|panic| log_panic(&*panic))?.map_err(text)
 }
 

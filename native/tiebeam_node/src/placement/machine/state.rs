@@ -1,4 +1,7 @@
 //! Runs the user's code on a state: encodes, restores and compares it, and applies commands.
+//!
+//! All replicas must agree, so even the terms that this code converts itself follow the rules for
+//! [`stored`] values.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,20 +12,21 @@ use md5::Digest as _;
 use serde::de::DeserializeOwned;
 use tiebeam_core::state_machine::Digest;
 use tiebeam_wire::Term;
+use tiebeam_wire::value::{from_bytes, stored};
 
 use super::{StateMachine, encoding};
 
 pub(super) fn initial<M>(init: &(dyn Fn() -> M + Send)) -> M {
-    init()
+    stored(init)
 }
 
 pub(super) fn apply<M: StateMachine>(state: &mut M, command: M::Command) -> M::Reply {
-    state.handle_command(command)
+    stored(|| state.handle_command(command))
 }
 
 /// Decodes a stored state or command.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    tiebeam_wire::value::from_bytes(bytes).map_err(|error| error.to_string())
+    stored(|| from_bytes(bytes)).map_err(|error| error.to_string())
 }
 
 /// Encodes a state canonically, for snapshots and digests.

@@ -131,7 +131,7 @@ pub(super) fn descend(depth: usize) {
 }
 
 /// Counts the next term and all terms inside it.
-pub(super) fn size(mut input: Input<'_>) -> usize {
+pub(in crate::value) fn size(mut input: Input<'_>) -> usize {
     let (mut size, mut left) = (0, 1_usize);
     while left > 0 {
         let (terms, parts) = match input.head() {

@@ -11,6 +11,7 @@ use serde::forward_to_deserialize_any;
 
 use super::node::digest;
 use super::trace::{self, Event};
+use crate::value::passthrough::UNBUFFERED;
 use crate::value::{Error, number};
 use crate::{Atom, Term};
 
@@ -175,7 +176,9 @@ pub(in crate::value) fn read_term<'de, D: Deserializer<'de>>(
         return Err(de::Error::invalid_type(Unexpected::Seq, &reader.expected()));
     }
     trace::with(|trace| trace.rejections.has_fallen_through |= reader == Whole::Term);
-    content.into_term(reader)
+    let term = content.into_term(reader)?;
+    UNBUFFERED.set(UNBUFFERED.get().wrapping_add(1));
+    Ok(term)
 }
 
 impl<'de> Deserializer<'de> for Content<'de> {

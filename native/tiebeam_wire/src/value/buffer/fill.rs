@@ -29,7 +29,7 @@ pub(super) enum Probe<'de> {
     Replace(Id, Content<'de>),
     /// Omits this content of a variant.
     Bare(Id),
-    /// Appends a marker to the elements of this term.
+    /// Appends a marker to the elements or the keys of this term.
     Extend(Id),
     /// Replaces the list elements that follow this term with markers.
     StopAfter(Id),
@@ -152,6 +152,9 @@ impl<'de> Pass<'de> {
         match (&self.probe, &mut content) {
             (Probe::Extend(id), Content::Seq(elements)) if *id == node.id() => {
                 elements.push(Content::Marker(Marker::Char, PROBE));
+            }
+            (Probe::Extend(id), Content::Map(pairs)) if *id == node.id() => {
+                pairs.push((Content::Marker(Marker::Char, PROBE), Content::None));
             }
             (Probe::StopAfter(id), _) if *id == node.id() => self.run.has_stopped = true,
             _ => {}

@@ -9,7 +9,9 @@ use super::node::{Node, Role, View, is_named_after};
 use super::reader::{Kind, Reader};
 use crate::Binary;
 use crate::decode::Head;
-use crate::value::{address, pairs};
+use crate::value::deserializer::is_absent;
+use crate::value::keys::Keys;
+use crate::value::{address, pairs, rules};
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) enum Form<'de> {
@@ -35,7 +37,7 @@ pub(super) enum Form<'de> {
 const UNIT: Form<'static> = Form::Leaf(Content::Unit);
 
 /// How close a reading is to what the reader writes. The closest one decides the form, so a list of
-/// strings goes to a `Vec<String>` although a `String` can read it as chardata.
+/// integers goes to a `Vec<u32>` although a `String` can read it as a charlist.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
     Exact,
@@ -145,6 +147,7 @@ impl<'de> View<'_, 'de> {
                 Some(lenient(Form::Leaf(Content::Seq(bytes.collect()))))
             }
             (Kind::Sequence, Head::Tuple(_)) => None,
+            (Kind::Array | Kind::Tuple, Head::Map(_)) if !rules::current().is_stored => None,
             (Kind::Sequence | Kind::Array | Kind::Tuple, Head::Map(_)) => {
                 self.set_items().map(|_| lenient(Form::Items))
             }
@@ -230,6 +233,12 @@ impl<'de> View<'_, 'de> {
         let all = |is_kind: fn(Head<'_>) -> bool| {
             keys().all(|key| self.input.head_at(key).is_some_and(is_kind))
         };
+        let is_stored = rules::current().is_stored;
+        let is_none =
+            |key: &_| matches!(self.input.head_at(*key), Some(Head::Atom(it)) if is_absent(&it));
+        if !is_stored && keys().filter(is_none).nth(1).is_some() {
+            return true;
+        }
         if all(|key| matches!(key, Head::Atom(_)))
             || (!self.is_list() && all(|key| matches!(key, Head::Binary(_))))
         {
@@ -237,6 +246,9 @@ impl<'de> View<'_, 'de> {
         }
         pairs::collision(self.input, keys()).is_some()
             || (self.is_list() && pairs::duplicate(self.input, keys()).is_some())
+            || (!is_stored
+                && !all(|key| matches!(key, Head::Integer(_)))
+                && Keys::default().collision(self.input, keys()).is_some())
     }
 
     /// Whether a `String` would take this `nil` or boolean in the form of a variant's name,

@@ -9,7 +9,8 @@ use super::reader::{Kind, Reader, Readers};
 use super::trace::{Event, Found};
 use super::{EXACT_PASSES, Search, Step, refusal};
 use crate::decode::Head;
-use crate::value::null::NULL;
+use crate::value::null::{NULL, UNDEFINED};
+use crate::value::rules;
 
 impl<'de> Search<'_, 'de> {
     /// Extends the plan by what a pass has revealed. Returns false if that is nothing.
@@ -36,22 +37,28 @@ impl<'de> Search<'_, 'de> {
         self.learn_null(run)
     }
 
-    /// Finds a `null` that the type inside an `Option` reads by name.
+    /// Finds a `null` or an `undefined` that the type inside an `Option` reads by name.
     fn learn_null(&mut self, run: &Run<'de>) -> Step<bool> {
         for node in run.absent.iter().copied() {
             let view = self.view(node);
             let class = (self.passes > EXACT_PASSES).then(|| (0, view.class()));
-            let is_null = matches!(&view.head, Head::Atom(name) if name == NULL);
-            if !is_null || !self.plan.nulls.insert(class.unwrap_or(node.id())) {
+            let atom = match &view.head {
+                Head::Atom(name) if name == NULL => NULL,
+                Head::Atom(name) if name == UNDEFINED && rules::reads_undefined_by_name() => {
+                    UNDEFINED
+                }
+                _ => continue,
+            };
+            if !self.plan.nulls.insert(class.unwrap_or(node.id())) {
                 continue;
             }
             let mut readers = Vec::new();
             self.add_readers(node, Marker::Char, &mut readers)?;
             self.probe_enums(&view, &mut readers)?;
-            let name = Content::Name(NULL.into());
+            let name = Content::Name(atom.into());
             let content = match readers.first().map(|reader| reader.kind) {
-                Some(Kind::Term(_)) => name.seal(),
-                Some(Kind::Enum(Some(variants))) if variants.contains(&NULL) => name,
+                Some(Kind::Term(_)) if atom == NULL => name.seal(),
+                Some(Kind::Enum(Some(variants))) if variants.contains(&atom) => name,
                 _ => continue,
             };
             // Such as a pid, which is read through a `Term`.

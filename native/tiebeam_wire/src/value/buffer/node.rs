@@ -17,7 +17,7 @@ use crate::value::containers::STRUCT;
 use crate::value::deserializer::is_absent;
 use crate::value::input::{Input, Position};
 use crate::value::pairs::TRUE;
-use crate::value::{DEPTH_MAX, Deserializer};
+use crate::value::{DEPTH_MAX, Deserializer, Error};
 
 /// Maximum size of a map whose keys are taken for the names of fields, and not for data.
 pub(in crate::value) const FIELDS_MAX: usize = 64;
@@ -63,10 +63,10 @@ pub(super) fn digest(value: impl Hash) -> u64 {
 /// A folded multiplication, since every term needs digests in every pass. A forged collision can
 /// only confuse two parts of the forger's own message.
 #[derive(Default)]
-pub(super) struct Digest(u64);
+pub(in crate::value) struct Digest(u64);
 
 /// A map whose keys are addresses, or are too few to matter if they collide.
-pub(super) type Table<K, V> = HashMap<K, V, BuildHasherDefault<Digest>>;
+pub(in crate::value) type Table<K, V> = HashMap<K, V, BuildHasherDefault<Digest>>;
 
 const OFFSET: u64 = 0x243F_6A88_85A3_08D3;
 const FACTOR: u128 = 0x9E37_79B9_7F4A_7C15;
@@ -187,10 +187,14 @@ impl<'a, 'de> View<'a, 'de> {
 
     /// Reads the term as a plain field.
     pub(super) fn plain<T: Deserialize<'de>>(&self) -> Option<T> {
+        self.try_plain().ok()
+    }
+
+    pub(super) fn try_plain<T: Deserialize<'de>>(&self) -> Result<T, Error> {
         let _guard = Guard::suspend();
         let mut deserializer = Deserializer::with(self.input.at(self.node.position));
         deserializer.is_key = self.node.role == Role::Key;
-        T::deserialize(&mut deserializer).ok()
+        T::deserialize(&mut deserializer)
     }
 
     /// The elements of a tuple or a proper list.

@@ -44,7 +44,7 @@ pub(super) struct Plan<'de> {
     pub(super) is_complete: bool,
     /// The outcome of the search, once it has ended.
     pub(super) outcome: Option<Result<(), Error>>,
-    /// The occurrences or classes of `null` that have been probed.
+    /// The occurrences or classes of `null` and `undefined` that have been probed.
     pub(super) nulls: BTreeSet<Id>,
     /// What is costly to find again, by address: whole terms and their parts.
     pub(super) terms: Table<usize, Arc<Term>>,

@@ -141,6 +141,14 @@ impl Reader {
             .filter(|name| !name.starts_with("variant"))
     }
 
+    /// The identifier of a struct, or of a struct variant.
+    pub(super) fn name(&self) -> Option<&str> {
+        match self.expected.strip_prefix("struct variant ") {
+            Some(path) => path.rsplit(':').next(),
+            None => self.identifier(),
+        }
+    }
+
     /// Whether it is a struct that is named after this module or atom.
     pub(super) fn is_named_after(&self, name: &str) -> bool {
         self.identifier().is_some_and(|it| is_named_after(it, name))

@@ -15,6 +15,7 @@ use super::node::{Node, Role, Table, View, digest};
 use super::reader::{Kind, Reader};
 use super::trace::{Event, Found};
 use crate::decode::Head;
+use crate::value::rules;
 use crate::value::single_pass::Suspect;
 
 /// Maximum number of classes that are probed. Each costs a pass over the value, and each field
@@ -107,6 +108,7 @@ fn judge(view: &View<'_, '_>, suspect: Suspect, readers: &[Reader], run: &Run<'_
         }
         Suspect::List | Suspect::Flags => (Verdict::Doubtful, may_convert(view, readers, run)),
         Suspect::Atom if any(|it| it == Bytes) => (Verdict::Wrong, true),
+        Suspect::Atom if !rules::current().atoms_are_text => (Verdict::Wrong, true),
         Suspect::Atom => {
             let has_claim = |(index, reader): (usize, &Reader)| match reader.kind {
                 Term(Whole::Atom) => index > 0,
@@ -117,6 +119,7 @@ fn judge(view: &View<'_, '_>, suspect: Suspect, readers: &[Reader], run: &Run<'_
             (Verdict::Doubtful, readers.iter().enumerate().any(has_claim))
         }
         Suspect::Null => (Verdict::Doubtful, any(|it| matches!(it, Term(_) | Enum(_)))),
+        Suspect::Undefined => (Verdict::Doubtful, any(|it| matches!(it, Enum(_)))),
         Suspect::Number => {
             let is_inexact = |reader: &Reader| match view.form_for(reader) {
                 None => matches!(reader.kind, Float(_)).then_some(true),
@@ -148,7 +151,7 @@ fn may_convert(view: &View<'_, '_>, readers: &[Reader], run: &Run<'_>) -> bool {
     readers.iter().any(|reader| match reader.kind {
         Kind::Struct | Kind::Tagged => view.pairs().is_some(),
         _ if is_taken => false,
-        // A catch-all gets a list of strings before it is joined.
+        // A catch-all gets a stored list of strings before it is joined.
         Kind::Text if has_term && view.elements().is_some_and(is_strings) => false,
         Kind::Other => true,
         _ => view

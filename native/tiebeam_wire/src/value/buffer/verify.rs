@@ -7,11 +7,12 @@ use super::form::Form;
 use super::node::View;
 use super::reader::{Kind, Reader};
 use super::trace::{Event, Found};
-use super::{Search, Step, budget, refusal};
+use super::{Search, Step, budget, refusal, shadowing};
+use crate::decode::Head;
 use crate::value::deserializer::{describe, unexpected};
 use crate::value::pairs::no_fields;
 use crate::value::refused_struct::{self, NO_MAP};
-use crate::value::{Error, number};
+use crate::value::{Error, iodata, number};
 
 impl<'de> Search<'_, 'de> {
     pub(super) fn verify(&mut self, run: &Run<'de>) -> Step {
@@ -58,6 +59,10 @@ impl<'de> Search<'_, 'de> {
         let expected = match run.trace.events.last()? {
             _ if run.is_too_deep => return Some(self.deserializer.too_deep()),
             Event::Sealed(expected) => expected,
+            Event::Type(Found::List, expected) if Kind::of(expected) == Kind::Text => {
+                let message = format!("invalid type: a list, expected {expected}");
+                return Some(Error::shape(message).with_hint(iodata::JOIN));
+            }
             Event::Custom(message) if self.has_untried_form(run) => {
                 let what = format!("a term that variants read differently ({message})");
                 return Some(refusal(what));
@@ -71,6 +76,11 @@ impl<'de> Search<'_, 'de> {
         let mut error = match reader.kind {
             Kind::Struct if reader.lacks_fields => no_fields(expected),
             Kind::Float(digits) => number::float(&view.head, digits, &expected.as_str()).err()?,
+            // These errors say what to send or to declare instead.
+            Kind::Text if view.is_list() || matches!(view.head, Head::Atom(_)) => {
+                let error = view.try_plain::<String>().err();
+                error.unwrap_or_else(|| unexpected(&view.head, &expected.as_str()))
+            }
             _ => unexpected(&view.head, &expected.as_str()),
         };
         refused_struct::explain(&mut error, self.input.at(node.position), false);
@@ -112,8 +122,9 @@ impl<'de> Search<'_, 'de> {
             .filter(|it| view.may_misread(it, form))
             .collect();
         // A type that reads `__struct__` makes its own decision, whatever its identifier.
-        let rival = shadowed(&view).filter(|_| !run.modules.contains_key(&id.0));
-        if suspects.is_empty() && rival.is_none() {
+        let module =
+            shadowing::contested_module(&view).filter(|_| !run.modules.contains_key(&id.0));
+        if suspects.is_empty() && module.is_none() {
             return Ok(());
         }
 
@@ -136,11 +147,9 @@ impl<'de> Search<'_, 'de> {
                 return Err(refusal(what));
             }
         }
-        let taken = view.readers.iter().find(|it| it.index == events.len());
-        match (taken, rival) {
-            (Some(taken), Some((module, rival))) => check_shadowing(taken, &module, rival),
-            _ => Ok(()),
-        }
+        module.map_or(Ok(()), |module| {
+            self.check_shadowing(&view, &module, &events)
+        })
     }
 }
 
@@ -176,29 +185,4 @@ fn reaches_end(reader: &Reader, events: &[Event]) -> bool {
         (Kind::Json, _) => true,
         (_, Some(event)) => is_marker(event),
     }
-}
-
-/// The module of an Elixir struct, and a reader other than the first that is named after it.
-fn shadowed<'v>(view: &'v View<'_, '_>) -> Option<(String, &'v Reader)> {
-    let module = view.module()?.strip_prefix("Elixir.")?.to_owned();
-    let mut later = view.readers.iter().skip(1);
-    let rival = later.find(|it| it.is_named_after(&module))?;
-    Some((module, rival))
-}
-
-/// A struct with more fields than its rival shadows nothing: listing the most specific variant
-/// first is the usual way to dispatch on shape.
-fn check_shadowing(taken: &Reader, module: &str, rival: &Reader) -> Step {
-    if let (Some(name), Some(rival_name)) = (taken.identifier(), rival.identifier())
-        && taken.index < rival.index
-        && taken.count.is_some()
-        && taken.count <= rival.count
-        && !taken.is_named_after(module)
-    {
-        return Err(Error::shape(format!(
-            "cannot read %{module}{{}} as {name}, which shadows {rival_name} in an untagged enum; \
-             give {name} a `__struct__` field with `elixir::struct_tag!`"
-        )));
-    }
-    Ok(())
 }

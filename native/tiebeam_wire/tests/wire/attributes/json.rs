@@ -166,16 +166,6 @@ pub(super) fn without_structs(term: &Term) -> Term {
     }
 }
 
-/// Whether a document has a list of strings.
-pub(super) fn has_strings(term: &Term) -> bool {
-    let is_binary = |term: &Term| matches!(term, Term::Binary(_));
-    let is_strings = |term: &Term| match term {
-        Term::List(list) => !list.is_empty() && list.iter().all(is_binary),
-        _ => false,
-    };
-    from_erlang(term).is_some() && contains(term, &is_strings)
-}
-
 #[track_caller]
 fn agrees<T: Data>(document: &Value) {
     let expected: T = serde_json::from_value(document.clone()).unwrap();
@@ -185,9 +175,9 @@ fn agrees<T: Data>(document: &Value) {
     }
 }
 
-/// Whether a list holds only strings, code points and such lists, so that a `String` may read it.
-fn is_chardata(value: &Value) -> bool {
-    let is_part = |part: &Value| part.is_string() || part.is_u64() || is_chardata(part);
+/// Whether a list holds only code points and such lists, so that a `String` may read it.
+fn is_charlist(value: &Value) -> bool {
+    let is_part = |part: &Value| part.is_u64() || is_charlist(part);
     value
         .as_array()
         .is_some_and(|list| list.iter().all(is_part))
@@ -195,8 +185,8 @@ fn is_chardata(value: &Value) -> bool {
 
 /// `serde_json` reads an empty `Profile` here.
 #[test]
-fn chardata_is_not_dropped_by_a_later_variant() {
-    for (list, email) in [(r#""b""#, "b"), (r#"[<<"x">>, <<"y">>]"#, "xy")] {
+fn charlist_is_not_dropped_by_a_later_variant() {
+    for (list, email) in [(r#""b""#, "b"), (r#"["x", "y"]"#, "xy")] {
         let (name, email) = ("a".into(), email.into());
         let map = term(&format!(r#"#{{name => <<"a">>, email => {list}}}"#));
         let read = read::<Either<User, Profile>>(&map);
@@ -245,11 +235,8 @@ fn map_that_is_nearly_json_can_become_an_empty_struct() {
 /// Ambiguous shapes, which the API reference lists.
 #[test]
 fn nested_terms_can_be_converted_among_overlapping_variants() {
-    let chardata =
-        r#"[[#{bio => [<<"ok">>], email => nil, x => #{eq => <<"a">>}}, <<"a">>], [], <<"less">>]"#;
     for (text, misread) in [
         ("[#{age => #{}, email => []}, []]", r#""email": String("")"#),
-        (chardata, r#"bio: Some("ok")"#),
         (r#"[#{<<"eq">> => ok}]"#, "Op(Eq)"),
     ] {
         let value = format!("{:?}", read::<Loose>(&term(text)).unwrap());
@@ -262,14 +249,14 @@ fn is_ambiguous(document: &Value) -> bool {
     match document {
         // A struct also reads a list of its fields.
         Value::Array(list) => {
-            let is_field = |it: &Value| it.is_string() || is_chardata(it);
+            let is_field = |it: &Value| it.is_string() || is_charlist(it);
             let is_user = list.len() == 2 && list.iter().all(is_field);
-            (is_user && list.iter().any(is_chardata)) || list.iter().any(is_ambiguous)
+            (is_user && list.iter().any(is_charlist)) || list.iter().any(is_ambiguous)
         }
         Value::Object(map) => map.iter().any(|(key, value)| {
             let is_text = ["name", "email", "bio"].contains(&key.as_str());
             let is_op = ["eq", "less"].contains(&key.as_str()) && map.len() == 1;
-            (is_text && is_chardata(value)) || (is_op && value == "ok") || is_ambiguous(value)
+            (is_text && is_charlist(value)) || (is_op && value == "ok") || is_ambiguous(value)
         }),
         _ => false,
     }

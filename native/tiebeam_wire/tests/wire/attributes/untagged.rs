@@ -31,7 +31,7 @@ fn closest_variant_takes_a_list() {
     always("[]", Either::<String, Vec<String>>::Right(vec![]));
     always("[<<\"a\">>]", Names::Right(Right(term("[<<\"a\">>]"))));
     always("[-1, 97]", Names::Right(Right(term("[-1, 97]"))));
-    assert_eq!(read(&term("[97, <<\"b\">>]")), Ok(Names::Left("ab".into())));
+    assert_eq!(read(&term("[97, \"b\"]")), Ok(Names::Left("ab".into())));
     always("[a]", Names::Right(Right(term("[a]"))));
 
     let user = User {
