@@ -22,8 +22,9 @@ defmodule Tiebeam.CircuitBreaker do
     `:no_quorum`, `:busy`. The `:outage?` option of `call/3` overrides this list.
   - An exit, for example from `GenServer.call/3`. It propagates to the caller.
 
-  Any other result is a success. An exception, a throw or the death of the caller counts as
-  neither, because it says nothing about the service.
+  Any other result is a success. So is a call that a running Rust server fails with
+  `{:bad_request, text}`, `{:bad_reply, text}` or a version mismatch. An exception, a throw or the
+  death of the caller counts as neither, because it says nothing about the service.
 
   ## With retries
 
@@ -171,9 +172,18 @@ defmodule Tiebeam.CircuitBreaker do
     result
   catch
     kind, reason ->
-      record_outcome(breaker, permit, if(kind == :exit, do: :failed, else: :abandoned))
+      record_outcome(breaker, permit, outcome(kind, reason))
       :erlang.raise(kind, reason, __STACKTRACE__)
   end
+
+  defp outcome(:exit, {reason, {_module, _function, _arguments}}),
+    do: if(refusal?(reason), do: :succeeded, else: :failed)
+
+  defp outcome(:exit, _reason), do: :failed
+  defp outcome(_kind, _reason), do: :abandoned
+
+  defp refusal?({tag, text}) when tag in [:bad_request, :bad_reply], do: is_binary(text)
+  defp refusal?(reason), do: match?({:"$tiebeam_version", _expected, _got}, reason)
 
   defp record_outcome(breaker, {epoch, trial} = permit, outcome) do
     cond do
@@ -205,7 +215,7 @@ defmodule Tiebeam.CircuitBreaker do
   end
 
   defp outage?({:noconnection, _node}), do: true
-  defp outage?({:down, _reason}), do: true
+  defp outage?({:down, reason}), do: not refusal?(reason)
   defp outage?({:busy, _limit}), do: true
 
   defp outage?(reason),

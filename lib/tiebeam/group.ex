@@ -180,6 +180,7 @@ defmodule Tiebeam.Group do
     may still do so.
   - `{:error, :noproc}`, `{:error, {:down, reason}}` - the process did not exist, or it exited or
     its node went down before it replied.
+  - `{:error, {:bad_request, text}}` - the member is a Rust server that expects another type.
 
       iex> members = for n <- 1..2, do: elem(Agent.start_link(fn -> n end), 1)
       iex> for member <- members, do: Tiebeam.Group.join(MyApp.Cluster, "answering", member)
@@ -188,7 +189,8 @@ defmodule Tiebeam.Group do
       [true, true]
   """
   @spec call(Tiebeam.name(), Registry.name(), request :: term, keyword | timeout) ::
-          [{pid, {:ok, reply :: term} | {:error, :timeout | :noproc | {:down, reason :: term}}}]
+          [{pid, {:ok, reply :: term} | {:error, error}}]
+        when error: :timeout | :noproc | {:down, reason :: term} | {:bad_request, String.t()}
   def call(cluster, group, request, options \\ []) do
     {timeout, options} =
       options |> Arguments.call_options!(scope: nil, hide_suspect: nil) |> Map.pop!(:timeout)
@@ -247,6 +249,14 @@ defmodule Tiebeam.Group do
 
   defp to_result({:reply, reply}), do: {:ok, reply}
   defp to_result({:error, {:noproc, _member}}), do: {:error, :noproc}
+
+  defp to_result({:error, {{:bad_request, text}, _member}}) when is_binary(text),
+    do: {:error, {:bad_request, text}}
+
+  # An Elixir member replies with this error.
+  defp to_result({:error, {{:"$tiebeam_version", _expected, _got} = reason, _member}}),
+    do: {:ok, {:error, reason}}
+
   defp to_result({:error, {reason, _member}}), do: {:error, {:down, reason}}
 
   # Collects replies until all per-node processes have exited. Their replies precede their exits.

@@ -58,11 +58,39 @@ defmodule Integration.RustServerTest do
     end
   end
 
-  test "a mistyped request returns a descriptive error", %{u: u} do
-    assert {:error, {:bad_request, text}} =
-             GenServer.call({:stream, u.node}, {:parts, "many"}, 60_000)
+  test "a mistyped request makes the caller exit, and opens no circuit breaker", %{u: u} do
+    start_supervised!({Tiebeam.CircuitBreaker, name: __MODULE__, failures: 1})
 
-    assert text =~ "expected u32"
+    for server <- @servers do
+      call = fn -> GenServer.call({server, u.node}, {:parts, "many"}, 60_000) end
+      assert {{:bad_request, text}, _} = catch_exit(Tiebeam.CircuitBreaker.call(__MODULE__, call))
+      assert text =~ "expected u32"
+      assert GenServer.call({server, u.node}, {:parts, 0}, 60_000) == 0
+    end
+
+    assert Tiebeam.CircuitBreaker.state(__MODULE__) == :closed
+    assert Process.info(self(), :messages) == {:messages, []}
+  end
+
+  test "a mistyped request makes the caller exit if it is forwarded", %{u: u} do
+    proxy =
+      spawn(fn ->
+        receive do: (call -> send({:stream, u.node}, call))
+        Process.sleep(:infinity)
+      end)
+
+    assert {{:bad_request, _text}, _} = catch_exit(GenServer.call(proxy, :unknown, 60_000))
+    Process.exit(proxy, :kill)
+  end
+
+  test "Tiebeam's own callers get an error for a mistyped request", %{u: u} do
+    for name <- @servers, server = {name, u.node} do
+      assert [{^server, {:error, {:bad_request, _text}}}] =
+               Tiebeam.Net.Forwarder.call([server], :unknown, 60_000)
+
+      delivery = {:"$tiebeam_delivery", {<<0::128>>, 1, 1}, :unknown}
+      assert {:error, {:bad_request, _text}} = GenServer.call(server, delivery, 60_000)
+    end
   end
 
   defp parts do

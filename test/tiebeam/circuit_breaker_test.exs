@@ -63,6 +63,20 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :open
   end
 
+  test "calls that a running Rust server fails are no outage, unless it drops them" do
+    breaker = start(failures: 1)
+    call = &catch_exit(CircuitBreaker.call(breaker, fn -> exit({&1, {GenServer, :call, []}}) end))
+
+    for reason <- [{:bad_request, ""}, {:bad_reply, ""}, {:"$tiebeam_version", {"a", 1}, nil}] do
+      assert {^reason, _} = call.(reason)
+      assert {:error, _} = CircuitBreaker.call(breaker, fn -> {:error, {:down, reason}} end)
+      assert CircuitBreaker.state(breaker) == :closed
+    end
+
+    call.({:no_reply, ""})
+    assert CircuitBreaker.state(breaker) == :open
+  end
+
   test "a success resets failures, and :outage? classifies them" do
     breaker = start(failures: 2)
     fail(breaker)

@@ -45,7 +45,8 @@ defmodule Tiebeam.Net.Forwarder do
     :ok
   end
 
-  # A Rust server replies `{:error, {:bad_request, reason}}` if the request has the wrong type.
+  # A Rust server replies `{:error, {:bad_request, reason}}` if the request has the wrong type, or
+  # fails the call with that reason if another process has passed it on.
   @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, reason :: term}
 
   @doc """
@@ -64,6 +65,7 @@ defmodule Tiebeam.Net.Forwarder do
     end
   catch
     :exit, {reason, _call} when reason in [:timeout, :noproc] -> {:error, reason}
+    :exit, {{:bad_request, text} = reason, _call} when is_binary(text) -> {:error, reason}
     :exit, {reason, _call} -> {:error, {:down, reason}}
   end
 
@@ -160,11 +162,23 @@ defmodule Tiebeam.Net.Forwarder do
     send(process, gen_call({caller, tag}, request))
 
     receive do
-      {^tag, {:error, {:bad_request, _reason}} = error} -> error
-      {^tag, reply} -> {:ok, reply}
-      {:DOWN, ^monitor, :process, _process, :noproc} -> {:error, :noproc}
-      {:DOWN, ^monitor, :process, _process, reason} -> {:error, {:down, reason}}
-      {:DOWN, ^caller_monitor, :process, _caller, _reason} -> :abandoned
+      {^tag, {:error, {:bad_request, _reason}} = error} ->
+        error
+
+      {^tag, reply} ->
+        {:ok, reply}
+
+      {:DOWN, ^monitor, :process, _process, :noproc} ->
+        {:error, :noproc}
+
+      {:DOWN, ^monitor, :process, _process, {:bad_request, <<_::binary>>} = reason} ->
+        {:error, reason}
+
+      {:DOWN, ^monitor, :process, _process, reason} ->
+        {:error, {:down, reason}}
+
+      {:DOWN, ^caller_monitor, :process, _caller, _reason} ->
+        :abandoned
     end
   end
 

@@ -8,6 +8,7 @@ use tiebeam_wire::text::excerpt;
 use tiebeam_wire::{Atom, Term};
 
 use crate::node::exception::Report;
+use crate::node::process::is_no_reply;
 use crate::resilience::Failure;
 use crate::term::message::VersionMismatch;
 use crate::term::name::Name;
@@ -94,6 +95,22 @@ pub enum CallError {
     /// been handled.
     #[error("the server dropped the call without a reply")]
     NoReply,
+    /// The server failed to encode its reply, for the given reason. The request was handled.
+    #[error("the server failed to encode its reply: {0}")]
+    BadReply(String),
+}
+
+impl CallError {
+    /// The error for the reason with which a Rust server fails a call while it keeps running.
+    pub(crate) fn of_failed_call(reason: &Term) -> Option<Self> {
+        let text = |text: &Term| Some(String::from_utf8_lossy(text.as_binary()?).into_owned());
+        match reason.as_tuple()? {
+            [tag, detail] if tag.is_atom("bad_request") => text(detail).map(Self::BadRequest),
+            [tag, detail] if tag.is_atom("bad_reply") => text(detail).map(Self::BadReply),
+            _ if is_no_reply(reason) => Some(Self::NoReply),
+            _ => VersionMismatch::from_reason(reason).map(Self::Version),
+        }
+    }
 }
 
 impl fmt::Debug for CallError {
@@ -108,6 +125,7 @@ impl fmt::Debug for CallError {
             Self::Send(error) => write!(f, "Send({error:?})"),
             Self::Version(mismatch) => write!(f, "Version({mismatch:?})"),
             Self::BadRequest(reason) => write!(f, "BadRequest({reason:?})"),
+            Self::BadReply(reason) => write!(f, "BadReply({reason:?})"),
             Self::Exit(reason) => write!(f, "Exit({})", excerpt(reason, REASON_MAX)),
             Self::Reply { reply, reason } => f
                 .debug_struct("Reply")
@@ -216,6 +234,7 @@ impl Failure for CallError {
             | Self::Timeout(_)
             | Self::Reply { .. }
             | Self::BadRequest(_)
+            | Self::BadReply(_)
             | Self::CallingSelf
             | Self::NoReply
             | Self::Version { .. } => false,
@@ -232,9 +251,11 @@ impl Failure for CallError {
             | Self::NoReply => true,
             Self::Send(error) => error.is_outage(),
             // The server replied, or the request was never sent.
-            Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {
-                false
-            }
+            Self::Reply { .. }
+            | Self::BadRequest(_)
+            | Self::BadReply(_)
+            | Self::CallingSelf
+            | Self::Version { .. } => false,
         }
     }
 }

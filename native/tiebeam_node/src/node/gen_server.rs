@@ -80,8 +80,8 @@ pub type CallbackError = Box<dyn Error + Send + Sync>;
 /// a server whose requests are mostly read as a `Term`.
 pub trait GenServer: Send + 'static {
     /// The `call` request type: any deserializable or [`Versioned`](crate::Versioned) type. A
-    /// request that fails to decode is logged and returns an error to the caller, without reaching
-    /// the server.
+    /// request that fails to decode is logged, and never reaches the server. Its caller exits with
+    /// `{bad_request, Text}`, or gets [`CallError::BadRequest`](crate::CallError::BadRequest).
     type Call: FromTerm + Send;
     /// The `cast` message type.
     type Cast: FromTerm + Send;
@@ -110,7 +110,8 @@ pub trait GenServer: Send + 'static {
         }
     }
 
-    /// Handles a cast.
+    /// Handles a cast. Implement this or [`GenServer::try_handle_cast`], or a valid cast stops the
+    /// server.
     fn handle_cast(
         &mut self,
         message: Self::Cast,
@@ -157,7 +158,7 @@ pub trait GenServer: Send + 'static {
         process: &Process,
     ) -> impl Future<Output = Result<Flow, CallbackError>> + Send {
         let _ = (message, process);
-        async { Ok(Flow::Continue) }
+        async { Err("the server implements neither handle_cast nor try_handle_cast".into()) }
     }
 
     /// [`GenServer::handle_info`] with `?`. Not called if that is implemented.
@@ -482,7 +483,7 @@ async fn serve_and_terminate<S: GenServer>(
     };
     let terminated = caught(Box::pin(server.terminate(&reason, process))).await;
     if let (Some(from), Some(response)) = (current.from, current.final_reply) {
-        Box::pin(reply(from, response)).await;
+        Box::pin(complete(from, response)).await;
     }
     finished.and(terminated)?;
     Ok(if reason.is_atom("normal") {
@@ -505,7 +506,7 @@ pub(crate) struct Identity<'a> {
 struct Current {
     from: Option<ReplyTo>,
     /// The reply to send after cleanup.
-    final_reply: Option<Term>,
+    final_reply: Option<Result<Term, Term>>,
 }
 
 /// Runs the server loop until the server stops, and returns the reason, or `None` if the process
@@ -581,23 +582,22 @@ async fn handle<S: GenServer>(
             let request = match request::read::<S, _>("call", &mut request) {
                 Ok(request) => request,
                 Err(error) => {
-                    // Fail the call immediately instead of leaving the caller waiting.
-                    reply(from, error.to_reply()).await;
+                    from.refuse(request, &error).await;
                     return Flow::Continue;
                 }
             };
             let from = current.from.insert(from.failing_on_drop());
             let response = match server.handle_call(request, from, process).await {
-                Answer::Reply(response) => Some(reply_term(&response, from)),
+                Answer::Reply(response) => Some(encode_reply(&response, from)),
                 Answer::Later => None,
                 Answer::ReplyAndStop(reply, reason) => {
-                    current.final_reply = Some(reply_term(&reply, from));
+                    current.final_reply = Some(encode_reply(&reply, from));
                     return Flow::Stop(reason);
                 }
                 Answer::Stop(reason) => return Flow::Stop(reason),
             };
             if let (Some(from), Some(response)) = (current.from.take(), response) {
-                reply(from, response).await;
+                complete(from, response).await;
             }
             Flow::Continue
         }
@@ -621,10 +621,18 @@ pub(crate) async fn cast<S: GenServer>(
     }
 }
 
-/// Encodes a reply, or an error for the caller if encoding fails.
-pub(crate) fn reply_term<R: Serialize>(reply: &R, to: &ReplyTo) -> Term {
+/// Encodes a reply. The error is the reason with which the call fails.
+pub(crate) fn encode_reply<R: Serialize>(reply: &R, to: &ReplyTo) -> Result<Term, Term> {
     to.encode(reply)
-        .unwrap_or_else(|error| bad_reply(&error.to_string()))
+        .map_err(|error| bad_reply(&error.to_string()))
+}
+
+/// Sends an [encoded](encode_reply) reply, or fails the call.
+pub(crate) async fn complete(to: ReplyTo, encoded: Result<Term, Term>) {
+    match encoded {
+        Ok(response) => reply(to, response).await,
+        Err(reason) => to.fail(reason),
+    }
 }
 
 /// Replies with backpressure, because a dropped reply would leave the caller waiting. A slow peer

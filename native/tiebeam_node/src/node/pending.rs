@@ -125,6 +125,6 @@ fn down_error(reason: Term, node: Atom) -> CallError {
     match reason.as_atom().map(Atom::as_str) {
         Some("noproc") => CallError::NoProcess,
         Some("noconnection") => CallError::NodeDown(node),
-        _ => CallError::Exit(reason),
+        _ => CallError::of_failed_call(&reason).unwrap_or(CallError::Exit(reason)),
     }
 }

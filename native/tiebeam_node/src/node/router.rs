@@ -26,15 +26,16 @@ use crate::node::connection::{Refused, Rejected, Urgency};
 use crate::node::drain::Gate;
 use crate::node::error::SpawnError;
 use crate::node::function::{Body, Function, FunctionKey};
-use crate::node::process::Target;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Mailbox;
+use crate::node::process::{Target, bad_reply};
 use crate::node::runtime::Lane;
 use crate::setup::Limits;
 use crate::util::log::{debug, warn};
 use crate::util::sync::{Mutex, RwLock};
 
 use peers::{Backlog, PEERS_MAX, Peer};
+pub(crate) use receiving::reference_of;
 pub(crate) use sending::NotSent;
 pub use spawn::SpawnOptions;
 pub(crate) use spawn::{Spawned, Spawning};
@@ -42,6 +43,16 @@ pub(crate) use spawn::{Spawned, Spawning};
 /// Number of bits in a pid's `id`. With 28 bits a pid prints the same everywhere; `serial` holds
 /// the higher bits.
 const ID_BITS: u32 = 28;
+
+/// Set in the second word of this node's references. It tells servers that a failed call may fire
+/// its monitor.
+const EXPECTS_EXIT: u32 = 1 << 31;
+
+/// Whether a call with this alias should fail by an exit. Rust nodes of `e005deb` would take that
+/// for an outage, and need an error reply. An alias of the BEAM has more words than ours.
+pub(crate) fn expects_exit(alias: &Reference) -> bool {
+    !matches!(alias.words(), [_, second, _] if second & EXPECTS_EXIT == 0)
+}
 
 /// A signal in transit.
 pub(crate) struct Routed {
@@ -235,7 +246,8 @@ impl Router {
         let count = self.next_reference.fetch_add(1, Ordering::Relaxed);
         // The first word of a legacy reference is limited to 18 bits. Respecting that costs
         // nothing.
-        let words = [(count & 0x3_ffff) as u32, (count >> 18) as u32, self.salt];
+        let high = (count >> 18) as u32 | EXPECTS_EXIT;
+        let words = [(count & 0x3_ffff) as u32, high, self.salt];
         Reference::new(self.name.clone(), self.creation, &words)
     }
 
@@ -467,6 +479,12 @@ impl Router {
             (Refused::Stale, control) => self.unreachable(control, "noproc", work),
             (Refused::Encode(reason), control) => {
                 warn!("dropped a signal that failed to encode: {reason}: {control:?}");
+                // The server considers its reply sent, so the caller would keep waiting.
+                if let Control::AliasSend { from, alias } = &control
+                    && let Some(server) = self.process(from)
+                {
+                    work.extend(self.take_monitor(&server, alias, bad_reply(&reason)));
+                }
                 self.unreachable(control, "system_limit", work);
             }
             (Refused::Busy { .. } | Refused::Closed, control) => {

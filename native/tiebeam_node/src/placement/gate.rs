@@ -12,7 +12,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde::Serialize;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
@@ -206,14 +205,6 @@ impl FromTerm for Received {
     }
 }
 
-/// A reply from the server or its gate.
-#[derive(Serialize)]
-#[serde(untagged)]
-pub(super) enum Reply<R> {
-    Server(R),
-    Gate(Term),
-}
-
 impl<S: GenServer> Gated<S> {
     pub(super) fn new(server: S, gate: Arc<Gate>) -> Self {
         Self {
@@ -243,9 +234,9 @@ impl<S: GenServer> Gated<S> {
         mut message: Term,
         from: &ReplyTo,
         process: &Process,
-    ) -> Answer<Reply<S::Reply>> {
-        let Some((call, mut request)) = Envelope::open(&mut message) else {
-            return self.call(&mut message, from, process).await;
+    ) -> Answer<S::Reply> {
+        let Some((call, request)) = Envelope::open(&mut message) else {
+            return self.call(message, from, process).await;
         };
         // A request without a receipt may be sent again, so it must not be handled. Nothing is
         // sent if another thread has just killed the process.
@@ -268,7 +259,7 @@ impl<S: GenServer> Gated<S> {
             };
         }
         let deadline = deadline_in(call.timeout);
-        let reply = self.call(&mut request, from, process).await;
+        let reply = self.call(request, from, process).await;
         if matches!(reply, Answer::Later) {
             self.gate.defer(from, deadline);
         }
@@ -277,21 +268,16 @@ impl<S: GenServer> Gated<S> {
 
     async fn call(
         &mut self,
-        request: &mut Term,
+        mut request: Term,
         from: &ReplyTo,
         process: &Process,
-    ) -> Answer<Reply<S::Reply>> {
-        let request = match request::read::<S, _>("call", request) {
-            Ok(request) => request,
-            Err(error) => return Answer::Reply(Reply::Gate(error.to_reply())),
-        };
-        match self.server.handle_call(request, from, process).await {
-            Answer::Reply(reply) => Answer::Reply(Reply::Server(reply)),
-            Answer::ReplyAndStop(reply, reason) => {
-                Answer::ReplyAndStop(Reply::Server(reply), reason)
+    ) -> Answer<S::Reply> {
+        match request::read::<S, _>("call", &mut request) {
+            Ok(request) => self.server.handle_call(request, from, process).await,
+            Err(error) => {
+                from.clone().refuse(request, &error).await;
+                Answer::Later
             }
-            Answer::Later => Answer::Later,
-            Answer::Stop(reason) => Answer::Stop(reason),
         }
     }
 }
@@ -299,7 +285,7 @@ impl<S: GenServer> Gated<S> {
 impl<S: GenServer> GenServer for Gated<S> {
     type Call = Received;
     type Cast = S::Cast;
-    type Reply = Reply<S::Reply>;
+    type Reply = S::Reply;
 
     async fn init(&mut self, process: &Process) -> Result<(), Term> {
         // A draining node keeps serving a unique server's calls. The gate drains them when it moves.

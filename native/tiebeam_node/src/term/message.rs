@@ -8,15 +8,15 @@
 //! ```
 //!
 //! with its tag, version and payload. A newer receiver migrates the payload one version at a time.
-//! If the version is unsupported or the envelope is missing, the receiver replies to a call with
+//! If the version is unsupported or the envelope is missing, the receiver fails a call with
 //!
 //! ```text
-//! {error, {'$tiebeam_version', {<<"orders.place">>, 1}, {<<"orders.place">>, 2} | nil}}
+//! {'$tiebeam_version', {<<"orders.place">>, 1}, {<<"orders.place">>, 2} | nil}
 //! ```
 //!
 //! where the first pair is the expected version, and the second the received one.
 //! [`Node::call`](crate::Node::call) returns this as
-//! [`CallError::Version`](crate::CallError::Version); in Elixir, match on the term.
+//! [`CallError::Version`](crate::CallError::Version), and `GenServer.call` exits with it.
 
 use std::fmt;
 
@@ -31,6 +31,8 @@ use crate::term::typed;
 const ENVELOPE: &str = "$tiebeam_message";
 /// The tag of a version mismatch error.
 const REFUSED: &str = "$tiebeam_version";
+/// The tag of an outbox message.
+pub(crate) const DELIVERY: &str = "$tiebeam_delivery";
 
 /// A versioned message type. Wrap it in [`Versioned`] to send or receive it.
 ///
@@ -260,15 +262,12 @@ impl VersionMismatch {
         Term::tuple([Term::atom(REFUSED), self.expected.to_term(), got])
     }
 
-    /// Parses a version mismatch error from a reply.
-    pub(crate) fn from_reply(reply: &Term) -> Option<Self> {
-        let [Term::Atom(error), reason] = reply.as_tuple()? else {
-            return None;
-        };
+    /// Parses a version mismatch from the reason of a failed call.
+    pub(crate) fn from_reason(reason: &Term) -> Option<Self> {
         let [Term::Atom(refused), Term::Tuple(expected), got] = reason.as_tuple()? else {
             return None;
         };
-        if *error != "error" || *refused != REFUSED {
+        if *refused != REFUSED {
             return None;
         }
         Some(Self {
@@ -316,13 +315,17 @@ impl DecodeError {
     /// The server's reply to a request that failed to decode: `{error, {bad_request, Text}}`, or a
     /// version mismatch error.
     pub fn to_reply(&self) -> Term {
-        let reason = match self {
+        Term::tuple([Term::atom("error"), self.to_reason()])
+    }
+
+    /// The reason with which a call fails.
+    pub(crate) fn to_reason(&self) -> Term {
+        match self {
             Self::Type(error) => {
                 Term::tuple([Term::atom("bad_request"), Term::from(error.to_string())])
             }
             Self::Version(mismatch) => mismatch.to_term(),
-        };
-        Term::tuple([Term::atom("error"), reason])
+        }
     }
 }
 
@@ -450,7 +453,7 @@ mod tests {
             assert_eq!(Some(&mismatch.expected), order(3).as_ref());
             assert_eq!(mismatch.got, got, "{text}");
             assert_eq!(
-                VersionMismatch::from_reply(&refused.to_reply()).as_ref(),
+                VersionMismatch::from_reason(&refused.to_reason()).as_ref(),
                 Some(mismatch),
                 "the caller reads what the server says"
             );
@@ -459,14 +462,9 @@ mod tests {
 
     #[test]
     fn other_errors_are_not_version_mismatches() {
-        for text in [
-            "{error, taken}",
-            "{error, {bad_request, <<>>}}",
-            "ok",
-            "{ok, {'$tiebeam_version', {<<>>, 1}, nil}}",
-        ] {
+        for text in ["taken", "{bad_request, <<>>}", "{version, {<<>>, 1}, nil}"] {
             assert_eq!(
-                VersionMismatch::from_reply(&Term::parse(text).unwrap()),
+                VersionMismatch::from_reason(&Term::parse(text).unwrap()),
                 None
             );
         }

@@ -1,6 +1,7 @@
 //! Supervisors, server restarts, worker pools and versioned messages on real nodes, with static
 //! addresses instead of epmd.
 
+mod failed_calls;
 mod failures;
 mod messages;
 mod pools;

@@ -188,14 +188,11 @@ async fn calls_and_casts_are_typed() {
 async fn mistyped_request_returns_error() {
     let (a, b) = pair().await;
     b.start_server("counter", Counter(1)).await.unwrap();
-    let reply = a
-        .call_term(("counter", "b@127.0.0.1"), Term::atom("nonsense"), TIMEOUT)
-        .await
-        .unwrap();
-    let text = reply.to_string();
+    let to = ("counter", "b@127.0.0.1");
+    let result = a.call_term(to, Term::atom("nonsense"), TIMEOUT).await;
     assert!(
-        text.starts_with("{error,{bad_request,") || text.starts_with("{error, {bad_request,"),
-        "{text}"
+        matches!(result, Err(CallError::BadRequest(_))),
+        "{result:?}"
     );
     stop((a, b)).await;
 }
@@ -695,11 +692,8 @@ async fn unencodable_reply_fails_immediately() {
     let (exit_tx, _end) = std::sync::mpsc::channel();
     b.start_server("mute", Mute(exit_tx)).await.unwrap();
     let to = ("mute", "b@127.0.0.1");
-    let reply = a.call_term(to, Term::atom("speak"), TIMEOUT).await.unwrap();
-    assert!(
-        reply.to_string().starts_with("{error,{bad_reply,"),
-        "{reply}"
-    );
+    let result = a.call_term(to, Term::atom("speak"), TIMEOUT).await;
+    assert!(matches!(result, Err(CallError::BadReply(_))), "{result:?}");
     stop((a, b)).await;
 }
 
@@ -835,8 +829,7 @@ async fn unencodable_term_fails_only_its_message() {
             }
         };
         let (reply, sent) = tokio::join!(call, reply);
-        let reply = reply.unwrap().to_string();
-        assert!(reply.starts_with("{error,{bad_reply,"), "{reply}");
+        assert!(matches!(reply, Err(CallError::BadReply(_))), "{reply:?}");
         assert!(matches!(sent, Ok(()) | Err(SendError::Encode(_))));
         sent.is_ok()
     };

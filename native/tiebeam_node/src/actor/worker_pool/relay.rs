@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::flush::{FLUSH_TIMEOUT, POLL_INTERVAL, Pools};
 use super::{PoolError, Shared, WorkerPool};
 use crate::node::Outcome;
+use crate::node::error::CallError;
 use crate::node::gen_server::inspect;
 use crate::node::process::{Call, Process, ReplyTo, Signal};
 use crate::setup::Limits;
@@ -169,6 +170,10 @@ fn forward(pool: &WorkerPool, call: Call, replies: &mut JoinSet<()>) {
         };
         let reply = match outcome {
             Some(Outcome::Reply(reply)) => reply,
+            Some(Outcome::Down(reason)) if CallError::of_failed_call(&reason).is_some() => {
+                drop(node);
+                return from.fail(reason);
+            }
             Some(Outcome::Down(reason)) => down(reason),
             Some(Outcome::Refused(reason)) => down(reason.into()),
             None => down(Term::atom("shutdown")),

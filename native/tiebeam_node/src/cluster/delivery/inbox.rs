@@ -9,12 +9,9 @@ use tiebeam_core::delivery;
 use tiebeam_wire::{Atom, Binary, Term};
 
 use crate::cluster::membership::ClusterHandle;
-use crate::term::message::{DecodeError, FromTerm};
+use crate::term::message::{DELIVERY, DecodeError, FromTerm};
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
-
-/// Tag of an outbox message.
-pub(super) const DELIVERY: &str = "$tiebeam_delivery";
 
 /// Length of a sender id, in bytes.
 const SENDER_BYTES: usize = 16;

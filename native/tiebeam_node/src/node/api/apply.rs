@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiebeam_wire::Term;
+use tiebeam_wire::value::read_result;
 
 use crate::node::Node;
 use crate::node::api::rpc::Output;
@@ -64,7 +65,7 @@ impl Node {
     ///
     /// # Errors
     /// An exception displays as Elixir prints it. A result of another type is
-    /// [`CallError::Reply`].
+    /// [`CallError::Reply`]. So is a bare atom, such as `:error`, in place of a `String`.
     ///
     /// # Cancel safety
     /// Dropping the future discards the result. A function on a BEAM node keeps running.
@@ -80,8 +81,8 @@ impl Node {
             |error: typed::Error| CallError::Send(SendError::Encode(error.to_string()));
         let args = args.to_terms().map_err(unsendable)?;
         let call = self.call_function(node, (module, function), args, Output::Remote, timeout);
-        let reply = call.await?;
-        typed::from_term(&reply).map_err(|error| {
+        let mut reply = call.await?;
+        read_result(&mut reply, |reply| typed::from_term(reply)).map_err(|error| {
             let reason = error.to_string();
             CallError::Reply { reply, reason }.into()
         })

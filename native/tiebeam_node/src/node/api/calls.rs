@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
+use tiebeam_wire::value::read_result;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
@@ -11,15 +12,16 @@ use crate::node::connection::{Connection, Urgency};
 use crate::node::drain;
 use crate::node::error::{CallError, SendError};
 use crate::node::process::entry::Entry;
-use crate::node::process::{Destination, NAME_TOO_LONG, encoded, is_no_reply};
+use crate::node::process::{Destination, NAME_TOO_LONG, encoded};
 use crate::node::{Node, PendingRequest, gen_server};
-use crate::term::message::{DecodeError, FromTerm, VersionMismatch};
+use crate::term::message::{DecodeError, FromTerm};
 use crate::util::paused_clock::{Pace, is_paused, pace};
 use crate::util::time::deadline_in;
 
 impl Node {
     /// Calls a server and waits for its reply, like `GenServer.call`. The timeout includes
     /// connection setup. The request and reply are plain or [`Versioned`](crate::Versioned) values.
+    /// A reply that is a bare atom, such as `:not_found`, is not read as a `String`.
     ///
     /// # Cancel safety
     /// Dropping the future discards the reply; the request may still be handled.
@@ -175,16 +177,18 @@ impl Node {
 
     /// Decodes a reply, converting the error replies of Tiebeam servers to errors.
     pub(crate) fn read_reply<T: FromTerm>(mut reply: Term) -> Result<T, CallError> {
-        if let Some(mismatch) = VersionMismatch::from_reply(&reply) {
-            return Err(CallError::Version(mismatch));
-        }
         if drain::is_refusal(&reply) {
             return Err(CallError::NoProcess);
         }
-        if is_no_reply(&reply) {
-            return Err(CallError::NoReply);
+        // Any server may choose to reply with the other reasons.
+        if let Some([error, reason]) = reply.as_tuple()
+            && error.is_atom("error")
+            && let Some(error @ (CallError::Version(_) | CallError::NoReply)) =
+                CallError::of_failed_call(reason)
+        {
+            return Err(error);
         }
-        T::from_received(&mut reply).map_err(|error| {
+        read_result(&mut reply, T::from_received).map_err(|error| {
             reply.decode_deferred();
             match DecodeError::from_reply(&reply) {
                 Some(error) => CallError::BadRequest(error),

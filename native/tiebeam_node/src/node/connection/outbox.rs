@@ -12,7 +12,6 @@ use tiebeam_wire::{Pid, Term};
 
 use super::write_stream::WriteStream;
 use super::{Refused, Rejected, Urgency};
-use crate::node::process::bad_reply;
 
 /// Maximum number of large messages in flight. The send queue limit bounds their size; this bounds
 /// the cost of interleaving them. Large exit reasons may exceed it, because they must not be lost,
@@ -296,29 +295,8 @@ impl Outbox {
                     });
                     break;
                 }
-                Err(refused) => {
-                    self.send_encode_error(&control, payload.as_ref(), &refused, out);
-                    self.refused.push(Rejected { control, refused });
-                }
+                Err(refused) => self.refused.push(Rejected { control, refused }),
             }
-        }
-    }
-
-    /// Sends an error in place of a reply that failed to encode. The server considers the reply
-    /// sent, so the caller would otherwise keep waiting.
-    fn send_encode_error(
-        &mut self,
-        control: &Control,
-        payload: Option<&Term>,
-        refused: &Refused,
-        out: &mut Vec<u8>,
-    ) {
-        if let (Control::AliasSend { .. }, Some(Term::Tuple(reply))) = (control, payload)
-            && let [tag @ Term::Improper(_), _] = reply.as_slice()
-            && let Refused::Encode(reason) = refused
-        {
-            let error_reply = Term::tuple([tag.clone(), bad_reply(reason)]);
-            let _ = self.encoder.encode(control, Some(&error_reply), out);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Incoming calls and their replies.
 
+mod failure;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,8 +71,8 @@ impl fmt::Debug for Call {
 
 /// A reply address: the `from` argument of `handle_call`.
 ///
-/// If a [`GenServer`](crate::GenServer) drops all clones of it without a reply, the call fails with
-/// `{error, {no_reply, Text}}`, or [`CallError::NoReply`](crate::CallError::NoReply) in Rust.
+/// If a [`GenServer`](crate::GenServer) drops all clones of it without a reply, the caller exits
+/// with `{no_reply, Text}`, or gets [`CallError::NoReply`](crate::CallError::NoReply) in Rust.
 #[derive(Clone)]
 #[must_use = "a caller waits for the reply"]
 pub struct ReplyTo {
@@ -102,18 +104,15 @@ impl Drop for Unanswered {
         let server = &to.server.entry;
         if server.is_alive() && !server.is_stopping.load(Ordering::Acquire) && !to.is_closed() {
             warn!(server = ?server.pid, caller = ?to.from, "{NO_REPLY}");
-            let reason = Term::tuple([Term::atom("no_reply"), Term::from(NO_REPLY)]);
-            // If this fails, the caller times out.
-            let _ = to.reply_term(Term::tuple([Term::atom("error"), reason]));
+            to.fail(Term::tuple([Term::atom("no_reply"), Term::from(NO_REPLY)]));
         }
     }
 }
 
-/// Whether this is the reply to a call whose reply address was dropped.
-pub(crate) fn is_no_reply(reply: &Term) -> bool {
-    matches!(reply.as_tuple(), Some([error, reason]) if error.is_atom("error")
-        && matches!(reason.as_tuple(), Some([tag, Term::Binary(text)])
-            if tag.is_atom("no_reply") && text.as_slice() == NO_REPLY.as_bytes()))
+/// Whether a call has failed with this reason because its reply address was dropped.
+pub(crate) fn is_no_reply(reason: &Term) -> bool {
+    matches!(reason.as_tuple(), Some([tag, Term::Binary(text)])
+        if tag.is_atom("no_reply") && text.as_slice() == NO_REPLY.as_bytes())
 }
 
 impl ReplyTo {
@@ -211,19 +210,14 @@ impl ReplyTo {
         }
     }
 
-    /// Replies without blocking. If the reply cannot be encoded, the caller gets
-    /// `{error, {bad_reply, Text}}`.
+    /// Replies without blocking. If the reply cannot be encoded, the caller exits with
+    /// `{bad_reply, Text}`.
     pub fn reply<T: Serialize + ?Sized>(self, reply: &T) -> Result<(), SendError> {
-        let reply = self.encode(reply);
-        match reply.map_err(|error| SendError::Encode(error.to_string())) {
+        match self.encode(reply).map_err(|error| error.to_string()) {
             Ok(reply) => self.reply_term(reply),
-            Err(error) => {
-                // Do not leave the caller waiting. If this fails too, return only the original
-                // error.
-                if let SendError::Encode(reason) = &error {
-                    let _ = self.reply_term(bad_reply(reason));
-                }
-                Err(error)
+            Err(text) => {
+                self.fail(bad_reply(&text));
+                Err(SendError::Encode(text))
             }
         }
     }
@@ -231,8 +225,8 @@ impl ReplyTo {
     /// Replies with a term, without blocking.
     ///
     /// The sender is the process that received the request. If it has exited, nothing is sent,
-    /// because the caller has seen the exit. If the reply cannot be encoded, the caller gets
-    /// `{error, {bad_reply, Text}}`.
+    /// because the caller has seen the exit. If the reply cannot be encoded, the caller exits with
+    /// `{bad_reply, Text}`.
     pub fn reply_term(self, reply: Term) -> Result<(), SendError> {
         if self.server.entry.leases.are_valid() {
             return self.reply_without_lease(reply);
@@ -264,17 +258,18 @@ impl ReplyTo {
         self.deliver(to, reply)
     }
 
-    fn deliver(self, to: Destination, reply: Term) -> Result<(), SendError> {
+    fn deliver(mut self, to: Destination, reply: Term) -> Result<(), SendError> {
         self.set_answered();
         // Only remote replies are encoded, so only they can fail to encode.
-        let is_remote = self.from.node != *self.server.node.name();
-        let spare = is_remote.then(|| (to.clone(), self.tag.clone()));
-        let sent = self.server.reply(to, Term::tuple([self.tag, reply]));
-        if let (Err(SendError::Encode(reason)), Some((to, tag))) = (&sent, spare) {
-            let _ = self.server.reply(to, Term::tuple([tag, bad_reply(reason)]));
-        }
-        if let Some(permit) = &self.permit {
-            permit.release();
+        let tag = match self.from.node == *self.server.node.name() {
+            true => std::mem::replace(&mut self.tag, Term::List(Vec::new())),
+            false => self.tag.clone(),
+        };
+        let sent = self.server.reply(to, Term::tuple([tag, reply]));
+        match (&sent, &self.permit) {
+            (Err(SendError::Encode(reason)), _) => self.fail(bad_reply(reason)),
+            (_, Some(permit)) => permit.release(),
+            _ => {}
         }
         sent
     }
@@ -289,10 +284,9 @@ impl fmt::Debug for ReplyTo {
     }
 }
 
-/// The error that a caller gets instead of a reply that cannot be encoded.
-pub(crate) fn bad_reply(reason: &str) -> Term {
-    let reason = Term::tuple([Term::atom("bad_reply"), Term::from(reason)]);
-    Term::tuple([Term::atom("error"), reason])
+/// The reason of a call whose reply cannot be encoded.
+pub(crate) fn bad_reply(text: &str) -> Term {
+    Term::tuple([Term::atom("bad_reply"), Term::from(text)])
 }
 
 /// Parses a reply address from `{Pid, Tag}`.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use tiebeam_wire::Term;
 use tokio::sync::{Mutex, Semaphore, watch};
 
-use crate::node::gen_server::{Answer, reply, reply_term};
+use crate::node::gen_server::{Answer, complete, encode_reply};
 use crate::node::process::{Process, ReplyTo};
 use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
@@ -105,8 +105,8 @@ impl Process {
         let task = async move {
             let result = match caught(future).await {
                 Ok(future) => {
-                    let response = reply_term(&future, &from);
-                    reply(from, response).await;
+                    let response = encode_reply(&future, &from);
+                    complete(from, response).await;
                     Ok(())
                 }
                 // A stopping server still replies to its other callers.

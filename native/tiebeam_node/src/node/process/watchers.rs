@@ -51,6 +51,11 @@ impl Watchers {
         self.monitors.contains_key(monitor)
     }
 
+    /// The process that holds a monitor.
+    pub(crate) fn watcher(&self, monitor: &Reference) -> Option<&Pid> {
+        self.monitors.get(monitor).map(|(watcher, _)| watcher)
+    }
+
     /// Returns a channel that closes when the monitor is removed, or `None` if there is no such
     /// monitor.
     pub(crate) fn watch_removal(&mut self, monitor: &Reference) -> Option<watch::Receiver<()>> {

@@ -321,12 +321,16 @@ impl Router {
                 entry
             }
             Control::AliasSend { alias, .. } => {
-                let reply = match message {
-                    Term::Tuple(ref elements) if elements.len() == 2 => Some(elements[1].clone()),
+                let outcome = match message.as_tuple() {
+                    Some([_tag, reply]) => Some(Outcome::Reply(reply.clone())),
+                    // The server has failed a call that was forwarded to it.
+                    Some([down, _, _, _, reason]) if down.is_atom("DOWN") => {
+                        Some(Outcome::Down(reason.clone()))
+                    }
                     _ => None,
                 };
-                if let Some(reply) = reply
-                    && self.complete_request(&alias, Outcome::Reply(reply))
+                if let Some(outcome) = outcome
+                    && self.complete_request(&alias, outcome)
                 {
                     return None;
                 }
@@ -366,7 +370,9 @@ impl Router {
         if let Some(permit) = self.gate.admit(is_remote) {
             return Some(permit);
         }
-        if self.refuse_with_exit(server, tag) {
+        // The caller sees the server as stopped.
+        let noproc = Term::atom("noproc");
+        if reference_of(tag).is_some_and(|monitor| self.fire_monitor(server, monitor, noproc)) {
             return None;
         }
         if let Some(permit) = self.gate.admit_forwarded() {
@@ -381,18 +387,25 @@ impl Router {
         None
     }
 
-    /// Fires the caller's monitor with `noproc`, as if the server had stopped. Returns false if the
-    /// caller has no such monitor, as with a forwarded call.
-    fn refuse_with_exit(&self, server: &Arc<Entry>, tag: &Term) -> bool {
-        let Some(monitor) = reference_of(tag) else {
+    /// Fires one monitor on a server, as if that had exited. Returns false if there is no such
+    /// monitor, as with a forwarded call.
+    pub(crate) fn fire_monitor(&self, server: &Entry, monitor: &Reference, reason: Term) -> bool {
+        let Some(down) = self.take_monitor(server, monitor, reason) else {
             return false;
         };
-        let Some(watcher) = server.state().watched_by.remove(monitor) else {
-            return false;
-        };
-        let down = self.fire(&server.pid, monitor.clone(), watcher, Term::atom("noproc"));
         self.route_all(VecDeque::from([down]));
         true
+    }
+
+    /// Removes a monitor from a server, and returns its `DOWN` signal.
+    pub(super) fn take_monitor(
+        &self,
+        server: &Entry,
+        monitor: &Reference,
+        reason: Term,
+    ) -> Option<Routed> {
+        let watcher = server.state().watched_by.remove(monitor)?;
+        Some(self.fire(&server.pid, monitor.clone(), watcher, reason))
     }
 
     /// Builds the `DOWN` signal for a monitor that has been removed from the process `pid`.
@@ -630,7 +643,7 @@ impl Router {
 
 /// Reads the reference from the tag of a call: `Ref`, `[alias|Ref]`, or the `[[alias|Alias]|Ref]`
 /// of `multi_call`.
-fn reference_of(tag: &Term) -> Option<&Reference> {
+pub(crate) fn reference_of(tag: &Term) -> Option<&Reference> {
     match tag {
         Term::Improper(list) => list.tail.as_reference(),
         tag => tag.as_reference(),

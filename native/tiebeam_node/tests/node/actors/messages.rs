@@ -150,9 +150,8 @@ async fn mixed_versions_migrate_or_report_mismatch() {
     };
     assert_eq!(mismatch.expected, version("shop.order", 2));
     assert_eq!(mismatch.got, None);
-    let raw = client.call_term(to, term("order"), DEADLINE).await.unwrap();
-    let expected = "{error, {'$tiebeam_version', {<<\"shop.order\">>, 2}, nil}}";
-    assert_eq!(raw, term(expected), "what a BEAM sees");
+    let raw = client.call_term(to, term("order"), DEADLINE).await;
+    assert!(matches!(raw, Err(CallError::Version(_))), "{raw:?}");
 
     // The reply has an unexpected tag.
     let reply = same

@@ -455,10 +455,12 @@ async fn invalid_request_fails_call() {
         Err(CallError::BadRequest(text)) => assert!(text.contains("variant add"), "{text}"),
         other => panic!("{other:?}"),
     }
-    // The error is returned as a reply if it decodes as the caller's reply type.
-    let reply: Result<i64, (tiebeam_node::Atom, String)> =
-        node.call("counter", &"add", DEADLINE).await.unwrap();
-    assert_eq!(reply.unwrap_err().0, "bad_request");
+    // The error is no reply, even if the caller accepts any.
+    let result = node.call::<_, Term>("counter", &"add", DEADLINE).await;
+    assert!(
+        matches!(result, Err(CallError::BadRequest(_))),
+        "{result:?}"
+    );
     node.stop().await;
 }
 

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tiebeam_node::{
-    Answer, ClusterPool, ClusterPoolMember, GenServer, Pid, Placement, Process, ReplyTo, Route,
-    RouteError,
+    Answer, ClusterPool, ClusterPoolMember, Flow, GenServer, Pid, Placement, Process, ReplyTo,
+    Route, RouteError,
 };
 use tokio::sync::Semaphore;
 
@@ -39,6 +39,10 @@ impl GenServer for Adder {
             self.1.permits.acquire().await.unwrap().forget();
         }
         Answer::Reply((self.0, n + 1))
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        Flow::Continue
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use tiebeam_node::{
-    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, GenServer, Process, ReplyTo,
+    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Process, ReplyTo,
     Restart, RingError, Shutdown,
 };
 use tracing::Level;
@@ -138,6 +138,10 @@ impl GenServer for Saver {
     async fn handle_call(&mut self, (): (), from: &ReplyTo, _: &Process) -> Answer<()> {
         self.2.push(from.clone());
         Answer::Later
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        Flow::Continue
     }
 
     async fn terminate(&mut self, _: &Term, _: &Process) {

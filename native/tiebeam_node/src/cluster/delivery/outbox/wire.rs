@@ -5,7 +5,7 @@ use tiebeam_core::delivery::{Id, Parcel};
 use tiebeam_wire::{Atom, Binary, Pid, Term};
 
 use super::Target;
-use crate::cluster::delivery::inbox::DELIVERY;
+use crate::term::message::DELIVERY;
 use crate::term::name::Name;
 use crate::term::typed;
 
