@@ -112,7 +112,7 @@ pub struct Keeper {
     /// The last snapshot of the tables, and when it changed.
     seen: Option<Seen>,
     since: Instant,
-    /// When anything other than the holders last changed.
+    /// When anything last changed, except the holders and the departure of participants.
     members_since: Instant,
     /// Whether free slots are claimed while holders still change.
     is_eager: bool,
@@ -199,7 +199,7 @@ impl Keeper {
     }
 
     /// Claims free slots as soon as the participants have settled, even while other slots are
-    /// moving. Saves callers up to one [`Settings::settle`] per move.
+    /// moving or nodes depart. Saves callers up to one [`Settings::settle`] per move.
     ///
     /// Nodes may then race for a slot, so use this only where at most one claim is granted.
     #[must_use]
@@ -475,8 +475,10 @@ impl Keeper {
             actions.push(Action::Warn(Warning::Unlike));
         }
         self.warned_mismatch = !seen.alike;
+        // Callers wait for the slots of a node that drains or leaves, so that restarts no delay.
         let has_same_members = |last: &Seen| {
-            last.participants == seen.participants
+            let mut staying = seen.participants.iter().filter(|(_, at)| !at.draining);
+            staying.all(|(node, at)| last.participants.get(node) == Some(at))
                 && (last.led, last.able, last.alike) == (seen.led, seen.able, seen.alike)
         };
         if !self.seen.as_ref().is_some_and(has_same_members) {

@@ -809,6 +809,32 @@ fn eager_node_claims_released_slot_immediately() {
 }
 
 #[test]
+fn eager_node_waits_for_joins_but_not_for_departures() {
+    let draining = Participant {
+        draining: true,
+        ..Participant::default()
+    };
+    let cases = [
+        (vec![("b@h", draining.clone())], 2),
+        (vec![], 2),
+        (vec![("b@h", draining), ("c@h", Participant::default())], 0),
+    ];
+    for (peers, expected) in cases {
+        let mut driver = Driver::new(settings(2));
+        driver.reconciler = driver.reconciler.eager();
+        driver.seen.holders = vec![Some(node("b@h")); 2];
+        driver.join(Participant::default());
+        driver.seen.holders = vec![None; 2];
+        let participants = &mut driver.seen.participants;
+        participants.remove(&node("b@h"));
+        participants.extend(peers.into_iter().map(|(name, at)| (node(name), at)));
+        driver.handle(Event::Changed);
+        let actions = driver.wait(Duration::from_millis(100));
+        assert_eq!(claimed(&actions).len(), expected);
+    }
+}
+
+#[test]
 fn failed_partition_restarts_under_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
