@@ -1,12 +1,13 @@
 //! The quota of the guide's section "The state of a ring".
 
 use std::collections::HashMap;
+use tiebeam_node::actor::ResultExt;
+use tiebeam_node::term::{from_term, to_term};
 use tiebeam_node::{ClusterHandle, LeadershipError, ReleaseReason, Ring, RingHandler, Term, Token};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
 struct Quota {
     counts: Vec<Mutex<HashMap<Term, u32>>>,
-    casts: Semaphore,
 }
 
 impl RingHandler for Quota {
@@ -16,6 +17,15 @@ impl RingHandler for Quota {
     async fn on_own(&self, partition: u32, _: Token) -> Result<(), Term> {
         self.counts[partition as usize].lock().await.clear();
         Ok(())
+    }
+
+    async fn restore(&self, partition: u32, state: Term) -> Result<(), Term> {
+        *self.counts[partition as usize].lock().await = from_term(&state).or_exit()?;
+        Ok(())
+    }
+
+    async fn state(&self, partition: u32) -> Term {
+        to_term(&*self.counts[partition as usize].lock().await).expect("counts are terms")
     }
 
     async fn on_release(&self, _: u32, _: ReleaseReason) {}
@@ -32,16 +42,14 @@ impl RingHandler for Quota {
     }
 
     async fn handle_cast(&self, partition: u32, user: Term, limit: u32) {
-        let _permit = self.casts.acquire().await;
         self.handle_call(partition, user, limit).await;
     }
 }
 
 pub(crate) fn start(cluster: &ClusterHandle) -> Result<Ring, LeadershipError> {
-    let ring = cluster.ring("quota", 64);
+    let ring = cluster.ring("quota", 64).handoff().max_running_casts(10); // your pool's size
     ring.start(Quota {
         counts: (0..ring.partitions()).map(|_| Mutex::default()).collect(),
-        casts: Semaphore::new(10), // the size of your connection pool
     })?;
     Ok(ring)
 }

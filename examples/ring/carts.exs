@@ -1,34 +1,23 @@
 defmodule Carts do
   @moduledoc """
-  Shopping carts by customer. Each partition has one owner, which hands off its carts through
-  `Tiebeam.KV` when the partition moves.
+  Shopping carts by customer. Each partition has one owner, which hands off its carts when the
+  partition moves.
   """
 
   use Tiebeam.Ring
 
   @impl true
-  def on_own(partition, _token, cluster) do
-    case Tiebeam.KV.get(cluster, key(partition)) do
-      {:ok, carts, _revision} -> {:ok, {cluster, carts}}
-      :not_found -> {:ok, {cluster, %{}}}
-    end
-  end
-
-  # Runs before the next owner starts, except for `:lost`, when it is too late to write.
-  @impl true
-  def on_release(_partition, :lost, _state), do: :ok
-
-  def on_release(partition, _reason, {cluster, carts}),
-    do: {:ok, _} = Tiebeam.KV.put(cluster, key(partition), carts)
+  def on_own(_partition, _token, carts), do: {:ok, carts}
 
   @impl true
-  def handle_call(_partition, customer, request, {cluster, carts}) do
+  def handoff(carts), do: [carts]
+
+  @impl true
+  def handle_call(_partition, customer, request, carts) do
     cart = Map.get(carts, customer, []) ++ items(request)
-    {:reply, cart, {cluster, Map.put(carts, customer, cart)}}
+    {:reply, cart, Map.put(carts, customer, cart)}
   end
 
   defp items(:show), do: []
   defp items({:add, item}), do: [item]
-
-  defp key(partition), do: "carts:#{partition}"
 end

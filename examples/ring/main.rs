@@ -8,11 +8,11 @@ use serde::Deserialize;
 use tiebeam_node::Node;
 use tiebeam_node::actor::ResultExt;
 use tiebeam_node::application::shutdown_signal;
-use tiebeam_node::leadership::{Kv, Token};
+use tiebeam_node::leadership::Token;
 use tiebeam_node::membership::ClusterConfig;
 use tiebeam_node::placement::{ReleaseReason, RingHandler};
 use tiebeam_node::setup::{Config, Cookie};
-use tiebeam_node::term::{Term, from_term};
+use tiebeam_node::term::{Term, from_term, to_term};
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
@@ -27,10 +27,9 @@ enum Request {
 /// The items of each customer.
 type Carts = HashMap<String, Vec<String>>;
 
-/// The carts in this node's partitions. When a partition moves, its carts are handed off through
-/// the key-value store.
+/// The carts in this node's partitions.
+#[derive(Default)]
 struct Shop {
-    kv: Kv,
     partitions: Mutex<HashMap<u32, Carts>>,
 }
 
@@ -41,29 +40,27 @@ impl Shop {
     }
 }
 
-fn key(partition: u32) -> String {
-    format!("carts:{partition}")
-}
-
 impl RingHandler for Shop {
     type Call = Request;
     type Reply = Vec<String>;
 
     async fn on_own(&self, partition: u32, _: Token) -> Result<(), Term> {
-        let stored = self.kv.get::<Carts>(key(partition)).await.or_exit()?;
-        let carts = stored.map(|stored| stored.value).unwrap_or_default();
+        self.with(|partitions| partitions.insert(partition, Carts::new()));
+        Ok(())
+    }
+
+    async fn restore(&self, partition: u32, state: Term) -> Result<(), Term> {
+        let carts = from_term(&state).or_exit()?;
         self.with(|partitions| partitions.insert(partition, carts));
         Ok(())
     }
 
-    /// Runs before the next owner starts, except for `Lost`, when it is too late to write.
-    async fn on_release(&self, partition: u32, reason: ReleaseReason) {
-        let carts = self.with(|partitions| partitions.remove(&partition));
-        if let Some(carts) = carts.filter(|_| reason != ReleaseReason::Lost)
-            && let Err(error) = self.kv.put(key(partition), &carts).await
-        {
-            eprintln!("failed to save the carts of partition {partition}: {error}");
-        }
+    async fn state(&self, partition: u32) -> Term {
+        self.with(|partitions| to_term(&partitions[&partition]).expect("carts are terms"))
+    }
+
+    async fn on_release(&self, partition: u32, _: ReleaseReason) {
+        self.with(|partitions| partitions.remove(&partition));
     }
 
     async fn handle_call(&self, partition: u32, customer: Term, request: Request) -> Vec<String> {
@@ -87,9 +84,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let settings = ClusterConfig::lan().voters(VOTERS).in_memory().join(VOTERS);
     let cluster = node.cluster(settings).await?;
-    let partitions = Mutex::default();
-    let kv = cluster.kv();
-    let _member = cluster.ring("carts", 12).start(Shop { kv, partitions })?;
+    let _member = cluster.ring("carts", 12).handoff().start(Shop::default())?;
 
     println!("{} is up; press Ctrl-C to stop", node.name());
     stop.await;

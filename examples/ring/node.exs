@@ -6,7 +6,7 @@ voters = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 children = [
   {Tiebeam, name: Shop, join: voters, voters: voters, data_dir: :memory},
-  {Tiebeam.Ring, cluster: Shop, name: "carts", partitions: 12, handler: {Carts, Shop}}
+  {Tiebeam.Ring, cluster: Shop, name: "carts", partitions: 12, handler: {Carts, %{}}}
 ]
 
 {:ok, _} = Supervisor.start_link(children, strategy: :rest_for_one)

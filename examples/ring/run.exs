@@ -41,7 +41,7 @@ for customer <- customers,
 IO.puts("carts filled: #{filled.()}")
 
 # Joining moves as few partitions as possible: a third of them.
-ring = {Tiebeam.Ring, cluster: Shop, name: "carts", partitions: 12, handler: {Carts, Shop}}
+ring = {Tiebeam.Ring, cluster: Shop, name: "carts", partitions: 12, handler: {Carts, %{}}}
 {:ok, _} = Supervisor.start_child(supervisor, ring)
 joined = Partitions.await_balanced(carts, [a, app, b])
 

@@ -152,7 +152,7 @@ defmodule Tiebeam.Native do
   @typedoc "See `RequestOptions` in the core."
   @type write_options :: %{
           optional(:fence) => {kind, name :: encoded, token :: non_neg_integer} | nil,
-          optional(:retention) => :session | :reacquire | :restore | nil,
+          optional(:retention) => :session | :reacquire | :until_advance | :restore | nil,
           optional(:bulk_prefix) => binary | nil
         }
 
@@ -638,6 +638,28 @@ defmodule Tiebeam.Native do
   """
   @spec cast_limits(release_timeout :: non_neg_integer) :: %{atom => non_neg_integer}
   def cast_limits(_release_timeout), do: :erlang.nif_error(missing())
+
+  @typedoc "The limits of a ring's handoff. Times are in milliseconds."
+  @type ring_limits :: %{atom => non_neg_integer}
+
+  @doc "See `tiebeam_core::placement::ring`, also for the next two functions."
+  @spec ring_limits(release_timeout :: non_neg_integer) :: ring_limits
+  def ring_limits(_release_timeout), do: :erlang.nif_error(missing())
+
+  @spec ring_start_verdict(facts :: map) :: :retry | :hand_on | :drop_state
+  def ring_start_verdict(_facts), do: :erlang.nif_error(missing())
+
+  @spec ring_needs_restart(facts :: map) :: boolean
+  def ring_needs_restart(_facts), do: :erlang.nif_error(missing())
+
+  @doc "Returns one part of a handoff state and the size of the later ones, or `nil` after the last."
+  @spec state_part(write :: non_neg_integer, state :: binary, index :: non_neg_integer) ::
+          {binary, following :: non_neg_integer} | nil
+  def state_part(_write, _state, _index), do: :erlang.nif_error(missing())
+
+  @doc "Returns a state, if these are all its parts."
+  @spec state_join([binary]) :: binary | nil
+  def state_join(_parts), do: :erlang.nif_error(missing())
 
   @doc "Creates a slot reconciler."
   @spec keeper_new(reconciler_settings) :: reconciler

@@ -133,9 +133,10 @@ defmodule Tiebeam.OTP do
     request_replace_state(supervisor, unlink)
   end
 
-  # Like `:sys.replace_state/2`, but asynchronous.
+  @doc "Like `:sys.replace_state/2`, but asynchronous."
+  @spec request_replace_state(pid, (term -> term)) :: term
   @dialyzer {:no_improper_lists, request_replace_state: 2}
-  defp request_replace_state(pid, fun) do
+  def request_replace_state(pid, fun) do
     # The reply is the server's whole state, which an inactive alias discards.
     alias = :erlang.alias()
     :erlang.unalias(alias)

@@ -42,6 +42,42 @@ defmodule Tiebeam.Ring do
   `:rebalance` limits how fast partitions move. Use `Tiebeam.Placement` to move partitions and to
   cordon or drain nodes.
 
+  ## Handoff
+
+  With `c:handoff/1`, a partition's state follows it through every graceful move, also to and from
+  Rust nodes. It returns the argument for the next `c:on_own/3`:
+
+      def on_own(_partition, _token, nil), do: {:ok, %{}}
+      def on_own(_partition, _token, cache), do: {:ok, cache}
+
+      def handoff(cache), do: [cache]
+
+  The state is limited to 8 MiB. The cluster keeps it until `c:on_own/3` and `c:handle_continue/3`
+  have returned, so it survives further moves, the loss of the receiving node and a stop of all
+  nodes. A partition that is killed, or whose node is, starts with the `:handler` argument.
+
+  | if | then |
+  |---|---|
+  | the handoff fails or is too slow, or another participant has none | the partition is not moved for balance. If it must move, its state is dropped with a warning |
+  | the state is not stored within three times `:release_timeout` | it is dropped with a warning |
+  | `c:on_own/3` keeps failing with it | the partition stays down, other nodes try it, and `/health` fails. The state waits for a rollback |
+  | it has failed for 30 s, and the node restores more than twice as many other states as it cannot | that state is dropped with a warning |
+
+  ## Failures
+
+  A callback that raises, throws or exits fails only its own call, cast or message. The failure is
+  logged, and the partition keeps the state that it had before. It restarts with `c:on_own/3`, and
+  with its handoff state if it has one, in these cases:
+
+  - A callback returns `{:stop, reason, state}`.
+  - A callback fails, and the state has a closed socket or port, or a process from `c:on_own/3`
+    that has exited.
+  - Nothing but failures have occurred for two seconds, at least three, and the partition has a
+    socket, a port or a process, or has never changed its state.
+
+  The crash of a linked process or task kills the partition, as it would a `GenServer`, and it
+  restarts without its state. The ring itself never exits because of its handler.
+
   ## Followers
 
   With `followers: r`, each partition is followed by its `r` highest-ranked eligible nodes other
@@ -57,17 +93,19 @@ defmodule Tiebeam.Ring do
 
   At most one node owns a partition at any instant, provided that the nodes' clocks run at the
   same rate. The owner holds a claim granted by the Raft group, like the active node of a
-  `Tiebeam.Singleton`. During a netsplit, a side without a quorum acquires no partitions. Its
-  owners lose theirs when their sessions expire, before the other side can reassign them.
-  `on_release(partition, :lost, state)` is then called immediately, and the process is killed if
-  that exceeds `:lost_timeout`. Calls find no owner until the quorum is restored.
+  `Tiebeam.Singleton`. During a netsplit, a side without a quorum acquires no partitions, and its
+  calls find no owner. Its partitions stop acting before the other side can reassign them:
+
+  | handler | when the lease runs out | if it returns, and no other node has owned the partition |
+  |---|---|---|
+  | without `c:on_release/3` | it is [suspended](distributing_work.md#suspension) like a supervised child | it resumes. One that could not be suspended restarts, with its handoff state if it was between messages |
+  | with `c:on_release/3` | that is called with `:lost`, and the process is killed | it restarts, with its handoff state if it has one |
 
   A request reaches the handler, and its reply the caller, only while the owner's lease is valid.
   A node that resumes after a stall therefore does not answer beside its successor.
 
   The fencing token increases with each owner. An external system that a partition writes to
-  should reject tokens lower than the highest that it has seen. A partition's state does not move
-  with it, so store durable data elsewhere.
+  should reject tokens lower than the highest that it has seen.
 
   ## Options
 
@@ -90,19 +128,18 @@ defmodule Tiebeam.Ring do
     an eighth of the cluster's `:session_ttl`: the owner detects the loss a quarter of the TTL
     before another node can own the partition, and half of that margin is reserved for clock
     drift. The default, 50, is safe for any TTL.
-  - `:max_restarts`, `:max_seconds` - the restart intensity. A partition whose process exits is
-    restarted with the same token: immediately at first, then after a second. After more than
-    `:max_restarts` local restarts in `:max_seconds` seconds, the local ring exits and its
-    supervisor handles the failure. Default: 3 in 5.
+  - `:max_restarts` - how often in a row a partition retries `c:on_own/3` on this node. After that,
+    `/health` fails, and the partition moves to another node if there is one. Default: 3.
+  - `:max_seconds` - a partition restarts immediately, with the same token, but after a second if it
+    has already exited within this many seconds. Default: 5.
   """
 
-  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Telemetry}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.{Gate, Lease, Manager, View}
+  alias Tiebeam.Placement.{Gate, Manager, View}
   alias Tiebeam.Registry.{Name, WorkerCache}
-  alias Tiebeam.Ring.{Follower, Partition}
-  alias Tiebeam.Server.Reporter
+  alias Tiebeam.Ring.{Config, Follower, Partition, Report}
 
   @typedoc "A ring: the cluster's local name and the ring name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -142,25 +179,75 @@ defmodule Tiebeam.Ring do
   """
   @type reason :: :rebalance | :drain | :shutdown | :lost
 
-  @doc """
-  Called when this node acquires the partition, with the argument from the `:handler` option.
-  Calls are queued until it returns. By default, the argument becomes the state.
-  """
-  @callback on_own(partition, Leader.token(), argument :: term) :: {:ok, state :: term}
+  @typedoc "What follows a callback, as in `GenServer`."
+  @type action :: timeout | :hibernate | {:continue, term}
 
-  @doc "Called when the partition is released. The result is ignored. Does nothing by default."
+  @typedoc "A result without a reply, as in `GenServer`. `:stop` restarts the partition."
+  @type noreply ::
+          {:noreply, state :: term}
+          | {:noreply, state :: term, action}
+          | {:stop, reason :: term, state :: term}
+
+  @typedoc "A result with a reply, as in `GenServer`."
+  @type reply ::
+          {:reply, reply :: term, state :: term}
+          | {:reply, reply :: term, state :: term, action}
+          | {:stop, reason :: term, reply :: term, state :: term}
+
+  @doc """
+  Called when this node acquires the partition, with the argument from `c:handoff/1`, or else from
+  the `:handler` option. Calls are queued until it returns. By default, the argument becomes the state.
+  """
+  @callback on_own(partition, Leader.token(), argument :: term) ::
+              {:ok, state :: term} | {:ok, state :: term, action} | {:stop, reason :: term}
+
+  @doc """
+  Returns the argument for `c:on_own/3` on the next owner, in a list, like
+  `c:Tiebeam.DynamicSupervisor.handoff/1`. See [Handoff](#module-handoff).
+
+  It follows the last request and precedes `c:on_release/3`. The move may still be called off, so
+  it must not change anything.
+  """
+  @callback handoff(state :: term) :: [argument :: term]
+
+  @doc """
+  Called when the partition is released. The result is ignored. A handler that defines it is not
+  [suspended](#module-guarantees) in an outage.
+  """
   @callback on_release(partition, reason, state :: term) :: term
 
   @doc "Handles a call for a key. By default the call fails."
   @callback handle_call(partition, key :: Registry.name(), request :: term, state :: term) ::
-              {:reply, reply :: term, state :: term}
+              reply
+
+  @doc """
+  Replaces `c:handle_call/4` in a handler that replies later. It then returns `{:noreply, state}`,
+  and any process passes `from` to `GenServer.reply/2`. `from` does not identify the caller.
+
+  Before a graceful move, the partition goes on handling its own messages until all calls have a
+  reply, for up to half of `:release_timeout`. Calls that are still open then fail.
+  """
+  @callback handle_call(
+              partition,
+              key :: Registry.name(),
+              request :: term,
+              GenServer.from(),
+              state :: term
+            ) ::
+              reply | noreply
 
   @doc "Handles a cast for a key. By default the cast is dropped."
   @callback handle_cast(partition, key :: Registry.name(), request :: term, state :: term) ::
-              {:noreply, state :: term}
+              noreply
 
-  @doc "Handles any other message to a partition's process. By default the message is dropped."
-  @callback handle_info(partition, message :: term, state :: term) :: {:noreply, state :: term}
+  @doc """
+  Handles any other message to a partition's process, such as a timer or the result of a task. By
+  default the message is dropped.
+  """
+  @callback handle_info(partition, message :: term, state :: term) :: noreply
+
+  @doc "Handles the `{:continue, term}` of the previous callback, before any other message."
+  @callback handle_continue(partition, term, state :: term) :: noreply
 
   @doc """
   Called when this node starts following the partition. Requires the `:followers` option. Does
@@ -181,7 +268,11 @@ defmodule Tiebeam.Ring do
   @callback code_change(old_version :: term, state :: term, extra :: term) ::
               {:ok, state :: term} | {:error, reason :: term}
 
-  @optional_callbacks code_change: 3
+  @optional_callbacks code_change: 3,
+                      handle_call: 5,
+                      handle_continue: 3,
+                      handoff: 1,
+                      on_release: 3
 
   @doc false
   defmacro __using__(_options) do
@@ -190,9 +281,6 @@ defmodule Tiebeam.Ring do
 
       @impl Tiebeam.Ring
       def on_own(_partition, _token, argument), do: {:ok, argument}
-
-      @impl Tiebeam.Ring
-      def on_release(_partition, _reason, _state), do: :ok
 
       @impl Tiebeam.Ring
       def handle_call(_partition, _key, request, _state) do
@@ -259,14 +347,25 @@ defmodule Tiebeam.Ring do
     %{partitions: partitions, followers: followers} = options
     metadata = %{partitions: partitions, cast_waits: true, passes_casts: true}
 
+    config = %Config{
+      cluster: options.cluster,
+      name: options.name,
+      module: module,
+      argument: argument,
+      count: partitions,
+      limits: Native.ring_limits(options.release_timeout)
+    }
+
+    metadata = if Config.hands_off?(config), do: Map.put(metadata, :handoff, true), else: metadata
+
     Manager.start_link(%Manager{
       cluster: options.cluster,
       kind: :ring,
       name: options.name,
       slots: partitions,
       max_per_node: partitions,
-      start:
-        &Partition.start_link(module, argument, &1, partitions, Lease.new(options.cluster, &2)),
+      ring: config,
+      retain: Config.hands_off?(config) or not Config.releases?(config),
       settle: options.settle,
       start_timeout: options.own_timeout,
       release_timeout: options.release_timeout,
@@ -276,20 +375,10 @@ defmodule Tiebeam.Ring do
       metadata: if(followers > 0, do: Map.put(metadata, :followers, followers), else: metadata),
       policy: Placement.policy!(options),
       attributes: Placement.attributes!(options),
-      handler: module,
       followers: followers,
       follower: fn -> Follower.start_link(module, argument) end,
-      report: fn cause, count, _partitions -> log_dropped_casts(options, cause, count) end
+      report: &Report.log(config, &1, &2, &3)
     })
-  end
-
-  defp log_dropped_casts(%{cluster: cluster, name: name}, cause, count) do
-    Reporter.log(
-      Table.Config.reporter(cluster),
-      :warning,
-      "#{inspect(cluster)}: the ring #{inspect(name)} dropped #{count} casts: " <>
-        Manager.Casts.explain(cause)
-    )
   end
 
   defp handler!({module, argument}) when is_atom(module) and module != nil,

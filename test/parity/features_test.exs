@@ -71,8 +71,8 @@ for {old, old_title} <- [beam: "Elixir", rust: "Rust"],
         end
 
         if feature in @direct, do: await_served(cluster, [old, new], [feature])
-        # A panic fails one call to a Rust ring, and the handler lives on.
-        kept = if {feature, old.kind} == {:ring, :rust}, do: [1], else: []
+        # A failure ends one call to a ring, and the handler lives on.
+        kept = if feature == :ring, do: [1], else: []
         assert take(cluster, feature, [key]) == kept
       end)
 

@@ -200,35 +200,22 @@ defmodule Tiebeam.RingTest do
     assert {:ok, {:put, _, _}} = Task.await(early, 60_000)
   end
 
-  test "a crashed handler fails the call and restarts" do
-    start()
-    {:ok, token} = Ring.call(@ring, "a", :token, 30_000)
-    partition = Ring.partition_for(@ring, "a")
-    assert_receive {:own, ^partition, ^token, nil}
+  test "a partition that keeps exiting restarts with its token, and the ring stays" do
+    ring = start(max_restarts: 0, max_seconds: 60, partitions: 1)
+    assert_receive {:own, 0, token, nil}, 30_000
 
     log =
       capture_log(fn ->
-        assert {:error, {:failed, text}} = Ring.call(@ring, "a", :fail)
-        assert text =~ "on purpose"
-        assert_receive {:own, ^partition, ^token, nil}
+        for _ <- 1..2 do
+          assert Ring.call(@ring, "a", :token, 30_000) == {:ok, token}
+          [{0, partition, _type, _modules}] = Supervisor.which_children(ring)
+          Process.exit(partition, :kill)
+          assert_receive {:own, 0, ^token, nil}, 30_000
+        end
       end)
 
-    assert log =~ "partition #{partition} of the ring \"r\" exited"
-    assert Ring.call(@ring, "a", :token, 30_000) == {:ok, token}
-  end
-
-  test "repeated handler crashes restart the ring" do
-    start(max_restarts: 1, max_seconds: 60)
-    {:ok, token} = Ring.call(@ring, "a", :token, 30_000)
-    before = manager()
-    monitor = Process.monitor(before)
-    assert {:error, {:failed, _}} = Ring.call(@ring, "a", :fail)
-    assert {:error, {:failed, _}} = Ring.call(@ring, "a", :fail, 30_000)
-    assert_receive {:DOWN, ^monitor, :process, _, {:shutdown, {:runner_ended, _, _}}}
-    # The other partitions were released gracefully.
-    assert_received {:release, _, _, :shutdown}
-    assert {:ok, next} = Ring.call(@ring, "a", :token, 60_000)
-    assert next > token
+    assert log =~ ~s(partition 0 of the ring "r" exited)
+    assert manager() == ring
   end
 
   test "a drain releases partitions and kills hung handlers" do

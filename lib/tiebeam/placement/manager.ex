@@ -27,12 +27,12 @@ defmodule Tiebeam.Placement.Manager do
   alias Tiebeam.Placement.{Eventual, Participant, Policy, Strong, View}
   alias Tiebeam.Placement.Manager.{NodeKind, Notices, Server}
 
-  @enforce_keys [:cluster, :kind, :name, :slots, :start, :settle, :lost_timeout]
+  @enforce_keys [:cluster, :kind, :name, :slots, :settle, :lost_timeout]
   defstruct @enforce_keys ++
-              [:release_timeout, :follower, :report, :cooldown, :on_lost, :stored_kinds] ++
+              [:start, :release_timeout, :follower, :report, :cooldown, :on_lost, :stored_kinds] ++
               [max_per_node: 1, start_timeout: :infinity, max_restarts: 0, max_seconds: 1] ++
               [metadata: %{}, policy: %Policy{}, attributes: %Participant{}, followers: 0] ++
-              [claims: Strong, claim_metadata: %{}, retain: false, handler: nil]
+              [claims: Strong, claim_metadata: %{}, retain: false, ring: nil]
 
   @type kind :: :ring | :pool | :singleton
 
@@ -44,7 +44,7 @@ defmodule Tiebeam.Placement.Manager do
   - `start` - starts a slot's runner with a token, linked to the caller, without waiting for user
     code. The runner sends `{:started, self()}` when it is ready.
   - `attributes` - the node's initial attributes, which are advertised together with `metadata`.
-  - `handler` - a ring's callback module.
+  - `ring` - what the partitions of a `Tiebeam.Ring` start with, instead of `start`.
   - `follower` - starts a `Tiebeam.Ring.Follower`, if slots have `followers`.
   - `retain` - whether runners are suspended when the lease runs out, and use the extended
     protocol in `Tiebeam.Placement.Manager.Runners`.
@@ -60,7 +60,7 @@ defmodule Tiebeam.Placement.Manager do
           name: Registry.name(),
           slots: pos_integer | :local,
           max_per_node: pos_integer,
-          start: (slot :: non_neg_integer, token :: pos_integer | nil -> pid),
+          start: (slot :: non_neg_integer, token :: pos_integer | nil -> pid) | nil,
           settle: non_neg_integer,
           start_timeout: timeout,
           release_timeout: non_neg_integer | nil,
@@ -71,7 +71,7 @@ defmodule Tiebeam.Placement.Manager do
           policy: Policy.t(),
           attributes: Participant.t(),
           claims: module,
-          handler: module | nil,
+          ring: Tiebeam.Ring.Config.t() | nil,
           followers: non_neg_integer,
           follower: (-> pid) | nil,
           retain: boolean,

@@ -66,7 +66,8 @@ defmodule Tiebeam.Placement.Strong do
     value = Leadership.holder(self(), manager.claim_metadata)
     name = encode(manager, slot)
     command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), queue?}
-    command = if manager.retain, do: {:with, command, %{retention: :reacquire}}, else: command
+    retention = if manager.ring, do: :until_advance, else: :reacquire
+    command = if manager.retain, do: {:with, command, %{retention: retention}}, else: command
 
     # A standby claims without waiting for a leader, and a release task's own group would grant it.
     server = if manager.kind == :singleton and Standalone.release_task?(), do: nil, else: server

@@ -185,7 +185,16 @@ defmodule Tiebeam.Plug.Health do
 
   defp outcome(cluster, observation, check) do
     missing_code? = check == :health and Failing.missing_code?(cluster)
-    Native.health_check(%{observation | has_missing_code: missing_code?}, check)
+
+    with :ok when check == :health <-
+           Native.health_check(%{observation | has_missing_code: missing_code?}, check),
+         [_ | _] = names <- Table.Rings.failing(cluster) do
+      rings = Enum.map_join(names, ", ", &"ring #{inspect(&1)}")
+      {:failed, "is waiting to restart its failed #{rings}; see its log"}
+    else
+      [] -> :ok
+      outcome -> outcome
+    end
   end
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a

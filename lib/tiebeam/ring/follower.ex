@@ -5,6 +5,8 @@ defmodule Tiebeam.Ring.Follower do
 
   use GenServer
 
+  require Logger
+
   @enforce_keys [:module, :argument]
   defstruct @enforce_keys ++ [followed: []]
 
@@ -52,8 +54,18 @@ defmodule Tiebeam.Ring.Follower do
          %{module: module, argument: argument, followed: followed} = follower,
          partitions
        ) do
-    for partition <- followed -- partitions, do: module.on_unfollow(partition, argument)
-    for partition <- partitions -- followed, do: module.on_follow(partition, argument)
+    for partition <- followed -- partitions, do: run(module, :on_unfollow, partition, argument)
+    for partition <- partitions -- followed, do: run(module, :on_follow, partition, argument)
     %{follower | followed: partitions}
+  end
+
+  defp run(module, callback, partition, argument) do
+    apply(module, callback, [partition, argument])
+  catch
+    kind, reason ->
+      Logger.warning(
+        "#{inspect(module)}.#{callback}/2 failed for partition #{partition}: " <>
+          Exception.format(kind, reason, __STACKTRACE__)
+      )
   end
 end

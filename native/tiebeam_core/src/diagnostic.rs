@@ -273,8 +273,8 @@ impl fmt::Display for Diagnostic {
             ),
             Self::LeaseExpired => f.write_str(
                 "session lease expired: this node stalled or reached no quorum in time. Its \
-                 supervised children, singletons and strong names are suspended, and its other \
-                 claims are lost",
+                 supervised children, singletons, rings and strong names are suspended if they can \
+                 be, and its other claims are lost",
             ),
             Self::LeaseConfirmed => f.write_str(
                 "session lease confirmed: suspended work resumes unless another node took it over",

@@ -51,6 +51,7 @@ mod linger;
 mod participant;
 mod policy;
 mod presence;
+pub mod ring;
 mod route;
 mod share;
 mod shared_settings;

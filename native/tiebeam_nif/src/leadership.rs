@@ -29,7 +29,7 @@ mod atoms {
         add_voter, remove_voter, force_new_group, latest_log, advance_tokens,
         anything, revision, value, linear, local, at_least,
         lock, singleton, name, with, fence, retention, bulk_prefix, bulk_following, session, reacquire,
-        restore,
+        until_advance, restore,
         // Replies.
         done, differs, held, not_held, values, no_leader, unknown, busy, too_long, full, no_member,
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
@@ -183,6 +183,8 @@ fn retention(term: Term<'_>) -> NifResult<Retention> {
         Ok(Retention::Session)
     } else if atoms::reacquire() == term {
         Ok(Retention::Reacquire)
+    } else if atoms::until_advance() == term {
+        Ok(Retention::UntilAdvance)
     } else if atoms::restore() == term {
         Ok(Retention::Restore)
     } else {

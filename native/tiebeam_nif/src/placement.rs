@@ -1,6 +1,8 @@
 //! Stateless placement functions on Elixir terms. Keys and names are binaries in the registry's
 //! encoding.
 
+mod ring;
+
 use std::collections::BTreeMap;
 
 use rustler::{Atom, Binary, Env, Error, NifResult, Term};

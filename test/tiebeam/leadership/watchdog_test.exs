@@ -20,6 +20,9 @@ defmodule Tiebeam.Leadership.WatchdogTest do
 
     @impl true
     def handle_call(_partition, _key, :self, state), do: {:reply, self(), state}
+
+    @impl true
+    def on_release(_partition, _reason, _state), do: :ok
   end
 
   defmodule BlockedLog do
@@ -68,7 +71,7 @@ defmodule Tiebeam.Leadership.WatchdogTest do
     for server <- servers, do: assert(GenServer.call(server, :up, 30_000) == 2)
   end
 
-  test "partitions, replicas, and the bodies of locks and leadership are stopped" do
+  test "partitions with on_release, replicas, and the bodies of locks and leadership are stopped" do
     options = [cluster: @cluster, name: "n", settle: 0]
     start_supervised!({Pool, [child: {Counter, 1}, replicas: 1] ++ options})
     start_supervised!({Ring, [handler: Handler, partitions: 1] ++ options})

@@ -7,6 +7,7 @@ defmodule Tiebeam.Placement.LeaseTest do
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{Lock, Pool, Ring, Singleton, Table}
   alias Tiebeam.Placement.{Lease, Worker}
+  alias Tiebeam.Placement.Manager.Partitions
 
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
@@ -78,12 +79,15 @@ defmodule Tiebeam.Placement.LeaseTest do
 
   test "a lost partition withholds replies and rejects calls", %{lease: lease} do
     Process.flag(:trap_exit, true)
-    partition = Ring.Partition.start_link(Handler, nil, 0, 1, lease)
+    partition = Support.RingCounter.start_partition(Handler, nil, lease)
+    assert_receive {Partitions, ^partition, :started}
     call = {:ring_call, 0, "key", expiring_request(lease)}
     for tag <- [:first, :second], do: send(partition, {:"$gen_call", {self(), tag}, call})
     send(partition, {:release, :lost})
-    assert_receive {:first, {:error, {:failed, _text}}}
     assert_receive {:second, {:error, {:not_owner, nil}}}
+    # The manager checks the lease again.
+    assert_received {{Partitions, ^lease, :first}, :late}
+    refute_received {:first, _reply}
   end
 
   defp start_servers do

@@ -6,6 +6,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
   import Support.Runner, only: [status: 1]
 
   alias Support.CounterChild, as: Counter
+  alias Support.RingCounter
   alias Tiebeam.{Codec, DynamicSupervisor, Lock, Pool, Ring, Singleton, Table}
   alias Tiebeam.Leadership.{Leases, Watchdog}
   alias Tiebeam.Placement.{Lease, Worker}
@@ -63,7 +64,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
 
     for message <- [call, cast, :tick] do
       {:ok, token} = Lock.acquire(@cluster, make_ref())
-      partition = Ring.Partition.start_link(Handler, self(), 0, 1, Lease.new(@cluster, token))
+      partition = RingCounter.start_partition(Handler, self(), Lease.new(@cluster, token))
       assert_receive {:handled, :on_own}
       lose_claims()
       send(partition, message)
@@ -81,7 +82,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
     worker = %Worker{cluster: @cluster, kind: :singleton, child: nil}
 
     for runner <- [
-          Ring.Partition.start_link(Handler, test, 0, 1, Lease.new(@cluster, token)),
+          RingCounter.start_partition(Handler, test, Lease.new(@cluster, token)),
           Worker.start_link(%{worker | on_active: report, on_passive: report}, 0, token)
         ] do
       send(runner, {:release, :lost})

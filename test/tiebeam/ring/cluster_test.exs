@@ -2,7 +2,7 @@
 defmodule Tiebeam.Ring.ClusterTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, RingRecorder}
+  alias Support.{Beam, BeamMember, RingCounter, RingRecorder}
   alias Tiebeam.{Pool, Ring}
 
   @cluster BeamMember.cluster()
@@ -123,6 +123,50 @@ defmodule Tiebeam.Ring.ClusterTest do
     # The operator has freed disk space, and restarts the node's cluster server.
     Beam.on(three, :erlang, :exit, [server, :kill])
     eventually(fn -> counts(settled(nodes)) == [4, 4, 4] end)
+  end
+
+  @tag :extended
+  test "states follow their partitions, unless balance would cost one", %{
+    nodes: [one, two, three]
+  } do
+    start = fn node, handler ->
+      options = [cluster: @cluster, name: "r", partitions: 12, handler: handler, settle: 100]
+      {:ok, _} = Beam.start_child(node, {Ring, options})
+    end
+
+    add = fn count ->
+      for key <- 1..60, do: assert(ring(one, :call, [key, 1, 30_000]) == {:ok, count})
+    end
+
+    start.(one, RingCounter.Handoff)
+    add.(1)
+    start.(two, RingCounter.Handoff)
+    assert counts(settled([one, two])) == [6, 6]
+    add.(2)
+
+    # A node without a handoff gets nothing for balance.
+    start.(three, RingCounter.Plain)
+    assert settled([one, two, three])[three.node] == []
+    add.(3)
+    Beam.stop_child(three, {Ring, @cluster, "r"})
+
+    Beam.stop_child(two, {Ring, @cluster, "r"})
+    assert counts(settled([one])) == [12]
+    add.(4)
+  end
+
+  @tag :extended
+  test "a partition whose handoff fails stays until it succeeds", %{nodes: [one, two, _three]} do
+    options = [cluster: @cluster, name: "r", partitions: 2, handler: RingCounter.Handoff]
+    {:ok, _} = Beam.start_child(one, {Ring, [settle: 100] ++ options})
+    assert counts(settled([one])) == [2]
+    keys = Enum.uniq_by(1..100, &ring(one, :partition_for, [&1]))
+    for key <- keys, do: assert(ring(one, :call, [key, :poison]) == {:ok, :ok})
+    {:ok, _} = Beam.start_child(two, {Ring, [settle: 100] ++ options})
+    assert settled([one, two])[two.node] == []
+    for key <- keys, do: assert(ring(one, :call, [key, :cure]) == {:ok, :ok})
+    eventually(fn -> length(ring(two, :owned)) == 1 end)
+    for key <- keys, do: assert(ring(one, :call, [key, 0, 30_000]) == {:ok, 1})
   end
 
   defp start_ring(nodes, file) do

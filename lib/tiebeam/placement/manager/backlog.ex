@@ -100,7 +100,12 @@ defmodule Tiebeam.Placement.Manager.Backlog do
         :atomics.add(cell, @progress, 1)
         result
 
-      _left ->
+      # A runner that is reopened in the middle of its backlog has two tickets for a cast.
+      [] ->
+        Process.delete(__MODULE__)
+        skipped
+
+      false ->
         Process.put(__MODULE__, :skipped)
         skipped
     end

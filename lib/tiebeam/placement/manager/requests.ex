@@ -8,12 +8,16 @@ defmodule Tiebeam.Placement.Manager.Requests do
   # Maximum number of unanswered calls per runner. Further callers are told to retry.
   @max_pending 100_000
 
-  # `senders` has the monitors of the processes that are sending a reply to another node.
-  defstruct pending: %{}, senders: %{}, next: 0
+  # `senders` has the monitors of the processes that are sending a reply to another node. By
+  # runner, `deferred` has the last call that it answers later, and `waiting` the message that it
+  # gets once it has answered all.
+  defstruct pending: %{}, senders: %{}, deferred: %{}, waiting: %{}, next: 0
 
   @type t :: %__MODULE__{
           pending: %{pid => %{non_neg_integer => GenServer.from()}},
           senders: %{reference => true},
+          deferred: %{pid => non_neg_integer},
+          waiting: %{pid => term},
           next: non_neg_integer
         }
 
@@ -27,7 +31,55 @@ defmodule Tiebeam.Placement.Manager.Requests do
       calls = Map.put(calls, number, from)
       %{requests | pending: Map.put(pending, runner, calls), next: number + 1}
     else
-      refuse(requests, from, nil)
+      requests |> drop_deferred(runner) |> refuse(from, nil)
+    end
+  end
+
+  # Calls that a handler never answers must not block its partition for good.
+  defp drop_deferred(requests, runner) when is_map_key(requests.deferred, runner) do
+    {last, requests} = pop_in(requests.deferred[runner])
+    error = {:error, {:failed, "the partition has #{@max_pending} unanswered calls"}}
+
+    for {number, _from} when number <= last <- requests.pending[runner], reduce: requests do
+      requests -> complete(requests, runner, number, error)
+    end
+  end
+
+  defp drop_deferred(requests, _runner), do: requests
+
+  @doc "Records that a runner has started a call and all earlier ones, and replies later."
+  @spec defer(t, runner :: pid, non_neg_integer) :: t
+  def defer(requests, runner, number), do: put_in(requests.deferred[runner], number)
+
+  @doc "Refuses the calls of a runner that is between messages and starts no more."
+  @spec refuse_unstarted(t, runner :: pid) :: t
+  def refuse_unstarted(requests, runner) do
+    last = Map.get(requests.deferred, runner, -1)
+
+    for {number, _from} when number > last <- Map.get(requests.pending, runner, %{}),
+        reduce: requests do
+      requests -> complete(requests, runner, number, {:error, {:not_owner, nil}})
+    end
+  end
+
+  @spec pending?(t, runner :: pid, non_neg_integer) :: boolean
+  def pending?(requests, runner, number), do: requests.pending[runner][number] != nil
+
+  @spec answered?(t, runner :: pid) :: boolean
+  def answered?(requests, runner), do: Map.get(requests.pending, runner, %{}) == %{}
+
+  @doc "Sends a runner a message once it has answered all its calls."
+  @spec when_answered(t, runner :: pid, message :: term) :: t
+  def when_answered(requests, runner, message),
+    do: wake(put_in(requests.waiting[runner], message), runner)
+
+  defp wake(requests, runner) do
+    if is_map_key(requests.waiting, runner) and answered?(requests, runner) do
+      {message, requests} = pop_in(requests.waiting[runner])
+      send(runner, message)
+      requests
+    else
+      requests
     end
   end
 
@@ -49,7 +101,7 @@ defmodule Tiebeam.Placement.Manager.Requests do
     case pending do
       %{^runner => %{^number => from} = calls} ->
         pending = %{pending | runner => Map.delete(calls, number)}
-        reply(%{requests | pending: pending}, from, reply)
+        %{requests | pending: pending} |> reply(from, reply) |> wake(runner)
 
       _already_replied ->
         requests
@@ -57,15 +109,19 @@ defmodule Tiebeam.Placement.Manager.Requests do
   end
 
   @doc """
-  Replies to the calls of a runner that exited. A `:serial` runner can have started only the
-  oldest one, so the others are retried.
+  Replies to the calls of a runner that exited. A `:serial` runner can have started only those
+  that it has deferred and the next one, so the others are retried.
   """
   @spec fail(t, runner :: pid, :serial | :concurrent, text :: String.t()) :: t
   def fail(requests, runner, order, text) do
     {calls, pending} = Map.pop(requests.pending, runner, %{})
+    {last, deferred} = Map.pop(requests.deferred, runner, -1)
+    waiting = Map.delete(requests.waiting, runner)
+    requests = %{requests | pending: pending, deferred: deferred, waiting: waiting}
     callers = for {_number, from} <- Enum.sort(calls), do: from
-    {started, queued} = if order == :serial, do: Enum.split(callers, 1), else: {callers, []}
-    requests = Enum.reduce(queued, %{requests | pending: pending}, &refuse(&2, &1, nil))
+    count = Enum.count(calls, fn {number, _from} -> number <= last end) + 1
+    {started, queued} = if order == :serial, do: Enum.split(callers, count), else: {callers, []}
+    requests = Enum.reduce(queued, requests, &refuse(&2, &1, nil))
     Enum.reduce(started, requests, &reply(&2, &1, {:error, {:failed, text}}))
   end
 

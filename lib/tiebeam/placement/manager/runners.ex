@@ -16,12 +16,13 @@ defmodule Tiebeam.Placement.Manager.Runners do
   # | `{:prolong, runner}` | to the manager | its release makes progress, so restart the timeout |
   # | `{:notice, key, item}` | to the manager | something for the `report` function |
   #
-  # `Tiebeam.Placement.Worker` has the messages of pools and singletons.
+  # `Tiebeam.Placement.Worker` has the messages of pools and singletons, and
+  # `Tiebeam.Placement.Manager.Partitions` those of rings.
 
   import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
   alias Tiebeam.{Descendants, Native, Table, Telemetry}
-  alias Tiebeam.Placement.Manager.{Casts, Requests, State}
+  alias Tiebeam.Placement.Manager.{Casts, Partitions, Requests, State}
   alias Tiebeam.Placement.Strong
 
   # How a `Tiebeam.Placement.Runner` wraps the exit reason of its child.
@@ -31,7 +32,12 @@ defmodule Tiebeam.Placement.Manager.Runners do
   def start(state, slot, token) do
     # A token that was not granted through Raft is useless for fencing.
     token = if state.manager.claims == Strong, do: token
-    runner = state.manager.start.(slot, token)
+
+    {runner, state} =
+      if state.manager.ring,
+        do: Partitions.start(state, slot, token),
+        else: {state.manager.start.(slot, token), state}
+
     slots = Map.put(state.slots, slot, {runner, :open})
     spans = Map.put(state.spans, slot, start_span(state.manager, slot, token))
     state = %{state | token: token, suspended: nil, interrupted?: false}
@@ -41,7 +47,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
   def release(%{manager: manager} = state, slot, :balance)
-      when not is_dynamic_supervisor(manager),
+      when not is_dynamic_supervisor(manager) and manager.ring == nil,
       do: release(state, slot, :rebalance)
 
   def release(state, slot, reason) do
@@ -54,12 +60,21 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @spec suspend(State.t(), Native.slot()) :: State.t()
   def suspend(state, slot) do
     deadline = Table.Raft.suspension_deadline(state.manager.cluster)
-    notify(%{state | suspended: deadline}, slot, {:suspend, deadline})
+    state = %{state | suspended: deadline}
+
+    if state.manager.ring,
+      do: Partitions.suspend(state, slot),
+      else: notify(state, slot, {:suspend, deadline})
   end
 
   @spec resume(State.t(), Native.slot(), token :: pos_integer) :: State.t()
-  def resume(state, slot, token),
-    do: notify(%{state | suspended: nil, token: token}, slot, {:resume, token})
+  def resume(state, slot, token) do
+    state = %{state | suspended: nil, token: token}
+
+    if state.manager.ring,
+      do: Partitions.resume(state, slot),
+      else: notify(state, slot, {:resume, token})
+  end
 
   @doc "Forwards calls again to a runner that declined its release."
   @spec reopen(State.t(), Native.slot()) :: State.t()
@@ -163,7 +178,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   defp remove(state, slot, reason) do
     {{runner, _status}, slots} = Map.pop!(state.slots, slot)
     {span, spans} = Map.pop!(state.spans, slot)
-    Telemetry.stop_span(span, reason)
+    Telemetry.stop_span(span, with(:interrupted <- reason, do: :lost))
     on_lost = state.manager.on_lost
     if reason == :lost and on_lost, do: spawn(fn -> on_lost.(:lost) end)
     {child, children} = Map.pop(state.children, runner)
@@ -181,7 +196,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   end
 
   defp fail_requests(state, runner, slot, reason) do
-    order = if state.manager.retain, do: :concurrent, else: :serial
+    order = if is_dynamic_supervisor(state.manager), do: :concurrent, else: :serial
     text = exit_text(state, slot, reason)
     %{state | requests: Requests.fail(state.requests, runner, order, text)}
   end

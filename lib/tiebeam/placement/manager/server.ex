@@ -11,7 +11,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.{Native, OTP, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
-  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Settings, Tree, Workers}
+  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Partitions, Restores, Settings, Tree, Workers}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -28,6 +28,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
       state = %State{manager: Settings.put_digest(manager), attributes: manager.attributes}
+      state = %{state | partitions: manager.ring && %Partitions{}}
       {:ok, start_reconciler(Admin.restore(%{state | casts: Casts.new(manager)}))}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
@@ -49,7 +50,8 @@ defmodule Tiebeam.Placement.Manager.Server do
   @impl true
   def handle_call({:ring_call, slot, _key, _request} = request, from, state) do
     requests =
-      case not Casts.fetching?(state, slot) and state.slots do
+      case not (Casts.fetching?(state, slot) or Partitions.suspended?(state, slot)) and
+             state.slots do
         %{^slot => {runner, :open}} -> Requests.forward(state.requests, runner, request, from)
         _ -> Requests.refuse(state.requests, from, remote_owner(state, slot))
       end
@@ -122,6 +124,14 @@ defmodule Tiebeam.Placement.Manager.Server do
   def handle_info({{:reply, runner, number}, reply}, state),
     do: {:noreply, %{state | requests: Requests.complete(state.requests, runner, number, reply)}}
 
+  def handle_info({{Partitions, lease, tag}, reply}, state),
+    do: {:noreply, Partitions.reply(state, lease, tag, reply)}
+
+  def handle_info({Partitions, runner, event}, state) do
+    {events, state} = Partitions.handle(state, runner, event)
+    events |> dispatch_all(state) |> continue()
+  end
+
   def handle_info({event, runner}, %{runners: runners} = state)
       when event in [:started, :hand_on, :movable, :prolong] and is_map_key(runners, runner),
       do: state |> dispatch({event, runners[runner]}) |> continue()
@@ -163,7 +173,7 @@ defmodule Tiebeam.Placement.Manager.Server do
       case status do
         :suspended -> {state |> Runners.suspend(slot) |> Workers.suspend(), :suspend}
         :resumed -> {state |> Runners.resume(slot, token) |> Workers.restart(), :resume}
-        :lost -> {state, :lost}
+        :lost -> {Partitions.unclaimed(state, slot, :lost), :lost}
       end
 
     state |> dispatch({event, slot, token}) |> continue()
@@ -201,11 +211,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
       when is_map_key(runners, runner) do
     slot = runners[runner]
-
-    state
-    |> Runners.exited(runner, reason)
-    |> dispatch({:ended, slot}, {:runner_ended, slot, reason})
-    |> continue()
+    {events, state} = Partitions.exited(state, runner, reason)
+    state = Runners.exited(state, runner, reason)
+    state = dispatch(state, {:ended, slot}, {:runner_ended, slot, reason})
+    events |> dispatch_all(state) |> continue()
   end
 
   def handle_info({:EXIT, runner, reason}, state) when is_map_key(state.detached, runner),
@@ -318,7 +327,8 @@ defmodule Tiebeam.Placement.Manager.Server do
       start_timeout: if(manager.start_timeout != :infinity, do: manager.start_timeout),
       release_timeout: manager.release_timeout,
       lost_timeout: manager.lost_timeout,
-      max_restarts: min(manager.max_restarts, 0xFFFFFFFF),
+      # A ring never gives up: see `Tiebeam.Placement.Manager.Restores`.
+      max_restarts: if(manager.ring, do: 0xFFFFFFFF, else: min(manager.max_restarts, 0xFFFFFFFF)),
       max_seconds: manager.max_seconds
     }
 
@@ -365,7 +375,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Performs an action, and returns the resulting events.
   defp perform(:look, state) do
-    state = state |> Settings.check() |> NodeKind.check()
+    state = state |> Settings.check() |> NodeKind.check() |> Restores.look()
     {Groups.snapshot(state), state}
   end
 
@@ -383,6 +393,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     # A singleton with voters publishes nothing, so it may not monitor the server yet.
     state = if Manager.listed?(state.manager), do: state, else: monitor_server(state)
     state = if operation == :claim, do: Casts.claiming(state, slot), else: state
+    state = Partitions.unclaimed(state, slot, :released)
     {ref, request} = request_claim(state, action)
     {[], %{state | pending: Map.put(state.pending, ref, request)}}
   end
@@ -392,6 +403,9 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   defp perform({:release, slot, _reason}, %{interrupted?: true} = state),
     do: {[{:ended, slot}], %{state | interrupted?: false}}
+
+  defp perform({:release, slot, reason}, state) when state.manager.ring != nil,
+    do: Partitions.release(state, slot, reason)
 
   defp perform({:release, slot, reason}, state) do
     state = state |> Groups.withdraw_workers() |> Runners.release(slot, reason)

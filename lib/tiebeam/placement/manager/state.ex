@@ -21,6 +21,7 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `retired?`: whether the application has drained this node, which no operator can undo.
   # - `excluded?`: whether this is a supervisor that belongs to another kind of node.
   # - `mismatches`: the settings that differ between the participants.
+  # - `partitions`: a ring's `Tiebeam.Placement.Manager.Partitions`.
   # - `casts`: a ring's `Tiebeam.Placement.Manager.Casts`.
 
   alias Tiebeam.Placement.Manager.Requests
@@ -31,6 +32,7 @@ defmodule Tiebeam.Placement.Manager.State do
   defstruct @enforce_keys ++
               [:reconciler, :server, :follower, :cause, :import_watch, :token, :suspended] ++
               [pending: %{}, slots: %{}, runners: %{}, detached: %{}, spans: %{}] ++
+              [partitions: nil] ++
               [workers: %{}, children: %{}, listed: %{}, started?: false, interrupted?: false] ++
               [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
               [pinned: [], cordoned?: false, retired?: false, excluded?: false, casts: nil] ++
@@ -39,7 +41,8 @@ defmodule Tiebeam.Placement.Manager.State do
   @type t :: %__MODULE__{}
 
   @doc "Whether a `Tiebeam.Placement.Manager` is that of a dynamic supervisor."
-  defguard is_dynamic_supervisor(manager) when manager.kind == :ring and manager.retain
+  defguard is_dynamic_supervisor(manager)
+           when manager.kind == :ring and manager.retain and manager.ring == nil
 
   @spec log(t, String.t()) :: :ok
   def log(%{manager: %{cluster: cluster}}, text),

@@ -56,7 +56,7 @@ defmodule Tiebeam.Placement.Manager.Tree do
     fn -> Enum.flat_map(Map.keys(runners) ++ Map.keys(detached), &ask(&1, :which_children)) end
   end
 
-  defp collector(%{manager: %{kind: :ring, handler: handler}} = state) do
+  defp collector(%{manager: %{ring: %{module: handler}}} = state) do
     %{runners: runners, follower: follower, suspended: deadline} = state
 
     fn ->

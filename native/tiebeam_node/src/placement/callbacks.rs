@@ -34,6 +34,11 @@ pub(super) trait Callbacks: Send + Sync + 'static {
         std::future::pending()
     }
 
+    /// Returns when the runner must end without [`Self::release`], because its lease ran out.
+    fn expired(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Handles a call or a cast for the slot.
     fn request(
         &self,
@@ -72,6 +77,7 @@ pub(super) async fn run<W: Callbacks>(
     let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
+        () = work.expired() => Some(Ok(())),
         outcome = run_slot(work, &mut slot, &mut calls, task, &mut releasing) => {
             Some(outcome)
         }
@@ -156,7 +162,7 @@ async fn cancel_calls(requests: &mut queue::Receiver, calls: &mut Jobs<()>) {
 }
 
 /// Waits for a control signal that satisfies `is`.
-async fn wait_for(
+pub(super) async fn wait_for(
     control: &mut watch::Receiver<RunnerControl>,
     is: impl Fn(RunnerControl) -> bool,
 ) {

@@ -369,6 +369,7 @@ impl DynamicSupervisor {
         let (settings, me) = (self.settings.clone(), me.map_err(LeadershipError::Node)?);
         let mut task = self.ring.task.clone();
         task.retains_claims = true;
+        task.supervises = true;
         task.meta.push((RESERVATIONS, Term::atom("true")));
         task.start(move |_| Partitions::new(settings.clone(), me.clone()))
     }

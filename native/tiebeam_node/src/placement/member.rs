@@ -338,6 +338,7 @@ impl<W: Work> Driver<W> {
                     self.reconciler.rank_by(key.bytes());
                 }
                 self.mismatches.check(&self.task);
+                self.work.look(&self.task);
                 return Some(Event::Seen(seen));
             }
             Action::Publish(participant) => {
@@ -497,7 +498,11 @@ impl<W: Work> Driver<W> {
         }
         let (mut claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
         if self.task.retains_claims {
-            claims = claims.with_options(RequestOptions::default().retained(Retention::Reacquire));
+            let retention = match self.task.kind == "ring" && !self.task.is_supervisor() {
+                true => Retention::UntilAdvance,
+                false => Retention::Reacquire,
+            };
+            claims = claims.with_options(RequestOptions::default().retained(retention));
         }
         let (claimant, meta) = (self.claimant.pid().clone(), self.task.claim.clone());
         self.jobs.spawn(async move {
@@ -596,8 +601,14 @@ impl<W: Work> Driver<W> {
                 let Some(runner) = self.runners.remove(id) else {
                     return Some(Event::Woke);
                 };
+                let (token, control) = (runner.lease.token(), runner.control());
                 self.handover.exited(slot as u32, runner);
-                Some(Event::Ended(slot))
+                if !self.work.continues(slot as u32) {
+                    return Some(Event::Ended(slot));
+                }
+                self.start(slot, token);
+                self.runners.get(slot)?.inherit(control);
+                None
             }
             JobResult::Unfollowed => None,
         }

@@ -1,11 +1,13 @@
 //! Rings: keys are hashed to numbered partitions, which are distributed across nodes.
 
 mod attempts;
+mod owner;
+mod restores;
 mod routing;
+mod store;
 
 use std::fmt;
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +20,6 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::call_span::CallSpan;
-use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
 use super::member::TaskMember;
 use super::poison::Poisoned;
@@ -42,15 +43,21 @@ use crate::util::panic::{caught, is_poisoned};
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
 pub(super) use attempts::Attempts;
+use owner::Owner;
+use restores::Restores;
 use routing::Counts;
 
 /// The metadata key of a participant's partition count.
 const PARTITIONS: &str = "partitions";
 
+/// The metadata key of a participant that hands off and restores its partitions' states.
+const HANDOFF: &str = "handoff";
+
 /// Callbacks that serve the ring partitions owned by this node.
 ///
 /// For each partition, `on_own` runs first, then calls and casts, then `on_release`. Calls run
-/// concurrently, and so do the casts of different keys.
+/// concurrently, and so do the casts of different keys. With [`Ring::handoff`], `restore` follows
+/// `on_own`, and `state` precedes `on_release`.
 ///
 /// # State
 ///
@@ -80,6 +87,26 @@ pub trait RingHandler: Send + Sync + 'static {
     /// With [`ReleaseReason::Lost`], another node may acquire it imminently, so this is cancelled
     /// after 50 ms.
     fn on_release(&self, partition: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
+
+    /// Returns a partition's state for [`Ring::handoff`], after its last request. It must leave the
+    /// state in place, because the move may be called off. A panic fails the handoff.
+    fn state(&self, partition: u32) -> impl Future<Output = Term> + Send {
+        async move { panic!("partition {partition} has no state: implement RingHandler::state") }
+    }
+
+    /// Receives a handed-off state, after `on_own` and before any request. It is the result of
+    /// [`state`](Self::state), or the argument that an Elixir handler's `handoff/1` has returned.
+    ///
+    /// After an error or panic, `on_release` is called with [`ReleaseReason::Lost`], and the start is
+    /// retried each second. The cluster keeps the state meanwhile.
+    fn restore(
+        &self,
+        partition: u32,
+        state: Term,
+    ) -> impl Future<Output = Result<(), Term>> + Send {
+        let _ = (partition, state);
+        async { Err(Term::from("implement RingHandler::restore")) }
+    }
 
     /// Handles a call for a key in the partition.
     fn handle_call(
@@ -186,8 +213,8 @@ pub trait RingHandler: Send + Sync + 'static {
 ///
 /// Each partition has at most one owner, with the same guarantee as a
 /// [`Singleton`](crate::Singleton). An owner releases a partition before another node acquires it.
-/// An owner that loses a partition because it cannot reach a quorum is notified before another node
-/// can acquire it. Ownership changes require a quorum. All nodes must use the same partition count.
+/// An owner that cannot reach a quorum gets `on_release` before another node can acquire the
+/// partition, unless it is [`suspendable`](Self::suspendable). Ownership changes require a quorum. All nodes must use the same partition count.
 /// While the counts differ, nothing moves, and requests are routed by the count of the owners.
 ///
 /// `on_own`, calls and casts are polled, and replies are sent, only while the owner's lease is
@@ -197,6 +224,7 @@ pub struct Ring {
     pub(super) task: Task,
     /// Whether this may be a BEAM supervisor with `consistency: :eventual`.
     pub(super) may_be_eventual: bool,
+    hands_off: bool,
     counts: Arc<Counts>,
 }
 
@@ -214,6 +242,7 @@ impl ClusterHandle {
                 ..Task::new(self, "ring", name.into())
             },
             may_be_eventual: false,
+            hands_off: false,
             counts: self.node().extension(),
         }
     }
@@ -221,6 +250,40 @@ impl ClusterHandle {
 
 impl Ring {
     task_settings!();
+
+    /// Enables state handoff during graceful moves, such as a deploy. The next owner, in either
+    /// language, receives the result of [`RingHandler::state`], of at most 8 MiB. See
+    /// [the guide](crate::guide::porting#the-state-of-a-ring) for an example.
+    ///
+    /// The cluster stores the state until [`RingHandler::restore`] succeeds, so it survives further
+    /// moves, the loss of the receiving node and a stop of all nodes. A partition whose node is
+    /// killed starts without a state.
+    ///
+    /// | if | then |
+    /// |---|---|
+    /// | the handoff fails, or another participant has none | the partition is not moved for balance. If it must move, its state is dropped with a warning |
+    /// | the state is not stored within three [release timeouts](Self::release_timeout) | it is dropped with a warning |
+    /// | `restore` keeps failing | the partition stays down, other nodes try it, and [`check_health`](ClusterHandle::check_health) fails. The state waits for a rollback |
+    /// | it has failed for 30 s, and the node restores more than twice as many other states as it cannot | that state is dropped with a warning |
+    /// | the lease runs out | running requests are cancelled, and `state` and `on_release` get 50 ms each. The partition restarts from that state if no other node has owned it meanwhile |
+    #[must_use]
+    pub fn handoff(mut self) -> Self {
+        self.hands_off = true;
+        self.task.retains_claims = true;
+        self
+    }
+
+    /// Suspends a partition while its lease is unconfirmed, instead of releasing it. Its requests are
+    /// not polled, and it resumes with its state if no other node has owned it meanwhile.
+    ///
+    /// Use this only if the handler spawns no work that `on_release` must stop: that is called only
+    /// once the node learns of the loss, long after a successor may have started.
+    #[must_use]
+    pub fn suspendable(mut self) -> Self {
+        self.task.is_suspendable = true;
+        self.task.retains_claims = true;
+        self
+    }
 
     /// Sets the number of followers per partition, excluding the owner; see
     /// [`RingHandler::on_follow`]. Must be the same on all nodes. Defaults to 0.
@@ -292,7 +355,12 @@ impl Ring {
         let features = [CAST_WAITS, PASSES_CASTS];
         task.meta
             .extend(features.map(|it| (it, Term::atom("true"))));
+        let hands_off = self.hands_off;
+        task.meta
+            .extend(hands_off.then(|| (HANDOFF, Term::atom("true"))));
         task.start(move |task| Partitions {
+            hands_off,
+            restores: Mutex::default(),
             handler: Arc::clone(&handler),
             poisoned: Arc::clone(&poisoned),
             name: task.name.clone(),
@@ -506,6 +574,8 @@ impl From<CallError> for RingError {
 /// The `Work` implementation for rings, which calls the handler for each partition.
 struct Partitions<H> {
     handler: Arc<H>,
+    hands_off: bool,
+    restores: Mutex<Restores>,
     poisoned: Arc<Poisoned>,
     name: Name,
     partitions: u32,
@@ -563,7 +633,17 @@ impl<H: RingHandler> Work for Partitions<H> {
     const READS_TYPED_REQUESTS: bool = true;
 
     async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
-        callbacks::run(&self, slot, &task).await
+        Owner::run(self, slot, task).await
+    }
+
+    fn look(&self, task: &Task) {
+        if self.hands_off {
+            self.restores.lock().look(task);
+        }
+    }
+
+    fn continues(&self, slot: u32) -> bool {
+        self.restores.lock().kept.contains_key(&slot)
     }
 
     async fn follow(&self, slot: u32, follows: bool) {
@@ -574,12 +654,7 @@ impl<H: RingHandler> Work for Partitions<H> {
     }
 }
 
-impl<H: RingHandler> Callbacks for Partitions<H> {
-    async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
-        let on_own = pin!(async { self.handler.on_own(slot, lease.token()).await });
-        self.reset(slot, lease.run(on_own)).await.flatten()
-    }
-
+impl<H: RingHandler> Partitions<H> {
     async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {
         let SlotRequest {
             key,
@@ -614,12 +689,6 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
             lease.valid().await;
             from.reply_paced(reply).await;
         }
-    }
-
-    async fn release(&self, slot: u32, reason: ReleaseReason) {
-        let on_release = async { self.handler.on_release(slot, reason).await };
-        // A panic has been logged.
-        let _ = self.reset(slot, on_release).await;
     }
 }
 

@@ -52,6 +52,18 @@ pub(super) trait Work: Send + Sync + 'static {
         false
     }
 
+    /// Called at each read of the tables.
+    fn look(&self, task: &Task) {
+        let _ = task;
+    }
+
+    /// Whether the slot's runner, which has just exited, left its work to another one under the same
+    /// claim. The slot reconciler does not learn of that.
+    fn continues(&self, slot: u32) -> bool {
+        let _ = slot;
+        false
+    }
+
     /// Called before the participant exits.
     fn stopped(&self) {}
 

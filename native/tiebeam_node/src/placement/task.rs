@@ -75,6 +75,10 @@ pub(super) struct Task {
     pub(super) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
     pub(super) retains_claims: bool,
+    /// Whether the slots are the partitions of a dynamic supervisor.
+    pub(super) supervises: bool,
+    /// Whether a ring's partitions are suspended without `on_release`.
+    pub(super) is_suspendable: bool,
     /// Whether a slot's casts run concurrently, like its calls.
     pub(super) has_concurrent_casts: bool,
     /// Whether all keys of a slot share one order.
@@ -114,6 +118,8 @@ impl Task {
             meta: Vec::new(),
             claim: Term::from(Map::new()),
             retains_claims: false,
+            supervises: false,
+            is_suspendable: false,
             has_concurrent_casts: false,
             orders_by_partition: false,
             cast_permits: Arc::new(Semaphore::new(DEFAULT_RUNNING_CASTS)),
@@ -124,9 +130,8 @@ impl Task {
         matches!(self.sharing, Sharing::Standby { .. }) || self.is_eventual()
     }
 
-    /// Whether the slots are the partitions of a dynamic supervisor.
     pub(super) fn is_supervisor(&self) -> bool {
-        self.retains_claims && !self.is_singleton()
+        self.supervises
     }
 
     /// Describes the task in logs and health checks.

@@ -17,6 +17,7 @@ mod pools;
 mod probe;
 mod recovery;
 mod releases;
+mod ring_handoff;
 mod rings;
 mod singleton_servers;
 mod singletons;

@@ -79,6 +79,9 @@ pub enum Retention {
     /// Until another process may have held the claim. If the session ends, the claim is acquired
     /// again with a new token. Any of its tokens releases it.
     Reacquire,
+    /// Like [`Reacquire`](Self::Reacquire), but lost when the Raft group advances its tokens. For the
+    /// partition of a ring, whose handler gets a token only when it starts.
+    UntilAdvance,
     /// Like [`Reacquire`](Self::Reacquire), for a holder that cannot be suspended: the claim is
     /// reported as [lost](super::Report::Lost) instead, and may still resume. A release with the
     /// token 0 prevents that, for a driver that no longer knows the token.

@@ -39,6 +39,20 @@ impl Runner {
         Arc::clone(&self.requests.backlog)
     }
 
+    /// Takes over the signals of a predecessor, except a release that it was free to decline.
+    pub(super) fn inherit(&self, previous: RunnerControl) {
+        if previous.kill {
+            self.kill();
+        }
+        if let Some(reason) = previous.release.filter(|_| !previous.is_optional) {
+            self.release(reason, false);
+        }
+    }
+
+    pub(super) fn control(&self) -> RunnerControl {
+        *self.control.borrow()
+    }
+
     pub(super) fn kill(&self) {
         self.control.send_modify(|control| control.kill = true);
     }

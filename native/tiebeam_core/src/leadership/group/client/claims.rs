@@ -348,7 +348,8 @@ impl Client {
     /// later get the token floor instead.
     pub(crate) fn give_up_stale_claims(&mut self, cx: &mut Context) {
         let restarts = |(key, held): &(&ClaimKey, &Held)| {
-            let is_supervised = held.retention.is_some() && key.name.starts_with(RING_PREFIX);
+            let is_supervised =
+                held.retention == Some(Retention::Reacquire) && key.name.starts_with(RING_PREFIX);
             key.kind != Kind::Name && held.is_owned() && !is_supervised
         };
         let claims = self.claims.held.iter().filter(restarts);

@@ -194,8 +194,8 @@ impl Client {
             return;
         }
         let is_superseded = |held: &Held| match held.retention {
-            Some(Retention::Reacquire | Retention::Restore) => held.token == token,
             Some(Retention::Session) => true,
+            Some(_) => held.token == token,
             None => false,
         };
         for key in self

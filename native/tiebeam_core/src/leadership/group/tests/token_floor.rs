@@ -9,6 +9,10 @@ use crate::leadership::machine::Kind;
 const STRAY_TOKEN: u64 = 1 << 50;
 
 fn acquire_partition(net: &mut Net, name: char) -> u64 {
+    acquire(net, name, Retention::Reacquire)
+}
+
+fn acquire(net: &mut Net, name: char, retention: Retention) -> u64 {
     let partition = Command::Acquire {
         kind: Kind::Singleton,
         name: b"\x83h\x03w\x04ringa\0a\0".to_vec(),
@@ -17,7 +21,7 @@ fn acquire_partition(net: &mut Net, name: char) -> u64 {
         pid: pid("p"),
         wait: false,
     };
-    let options = RequestOptions::default().retained(Retention::Reacquire);
+    let options = RequestOptions::default().retained(retention);
     let call = submit(net, name, partition, options);
     done(reply(net, call))
 }
@@ -88,6 +92,16 @@ fn advance_raises_the_floor_of_a_node_that_never_met_the_stray() {
     it.write_ballast();
     assert_eq!(it.floor(), floor);
     it.assert_floor_exceeds(STRAY_TOKEN);
+}
+
+#[test]
+fn advance_ends_the_claims_of_a_ring() {
+    let (mut net, leader) = Net::with_leader("abc");
+    let [owner, _] = followers(leader);
+    acquire(&mut net, owner, Retention::UntilAdvance);
+    announce_yield(&mut net, leader, STRAY_TOKEN);
+    net.pass(15_000);
+    assert!(acquire_partition(&mut net, leader) > STRAY_TOKEN);
 }
 
 #[test]

@@ -1,0 +1,174 @@
+# A partition's state on one node: through a stop, a bad release and an outage.
+defmodule Tiebeam.Ring.HandoffTest do
+  use Support.NodeCase
+
+  import Support.Monitor
+  import Support.Notices, only: [capture_log: 1, capture_notices: 2]
+  import Support.Runner, only: [status: 1]
+
+  alias Support.RingCounter.{Handoff, Plain, Releasing}
+  alias Tiebeam.{KV, Ring, Table}
+
+  @cluster __MODULE__.Cluster
+  @ring {@cluster, "r"}
+  @moduletag :capture_log
+
+  setup do: Support.SingleVoter.start(@cluster)
+
+  defp start(handler, options \\ []) do
+    defaults = [cluster: @cluster, name: "r", partitions: 1, handler: handler, settle: 0]
+    start_supervised!({Ring, Keyword.merge(defaults, options)})
+  end
+
+  defp stop, do: stop_supervised!({Ring, @cluster, "r"})
+  defp call(key \\ :key, request), do: Ring.call(@ring, key, request, 60_000)
+  defp get(key), do: call(key, fn _from, counts -> {:reply, counts[key], counts} end)
+  defp partition, do: elem(call(fn _from, state -> {:reply, self(), state} end), 1)
+  defp stored, do: elem(KV.list(@cluster, "tiebeam/handoff/"), 1)
+
+  defp keeps_state_of(bytes) do
+    value = :binary.copy(<<7>>, bytes)
+    start(Handoff, partitions: 4, release_timeout: 30_000)
+    for key <- 1..20, do: assert(call(key, key) == {:ok, key})
+    assert call(:large, {:put, value}) == {:ok, :ok}
+    for key <- 1..20, do: assert(Ring.cast(@ring, key, 1) == :ok)
+    stop()
+    start(Handoff, partitions: 4)
+    for key <- 1..20, do: assert(get(key) == {:ok, key + 1})
+    assert get(:large) == {:ok, value}
+    assert stored() == []
+  end
+
+  test "a state outlasts a stop, and is then deleted", do: keeps_state_of(250_000)
+
+  @tag :extended
+  test "a state may have 8 MiB" do
+    keeps_state_of(8 * 1024 * 1024 - 1_000)
+    assert call(:large, {:put, :binary.copy(<<7>>, 8 * 1024 * 1024)}) == {:ok, :ok}
+    assert capture_log(&stop/0) =~ "handoff failed: state too large"
+  end
+
+  test "a restart keeps the state, and a kill does not bring an old one back" do
+    start(Handoff)
+    assert call(1) == {:ok, 1}
+    assert call(fn _from, counts -> {:stop, :normal, :ok, counts} end) == {:ok, :ok}
+    assert call(1) == {:ok, 2}
+    Process.exit(partition(), :kill)
+    eventually(fn -> get(:key) == {:ok, nil} end)
+  end
+
+  test "queued calls leave time for the handoff" do
+    start(Handoff, release_timeout: 1_000)
+    assert call(1) == {:ok, 1}
+    pid = partition()
+    :sys.suspend(pid)
+    slow = fn _from, counts -> Process.sleep(100) && {:reply, :ok, counts} end
+    for _ <- 1..50, do: Task.start(fn -> Ring.call(@ring, :key, slow, 1_000) end)
+    eventually(fn -> Process.info(pid, :message_queue_len) == {:message_queue_len, 50} end)
+    :sys.resume(pid)
+    stop()
+    start(Handoff)
+    assert call(1) == {:ok, 2}
+  end
+
+  test "an unreadable state waits for the rollback" do
+    start(Handoff)
+    assert call(1) == {:ok, 1}
+    stop()
+    on_exit(fn -> :persistent_term.erase({Plain, :unreadable}) end)
+    :persistent_term.put({Plain, :unreadable}, true)
+    start(Handoff, max_restarts: 0)
+    eventually(fn -> Table.Rings.failing(@cluster) == ["r"] end)
+    stop()
+    :persistent_term.erase({Plain, :unreadable})
+    start(Handoff)
+    assert call(1) == {:ok, 2}
+    assert Table.Rings.failing(@cluster) == []
+  end
+
+  @tag :full
+  @tag timeout: 120_000
+  test "one bad state among good ones is dropped" do
+    start(Handoff, partitions: 8)
+    for key <- 1..40, do: assert(call(key, key) == {:ok, key})
+
+    assert call(0, fn _from, _counts -> {:reply, :ok, %{0 => 1, unreadable: true}} end) ==
+             {:ok, :ok}
+
+    stop()
+    start(Handoff, partitions: 8)
+
+    assert capture_notices(@ring, fn -> assert get(0) == {:ok, nil} end) =~
+             "on_own/3 keeps failing"
+
+    assert Table.Rings.failing(@cluster) == []
+  end
+
+  test "a handler without a handoff drops a stored state" do
+    start(Handoff)
+    assert call(1) == {:ok, 1}
+    stop()
+    start(Plain)
+    assert capture_notices(@ring, fn -> assert call(1) == {:ok, 1} end) =~ "has no handoff/1"
+    assert stored() == []
+  end
+
+  describe "an outage" do
+    @describetag :extended
+
+    defp outage(fun) do
+      :sys.suspend(Table.process(@cluster))
+      fun.()
+      :sys.resume(Table.process(@cluster))
+    end
+
+    test "suspends a partition with its processes, casts and replies" do
+      start(Plain)
+      test = self()
+      assert call(1) == {:ok, 1}
+      pid = partition()
+
+      defer = fn from, counts ->
+        send(test, {from, Agent.start_link(&Map.new/0)})
+        {:noreply, counts}
+      end
+
+      task = Task.async(fn -> call(defer) end)
+      assert_receive {from, {:ok, agent}}
+
+      outage(fn ->
+        eventually(fn -> status(pid) == :suspended and status(agent) == :suspended end)
+        GenServer.reply(from, :late)
+        manager = Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
+        GenServer.cast(manager, {:ring_cast, 0, :key, 1})
+        assert {:error, _reason} = Ring.call(@ring, :key, 1, 100)
+        assert Task.yield(task, 0) == nil
+      end)
+
+      assert Task.await(task, 30_000) == {:ok, :late}
+      assert call(1) == {:ok, 3}
+      assert partition() == pid
+    end
+
+    test "restarts a partition that has a socket from its state" do
+      start(Handoff)
+      assert call(1) == {:ok, 1}
+
+      assert call(fn _from, counts ->
+               {:reply, :ok, Map.put(counts, :socket, :gen_tcp.listen(0, ip: :loopback))}
+             end) == {:ok, :ok}
+
+      monitor = monitor_alive(partition())
+      outage(fn -> assert_receive {:DOWN, ^monitor, :process, _pid, :killed}, 30_000 end)
+      assert call(1) == {:ok, 2}
+    end
+
+    test "releases a handler with on_release/3, and restarts it from its state" do
+      start(Releasing)
+      assert call(1) == {:ok, 1}
+      assert call(:test, {:put, self()}) == {:ok, :ok}
+      outage(fn -> assert_receive {:released, :lost}, 30_000 end)
+      assert call(1) == {:ok, 2}
+    end
+  end
+end
