@@ -298,6 +298,8 @@ pub enum LeadershipError {
     Ended,
     /// The state machine is being restored from a backup. Nothing was changed.
     Restoring,
+    /// The local replica cannot load the state machine's latest snapshot. Nothing was changed.
+    Unreadable,
 }
 
 impl LeadershipError {
@@ -324,6 +326,7 @@ impl LeadershipError {
             Self::AlreadyStarted { pid } => pair("already_started", Term::from(pid)),
             Self::Left => Term::atom("left"),
             Self::Restoring => Term::atom("restoring"),
+            Self::Unreadable => Term::atom("unreadable"),
             Self::TooLong { .. }
             | Self::Node(_)
             | Self::Refused(_)
@@ -405,6 +408,10 @@ impl fmt::Display for LeadershipError {
                 write!(f, "already started on this node as {pid:?}; drain it first")
             }
             Self::Left => f.write_str("this node has left the cluster; start it again to rejoin"),
+            Self::Unreadable => f.write_str(
+                "this replica cannot load the state machine's snapshot; see its log, and deploy a \
+                 release that can read the state",
+            ),
             Self::Restoring => f.write_str(
                 "the state machine is being restored; try again later, or repeat the restore if \
                  it was interrupted",

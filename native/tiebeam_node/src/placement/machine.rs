@@ -112,9 +112,11 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// then, its calls fail with [`LeadershipError::Ended`].
 ///
 /// A replica whose state differs from a snapshot logs an error, and loads that snapshot in place.
-/// If it cannot decode it, calls fail with [`LeadershipError::Refused`] until it can load a later
-/// one. A replica whose types drop or change part of the stored state logs that, and writes no
-/// snapshot unless it has [`Machine::allow_data_loss`].
+/// If it cannot decode it, calls fail with [`LeadershipError::Unreadable`] until it can load a
+/// later one; a replica that is just starting fails instead.
+///
+/// A replica whose types drop or change part of the stored state logs that, and writes no snapshot
+/// unless it has [`Machine::allow_data_loss`].
 ///
 /// A state above 8 MiB gets no snapshot. After 16 MiB of commands without one, each command is
 /// tried on a copy, and fails with [`LeadershipError::Busy`] unless it shrinks the state.

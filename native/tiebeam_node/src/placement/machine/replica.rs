@@ -30,10 +30,6 @@ use crate::util::time::{core_instant, deadline_in, std_duration};
 /// Work that takes this long counts as the cause of a missed deadline.
 const SLOW: Duration = Duration::from_millis(10);
 
-const UNREADABLE: LeadershipError = LeadershipError::Refused(
-    "the replica cannot load the state machine's snapshot; its log says why",
-);
-
 /// Returns the initial state. Successive replicas share it, although it need not be `Sync`.
 pub(super) type Init<M> = Arc<Mutex<Box<dyn Fn() -> M + Send>>>;
 
@@ -247,7 +243,7 @@ impl<M: StateMachine> Replica<M> {
         self.publish();
         // A new release that cannot read the state fails its health check, which halts its rollout.
         if self.state.is_none() && matches!(self.rules.refusal(), Some(Refusal::Unreadable)) {
-            return Err(Term::atom("unreadable_snapshot"));
+            return Err(LeadershipError::Unreadable.reason());
         }
         Ok(())
     }
@@ -305,7 +301,7 @@ impl<M: StateMachine> Replica<M> {
             Refusal::Expired { deadline } if self.slow_until >= Some(deadline) => behind_callback,
             Refusal::Expired { .. } => LeadershipError::NoQuorum,
             Refusal::Restoring => LeadershipError::Restoring,
-            Refusal::Unreadable => UNREADABLE,
+            Refusal::Unreadable => LeadershipError::Unreadable,
         }
     }
 

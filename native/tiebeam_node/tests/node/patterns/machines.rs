@@ -479,9 +479,9 @@ async fn replica_outlasts_a_snapshot_that_it_cannot_decode() {
     new.command(&add).await.unwrap();
     await_snapshot(&new, 1).await;
     let refused = old.query(|state| state.done).await;
-    assert!(matches!(refused, Err(LeadershipError::Refused(_))));
+    assert!(matches!(refused, Err(LeadershipError::Unreadable)));
     let refused = old.command(&add).await;
-    assert!(matches!(refused, Err(LeadershipError::Refused(_))));
+    assert!(matches!(refused, Err(LeadershipError::Unreadable)));
 
     new.command(&add).await.unwrap();
     await_snapshot(&new, 2).await;
