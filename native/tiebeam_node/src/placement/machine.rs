@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiebeam_core::Kind;
 use tiebeam_core::state_machine::{MAX_COMMAND_BYTES, MAX_QUEUED_COMMANDS, Settings};
+use tiebeam_wire::value::{storing, to_vec};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
@@ -339,7 +340,7 @@ impl<M: StateMachine> MachineHandle<M> {
     /// # Cancel safety
     /// Once polled, the command may be applied even if the future is dropped.
     pub async fn command(&self, command: &M::Command) -> Result<M::Reply, LeadershipError> {
-        let bytes = tiebeam_wire::value::to_vec(command).map_err(LeadershipError::Value)?;
+        let bytes = storing(|| to_vec(command)).map_err(LeadershipError::Value)?;
         let (reply, replied) = oneshot::channel();
         let request = ReplicaRequest::command(bytes, self.timeout, Caller::Handle(reply))?;
         self.request(request, replied, LeadershipError::Unknown)
