@@ -55,7 +55,8 @@ defmodule Tiebeam.Pool do
     Default: 30,000.
   - `:release_timeout` - the maximum time for a worker to stop before it is killed with a warning,
     in milliseconds. Overrides its `:shutdown`. By default a worker has 2.5 seconds to reply to
-    calls, and then its `:shutdown`, but at least 5 seconds.
+    calls and handle its casts, or up to 30 while its mailbox shrinks. It then has its `:shutdown`,
+    but at least 5 seconds.
   - `:max_restarts`, `:max_seconds` - the restart intensity. A worker that exits is restarted:
     immediately at first, then after a second. If the intensity is exceeded, the local pool exits
     and its supervisor handles the failure. Default: 3 in 5. A worker that fails to start is first
@@ -279,7 +280,12 @@ defmodule Tiebeam.Pool do
   @doc """
   Casts to one or all workers, according to `:route`. Returns `{:error, :no_worker}` if no worker
   is known. Never blocks, and does not confirm delivery. Casts from one process to one worker
-  arrive in order.
+  arrive in order. When a key moves, its new worker does not wait for the old one, whereas the
+  owners of a `Tiebeam.Ring` do.
+
+  A worker handles its casts before a graceful stop, within `:release_timeout`. That includes those
+  that arrive up to 200 ms after it has left the pool, or up to a second if they keep arriving. The
+  number of messages that it leaves is logged.
 
   While the connection to a node is busy, casts are queued: up to 100,000 per process, and 128 MiB
   for all processes together. Beyond that, they are rejected with `{:error, {:busy, limit}}`. Send

@@ -268,7 +268,8 @@ defmodule Tiebeam.Singleton do
 
   @doc """
   Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the
-  request in its mailbox. The child handles it before a graceful stop.
+  request in its mailbox. The child handles it before a graceful stop, which waits while the
+  mailbox shrinks: up to 30 seconds, or the child's `:shutdown` if that is below 5 seconds.
   """
   @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword | timeout) ::
           :ok | {:error, call_error}

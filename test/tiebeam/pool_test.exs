@@ -5,7 +5,7 @@ defmodule Tiebeam.PoolTest do
   import Support.Notices, only: [capture_log: 1]
   import Support.Monitor
 
-  alias Tiebeam.{Lock, Pool}
+  alias Tiebeam.{Lock, Pool, Singleton}
 
   @cluster MyApp.Cluster
   @pool {@cluster, "p"}
@@ -62,6 +62,52 @@ defmodule Tiebeam.PoolTest do
     assert Pool.call(@pool, get, timeout: 50) == {:error, :no_worker}
     assert Pool.call(@pool, get, route: :all) == []
     assert Pool.cast(@pool, get) == {:error, :no_worker}
+  end
+
+  test "a drained worker handles its queued and late casts" do
+    start()
+    worker = worker()
+    test = self()
+    report = fn n -> {:cast, fn _state -> send(test, {:handled, n}) end} end
+    :ok = Pool.cast(@pool, {:cast, fn _state -> receive(do: (:go -> :ok)) end})
+    for n <- 1..100, do: :ok = Pool.cast(@pool, report.(n))
+    drain = Task.async(fn -> Pool.drain(@pool) end)
+    eventually(fn -> Pool.workers(@pool) == [] end)
+    GenServer.cast(worker, report.(101))
+    send(worker, :go)
+    assert Task.await(drain, :infinity) == :ok
+    for n <- 1..101, do: assert_received({:handled, ^n})
+  end
+
+  @tag :extended
+  test "a stop waits while a worker's mailbox shrinks" do
+    start()
+    worker()
+    test = self()
+    for _ <- 1..60, do: :ok = Pool.cast(@pool, {:cast, fn _state -> Process.sleep(100) end})
+    :ok = Pool.cast(@pool, {:cast, fn _state -> send(test, :last) end})
+    stop_supervised!({Pool, @cluster, "p"})
+    assert_received :last
+  end
+
+  @tag :extended
+  test "a stop waits while the mailbox of a singleton's child shrinks" do
+    start_supervised!({Singleton, cluster: @cluster, name: "s", child: {Agent, fn -> :state end}})
+    cast = &(:ok = Singleton.cast({@cluster, "s"}, {:cast, &1}, 30_000))
+    test = self()
+    for _ <- 1..60, do: cast.(fn _state -> Process.sleep(100) end)
+    cast.(fn _state -> send(test, :last) end)
+    stop_supervised!({Singleton, @cluster, "s"})
+    assert_received :last
+  end
+
+  @tag :extended
+  test "a backlog that outlasts the release timeout is counted in the log" do
+    start(release_timeout: 1_000)
+    worker()
+    for _ <- 1..1_000, do: :ok = Pool.cast(@pool, {:cast, fn _state -> Process.sleep(100) end})
+    log = capture_log(fn -> stop_supervised!({Pool, @cluster, "p"}) end)
+    assert log =~ ~r/with 9\d\d messages that it did not handle/
   end
 
   test "a crashing worker restarts up to the limit" do

@@ -12,7 +12,7 @@ defmodule Tiebeam.Placement.Worker do
   @behaviour Tiebeam.Placement.Runner
 
   alias Tiebeam.Native
-  alias Tiebeam.Placement.{Gate, Lease, Runner}
+  alias Tiebeam.Placement.{Flush, Gate, Lease, Runner}
 
   # OTP's default `:shutdown` for a worker, in milliseconds.
   @shutdown 5_000
@@ -61,7 +61,8 @@ defmodule Tiebeam.Placement.Worker do
     send(runner.owner, {:worker, self(), pid, Map.merge(metadata, claim)})
 
     {drain, shutdown} = timeouts(worker, spec.shutdown)
-    %{runner | pid: pid, gate: gate, spec: %{spec | shutdown: shutdown}, timeouts: {drain, drain}}
+    runner = %{runner | pid: pid, gate: gate, spec: %{spec | shutdown: shutdown}}
+    %{runner | timeouts: {drain, total(worker, drain)}, read_state: flush(worker, gate)}
   end
 
   defp start_child(runner, worker, lease, retries) do
@@ -142,6 +143,30 @@ defmodule Tiebeam.Placement.Worker do
     drain = Native.child_limits(timeout || @shutdown).replies
     {drain, if(timeout, do: :infinity, else: max(shutdown, @shutdown))}
   end
+
+  @doc "Returns how long a released child has for its mailbox. The manager enforces it."
+  @spec flush_times(:pool | :singleton, release_timeout :: non_neg_integer | nil) :: Flush.times()
+  def flush_times(kind, nil) do
+    idle = if kind == :pool, do: Native.child_limits(@shutdown).replies, else: @shutdown
+    %{idle: idle, stall: @shutdown, limit: Native.cast_limits(@shutdown).backlog}
+  end
+
+  def flush_times(:pool, timeout) do
+    %{replies: replies, states: limit} = Native.child_limits(timeout)
+    %{idle: replies, stall: limit, limit: limit}
+  end
+
+  # The runner's own limit leaves the manager time to report what is lost.
+  defp total(%{kind: :singleton}, drain) when drain < @shutdown, do: drain
+
+  defp total(worker, _drain),
+    do: div(flush_times(worker.kind, worker.release_timeout).limit * 6, 5)
+
+  # A singleton's casts pass its gate, so its runner knows when to flush.
+  defp flush(%{kind: :pool} = pool, %{observable?: true, server: pid}),
+    do: {Flush, :run, [pid, pool.release_timeout || @shutdown]}
+
+  defp flush(_worker, _gate), do: nil
 
   @impl true
   def exited(%{context: {on_passive, token}} = runner, reason) do

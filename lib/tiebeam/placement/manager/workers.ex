@@ -6,8 +6,8 @@ defmodule Tiebeam.Placement.Manager.Workers do
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
   alias Tiebeam.{Descendants, Native}
+  alias Tiebeam.Placement.{Flush, Strong, Worker}
   alias Tiebeam.Placement.Manager.{Runners, State}
-  alias Tiebeam.Placement.Strong
 
   # How long a released pool waits for a worker that is still starting, in milliseconds.
   @abort_delay 5_000
@@ -26,6 +26,9 @@ defmodule Tiebeam.Placement.Manager.Workers do
     # which calls to retry.
     if state.suspended || (reason == :lost and manager.claims == Strong),
       do: Descendants.kill_all(List.wrap(Map.get(state.children, runner, runner)))
+
+    if child = state.children[runner],
+      do: Flush.watch(runner, child, Worker.flush_times(manager.kind, manager.release_timeout))
 
     if manager.kind == :pool and manager.release_timeout == nil,
       do: Process.send_after(self(), {:abort_start, runner, nil}, @abort_delay)
