@@ -328,7 +328,7 @@ defmodule Tiebeam.Placement do
   defp admin_request(target, node, request, timeout) when is_atom(node) do
     case await_managers(target, node, now() + @manager_timeout) do
       [] -> {:error, :not_started}
-      managers -> managers |> call_all(request, timeout) |> result(target)
+      managers -> managers |> call_all(request, timeout) |> retry(target, node, request, timeout)
     end
   end
 
@@ -338,6 +338,24 @@ defmodule Tiebeam.Placement do
         ArgumentError,
         "invalid node name: expected an atom such as :\"app@host\", got: #{inspect(node)}"
       )
+
+  # A Rust participant that fails has a successor before it exits. Every request is idempotent.
+  defp retry(replies, target, node, request, timeout) do
+    replies
+    |> Enum.map(fn
+      {_task, {:error, {:down, {:nodedown, _node}}}} = reply ->
+        reply
+
+      {task, {:error, reason}} = reply when reason == :noproc or elem(reason, 0) == :down ->
+        Process.sleep(@poll_interval)
+        again = {cluster(target), task} |> managers(&(&1 == node)) |> call_all(request, timeout)
+        if {task, :ok} in again, do: {task, :ok}, else: reply
+
+      reply ->
+        reply
+    end)
+    |> result(target)
+  end
 
   defp await_managers(target, node, deadline) do
     with [] <- managers(target, &(&1 == node)),

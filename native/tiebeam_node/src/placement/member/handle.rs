@@ -77,8 +77,12 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
         )?;
         let is_moving = driver.moving.subscribe();
         let (commands, receiver) = mpsc::unbounded_channel();
+        let stand_in = self.stand_in.clone();
         // A stalled log must not keep the participant from stopping its work.
-        let run = |process| deferred_log::scope(Box::pin(driver.run(process, receiver)));
+        let run = |process| {
+            let instance = Box::pin(driver.run(process, receiver));
+            deferred_log::scope(Box::pin(stand_in.around(instance)))
+        };
         self.task.node().run(process, run);
         Ok(Channel {
             commands,

@@ -1,13 +1,15 @@
 //! Represents a participant that waits to restart, so that admin requests still reach its node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tiebeam_core::placement::Participant;
 use tiebeam_core::placement::keeper::Order;
 use tiebeam_wire::{Pid, Term};
+use tokio::time::timeout;
 
-use crate::node::process::Signal;
-use crate::placement::request::tagged_error;
+use crate::node::process::{Process, Signal};
+use crate::placement::request::{PASSES_CASTS, tagged_error};
 use crate::placement::settings::AdminRequestTerm;
 use crate::placement::task::Task;
 use crate::util::sync::Mutex;
@@ -15,17 +17,28 @@ use crate::util::sync::Mutex;
 /// The metadata key that distinguishes a stand-in from a participant.
 const RESTARTING: &str = "restarting";
 
+/// How long a stalled cluster server may delay the exit of a failed instance.
+const ENTER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Keeps the properties with which the participant's next instance starts.
 #[derive(Clone)]
 pub(super) struct StandIn {
     task: Arc<Task>,
     next: Arc<Mutex<Participant>>,
+    /// It is listed from before one instance exits until the next is listed, because an operator
+    /// who drains a whole node would miss a participant that is absent for a moment.
+    process: Arc<tokio::sync::Mutex<Option<Process>>>,
 }
 
 impl StandIn {
     pub(super) fn new(task: Arc<Task>) -> Self {
         let next = Arc::new(Mutex::new(task.participant.clone()));
-        Self { task, next }
+        let process = Arc::default();
+        Self {
+            task,
+            next,
+            process,
+        }
     }
 
     /// Returns the properties for a new instance: its settings, with the operators' changes.
@@ -46,26 +59,84 @@ impl StandIn {
         Order::Pin(slot).change(&mut self.next.lock());
     }
 
+    /// Runs an instance in the stand-in's place. If it fails, the stand-in is listed before it exits.
+    pub(super) async fn around(
+        self,
+        mut instance: impl Future<Output = Result<(), Term>> + Unpin,
+    ) -> Result<(), Term> {
+        let result = tokio::select! {
+            biased;
+            result = &mut instance => result,
+            _ = self.leave() => instance.await,
+        };
+        if result.is_err() && self.task.rejoins {
+            let _ = timeout(ENTER_TIMEOUT, self.enter()).await;
+        }
+        result
+    }
+
+    /// Lists the stand-in, whose requests wait for [`Self::run`].
+    async fn enter(&self) -> Option<()> {
+        let mut process = self.process.lock().await;
+        if process.is_none() && !self.task.is_singleton() {
+            let new = process.insert(self.task.node().spawn_anonymous().ok()?);
+            new.refuse_system_messages();
+            self.publish(new.pid().clone(), &self.participant()).await?;
+        }
+        Some(())
+    }
+
+    /// Passes the remaining requests to a new instance once that is listed, and exits.
+    async fn leave(&self) -> Option<()> {
+        let mut process = self.process.lock().await.take()?;
+        let mut updates = self.task.updates();
+        let instance = loop {
+            match running_participant(&self.task) {
+                Some(instance) => break instance,
+                None => updates.changed().await,
+            }
+        };
+        while let Some(signal) = process.try_recv() {
+            if let Signal::Call(call) = signal {
+                let (request, from) = call.into_parts();
+                let call = Term::tuple([Term::atom("$gen_call"), from.to_term(), request]);
+                self.task.node().send(&instance, call).ok()?;
+            }
+        }
+        Some(())
+    }
+
+    async fn publish(&self, pid: Pid, next: &Participant) -> Option<()> {
+        let draining = Participant {
+            draining: true,
+            ..next.clone()
+        };
+        let mut task = Task::clone(&self.task);
+        // New owners would wait for its reply.
+        task.meta.retain(|(key, _)| *key != PASSES_CASTS);
+        let mut meta = task.metadata(&draining);
+        meta.insert(Term::atom(RESTARTING), Term::atom("true"));
+        let groups = self.task.cluster.groups();
+        groups
+            .join_term(self.task.group(), &pid, &meta.into())
+            .await
+            .ok()
+    }
+
     /// Answers admin requests as a draining participant, which gets no slots. Returns if the
     /// application starts a participant itself, or the node stops.
     pub(super) async fn run(self) -> Option<()> {
-        let task = Some(&self.task).filter(|task| !task.is_singleton())?;
-        let mut process = task.node().spawn_anonymous().ok()?;
-        process.refuse_system_messages();
-        let (groups, mut updates) = (task.cluster.groups(), task.updates());
+        self.enter().await?;
+        let task = &self.task;
+        let mut listed = self.process.lock().await;
+        let process = listed.as_mut()?;
+        let mut updates = task.updates();
         let mut published = None;
         while running_participant(task).is_none() {
-            let next = Participant {
-                draining: true,
-                ..self.participant()
-            };
+            let next = self.participant();
             if published.as_ref() != Some(&next) {
-                let mut meta = task.metadata(published.insert(next));
-                meta.insert(Term::atom(RESTARTING), Term::atom("true"));
-                groups
-                    .join_term(task.group(), process.pid(), &meta.into())
-                    .await
-                    .ok()?;
+                self.publish(process.pid().clone(), published.insert(next))
+                    .await?;
             }
             let signal = tokio::select! {
                 signal = process.recv() => signal?,
@@ -80,6 +151,7 @@ impl StandIn {
                 });
             }
         }
+        *listed = None;
         None
     }
 }

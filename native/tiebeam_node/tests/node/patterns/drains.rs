@@ -1,7 +1,7 @@
 //! What a draining node withdraws, and how long an operator's settings last.
 
 use tiebeam_node::{
-    ClusterPool, Pid, RegistryEvent, Restart, Route, ServiceFilter, ServiceOptions,
+    Atom, ClusterPool, Name, Pid, RegistryEvent, Restart, Route, ServiceFilter, ServiceOptions,
 };
 
 use super::probe::{self, Idle, until};
@@ -240,6 +240,28 @@ async fn participant_that_does_not_rejoin_exits_when_drained() {
     call(&pool, Route::Any).await;
     pool.operator().drain(NAMES[0], DEADLINE).await.unwrap();
     with_deadline("the exit", node.wait_for_exit(member.pid())).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn participant_that_gives_up_is_listed_without_a_gap() {
+    let (node, cluster) = single_node().await;
+    let pool = cluster.pool("idle").restarts(0, DEADLINE);
+    let member = pool.start(|_| Idle).unwrap();
+    call(&pool, Route::Any).await;
+    let mut events = cluster.groups().subscribe();
+    let participants = Name::from((Atom::of("tiebeam"), Atom::of("pool"), "idle"));
+    let failed = member.pid().clone();
+    let mut listed = vec![failed.clone()];
+    node.send_exit(&pool.workers()[0], Term::atom("kill"));
+    while listed != [member.pid().clone()] || *member.pid() == failed {
+        match with_deadline("the restart", events.recv()).await.unwrap() {
+            RegistryEvent::Joined { group, pid } if group == participants => listed.push(pid),
+            RegistryEvent::Left { pid, .. } => listed.retain(|it| *it != pid),
+            _ => {}
+        }
+        assert!(!listed.is_empty());
+    }
     node.stop().await;
 }
 
