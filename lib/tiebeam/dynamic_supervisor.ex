@@ -26,8 +26,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
   A child specification outlives the release that created it, so its arguments should be plain
   data or `&Module.function/arity`. An anonymous function stops working when its module changes.
-  `start_child/3` logs a warning, and such a child is kept but waits for a node that has its code.
-  See [Changing children between releases](changing_children.md).
+  `start_child/3` therefore raises for one, or only warns on a single node that stores nothing on
+  disk, as in tests. See [Changing children between releases](changing_children.md).
 
   On a single-node cluster:
 
@@ -51,15 +51,22 @@ defmodule Tiebeam.DynamicSupervisor do
   ## Where children run
 
   The supervisor is a `Tiebeam.Ring` with 256 partitions, and each child is hashed to one by its
-  id. A few children may therefore share a node, while thousands spread evenly. Children move with
-  their partitions when nodes join or leave: the old node stops each before the new one starts
+  id. A few children may therefore share a node, while thousands spread evenly. Partitions move
+  when nodes join or leave, and the old node stops each child before the new one starts
   it. They move in batches and serve calls until their turn, so a busy child delays no other. Up
   to 16 children per partition start concurrently, and a child that a caller is waiting for starts
   immediately. A slow `init/1` may thus itself start or call children.
 
-  A `:temporary` child moves only if it implements `c:handoff/1`. Otherwise its partition is not
-  moved for balance while it runs, so a new node gets little work beside thousands of such
-  children. It ends, with a warning, when its node stops or is drained.
+  Balance costs no state. When a partition moves to a new node, new children start there, but a
+  running child stays behind if:
+
+  - it does not implement `c:handoff/1`, unless you set the option `:rebalance`;
+  - its handoff fails, or the store has no room for its state;
+  - it is busy for a quarter of `:release_timeout`;
+  - it is linked to another child, or to a process on another node.
+
+  It stays until it exits, or its node stops or is drained. A `:temporary` child without a handoff
+  always stays, and ends with its node.
 
   `Tiebeam.Ring` and `Tiebeam.Placement` also work on a supervisor, as in
   `Tiebeam.Placement.drain({MyApp.Cluster, {:supervisor, "games"}}, node)`. Supervisors and rings
@@ -96,14 +103,25 @@ defmodule Tiebeam.DynamicSupervisor do
         def handoff({id, score}), do: [id, score]
       end
 
-  The state is limited to 100 KiB. The cluster keeps it until the child has started with it, that
+  The state is limited to 8 MiB. The cluster keeps it until the child has started with it, that
   is, until `init/1` and `handle_continue/2` have returned. It survives failed starts, further
   moves and the loss of the receiving node. A child that crashes later, or whose node is killed,
   restarts with the arguments in its specification.
 
-  The state is dropped if the child is still busy after three quarters of `:release_timeout`, if
-  it cannot be stored, or if the child starts only without it. One warning per cause counts the
-  dropped states, and each emits `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
+  A node that stops drops the states that miss these limits. One warning per cause counts them, and
+  each emits `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
+
+  | a stop waits for | at most, in units of `:release_timeout` | by default |
+  |---|--:|--:|
+  | a busy child | 0.75 | 7.5 s |
+  | a busy child whose mailbox shrinks | 2 | 20 s |
+  | the states above 100 KiB, which go last, and use at most half of the store's free space | 2.5 | 25 s |
+
+  A child may start only without its state. If that holds for more than a fifth of the states that
+  the node has written or received for its module, the release is at fault. The states are then
+  kept for a rollback, `/health` fails, and only `terminate_child/3` discards one. Otherwise the
+  state is dropped after the [grace period](#module-failures), and the child starts from its
+  specification. To tell this from an outage, the supervisor briefly starts the child without it.
 
   ## Pauses and fencing
 
@@ -149,7 +167,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   | failure | result |
   |---|---|
-  | a child is linked to another child that moves | the linked child exits, and restarts from its specification, even if it is `:transient` |
+  | a child is linked to another child whose node stops | the linked child exits, and restarts from its specification, even if it is `:transient` |
   | the store fills during a rebalance | the children run on with their state on the old node, which tries again every 15 to 60 s. Calls may wait for half of `:release_timeout`. A node that stops, or a drained Rust node, drops the states that do not fit |
   | only the cluster's child is stopped or restarted | this node's children restart from their specifications. To keep their state, stop or drain their supervisor first |
   | the cluster's server crashes | children and singletons keep running, and calls wait for its restart. Without a data directory, the node loses its copy of the Raft log, as in a restart |
@@ -284,7 +302,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
   - `:consistency` - `:strong` or `:eventual`. Default: `:strong`.
-  - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
+  - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`. With any value of
+    `:rebalance`, such as `true`, children without `c:handoff/1` move for balance, and start empty.
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.
   - `:release_timeout` - the time that a moving child has to reply to calls, hand off its
@@ -323,7 +342,8 @@ defmodule Tiebeam.DynamicSupervisor do
     Replica,
     Report,
     Runner,
-    Store
+    Store,
+    Tally
   }
 
   alias Tiebeam.Placement.{Gate, Manager}
@@ -385,8 +405,8 @@ defmodule Tiebeam.DynamicSupervisor do
   Returns the arguments that the next node starts the child with, in place of those in its
   specification.
 
-  `state` is the result of `:sys.get_state/1`. The child is suspended and about to be stopped. The
-  callback runs in a separate process.
+  `state` is the result of `:sys.get_state/1`. The child is suspended, and stops next unless the
+  callback fails in a move for balance. The callback runs in a separate process.
   """
   @callback handoff(state :: term) :: [argument :: term]
 
@@ -439,7 +459,12 @@ defmodule Tiebeam.DynamicSupervisor do
       &(&1 == :infinity or (is_integer(&1) and &1 >= 0))
     )
 
-    config = %{struct(Config, options) | honour_shutdown?: given[:release_timeout] == nil}
+    config = %{
+      struct(Config, options)
+      | honour_shutdown?: given[:release_timeout] == nil,
+        moves_stateless?: given[:rebalance] != nil,
+        tally: Tally.new()
+    }
 
     # There is no release timeout, because the partitions time their own release.
     start(config, %Manager{
@@ -453,7 +478,7 @@ defmodule Tiebeam.DynamicSupervisor do
       lost_timeout: @lost_timeout[options.consistency],
       max_restarts: 3,
       max_seconds: 5,
-      metadata: %{partitions: @partitions, reservations: true},
+      metadata: %{partitions: @partitions, reservations: true, keeps_states: true},
       policy: Placement.policy!(options),
       attributes: Placement.attributes!(options),
       retain: true,
@@ -481,7 +506,7 @@ defmodule Tiebeam.DynamicSupervisor do
   @doc """
   Returns the child specification. The supervisor shuts down gracefully: it hands off its
   children and waits for their `:shutdown`. It gives up when the handoff makes no progress for
-  about `:release_timeout`.
+  about `:release_timeout`, and [limits its wait](#module-state) for backlogs and large states.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -500,7 +525,7 @@ defmodule Tiebeam.DynamicSupervisor do
   different arguments, returns `{:error, {:duplicate_id, message}}`: give each child its own id.
 
   Blocks for up to `timeout` milliseconds until the child has started. Raises `ArgumentError` for
-  an invalid specification or id.
+  an invalid specification or id, and for an anonymous function in the arguments.
   """
   @spec start_child(t, child, timeout :: pos_integer) ::
           DynamicSupervisor.on_start_child()

@@ -153,7 +153,8 @@ defmodule Tiebeam.Native do
   @type write_options :: %{
           optional(:fence) => {kind, name :: encoded, token :: non_neg_integer} | nil,
           optional(:retention) => :session | :reacquire | :until_advance | :restore | nil,
-          optional(:bulk_prefix) => binary | nil
+          optional(:bulk_prefix) => binary | nil,
+          optional(:bulk_following) => non_neg_integer | nil
         }
 
   @type expect :: :anything | {:revision, non_neg_integer} | {:value, encoded}
@@ -831,9 +832,14 @@ defmodule Tiebeam.Native do
   @spec replica_step_long(reference, now :: non_neg_integer, replica_event) :: replica_step
   def replica_step_long(_replica, _now, _event), do: :erlang.nif_error(missing())
 
-  @doc "Returns the timeouts of a child's handoff, in milliseconds, and its maximum size."
+  @doc "Returns the timeouts of a child's handoff, in milliseconds, and its other limits."
   @spec child_limits(release_timeout :: non_neg_integer) ::
-          %{replies: non_neg_integer, states: non_neg_integer, max_state_bytes: pos_integer}
+          %{
+            replies: non_neg_integer,
+            states: non_neg_integer,
+            max_state_bytes: pos_integer,
+            max_reservations: pos_integer
+          }
   def child_limits(_release_timeout), do: :erlang.nif_error(missing())
 
   @doc "Classifies a child's exit reason, or the error of its start function."

@@ -41,6 +41,9 @@ defmodule Support.CounterChild do
   @doc "As the function of `{:run, function}`, keeps a child busy until it receives `:signal`."
   def await_signal(state), do: receive(do: (:signal -> {:noreply, state}))
 
+  @doc "As the function of a call `{:run, function}`, makes `handoff/1` raise from then on."
+  def break_handoff(_from, _state), do: {:reply, :ok, :broken}
+
   @doc "Increments these children's counters in a loop until `stop_load/1`."
   def start_load(supervisor, ids) do
     for ids <- Enum.chunk_every(ids, 10), do: spawn(fn -> load(supervisor, ids, []) end)

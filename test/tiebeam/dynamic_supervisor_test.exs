@@ -4,6 +4,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
   import Support.Notices
 
+  alias Support.Closure
   alias Tiebeam.{DynamicSupervisor, KV}
 
   @cluster MyApp.Cluster
@@ -107,7 +108,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     # A child that exits immediately must not be restarted forever.
     log =
       capture_notices(@supervisor, fn ->
-        crashing = child("endless", start: {Task, :start_link, [fn -> exit(:at_once) end]})
+        crashing = child("endless", start: {Task, :start_link, [:erlang, :exit, [:at_once]]})
         assert {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, crashing)
         eventually(fn -> ids() == [:permanent, "other"] end)
       end)
@@ -124,7 +125,10 @@ defmodule Tiebeam.DynamicSupervisorTest do
   @tag :full
   test "a short job reruns only after a failure" do
     parent = self()
-    job = fn id, run -> child(id, restart: :transient, start: {Task, :start_link, [run]}) end
+
+    job = fn id, run ->
+      child(id, restart: :transient, start: {Task, :start_link, Closure.arguments(run)})
+    end
 
     for id <- 1..50,
         do:
@@ -156,7 +160,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
       receive do: ({:EXIT, _supervisor, :shutdown} -> send(parent, :done))
     end
 
-    job = child("job", restart: :transient, start: {Task, :start_link, [run]})
+    job = child("job", restart: :transient, start: {Task, :start_link, Closure.arguments(run)})
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, job)
 
     {:ok, _pid} =
@@ -182,7 +186,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
       send(parent, :saved)
     end
 
-    slow = child("slow", shutdown: 60_000, start: {Task, :start_link, [run]})
+    slow = child("slow", shutdown: 60_000, start: {Task, :start_link, Closure.arguments(run)})
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, slow)
     assert_receive :started
     capture_log(fn -> stop_supervised!({DynamicSupervisor, @cluster, "s"}) end)
@@ -287,16 +291,16 @@ defmodule Tiebeam.DynamicSupervisorTest do
     end
 
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child("large"))
-    call("large", {:add, Bitwise.bsl(1, 8 * 110_000)})
+    large = Bitwise.bsl(1, 8 * 110_000)
+    call("large", {:add, large})
 
     {:ok, _pid} =
       DynamicSupervisor.start_child(@supervisor, temporary_agent())
 
-    assert capture_log(fn -> restart() end) =~
-             ~s(dropped the handoff state of the child "large": state too large: 110)
+    assert capture_log(fn -> restart() end) =~ ~s(not restarting the child "temporary")
 
     for id <- 1..20, do: assert_receive({:started, ^id, ^id})
-    assert_receive {:started, "large", 0}
+    assert_receive {:started, "large", ^large}
     eventually(fn -> ids() == Enum.to_list(1..20) ++ ["large"] end)
     eventually(fn -> KV.list(@cluster, "tiebeam/handoff/") == {:ok, []} end)
 

@@ -104,7 +104,7 @@ defmodule Tiebeam.TelemetryTest do
   test "giving up on a child emits an event" do
     supervisor = {@cluster, "s"}
     start_supervised!({DynamicSupervisor, cluster: @cluster, name: "s", max_restarts: 0})
-    {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Agent, fn -> 1 end}, 30_000)
+    {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Agent, &Map.new/0}, 30_000)
     Process.exit(pid, :kill)
 
     assert_receive {[:tiebeam, :dynamic_supervisor, :gave_up], %{count: 1}, metadata}
@@ -144,7 +144,7 @@ defmodule Tiebeam.TelemetryTest do
   end
 
   test "a call's span names the node that got the request, also after an error" do
-    child = {Agent, fn -> 1 end}
+    child = {Agent, &Map.new/0}
     start_supervised!({Pool, cluster: @cluster, name: "n", child: child})
     start_supervised!({Singleton, cluster: @cluster, name: "n", child: child})
     start_supervised!({DynamicSupervisor, cluster: @cluster, name: "n", settle: 0})

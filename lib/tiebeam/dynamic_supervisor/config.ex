@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
                   [:max_restarts, :max_seconds, :release_timeout]
   defstruct @enforce_keys ++
               [max_children: :infinity, extra_arguments: [], honour_shutdown?: true] ++
-              [unresponsive_timeout: 0, rebalance: []]
+              [unresponsive_timeout: 0, rebalance: [], moves_stateless?: false, tally: nil]
 
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -20,6 +20,8 @@ defmodule Tiebeam.DynamicSupervisor.Config do
           release_timeout: non_neg_integer,
           unresponsive_timeout: non_neg_integer,
           rebalance: boolean | keyword,
+          moves_stateless?: boolean,
+          tally: Tiebeam.DynamicSupervisor.Tally.t() | nil,
           honour_shutdown?: boolean
         }
 end

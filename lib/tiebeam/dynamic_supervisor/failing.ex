@@ -14,9 +14,9 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
   # Maximum size of a reason, in bytes. An outage can make all children fail.
   @max_reason 500
 
-  @doc "Lists a child as failing."
-  @spec put(Config.t(), Registry.name(), {Child.exit(), reason :: term}) :: term
-  def put(%{cluster: cluster, name: name}, id, {exit, reason}) do
+  @doc "Lists a child as failing. Code that cannot read the handoff states counts as missing."
+  @spec put(Config.t(), Registry.name(), {Child.exit(), reason :: term}, boolean) :: term
+  def put(%{cluster: cluster, name: name}, id, {exit, reason}, awaits_rollback?) do
     text = reason |> Exception.format_exit() |> truncate()
     options = [scope: @scope, on_conflict: :notify, resolve: nil]
 
@@ -27,7 +27,7 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
           _first -> %{reason: text, since: System.os_time(:millisecond), failures: 1}
         end
 
-      metadata = Map.put(metadata, :missing_code, exit == :missing_code)
+      metadata = Map.put(metadata, :missing_code, exit == :missing_code or awaits_rollback?)
       Registry.register_async(cluster, {name, id}, self(), metadata, options)
     end)
   end

@@ -3,6 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   # Reads a child's final state.
 
   alias Tiebeam.{Codec, OTP}
+  alias Tiebeam.DynamicSupervisor.Tally
 
   @type result :: {:state, arguments :: binary} | :stateless | {:failed, String.t()}
 
@@ -16,8 +17,8 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   end
 
   @doc "Waits until a child has handled its mailbox, suspends it, and calls `handoff/1`."
-  @spec read(pid, module, max_bytes :: pos_integer) :: result
-  def read(pid, module, max_bytes) do
+  @spec read(pid, module, max_bytes :: pos_integer, Tally.t()) :: result
+  def read(pid, module, max_bytes, tally) do
     arguments = pid |> OTP.take_state() |> module.handoff()
     bytes = :erlang.external_size(arguments)
 
@@ -29,6 +30,7 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
         {:failed, "state too large: #{bytes} bytes, the limit is #{max_bytes}"}
 
       true ->
+        Tally.add(tally, module, :good)
         {:state, Codec.encode(arguments)}
     end
   catch

@@ -6,10 +6,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   use GenServer
 
-  alias Tiebeam.DynamicSupervisor.{Config, Replica, Report, Store}
-  alias Tiebeam.DynamicSupervisor.Partition.{Core, Effects, Processes, Requests, State}
-  alias Tiebeam.Placement.{Lease, Manager}
-  alias Tiebeam.Table
+  alias Tiebeam.DynamicSupervisor.{Config, Replica, Report, Store, Tally}
+  alias Tiebeam.DynamicSupervisor.Partition.{Core, Effects, Peers, Processes, Requests, State}
+  alias Tiebeam.Placement.Lease
 
   # In words. Saves garbage collections while children start.
   @min_heap_size 2_586
@@ -77,14 +76,30 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   defp handle({:drained, runner, handoff}, %{runners: runners} = state)
        when is_map_key(runners, runner) do
     case handoff do
-      {:failed, text} -> step(state, {:drained, runners[runner], :failed}, text)
-      handoff -> step(state, {:drained, runners[runner], handoff})
+      {:failed, text} ->
+        step(state, {:drained, runners[runner], :failed}, text)
+
+      {:kept, failure} ->
+        if failure, do: Effects.report(state, runners[runner], :handoff_failed, failure)
+        step(state, {:drained, runners[runner], :kept})
+
+      handoff ->
+        step(state, {:drained, runners[runner], handoff})
     end
   end
 
-  defp handle({:failed, runner, exit, reason}, %{runners: runners} = state)
+  defp handle({:backlog, runner, messages}, %{runners: runners} = state)
        when is_map_key(runners, runner),
-       do: exited(state, runner, {exit, reason})
+       do: step(state, {:backlog, runners[runner], messages})
+
+  defp handle({:failed, runner, exit, reason, module}, %{runners: runners} = state)
+       when is_map_key(runners, runner) do
+    count = &Tally.get(state.config.tally, module, &1)
+
+    %{state | failed_module: module}
+    |> step({:tally, count.(:good), count.(:unreadable)})
+    |> exited(runner, {exit, reason})
+  end
 
   defp handle({:casts_left, runner, casts, made_progress?}, %{runners: runners} = state)
        when is_map_key(runners, runner) do
@@ -119,8 +134,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     state = %{state | store_task: nil}
 
     case reason do
-      {:shutdown, {:acquired, token}} ->
-        step(put_in(state.store.reservation, token), {:store, :done})
+      {:shutdown, {:acquired, lock, token}} ->
+        step(update_in(state.store, &%{&1 | lock: lock, reservation: token}), {:store, :done})
 
       {:shutdown, {:rejected, reason}} ->
         step(%{state | rejection: reason}, {:store, :rejected})
@@ -139,6 +154,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   defp handle(:check_names, state), do: Processes.restore_names(state)
 
   # ---- ownership
+
+  defp handle({:forwarded, number, id, answer}, state),
+    do: step(state, {:forwarded, number, id, answer != nil}, answer)
+
+  defp handle(:read_peers, state) do
+    state = put_peers(state)
+    if state.detached? and Peers.evict?(state), do: step(state, release(:drain)), else: state
+  end
 
   defp handle({:release, :lost}, %{config: %{consistency: :strong}} = state),
     do: step(state, :lost)
@@ -191,8 +214,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     end
   end
 
-  defp put_peers(%{config: %{cluster: cluster, name: name}} = state) do
-    step(state, {:peers, Table.if_running([], fn -> Manager.peers(cluster, :ring, name) end)})
+  defp put_peers(state) do
+    {nodes, old?} = Peers.read(state.config)
+    put_in(state.store.old_peers?, old?) |> step({:old_peers, old?}) |> step({:peers, nodes})
   end
 
   defp step(state, event, cause \\ nil) do

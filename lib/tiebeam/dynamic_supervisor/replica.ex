@@ -55,8 +55,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   end
 
   @doc """
-  Subscribes the caller, in place of the partition's previous owner, to `{:children_changed, ids}`
-  for remote changes, to `{:complete, boolean}`, and to `:check_names`. Does not block.
+  Subscribes the caller to `{:children_changed, ids}` for remote changes, to `{:complete, boolean}`,
+  and to `:check_names`. Does not block.
   """
   @spec subscribe(Store.partition_id()) :: :ok
   def subscribe({cluster, name, partition}) do

@@ -2,15 +2,18 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @moduledoc false
   # The log messages and telemetry events about a supervisor's children.
 
-  alias Tiebeam.{Registry, Table, Telemetry}
+  alias Tiebeam.{Registry, Standalone, Table, Telemetry}
   alias Tiebeam.DynamicSupervisor.{Child, Config}
   alias Tiebeam.DynamicSupervisor.Partition.Core
   alias Tiebeam.Server.Reporter
 
-  @typedoc "The details of the event behind a notice: an exit, why a handoff failed, or the lost nodes."
-  @type cause :: {Child.exit(), reason :: term} | String.t() | [node] | nil
+  @typedoc """
+  The details of the event behind a notice or reply: an exit, why a handoff failed, the lost nodes,
+  a number of messages, or a previous owner's answer.
+  """
+  @type cause :: {Child.exit() | :answer, term} | String.t() | [node] | pos_integer | nil
 
-  @type notice :: Core.notice() | :slow_stop | :reset
+  @type notice :: Core.notice() | :slow_stop | :reset | :handoff_failed | :messages_dropped
 
   @pause_remedy "to outlast longer pauses without voters, raise :unresponsive_timeout"
 
@@ -23,6 +26,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     case {notice, cause} do
       {:gave_up, {_exit, reason}} -> emit(config, :gave_up, id, reason)
       {{:state_dropped, :busy}, _cause} -> emit(config, :state_dropped, id, :handoff_failed)
+      {{:state_dropped, :too_large}, _cause} -> emit(config, :state_dropped, id, :handoff_failed)
       {{:state_dropped, :store_full}, _cause} -> emit(config, :state_dropped, id, :not_stored)
       {{:state_dropped, reason}, _cause} -> emit(config, :state_dropped, id, reason)
       _other -> :ok
@@ -85,6 +89,24 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp text(:missing_code, children, cause),
     do: "missing code for #{children}, retrying#{details(cause)}"
 
+  defp text(:unreadable, children, cause),
+    do: "failed to start #{children} with the handoff state#{details(cause)}"
+
+  defp text(:awaits_rollback, children, _cause) do
+    "this release cannot read the handoff state of #{children}; keeping it, and failing /health " <>
+      "until a rollback or a fix; terminate_child/3 discards it"
+  end
+
+  defp text(:handoff_failed, children, text) do
+    "failed to hand off #{children}; each stays on this node, and loses its state when that " <>
+      "stops: #{text}"
+  end
+
+  defp text(:messages_dropped, children, count) do
+    "stopped #{children} and dropped the messages, about #{count} for the first: the mailbox " <>
+      "did not empty in time; raise :release_timeout"
+  end
+
   defp text(:handing_on, children, cause) do
     "failed to run #{children}; trying another node, and accepting no new partitions for a " <>
       "while#{details(cause)}"
@@ -116,14 +138,13 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   end
 
   defp text(:move_postponed, children, _cause) do
-    "failed to move #{children}: the key-value store is full; restarting each on this node " <>
-      "with its state, and retrying until there is room"
+    "failed to move #{children}: the key-value store is full, or an older release cannot " <>
+      "take so large a state; restarting each on this node with its state"
   end
 
   defp text(:moved_without_state, children, _cause) do
     "moved #{children} without the state: each restarts from its specification; implement " <>
-      "handoff/1 with @behaviour Tiebeam.DynamicSupervisor, or set rebalance: false so that " <>
-      "children move only when their node stops"
+      "handoff/1 with @behaviour Tiebeam.DynamicSupervisor"
   end
 
   defp text(:started_without_state, children, nodes) do
@@ -145,6 +166,10 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   defp drop_reason(:handoff_failed, text), do: text
   defp drop_reason(:busy, _cause), do: "the child was busy for too long; raise :release_timeout"
+
+  defp drop_reason(:too_large, _cause),
+    do: "it exceeds 8 MiB, or 100 KiB while a node runs an older release"
+
   defp drop_reason(:store_full, _cause), do: "the key-value store is full"
   defp drop_reason(:not_stored, _cause), do: "failed to store it for the next node: timed out"
 
@@ -165,23 +190,31 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp details({_exit, reason}), do: ": " <> Exception.format_exit(reason)
   defp details(_none), do: ""
 
-  @doc "Warns of anonymous functions in a specification, once for each function."
+  @doc """
+  Raises for an anonymous function in a specification that can outlive this VM. In any other, warns
+  once for each function.
+  """
   @spec anonymous_functions(Tiebeam.DynamicSupervisor.t(), Child.t()) :: :ok
   def anonymous_functions({cluster, name}, child) do
-    for function <- Child.anonymous_functions(child),
+    functions = Child.anonymous_functions(child)
+
+    if functions != [] and (not Standalone.standalone?() or Table.Config.durable?(cluster)),
+      do: raise(ArgumentError, explain_function(child, hd(functions)))
+
+    for function <- functions,
         key = {__MODULE__, Function.info(function, :module), Function.info(function, :name)},
         not :persistent_term.get(key, false) do
       :persistent_term.put(key, true)
-
-      warn(
-        {cluster, name},
-        "the child #{inspect(child.id)} has an anonymous function in its arguments, " <>
-          "#{inspect(function)}, and cannot start after a release that changes the function's " <>
-          "module; pass &Module.function/arity or plain data instead"
-      )
+      warn({cluster, name}, explain_function(child, function))
     end
 
     :ok
+  end
+
+  defp explain_function(child, function) do
+    "the child #{inspect(child.id)} has an anonymous function in its arguments, " <>
+      "#{inspect(function)}. A cluster refuses to store that, because it stops working when its " <>
+      "module changes; pass &Module.function/arity or plain data instead"
   end
 
   defp warn({cluster, name}, text),

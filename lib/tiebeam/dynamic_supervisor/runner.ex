@@ -5,14 +5,14 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # | to the partition | meaning |
   # |---|---|
   # | `{:started, runner, result, hands_off?, {type, modules}}` | the start function's result |
-  # | `{:failed, runner, exit, reason}` | the start has failed |
+  # | `{:failed, runner, exit, reason, module}` | the start with this module has failed |
   # | `{:casts_left, runner, casts, made_progress?}` | the child has exited before it took these |
   # | `{:facts, runner, map}` | what only the runner knows about the exit that follows |
 
   @behaviour Tiebeam.Placement.Runner
 
   alias Tiebeam.{Descendants, Native, OTP, Table}
-  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store}
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store, Tally}
   alias Tiebeam.Placement.{Gate, Lease, Runner}
 
   @facts %{
@@ -60,17 +60,18 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
            Runner.start_child(fn -> Child.start(child, handoff) end),
          %{server: pid} = gate = Gate.new(elem(result, 1), lease),
          :ok <- if(await_ready?, do: await_ready(pid), else: :ok) do
+      if state, do: Tally.add(config.tally, elem(child.start, 0), :good)
       module = Handoff.module(child)
       limits = Native.child_limits(config.release_timeout)
       send(runner.owner, {:started, self(), result, module != nil, {child.type, child.modules}})
-      read_state = module && {Handoff, :read, [pid, module, limits.max_state_bytes]}
+      read_state = module && {Handoff, :read, [pid, module, limits.max_state_bytes, config.tally]}
       timeouts = {limits.replies, limits.states}
       gate = Gate.resend(gate, casts)
       %{runner | pid: pid, gate: gate, spec: child, timeouts: timeouts, read_state: read_state}
     else
       failure ->
         {exit, reason} = start_failure(%{runner | spec: child}, failure)
-        send(runner.owner, {:failed, self(), exit, reason})
+        send(runner.owner, {:failed, self(), exit, reason, elem(child.start, 0)})
         exit(:shutdown)
     end
   end

@@ -8,15 +8,15 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # |---|---|
   # | `tiebeam/child/NAME/PARTITION/ID` | a child: `{1, map}`, with the fields of `Tiebeam.DynamicSupervisor.Child` |
   # | `tiebeam/handoff/NAME/PARTITION/ANY` | unconsumed handed-off states: a list of `{id, arguments}` |
-  # | the lock `{:tiebeam, :reservation, name, partition}` | `{pid, ids}`: the children that a previous owner still runs |
+  # | the locks `{:tiebeam, :reservation, name, partition + 256 * index}` | `{pid, ids}`: the children that a previous owner still runs |
   #
   # `NAME`, `ID` and each of `ids` are in the external term format. It is self-delimiting, so no
   # name is a prefix of another.
 
   alias Tiebeam.DynamicSupervisor.Child
-  alias Tiebeam.{Codec, KV, Leader, Leadership, Registry, Table}
+  alias Tiebeam.{Codec, KV, Leader, Leadership, Native, Registry, Table}
   alias Tiebeam.Placement.Lease
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Key, Name}
 
   # How long a batch of states waits for room in the store, in milliseconds.
   @save_timeout 1_000
@@ -24,14 +24,23 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # Number of children that `kinds/2` reads, as on Rust nodes. They normally all have one kind.
   @sample 16
 
-  @enforce_keys [:partition_id, :owner, :lease]
-  defstruct @enforce_keys ++ [:reservation]
+  # The distance between the numbers of a partition's locks.
+  @lock_stride 256
 
+  @enforce_keys [:partition_id, :owner, :lease]
+  defstruct @enforce_keys ++ [:reservation, lock: 0, old_peers?: false]
+
+  @typedoc """
+  `reservation` is the token of the lock with the index `lock`. A peer of `e005deb` knows only the
+  first lock.
+  """
   @type t :: %__MODULE__{
           partition_id: partition_id,
           owner: pid,
           lease: Lease.t() | nil,
-          reservation: Leader.token() | nil
+          reservation: Leader.token() | nil,
+          lock: non_neg_integer,
+          old_peers?: boolean
         }
 
   @type partition_id :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
@@ -53,6 +62,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
           | {:finish, id, age :: non_neg_integer}
           | {:restore_copy, id, spec, age :: non_neg_integer}
           | {:save, batch}
+          | {:save_part, batch, following :: non_neg_integer}
           | {:prune, [batch]}
 
   @type reply ::
@@ -72,8 +82,8 @@ defmodule Tiebeam.DynamicSupervisor.Store do
       lease: token && Lease.new(cluster, token)
     }
 
-  @doc "Performs a request. The first `:reserve` replies with the reservation's token."
-  @spec request(t, request) :: reply | {:acquired, Leader.token()}
+  @doc "Performs a request. The first `:reserve` replies with the reservation's lock and token."
+  @spec request(t, request) :: reply | {:acquired, non_neg_integer, Leader.token()}
   def request(store, request) do
     case Table.if_running(:unknown, fn -> perform(store, request) end) do
       {:ok, reply} -> reply
@@ -98,12 +108,10 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   end
 
   defp perform(store, {:read_reservation, _ids}) do
-    with {:holder, holder} <- read(store, &{:holder, :lock, reservation(store), &1}) do
-      case holder && Codec.decode(elem(holder, 1)) do
-        {:ok, {_pid, ids}} when is_list(ids) -> {:ok, {:reserved, Enum.filter(ids, &is_binary/1)}}
-        _free -> {:ok, {:reserved, []}}
-      end
-    end
+    # The read brings the local copy up to date.
+    with {:holder, _holder} <- read(store, &{:holder, :lock, reservation(store), &1}),
+         do:
+           {:ok, {:reserved, for({_index, _pid, ids} <- reservations(store), id <- ids, do: id)}}
   end
 
   defp perform(store, {:create, id, spec}) do
@@ -118,8 +126,12 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   defp perform(store, {request, id}) when request in [:delete, :abandon],
     do: write(store, {:delete, prefix(store, "child") <> id, :anything})
 
-  defp perform(store, {:save, batch}),
-    do: write(store, put_batch(store, batch), %{bulk_prefix: "tiebeam/handoff/"}, @save_timeout)
+  defp perform(store, {:save, batch}), do: perform(store, {:save_part, batch, 0})
+
+  defp perform(store, {:save_part, batch, following}) do
+    options = %{bulk_prefix: "tiebeam/handoff/", bulk_following: following}
+    write(store, put_batch(store, batch), options, @save_timeout)
+  end
 
   defp perform(store, {:prune, batches}) do
     Enum.find_value(batches, {:ok, :done}, fn batch ->
@@ -128,17 +140,43 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   end
 
   defp perform(%{reservation: nil, owner: owner} = store, {:reserve, ids}) do
+    store = %{store | lock: free_lock(store)}
     value = Leadership.holder(owner, ids)
     command = {:acquire, :lock, reservation(store), value, nil, Codec.encode(owner), false}
 
     with {:done, token} <- write(store, command, %{retention: :session}),
-         do: {:ok, {:acquired, token}}
+         do: {:ok, {:acquired, store.lock, token}}
   end
 
   defp perform(store, {:reserve, ids}) do
     value = Leadership.holder(store.owner, ids)
     write(store, {:update, :lock, reservation(store), store.reservation, value})
   end
+
+  @doc "Returns the previous owners that reserve a child, according to the local copy."
+  @spec holders(t, id) :: [pid]
+  def holders(store, id), do: for({_index, pid, ids} <- reservations(store), id in ids, do: pid)
+
+  defp reservations(%{partition_id: {cluster, _name, _partition}} = store) do
+    for index <- locks(),
+        key = {:lock, Key.from_name(lock_name(store, index))},
+        {_key, _token, pid, ids} when is_list(ids) <- :ets.lookup(Table.raft_of(cluster), key),
+        do: {index, pid, Enum.filter(ids, &is_binary/1)}
+  end
+
+  # Prefers a lock that an attempt with an unknown outcome has acquired. If none is free, the first
+  # one is refused.
+  defp free_lock(store) do
+    taken = reservations(store)
+
+    case List.keyfind(taken, store.owner, 1) do
+      {index, _pid, _ids} -> index
+      nil when store.old_peers? -> 0
+      nil -> Enum.find(locks(), 0, &(not List.keymember?(taken, &1, 0)))
+    end
+  end
+
+  defp locks, do: 0..(Native.child_limits(0).max_reservations - 1)
 
   @doc "Returns the children of all partitions. Falls back to the local copy without a quorum."
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()]
@@ -243,8 +281,10 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
   defp fence(store), do: {:lock, reservation(store), store.reservation}
 
-  defp reservation(%{partition_id: {_cluster, name, partition}}),
-    do: encode!({:tiebeam, :reservation, name, partition})
+  defp reservation(store), do: encode!(lock_name(store, store.lock))
+
+  defp lock_name(%{partition_id: {_cluster, name, partition}}, index),
+    do: {:tiebeam, :reservation, name, partition + @lock_stride * index}
 
   defp prefix(%{partition_id: {_cluster, name, partition}}, kind),
     do: "tiebeam/#{kind}/#{encode!(name)}/#{partition}/"

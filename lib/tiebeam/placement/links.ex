@@ -40,25 +40,39 @@ defmodule Tiebeam.Placement.Links do
   processes that it would reach. Rust nodes export and call this function too.
   """
   @spec warn([pid], milliseconds :: non_neg_integer) :: [pid]
-  def warn(pids, duration),
-    do: pids |> visit(duration, %{}) |> Map.keys() |> Enum.filter(&(node(&1) != node()))
+  def warn(pids, duration) do
+    {runners, remote} = spread(pids)
+    for runner <- runners, do: send(runner, {:link_warning, duration})
+    remote
+  end
 
-  defp visit([], _duration, seen), do: seen
+  @doc "Returns whether the exit of the caller's child would reach another child, or leave this node."
+  @spec may_reach_child?(pid) :: boolean
+  def may_reach_child?(child) do
+    {runners, remote} = child |> outside() |> spread()
+    runners -- [self()] != [] or remote != []
+  end
 
-  defp visit([pid | rest], duration, seen) do
-    next =
+  # Returns the runners of the local children that an exit of `pids` reaches, and the remote pids.
+  defp spread(pids) do
+    {runners, seen} = visit(pids, [], %{})
+    {Enum.uniq(runners), seen |> Map.keys() |> Enum.filter(&(node(&1) != node()))}
+  end
+
+  defp visit([], runners, seen), do: {runners, seen}
+
+  defp visit([pid | rest], runners, seen) do
+    {found, next} =
       with false <- is_map_key(seen, pid) or node(pid) != node(),
            [parent: parent, trap_exit: traps?] <- Process.info(pid, [:parent, :trap_exit]),
            # A child that traps exits may still stop with the reason that it receives.
            true <- not traps? or Runner.runner?(parent) do
-        {runners, others} = Enum.split_with(links(pid), &Runner.runner?/1)
-        for runner <- runners, do: send(runner, {:link_warning, duration})
-        others
+        Enum.split_with(links(pid), &Runner.runner?/1)
       else
-        _stops_here -> []
+        _stops_here -> {[], []}
       end
 
-    visit(next ++ rest, duration, Map.put(seen, pid, true))
+    visit(next ++ rest, found ++ runners, Map.put(seen, pid, true))
   end
 
   defp links(pid) do

@@ -7,7 +7,9 @@ defmodule Tiebeam.Placement.Runner do
   # | message | direction | meaning |
   # |---|---|---|
   # | `{:drain, timeout}` | to the runner | admit no more calls, and await replies for this long |
-  # | `{:drained, runner, handoff}` | to the owner | the child's final state |
+  # | `{:try_drain, timeout}` | to the runner | the same, unless that takes this long or would cost a state |
+  # | `{:backlog, runner, messages}` | to the owner | the drain is still waiting |
+  # | `{:drained, runner, handoff}` | to the owner | the child's final state, or `{:kept, failure or nil}` if it runs on |
   # | `:warn_links` | to the runner | the next stop is not the application's: see `Tiebeam.Placement.Links` |
   # | `:stop` | to the runner | stop the child according to its `:shutdown` |
   # | `{:stopping, runner, timeout}` | to the owner | the child has this long to exit |
@@ -73,13 +75,16 @@ defmodule Tiebeam.Placement.Runner do
   # Stands for `:infinity` in 32 bits of milliseconds.
   @max_duration 0xFFFFFFFF - @warning_period
 
+  # How often a drain reports the length of the mailbox, in milliseconds.
+  @backlog_interval 250
+
   # The phases that a confirmed lease ends.
   @resumable [:suspending, :suspended]
 
   @enforce_keys [:owner, :module]
   defstruct @enforce_keys ++
               [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspension] ++
-              [:timer, :warned_until, phase: :running, status: :serving] ++
+              [:timer, :trial, :warned_until, phase: :running, status: :serving] ++
               [callers: [], warn_links?: false, only_ports?: false]
 
   @typedoc """
@@ -91,7 +96,8 @@ defmodule Tiebeam.Placement.Runner do
   - `read_state` - the call that returns the handoff state, or `nil`.
   - `context` - anything that `c:exited/2` needs.
 
-  `cause` is why the runner stops the child, if that is not `:stop`.
+  `cause` is why the runner stops the child, if that is not `:stop`. A `trial` is a drain that can be
+  undone. It holds new calls, newest first, and suspends the child only after a flush of its mailbox.
   """
   @type t :: %__MODULE__{
           owner: pid,
@@ -106,6 +112,7 @@ defmodule Tiebeam.Placement.Runner do
           phase: :running | :suspending | :suspended | :interrupted | :given_up,
           timer: reference | nil,
           suspension: Suspension.t() | nil,
+          trial: %{timer: reference, held: [{term, GenServer.from()}], flushed?: boolean} | nil,
           warned_until: integer | nil,
           warn_links?: boolean,
           only_ports?: boolean,
@@ -211,6 +218,9 @@ defmodule Tiebeam.Placement.Runner do
   def handle_call({:interrupt, _reason} = cause, from, runner),
     do: drain_and_stop(%{runner | callers: [from | runner.callers]}, cause, runner.timeouts)
 
+  def handle_call(request, from, %{trial: %{}} = runner),
+    do: {:noreply, update_in(runner.trial.held, &[{request, from} | &1])}
+
   def handle_call(request, from, runner),
     do: {:noreply, %{runner | gate: Gate.handle_call(runner.gate, request, from)}}
 
@@ -241,6 +251,10 @@ defmodule Tiebeam.Placement.Runner do
       do: kill_and_exit(%{runner | cause: cause}),
       else: drain_and_stop(runner, cause, runner.timeouts)
   end
+
+  # A child that a trial has suspended must not be resumed without a lease.
+  def handle_info({:suspend, _deadline} = message, %{trial: %{flushed?: flushed?}} = runner),
+    do: handle_info(message, if(flushed?, do: commit(runner), else: keep(runner, nil)))
 
   def handle_info({:suspend, deadline}, %{phase: :running, gate: gate} = runner) do
     server? = gate != nil and gate.observable?
@@ -274,7 +288,35 @@ defmodule Tiebeam.Placement.Runner do
     {:noreply, resume(runner), 0}
   end
 
-  def handle_info({:drain, timeout}, runner), do: drain(runner, timeout)
+  def handle_info({:try_drain, timeout}, %{phase: :running, status: :serving} = runner) do
+    if runner.gate.held != nil or Links.may_reach_child?(runner.pid) do
+      send(runner.owner, {:drained, self(), {:kept, nil}})
+      {:noreply, runner}
+    else
+      trial = %{timer: :erlang.start_timer(timeout, self(), :trial), held: [], flushed?: false}
+      advance(%{runner | trial: trial, status: :draining})
+    end
+  end
+
+  def handle_info({command, timeout}, runner) when command in [:drain, :try_drain] do
+    Process.send_after(self(), :backlog, @backlog_interval)
+    drain(runner, timeout)
+  end
+
+  def handle_info({:timeout, timer, :trial}, %{trial: %{timer: timer}} = runner),
+    do: {:noreply, keep(runner, nil)}
+
+  def handle_info(:backlog, %{status: status} = runner)
+      when status == :draining or elem(status, 0) == :reading do
+    # One of the messages is the drain's own.
+    with {_key, count} <-
+           node(runner.pid) == node() and Process.info(runner.pid, :message_queue_len),
+         do: send(runner.owner, {:backlog, self(), max(count - 1, 0)})
+
+    Process.send_after(self(), :backlog, @backlog_interval)
+    {:noreply, runner}
+  end
+
   def handle_info(:drain_timeout, %{status: :draining} = runner), do: read_state(runner)
   def handle_info(:timeout, runner), do: {:noreply, runner, :hibernate}
   def handle_info(:stop, runner), do: stop(runner)
@@ -407,6 +449,7 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp drain(%{pid: nil} = runner, _timeout), do: exited(runner, :shutdown)
+  defp drain(%{trial: %{}} = runner, timeout), do: drain(commit(runner), timeout)
 
   defp drain(%{status: :serving} = runner, timeout) do
     gate = Gate.stop_admitting(runner.gate)
@@ -427,6 +470,9 @@ defmodule Tiebeam.Placement.Runner do
   defp read_state(runner) when runner.phase in @resumable and runner.suspension.overtaken != nil,
     do: {:noreply, runner}
 
+  defp read_state(%{trial: %{flushed?: false}, pid: pid} = runner),
+    do: start_task(runner, fn -> flush(pid) end)
+
   defp read_state(%{read_state: {module, function, arguments}} = runner) do
     # A child must not change a state that has been taken.
     if Suspender.times(runner.pid), do: Suspender.pin(runner.pid)
@@ -434,12 +480,12 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp read_state(%{pid: pid, gate: gate} = runner) do
-    if Gate.used?(gate) and gate.observable?,
+    if gate.observable? and (Gate.used?(gate) or (runner.cause == nil and OTP.backlog?(pid))),
       do: start_task(runner, fn -> flush(pid) end),
       else: drained(runner, :stateless)
   end
 
-  # The child must handle the casts that the gate has acknowledged.
+  # The child must handle the casts that the gate has acknowledged, and a supervised one any others.
   defp flush(pid) do
     OTP.sync(pid)
     :stateless
@@ -461,18 +507,41 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp drained(runner, handoff) do
-    if not match?({:state, _bytes}, handoff) and Listing.exited?(runner.pid) do
-      exited(runner, await_exit(runner.pid))
-    else
-      send(runner.owner, {:drained, self(), handoff})
-      advance(%{runner | status: :drained})
+    cond do
+      not match?({:state, _bytes}, handoff) and Listing.exited?(runner.pid) ->
+        exited(runner, await_exit(runner.pid))
+
+      # A trial has flushed the mailbox.
+      handoff == :stateless and runner.read_state != nil ->
+        read_state(%{runner | trial: runner.trial && %{runner.trial | flushed?: true}})
+
+      runner.trial != nil and match?({:failed, _text}, handoff) ->
+        {:noreply, keep(runner, elem(handoff, 1))}
+
+      true ->
+        send(runner.owner, {:drained, self(), handoff})
+        advance(%{commit(runner) | status: :drained})
     end
   end
+
+  # Undoes a trial.
+  defp keep(%{trial: trial} = runner, failure) do
+    with {:reading, task} <- runner.status, do: Descendants.kill_and_wait(task)
+    if trial.flushed?, do: OTP.request_resume(runner.pid)
+    send(runner.owner, {:drained, self(), {:kept, failure}})
+    admit = fn {request, from}, gate -> Gate.handle_call(gate, request, from) end
+    %{runner | trial: nil, status: :serving, gate: List.foldr(trial.held, runner.gate, admit)}
+  end
+
+  # Makes a trial an ordinary drain. The callers that it has held retry when the gate exits.
+  defp commit(%{trial: nil} = runner), do: runner
+  defp commit(runner), do: %{runner | trial: nil, gate: Gate.stop_admitting(runner.gate)}
 
   defp stop(%{status: status} = runner) when status == :stopping or elem(status, 0) == :warning,
     do: {:noreply, runner}
 
   defp stop(runner) do
+    runner = commit(runner)
     shutdown = shutdown(runner)
     with {:reading, task} <- runner.status, do: Descendants.kill(task)
     # Any number is less than an atom.

@@ -40,6 +40,13 @@ defmodule Tiebeam.Table.Config do
   @spec put_needs_name(atom) :: true
   def put_needs_name(cluster), do: :ets.insert(cluster, {:needs_name})
 
+  @doc "Returns whether the Raft data is on a disk."
+  @spec durable?(atom) :: boolean
+  def durable?(cluster), do: read(cluster, fn -> :ets.member(cluster, :durable) end)
+
+  @spec put_durable(atom) :: true
+  def put_durable(cluster), do: :ets.insert(cluster, {:durable})
+
   @doc "Returns the session TTL in milliseconds, or 0 if the cluster is not running."
   @spec session_ttl(atom) :: non_neg_integer
   def session_ttl(cluster),

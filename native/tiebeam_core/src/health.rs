@@ -118,8 +118,12 @@ pub enum HealthError {
     /// Keys, locks and singletons are unavailable for another reason, which the status gives.
     #[error("cannot use its Raft group; see its status")]
     Unavailable,
-    /// A supervised child is stored with a module, function or factory that its node lacks.
-    #[error("sees stored children whose code is missing; see its status, and roll back")]
+    /// A supervised child is stored with a module, function or factory that its node lacks, or with
+    /// a handoff state that this release cannot read.
+    #[error(
+        "sees stored children whose code is missing or cannot read their states; see its status, \
+         and roll back"
+    )]
     MissingCode,
     /// Two Raft groups are connected, and neither has yielded.
     #[error("sees two Raft groups working; follow \"Two groups\" in the Operations guide")]

@@ -29,6 +29,7 @@ struct SettingsTerm<'a> {
     seed: u64,
     eventual: bool,
     delete_failing: bool,
+    moves_stateless: bool,
 }
 
 /// `{effects, deadline | nil, child_count}`. Instants are in microseconds.
@@ -42,6 +43,7 @@ fn partition_new(term: SettingsTerm<'_>) -> NifResult<ResourceArc<PartitionResou
     let mut settings = Settings::new(node_name(term.node)?, limits, timeout, term.seed);
     (settings.eventual, settings.delete_failing) = (term.eventual, term.delete_failing);
     settings.takes_turns = term.eventual;
+    settings.moves_stateless = term.moves_stateless;
     let partition = Mutex::new(Partition::new(settings));
     Ok(ResourceArc::new(PartitionResource(partition)))
 }

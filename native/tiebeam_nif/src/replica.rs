@@ -188,6 +188,7 @@ fn decode_request(request: RequestTerm<'_>) -> StoreRequest {
         RequestTerm::Save(batch) => StoreRequest::Save(decode_batch(batch)),
         RequestTerm::Prune(all) => StoreRequest::Prune(all.into_iter().map(decode_batch).collect()),
         RequestTerm::Reserve(ids) => StoreRequest::Reserve(decode_ids(ids)),
+        RequestTerm::SavePart(batch, rest) => StoreRequest::SavePart(decode_batch(batch), rest),
     }
 }
 

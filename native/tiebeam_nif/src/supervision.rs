@@ -4,7 +4,8 @@
 use rustler::types::tuple::get_tuple;
 use rustler::{NifMap, NifResult, NifUnitEnum, Term};
 use tiebeam_core::Duration;
-use tiebeam_core::placement::supervision::partition::{MAX_STATE_BYTES, Ticket};
+use tiebeam_core::placement::supervision::partition::Ticket;
+use tiebeam_core::placement::supervision::parts::MAX_STATE_BYTES;
 use tiebeam_core::placement::supervision::{
     self, CallFailure, Exit, ExitFacts, ExitReason, Phase, ReleasePlan,
 };
@@ -113,6 +114,7 @@ struct LimitsTerm {
     replies: u64,
     states: u64,
     max_state_bytes: usize,
+    max_reservations: u32,
 }
 
 /// `child_limits(release_timeout) :: limits`
@@ -123,6 +125,7 @@ fn child_limits(release_timeout: u64) -> LimitsTerm {
         replies: millis(plan.replies),
         states: millis(plan.states),
         max_state_bytes: MAX_STATE_BYTES,
+        max_reservations: supervision::MAX_RESERVATIONS,
     }
 }
 

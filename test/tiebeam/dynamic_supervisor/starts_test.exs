@@ -203,10 +203,10 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
 
   @tag :full
   @tag options: [max_restarts: 0, max_seconds: 1]
-  test "an unusable state is dropped, not its child", %{supervisor: supervisor} do
-    {:ok, _pid} = start(supervisor, 1)
+  test "one unusable state among good ones is dropped, not its child", %{supervisor: supervisor} do
+    for id <- 1..2, do: {:ok, _pid} = start(supervisor, id)
     call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
-    Counter.hook(fn _step, id -> 1 = id end)
+    Counter.hook(fn _step, id -> true = is_integer(id) end)
 
     assert capture_notices(supervisor, fn ->
              move(supervisor)
@@ -228,30 +228,66 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
 
-  test "an anonymous function warns, and its child is retained", %{supervisor: supervisor} do
-    load = fn version ->
-      :code.purge(Support.Release)
-      :code.delete(Support.Release)
-      :code.purge(Support.Release)
+  test "an anonymous function is refused", %{supervisor: supervisor} do
+    child = %{id: 1, start: {Agent, :start_link, [Function, :identity, [%{f: [fn -> 1 end]}]]}}
 
-      [{module, _binary}] =
-        Code.compile_string("defmodule Support.Release, do: def(f, do: fn -> #{version} end)")
+    for start <- [
+          fn -> DynamicSupervisor.start_child(supervisor, child) end,
+          fn -> DynamicSupervisor.call(supervisor, 1, :any, start: child) end,
+          fn -> DynamicSupervisor.cast(supervisor, 1, :any, start: child) end
+        ],
+        do: assert_raise(ArgumentError, ~r/the child 1 has an anonymous function/, start)
 
-      module
+    assert {:ok, _pid} = DynamicSupervisor.start_child(supervisor, {Agent, &Map.new/0})
+  end
+
+  for consistency <- [:strong, :eventual] do
+    @tag consistency: consistency, extended: true
+    test "#{consistency}: a handoff carries 8 MiB, and no more", %{supervisor: supervisor} do
+      sizes = [8_000_000, 200_000, 9_000_000]
+      [large, medium, _too_large] = states = Enum.map(sizes, &:rand.bytes/1)
+
+      for {state, id} <- Enum.with_index(states) do
+        {:ok, _pid} = start(supervisor, id)
+        {:ok, :ok} = call(supervisor, id, {:put, state})
+      end
+
+      assert capture_log(fn -> move(supervisor) end) =~ "the child 2: state too large"
+      assert Enum.map(0..2, &call(supervisor, &1, :get)) == [ok: large, ok: medium, ok: 0]
+      prefix = "tiebeam/handoff/#{Tiebeam.Codec.encode(elem(supervisor, 1))}/"
+      eventually(fn -> Tiebeam.KV.list(@cluster, prefix) == {:ok, []} end)
     end
 
-    child = %{id: 1, start: {Agent, :start_link, [load.(1).f()]}}
-    log = capture_log(fn -> {:ok, _pid} = DynamicSupervisor.start_child(supervisor, child) end)
-    assert log =~ "the child 1 has an anonymous function"
+    @tag consistency: consistency, extended: true, options: [max_restarts: 0, max_seconds: 1]
+    test "#{consistency}: states wait for a release that reads them", %{supervisor: supervisor} do
+      for id <- 1..3 do
+        {:ok, _pid} = start(supervisor, id)
+        call(supervisor, id, {:run, fn _from, _state -> {:reply, :ok, {:new_format, 5}} end})
+      end
 
-    assert capture_notices(supervisor, fn ->
-             load.(2)
-             move(supervisor)
+      Counter.hook(fn _step, id -> true = is_integer(id) end)
+      move(supervisor)
+      eventually(fn -> DynamicSupervisor.Failing.missing_code?(@cluster) end)
+      Counter.hook(nil)
+      for id <- 1..3, do: assert(call(supervisor, id, :get) == {:ok, 5})
+    end
+  end
 
-             eventually(fn ->
-               DynamicSupervisor.start_child(supervisor, child) == {:error, :already_present}
-             end)
-           end) =~ "missing code for the child 1, retrying"
+  @tag :extended
+  @tag options: [release_timeout: 4_000]
+  test "a stop waits for a mailbox that shrinks, within a limit", %{supervisor: supervisor} do
+    slow = fn state -> with :ok <- Process.sleep(50), do: {:noreply, state} end
+
+    for {id, messages} <- [short: 70, endless: 10_000] do
+      {:ok, pid} = start(supervisor, id)
+      for _ <- 1..messages, do: send(pid, {:run, slow})
+      :ok = DynamicSupervisor.cast(supervisor, id, :up)
+    end
+
+    assert capture_log(fn -> move(supervisor) end) =~
+             "stopped the child :endless and dropped the messages"
+
+    assert call(supervisor, :short, :get) == {:ok, 1}
   end
 
   test "a killed supervisor reports the dropped states", %{

@@ -78,7 +78,7 @@ defmodule Tiebeam.Placement.TreeTest do
       receive do: (message when message in [:go, :fail] -> :go = message)
     end
 
-    %{id: id, start: {Agent, :start_link, [init]}, restart: :temporary}
+    %{id: id, start: {Agent, :start_link, Support.Closure.arguments(init)}, restart: :temporary}
   end
 
   # Returns a request for the children, once it waits for this child's start.

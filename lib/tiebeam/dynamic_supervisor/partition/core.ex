@@ -9,6 +9,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   # Maximum number of children that a step may process on a normal scheduler.
   @max_children 500
 
+  # The size of a state that takes as long as one child, in bytes.
+  @child_bytes 2_048
+
   # Maximum delay of a VM timer, in milliseconds.
   @max_delay 0xFFFFFFFF
 
@@ -35,9 +38,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:complete, boolean}
           | {:changed, [id] | nil}
           | {:peers, [node]}
+          | {:old_peers, boolean}
+          | {:tally, good :: non_neg_integer, unreadable :: non_neg_integer}
+          | {:forwarded, non_neg_integer, id, answered? :: boolean}
+          | {:backlog, id, messages :: non_neg_integer}
           | {:started, id, hands_off? :: boolean}
           | {:runs_elsewhere, id}
-          | {:drained, id, {:state, binary} | :stateless | :failed}
+          | {:drained, id, {:state, binary} | :stateless | :failed | :kept}
           | {:stopping, id, timeout :: non_neg_integer}
           | {:casts_left, id, made_progress? :: boolean}
           | {:exited, id, Child.exit()}
@@ -45,17 +52,19 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
 
   @type effect ::
           (:suspend | :resume | :hand_on | :decline | :movable | :detach | :end_turn | :exit)
+          | :read_peers
+          | {:forward, non_neg_integer, id}
           | {:request_turn, children :: pos_integer}
           | {:store, Store.request()}
           | {:start, id, spec :: binary, state :: binary | nil, await_ready? :: boolean}
           | {:register | :warn_links | :stop | :kill, id}
-          | {:drain, id, timeout :: non_neg_integer}
+          | {:drain | :try_drain, id, timeout :: non_neg_integer}
           | {:reply, non_neg_integer, id, reply}
           | {:notify, id, notice}
 
   @type reply ::
           (:started | :not_started | :terminated | :running | :restarting | :not_found)
-          | (:rejected | :not_owner | :unknown)
+          | (:rejected | :not_owner | :unknown | :forwarded)
           | {:already_started | :already_present, spec :: binary}
           | {:ticket, binary}
           | {:busy, limit :: pos_integer}
@@ -64,6 +73,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
           | (:shutdown_cut_short | :casts_dropped)
           | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)
+          | (:awaits_rollback | :unreadable)
+          | {:messages_dropped, pos_integer}
           | {:state_dropped, cause :: atom}
 
   @spec new(Config.t()) :: t
@@ -75,7 +86,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
       release_timeout: config.release_timeout,
       seed: :binary.decode_unsigned(:rand.bytes(8)),
       eventual: config.consistency == :eventual,
-      delete_failing: config.on_give_up == :delete
+      delete_failing: config.on_give_up == :delete,
+      moves_stateless: config.moves_stateless?
     }
 
     %__MODULE__{resource: Native.partition_new(settings)}
@@ -95,8 +107,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
     {effects, set_timer(core, deadline, now)}
   end
 
-  defp size(core, {:store, {:loaded, ids, children, _batches}}),
-    do: core.children + length(ids) + length(children)
+  defp size(core, {:store, {:loaded, ids, children, batches}}) do
+    sizes = for {_key, states} <- batches, {_id, state, _age} <- states, do: byte_size(state)
+    core.children + length(ids) + length(children) + div(Enum.sum(sizes), @child_bytes)
+  end
+
+  defp size(_core, {:drained, _id, {:state, state}}), do: div(byte_size(state), @child_bytes)
+  defp size(_core, event) when elem(event, 0) in [:old_peers, :tally, :forwarded, :backlog], do: 1
 
   defp size(_core, {:store, {:created, _generation}}), do: 1
 

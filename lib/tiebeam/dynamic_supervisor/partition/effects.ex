@@ -2,7 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   @moduledoc false
   # Performs the effects of a partition's core.
 
-  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store}
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store, Tally}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
   alias Tiebeam.DynamicSupervisor.Replica.Reservation
   alias Tiebeam.Placement.Lease
@@ -26,8 +26,15 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   def perform(state, :resume, _cause), do: Processes.resume(state)
   def perform(state, :exit, _cause), do: %{state | exited?: true}
 
-  def perform(state, {:drain, id, timeout}, _cause) do
-    send(state.processes[id].runner, {:drain, timeout})
+  def perform(state, {:forward, number, id}, _cause), do: Requests.forward(state, id, number)
+
+  def perform(state, :read_peers, _cause) do
+    send(self(), :read_peers)
+    state
+  end
+
+  def perform(state, {command, id, timeout}, _cause) when command in [:drain, :try_drain] do
+    send(state.processes[id].runner, {command, timeout})
     state
   end
 
@@ -61,10 +68,21 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     state
   end
 
-  def perform(state, {:notify, id, :failing}, cause) do
-    Failing.put(state.config, Child.decode_id(id), cause)
-    if not is_map_key(state.failing, id), do: report(state, id, :failing, cause)
-    put_in(state.failing[id], true)
+  def perform(state, {:notify, id, notice}, cause) when notice in [:failing, :awaits_rollback] do
+    Failing.put(state.config, Child.decode_id(id), cause, notice == :awaits_rollback)
+    if state.failing[id] != notice, do: report(state, id, notice, cause)
+    put_in(state.failing[id], notice)
+  end
+
+  def perform(state, {:notify, id, :unreadable}, cause) do
+    Tally.add(state.config.tally, state.failed_module, :unreadable)
+    report(state, id, :unreadable, cause)
+    state
+  end
+
+  def perform(state, {:notify, id, {:messages_dropped, count}}, _cause) do
+    report(state, id, :messages_dropped, count)
+    state
   end
 
   def perform(state, {:notify, id, :recovered}, _cause) do
@@ -85,7 +103,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   def perform(state, effect, _cause) when effect in [:hand_on, :decline, :movable, :detach] do
     if effect == :detach, do: Lease.detach(state.store.lease)
     send(state.manager, {effect, self()})
-    state
+    %{state | detached?: state.detached? or effect == :detach}
   end
 
   @doc "Schedules `:poll_lease` if the partition is suspended."

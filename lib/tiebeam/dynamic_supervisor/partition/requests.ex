@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   # | `{:expiring, {ticket, milliseconds, request}}` | that of the request, unless it is late |
 
   alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
-  alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
+  alias Tiebeam.DynamicSupervisor.Partition.{Core, Peers, State}
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.Name
 
@@ -26,7 +26,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   def accept(%{next_request: number} = state, name, request, from) do
     with {:ok, id} <- Name.encode(name),
          {:ok, kind, child} <- parse(request, name, state.processes[id], state.config.consistency) do
-      callers = state.requests |> Map.get(id, %{}) |> Map.put(number, {from, child})
+      callers = state.requests |> Map.get(id, %{}) |> Map.put(number, {from, child, request})
       state = %{state | requests: Map.put(state.requests, id, callers), next_request: number + 1}
       {{:request, number, id, kind}, state}
     else
@@ -58,10 +58,19 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   defp parse({:terminate_child, nil}, _name, _process), do: {:ok, :terminate, nil}
   defp parse({:terminate_child, pid}, _name, %{pid: pid}), do: {:ok, :terminate_process, nil}
+  defp parse({:terminate_child, _pid}, _name, nil), do: {:ok, :terminate_process, nil}
   defp parse({:terminate_child, _pid}, _name, _process), do: :not_found
   defp parse({:locate, _options}, _name, _process), do: {:ok, :locate, nil}
   defp parse({:ticket, nil}, _name, _process), do: {:ok, :ticket, nil}
   defp parse(_request, _name, _process), do: :error
+
+  @doc "Passes a request to the previous owners, until it has its reply."
+  @spec forward(State.t(), Core.id(), non_neg_integer) :: State.t()
+  def forward(state, id, number) do
+    {_from, _child, request} = state.requests[id][number]
+    request = with {:expiring, {_ticket, _validity, request}} <- request, do: request
+    put_in(state.forwards[number], Peers.forward(state, number, id, request))
+  end
 
   @doc "Keeps a start function's result for its caller, if there is one."
   @spec put_result(State.t(), Core.id(), result :: tuple) :: State.t()
@@ -72,7 +81,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   @spec reply(State.t(), Core.id(), non_neg_integer, Core.reply(), Report.cause()) :: State.t()
   def reply(state, id, number, reply, cause) do
-    {{from, child}, callers} = Map.pop!(state.requests[id], number)
+    {{from, child, _request}, callers} = Map.pop!(state.requests[id], number)
+    {task, state} = pop_in(state.forwards[number])
+    if task, do: Process.exit(task, :kill)
 
     case result(reply, state, id, child, cause) do
       :retry -> GenServer.reply(from, @not_owner)
@@ -97,6 +108,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       {:not_started, {:interrupted, _reason}} -> :retry
       {:not_started, {_exit, reason}} -> {:error, reason}
       {:terminated, _cause} -> :ok
+      {:forwarded, {:answer, answer}} -> answer
       {:running, _cause} -> {:ok, process.pid, Names.metadata(process.pid, process.runner)}
       {:restarting, _cause} -> :restarting
       {{:ticket, _ticket}, _cause} -> reply
@@ -125,7 +137,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   @spec reject_all(State.t()) :: :ok
   def reject_all(state) do
     for {_id, callers} <- state.requests,
-        {_number, {from, _child}} <- callers,
+        {_number, {from, _child, _request}} <- callers,
         do: GenServer.reply(from, {:answer, {:error, :unknown}})
 
     Manager.Requests.refuse_queued()

@@ -8,8 +8,15 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
 
   @enforce_keys [:config, :manager, :store, :core]
   defstruct @enforce_keys ++
-              [:store_task, :rejection, :suspended, next_request: 0] ++
-              [shutting_down?: false, exited?: false, casts: %{}] ++
+              [
+                :store_task,
+                :rejection,
+                :suspended,
+                :failed_module,
+                next_request: 0,
+                forwards: %{}
+              ] ++
+              [detached?: false, shutting_down?: false, exited?: false, casts: %{}] ++
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
   @typedoc "The `:type` and `:modules` of a child's specification."
@@ -28,13 +35,17 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           facts: map
         }
 
+  @type caller :: {GenServer.from(), Child.t() | nil, request :: tuple}
+
   @typedoc """
   - `rejection` - why the store last rejected a write.
   - `suspended` - the deadline for suspending the children, or `nil` while the lease is valid.
   - `requests` - the callers for each child, by request number.
   - `results` - the start function's result, while a child has callers.
   - `casts` - those that wait for a child's next process.
-  - `failing` - the children that were reported as failing.
+  - `forwards` - the tasks that pass requests to previous owners, by request number.
+  - `failing` - how each failing child was last reported.
+  - `failed_module` - the start module of the child whose start has failed last.
   """
   @type t :: %__MODULE__{
           config: Config.t(),
@@ -44,14 +55,17 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           store_task: pid | nil,
           rejection: term,
           suspended: integer | nil,
+          detached?: boolean,
           shutting_down?: boolean,
           exited?: boolean,
           next_request: non_neg_integer,
           processes: %{Core.id() => process},
           runners: %{pid => Core.id()},
-          requests: %{Core.id() => %{non_neg_integer => {GenServer.from(), Child.t() | nil}}},
+          requests: %{Core.id() => %{non_neg_integer => caller}},
+          forwards: %{non_neg_integer => pid},
+          failed_module: module | nil,
           results: %{Core.id() => tuple},
           casts: %{Core.id() => [Tiebeam.Placement.Gate.cast()]},
-          failing: %{Core.id() => true}
+          failing: %{Core.id() => :failing | :awaits_rollback}
         }
 end

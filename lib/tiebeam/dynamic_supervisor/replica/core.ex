@@ -10,6 +10,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   # the switch to a dirty one and back takes milliseconds, during which all partitions wait.
   @max_entries 200
 
+  # Maximum size of the states that such a step may hash, in bytes.
+  @max_bytes 512 * 1024
+
   # Maximum number of children with which that holds for a whole partition, one of 256.
   @max_children 256 * @max_entries
 
@@ -84,7 +87,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   defp short?(event, core, children) do
     case event do
       {:message, _node, {:merge, _sequence, _partition, entries}} ->
-        length(entries) <= @max_entries
+        length(entries) <= @max_entries and :erlang.external_size(entries) <= @max_bytes
+
+      {:request, _id, _partition, {:save, {_key, [{_child, state, _age}]}}, _time}
+      when byte_size(state) > @max_bytes ->
+        false
 
       _any when children <= @max_children ->
         true

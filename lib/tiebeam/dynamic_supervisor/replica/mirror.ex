@@ -33,18 +33,28 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   @spec replica(t) :: pid
   def replica(mirror), do: :ets.lookup_element(mirror, :replica, 2)
 
-  @doc "Makes the caller a partition's only subscriber."
+  @doc "Subscribes the caller to a partition, beside former owners that still run children."
   @spec subscribe(t, Ring.partition()) :: true
-  def subscribe(mirror, partition), do: :ets.insert(mirror, {{:subscriber, partition}, self()})
+  def subscribe(mirror, partition) do
+    key = {:subscriber, partition}
+
+    others =
+      for {_key, pids} <- :ets.lookup(mirror, key), pid <- pids, Process.alive?(pid), do: pid
+
+    :ets.insert(mirror, {key, [self() | others]})
+  end
 
   @doc "Returns the partitions that have had a subscriber."
   @spec subscribed(t) :: [Ring.partition()]
   def subscribed(mirror), do: :ets.select(mirror, [{{{:subscriber, :"$1"}, :_}, [], [:"$1"]}])
 
-  @doc "Sends a message to the subscriber of a partition, or of all (`:_`)."
+  @doc "Sends a message to the subscribers of a partition, or of all (`:_`)."
   @spec notify(t, Ring.partition() | :_, term) :: :ok
   def notify(mirror, partition, message) do
-    for [pid] <- :ets.match(mirror, {{:subscriber, partition}, :"$1"}), do: send(pid, message)
+    for [pids] <- :ets.match(mirror, {{:subscriber, partition}, :"$1"}),
+        pid <- pids,
+        do: send(pid, message)
+
     :ok
   end
 

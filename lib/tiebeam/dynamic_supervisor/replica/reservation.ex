@@ -21,6 +21,15 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Reservation do
     :done
   end
 
+  @doc "Returns the previous owners that may still run a child."
+  @spec holders(Store.t(), Store.id()) :: [pid]
+  def holders(%{partition_id: {cluster, _name, _partition} = partition_id}, id) do
+    for {owner, hashes} when is_binary(hashes) <- Group.lookup(cluster, group(partition_id)),
+        hashes = for(<<hash::32 <- hashes>>, do: hash),
+        hash(id) in hashes or length(hashes) >= @max_ids,
+        do: owner
+  end
+
   @doc "Returns the ids whose names are taken."
   @spec running(Config.t(), [Store.id()]) :: [Store.id()]
   def running(config, ids), do: Enum.filter(ids, &running?(config, &1))

@@ -107,11 +107,12 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @spec detach(State.t(), runner :: pid) :: State.t()
   def detach(state, runner) do
     if state.stopping?, do: send(runner, {:release, :shutdown})
+    if state.attributes.draining, do: send(runner, {:release, :drain})
     slot = state.runners[runner]
     remove(put_in(state.detached[runner], slot), slot, release_reason(state, slot))
   end
 
-  @spec release_detached(State.t(), :shutdown | :lost) :: State.t()
+  @spec release_detached(State.t(), :drain | :shutdown | :lost) :: State.t()
   def release_detached(state, reason) do
     for {runner, _slot} <- state.detached, do: send(runner, {:release, reason})
     state

@@ -380,8 +380,12 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   defp perform({:publish, attributes}, state) do
+    attributes = Participant.from_native(attributes)
+    # They may have children that stayed behind.
+    if attributes.draining, do: Runners.release_detached(state, :drain)
+
     state =
-      %{state | attributes: Participant.from_native(attributes)}
+      %{state | attributes: attributes}
       |> monitor_server()
       |> Groups.join_workers()
 

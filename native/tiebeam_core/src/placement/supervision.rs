@@ -9,6 +9,7 @@
 //! | Is a child that exited restarted, deleted, or tried on another node? | [`History::decide`] |
 //! | Which of two copies of a child stays? | [`replaces`] |
 //! | How is the time of a release spent? | [`ReleasePlan`] |
+//! | Is a state that a child cannot start with dropped? | [`Tally`] |
 //! | May a failed call be sent again? | [`CallFailure::is_retryable`] |
 
 mod call;
@@ -23,7 +24,7 @@ mod tests;
 
 pub use call::{CallFailure, retry_delay};
 pub use exit::{ExitFacts, ExitReason, Phase};
-pub use handoff::{ReleasePlan, replaces};
+pub use handoff::{ReleasePlan, Tally, replaces};
 pub use restart::{Context, Exit, History, Limits, Ownership, Restart, Verdict};
 
 /// Maximum number of children that a partition starts at a time on its own initiative. Further
@@ -34,3 +35,7 @@ pub const MAX_STARTS: usize = 16;
 /// Maximum number of concurrent starts in a partition, including those that callers wait for, and
 /// of requests that wait for one child. Further requests are refused.
 pub const MAX_PENDING: usize = 4096;
+
+/// With voters, the maximum number of former owners that still run children of one partition. While
+/// all these reservations are taken, the partition does not move for balance.
+pub const MAX_RESERVATIONS: u32 = 16;

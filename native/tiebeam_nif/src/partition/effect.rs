@@ -16,6 +16,9 @@ pub(super) enum EffectTerm<'a> {
     Start(Binary<'a>, Binary<'a>, Option<Binary<'a>>, bool),
     Register(Binary<'a>),
     Drain(Binary<'a>, u64),
+    TryDrain(Binary<'a>, u64),
+    Forward(u64, Binary<'a>),
+    ReadPeers,
     WarnLinks(Binary<'a>),
     Stop(Binary<'a>),
     Kill(Binary<'a>),
@@ -46,12 +49,16 @@ pub(super) enum ReplyTerm<'a> {
     Busy(usize),
     NotOwner,
     Unknown,
+    Forwarded,
     Ticket(Binary<'a>),
 }
 
 #[derive(NifTaggedEnum)]
 pub(super) enum NoticeTerm {
     Failing,
+    AwaitsRollback,
+    Unreadable,
+    MessagesDropped(usize),
     Recovered,
     HandingOn,
     GaveUp,
@@ -69,6 +76,7 @@ pub(super) enum NoticeTerm {
 #[derive(NifUnitEnum)]
 pub(super) enum CauseTerm {
     HandoffFailed,
+    TooLarge,
     Busy,
     StoreFull,
     NotStored,
@@ -92,6 +100,9 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
         }
         Effect::Register(id) => EffectTerm::Register(binary(env, &id)),
         Effect::Drain(id, timeout) => EffectTerm::Drain(binary(env, &id), millis(timeout)),
+        Effect::TryDrain(id, timeout) => EffectTerm::TryDrain(binary(env, &id), millis(timeout)),
+        Effect::Forward(number, id) => EffectTerm::Forward(number, binary(env, &id)),
+        Effect::ReadPeers => EffectTerm::ReadPeers,
         Effect::WarnLinks(id) => EffectTerm::WarnLinks(binary(env, &id)),
         Effect::Stop(id) => EffectTerm::Stop(binary(env, &id)),
         Effect::Kill(id) => EffectTerm::Kill(binary(env, &id)),
@@ -126,6 +137,7 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> NifResult<ReplyTerm<'_>> {
         Reply::Busy => ReplyTerm::Busy(MAX_PENDING),
         Reply::NotOwner => ReplyTerm::NotOwner,
         Reply::Unknown => ReplyTerm::Unknown,
+        Reply::Forwarded => ReplyTerm::Forwarded,
         Reply::Ticket(ticket) => ReplyTerm::Ticket(binary(env, &ticket.to_bytes())),
         _ => return unsupported(),
     })
@@ -134,6 +146,9 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> NifResult<ReplyTerm<'_>> {
 fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
     Ok(match notice {
         Notice::Failing => NoticeTerm::Failing,
+        Notice::AwaitsRollback => NoticeTerm::AwaitsRollback,
+        Notice::Unreadable => NoticeTerm::Unreadable,
+        Notice::MessagesDropped(count) => NoticeTerm::MessagesDropped(count),
         Notice::Recovered => NoticeTerm::Recovered,
         Notice::HandingOn => NoticeTerm::HandingOn,
         Notice::GaveUp => NoticeTerm::GaveUp,
@@ -147,6 +162,7 @@ fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
         Notice::CastsDropped => NoticeTerm::CastsDropped,
         Notice::StateDropped(cause) => NoticeTerm::StateDropped(match cause {
             DropCause::HandoffFailed => CauseTerm::HandoffFailed,
+            DropCause::TooLarge => CauseTerm::TooLarge,
             DropCause::Busy => CauseTerm::Busy,
             DropCause::StoreFull => CauseTerm::StoreFull,
             DropCause::NotStored => CauseTerm::NotStored,

@@ -2,6 +2,7 @@
 
 use rustler::{Binary, NifTaggedEnum, NifUnitEnum, Term};
 use tiebeam_core::Duration;
+use tiebeam_core::placement::supervision::Tally;
 use tiebeam_core::placement::supervision::partition::{Event, Handoff, Release, Request, Ticket};
 
 use super::store::{
@@ -18,6 +19,11 @@ pub(super) enum EventTerm<'a> {
     Store(ReplyTerm<'a>),
     Changed(Option<Vec<Binary<'a>>>),
     Peers(Term<'a>),
+    OldPeers(bool),
+    /// `{tally, good, unreadable}`
+    Tally(u64, u64),
+    Forwarded(u64, Binary<'a>, bool),
+    Backlog(Binary<'a>, usize),
     Started(Binary<'a>, bool),
     RunsElsewhere(Binary<'a>),
     Drained(Binary<'a>, HandoffTerm<'a>),
@@ -48,6 +54,7 @@ pub(super) enum HandoffTerm<'a> {
     State(Binary<'a>),
     Stateless,
     Failed,
+    Kept,
 }
 
 impl From<EventTerm<'_>> for Event {
@@ -60,6 +67,12 @@ impl From<EventTerm<'_>> for Event {
             EventTerm::Store(reply) => Self::Store(decode_reply(reply)),
             EventTerm::Changed(ids) => Self::Changed(ids.map(decode_ids)),
             EventTerm::Peers(nodes) => Self::Peers(decode_nodes(nodes)),
+            EventTerm::OldPeers(has_old_peers) => Self::OldPeers(has_old_peers),
+            EventTerm::Tally(good, unreadable) => Self::Tally(Tally { good, unreadable }),
+            EventTerm::Forwarded(number, id, is_answered) => {
+                Self::Forwarded(number, decode_id(id), is_answered)
+            }
+            EventTerm::Backlog(id, messages) => Self::Backlog(decode_id(id), messages),
             EventTerm::Started(id, hands_off) => Self::Started {
                 id: decode_id(id),
                 hands_off,
@@ -107,6 +120,7 @@ impl From<HandoffTerm<'_>> for Handoff {
             HandoffTerm::State(bytes) => Self::State(bytes.as_slice().into()),
             HandoffTerm::Stateless => Self::Stateless,
             HandoffTerm::Failed => Self::Failed,
+            HandoffTerm::Kept => Self::Kept,
         }
     }
 }

@@ -37,6 +37,7 @@ pub(crate) enum RequestTerm<'a> {
     Finish(Binary<'a>, u64),
     RestoreCopy(Binary<'a>, SpecTerm<'a>, u64),
     Save(BatchTerm<'a>),
+    SavePart(BatchTerm<'a>, usize),
     Prune(Vec<BatchTerm<'a>>),
     Reserve(Vec<Binary<'a>>),
 }
@@ -130,6 +131,9 @@ pub(super) fn encode_request(env: Env<'_>, request: StoreRequest) -> NifResult<R
             RequestTerm::RestoreCopy(id_term(id), spec_term(spec)?, millis(age))
         }
         StoreRequest::Save(batch) => RequestTerm::Save(encode_batch(env, &batch)),
+        StoreRequest::SavePart(batch, following) => {
+            RequestTerm::SavePart(encode_batch(env, &batch), following)
+        }
         StoreRequest::Prune(all) => {
             RequestTerm::Prune(all.iter().map(|batch| encode_batch(env, batch)).collect())
         }

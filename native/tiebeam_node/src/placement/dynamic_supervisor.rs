@@ -41,7 +41,7 @@ use crate::util::paused_clock::pace;
 pub use child::ClusterChild;
 pub use failing::FailingChild;
 use owner::tagged;
-use partitions::{Partitions, Settings};
+use partitions::{KEEPS_STATES, Partitions, Settings};
 
 /// Partition count. Must be the same on all nodes and in both languages, or ids would hash to
 /// different partitions.
@@ -135,10 +135,16 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// # Guarantees
 ///
 /// At most one instance of a child runs at a time, with the same guarantee as for a [`Ring`]
-/// partition owner: the child's id maps to one of 256 partitions, and the child moves with it. A
+/// partition owner: the child's id maps to one of 256 partitions, whose owner starts it. A
 /// child runs until it is terminated, or exits in a way that its [`Restart`](crate::Restart) type
 /// does not restart. On each node it starts from its original argument, unless its factory
 /// [hands off](DynamicSupervisor::handoff) state. A busy child delays only its own move.
+///
+/// Balance costs no state. When a partition moves to a new node, a child stays behind if it has no
+/// handoff, if its handoff fails, if it is busy for a quarter of [`Ring::release_timeout`], or if it
+/// is linked to another child or to a remote process. It stays until it exits, or its node stops or
+/// is drained. With an explicit [`Ring::rebalance`], children without a handoff move too, unless
+/// they are temporary.
 ///
 /// Up to 16 children per partition start concurrently, and one that a caller is waiting for starts
 /// immediately. A slow `init` therefore does not delay other children, and can itself start or call
@@ -180,6 +186,11 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// doubling up to 5 minutes if this repeats. Once no other node will try the child, the supervisor
 /// *gives up* on it: the retries continue, and [`start_child`](Self::start_child) may replace it.
 /// It is deleted only with [`delete_on_give_up`](Self::delete_on_give_up).
+///
+/// If a child starts only without its handoff state, and so do more than a fifth of those that the
+/// node has handed off or received for that factory, the release is at fault. The states are kept
+/// for a rollback, and the health check fails. Only [`terminate_child`](Self::terminate_child)
+/// drops such a state.
 #[derive(Clone)]
 #[must_use]
 pub struct DynamicSupervisor {
@@ -247,16 +258,17 @@ impl DynamicSupervisor {
     /// next node passes the result of [`GenServer::state`] to the factory instead of the child's
     /// argument.
     ///
-    /// The state must therefore be a valid factory argument, of at most 100 KiB. The cluster stores
+    /// The state must therefore be a valid factory argument, of at most 8 MiB. The cluster stores
     /// it until the child's `init` returns, so it survives failed starts, further moves and the
     /// loss of the receiving node. A child that crashes later, or whose node is killed, restarts
     /// from its original argument. A child also restarts from its state after its node was
     /// [without a lease](Self#suspension-and-fencing).
     ///
-    /// The state is dropped if the child is still busy after three quarters of
-    /// [`Ring::release_timeout`] (10 seconds by default for a supervisor), if it cannot be stored
-    /// in time, or if the child starts only without it. Dropped states are counted in one warning
-    /// per cause.
+    /// A node that stops waits for a busy child for three quarters of [`Ring::release_timeout`] (10
+    /// seconds by default for a supervisor), and while its mailbox shrinks for up to twice that
+    /// timeout. It stores the states above 100 KiB last, for up to two and a half times the timeout.
+    /// A state that misses these limits is dropped, as is a single one that its child
+    /// [cannot start with](Self#failures). Dropped states are counted in one warning per cause.
     ///
     /// [`start`](Self::start) fails if there is no such factory. A server that does not implement
     /// `state` is logged when the first one starts.
@@ -371,6 +383,7 @@ impl DynamicSupervisor {
         task.retains_claims = true;
         task.supervises = true;
         task.meta.push((RESERVATIONS, Term::atom("true")));
+        task.meta.push((KEEPS_STATES, Term::atom("true")));
         task.start(move |_| Partitions::new(settings.clone(), me.clone()))
     }
 

@@ -97,10 +97,31 @@ pub(super) async fn warn(node: &Node, stopping: &Pid, shutdown: Duration) {
     }
 }
 
+/// Whether the exit of a local child would reach another one, or leave this node.
+pub(super) fn may_reach_child(node: &Node, child: &Pid) -> bool {
+    let mut reaches_child = false;
+    let remote = spread(node, vec![child.clone()], |pid, _| {
+        reaches_child |= pid != child
+    });
+    reaches_child || !remote.is_empty()
+}
+
+fn warn_local(node: &Node, pids: Vec<Pid>, duration: Duration) -> Vec<Pid> {
+    let expiry = Some(deadline_in(duration));
+    spread(node, pids, |_, until| *until = (*until).max(expiry))
+}
+
+/// Visits the local children that the exits of these processes can reach, each with the expiry of
+/// its warning. Returns the remote processes that they reach.
+///
 /// An exit spreads through a process that does not trap exits. A child may pass it on even if it
 /// does.
-fn warn_local(node: &Node, mut pending: Vec<Pid>, duration: Duration) -> Vec<Pid> {
-    let (children, expiry) = (node.extension::<Children>(), deadline_in(duration));
+fn spread(
+    node: &Node,
+    mut pending: Vec<Pid>,
+    mut visit: impl FnMut(&Pid, &mut Option<Instant>),
+) -> Vec<Pid> {
+    let children = node.extension::<Children>();
     let (mut visited, mut remote) = (HashSet::new(), Vec::new());
     while let Some(pid) = pending.pop() {
         if !visited.insert(pid.clone()) {
@@ -109,8 +130,8 @@ fn warn_local(node: &Node, mut pending: Vec<Pid>, duration: Duration) -> Vec<Pid
         if pid.node != *node.name() {
             remote.push(pid);
         } else if let Some(entry) = node.router().process(&pid) {
-            let extend = |until: &mut Option<Instant>| *until = (*until).max(Some(expiry));
-            let is_child = children.0.lock().get_mut(&pid).map(extend).is_some();
+            let visit = |until: &mut Option<Instant>| visit(&pid, until);
+            let is_child = children.0.lock().get_mut(&pid).map(visit).is_some();
             let state = entry.state();
             if is_child || !state.trap_exit {
                 pending.extend(state.links.active().cloned());

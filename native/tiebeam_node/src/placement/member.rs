@@ -304,6 +304,10 @@ impl<W: Work> Driver<W> {
         call(&mut self.reconciler, now, &mut actions);
         loop {
             for action in actions.drain(..) {
+                // A participant that gives up must not wait for work that has stayed behind.
+                if matches!(action, Action::Withdraw) && self.runners.has_detached() {
+                    self.runners.release_all(ReleaseReason::Drain);
+                }
                 if matches!(action, Action::Withdraw) || !self.final_actions.is_empty() {
                     self.final_actions.push(action);
                 } else {
@@ -315,7 +319,7 @@ impl<W: Work> Driver<W> {
             };
             self.reconciler.step(self.now(), event, &mut actions);
         }
-        let moving = self.reconciler.is_moving() || self.runners.has_detached();
+        let moving = self.reconciler.is_moving() || self.runners.has_unsettled();
         self.moving
             .send_if_modified(|was| std::mem::replace(was, moving) != moving);
     }
@@ -556,8 +560,10 @@ impl<W: Work> Driver<W> {
     }
 
     async fn runner_reported(&mut self, id: RunnerId, report: Report, own: &Pid) {
-        // A runner's exit can overtake its reports.
-        if !self.runners.is_attached(id) {
+        if let Report::Settled(is_settled) = report {
+            self.runners.set_settled(id, is_settled);
+        } else if !self.runners.is_attached(id) {
+            // A runner's exit can overtake its reports.
             return;
         }
         if matches!(report, Report::Detach) {
@@ -568,6 +574,7 @@ impl<W: Work> Driver<W> {
             Report::Decline => reconciler.decline(now, id.slot, actions),
             Report::Movable => reconciler.movable(now, id.slot, actions),
             Report::Prolong => reconciler.prolong(now, id.slot),
+            Report::Settled(_) => {}
             Report::Detach => reconciler.step(now, Event::Ended(id.slot), actions),
         })
         .await;

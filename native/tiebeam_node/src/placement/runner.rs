@@ -119,6 +119,8 @@ pub(super) enum Report {
     Movable,
     /// The runner gives up the slot's claim, but keeps running.
     Detach,
+    /// Whether a detached runner has finished its move, and only keeps work that stays.
+    Settled(bool),
     /// The released runner is making progress, and needs more time.
     Prolong,
 }

@@ -304,6 +304,7 @@ macro_rules! task_settings {
         #[must_use]
         pub fn rebalance(mut self, rebalance: Rebalance) -> Self {
             self.task.policy.rebalance = rebalance.rules();
+            self.task.has_explicit_rebalance = true;
             self
         }
 

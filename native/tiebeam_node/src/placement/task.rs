@@ -61,6 +61,8 @@ pub(super) struct Task {
     pub(super) limits_shutdown: bool,
     /// Placement constraints and rebalancing policy.
     pub(super) policy: Policy,
+    /// Whether the application has set the rebalancing policy.
+    pub(super) has_explicit_rebalance: bool,
     /// The initial weight, labels and state of this node.
     pub(super) participant: Participant,
     /// Number of followers per slot.
@@ -111,6 +113,7 @@ impl Task {
             release_timeout: DEFAULT_RELEASE_TIMEOUT,
             limits_shutdown: false,
             policy: Policy::default(),
+            has_explicit_rebalance: false,
             participant: Participant::default(),
             followers: 0,
             restarts: DEFAULT_RESTARTS,

@@ -8,6 +8,7 @@ mod dropped_handles;
 mod failures;
 mod frozen;
 mod handler_state;
+mod kept_states;
 mod leases;
 mod load;
 mod machines;

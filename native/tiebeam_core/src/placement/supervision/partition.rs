@@ -12,7 +12,8 @@
 //! | `lifecycle` | a child's next step, and its start |
 //! | `exits` | restarts, backoff and deletion |
 //! | `casts` | restarting a child for the casts that it left unhandled |
-//! | `release` | paced handoff, reservations, and the partition's exit |
+//! | `unreadable` | a state that its child cannot start with |
+//! | `release` | paced handoff, reservations, children that stay, and the partition's exit |
 //! | `queue` | the order, batching and retries of store requests |
 //!
 //! # Invariants
@@ -23,6 +24,8 @@
 //! 3. A suspended partition starts, drains and stops nothing.
 //! 4. After [`Effect::Detach`], the partition touches only the children that it has reserved, and
 //!    the next owner only the others.
+//! 5. A release for balance stops no child that would lose its state, unless
+//!    [`Settings::moves_stateless`] is set.
 
 mod casts;
 mod child;
@@ -40,19 +43,20 @@ mod stored_states;
 #[cfg(test)]
 mod tests;
 mod ticket;
+mod unreadable;
 
 pub use effect::{DropCause, Effect, Notice, Reply};
 pub use event::{Event, Handoff, Release, Request, RequestId};
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub use mutation::Mutation;
-pub use store::{Batch, ChildId, MAX_STATE_BYTES, Spec, State, StoreReply, StoreRequest};
+pub use store::{Batch, ChildId, Spec, State, StoreReply, StoreRequest};
 pub use ticket::Ticket;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use super::Limits;
+use super::{Limits, Tally};
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
@@ -81,6 +85,8 @@ pub struct Settings {
     pub eventual: bool,
     /// Whether a child that has failed on every node is deleted. Default: `false`.
     pub delete_failing: bool,
+    /// Whether children without a handoff move for balance. Default: `false`.
+    pub moves_stateless: bool,
     /// Whether a release [waits for its turn](Effect::RequestTurn) among the node's partitions.
     /// Default: `false`.
     pub takes_turns: bool,
@@ -100,6 +106,7 @@ impl Settings {
             seed,
             eventual: false,
             delete_failing: false,
+            moves_stateless: false,
             takes_turns: false,
             #[cfg(feature = "mutants")]
             mutation: None,
@@ -122,6 +129,10 @@ pub struct Partition {
     reserved: BTreeSet<ChildId>,
     /// Requests that wait for a child's start, write or move.
     waiting: BTreeMap<ChildId, Vec<(RequestId, Request)>>,
+    /// Those among them that a previous owner has yet to answer.
+    forwarded: BTreeSet<RequestId>,
+    /// The number of reads of the reservation since anything suggested a change.
+    idle_polls: u64,
     start_queue: VecDeque<ChildId>,
     starting: BTreeSet<ChildId>,
     store: StoreQueue,
@@ -129,6 +140,8 @@ pub struct Partition {
     /// The children that the next load must read. `None` stands for all.
     stale: Option<BTreeSet<ChildId>>,
     peers: Vec<NodeName>,
+    has_old_peers: bool,
+    tally: Tally,
     release: Option<Releasing>,
     is_loaded: bool,
     is_complete: bool,
@@ -165,12 +178,16 @@ impl Partition {
             children: BTreeMap::new(),
             reserved: BTreeSet::new(),
             waiting: BTreeMap::new(),
+            forwarded: BTreeSet::new(),
+            idle_polls: 0,
             start_queue: VecDeque::new(),
             starting: BTreeSet::new(),
             store,
             states: StoredStates::default(),
             stale: None,
             peers: Vec::new(),
+            has_old_peers: false,
+            tally: Tally::default(),
             release: None,
             is_loaded: false,
             is_complete: true,
@@ -223,6 +240,12 @@ impl Partition {
             Event::Store(reply) => self.on_store_reply(reply),
             Event::Changed(ids) => self.reload(ids),
             Event::Peers(nodes) => self.peers = nodes,
+            Event::OldPeers(has_old_peers) => self.has_old_peers = has_old_peers,
+            Event::Tally(tally) => self.tally = tally,
+            Event::Forwarded(request, id, is_answered) => {
+                self.on_forwarded(request, &id, is_answered)
+            }
+            Event::Backlog(id, messages) => self.on_backlog(&id, messages),
             Event::Started { id, hands_off } => self.on_started(&id, hands_off),
             Event::RunsElsewhere(id) => self.on_runs_elsewhere(&id),
             Event::Drained(id, handoff) => self.on_drained(&id, handoff),
@@ -279,6 +302,7 @@ impl Partition {
     }
 
     fn reply(&mut self, request: RequestId, id: &ChildId, reply: Reply) {
+        self.forwarded.remove(&request);
         self.effects.push(Effect::Reply(request, id.clone(), reply));
     }
 }

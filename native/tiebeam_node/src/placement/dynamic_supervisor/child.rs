@@ -33,9 +33,8 @@ impl ClusterChild {
     }
 
     /// Sets the restart type. Defaults to [`Restart::Permanent`]. A [temporary](Restart::Temporary)
-    /// child moves only if it [hands off](super::DynamicSupervisor::handoff) its state. Otherwise
-    /// its partition is not moved for balance, and the child is deleted, with a warning, when the
-    /// partition must move.
+    /// child moves only if it [hands off](super::DynamicSupervisor::handoff) its state. Otherwise it
+    /// is deleted, with a warning, when its node stops or is drained.
     pub fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self

@@ -26,7 +26,7 @@ struct Metadata {
     since: u64,
     /// How often it has failed since then.
     failures: u64,
-    /// Whether its node lacks the factory, or cannot decode the stored argument.
+    /// Whether its node lacks the factory, or cannot decode the stored argument or states.
     missing_code: bool,
 }
 
@@ -99,6 +99,10 @@ impl FailingEntry {
             metadata,
             _publisher: settings.node().runtime().work(publisher),
         }
+    }
+
+    pub(super) fn fails_health(&self) -> bool {
+        self.metadata.borrow().missing_code
     }
 
     pub(super) fn record(&self, reason: &Term, missing_code: bool) {

@@ -7,7 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::supervision::partition::{ChildId, Event, Handoff, MAX_STATE_BYTES};
+use tiebeam_core::placement::supervision::partition::{ChildId, Event, Handoff};
+use tiebeam_core::placement::supervision::parts::MAX_STATE_BYTES;
 use tiebeam_core::placement::supervision::{Exit, ExitFacts, ExitReason, Phase};
 use tiebeam_wire::{Map, Pid, Term, value};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -32,14 +33,17 @@ use crate::util::panic::log_panic;
 const GRACE_INTERVAL: Duration = Duration::from_millis(10);
 const SUSPENDED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An event for the partition, with the reason if it is an exit or a failure.
+/// How often a draining child reports the length of its mailbox.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(250);
+
+/// An event for the partition, with the reason for an exit or a failure, or a forwarded answer.
 pub(super) type Outcome = (Event, Option<Term>);
 
 /// What the instances of one partition share.
 pub(super) struct Context {
     pub(super) partitions: Arc<Partitions>,
     pub(super) lease: Arc<Lease>,
-    /// Each instance sends at most five outcomes.
+    /// Each instance sends a few outcomes, and a few more for each second of a drain.
     pub(super) outcomes: mpsc::UnboundedSender<Outcome>,
 }
 
@@ -49,6 +53,8 @@ pub(super) enum Command {
     Wait,
     /// Drain, waiting this long for deferred replies.
     Drain(Duration),
+    /// Drain within this time, or else let the child run on.
+    TryDrain(Duration),
     /// Warn the children that are linked to this one, then stop it.
     Interrupt,
     Stop,
@@ -72,7 +78,7 @@ struct Shared {
     parent: Pid,
     gate: Arc<Gate>,
     /// The factory that must accept the child's state, if it hands one off.
-    handoff: Option<Factory>,
+    handoff: Option<(String, Factory)>,
     is_suspendable: bool,
     shutdown: Shutdown,
     links: LinkWatch,
@@ -146,7 +152,7 @@ impl Instance {
             server,
             parent: parent.pid().clone(),
             gate,
-            handoff: hands_off.then(|| Arc::clone(factory)),
+            handoff: hands_off.then(|| (name.to_owned(), Arc::clone(factory))),
             is_suspendable,
             shutdown: child.shutdown(),
             links,
@@ -344,6 +350,7 @@ impl Shared {
                 match command {
                     Command::Wait => {}
                     Command::Drain(replies) => Box::pin(self.drain(replies)).await,
+                    Command::TryDrain(limit) => Box::pin(self.try_drain(limit)).await,
                     Command::Interrupt => Box::pin(self.interrupt()).await,
                     Command::Stop => Box::pin(self.stop()).await,
                 }
@@ -357,12 +364,36 @@ impl Shared {
     }
 
     async fn drain(&self, replies: Duration) {
+        let report_backlog = async {
+            loop {
+                sleep(BACKLOG_INTERVAL).await;
+                // One of the messages is the drain's own.
+                let messages = self.mailbox_len().saturating_sub(1);
+                self.report(Event::Backlog(self.id.clone(), messages), None);
+            }
+        };
+        tokio::select! {
+            () = self.drain_mailbox(replies) => {}
+            () = report_backlog => {}
+        }
+    }
+
+    fn mailbox_len(&self) -> usize {
+        let router = self.context.partitions.settings.node().router();
+        let entry = router.process(self.server.pid());
+        entry.map_or(0, |entry| entry.mailbox.len())
+    }
+
+    async fn drain_mailbox(&self, replies: Duration) {
         let (node, pid) = (self.context.partitions.settings.node(), self.server.pid());
         self.context
             .lease
             .timeout(replies, self.gate.drain(node, pid))
             .await;
         if self.handoff.is_none() {
+            if self.mailbox_len() > 0 {
+                system_request(node, pid, "get_state").await;
+            }
             return self.report(Event::Drained(self.id.clone(), Handoff::Stateless), None);
         }
         // A suspended child handles no more messages, so this is its final state.
@@ -373,11 +404,53 @@ impl Shared {
         }
     }
 
+    /// The gate stays open, because a caller that it refuses waits for the child's exit. A suspended
+    /// child takes no request either.
+    async fn try_drain(&self, limit: Duration) {
+        let (node, pid) = (self.context.partitions.settings.node(), self.server.pid());
+        let read_state = async {
+            system_request(node, pid, "suspend").await?;
+            while self.gate.owes_replies() {
+                system_request(node, pid, "resume").await?;
+                sleep(GRACE_INTERVAL).await;
+                system_request(node, pid, "suspend").await?;
+            }
+            system_request(node, pid, "get_state").await
+        };
+        if !links::may_reach_child(node, pid) {
+            let state = self.context.lease.timeout(limit, read_state).await;
+            match state
+                .flatten()
+                .and_then(|it| self.encode(it, MAX_STATE_BYTES))
+            {
+                Some(Ok(state)) => {
+                    return self.report(Event::Drained(self.id.clone(), state), None);
+                }
+                Some(Err(reason)) => {
+                    let warnings = &self.context.partitions.warnings;
+                    warnings.add(Cause::HandoffFailed, &self.id, Some(&reason));
+                }
+                None => {}
+            }
+            // One poll sends the request, which a busy child answers much later.
+            let _ = timeout(Duration::ZERO, system_request(node, pid, "resume")).await;
+        }
+        self.report(Event::Drained(self.id.clone(), Handoff::Kept), None);
+    }
+
+    fn encode(&self, state: Term, max_bytes: usize) -> Option<Result<Handoff, Term>> {
+        let (name, factory) = self.handoff.as_ref()?;
+        Some(encode_state(factory, state, max_bytes).map(|bytes| {
+            self.context.partitions.tally(name, |it| it.good += 1);
+            Handoff::State(bytes.into())
+        }))
+    }
+
     fn hand_off(&self, state: Term, max_bytes: usize) {
-        let Some(factory) = &self.handoff else { return };
-        let (handoff, reason) = match encode_state(factory, state, max_bytes) {
-            Ok(bytes) => (Handoff::State(bytes.into()), None),
-            Err(reason) => (Handoff::Failed, Some(reason)),
+        let (handoff, reason) = match self.encode(state, max_bytes) {
+            Some(Ok(state)) => (state, None),
+            Some(Err(reason)) => (Handoff::Failed, Some(reason)),
+            None => return,
         };
         self.report(Event::Drained(self.id.clone(), handoff), reason);
     }
@@ -386,7 +459,7 @@ impl Shared {
     async fn check_handoff(self: Arc<Self>) {
         let node = self.context.partitions.settings.node();
         let state = system_request(node, self.server.pid(), "get_state").await;
-        if let (Some(factory), Some(state)) = (&self.handoff, state)
+        if let (Some((_, factory)), Some(state)) = (&self.handoff, state)
             && state.is_atom("undefined")
             && build(factory, &state).is_err()
         {

@@ -1,19 +1,23 @@
 //! Feeds events to a partition's state machine, and carries out its effects.
 
+mod forward;
+
 use std::collections::{HashMap, VecDeque};
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tiebeam_core::placement::supervision::Exit;
 use tiebeam_core::placement::supervision::partition::{
-    ChildId, Effect, Event, Notice, Partition, Release, Reply, StoreReply, StoreRequest,
+    ChildId, Effect, Event, Notice, Partition, Release, Reply, RequestId, StoreReply, StoreRequest,
 };
-use tiebeam_wire::Term;
+use tiebeam_wire::{Term, value};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+use super::child::Child;
 use super::failing::FailingEntry;
 use super::instance::{Command, Context, Instance, Outcome};
 use super::owner::tagged;
@@ -22,8 +26,9 @@ use super::requests::Requests;
 use super::store::{Store, is_rejection};
 use super::warnings::Cause;
 use crate::cluster::leadership::{LeadershipError, Token, lost_claim};
-use crate::node::process::Process;
+use crate::node::process::{Process, Signal};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
+use crate::term::name::term_of;
 use crate::util::time::{core_duration, std_duration};
 
 type StoreCall = Pin<Box<dyn Future<Output = Result<StoreReply, LeadershipError>> + Send>>;
@@ -39,6 +44,10 @@ pub(super) struct Driver {
     instances: HashMap<ChildId, Instance>,
     outcomes: mpsc::UnboundedReceiver<Outcome>,
     failing: HashMap<ChildId, FailingEntry>,
+    /// The factory of each child that is starting with a state, or has failed to.
+    restoring: HashMap<ChildId, String>,
+    /// The factory whose start has failed in the current event.
+    failed_factory: Option<String>,
     requests: Requests,
     store: Arc<Store>,
     store_call: Option<StoreCall>,
@@ -48,6 +57,9 @@ pub(super) struct Driver {
     reports: VecDeque<Report>,
     /// Holds the reservation. Declared after `instances`, so that it outlives the children.
     claimant: Process,
+    /// Whether the participant knows that only the children that stay are left.
+    is_settled: bool,
+    needs_peers: bool,
     has_exited: bool,
 }
 
@@ -76,12 +88,16 @@ impl Driver {
             instances: HashMap::new(),
             outcomes,
             failing: HashMap::new(),
+            restoring: HashMap::new(),
+            failed_factory: None,
             requests: Requests::default(),
             store: Arc::new(store),
             store_call: None,
             rejection: None,
             reports: VecDeque::new(),
             claimant,
+            is_settled: false,
+            needs_peers: false,
             has_exited: false,
         })
     }
@@ -107,6 +123,11 @@ impl Driver {
                 }
                 signal = self.claimant.recv() => match signal {
                     Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
+                    Some(Signal::Call(call)) => {
+                        let slot = self.slot.number();
+                        let accept = |it| self.requests.accept(slot, it, &self.instances);
+                        forward::open(call).and_then(accept).unwrap_or(Event::Timer)
+                    }
                     // The reservation was suspended or resumed.
                     Some(_) => Event::Timer,
                     None => return Err(Term::atom("killed")),
@@ -126,6 +147,13 @@ impl Driver {
                 () = wait_for(deadline.map(sleep_until)) => Event::Timer,
             };
             self.handle(event, reason.as_ref());
+            if std::mem::take(&mut self.needs_peers) && !self.read_peers() && self.is_settled {
+                self.handle(Event::Release(Release::Move), None);
+            }
+            if self.is_settled != self.machine.is_settled() {
+                self.is_settled = !self.is_settled;
+                self.reports.push_back(Report::Settled(self.is_settled));
+            }
         }
         self.store.release_reservation().await;
         Ok(())
@@ -168,8 +196,9 @@ impl Driver {
             _ => false,
         };
         if needs_peers {
-            self.step(self.context.partitions.peers(), None);
+            self.read_peers();
         }
+        self.update_tally(&event);
         if let Event::Exited(id, Exit::Crashed) = &event
             && !self.failing.contains_key(id)
         {
@@ -177,6 +206,46 @@ impl Driver {
             warnings.add(Cause::Crashed, id, reason);
         }
         self.step(event, reason);
+    }
+
+    /// Returns whether this node may keep children that have stayed behind.
+    fn read_peers(&mut self) -> bool {
+        let peers = self.context.partitions.peers();
+        (self.store.has_old_peers).store(peers.has_old, Ordering::Relaxed);
+        self.step(Event::OldPeers(peers.has_old), None);
+        self.step(Event::Peers(peers.nodes), None);
+        !peers.is_excluded && !self.store.is_overlooked()
+    }
+
+    fn update_tally(&mut self, event: &Event) {
+        let (Event::Started { id, .. } | Event::Exited(id, _)) = event else {
+            return;
+        };
+        let Some(factory) = self.restoring.remove(id) else {
+            return;
+        };
+        let has_started = matches!(event, Event::Started { .. });
+        let tally =
+            (self.context.partitions).tally(&factory, |it| it.good += u64::from(has_started));
+        if !has_started {
+            self.failed_factory = Some(factory);
+            self.step(Event::Tally(tally), None);
+        }
+    }
+
+    fn forward(&mut self, request: RequestId, id: ChildId) {
+        let holders = self.store.holders().filter(|(_, ids)| ids.contains(&id));
+        let holders: Vec<_> = holders.map(|(holder, _)| holder).collect();
+        let node = self.context.partitions.settings.node();
+        let (slot, outcomes) = (self.slot.number(), self.context.outcomes.clone());
+        self.requests.forward(request, &id, |term| {
+            let (caller, id) = (node.clone(), id.clone());
+            node.runtime().work(async move {
+                let answer = forward::ask(&caller, holders, slot, term_of(&id), term).await;
+                // The partition may have exited.
+                let _ = outcomes.send((Event::Forwarded(request, id, answer.is_some()), answer));
+            })
+        });
     }
 
     fn step(&mut self, event: Event, reason: Option<&Term>) {
@@ -200,6 +269,13 @@ impl Driver {
                 let drain = Command::Drain(std_duration(replies));
                 self.with_instance(&id, |instance| instance.command(drain));
             }
+            Effect::TryDrain(id, limit) => {
+                let drain = Command::TryDrain(std_duration(limit));
+                self.with_instance(&id, |instance| instance.command(drain));
+            }
+            Effect::Forward(request, id) => self.forward(request, id),
+            // The events must follow the remaining effects.
+            Effect::ReadPeers => self.needs_peers = true,
             Effect::WarnLinks(id) => {
                 self.with_instance(&id, |instance| instance.command(Command::Interrupt));
             }
@@ -251,6 +327,14 @@ impl Driver {
     }
 
     fn start(&mut self, id: ChildId, spec: &[u8], state: Option<&[u8]>) {
+        let factories = &self.context.partitions.settings.factories;
+        if state.is_some()
+            && let Ok(child) = value::from_bytes::<Child>(spec)
+            && let Some((name, _)) = child.factory()
+            && factories.contains_key(name)
+        {
+            self.restoring.insert(id.clone(), name.to_owned());
+        }
         match Instance::start(&self.context, id.clone(), spec, state) {
             Ok(instance) => {
                 self.requests.record_start(&id, instance.server().pid());
@@ -303,12 +387,27 @@ impl Driver {
             settings, warnings, ..
         } = &*self.context.partitions;
         let cause = match notice {
-            Notice::Failing => {
+            Notice::Failing | Notice::AwaitsRollback => {
+                let awaits_rollback = notice == Notice::AwaitsRollback;
                 let entry = self.failing.entry(id.clone()).or_insert_with(|| {
                     warnings.add(Cause::Failing, id, reason);
                     FailingEntry::new(settings, id)
                 });
-                return entry.record(reason.unwrap_or(&Term::atom("unknown")), missing_code);
+                if awaits_rollback && !entry.fails_health() {
+                    warnings.add(Cause::AwaitsRollback, id, reason);
+                }
+                let fails_health = missing_code || awaits_rollback;
+                return entry.record(reason.unwrap_or(&Term::atom("unknown")), fails_health);
+            }
+            Notice::Unreadable => {
+                if let Some(factory) = &self.failed_factory {
+                    (self.context.partitions).tally(factory, |it| it.unreadable += 1);
+                }
+                Cause::Unreadable
+            }
+            Notice::MessagesDropped(count) => {
+                let count = Term::from(format!("{count} messages"));
+                return warnings.add(Cause::MessagesDropped, id, Some(&count));
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
             Notice::HandingOn => Cause::Relocating,

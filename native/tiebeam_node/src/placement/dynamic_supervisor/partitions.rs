@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::ser::Error as _;
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::supervision::{Limits, partition};
+use tiebeam_core::placement::supervision::{Limits, Tally, partition};
 use tiebeam_wire::Term;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -29,6 +29,10 @@ use crate::util::time::core_duration;
 
 /// The key that an importer writes when it has finished.
 const IMPORTED: &str = "tiebeam/imported";
+
+/// Metadata key of a participant that reads states in parts, respects all reservations and forwards
+/// requests to their holders. One of `e005deb` lacks it.
+pub(super) const KEEPS_STATES: &str = "keeps_states";
 
 /// A supervisor's settings.
 #[derive(Clone)]
@@ -77,6 +81,15 @@ impl Settings {
     }
 }
 
+/// The other nodes that may own partitions.
+pub(super) struct Peers {
+    pub(super) nodes: Vec<NodeName>,
+    /// Whether any of them runs `e005deb`.
+    pub(super) has_old: bool,
+    /// Whether this node is known to be ineligible.
+    pub(super) is_excluded: bool,
+}
+
 /// The partitions that this node owns.
 pub(super) struct Partitions {
     pub(super) settings: Settings,
@@ -86,6 +99,8 @@ pub(super) struct Partitions {
     pub(super) exclusion: Arc<Exclusion>,
     /// The factories with a handoff of which no child has started yet.
     pub(super) unchecked: Mutex<BTreeSet<String>>,
+    /// By factory.
+    tallies: Mutex<BTreeMap<String, Tally>>,
     kind_check: KindCheck,
     me: NodeName,
 }
@@ -97,6 +112,7 @@ impl Partitions {
             imports: watch::Sender::new(()),
             exclusion: settings.node().extension(),
             unchecked: Mutex::new(settings.handoff.clone()),
+            tallies: Mutex::default(),
             kind_check: KindCheck::default(),
             settings,
             me,
@@ -110,14 +126,34 @@ impl Partitions {
         let mut settings =
             partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
         settings.delete_failing = self.settings.delete_failing;
+        settings.moves_stateless = self.settings.task.has_explicit_rebalance;
         partition::Partition::new(settings)
     }
 
     /// Reads the other participants from the local tables.
-    pub(super) fn peers(&self) -> partition::Event {
-        let mut nodes = self.settings.task.eligible();
-        nodes.retain(|node| *node != self.me && !self.settings.task.is_beam(node));
-        partition::Event::Peers(nodes)
+    pub(super) fn peers(&self) -> Peers {
+        let task = &self.settings.task;
+        let mut nodes = task.eligible();
+        let (mut is_excluded, mut has_old) = (false, false);
+        for (pid, meta) in task.participant_metadata() {
+            let is_eligible = nodes.iter().any(|node| node.as_str() == pid.node.as_str());
+            has_old |= is_eligible && meta.get_atom(KEEPS_STATES).is_none();
+            is_excluded |= !is_eligible && pid.node.as_str() == self.me.as_str();
+        }
+        nodes.retain(|node| *node != self.me && !task.is_beam(node));
+        Peers {
+            nodes,
+            has_old,
+            is_excluded,
+        }
+    }
+
+    /// Updates the tally of a factory that this node has, and returns it.
+    pub(super) fn tally(&self, factory: &str, update: impl FnOnce(&mut Tally)) -> Tally {
+        let mut tallies = self.tallies.lock();
+        let tally = tallies.entry(factory.to_owned()).or_default();
+        update(tally);
+        *tally
     }
 }
 

@@ -15,6 +15,7 @@ use super::PARTITIONS;
 use super::child::Child;
 use super::instance::Instance;
 use super::owner::tagged;
+use crate::node::runtime::Work;
 use crate::placement::gate;
 use crate::placement::request::{Caller, SlotRequest, not_owner, tagged_error};
 use crate::term::name::Name;
@@ -29,7 +30,10 @@ pub(super) struct Requests {
 
 #[derive(Default)]
 struct Pending {
-    callers: HashMap<RequestId, Caller>,
+    /// Each with its request, without the ticket.
+    callers: HashMap<RequestId, (Caller, Term)>,
+    /// The tasks that pass requests to previous owners.
+    forwards: HashMap<RequestId, Work<()>>,
     /// The child's latest process. A short job may exit before it is stored.
     started: Option<Pid>,
 }
@@ -43,12 +47,16 @@ impl Requests {
         instances: &HashMap<ChildId, Instance>,
     ) -> Option<Event> {
         let mut caller = request.from?;
-        match parse(slot, request.key, request.request, instances) {
+        let term = request.request;
+        let plain = parse_expiring(&term)
+            .map_or(&term, |(_, _, inner)| inner)
+            .clone();
+        match parse(slot, request.key, term, instances) {
             Ok((id, request)) => {
                 caller.admit();
                 self.last_id += 1;
                 let pending = self.pending.entry(id.clone()).or_default();
-                pending.callers.insert(self.last_id, caller);
+                pending.callers.insert(self.last_id, (caller, plain));
                 Some(Event::Request(self.last_id, id, request))
             }
             Err(error) => {
@@ -58,13 +66,28 @@ impl Requests {
         }
     }
 
+    /// Runs the task that `start` returns for a request's term, until the request has its reply.
+    pub(super) fn forward(
+        &mut self,
+        request: RequestId,
+        id: &ChildId,
+        start: impl FnOnce(Term) -> Work<()>,
+    ) {
+        if let Some(pending) = self.pending.get_mut(id)
+            && let Some((_, term)) = pending.callers.get(&request)
+        {
+            pending.forwards.insert(request, start(term.clone()));
+        }
+    }
+
     pub(super) fn record_start(&mut self, id: &ChildId, pid: &Pid) {
         if let Some(pending) = self.pending.get_mut(id) {
             pending.started = Some(pid.clone());
         }
     }
 
-    /// Sends a reply, given the child's live process and the reason for a failure.
+    /// Sends a reply, given the child's live process, and the reason for a failure or the answer of
+    /// a previous owner.
     pub(super) fn reply(
         &mut self,
         request: RequestId,
@@ -87,9 +110,10 @@ impl Requests {
     }
 
     pub(super) fn take(&mut self, request: RequestId, id: &ChildId) -> Option<Caller> {
-        let callers = &mut self.pending.get_mut(id)?.callers;
-        let caller = callers.remove(&request);
-        if callers.is_empty() {
+        let pending = self.pending.get_mut(id)?;
+        pending.forwards.remove(&request);
+        let caller = pending.callers.remove(&request).map(|(caller, _)| caller);
+        if pending.callers.is_empty() {
             self.pending.remove(id);
         }
         caller
@@ -163,6 +187,7 @@ fn encode(reply: &Reply, pid: Option<&Pid>, reason: Option<&Term>) -> Option<Ter
         Reply::AlreadyStarted(_) => tagged_error("already_started", pid?.into()),
         Reply::AlreadyPresent(_) => error(Term::atom("already_present")),
         Reply::Terminated => ok,
+        Reply::Forwarded => reason?.clone(),
         Reply::Running => Term::tuple([ok, pid?.into(), gate::publish(Map::new(), pid?)]),
         Reply::Restarting => Term::atom("restarting"),
         Reply::NotFound => error(Term::atom("not_found")),

@@ -1,11 +1,12 @@
 //! Carries out a partition's store requests, in the format of `Tiebeam.DynamicSupervisor.Store`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tiebeam_core::leadership::group::{Fence, RequestOptions, Retention};
 use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::placement::supervision::MAX_RESERVATIONS;
 use tiebeam_core::placement::supervision::partition::{
     Batch, ChildId, Spec, State, StoreReply, StoreRequest,
 };
@@ -13,7 +14,7 @@ use tiebeam_wire::{Atom, Pid, Term, value};
 
 use super::child::Child;
 use super::partitions::Settings;
-use super::prefix;
+use super::{PARTITIONS, prefix};
 use crate::cluster::leadership::{ClaimRequest, Consistency, Kv, KvEntry, LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::placement::lease::Lease;
@@ -39,26 +40,35 @@ pub(super) struct Store {
     child_prefix: Vec<u8>,
     batch_prefix: Vec<u8>,
     claim: Name,
-    reservation: Name,
+    /// The locks that can reserve children of the partition.
+    locks: Vec<Name>,
+    /// Whether a peer runs `e005deb`, which knows only the first lock.
+    pub(super) has_old_peers: AtomicBool,
     /// The process that holds the reservation.
     claimant: Pid,
-    reservation_token: Mutex<Option<Token>>,
+    /// The index of its lock, and the token.
+    reservation: Mutex<Option<(usize, Token)>>,
     /// The revision of the latest write.
     revision: AtomicU64,
 }
 
 impl Store {
     pub(super) fn new(settings: &Settings, slot: u32, lease: Arc<Lease>, claimant: Pid) -> Self {
-        let [tiebeam, reservation] = ["tiebeam", "reservation"].map(|tag| Atom::of(tag).into());
+        let lock = |index: u32| {
+            let [tiebeam, tag] = ["tiebeam", "reservation"].map(|tag| Atom::of(tag).into());
+            let number = slot + index * PARTITIONS;
+            Name::tuple(&[tiebeam, tag, settings.name.clone(), number.into()])
+        };
         Self {
             cluster: settings.task.cluster.clone(),
             lease,
             child_prefix: prefix("child", &settings.name, Some(slot)),
             batch_prefix: prefix("handoff", &settings.name, Some(slot)),
             claim: settings.task.slot(slot),
-            reservation: Name::tuple(&[tiebeam, reservation, settings.name.clone(), slot.into()]),
+            locks: (0..MAX_RESERVATIONS).map(lock).collect(),
+            has_old_peers: AtomicBool::new(false),
             claimant,
-            reservation_token: Mutex::default(),
+            reservation: Mutex::default(),
             revision: AtomicU64::new(0),
         }
     }
@@ -80,6 +90,11 @@ impl Store {
             }
             StoreRequest::Save(batch) => {
                 self.put_batch(batch, self.fenced().bulk(STATES.to_vec()))
+                    .await?
+            }
+            StoreRequest::SavePart(batch, following) => {
+                let options = self.fenced().bulk(STATES.to_vec());
+                self.put_batch(batch, options.followed_by(following))
                     .await?
             }
             StoreRequest::Prune(batches) => {
@@ -150,19 +165,31 @@ impl Store {
         if holder.is_none_or(|holder| holder.token != self.lease.token()) {
             return Err(LeadershipError::NotHeld);
         }
-        let reservation = self.cluster.reservations().holder(&self.reservation);
-        let ids = reservation.iter().filter_map(|held| held.meta.as_list());
-        Ok(ids
-            .flat_map(|ids| ids.to_vec())
-            .filter_map(|id| Some(id.as_binary()?.to_vec().into()))
-            .collect())
+        Ok(self.holders().flat_map(|(_, ids)| ids).collect())
+    }
+
+    /// Returns the holder of each reservation, with its children.
+    pub(super) fn holders(&self) -> impl Iterator<Item = (Pid, Vec<ChildId>)> {
+        let claims = self.cluster.reservations();
+        self.locks.iter().filter_map(move |lock| {
+            let held = claims.holder(lock)?;
+            let ids = held.meta.as_list()?.iter();
+            let ids = ids.filter_map(|id| Some(id.as_binary()?.to_vec().into()));
+            Some((held.pid.clone(), ids.collect()))
+        })
+    }
+
+    /// Whether a peer would overlook this partition's reservation.
+    pub(super) fn is_overlooked(&self) -> bool {
+        self.has_old_peers.load(Ordering::Relaxed)
+            && self.reservation.lock().is_some_and(|(index, _)| index > 0)
     }
 
     // ---- writes
 
     fn fenced(&self) -> RequestOptions {
-        let (kind, name, token) = match *self.reservation_token.lock() {
-            Some(token) => (Kind::Lock, &self.reservation, token),
+        let (kind, name, token) = match *self.reservation.lock() {
+            Some((index, token)) => (Kind::Lock, &self.locks[index], token),
             None => (Kind::Singleton, &self.claim, self.lease.token()),
         };
         RequestOptions::default().fenced(Fence::new(kind, name.bytes().to_vec(), token.0))
@@ -210,12 +237,17 @@ impl Store {
                 .map(|id| Term::binary(&id[..]))
                 .collect::<Vec<_>>(),
         );
-        let (name, holder) = (&self.reservation, (&self.claimant, ids));
-        let (claims, token) = (self.cluster.reservations(), *self.reservation_token.lock());
-        if let Some(token) = token {
+        let holder = (&self.claimant, ids);
+        let claims = self.cluster.reservations();
+        let reservation = *self.reservation.lock();
+        if let Some((index, token)) = reservation {
             let claims = claims.with_options(self.fenced());
-            return claims.update(name, token, holder, TIMEOUT).await;
+            return claims
+                .update(&self.locks[index], token, holder, TIMEOUT)
+                .await;
         }
+        let index = self.free_lock();
+        let name = &self.locks[index];
         let claims = claims.with_options(self.fenced().retained(Retention::Session));
         let request = ClaimRequest {
             name,
@@ -224,19 +256,32 @@ impl Store {
             wait: false,
         };
         let token = claims.acquire(request, &self.claimant, TIMEOUT).await?;
-        *self.reservation_token.lock() = Some(token);
+        *self.reservation.lock() = Some((index, token));
         Ok(())
+    }
+
+    /// Prefers a lock that an attempt with an unknown outcome has acquired. If none is free, the
+    /// first one is refused.
+    fn free_lock(&self) -> usize {
+        let claims = self.cluster.reservations();
+        let holder = |lock| claims.holder(lock).map(|held| held.pid);
+        let position = |pid: Option<&Pid>| {
+            let mut locks = self.locks.iter();
+            locks.position(|lock| holder(lock).as_ref() == pid)
+        };
+        let free = || position(None).filter(|_| !self.has_old_peers.load(Ordering::Relaxed));
+        position(Some(&self.claimant)).or_else(free).unwrap_or(0)
     }
 
     /// Releases the reservation, if there is one, before the node can stop.
     pub(super) async fn release_reservation(&self) {
-        let token = *self.reservation_token.lock();
-        if let Some(token) = token {
+        let reservation = *self.reservation.lock();
+        if let Some((index, token)) = reservation {
             // If this fails, the claimant's exit releases it.
             let _ = self
                 .cluster
                 .reservations()
-                .release(&self.reservation, token, TIMEOUT)
+                .release(&self.locks[index], token, TIMEOUT)
                 .await;
         }
     }

@@ -33,6 +33,10 @@ pub(super) enum Cause {
     NotDeleted,
     Blocked,
     NoState,
+    HandoffFailed,
+    Unreadable,
+    AwaitsRollback,
+    MessagesDropped,
     Unanswered,
     ShutdownCutShort,
     MovePostponed,
@@ -58,6 +62,18 @@ impl Cause {
             Self::NoState => {
                 "handoff cannot work for children without a state; implement `GenServer::state`"
             }
+            Self::HandoffFailed => {
+                "failed to hand off states; these children stay on this node, and lose their states \
+                 when it stops"
+            }
+            Self::Unreadable => "children start only without their handoff states",
+            Self::AwaitsRollback => {
+                "this release cannot read the handoff states of children; keeping the states, and \
+                 failing the health check until a rollback or a fix"
+            }
+            Self::MessagesDropped => {
+                "stopped busy children and dropped their messages; raise `Ring::release_timeout`"
+            }
             Self::Unanswered => {
                 "stopped children that had not replied to deferred calls, which fail; raise \
                  `Ring::release_timeout`"
@@ -67,16 +83,18 @@ impl Cause {
                  elapsed, the node stopped or their partitions were lost"
             }
             Self::MovePostponed => {
-                "failed to move children because the store is full; restarting them on this node \
-                 with their states, and retrying until there is room"
+                "failed to move children because the store is full, or an older release cannot take \
+                 such large states; restarting them on this node with their states"
             }
             Self::MovedWithoutState => {
-                "moved children without their states; enable `DynamicSupervisor::handoff`, or set \
-                 `Rebalance::manual` so that children move only when their node stops"
+                "moved children without their states; enable `DynamicSupervisor::handoff`"
             }
             Self::CopyStopped => "stopped children that lost a name conflict, with their states",
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",
+                DropCause::TooLarge => {
+                    "dropped handoff states above 8 MiB, or above 100 KiB beside an older release"
+                }
                 DropCause::Busy => {
                     "dropped handoff states of busy children; raise `Ring::release_timeout`"
                 }

@@ -14,6 +14,7 @@ use crate::setup::Limits;
 /// A handle to a runner. Dropping it revokes the lease, which suspends any remaining work.
 pub(super) struct Runner {
     id: RunnerId,
+    is_settled: bool,
     control: watch::Sender<RunnerControl>,
     pub(super) lease: Arc<Lease>,
     pub(super) requests: queue::Sender,
@@ -104,6 +105,7 @@ impl Runners {
         let (requests, request_receiver) = queue::channel(limits, &self.dropped_casts);
         let runner = Runner {
             id,
+            is_settled: false,
             control,
             lease: Arc::clone(&lease),
             requests,
@@ -128,6 +130,17 @@ impl Runners {
 
     pub(super) fn has_detached(&self) -> bool {
         !self.detached.is_empty()
+    }
+
+    /// Whether a detached runner is still moving its work.
+    pub(super) fn has_unsettled(&self) -> bool {
+        self.detached.values().any(|runner| !runner.is_settled)
+    }
+
+    pub(super) fn set_settled(&mut self, id: RunnerId, is_settled: bool) {
+        if let Some(runner) = self.detached.get_mut(&id) {
+            runner.is_settled = is_settled;
+        }
     }
 
     pub(super) fn detach(&mut self, slot: usize) {

@@ -19,6 +19,8 @@ pub(super) enum Request {
     Crash,
     /// Pads the handoff state to this many bytes.
     Pad(usize),
+    /// Returns the size of the padding.
+    Padding,
     /// Links to a new process.
     LinkHelper,
     LinkChild(u32),
@@ -100,6 +102,7 @@ impl GenServer for Probe {
             Request::Token => return Answer::Reply(DynamicSupervisor::token(process).unwrap().0),
             Request::Crash => return Answer::ReplyAndStop(0, Term::atom("crash")),
             Request::Pad(bytes) => self.padding = "x".repeat(bytes),
+            Request::Padding => return Answer::Reply(self.padding.len() as u64),
             Request::LinkHelper => process.link(
                 self.helper
                     .insert(process.node().spawn_anonymous().unwrap())

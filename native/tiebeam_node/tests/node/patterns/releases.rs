@@ -107,7 +107,7 @@ async fn dropped_states_are_counted_in_one_warning() {
     let member = supervisor.start().unwrap();
     for id in 0..8 {
         add(&supervisor, id, "stateful", Restart::Permanent).await;
-        call(&supervisor, id, Request::Pad(200_000)).await;
+        call(&supervisor, id, Request::Pad(9 << 20)).await;
     }
     with_deadline("the drain", member.drain()).await;
     let warnings = crate::logs::containing(Level::WARN, "oversized_states");

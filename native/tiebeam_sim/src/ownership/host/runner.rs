@@ -43,6 +43,7 @@ impl Runner {
         let mut settings = Settings::new(me, limits, RELEASE_TIMEOUT, world.random.bits());
         settings.eventual = token.is_none();
         settings.takes_turns = settings.eventual;
+        settings.moves_stateless = true;
         if let Some(Mutant::Partition(mutate)) = world.plan.mutant {
             mutate(&mut settings);
         }
@@ -72,6 +73,7 @@ impl Runner {
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
         if let Some(event) = self.event(world, message) {
             if matches!(event, Event::Release(_) | Event::Lost | Event::Exited(..)) {
+                self.step(world, Event::OldPeers(true));
                 self.step(world, self.peers(world));
             }
             if let Event::Exited(id, _) = &event {
@@ -227,7 +229,9 @@ impl Runner {
                 world.observe_start(child, state.as_deref().map(Pid::decode));
             }
             Effect::Register(id) => world.send(self.children[&id[0]], Message::Register),
-            Effect::Drain(id, _) => world.send(self.children[&id[0]], Message::Drain),
+            Effect::Drain(id, _) | Effect::TryDrain(id, _) => {
+                world.send(self.children[&id[0]], Message::Drain)
+            }
             Effect::WarnLinks(id) => world.send(self.children[&id[0]], Message::LinkWarning),
             Effect::Stop(id) => world.send(self.children[&id[0]], Message::Stop),
             Effect::Kill(id) => self
@@ -258,7 +262,7 @@ impl Runner {
                 let delay = world.up_to(world.plan.child_delay.times(4));
                 world.send_after(delay, self.pid, Message::Partition(Event::Turn));
             }
-            Effect::Notify(..) | Effect::EndTurn => {}
+            Effect::Notify(..) | Effect::EndTurn | Effect::Forward(..) | Effect::ReadPeers => {}
             Effect::HandOn | Effect::Decline | Effect::Movable | Effect::Detach => {
                 world.send(self.manager, Message::Slot(self.pid, effect));
             }

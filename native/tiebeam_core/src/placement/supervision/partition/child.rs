@@ -26,6 +26,10 @@ pub(super) struct Child {
     pub(super) has_handoff: bool,
     /// Whether the current process cannot hand off a state. Stays set while it stops.
     pub(super) is_stateless: bool,
+    /// Whether the child has failed to move for balance, and so stays on this node.
+    pub(super) is_kept: bool,
+    /// The length of its mailbox, as last reported during a drain.
+    pub(super) backlog: Option<usize>,
     /// Whether the child comes from the store, and has not started here yet.
     pub(super) is_adopted: bool,
     /// The state for the next start.
@@ -44,6 +48,7 @@ pub(super) struct Child {
     pub(super) history: History,
     pub(super) health: Health,
     pub(super) probe: Probe,
+    pub(super) readability: Readability,
 }
 
 /// The status of a child's specification in the store.
@@ -86,8 +91,19 @@ pub(super) enum Probe {
     Off,
     /// The next start omits the state, and its process is stopped immediately.
     WithoutState,
-    /// That succeeded. If the next start fails, the state is dropped.
+    /// That succeeded. If the next start fails, the state is unreadable.
     WithState,
+}
+
+/// What is known about the state of a child that fails to start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Readability {
+    Unknown,
+    /// A probe was made, and has shown nothing so far.
+    Probed,
+    Unreadable,
+    /// It is unreadable, and that is the fault of this release.
+    AwaitsRollback,
 }
 
 impl Child {
@@ -104,6 +120,8 @@ impl Child {
             later_generation: None,
             has_handoff: false,
             is_stateless: false,
+            is_kept: false,
+            backlog: None,
             is_adopted: record == Record::Stored,
             state: None,
             is_unsaved: false,
@@ -114,6 +132,7 @@ impl Child {
             futile_starts: 0,
             health: Health::Healthy,
             probe: Probe::Off,
+            readability: Readability::Unknown,
         }
     }
 

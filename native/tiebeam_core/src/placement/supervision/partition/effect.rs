@@ -28,6 +28,9 @@ pub enum Effect {
     /// Admit no more calls to a child, let it handle the admitted ones, suspend it, and report
     /// `Drained`. Deferred replies are awaited for at most this long.
     Drain(ChildId, Duration),
+    /// Like `Drain`, but report [`Handoff::Kept`](super::Handoff::Kept) and let the child run on if
+    /// it is busy for this long, if its handoff fails, or if its exit could reach another child.
+    TryDrain(ChildId, Duration),
     /// Before the [`Effect::Stop`] that follows, warn every child that this one's exit can reach
     /// through links, on any node. The warning lasts as long as the stop may take, and becomes
     /// [a fact](crate::placement::supervision::ExitFacts::is_link_warned) of their exits. The stop
@@ -44,6 +47,12 @@ pub enum Effect {
     Resume,
     /// Reply to a request for a child.
     Reply(RequestId, ChildId, Reply),
+    /// Pass a request, without its ticket, to each holder of a reservation until one answers it.
+    /// Results in [`Event::Forwarded`](super::Event::Forwarded), unless it gets its reply first.
+    Forward(RequestId, ChildId),
+    /// Send [`Event::Peers`](super::Event::Peers). A detached partition must also be sent
+    /// [`Release::Move`](super::Release::Move) if this node may no longer run children.
+    ReadPeers,
     /// Report something about a child to the user.
     Notify(ChildId, Notice),
     /// Relocate the partition: a child keeps failing on this node, and may run on another. The host
@@ -97,6 +106,8 @@ pub enum Reply {
     NotOwner,
     /// The partition was lost during the write, which may have been applied.
     Unknown,
+    /// The answer of a previous owner, which the current event reports.
+    Forwarded,
     /// The requested ticket.
     Ticket(Ticket),
 }
@@ -108,6 +119,11 @@ pub enum Notice {
     /// The child keeps failing, and is retried with backoff. Show it as failing, with the reason.
     /// Repeated after each attempt; log only the first.
     Failing,
+    /// Like `Failing`, but this release cannot read the states of such children, so the node's
+    /// health check must fail too. The state is kept.
+    AwaitsRollback,
+    /// It cannot start with its state. Count it in the [`Tally`](super::super::Tally).
+    Unreadable,
     /// Stop showing the child as failing: it is healthy, or was deleted or replaced.
     Recovered,
     /// Its partition moves, so that another node can try it.
@@ -125,6 +141,8 @@ pub enum Notice {
     ShutdownCutShort,
     /// The store had no room for its state, so it restarts here with that, and moves later.
     MovePostponed,
+    /// It was stopped with about this many messages in its mailbox.
+    MessagesDropped(usize),
     /// It was stopped for a move, and cannot hand off its state.
     MovedWithoutState,
     /// Without voters, it was taken over and started from its specification. If its previous node
@@ -142,6 +160,8 @@ pub enum Notice {
 pub enum DropCause {
     /// The current event is [`Handoff::Failed`](super::Handoff::Failed).
     HandoffFailed,
+    /// It exceeds the limit, or that of a peer which runs `e005deb`.
+    TooLarge,
     /// The child was busy for too long.
     Busy,
     /// The store had no room for it.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::{ChildId, Spec, StoreReply, Ticket};
 use crate::identity::NodeName;
-use crate::placement::supervision::Exit;
+use crate::placement::supervision::{Exit, Tally};
 use crate::time::Duration;
 
 /// Identifies a request to the host.
@@ -27,6 +27,15 @@ pub enum Event {
     /// The other nodes that may own the partition. Must precede [`Event::Release`] and the exit of
     /// a failed child.
     Peers(Vec<NodeName>),
+    /// Whether any of them runs `e005deb`, which neither reads a state in parts nor forwards
+    /// requests. Accompanies `Peers`.
+    OldPeers(bool),
+    /// The tally for the kind of child whose failed start follows.
+    Tally(Tally),
+    /// Whether a previous owner has answered a request after [`Effect::Forward`](super::Effect::Forward).
+    Forwarded(RequestId, ChildId, bool),
+    /// The number of messages that a draining child has yet to handle. Repeated a few times a second.
+    Backlog(ChildId, usize),
     /// A child has started.
     Started {
         /// The child.
@@ -61,7 +70,7 @@ pub enum Event {
     Resume,
     /// The partition's claim or its reservation was lost.
     Lost,
-    /// Hand off the children and exit. May be repeated with [`Release::Shutdown`].
+    /// Hand off the children and exit. May be repeated with a more urgent reason.
     Release(Release),
     /// The reply to [`Effect::RequestTurn`](super::Effect::RequestTurn).
     Turn,
@@ -92,20 +101,23 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Handoff {
-    /// The state. Above [`MAX_STATE_BYTES`](super::MAX_STATE_BYTES), it serves only a restart on
-    /// this node.
+    /// The state. Above [`MAX_STATE_BYTES`](super::super::parts::MAX_STATE_BYTES), it serves only a
+    /// restart on this node.
     State(Arc<[u8]>),
     /// The child does not hand off its state.
     Stateless,
     /// The callback failed, or the state is too large.
     Failed,
+    /// [`Effect::TryDrain`](super::Effect::TryDrain) was undone, and the child runs on.
+    Kept,
 }
 
 /// Why a partition is released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Release {
-    /// To balance the nodes. The partition may [decline](super::Effect::Decline).
+    /// To balance the nodes. Children that would lose their states stay, until another release
+    /// follows. The partition may also [decline](super::Effect::Decline).
     Balance,
     /// The partition must move, but the node keeps running.
     Move,

@@ -1,10 +1,10 @@
 //! Applies the [verdict](Verdict) on a child's exit, and tracks which children are failing.
 
-use super::child::{Child, Health, Probe, Process, Record};
+use super::child::{Child, Health, Probe, Process, Readability, Record};
 use super::mutation::Mutation;
 use super::queue::Job;
 use super::{ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
-use crate::placement::supervision::{Context, Exit, History, Restart, Verdict};
+use crate::placement::supervision::{Context, Exit, Restart, Verdict};
 use crate::time::Duration;
 
 /// A child whose backoff for a taken name has reached this length is failing.
@@ -21,6 +21,7 @@ impl Partition {
         let was_stopped = matches!(child.process, Process::Stopping(_) | Process::Killed);
         let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
         (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
+        (child.is_kept, child.backlog) = (false, None);
         let was_stateless = core::mem::take(&mut child.is_stateless);
         match child.record {
             Record::New => {
@@ -83,16 +84,8 @@ impl Partition {
         };
         let context = self.context(&child, exit, uptime);
         let mut verdict = child.history.decide(self.now, exit, &context);
-        if exit == Exit::StartFailed && context.has_state && context.keeps_failing {
-            match (probe, verdict) {
-                (Probe::WithState, _) => {
-                    (child.history, verdict) = (History::default(), Verdict::DropState);
-                }
-                (Probe::Off, Verdict::GiveUp) if child.spec.restart != Restart::Temporary => {
-                    (child.probe, verdict) = (Probe::WithoutState, Verdict::Keep);
-                }
-                _ => {}
-            }
+        if exit == Exit::StartFailed && context.has_state {
+            verdict = self.judge_state(id, &mut child, probe, verdict);
         }
         if child.spec.failed_on != child.history.failed_on {
             child.spec.failed_on.clone_from(&child.history.failed_on);
@@ -116,7 +109,7 @@ impl Partition {
         let mut context = Context::new(restart, self.settings.limits, &self.settings.me);
         context.uptime = uptime;
         context.has_state = child.state.is_some();
-        context.keeps_failing = self.keeps_failing();
+        context.keeps_failing = self.keeps_failing(child);
         let is_finished = restart != Restart::Permanent && exit == Exit::Normal;
         if self.is_active() && !is_finished && !self.is_immovable() {
             let is_healthy = |sibling: &Child| sibling.health == Health::Healthy;
@@ -127,8 +120,9 @@ impl Partition {
         context
     }
 
-    fn keeps_failing(&self) -> bool {
-        !self.settings.delete_failing && !self.has_mutation(Mutation::DeletesFailing)
+    fn keeps_failing(&self, child: &Child) -> bool {
+        let deletes = self.settings.delete_failing || self.has_mutation(Mutation::DeletesFailing);
+        !deletes || child.readability >= Readability::Unreadable
     }
 
     fn apply(&mut self, id: &ChildId, exit: Exit, age: Duration, verdict: Verdict) {
@@ -166,7 +160,7 @@ impl Partition {
                 self.effects.push(Effect::HandOn);
             }
             Verdict::DropState => self.drop_state(id, DropCause::StartFailed),
-            Verdict::GiveUp if self.keeps_failing() => {
+            Verdict::GiveUp if self.keeps_failing(&self.children[id]) => {
                 let delay = self.children[id].history.retry_delay(self.now);
                 self.back_off(id, Health::GaveUp, delay);
             }
@@ -190,7 +184,10 @@ impl Partition {
     fn back_off(&mut self, id: &ChildId, health: Health, delay: Duration) {
         let delay = self.random.jitter(delay);
         self.set_timer(Timer::Backoff(id.clone()), delay);
-        self.notify(id, Notice::Failing);
+        match self.children[id].readability {
+            Readability::AwaitsRollback => self.notify(id, Notice::AwaitsRollback),
+            _ => self.notify(id, Notice::Failing),
+        }
         if let Some(child) = self.children.get_mut(id)
             && child.health < health
         {
@@ -203,9 +200,10 @@ impl Partition {
         }
     }
 
-    fn drop_state(&mut self, id: &ChildId, cause: DropCause) {
+    pub(super) fn drop_state(&mut self, id: &ChildId, cause: DropCause) {
         if let Some(child) = self.children.get_mut(id) {
             (child.state, child.is_unsaved) = (None, false);
+            child.readability = Readability::Unknown;
         }
         self.discard_stored_states(id);
         self.notify(id, Notice::StateDropped(cause));

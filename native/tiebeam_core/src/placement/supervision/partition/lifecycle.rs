@@ -5,7 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::casts::Casts;
-use super::child::{Health, Probe, Process, Record};
+use super::child::{Health, Probe, Process, Readability, Record};
 use super::mutation::Mutation;
 use super::queue::Job;
 use super::{ChildId, DropCause, Effect, Handoff, Notice, Partition, State, Timer};
@@ -130,6 +130,7 @@ impl Partition {
         }
         (child.process, child.started_at) = (Process::Running, Some(self.now));
         (child.has_handoff, child.probe) = (has_handoff, Probe::Off);
+        child.readability = Readability::Unknown;
         child
             .first_start
             .get_or_insert((self.now, child.inherited_age));
@@ -158,6 +159,9 @@ impl Partition {
     }
 
     pub(super) fn on_drained(&mut self, id: &ChildId, handoff: Handoff) {
+        if handoff == Handoff::Kept {
+            return self.on_kept(id);
+        }
         let is_running = |process| matches!(process, Process::Running | Process::Draining);
         let child = self.children.get_mut(id);
         let Some(child) = child.filter(|child| is_running(child.process)) else {
@@ -169,7 +173,7 @@ impl Partition {
                 child.state = Some(State::new(bytes, child.age(self.now)));
                 child.is_unsaved = true;
             }
-            Handoff::Stateless => {}
+            Handoff::Stateless | Handoff::Kept => {}
             Handoff::Failed => self.notify(id, Notice::StateDropped(DropCause::HandoffFailed)),
         }
         self.advance(id);

@@ -18,13 +18,28 @@ const POLL_INTERVAL_PER_CHILD: Duration = Duration::from_millis(2);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Children may stay with a previous owner for good. The interval therefore grows by its initial
+/// length after each of this many reads without a change, up to a multiple of that length.
+const POLLS_PER_STEP: u64 = 20;
+const MAX_POLL_STEPS: u64 = 20;
+
 /// Without voters, a child may appear because another node also owns the partition. Its start is
 /// delayed, so that the other node's claim, name or state can arrive.
 const MERGE_DELAY: Duration = Duration::from_secs(1);
 
 impl Partition {
     /// Schedules a load of these children, or of all.
-    pub(super) fn reload(&mut self, ids: Option<Vec<ChildId>>) {
+    pub(super) fn reload(&mut self, mut ids: Option<Vec<ChildId>>) {
+        if self.is_detached() {
+            // With voters, nobody else changes the reserved children.
+            let is_affected =
+                |id: &ChildId| self.settings.eventual && self.children.contains_key(id);
+            let ids = ids.get_or_insert_with(|| self.children.keys().cloned().collect());
+            ids.retain(is_affected);
+            if ids.is_empty() {
+                return;
+            }
+        }
         match (&mut self.stale, ids) {
             (Some(stale), Some(ids)) => {
                 for id in ids {
@@ -45,7 +60,8 @@ impl Partition {
 
     /// Whether the store may have a change to this child that has not been loaded.
     pub(super) fn is_stale(&self, id: &ChildId) -> bool {
-        self.stale.as_ref().is_none_or(|ids| ids.contains(id)) || self.store.is_loading(id)
+        let is_listed = self.stale.as_ref().is_none_or(|ids| ids.contains(id));
+        (is_listed || self.store.is_loading(id)) && (self.settings.eventual || !self.is_detached())
     }
 
     pub(super) fn on_loaded(
@@ -57,7 +73,7 @@ impl Partition {
     ) {
         let unconfirmed = self.check_generations(&children);
         if self.release.is_some() {
-            return;
+            return self.merge_staying(requested, children, &unconfirmed);
         }
         if self.has_mutation(Mutation::IgnoresReservation) {
             reserved.clear();
@@ -91,6 +107,23 @@ impl Partition {
             self.advance(&id);
         }
         self.poll_reservation();
+    }
+
+    /// Without voters, a child that stays may have been terminated on the other side of a netsplit.
+    fn merge_staying(
+        &mut self,
+        requested: Option<Vec<ChildId>>,
+        loaded: Vec<(ChildId, Spec)>,
+        unconfirmed: &BTreeSet<ChildId>,
+    ) {
+        let mut specs: BTreeMap<_, _> = loaded.into_iter().collect();
+        for id in requested.unwrap_or_else(|| self.children.keys().cloned().collect()) {
+            let stays = self.children.get(&id).is_some_and(|it| self.stays(it));
+            if stays && self.settings.eventual && !unconfirmed.contains(&id) {
+                self.reserved.remove(&id);
+                self.merge_spec(&id, specs.remove(&id));
+            }
+        }
     }
 
     /// After a load, the store applies this partition's writes to the generations that it returned.
@@ -158,7 +191,8 @@ impl Partition {
     /// Handles a stored state. Without voters, it may come from a second copy.
     fn merge_state(&mut self, id: &ChildId) {
         let Some(offered) = self.states.latest(id) else {
-            return;
+            // Any parts are those of an unfinished write.
+            return self.discard_stored_states(id);
         };
         let Some(child) = self.children.get_mut(id) else {
             if !self.is_stale(id) {
@@ -186,8 +220,11 @@ impl Partition {
         let reserved = reserved.into_iter().collect();
         let released: Vec<_> = self.reserved.difference(&reserved).cloned().collect();
         if released.is_empty() {
+            self.idle_polls += 1;
             self.poll_reservation();
+            self.forward_again();
         } else {
+            self.idle_polls = 0;
             self.reload(Some(released));
         }
     }
@@ -209,10 +246,18 @@ impl Partition {
         self.advance(id);
     }
 
+    /// Reads the reservation soon, because a caller misses one of its children.
+    pub(super) fn expect_release(&mut self) {
+        self.idle_polls = 0;
+        self.poll_reservation();
+    }
+
     fn poll_reservation(&mut self) {
         if !self.reserved.is_empty() {
             let interval = POLL_INTERVAL_PER_CHILD.times(self.reserved.len() as u64);
-            let at = self.now + interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+            let interval = interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+            let steps = (self.idle_polls / POLLS_PER_STEP).clamp(1, MAX_POLL_STEPS);
+            let at = self.now + interval.times(steps);
             self.timers.set_if_earlier(Timer::ReadReservation, at);
         }
     }

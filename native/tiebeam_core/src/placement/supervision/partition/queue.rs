@@ -31,6 +31,10 @@ pub(super) enum Job {
     /// Like `Restore`, but also for a child that is about to be deleted.
     Confirm(ChildId),
     Save,
+    /// The next write of a large state.
+    SaveLarge,
+    /// Deletes the parts of large states that will not be completed.
+    DeleteParts,
     Prune,
     Reserve,
 }
@@ -62,8 +66,8 @@ impl StoreQueue {
     }
 
     pub(super) fn is_handing_off(&self) -> bool {
-        use StoreRequest::{Reserve, Save};
-        matches!(self.in_flight, Some(Save(_) | Reserve(_)))
+        use StoreRequest::{Reserve, Save, SavePart};
+        matches!(self.in_flight, Some(Save(_) | SavePart(..) | Reserve(_)))
     }
 
     /// Whether an exit would lose a write.
@@ -109,7 +113,8 @@ impl Partition {
             (child.record == Record::Stored).then(|| child.spec.clone())
         };
         Some(match &job {
-            Job::Load | Job::ReadReservation if self.release.is_some() => return None,
+            Job::ReadReservation if self.release.is_some() => return None,
+            Job::Load if self.release.is_some() && !self.follows_store() => return None,
             Job::Load => {
                 let stale = self.stale.replace(BTreeSet::new());
                 StoreRequest::Load(stale.map(|ids| ids.into_iter().collect()))
@@ -136,6 +141,8 @@ impl Partition {
             Job::Delete(id) => StoreRequest::Delete(id.clone()),
             Job::Abandon(id) => StoreRequest::Abandon(id.clone()),
             Job::Save => StoreRequest::Save(self.next_batch()?),
+            Job::SaveLarge => self.next_large_write()?,
+            Job::DeleteParts => StoreRequest::Prune(self.release.as_mut()?.large.take_abandoned()),
             // The batches belong to the next owner, which discards orphaned states.
             Job::Prune if self.is_detached() => return None,
             Job::Prune => StoreRequest::Prune(self.states.take_pruned()),
@@ -183,6 +190,8 @@ impl Partition {
             (StoreRequest::Prune(_), Done) => {}
             (StoreRequest::Save(batch), Done) => self.on_saved(&batch),
             (StoreRequest::Save(batch), Rejected) => self.on_save_rejected(&batch),
+            (StoreRequest::SavePart(_, following), Done) => self.on_part_saved(following == 0),
+            (StoreRequest::SavePart(..), Rejected) => self.on_part_rejected(),
             (StoreRequest::Reserve(ids), Done) => self.on_reserved(ids.len()),
             (StoreRequest::Reserve(_), Rejected) => self.on_reserve_rejected(),
             (request, _) => {

@@ -8,8 +8,17 @@
 //!
 //! Children move in batches. Each costs three writes: its states, the shorter list, and the next
 //! owner's deletion of the states.
+//!
+//! | file | rules |
+//! |---|---|
+//! | `window`, `turn` | how many children drain at a time, in a partition and on a node |
+//! | `stay` | the children that do not move for balance |
+//! | `large` | the states that exceed a batch |
+//! | `full_store` | the states that do not fit |
 
 mod full_store;
+mod large;
+mod stay;
 mod turn;
 mod window;
 
@@ -22,15 +31,15 @@ use super::mutation::Mutation;
 use super::queue::{Job, RETRY_DELAY};
 use super::{Batch, ChildId, DropCause, Effect, Notice, Partition, Release, Reply, Timer};
 use crate::placement::supervision::ReleasePlan;
-use crate::time::Duration;
+use crate::placement::supervision::parts::PART_BYTES;
+use crate::time::{Duration, Instant};
+use large::LargeStates;
+use stay::REVIEW_INTERVAL;
 use turn::Turn;
 use window::Window;
 
 /// How long a release may take before it uses a reservation, which costs additional writes.
 const DETACH_DELAY: Duration = Duration::from_millis(100);
-
-/// How often a partition with an immovable child checks whether that has exited.
-const MOVABLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often an overdue release checks whether it still waits for a child or for the store.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
@@ -38,11 +47,16 @@ const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Releasing {
     reason: Release,
+    /// When the release got its current reason.
+    began: Instant,
     window: Window,
+    pub(super) large: LargeStates,
     turn: Turn,
     /// Whether to reserve the remaining children, which all participants must respect.
     may_detach: bool,
     is_paced: bool,
+    /// Whether a child has proved to be busy for long, and not only slow to drain under load.
+    has_busy: bool,
     /// The number of children in the reservation, once it is held.
     reservation: Option<usize>,
     has_saved: bool,
@@ -64,6 +78,10 @@ pub(super) enum ReleaseTimer {
     Reserve,
     /// While set, delays the next batch.
     Save,
+    /// While set, delays the next part.
+    SavePart,
+    /// Checks whether the children that stay may continue to.
+    Review,
     /// While set, a postponed release drains no child.
     Probe,
     Skip(ChildId),
@@ -78,25 +96,22 @@ impl Partition {
         if reason == Release::Shutdown && self.awaits_room() {
             self.end_postponement();
         }
-        if let Some(release) = &mut self.release {
-            if reason != Release::Balance && release.reason != Release::Shutdown {
-                release.reason = reason;
-                let deadline = self.now + self.plan().store;
-                let timer = Timer::Release(ReleaseTimer::Exit);
-                self.timers.set_if_earlier(timer, deadline);
-            }
-            return;
+        if self.release.is_some() {
+            return self.escalate_release(reason);
         }
-        if reason == Release::Balance && self.is_immovable() {
-            return self.decline(MOVABLE_INTERVAL);
+        if reason == Release::Balance && self.must_decline() {
+            return self.decline(REVIEW_INTERVAL);
         }
         let may_detach = !self.peers.is_empty() && !self.has_mutation(Mutation::NeverDetaches);
         self.release = Some(Releasing {
             reason,
+            began: self.now,
             window: Window::default(),
+            large: LargeStates::new(self.now),
             turn: Turn::None,
             may_detach,
             is_paced: may_detach,
+            has_busy: false,
             reservation: None,
             has_saved: false,
             needs_flush: self.settings.eventual,
@@ -110,6 +125,24 @@ impl Partition {
         self.request_turn();
         self.refuse_waiting();
         self.advance_all();
+    }
+
+    fn escalate_release(&mut self, reason: Release) {
+        let had_staying = self.has_staying();
+        let is_new = |it: &&mut Releasing| it.reason != reason && it.reason != Release::Shutdown;
+        let release = self.release.as_mut().filter(is_new);
+        let Some(release) = release.filter(|_| reason != Release::Balance) else {
+            return;
+        };
+        (release.reason, release.began) = (reason, self.now);
+        if had_staying {
+            release.is_paced = release.may_detach;
+            self.restart_release_timers();
+            self.advance_all();
+        }
+        let deadline = self.now + self.plan().store;
+        let timer = Timer::Release(ReleaseTimer::Exit);
+        self.timers.set_if_earlier(timer, deadline);
     }
 
     /// With voters, another node may be about to start the children. Without, it already runs
@@ -140,43 +173,28 @@ impl Partition {
             && !self.has_mutation(Mutation::MovesTemporary)
     }
 
-    fn decline(&mut self, duration: Duration) {
-        self.effects.push(Effect::Decline);
-        self.set_timer(Timer::Movable, duration);
-    }
-
-    pub(super) fn check_movable(&mut self) {
-        if self.is_immovable() {
-            self.set_timer(Timer::Movable, MOVABLE_INTERVAL);
-        } else {
-            self.effects.push(Effect::Movable);
-        }
-    }
-
     // ---- children
 
     /// Takes the next step for a stored child.
     pub(super) fn release_child(&mut self, id: &ChildId) {
-        if let Some(child) = self.children.get_mut(id).filter(|child| child.is_unsaved)
-            && (child
-                .state
-                .take_if(|it| it.bytes.len() > super::MAX_STATE_BYTES))
-            .is_some()
-        {
-            child.is_unsaved = false;
-            self.notify(id, Notice::StateDropped(DropCause::HandoffFailed));
-        }
+        let stays = self.children.get(id).is_some_and(|it| self.stays(it));
         let (Some(release), Some(child)) = (&mut self.release, self.children.get(id)) else {
             return;
         };
         match child.process {
-            Process::Running => return release.window.enqueue(id, child.has_handoff),
-            Process::Starting | Process::Draining => return,
+            Process::Running if !stays => return release.window.enqueue(id, child.has_handoff),
+            Process::Starting | Process::Running | Process::Draining => return,
             _ => release.window.finish_drain(id),
         }
-        if let Some(state) = child.state.as_ref().filter(|_| child.is_unsaved) {
-            release.window.add_state(id, state.bytes.len());
+        let unsaved = child.state.as_ref().filter(|_| child.is_unsaved);
+        match unsaved.map(|state| state.bytes.len()) {
+            Some(bytes) if bytes > PART_BYTES => self.release_large(id, bytes),
+            Some(bytes) => release.window.add_state(id, bytes),
+            None => {}
         }
+        let Some(child) = self.children.get(id) else {
+            return;
+        };
         match child.process {
             // Without voters, only its name keeps the next owner from starting it without a state.
             Process::Drained if !(self.settings.eventual && child.is_unsaved) => self.stop(id),
@@ -188,6 +206,7 @@ impl Partition {
     }
 
     pub(super) fn on_child_left(&mut self, id: &ChildId) {
+        self.abandon_large(id);
         if let Some(release) = &mut self.release {
             release.window.remove(id);
             for timer in [ReleaseTimer::Skip, ReleaseTimer::Busy] {
@@ -205,7 +224,7 @@ impl Partition {
         while self.may_drain()
             && !self.awaits_turn()
             && let Some(release) = &mut self.release
-            && let Some(id) = release.window.admit(release.is_paced)
+            && let Some(id) = release.admit(self.now, self.settings.release_timeout)
         {
             match self.children.get_mut(&id) {
                 Some(child) if child.process == Process::Running => {
@@ -220,6 +239,7 @@ impl Partition {
         // A write in flight may already cover the changes.
         if !self.store.is_handing_off() {
             self.queue_release_writes();
+            self.continue_large();
         }
     }
 
@@ -255,8 +275,33 @@ impl Partition {
         let plan = self.plan();
         self.set_release_timer(ReleaseTimer::Skip(id.clone()), skip_delay);
         self.set_release_timer(ReleaseTimer::Busy(id.clone()), plan.states);
-        self.effects.push(Effect::Drain(id, plan.replies));
+        let is_optional = self.release.as_ref().map(|it| it.reason) == Some(Release::Balance);
+        self.effects
+            .push(match is_optional && self.children[&id].has_handoff {
+                true => Effect::TryDrain(id, plan.trial),
+                false => Effect::Drain(id, plan.replies),
+            });
         self.record_progress();
+    }
+
+    /// A child whose mailbox shrinks gets more time, within the limit of the whole release.
+    pub(super) fn on_backlog(&mut self, id: &ChildId, messages: usize) {
+        let plan = self.plan();
+        let child = self.children.get_mut(id);
+        let child = child.filter(|child| child.process == Process::Draining);
+        let (Some(release), Some(child)) = (&mut self.release, child) else {
+            return;
+        };
+        let previous = child.backlog.replace(messages);
+        let busy = Timer::Release(ReleaseTimer::Busy(id.clone()));
+        let until = (self.now + plan.states).min(release.began + plan.backlogs);
+        if previous.is_some_and(|previous| messages < previous)
+            && self.timers.at(&busy).is_some_and(|at| at < until)
+        {
+            release.has_busy |= self.now.since(release.began) >= plan.states;
+            self.timers.set(busy, until);
+            self.set_release_timer(ReleaseTimer::Exit, plan.store);
+        }
     }
 
     // ---- states
@@ -271,19 +316,27 @@ impl Partition {
     }
 
     pub(super) fn on_saved(&mut self, batch: &Batch) {
+        let ids: Vec<_> = batch.states.iter().map(|(id, _)| id.clone()).collect();
+        self.on_states_saved(&ids);
+    }
+
+    fn on_states_saved(&mut self, ids: &[ChildId]) {
         let Some(release) = &mut self.release else {
             return;
         };
         (release.has_saved, release.is_store_full) = (true, false);
         release.needs_flush = false;
         release.window.grow_batches();
-        for (id, _) in &batch.states {
+        // Large states have a limit of their own.
+        let mut is_progress = true;
+        for id in ids {
             release.window.remove(id);
+            is_progress &= !release.large.remove(id) || release.large.is_empty();
         }
         if release.is_postponed {
             self.end_postponement();
         }
-        for (id, _) in &batch.states {
+        for id in ids {
             if let Some(child) = self.children.get_mut(id) {
                 child.is_unsaved = false;
             }
@@ -293,7 +346,9 @@ impl Partition {
         if self.is_detached() {
             self.store.push_once(Job::Reserve);
         }
-        self.record_progress();
+        if is_progress {
+            self.record_progress();
+        }
     }
 
     // ---- the reservation
@@ -313,12 +368,18 @@ impl Partition {
         if let Some(release) = &mut self.release
             && release.reservation.replace(count).is_none()
         {
+            if release.reason == Release::Balance {
+                self.set_release_timer(ReleaseTimer::Review, REVIEW_INTERVAL);
+            }
             self.effects.push(Effect::Detach);
             self.record_progress();
         }
     }
 
     pub(super) fn on_reserve_rejected(&mut self) {
+        if !self.is_detached() && self.has_staying() {
+            return self.cancel_release();
+        }
         self.set_release_timer(ReleaseTimer::Reserve, RETRY_DELAY);
     }
 
@@ -371,14 +432,20 @@ impl Partition {
 
     pub(super) fn on_release_timer(&mut self, timer: ReleaseTimer) {
         let awaits_room = self.awaits_room();
-        if timer == ReleaseTimer::Exit && (awaits_room || self.awaits_shutdown()) {
-            return self.set_release_timer(timer, SHUTDOWN_INTERVAL);
+        if timer == ReleaseTimer::Exit {
+            if awaits_room || self.awaits_shutdown() || self.awaits_large() {
+                return self.set_release_timer(timer, SHUTDOWN_INTERVAL);
+            }
+            if self.has_staying() && !self.is_suspended {
+                return self.kill_slow_stops();
+            }
         }
         let Some(release) = &mut self.release else {
             return;
         };
         match timer {
             ReleaseTimer::Turn => self.on_turn(),
+            ReleaseTimer::Review if release.reason == Release::Balance => self.review_staying(),
             ReleaseTimer::Unpace | ReleaseTimer::Exit if release.turn == Turn::Awaited => {}
             ReleaseTimer::Skip(id) => release.window.skip(&id),
             ReleaseTimer::Exit if !self.is_suspended || release.reason == Release::Shutdown => {
@@ -402,15 +469,24 @@ impl Partition {
                 }
             }
             ReleaseTimer::Busy(id) => {
+                release.has_busy = true;
                 let child = self.children.get(&id);
                 if let Some(child) = child.filter(|child| child.process == Process::Draining) {
-                    if child.has_handoff {
+                    let (has_handoff, backlog) = (child.has_handoff, child.backlog);
+                    if has_handoff {
                         self.notify(&id, Notice::StateDropped(DropCause::Busy));
+                    }
+                    if let Some(messages) = backlog.filter(|messages| *messages > 0) {
+                        self.notify(&id, Notice::MessagesDropped(messages));
                     }
                     self.stop(&id);
                 }
             }
-            ReleaseTimer::Reserve | ReleaseTimer::Save | ReleaseTimer::Exit => {}
+            ReleaseTimer::Reserve
+            | ReleaseTimer::Save
+            | ReleaseTimer::SavePart
+            | ReleaseTimer::Review
+            | ReleaseTimer::Exit => {}
         }
     }
 
@@ -460,6 +536,16 @@ impl Partition {
 }
 
 impl Releasing {
+    /// Returns the next child to drain. Each busy one delays the next, so a release that must end
+    /// stops pacing them after its timeout.
+    fn admit(&mut self, now: Instant, timeout: Duration) -> Option<ChildId> {
+        let is_overdue = self.reason != Release::Balance
+            && !self.is_postponed
+            && self.has_busy
+            && now.since(self.began) >= timeout;
+        self.window.admit(self.is_paced && !is_overdue)
+    }
+
     fn is_cancellable(&self) -> bool {
         self.reason == Release::Balance && self.reservation.is_none()
     }

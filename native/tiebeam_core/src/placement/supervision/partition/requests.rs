@@ -1,15 +1,17 @@
 //! Requests from callers. One for a child in transition waits until the transition is complete.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
-use super::child::{Child, Health, Process, Record};
+use super::child::{Child, Health, Process, Readability, Record};
 use super::queue::Job;
-use super::{ChildId, Partition, Reply, Request, RequestId, Spec};
+use super::{ChildId, Effect, Partition, Reply, Request, RequestId, Spec};
 use crate::placement::supervision::MAX_PENDING;
 
 impl Partition {
     pub(super) fn on_request(&mut self, request: RequestId, id: &ChildId, sent: Request) {
-        let Some(kind) = self.check_ticket(&sent).filter(|_| self.is_active()) else {
+        let is_served = self.is_active() || self.serves_staying(id);
+        let Some(kind) = self.check_ticket(&sent).filter(|_| is_served) else {
             return self.reply(request, id, Reply::NotOwner);
         };
         // The caller may be another child's start function, so this start skips the queue.
@@ -23,22 +25,38 @@ impl Partition {
         let reply = match (kind, child) {
             (Request::Ticket, _) => Reply::Ticket(self.issue_ticket()),
             (Request::Locate, Some(child)) if child.process == Process::Running => Reply::Running,
-            (Request::Locate, _) if is_reserved || child.is_some() => Reply::Restarting,
+            (Request::Locate, _) if is_reserved => {
+                self.expect_release();
+                Reply::Restarting
+            }
+            (Request::Locate, Some(_)) => Reply::Restarting,
+            (Request::TerminateProcess, Some(child))
+                if !is_reserved && child.started_at.is_none() =>
+            {
+                Reply::NotFound
+            }
             _ if in_transition => return self.defer(request, id, sent),
+            // Without voters, the tombstone arrives before the answer of the node that wrote it.
+            (Request::Terminate | Request::TerminateProcess, None)
+                if self.settings.eventual && self.forwarded.contains(&request) =>
+            {
+                return self.defer(request, id, sent);
+            }
             (_, None) if self.is_stale(id) || !self.is_complete => Reply::NotOwner,
             (Request::Start(spec), None) => return self.create(request, id, spec.clone()),
             (Request::Start(spec), Some(child)) => match child.process {
                 Process::Running => Reply::AlreadyStarted(child.spec.bytes.clone()),
-                Process::Idle if child.health == Health::GaveUp => {
+                // Applications repeat a start to make sure that a child exists.
+                Process::Idle
+                    if child.health == Health::GaveUp
+                        && child.readability != Readability::AwaitsRollback =>
+                {
                     return self.create(request, id, spec.clone());
                 }
                 Process::Idle => Reply::AlreadyPresent(child.spec.bytes.clone()),
                 _ => return self.defer(request, id, sent),
             },
             (_, None) => Reply::NotFound,
-            (Request::TerminateProcess, Some(child)) if child.started_at.is_none() => {
-                Reply::NotFound
-            }
             // Another node may have replaced the child, say cart 7, with a new cart 7. The pending
             // load would find the new cart, and a deletion queued behind it would remove that one
             // while this node stops the old process. So the caller retries after the load.
@@ -81,7 +99,48 @@ impl Partition {
         if waiting.len() < MAX_PENDING {
             waiting.push((request, kind));
         } else {
-            self.reply(request, id, Reply::Busy);
+            return self.reply(request, id, Reply::Busy);
+        }
+        // The child may stay with its previous owner.
+        if self.reserved.contains(id) && self.forwarded.insert(request) {
+            self.effects.push(Effect::Forward(request, id.clone()));
+        }
+    }
+
+    /// A request that was refused is forwarded again after the next read of the reservation.
+    pub(super) fn on_forwarded(&mut self, request: RequestId, id: &ChildId, is_answered: bool) {
+        self.forwarded.remove(&request);
+        if !is_answered {
+            return match self.reserved.contains(id) {
+                true => self.expect_release(),
+                false => self.retry_waiting(id),
+            };
+        }
+        let Some(waiting) = self.waiting.get_mut(id) else {
+            return;
+        };
+        if let Some(index) = waiting.iter().position(|(number, _)| *number == request) {
+            waiting.remove(index);
+            if waiting.is_empty() {
+                self.waiting.remove(id);
+            }
+            self.reply(request, id, Reply::Forwarded);
+        }
+    }
+
+    /// Forwards the requests that the previous owners have refused so far.
+    pub(super) fn forward_again(&mut self) {
+        let ids = self.waiting.keys().filter(|id| self.reserved.contains(*id));
+        for id in ids.cloned().collect::<Vec<_>>() {
+            let waiting = self.waiting.remove(&id).unwrap_or_default().into_iter();
+            let (pending, refused): (Vec<_>, Vec<_>) =
+                waiting.partition(|(request, _)| self.forwarded.contains(request));
+            if !pending.is_empty() {
+                self.waiting.insert(id.clone(), pending);
+            }
+            for (request, kind) in refused {
+                self.on_request(request, &id, kind);
+            }
         }
     }
 

@@ -7,10 +7,6 @@ use crate::identity::NodeName;
 use crate::placement::supervision::Restart;
 use crate::time::Duration;
 
-/// Maximum size of one handoff state, and of a batch of several, in bytes. Slightly below the
-/// maximum size of a value in the store.
-pub const MAX_STATE_BYTES: usize = 100 * 1024;
-
 /// A child's id, encoded as a registry name.
 pub type ChildId = Arc<[u8]>;
 
@@ -87,10 +83,10 @@ impl Batch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoreRequest {
-    /// Read the reservation, then these children (`None`: all), then all batches. Replies with
+    /// Read the reservations, then these children (`None`: all), then all batches. Replies with
     /// [`StoreReply::Loaded`].
     Load(Option<Vec<ChildId>>),
-    /// Read the reservation, at least for these children. Replies with [`StoreReply::Reserved`].
+    /// Read the reservations, at least for these children. Replies with [`StoreReply::Reserved`].
     ReadReservation(Vec<ChildId>),
     /// Store a new child, replacing any with its id. Without voters, one whose generation is above
     /// [`Spec::supersedes`] is a concurrent copy. Replies with [`StoreReply::Created`].
@@ -107,9 +103,12 @@ pub enum StoreRequest {
     /// Store states for the next owner. With voters, this is a bulk write. Without, it also flushes
     /// all earlier writes to the peers, and the batch may be empty.
     Save(Batch),
+    /// With voters, like `Save` for a batch that holds a [part](super::super::parts) of a state.
+    /// This many bytes follow it.
+    SavePart(Batch, usize),
     /// Replace these batches, and delete the empty ones.
     Prune(Vec<Batch>),
-    /// Acquire or update the reservation, so that it lists exactly these children. Without voters,
+    /// Acquire a free reservation or update it, so that it lists exactly these children. Without voters,
     /// a child's registered name reserves it too. The list then matters only for a child that may
     /// have finished, because its name disappears before its tombstone is written.
     Reserve(Vec<ChildId>),
@@ -140,7 +139,7 @@ pub enum StoreReply {
     },
     /// The children that a previous owner still runs.
     Reserved(Vec<ChildId>),
-    /// The request exceeds a size or capacity limit, or another node holds the reservation.
+    /// The request exceeds a size or capacity limit, or no reservation is free.
     /// Nothing changed.
     Rejected,
     /// Any other failure. A write may have been applied, but will not be from now on.

@@ -2,13 +2,17 @@
 
 mod casts;
 mod handoff;
+mod large;
 mod lives;
+mod stay;
+mod unreadable;
 
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::*;
+use crate::placement::supervision::parts::{MAX_STATE_BYTES, PART_BYTES};
 use crate::placement::supervision::{Exit, Restart};
 
 struct Host {
@@ -124,27 +128,6 @@ fn crashing_child_retries_without_moving_sibling() {
 }
 
 #[test]
-fn only_unusable_state_is_dropped() {
-    let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::StartFailed));
-    for is_outage in [true, false] {
-        let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
-        let mut probes = 0;
-        while probes < 10 {
-            let effects = host.fail(Exit::StartFailed);
-            assert!(!effects.contains(&dropped));
-            probes += usize::from(starts_with_state(&effects) == Some(false));
-        }
-        assert_eq!(host.started(0), [Effect::Kill(id(0))]);
-        assert_eq!(starts_with_state(&host.fail(Exit::Crashed)), Some(true));
-        let effects = match is_outage {
-            true => host.started(0),
-            false => host.fail(Exit::StartFailed),
-        };
-        assert_eq!(effects.contains(&dropped), !is_outage);
-    }
-}
-
-#[test]
 fn release_awaits_finished_child_deletion() {
     let mut host = Host::running(1, Restart::Transient);
     let delete = [Effect::Store(StoreRequest::Delete(id(0)))];
@@ -176,7 +159,7 @@ fn store_that_fills_up_cancels_rebalance_move() {
     let mut host = Host::running(2, Restart::Permanent);
     host.send(Event::Release(Release::Balance));
     for number in 0..2 {
-        let whole_batch = Handoff::State(vec![7; MAX_STATE_BYTES].into());
+        let whole_batch = Handoff::State(vec![7; PART_BYTES].into());
         host.send(Event::Drained(id(number), whole_batch));
         host.send(Event::Exited(id(number), Exit::Shutdown));
     }
@@ -351,7 +334,7 @@ fn oversized_state_serves_a_restart_but_no_move() {
             effects = host.send(Event::Release(Release::Shutdown));
         }
         effects.extend(host.send(Event::Resume));
-        let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::HandoffFailed));
+        let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::TooLarge));
         assert_eq!(effects.contains(&dropped), moves);
         while !moves && !effects.iter().any(|it| matches!(it, Effect::Start { .. })) {
             effects.extend(host.wake());

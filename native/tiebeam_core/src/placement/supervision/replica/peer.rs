@@ -66,6 +66,8 @@ pub(super) struct Peer {
     /// The unacknowledged writes, each with its message, or `None` while it is in `writes`.
     unacknowledged: BTreeMap<Key, Option<u64>>,
     writes: VecDeque<Key>,
+    /// The writes with states that exceed the window. They go last, so that they delay no other.
+    large_writes: VecDeque<Key>,
     signals: BTreeSet<Signal>,
     repair: Repair,
     history: Option<History>,
@@ -93,6 +95,7 @@ impl Peer {
             node,
             unacknowledged: BTreeMap::new(),
             writes: VecDeque::new(),
+            large_writes: VecDeque::new(),
             signals: BTreeSet::new(),
             repair: Repair::default(),
             history: None,
@@ -150,12 +153,16 @@ impl Peer {
     }
 
     pub(super) fn has_backlog(&self) -> bool {
-        !self.writes.is_empty() || !self.repair.is_empty() || self.history.is_some()
+        self.has_writes() || !self.repair.is_empty() || self.history.is_some()
+    }
+
+    fn has_writes(&self) -> bool {
+        !self.writes.is_empty() || !self.large_writes.is_empty()
     }
 
     /// Whether the peer has confirmed all changes to children. It may still lack old tombstones.
     pub(super) fn has_children(&self) -> bool {
-        let is_sent = self.writes.is_empty() && self.repair.is_empty();
+        let is_sent = !self.has_writes() && self.repair.is_empty();
         let is_acknowledged = !self.awaits(Kind::Write) && !self.awaits(Kind::Repair);
         self.comparison.is_none() && is_sent && is_acknowledged
     }
@@ -258,7 +265,7 @@ impl Peer {
     ) {
         self.send_all(Kind::Write, WINDOW_BYTES, table, effects);
         // Writes go first, and queued ones would show as differences.
-        if self.writes.is_empty() {
+        if !self.has_writes() {
             self.send_all(Kind::Repair, MESSAGE_BYTES, table, effects);
             self.finish_repair();
             if let Some(comparison) = &mut self.comparison
@@ -311,7 +318,7 @@ impl Peer {
     fn send_all(&mut self, kind: Kind, window: usize, table: &Table, effects: &mut Vec<Effect>) {
         while self.bytes_in_flight < window {
             let queue = match kind {
-                Kind::Write => Some(&mut self.writes),
+                Kind::Write => Some(self.next_writes(table)),
                 Kind::Repair => self.repair.next_keys(table),
                 Kind::History => self.history.as_mut().and_then(|it| it.next_keys(table)),
                 Kind::Signal(_) => None,
@@ -321,6 +328,16 @@ impl Peer {
                 return;
             };
             self.send(message, entries, effects);
+        }
+    }
+
+    fn next_writes(&mut self, table: &Table) -> &mut VecDeque<Key> {
+        while self.writes.front().is_some_and(|key| is_large(key, table)) {
+            self.large_writes.extend(self.writes.pop_front());
+        }
+        match self.writes.is_empty() {
+            true => &mut self.large_writes,
+            false => &mut self.writes,
         }
     }
 
@@ -355,6 +372,11 @@ impl Peer {
     }
 }
 
+fn is_large((partition, id): &Key, table: &Table) -> bool {
+    let entry = table.get(*partition, id);
+    entry.is_some_and(|entry| entry.size() > WINDOW_BYTES)
+}
+
 /// Removes the keys of one message from the front of a queue.
 fn take_batch(
     kind: Kind,
@@ -370,6 +392,7 @@ fn take_batch(
     let mut entries = Vec::new();
     while message.bytes < MESSAGE_BYTES
         && queue.front().is_some_and(|key| key.0 == message.partition)
+        && (message.ids.is_empty() || !queue.front().is_some_and(|key| is_large(key, table)))
         && let Some((partition, id)) = queue.pop_front()
     {
         let entry = table.get(partition, &id);

@@ -101,6 +101,8 @@ impl Replica {
                 }
                 self.save(now, partition, batch, wall_clock, effects)
             }
+            // An entry holds a state of any size.
+            StoreRequest::SavePart(..) => (StoreReply::Rejected, Vec::new()),
             StoreRequest::Prune(batches) => (StoreReply::Done, self.prune(partition, batches)),
         };
         let write = |entry| self.write(partition, entry, effects);

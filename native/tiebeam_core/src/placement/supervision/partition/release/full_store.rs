@@ -25,11 +25,7 @@ impl Partition {
         };
         if release.is_cancellable() {
             // Balance is not worth a state. The children restart here.
-            self.release = None;
-            self.decline(STORE_FULL_BACKOFF);
-            self.is_loaded = false;
-            self.reload(None);
-            return self.advance_all();
+            return self.cancel_release();
         }
         release.is_store_full = true;
         release.window.shrink_batches(batch.states.len());
@@ -40,6 +36,18 @@ impl Partition {
         if is_stuck && self.awaits_room() && !self.is_suspended {
             self.postpone();
         }
+    }
+
+    /// Undoes a release that has not detached. No write may be in flight.
+    pub(super) fn cancel_release(&mut self) {
+        self.release = None;
+        self.decline(STORE_FULL_BACKOFF);
+        self.is_loaded = false;
+        self.reload(None);
+        for child in self.children.values_mut() {
+            child.is_kept = false;
+        }
+        self.advance_all();
     }
 
     /// Whether the release outlasts its timeout, because an exit would needlessly drop states.
@@ -54,7 +62,7 @@ impl Partition {
 
     /// Restarts the stopped children with their states. No batch may be in flight, or the store
     /// could end up with the outdated state of a running child.
-    fn postpone(&mut self) {
+    pub(super) fn postpone(&mut self) {
         let Some(release) = &mut self.release else {
             return;
         };
@@ -68,6 +76,7 @@ impl Partition {
             }
         }
         for id in stopped {
+            self.abandon_large(&id);
             self.notify(&id, Notice::MovePostponed);
             self.start(&id);
         }
@@ -79,7 +88,9 @@ impl Partition {
     pub(super) fn may_drain(&self) -> bool {
         let postponed = self.release.as_ref().filter(|release| release.is_postponed);
         postponed.is_none_or(|release| {
-            release.window.is_idle() && !self.timers.is_set(&Timer::Release(ReleaseTimer::Probe))
+            release.window.is_idle()
+                && release.large.is_empty()
+                && !self.timers.is_set(&Timer::Release(ReleaseTimer::Probe))
         })
     }
 

@@ -6,7 +6,8 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::placement::supervision::partition::{ChildId, MAX_STATE_BYTES};
+use crate::placement::supervision::partition::ChildId;
+use crate::placement::supervision::parts::PART_BYTES;
 use crate::time::Duration;
 
 /// Initial number of concurrent drains.
@@ -24,7 +25,7 @@ const MAX_CHILDREN: usize = 64;
 const BATCH_CHILDREN: usize = MAX_CHILDREN / 2;
 
 /// Maximum expected size of their states: one batch in flight, and the next.
-const MAX_BYTES: usize = 2 * MAX_STATE_BYTES;
+const MAX_BYTES: usize = 2 * PART_BYTES;
 
 /// Upper bound for a host's framing of one state in a batch.
 const FRAMING_BYTES: usize = 16;
@@ -56,7 +57,7 @@ impl Window {
         let (is_stateless, _) = self.queued.first()?;
         let expected = match is_stateless {
             true => 0,
-            false => self.largest_state.unwrap_or(MAX_STATE_BYTES / 2),
+            false => self.largest_state.unwrap_or(PART_BYTES / 2),
         };
         let bytes = || self.unsaved.values().sum::<usize>() + self.draining.len() * expected;
         let count = self.draining.len() + self.unsaved.len();
@@ -118,8 +119,7 @@ impl Window {
     }
 
     pub(super) fn has_complete_batch(&self) -> bool {
-        self.is_complete(self.unsaved.len())
-            || self.unsaved.values().sum::<usize>() >= MAX_STATE_BYTES
+        self.is_complete(self.unsaved.len()) || self.unsaved.values().sum::<usize>() >= PART_BYTES
     }
 
     /// The children whose states form the next batch.
@@ -127,7 +127,7 @@ impl Window {
         let mut total = 0;
         let within_limit = self.unsaved.iter().take_while(|&(_, bytes)| {
             total += bytes;
-            total == *bytes || total <= MAX_STATE_BYTES
+            total == *bytes || total <= PART_BYTES
         });
         let ids = within_limit.map(|(id, _)| id.clone());
         ids.take(self.max_batch.unwrap_or(usize::MAX)).collect()

@@ -39,7 +39,7 @@ impl SlowHost {
                         events.push_back(Event::Exited(id, Exit::Shutdown));
                     }
                     Effect::Start { id, .. } => self.pending.push_back(started(id)),
-                    Effect::Drain(id, _) => {
+                    Effect::Drain(id, _) | Effect::TryDrain(id, _) => {
                         let drained = Event::Drained(id, self.handoff.clone());
                         self.pending.push_back(drained);
                     }
