@@ -74,7 +74,7 @@ defmodule GuidesTest do
      ]},
     {"handoff state of a supervised child",
      [
-       {"native/tiebeam_core/src/placement/supervision/partition/store.rs",
+       {"native/tiebeam_core/src/placement/supervision/parts.rs",
         "const MAX_STATE_BYTES: usize = "}
      ]},
     {"children per supervisor with `consistency: :eventual`",
