@@ -191,8 +191,13 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     log =
       capture_notices(supervisor, fn ->
         move(supervisor)
-        assert_receive {:starting, 1, pid}
-        unblock(pid, fn -> exit(:no_database) end)
+
+        # With its state, and then without.
+        for _attempt <- 1..2 do
+          assert_receive {:starting, 1, pid}
+          unblock(pid, fn -> exit(:no_database) end)
+        end
+
         assert start(supervisor, 1) == {:error, :already_present}
       end)
 
