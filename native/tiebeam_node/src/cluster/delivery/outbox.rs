@@ -5,6 +5,7 @@ mod wire;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -22,8 +23,9 @@ use crate::term::typed;
 use crate::util::sync::Mutex;
 use driver::Driver;
 
-/// Capacity of the outbox's request channel. Senders wait when it is full.
-const MAX_REQUESTS: usize = 256;
+/// How many messages senders may enqueue ahead of the driver. They then wait for it, so that a burst
+/// does not fill the outbox faster than it is delivered.
+const MAX_AHEAD: usize = 256;
 
 /// Sends messages at least once: this node retains each until its receiver acknowledges it. Clones
 /// share the same outbox. Delivery continues after all handles are dropped, and after the node
@@ -78,7 +80,10 @@ const MAX_REQUESTS: usize = 256;
 /// is logged and counted in the [metrics](crate::guide::monitoring).
 #[derive(Clone)]
 pub struct Outbox {
-    requests: mpsc::Sender<Enqueue>,
+    /// Senders enqueue their own messages, which spares them a round trip to the driver's task.
+    driver: Weak<Mutex<Driver>>,
+    /// Has one item for each message that the driver has yet to send.
+    wakeups: mpsc::Sender<()>,
     pending: watch::Receiver<usize>,
     cluster: ClusterHandle,
     retention: Option<Duration>,
@@ -92,8 +97,6 @@ struct Enqueue {
     /// Encoded message size.
     bytes: usize,
     retention: Option<Duration>,
-    /// Dropped if the node is shutting down.
-    accepted: oneshot::Sender<Result<(), OutboxError>>,
 }
 
 /// A request to deliver or hand off all messages, because the node is leaving.
@@ -152,12 +155,13 @@ impl ClusterHandle {
         let process = self.node().spawn_anonymous()?;
         let intake = wire::intake(&self.process);
         let adopts = intake.is_some_and(|name| process.register(name.as_str()).is_ok());
-        let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
+        let (wakeups, wakeup_rx) = mpsc::channel(MAX_AHEAD);
         let (leaves, leave_rx) = mpsc::channel(1);
         let (pending_tx, pending) = watch::channel(0);
-        let driver = Driver::new(self.clone(), pending_tx);
+        let driver = Arc::new(Mutex::new(Driver::new(self.clone(), pending_tx)));
+        let weak = Arc::downgrade(&driver);
         self.node().serve(process, |process| {
-            driver.run(process, adopts, request_rx, leave_rx)
+            Driver::run(driver, process, adopts, wakeup_rx, leave_rx)
         });
         let outboxes = self.node().extension::<Outboxes>();
         let mut running = outboxes.running.lock();
@@ -168,7 +172,8 @@ impl ClusterHandle {
             pending: pending.clone(),
         });
         Ok(Outbox {
-            requests,
+            driver: weak,
+            wakeups,
             pending,
             cluster: self.clone(),
             retention: None,
@@ -270,18 +275,22 @@ impl Outbox {
             return Err(OutboxError::Ended);
         }
         let encoded = tiebeam_wire::value::to_vec(message).map_err(OutboxError::Message)?;
-        let (accepted, accepted_rx) = oneshot::channel();
         let request = Enqueue {
             target,
             copies,
             message: typed::to_term(message).map_err(OutboxError::Message)?,
             bytes: encoded.len(),
             retention: self.retention,
-            accepted,
         };
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| OutboxError::Ended)?;
-        accepted_rx.await.map_err(|_| OutboxError::Ended)?
+        let wakeup = self
+            .wakeups
+            .reserve()
+            .await
+            .map_err(|_| OutboxError::Ended)?;
+        let driver = self.driver.upgrade().ok_or(OutboxError::Ended)?;
+        let result = driver.lock().enqueue(request);
+        wakeup.send(());
+        result
     }
 
     /// Returns the number of pending messages, without blocking. A message to a group counts once.

@@ -1,6 +1,7 @@
 //! The process of an outbox: executes the actions of the core's state machine.
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use crate::node::process::{Call, Destination, Process, Signal};
 use crate::util::excerpt::Excerpt;
 use crate::util::log::{error, warn};
 use crate::util::log_throttle::LogThrottle;
+use crate::util::sync::Mutex;
 use crate::util::time::{core_duration, core_instant, deadline_in};
 
 struct StoredMessage {
@@ -77,54 +79,59 @@ impl Driver {
     /// Runs until the node stops. Unless it `adopts` the peers' messages, it also exits once it is
     /// empty and has no handles.
     pub(super) async fn run(
-        mut self,
+        driver: Arc<Mutex<Self>>,
         mut process: Process,
         adopts: bool,
-        mut requests: mpsc::Receiver<Enqueue>,
+        mut wakeups: mpsc::Receiver<()>,
         mut leaves: mpsc::Receiver<Leave>,
     ) -> Result<(), Term> {
         let mut has_handles = true;
-        while adopts || has_handles || !self.rules.is_empty() {
-            let due = self.rules.deadline();
-            let due = due.map(|at| self.origin + Duration::from_micros(at.as_micros()));
+        while adopts || has_handles || !driver.lock().rules.is_empty() {
+            let due = driver.lock().deadline();
+            let called = poll_fn(|context| driver.lock().calls.poll_join_next(context));
             tokio::select! {
-                request = requests.recv(), if has_handles => match request {
-                    Some(request) => self.enqueue(request),
+                wakeup = wakeups.recv(), if has_handles => match wakeup {
+                    Some(()) => driver.lock().step(Event::Woke),
                     None => has_handles = false,
                 },
-                Some(leave) = leaves.recv() => self.leave(leave),
+                Some(leave) = leaves.recv() => driver.lock().leave(leave),
                 signal = process.recv() => match signal {
-                    Some(Signal::Call(call)) => self.adopt(call),
+                    Some(Signal::Call(call)) => driver.lock().adopt(call),
                     Some(_) => {}
                     None => break,
                 },
                 // An error means that the call was abandoned.
-                Some(called) = self.calls.join_next() => if let Ok((purpose, result)) = called {
-                    self.on_reply(purpose, result);
+                Some(called) = called => if let Ok((purpose, result)) = called {
+                    driver.lock().on_reply(purpose, result);
                 },
-                () = sleep_until(due.unwrap_or(self.origin)), if due.is_some() => {
-                    self.step(Event::Woke);
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                    driver.lock().step(Event::Woke);
                 }
             }
         }
         Ok(())
     }
 
+    fn deadline(&self) -> Option<Instant> {
+        let due = self.rules.deadline()?;
+        Some(self.origin + Duration::from_micros(due.as_micros()))
+    }
+
     fn now(&self) -> tiebeam_core::Instant {
         core_instant(self.origin.elapsed())
     }
 
-    fn enqueue(&mut self, request: Enqueue) {
+    /// Keeps a message. The caller must then wake the driver.
+    pub(super) fn enqueue(&mut self, request: Enqueue) -> Result<(), OutboxError> {
         let Enqueue {
             target,
             copies,
             message,
             bytes,
             retention,
-            accepted,
         } = request;
         if self.is_closed {
-            return;
+            return Err(OutboxError::Ended);
         }
         let now = self.now();
         let time = retention.map(core_duration);
@@ -134,9 +141,7 @@ impl Driver {
         };
         let key = key.map(|key| self.messages.insert(key, StoredMessage { target, message }));
         self.pending.send_replace(self.messages.len());
-        // A send error means that the caller stopped waiting.
-        let _ = accepted.send(key.map(drop).map_err(|Full| OutboxError::Full));
-        self.step(Event::Woke);
+        key.map(drop).map_err(|Full| OutboxError::Full)
     }
 
     fn leave(&mut self, leave: Leave) {
