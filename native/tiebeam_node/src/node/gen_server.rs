@@ -517,47 +517,69 @@ async fn serve<S: GenServer>(
     identity: Identity<'_>,
     current: &mut Current,
 ) -> Option<Term> {
-    // Signals received while suspended by `:sys.suspend`. The mailbox limit applies to them too.
-    let mut held: VecDeque<Signal> = VecDeque::new();
-    let held_max = process.node().router().limits().mailbox;
-    let mut suspended = false;
+    let mut suspension = Suspension::default();
     loop {
-        let waited = if suspended { None } else { held.pop_front() };
-        let signal = match waited {
+        let signal = match suspension.take_held() {
             Some(signal) => signal,
             None => process.recv().await?,
         };
-        let signal = match system_request(&signal) {
-            Some((from, request)) => {
-                let from = reply_to_of(process, from);
-                let state = server.state();
-                let answer = system(state, process, identity, from, request, &mut suspended);
-                let end = Box::pin(answer).await;
-                if end.is_some() {
-                    return end;
-                }
-                continue;
-            }
-            None => signal,
-        };
-        // As in OTP, a server that traps exits stops when its parent exits, which is
-        // indistinguishable from a shutdown request.
-        if let Signal::Exit { from, reason } = &signal
-            && identity.parent == Some(from)
-        {
-            return Some(reason.clone());
-        }
-        if suspended {
-            if held.len() >= held_max {
-                return Some(Term::atom("mailbox_full"));
-            }
-            held.push_back(signal);
-            continue;
-        }
-        if let Flow::Stop(reason) = Box::pin(handle(server, process, signal, current)).await {
+        let step = dispatch(server, process, identity, signal, current, &mut suspension);
+        if let Flow::Stop(reason) = Box::pin(step).await {
             return Some(reason);
         }
     }
+}
+
+/// The state of `:sys.suspend`.
+#[derive(Default)]
+struct Suspension {
+    is_active: bool,
+    /// The signals received meanwhile. The mailbox limit applies to them too.
+    held: VecDeque<Signal>,
+}
+
+impl Suspension {
+    fn take_held(&mut self) -> Option<Signal> {
+        (!self.is_active).then(|| self.held.pop_front())?
+    }
+}
+
+/// Answers a system message, or else passes the signal to the server.
+async fn dispatch<S: GenServer>(
+    server: &mut S,
+    process: &mut Process,
+    identity: Identity<'_>,
+    signal: Signal,
+    current: &mut Current,
+    suspension: &mut Suspension,
+) -> Flow {
+    if let Some((from, request)) = system_request(&signal) {
+        let (from, state) = (reply_to_of(process, from), server.state());
+        let end = system(
+            state,
+            process,
+            identity,
+            from,
+            request,
+            &mut suspension.is_active,
+        );
+        return Box::pin(end).await.map_or(Flow::Continue, Flow::Stop);
+    }
+    // As in OTP, a server that traps exits stops when its parent exits, which is
+    // indistinguishable from a shutdown request.
+    if let Signal::Exit { from, reason } = &signal
+        && identity.parent == Some(from)
+    {
+        return Flow::Stop(reason.clone());
+    }
+    if !suspension.is_active {
+        return handle(server, process, signal, current).await;
+    }
+    if suspension.held.len() >= process.node().router().limits().mailbox {
+        return Flow::Stop(Term::atom("mailbox_full"));
+    }
+    suspension.held.push_back(signal);
+    Flow::Continue
 }
 
 tokio::task_local! {

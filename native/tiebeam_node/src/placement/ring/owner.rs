@@ -295,7 +295,7 @@ impl<H: RingHandler> Owner<H> {
     }
 
     async fn take_state(&self, limit: Duration) -> Result<Vec<u8>, String> {
-        let state = async { self.ring.handler.state(self.number).await };
+        let state = async { Box::pin(self.ring.handler.state(self.number)).await };
         let state = caught(reentry::transition_scope(
             &self.task.name,
             self.number,
