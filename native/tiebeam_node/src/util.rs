@@ -4,6 +4,7 @@ pub(crate) mod causes;
 pub(crate) mod deferred_log;
 pub(crate) mod excerpt;
 pub(crate) mod host;
+pub(crate) mod keyed_notify;
 pub(crate) mod list;
 pub(crate) mod log;
 pub(crate) mod log_filter;

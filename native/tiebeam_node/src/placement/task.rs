@@ -178,7 +178,8 @@ impl Task {
 
     /// Subscribes to the changes of what [`Task::seen`] reads.
     pub(super) fn updates(&self) -> PlacementUpdates {
-        self.cluster.placement_updates()
+        let names = [&self.name].into_iter().chain(&self.anti_affinity);
+        self.cluster.placement_updates(names)
     }
 
     /// Returns the holder of a slot, from a local table.
@@ -469,12 +470,12 @@ mod tests {
         node.stop().await;
     }
 
-    /// Whether an operation notifies slot placement. Tables are updated before the reply.
+    /// Whether an operation notifies a task. Tables are updated before the reply.
     async fn notifies<T, E: Debug>(
-        cluster: &ClusterHandle,
+        task: &Task,
         operation: impl Future<Output = Result<T, E>>,
     ) -> bool {
-        let mut updates = cluster.placement_updates();
+        let mut updates = task.updates();
         operation.await.unwrap();
         let changed = unconstrained(updates.changed());
         timeout(Duration::ZERO, changed).await.is_ok()
@@ -489,27 +490,34 @@ mod tests {
         let process = node.spawn_anonymous().unwrap();
         let pid = process.pid();
         let (groups, names) = (cluster.groups(), cluster.registry());
-        let ring = Task::new(&cluster, "ring", "users".into());
-        let singleton = Task::new(&cluster, "singleton", "mailer".into());
+        let task = |kind, name: &str| Task::new(&cluster, kind, name.into());
+        let (singleton, other) = (task("singleton", "mailer"), task("ring", "other"));
+        let mut ring = task("ring", "users");
+        ring.anti_affinity = Some(singleton.name.clone());
         let rows = [
             (ring.group(), true),
             (singleton.group(), true),
-            (Task::workers(&"pool".into()), true),
+            (Task::workers(&singleton.name), true),
+            (other.group(), false),
             (Name::from("room"), false),
         ];
         for (name, is_read) in rows {
             let notified = [
-                notifies(&cluster, groups.join(&name, pid)).await,
-                notifies(&cluster, groups.join_with(&name, pid, &1)).await,
-                notifies(&cluster, groups.leave(&name, pid)).await,
-                notifies(&cluster, names.register(&name, pid)).await,
-                notifies(&cluster, names.unregister(&name)).await,
+                notifies(&ring, groups.join(&name, pid)).await,
+                notifies(&ring, groups.join_with(&name, pid, &1)).await,
+                notifies(&ring, groups.leave(&name, pid)).await,
+                notifies(&ring, names.register(&name, pid)).await,
+                notifies(&ring, names.unregister(&name)).await,
             ];
             assert_eq!(notified, [is_read; 5], "{name}");
         }
         // Reservations are locks.
-        for (claims, is_read) in [(cluster.claims(), true), (cluster.reservations(), false)] {
-            let name = ring.slot(0);
+        for (claims, name, is_read) in [
+            (cluster.claims(), ring.slot(0), true),
+            (cluster.claims(), singleton.slot(0), true),
+            (cluster.claims(), other.slot(0), false),
+            (cluster.reservations(), ring.slot(0), false),
+        ] {
             let request = ClaimRequest {
                 name: &name,
                 holder: (pid, Term::atom("nil")),
@@ -517,9 +525,9 @@ mod tests {
                 wait: false,
             };
             let acquire = claims.acquire(request, pid, deadline);
-            assert_eq!(notifies(&cluster, acquire).await, is_read);
+            assert_eq!(notifies(&ring, acquire).await, is_read);
             let release = claims.release(&name, claims.holder(&name).unwrap().token, deadline);
-            assert_eq!(notifies(&cluster, release).await, is_read);
+            assert_eq!(notifies(&ring, release).await, is_read);
         }
         node.stop().await;
     }

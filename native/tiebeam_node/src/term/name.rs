@@ -84,6 +84,11 @@ impl Name {
         }
     }
 
+    /// Returns an element of the tuple with these bytes.
+    pub(crate) fn element(bytes: &[u8], index: usize) -> Option<Self> {
+        Self::from_term(term_of(bytes).as_tuple()?.get(index)?).ok()
+    }
+
     /// Returns the kind of a binary or a tuple, and the bytes after its header.
     fn contents(&self) -> Option<(u8, &[u8])> {
         match &*self.0 {

@@ -137,7 +137,7 @@ impl Driver {
             problem if problem.is_trouble() => warn!("{problem}"),
             healthy => info!("{healthy}"),
         }
-        self.leadership.replica.placement.send_replace(());
+        self.leadership.replica.placement.notify_all();
         let event = ClusterEvent::Group(condition);
         let cluster = self.core.view().cluster();
         self.event_subscribers.publish(event, cluster, process);

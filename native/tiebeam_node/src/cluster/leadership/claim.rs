@@ -85,13 +85,15 @@ pub(super) async fn freed(
     let freed = async {
         if is_free() {
             // The claim was just released, or this node lost it and its peers do not know yet.
-            sleep(RETRY_DELAY).await;
-            return true;
+            return sleep(RETRY_DELAY).await;
         }
-        let mut claimed = shared.replica.claimed.subscribe();
-        claimed.wait_for(|()| is_free()).await.is_ok()
+        let changed = std::sync::Arc::default();
+        let _registration = shared.replica.claimed.register(name.bytes(), &changed);
+        while !is_free() {
+            changed.notified().await;
+        }
     };
-    timeout_at(deadline, freed).await == Ok(true)
+    timeout_at(deadline, freed).await.is_ok()
 }
 
 /// The claims of one kind.

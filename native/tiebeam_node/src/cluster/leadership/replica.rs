@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::cluster::leadership::name_guards::NameGuards;
 use crate::term::name::Name;
+use crate::util::keyed_notify::KeyedNotify;
 use crate::util::publisher::Publisher;
 use crate::util::sync::RwLock;
 
@@ -74,10 +75,11 @@ pub(in crate::cluster) struct Replica {
     update: RwLock<()>,
     claims: RwLock<BTreeMap<(Kind, Vec<u8>), Claim>>,
     pub(in crate::cluster) changes: Publisher<ClaimChange>,
-    /// Notified on every claim change.
-    pub(in crate::cluster) claimed: watch::Sender<()>,
-    /// Notified when a slot's claim or the Raft group's condition changes.
-    pub(in crate::cluster) placement: watch::Sender<()>,
+    /// Notified when a claim changes, by its name.
+    pub(in crate::cluster) claimed: KeyedNotify,
+    /// Notified when a slot's claim changes, by the name of its ring, pool or singleton. All are
+    /// notified of the Raft group's condition.
+    pub(in crate::cluster) placement: KeyedNotify,
     pub(in crate::cluster) leader_updates: watch::Sender<LeaderUpdate>,
     pub(in crate::cluster) lease: watch::Sender<Lease>,
     /// `None` once the replica has ended.
@@ -109,8 +111,8 @@ impl Default for Replica {
             update: RwLock::default(),
             claims: RwLock::default(),
             changes: Publisher::new(MAX_CLAIM_CHANGES),
-            claimed: watch::Sender::default(),
-            placement: watch::Sender::default(),
+            claimed: KeyedNotify::default(),
+            placement: KeyedNotify::default(),
             leader_updates: watch::Sender::new(LeaderUpdate {
                 number: 0,
                 leadership,
@@ -178,8 +180,8 @@ impl Replica {
                 } else {
                     Changed::Claimed
                 };
+                self.wake(kind, &name);
                 self.notify(kind, name, claim, change);
-                self.wake(kind);
             }
             Row::Freed { kind, name, claim } => {
                 // The name may have been claimed again in the same step.
@@ -198,13 +200,17 @@ impl Replica {
             claims.remove(&key);
         }
         drop(claims);
-        self.wake(kind);
+        self.wake(kind, name);
     }
 
-    fn wake(&self, kind: Kind) {
-        self.claimed.send_replace(());
+    fn wake(&self, kind: Kind, name: &[u8]) {
+        self.claimed.notify(name);
         if kind == Kind::Singleton {
-            self.placement.send_replace(());
+            // The name is a singleton's own, or `{Kind, Name, Slot}`.
+            self.placement.notify(name);
+            if let Some(task) = Name::element(name, 1) {
+                self.placement.notify(task.bytes());
+            }
         }
     }
 
@@ -232,8 +238,8 @@ impl Replica {
             .send_modify(|update| update.leadership.leader = None);
         self.keys.write().clear();
         self.claims.write().clear();
-        self.claimed.send_replace(());
-        self.placement.send_replace(());
+        self.claimed.notify_all();
+        self.placement.notify_all();
     }
 
     pub(in crate::cluster) fn key(&self, key: &[u8]) -> Option<Stored> {

@@ -10,7 +10,7 @@ use tiebeam_core::leadership::group::{
 use tiebeam_core::leadership::machine;
 use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics, NodeName, Status};
 use tiebeam_wire::Atom;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::cluster::leadership::claim::Claims;
 use crate::cluster::leadership::kv::{Kv, KvChanges};
@@ -23,6 +23,8 @@ use crate::cluster::membership::event::{ClusterEvent, ClusterEvents};
 use crate::cluster::registry::{Groups, Registry, Services, Shared};
 use crate::node::Node;
 use crate::node::process::ReplyTo;
+use crate::term::name::Name;
+use crate::util::keyed_notify::Registration;
 use crate::util::paused_clock::pace;
 use crate::util::publisher::Subscriptions;
 use crate::util::sync::Mutex;
@@ -52,12 +54,12 @@ pub struct ClusterHandle {
     pub(in crate::cluster) leaving: watch::Sender<bool>,
 }
 
-/// Notifies slot placement of changes to slot claims, Tiebeam's own groups and names, the Raft
-/// group's condition and leader, and the suspects. The application's groups, names and locks cause
-/// no notification, because each one makes every ring read all its slots.
+/// Notifies a ring, pool or singleton of changes to its own claims, groups and names, the Raft
+/// group's condition and leader, and the suspects. Nothing else causes a notification, because each
+/// one makes it read all its slots.
 pub(crate) struct PlacementUpdates {
-    raft: watch::Receiver<()>,
-    registry: watch::Receiver<()>,
+    tables: Arc<Notify>,
+    _registrations: Vec<Registration>,
     leader: watch::Receiver<LeaderUpdate>,
     members: watch::Receiver<Arc<[Member]>>,
     suspects: Vec<NodeName>,
@@ -80,8 +82,7 @@ impl PlacementUpdates {
         };
         let changed = tokio::select! {
             changed = suspected => changed.map(|suspects| self.suspects = suspects),
-            changed = self.raft.changed() => changed,
-            changed = self.registry.changed() => changed,
+            () = self.tables.notified() => Ok(()),
             changed = self.leader.changed() => changed,
         };
         if changed.is_err() {
@@ -271,11 +272,20 @@ impl ClusterHandle {
         self.status.get().metrics
     }
 
-    /// Subscribes to changes that affect slot placement.
-    pub(crate) fn placement_updates(&self) -> PlacementUpdates {
+    /// Subscribes to changes that affect the rings, pools and singletons with these names.
+    pub(crate) fn placement_updates<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a Name>,
+    ) -> PlacementUpdates {
+        let tables = Arc::default();
+        let sources = [
+            &self.leadership.replica.placement,
+            &self.registry.table.placement,
+        ];
+        let register = |name: &Name| sources.map(|source| source.register(name.bytes(), &tables));
         PlacementUpdates {
-            raft: self.leadership.replica.placement.subscribe(),
-            registry: self.registry.table.placement.subscribe(),
+            _registrations: names.into_iter().flat_map(register).collect(),
+            tables,
             leader: self.leadership.replica.leader_updates.subscribe(),
             members: self.members.clone(),
             suspects: suspects(&self.members()),

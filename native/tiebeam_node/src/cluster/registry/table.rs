@@ -11,7 +11,7 @@ use dashmap::DashMap;
 use tiebeam_core::NodeName;
 use tiebeam_core::registry::{Change, Entry, Key};
 use tiebeam_wire::{Atom, Pid};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use crate::cluster::codec::{Atoms, pid_of};
@@ -20,6 +20,7 @@ use crate::cluster::registry::child_names::ChildNames;
 use crate::cluster::registry::owners::{Owner, Owners};
 use crate::cluster::status::is_reserved;
 use crate::term::name::Name;
+use crate::util::keyed_notify::KeyedNotify;
 use crate::util::sync::{Mutex, MutexGuard};
 
 /// A name holder or group member.
@@ -151,8 +152,9 @@ pub(in crate::cluster) struct Table {
     owners: Owners,
     /// Batches of keys of hidden rows, until a purge has listed them all.
     purged: Mutex<Vec<Vec<Key>>>,
-    /// Notified when a group or name that slot placement reads may have changed.
-    pub(in crate::cluster) placement: watch::Sender<()>,
+    /// Notified when a group or name that slot placement reads may have changed, by the name of its
+    /// ring, pool or singleton.
+    pub(in crate::cluster) placement: KeyedNotify,
     /// Waiter count and notifier for each watched scope and name.
     waiting: Mutex<Waiting>,
     /// The length of `waiting`, so that the driver need not lock an empty map.
@@ -306,7 +308,7 @@ impl Table {
             } => {
                 self.owners.purge(node, *creation);
                 self.delete_hidden(keys, atoms);
-                self.placement.send_replace(());
+                self.placement.notify_all();
                 self.notify_all();
             }
         }
@@ -334,7 +336,7 @@ impl Table {
         self.owners.clear();
         self.purged.lock().clear();
         self.groups.clear();
-        self.placement.send_replace(());
+        self.placement.notify_all();
         self.notify_all();
     }
 
@@ -386,10 +388,14 @@ impl Table {
         }
     }
 
-    /// Slot placement reads only Tiebeam's own groups and names in the default scope.
+    /// Slot placement reads only Tiebeam's own groups and names in the default scope, which are
+    /// `{tiebeam, Kind, Name}` and `{tiebeam, Kind, Name, Slot}`.
     fn notify_placement(&self, key: &Key) {
-        if is_reserved(key.name()) && key.scope() == DEFAULT_SCOPE {
-            self.placement.send_replace(());
+        if is_reserved(key.name())
+            && key.scope() == DEFAULT_SCOPE
+            && let Some(task) = Name::element(key.name(), 2)
+        {
+            self.placement.notify(task.bytes());
         }
     }
 
