@@ -243,11 +243,9 @@ impl DynamicSupervisor {
         let factory: Factory = Arc::new(move |argument| {
             let (make, argument) = (Arc::clone(&make), A::from_term(argument)?);
             Ok(Box::new(move |process, startup, gate| {
-                Box::pin(run_lifecycle(
-                    Gated::new(make(argument), gate),
-                    process,
-                    startup,
-                ))
+                // The argument may be a stored `Term`, which the factory decodes itself.
+                let server = tiebeam_wire::value::stored(|| make(argument));
+                Box::pin(run_lifecycle(Gated::new(server, gate), process, startup))
             }))
         });
         self.settings.factories.insert(name.into(), factory);
