@@ -236,7 +236,7 @@ defmodule Tiebeam.Ring do
             ) ::
               reply | noreply
 
-  @doc "Handles a cast for a key. By default the cast is dropped."
+  @doc "Handles a cast for a key. The default fails, which is logged."
   @callback handle_cast(partition, key :: Registry.name(), request :: term, state :: term) ::
               noreply
 
@@ -288,7 +288,9 @@ defmodule Tiebeam.Ring do
       end
 
       @impl Tiebeam.Ring
-      def handle_cast(_partition, _key, _request, state), do: {:noreply, state}
+      def handle_cast(_partition, _key, request, _state) do
+        raise ArgumentError, "#{inspect(__MODULE__)} has no handle_cast/4 for #{inspect(request)}"
+      end
 
       @impl Tiebeam.Ring
       def handle_info(_partition, _message, state), do: {:noreply, state}

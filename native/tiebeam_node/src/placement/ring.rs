@@ -116,7 +116,7 @@ pub trait RingHandler: Send + Sync + 'static {
         request: Self::Call,
     ) -> impl Future<Output = Self::Reply> + Send;
 
-    /// Handles a cast for a key in the partition. The default does nothing.
+    /// Handles a cast for a key in the partition. The default drops it, and logs a warning.
     ///
     /// A key's casts run one at a time, in order, and a call waits for the earlier casts of its
     /// key. The casts of different keys run concurrently, up to [`Ring::max_running_casts`]. The
@@ -145,8 +145,13 @@ pub trait RingHandler: Send + Sync + 'static {
         key: Term,
         request: Self::Call,
     ) -> impl Future<Output = ()> + Send {
-        let _ = (partition, key, request);
-        async {}
+        let _ = (key, request);
+        async move {
+            warn!(
+                partition,
+                "dropped a cast; implement `RingHandler::handle_cast`"
+            )
+        }
     }
 
     /// Called when this node becomes a follower of a partition: a likely next owner
