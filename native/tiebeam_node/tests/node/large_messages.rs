@@ -178,7 +178,14 @@ async fn typed_servers_and_callers_read_bytes_in_every_pattern() {
     let invalid = Term::List([vec![Term::from(1)], vec![tree(); 2]].concat());
     let remote = node.call_term(&server, invalid.clone(), DEADLINE).await;
     let local = cluster.node(1).call_term(&server, invalid, DEADLINE).await;
-    assert_eq!(remote.unwrap(), local.unwrap());
+    let [
+        Err(CallError::BadRequest(remote)),
+        Err(CallError::BadRequest(local)),
+    ] = [remote, local]
+    else {
+        panic!("a call was not refused");
+    };
+    assert_eq!(remote, local);
 }
 
 #[tokio::test]
