@@ -65,15 +65,19 @@ defmodule Tiebeam.Ring do
 
   ## Failures
 
-  A callback that raises, throws or exits fails only its own call, cast or message. The failure is
+  A callback that raises, throws or exits fails only its own call or cast. The failure is
   logged, and the partition keeps the state that it had before. It restarts with `c:on_own/3`, and
   with its handoff state if it has one, in these cases:
 
   - A callback returns `{:stop, reason, state}`.
+  - `c:handle_info/3` or `c:handle_continue/3` fails, other than for a message that no clause
+    matches. It may have been about to set its next timer.
   - A callback fails, and the state has a closed socket or port, or a process from `c:on_own/3`
     that has exited.
   - Nothing but failures have occurred for two seconds, at least three, and the partition has a
-    socket, a port or a process, or has never changed its state.
+    socket, a port, a process or a deleted ETS table, or has never changed its state.
+
+  Without a restart, a failed callback keeps its locks and its tasks, so release them in `after`.
 
   The crash of a linked process or task kills the partition, as it would a `GenServer`, and it
   restarts without its state. The ring itself never exits because of its handler.

@@ -59,7 +59,7 @@ defmodule Support.RingCounter do
 
     @impl true
     def handle_info(_partition, :timeout, %{on_timeout: run} = counts), do: run.(counts)
-    def handle_info(_partition, run, counts), do: run.(counts)
+    def handle_info(_partition, run, counts) when is_function(run), do: run.(counts)
 
     @impl true
     def handle_continue(_partition, run, counts), do: run.(counts)

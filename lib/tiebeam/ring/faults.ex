@@ -49,12 +49,22 @@ defmodule Tiebeam.Ring.Faults do
     facts = %{
       count: faults.count,
       span: now - faults.since,
-      has_connection: connections != [] or Descendants.owned_links(self()) != [],
+      has_connection:
+        connections != [] or Descendants.owned_links(self()) != [] or Enum.any?(handles, &gone?/1),
       is_closed: Enum.any?(connections, &closed?/1),
       is_stateless: not faults.changed? and handles == [] and not stores_elsewhere?()
     }
 
     {Native.ring_needs_restart(facts), faults}
+  end
+
+  # Such a handle may be data, or a connection that a callback has opened or looked up.
+  defp gone?(pid) when is_pid(pid), do: closed?(pid)
+
+  defp gone?(table) do
+    :ets.info(table, :id) == :undefined
+  rescue
+    ArgumentError -> false
   end
 
   defp stores_elsewhere? do

@@ -283,6 +283,7 @@ defmodule Tiebeam.Ring.Partition do
       details = Exception.format(kind, reason, __STACKTRACE__)
       notice(partition, :failed_callback, "partition #{partition.number}: #{details}")
       {restart?, faults} = Faults.failed(partition.faults, partition.state)
+      restart? = restart? or ends_loop?(partition, callback, reason, __STACKTRACE__)
       timeout = if arguments == [:timeout], do: :infinity, else: partition.timeout
       partition = %{partition | faults: faults, timeout: timeout}
       if restart?, do: restart(partition, {:shutdown, {:broken, banner}}), else: next(partition)
@@ -300,6 +301,14 @@ defmodule Tiebeam.Ring.Partition do
 
       act(%{partition | state: state, faults: faults}, action)
   end
+
+  # No caller repeats the handler's own work, and only `on_own/3` arms its timers and sockets again.
+  # A message that no clause matches has interrupted nothing.
+  defp ends_loop?(%{config: %{module: module}}, :handle_info, :function_clause, [call | _]),
+    do: not match?({^module, :handle_info, _arguments, _location}, call)
+
+  defp ends_loop?(_partition, callback, _reason, _stacktrace),
+    do: callback in [:handle_info, :handle_continue]
 
   defp result({:reply, reply, state}, true), do: {{:reply, reply}, state, :infinity}
 

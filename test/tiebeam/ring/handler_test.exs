@@ -62,6 +62,46 @@ defmodule Tiebeam.Ring.HandlerTest do
       assert partition() == pid
     end
 
+    test "a failure in the handler's own work restarts the partition" do
+      start(Plain)
+      failing = fn _state -> raise "on purpose" end
+
+      for fail <- [
+            fn -> send(partition(), failing) end,
+            fn -> call(fn _from, state -> {:reply, :ok, state, {:continue, failing}} end) end
+          ] do
+        monitor = Process.monitor(partition())
+        fail.()
+        assert_receive {:DOWN, ^monitor, :process, _pid, {:shutdown, {:broken, _text}}}
+      end
+    end
+
+    @tag :extended
+    test "lasting failures restart a partition whose state has a dead process or table" do
+      start(Plain)
+      {dead, monitor} = spawn_monitor(fn -> :ok end)
+      assert_receive {:DOWN, ^monitor, :process, _pid, :normal}
+
+      for handle <- [dead, tap(:ets.new(:prices, []), &:ets.delete/1)] do
+        assert call(fn _from, state -> {:reply, :ok, Map.put(state, :db, handle)} end) ==
+                 {:ok, :ok}
+
+        pid = partition()
+        eventually(fn -> call(raising()) && not Process.alive?(pid) end)
+      end
+    end
+
+    test "the casts that wait for a partition are bounded" do
+      start({Plain, fn -> raise "on purpose" end}, max_restarts: 1_000)
+      manager = Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
+      cast = {:ring_cast, 0, :key, :binary.copy(<<0>>, 1_048_576)}
+
+      eventually(fn ->
+        capture_notices(@ring, fn -> for _ <- 1..600, do: GenServer.cast(manager, cast) end) =~
+          "too many wait for their partition"
+      end)
+    end
+
     test "a closed socket or an exited process is replaced" do
       start(
         {Plain,

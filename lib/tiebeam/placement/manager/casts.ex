@@ -4,7 +4,8 @@ defmodule Tiebeam.Placement.Manager.Casts do
   # `tiebeam_core::placement::casts` has the protocol and its limits.
   #
   # - `table`: the `Backlog`. `cells`: what is shared with each runner that has had a cast.
-  # - `held`: the slots that have casts without a ticket.
+  # - `held`: the slots that have casts without a ticket. `sizes`: how many bytes each slot has held
+  #   since its backlog was last empty.
   # - `fetches`: for each slot that waits for the casts of its peers, when it stops waiting for late
   #   ones, and each peer's state. A peer is `:asked` until a timeout, or `:quiet` until it is asked
   #   again.
@@ -22,7 +23,12 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
   @enforce_keys [:limits]
   defstruct [:limits, :table, cells: %{}, fetches: %{}, claimed: %{}, polling?: false] ++
-              [held: MapSet.new(), lost: MapSet.new()]
+              [held: MapSet.new(), sizes: %{}, lost: MapSet.new()]
+
+  # The limit of a Rust mailbox, in bytes. Each cast also counts for its row, which bounds their
+  # number.
+  @max_held 512 * 1_048_576
+  @row_bytes 512
 
   @type t :: %__MODULE__{}
   @type slot :: non_neg_integer
@@ -86,7 +92,20 @@ defmodule Tiebeam.Placement.Manager.Casts do
         forward(state, slot, owner, [cast])
 
       true ->
-        hold(state, slot, :own, cast)
+        hold_if_room(state, slot, cast)
+    end
+  end
+
+  # A partition that cannot start, or has no owner, may wait for hours.
+  defp hold_if_room(%{casts: casts} = state, slot, cast) do
+    sizes =
+      if Backlog.any?(casts.table, slot), do: casts.sizes, else: Map.delete(casts.sizes, slot)
+
+    if Enum.sum(for held <- casts.held, do: Map.get(sizes, held, 0)) < @max_held do
+      size = Map.get(sizes, slot, 0) + :erlang.external_size(cast) + @row_bytes
+      hold(put_in(state.casts.sizes, Map.put(sizes, slot, size)), slot, :own, cast)
+    else
+      dropped(state, :excess_cast, slot, 1)
     end
   end
 
@@ -389,6 +408,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
   @spec explain(cause :: atom) :: String.t()
   def explain(:lost_cast), do: "this node lost their partition; a call would wait for it"
   def explain(:cancelled_cast), do: "their partition failed or was killed while it handled them"
+  def explain(:excess_cast), do: "too many wait for their partition; use calls for backpressure"
   def explain(:unsent_cast), do: "the connection to their partition's next owner is busy"
 
   def explain(:ownerless_cast) do
