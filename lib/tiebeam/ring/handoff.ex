@@ -19,12 +19,12 @@ defmodule Tiebeam.Ring.Handoff do
       [argument] ->
         limit = config.limits.max_state_bytes
 
-        case :erlang.external_size(argument, minor_version: 2) do
-          bytes when bytes > limit ->
-            {:error, "state too large: #{bytes} bytes, the limit is #{limit}"}
+        case Codec.encode(argument) do
+          state when byte_size(state) > limit ->
+            {:error, "state too large: #{byte_size(state)} bytes, the limit is #{limit}"}
 
-          _bytes ->
-            {:ok, Codec.encode(argument)}
+          state ->
+            {:ok, state}
         end
 
       _other ->
