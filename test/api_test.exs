@@ -15,6 +15,12 @@ defmodule ApiTest do
     @moduledoc false
   end
 
+  defmodule Till do
+    use GenServer
+    defstruct [:cash]
+    def init(_argument), do: {:ok, %Till{}}
+  end
+
   defmodule Shop do
     defstruct [:name, :owner]
     @type id :: integer
@@ -32,6 +38,12 @@ defmodule ApiTest do
 
   test "every removal is reported, except that of a private or deprecated item" do
     current = """
+    defmodule Till do
+      use GenServer
+      defstruct [:coins]
+      def init(_argument), do: {:ok, %Till{}}
+    end
+
     defmodule Shop do
       defstruct [:name, :address]
       @callback open :: :ok
