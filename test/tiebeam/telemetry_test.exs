@@ -157,7 +157,7 @@ defmodule Tiebeam.TelemetryTest do
            &DynamicSupervisor.call(&1, Agent, &2, &3)}
         ] do
       stop = &stopped([pattern, :call], Map.put(metadata.(&1), :cluster, @cluster))
-      {:ok, 1} = call.({@cluster, "n"}, {:get, & &1}, 30_000)
+      {:ok, 0} = call.({@cluster, "n"}, {:get, &map_size/1}, 30_000)
       assert stop.("n") == %{node: node()}
       {:error, reason} = call.({@cluster, "n"}, {:get, fn _ -> exit(:shutdown) end}, 30_000)
       assert stop.("n") == %{node: node(), error: reason}

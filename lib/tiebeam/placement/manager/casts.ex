@@ -221,7 +221,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
   end
 
   @doc "Takes back the casts of a slot's runner, which has exited or was killed."
-  @spec closed(State.t(), slot, runner :: pid, reason :: term) :: State.t()
+  @spec closed(State.t(), slot, runner :: pid | nil, reason :: term) :: State.t()
   def closed(%{casts: nil} = state, _slot, _runner, _reason), do: state
 
   def closed(state, slot, runner, reason) do
