@@ -72,7 +72,9 @@ defmodule GuidesTest do
        {"native/tiebeam_core/src/state_machine/settings.rs", "const MAX_COMMAND_BYTES: usize = "},
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
-    {"handoff state of a supervised child",
+    {"casts that wait for the partitions of an Elixir ring to start",
+     [{"lib/tiebeam/placement/manager/casts.ex", "@max_held "}]},
+    {"handoff state of a supervised child or a ring's partition",
      [
        {"native/tiebeam_core/src/placement/supervision/parts.rs",
         "const MAX_STATE_BYTES: usize = "}
