@@ -44,16 +44,6 @@ pub(crate) use spawn::{Spawned, Spawning};
 /// the higher bits.
 const ID_BITS: u32 = 28;
 
-/// Set in the second word of this node's references. It tells servers that a failed call may fire
-/// its monitor.
-const EXPECTS_EXIT: u32 = 1 << 31;
-
-/// Whether a call with this alias should fail by an exit. Rust nodes of `e005deb` would take that
-/// for an outage, and need an error reply. An alias of the BEAM has more words than ours.
-pub(crate) fn expects_exit(alias: &Reference) -> bool {
-    !matches!(alias.words(), [_, second, _] if second & EXPECTS_EXIT == 0)
-}
-
 /// A signal in transit.
 pub(crate) struct Routed {
     node: Atom,
@@ -246,8 +236,7 @@ impl Router {
         let count = self.next_reference.fetch_add(1, Ordering::Relaxed);
         // The first word of a legacy reference is limited to 18 bits. Respecting that costs
         // nothing.
-        let high = (count >> 18) as u32 | EXPECTS_EXIT;
-        let words = [(count & 0x3_ffff) as u32, high, self.salt];
+        let words = [(count & 0x3_ffff) as u32, (count >> 18) as u32, self.salt];
         Reference::new(self.name.clone(), self.creation, &words)
     }
 

@@ -6,7 +6,7 @@
 use tiebeam_wire::Term;
 
 use super::{ReplyTo, alias_of, reply_alias, reply_destination};
-use crate::node::router::{expects_exit, reference_of};
+use crate::node::router::reference_of;
 use crate::term::message::{DELIVERY, DecodeError};
 use crate::util::log::debug;
 
@@ -15,9 +15,8 @@ impl ReplyTo {
     pub(crate) fn fail(self, reason: Term) {
         self.set_answered();
         let (router, server) = (self.server.node.router(), &self.server.entry);
-        let monitor = reference_of(&self.tag).filter(|_| self.expects_exit());
-        let marked = reply_alias(&self.tag).filter(|_| self.expects_exit());
-        let has_fired = (monitor.or(marked))
+        let monitor = reference_of(&self.tag);
+        let has_fired = (monitor.or(reply_alias(&self.tag)))
             .is_some_and(|monitor| router.fire_monitor(server, monitor, reason.clone()));
         let message = match monitor {
             _ if has_fired => None,
@@ -51,16 +50,12 @@ impl ReplyTo {
     pub(crate) async fn refuse(self, mut request: Term, error: &DecodeError) {
         request.decode_deferred();
         let is_delivery = matches!(request.as_tuple(), Some([tag, ..]) if tag.is_atom(DELIVERY));
-        if !is_delivery && !self.is_from_forwarder() && self.expects_exit() {
+        if !is_delivery && !self.is_from_forwarder() {
             return self.fail(error.to_reason());
         }
         if let Err(error) = self.reply_term_paced(error.to_reply()).await {
             debug!("failed to refuse a call: {error}");
         }
-    }
-
-    fn expects_exit(&self) -> bool {
-        reply_alias(&self.tag).is_none_or(expects_exit)
     }
 
     /// Whether the call comes from `Tiebeam.Net.Forwarder`, which monitors on behalf of the caller.
