@@ -87,19 +87,24 @@ defmodule Tiebeam.MixProject do
         ),
       Production:
         pages(
-          ~w(deploying kubernetes mixed_cluster witness operations networking storage monitoring) ++
-            ~w(troubleshooting upgrading)
+          ~w(deploying kubernetes mixed_cluster witness bootstrap operations recovery) ++
+            ~w(networking storage monitoring troubleshooting upgrading)
         ),
-      Reference: pages(~w(configuration command_line bootstrap_waits limits benchmarks)),
-      Internals: pages(~w(architecture design protocol))
+      Reference: pages(~w(configuration command_line limits benchmarks))
     ]
 
     [
       main: "Tiebeam",
       source_ref: "v" <> @version,
       extras: ["README.md", "CHANGELOG.md", "LICENSE" | Enum.concat(Keyword.values(groups))],
-      # The README and the guides refer to them from different directories.
-      assets: %{"docs/pictures" => "docs/pictures", "./docs/pictures" => "pictures"},
+      # The README and the guides refer to the pictures from different directories.
+      assets: %{
+        "docs/pictures" => "docs/pictures",
+        "./docs/pictures" => "pictures",
+        "docs/internals" => "docs/internals"
+      },
+      # The README links to the internals, which are plain files. The changelog names removed items.
+      skip_undefined_reference_warnings_on: ["README.md", "CHANGELOG.md"],
       # In the guides, these are Rust types.
       skip_code_autolink_to: ~w(Atom Duration Node Stream String),
       groups_for_extras: groups,
@@ -153,7 +158,7 @@ defmodule Tiebeam.MixProject do
           ),
       exclude_patterns: [
         ~r"^native/tiebeam_nif/target($|/)",
-        ~r"^native/tiebeam_node/src/guide/pictures",
+        ~r"^native/tiebeam_node/src/guide/(internals|pictures)",
         ~r"^native/.*/(tests|simulation|properties)(\.rs$|/)"
       ]
     ]

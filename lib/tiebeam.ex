@@ -70,10 +70,10 @@ defmodule Tiebeam do
   `:timing` and `:evict` control how soon a node is declared dead and whether its connection is
   closed.
 
-  ## Bootstrap waits
+  ## Bootstrap
 
-  A node that starts without data looks for a running Raft group, and bootstraps one only once it
-  has ruled that out. [Bootstrap waits](bootstrap_waits.md) lists each wait and its limit.
+  A node that starts without data looks for a running Raft group, and [bootstraps](bootstrap.md) one
+  only once it has ruled that out.
 
   ## From other nodes
 

@@ -7,7 +7,7 @@ defmodule GuideTreesTest do
 
   @moduletag :extended
 
-  @pages ["README.md" | Path.wildcard("docs/*.md")]
+  @pages ["README.md", "examples/programs/README.md" | Path.wildcard("docs/*.md")]
 
   # The pages whose examples all run, with the modules that each must show. An example checks its
   # results by matching on them.
@@ -78,7 +78,7 @@ defmodule GuideTreesTest do
     [ ! -e "#{replica}.down" ] && { [ ! -e "#{replica}" ] || cp "#{replica}" "$4"; }
     """)
 
-    page = String.replace(File.read!("docs/recipes.md"), "/data/", dir <> "/")
+    page = String.replace(File.read!("examples/programs/README.md"), "/data/", dir <> "/")
     peer = start_peer(page, programs <> ":" <> System.get_env("PATH"))
     [tree] = Enum.filter(GuideTrees.trees(page), &(Macro.to_string(&1) =~ "MyApp.Database"))
     [_cluster, singleton] = children = Beam.on(peer, GuideApplication, :start, [tree])

@@ -16,8 +16,9 @@ defmodule GuidesTest do
 
   @root Path.expand("..", __DIR__)
   @guides Path.wildcard(Path.join(@root, "docs/*.md"))
+  @internals Path.wildcard(Path.join(@root, "docs/internals/*.md"))
   @pages Enum.flat_map(
-           ["*.md", "{docs,examples,native}/*.md", "{examples,native,test}/*/*.md"],
+           ["*.md", "{bench,docs,examples,native}/*.md", "{docs,examples,native,test}/*/*.md"],
            &Path.wildcard(Path.join(@root, &1))
          )
 
@@ -230,7 +231,7 @@ defmodule GuidesTest do
 
     items = for [_ | name] <- items, into: MapSet.new(), do: List.last(name)
 
-    texts = for path <- @guides, do: {path, File.read!(path)}
+    texts = for path <- @guides ++ @internals, do: {path, File.read!(path)}
 
     named =
       for {location, text} <- texts ++ documentation(),
@@ -326,9 +327,9 @@ defmodule GuidesTest do
   test "the README links to each page by its title" do
     readme = File.read!(Path.join(@root, "README.md"))
 
-    for path <- @guides do
+    for path <- @guides ++ @internals do
       [_, title] = Regex.run(~r/\A# (.*)/, File.read!(path))
-      assert String.contains?(readme, "[#{title}](docs/#{Path.basename(path)})"), path
+      assert String.contains?(readme, "[#{title}](#{Path.relative_to(path, @root)})"), path
     end
   end
 

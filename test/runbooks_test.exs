@@ -67,7 +67,7 @@ defmodule RunbooksTest do
     assert status.() =~ ~r/^voters +1 of 2 alive, 2 needed$/m
     assert status.() =~ ~r/^#{owner} +alive +\w+ +ams +\d+$/m
 
-    assert follow(survivor, "operations", "Lost quorum", context.directory) == ":ok\n"
+    assert follow(survivor, "recovery", "Lost quorum", context.directory) == ":ok\n"
     eventually(fn -> status.() =~ ~r/^"job" +active /m end)
   end
 
@@ -75,7 +75,7 @@ defmodule RunbooksTest do
     [node] = start(1, expect: 1)
     eventually(fn -> match?({:ok, _}, call(node, KV, :put, [@cluster, "key", 1])) end)
     # The import, and the advance of the tokens.
-    assert follow(node, "operations", "Two groups", directory) == "{:ok, 0}\n:ok\n"
+    assert follow(node, "recovery", "Two groups", directory) == "{:ok, 0}\n:ok\n"
     assert follow(node, "storage", "Backups", directory) =~ "replaced: []"
   end
 
@@ -84,7 +84,7 @@ defmodule RunbooksTest do
     [node] = start(1, expect: 1, data_dir: directory)
     call(node, System, :put_env, ["DATA_DIR", directory])
     eventually(fn -> check(node, "serving") == 200 end)
-    follow(node, "operations", "Resetting a node", directory)
+    follow(node, "recovery", "Resetting a node", directory)
     stop_node(node)
     assert Enum.sort(File.ls!(directory)) == ["leadership.log.old", "leadership.redb.old"]
   end

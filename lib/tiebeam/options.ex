@@ -127,14 +127,14 @@ defmodule Tiebeam.Options do
        "The maximum wait for discovery, a discovered node or a `:join` node before this node " <>
          "bootstraps a Raft group, or without voters accepts traffic. A limit risks a second " <>
          "group, so set it only for [the first deploy](deploying.md#the-first-deploy). " <>
-         "See [the default waits](bootstrap_waits.md)."},
+         "See [the default waits](bootstrap.md)."},
     down_node_timeout:
       {:milliseconds, {:profile, "none for nodes that may hold the data"},
        "The maximum wait for nodes that are down or have not " <>
          "started Tiebeam before this node bootstraps a Raft group. A limit risks an empty " <>
          "group, as when a node is added during a crash loop. Unlike `:bootstrap_timeout`, it " <>
          "does not end the wait of a node with a wrong cookie. " <>
-         "See [the default waits](bootstrap_waits.md)."},
+         "See [the default waits](bootstrap.md)."},
     ready_when_alone:
       {:boolean, false,
        "For a discovery that lists only ready nodes: a node that finds no peer for 10 seconds " <>

@@ -1,7 +1,8 @@
 defmodule Tiebeam.OTP do
   @moduledoc false
-  # Everything that depends on details of OTP which its manual does not promise. `docs/protocol.md`
-  # lists them, and `test/tiebeam/otp_test.exs` checks them on each supported release.
+  # Everything that depends on details of OTP which its manual does not promise.
+  # `docs/internals/protocol.md` lists them, and `test/tiebeam/otp_test.exs` checks them on each
+  # supported release.
 
   @behaviours [GenServer, GenStage, :gen_server, :gen_statem]
 

@@ -22,7 +22,7 @@ defmodule Integration.ControlPlaneTest do
           yaml =~ "apiVersion:",
           do: yaml
 
-    examples = Enum.map(Path.wildcard("examples/kubernetes/*.yaml"), &File.read!/1)
+    examples = Enum.map(Path.wildcard("examples/kubernetes/**/*.yaml"), &File.read!/1)
     assert documented != [] and examples != []
     kubectl(plane, ~w(create namespace dry))
     for yaml <- documented ++ examples, do: create(plane, yaml, ~w(--dry-run=server -n dry))

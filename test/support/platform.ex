@@ -44,8 +44,17 @@ defmodule Support.Platform do
     text = tree <> recipe(heading, recipes) <> changes
 
     for [_, name, content] <- Regex.scan(~r/^```\w+\n# (\S+)\n(.*?)^```/ms, text),
-        into: %{},
+        into: manifests(heading),
         do: {name, content}
+  end
+
+  # The manifests that the manual names, but does not print.
+  defp manifests(heading) do
+    names = if heading == "Kubernetes Deployment", do: ["my-app.yaml"], else: []
+
+    for name <- ["checkout.yaml" | names],
+        into: %{},
+        do: {name, File.read!("examples/kubernetes/deployments/#{name}")}
   end
 
   defp recipe("Kubernetes " <> _kind = heading, _recipes) do

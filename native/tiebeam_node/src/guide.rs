@@ -5,9 +5,8 @@
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
 //! | Guides | [`rust_application`], [`porting`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
-//! | Production | [`deploying`], [`kubernetes`], [`mixed_cluster`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
-//! | Reference | [`configuration`], [`command_line`], [`bootstrap_waits`], [`limits`], [`benchmarks`] |
-//! | Internals | [`architecture`], [`design`], [`protocol`] |
+//! | Production | [`deploying`], [`kubernetes`], [`mixed_cluster`], [`witness`], [`bootstrap`], [`operations`], [`recovery`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
+//! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
 
 // The pages link to each other by file name, which works in a repository and in ExDoc. The first
 // definition of a link wins, so these definitions redirect the links to the modules.
@@ -36,7 +35,9 @@ macro_rules! guide {
         #[doc = "[kubernetes]: crate::guide::kubernetes"]
         #[doc = "[mixed_cluster]: crate::guide::mixed_cluster"]
         #[doc = "[witness]: crate::guide::witness"]
+        #[doc = "[bootstrap]: crate::guide::bootstrap"]
         #[doc = "[operations]: crate::guide::operations"]
+        #[doc = "[recovery]: crate::guide::recovery"]
         #[doc = "[networking]: crate::guide::networking"]
         #[doc = "[storage]: crate::guide::storage"]
         #[doc = "[monitoring]: crate::guide::monitoring"]
@@ -44,38 +45,40 @@ macro_rules! guide {
         #[doc = "[upgrading]: crate::guide::upgrading"]
         #[doc = "[configuration]: crate::guide::configuration"]
         #[doc = "[command_line]: crate::guide::command_line"]
-        #[doc = "[bootstrap_waits]: crate::guide::bootstrap_waits"]
         #[doc = "[limits]: crate::guide::limits"]
         #[doc = "[benchmarks]: crate::guide::benchmarks"]
-        #[doc = "[architecture]: crate::guide::architecture"]
-        #[doc = "[design]: crate::guide::design"]
-        #[doc = "[protocol]: crate::guide::protocol"]
         #[doc = "[backups]: crate::guide::storage#backups"]
-        #[doc = "[bootstrap]: crate::guide::operations#bootstrap"]
         #[doc = "[busy_nodes]: crate::guide::limits#leases-on-a-busy-node"]
         #[doc = "[changing_settings]: crate::guide::deploying#changing-settings"]
         #[doc = "[claims]: crate::guide::concepts#claims-sessions-and-leases"]
         #[doc = "[crypto_providers]: crate::guide::networking#crypto-providers"]
         #[doc = "[deployment]: crate::guide::kubernetes#kubernetes-deployment"]
         #[doc = "[disk_failures]: crate::guide::storage#disk-failures"]
+        #[doc = "[end_wait]: crate::guide::bootstrap#ending-the-wait"]
         #[doc = "[epmd]: crate::guide::networking#epmd"]
         #[doc = "[eval_tasks]: crate::guide::deploying#tasks-and-short-lived-clones"]
         #[doc = "[failover]: crate::guide::operations#failover-times"]
         #[doc = "[first_deploy]: crate::guide::deploying#the-first-deploy"]
         #[doc = "[fly]: crate::guide::deploying#recipes"]
         #[doc = "[forks]: crate::guide::witness#failover-of-the-database"]
-        #[doc = "[groups]: crate::guide::operations#two-groups"]
+        #[doc = "[groups]: crate::guide::recovery#two-groups"]
         #[doc = "[http_hosts]: crate::guide::networking#a-client-without-the-cookie"]
         #[doc = "[identity]: crate::guide::raft#voters"]
         #[doc = "[large_nodes]: crate::guide::limits#suspension-on-a-large-node"]
+        #[doc = "[limit_waits]: crate::guide::bootstrap#limiting-the-waits"]
         #[doc = "[locks]: crate::guide::raft#locks"]
+        #[doc = "[lost_quorum]: crate::guide::recovery#lost-quorum"]
+        #[doc = "[machine_metrics]: crate::guide::monitoring#metrics"]
+        #[doc = "[machine_state]: crate::guide::changing_children#a-new-state-of-a-state-machine"]
         #[doc = "[members]: crate::guide::concepts#members"]
+        #[doc = "[metrics]: crate::guide::monitoring#metrics"]
         #[doc = "[on_demand]: crate::guide::services#calls-without-the-application"]
+        #[doc = "[platforms]: crate::guide::deploying#recipes"]
         #[doc = "[pools]: crate::guide::distributing_work#pools"]
         #[doc = "[process_groups]: crate::guide::registry#process-groups"]
         #[doc = "[remote_services]: crate::guide::services#remote-services"]
-        #[doc = "[replace_voter]: crate::guide::operations#replacing-a-voter"]
-        #[doc = "[reset]: crate::guide::operations#resetting-a-node"]
+        #[doc = "[replace_voter]: crate::guide::recovery#replacing-a-voter"]
+        #[doc = "[reset]: crate::guide::recovery#resetting-a-node"]
         #[doc = "[rings]: crate::guide::distributing_work#rings"]
         #[doc = "[rollbacks]: crate::guide::kubernetes#rollbacks"]
         #[doc = "[second_voter]: crate::guide::raft#when-a-node-joins"]
@@ -85,9 +88,12 @@ macro_rules! guide {
         #[doc = "[strong_names]: crate::guide::registry#strong-names"]
         #[doc = "[supervision_tree]: crate::guide::deploying#the-supervision-tree"]
         #[doc = "[suspension]: crate::guide::distributing_work#suspension"]
+        #[doc = "[tls]: crate::guide::networking#tls"]
         #[doc = "[traffic]: crate::guide::monitoring#when-a-node-gets-traffic"]
-        #[doc = "[unready]: crate::guide::operations#platforms-that-list-only-ready-nodes"]
+        #[doc = "[unmerged]: crate::guide::recovery#groups-that-do-not-merge"]
+        #[doc = "[unready]: crate::guide::bootstrap#platforms-that-list-only-ready-nodes"]
         #[doc = "[values]: crate::guide::configuration#values-from-the-environment"]
+        #[doc = "[voter_stops]: crate::guide::raft#when-a-voter-stops"]
         #[doc = ""]
         // Only rustdoc reads the page, so editing it does not rebuild the crate.
         #[cfg_attr(any(doc, doctest), doc = include_str!($text))]
@@ -118,7 +124,9 @@ guide!(deploying, "guide/deploying.md");
 guide!(kubernetes, "guide/kubernetes.md");
 guide!(mixed_cluster, "guide/mixed_cluster.md");
 guide!(witness, "guide/witness.md");
+guide!(bootstrap, "guide/bootstrap.md");
 guide!(operations, "guide/operations.md");
+guide!(recovery, "guide/recovery.md");
 guide!(networking, "guide/networking.md");
 guide!(storage, "guide/storage.md");
 guide!(monitoring, "guide/monitoring.md");
@@ -126,29 +134,5 @@ guide!(troubleshooting, "guide/troubleshooting.md");
 guide!(upgrading, "guide/upgrading.md");
 guide!(configuration, "guide/configuration.md");
 guide!(command_line, "guide/command_line.md");
-guide!(bootstrap_waits, "guide/bootstrap_waits.md");
 guide!(limits, "guide/limits.md");
 guide!(benchmarks, "guide/benchmarks.md");
-guide!(architecture, "guide/architecture.md");
-guide!(design, "guide/design.md");
-guide!(protocol, "guide/protocol.md");
-
-// Former pages, so that links to them keep working.
-
-/// Moved to [`networking`].
-pub mod access {}
-
-/// Moved to [`registry`], [`raft`], [`distributing_work`] and [`discovery`].
-pub mod api {}
-
-/// Moved to [`concepts`].
-pub mod choosing {}
-
-/// Moved to [`registry`], [`raft`] and [`distributing_work`].
-pub mod consistency {}
-
-/// Moved to [`recipes`].
-pub mod jobs {}
-
-/// Moved to [`recipes`].
-pub mod programs {}

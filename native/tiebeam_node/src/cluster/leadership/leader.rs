@@ -201,7 +201,7 @@ impl Leader {
     /// each lock.
     ///
     /// On a node that still waits to bootstrap, this
-    /// [ends the wait](crate::guide::bootstrap_waits#ending-the-wait) and starts an empty Raft
+    /// [ends the wait](crate::guide::bootstrap#ending-the-wait) and starts an empty Raft
     /// group, unless a connected node has data.
     ///
     /// # Errors

@@ -217,7 +217,7 @@ impl ClusterConfig {
     /// Limits the wait for discovery, discovered nodes and seed nodes before this node bootstraps a
     /// Raft group, or without voters accepts traffic. A limit risks a second group.
     ///
-    /// [Bootstrap waits](crate::guide::bootstrap_waits) lists each wait and its default limit.
+    /// [Bootstrap](crate::guide::bootstrap) describes the waits and the risk.
     pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
         self.policy.bootstrap_timeout = Some(core_duration(timeout));
         self
@@ -225,7 +225,7 @@ impl ClusterConfig {
 
     /// Limits the wait for nodes that are down or have not started Tiebeam before this node
     /// bootstraps a Raft group. By default, a node with a data directory
-    /// [awaits them](crate::guide::bootstrap_waits#clusters-with-disks) while they are listed.
+    /// [awaits them](crate::guide::bootstrap#clusters-with-disks) while they are listed.
     ///
     /// A limit risks an empty Raft group, as when a node is added during a crash loop. Unlike
     /// [`Self::bootstrap_timeout`], it does not end the wait of a node with a wrong cookie.
