@@ -70,10 +70,45 @@ defmodule Tiebeam do
   `:timing` and `:evict` control how soon a node is declared dead and whether its connection is
   closed.
 
+  When a hung node responds again, its names reappear and work is rebalanced. After a netsplit,
+  members rejoin within the maximum reconnect backoff, 10 to 60 s by profile.
+
+  If only the link between two nodes breaks, OTP's `global` disconnects both nodes from all other
+  nodes. The node whose name sorts first reconnects immediately, and the other stays cut off.
+
+  A node that hears no leader for three election timeouts stops renewing its session. A link that
+  only works towards the leader therefore delays the failover by that time, 2.1 s by default.
+
+  A BEAM node deletes a departed node's names 1,024 at a time, so lookups can return them meanwhile.
+
   ## Bootstrap
 
   A node that starts without data looks for a running Raft group, and [bootstraps](bootstrap.md) one
   only once it has ruled that out.
+
+  ## Shutdown time
+
+  An idle node stops within about three seconds. Busy work or a missing quorum can take each step of
+  a [graceful shutdown](operations.md#graceful-shutdown) to its timeout. With the defaults:
+
+  | step | CLI | remote service | Rust application | BEAM |
+  |---|--:|--:|--:|--:|
+  | drain calls | | 10 s | 10 s | 20 s per Rust service |
+  | hand off work | | 13 s, if the service runs such work | 13 s | 12 s per supervisor; 7 s per ring, pool or singleton |
+  | give up the vote, and disconnect | 22 s | 22 s | 22 s | 21 s |
+  | total | 22 s | 32 s | 45 s | 33 s with one supervisor |
+
+  A backlog of casts raises the time of a ring to at most 52 s, and that of a pool or singleton to
+  35 s. A ring with a handoff gets up to 20 s more while it stores its states. A Rust node stops all
+  its work at once, and a BEAM node one child after another.
+
+  A dynamic supervisor gets more time as long as states are still moving, which raises the totals to
+  at most 115 s in Rust and 63 s on the BEAM. `consistency: :eventual` adds up to 20 s, and key
+  changes that are still queued for watchers on the BEAM up to 1.5 s. Add the time of your own
+  children.
+
+  An outbox with waiting messages adds up to 15 s, and so do the casts of Rust worker pools. A
+  worker pool whose supervisor you stop yourself has 15 s of its own.
 
   ## From other nodes
 
@@ -114,6 +149,18 @@ defmodule Tiebeam do
   Keep your other options. A clone inherits the data directory's path, but has no volume. The
   clone can still use keys and locks, and call singletons and children. A clone that needs none of
   these features should not start Tiebeam.
+
+  ## Values from the environment
+
+  These options take [the text of a variable](configuration.md#values-from-the-environment):
+
+  | setting | also read | refused |
+  |---|---|---|
+  | `data_dir:` | `~` as the home directory. A path that already holds a store is taken literally | `~user`, and unexpanded variables such as `$HOME` |
+  | `join:`, `voters:` | one string, with commas or whitespace between the names | ports, brackets and semicolons |
+  | the `query:` of DNS or SRV discovery | | a port, a URL, or several names in one string |
+  | `zone:` | | |
+  | `cluster_id:` | | quotes or whitespace around the ID, because dropping them would change a running cluster's ID |
 
   ## Tests and development
 

@@ -12,11 +12,12 @@ defmodule GuideTreesTest do
   # The pages whose examples all run, with the modules that each must show. An example checks its
   # results by matching on them.
   @examples [
-    registry: ~w(Registry Group Services Outbox Inbox),
-    raft: ~w(KV.put KV.watch Lock Leader StateMachine),
-    distributing_work: ~w(DynamicSupervisor Singleton Pool Ring),
-    changing_children: ~w(DynamicSupervisor Singleton StateMachine),
-    migrating: ~w(DynamicSupervisor)
+    {"docs/registry.md", ~w(Registry Group Services Outbox Inbox)},
+    {"docs/raft.md", ~w(KV.put KV.watch Lock Leader StateMachine)},
+    {"docs/distributing_work.md", ~w(DynamicSupervisor Singleton Pool Ring Retry)},
+    {"docs/changing_children.md", ~w(DynamicSupervisor StateMachine)},
+    {"docs/migrating.md", ~w(DynamicSupervisor)},
+    {"examples/batching/README.md", ~w(Ring)}
   ]
 
   test "every list of children is found as a tree" do
@@ -26,9 +27,9 @@ defmodule GuideTreesTest do
     end
   end
 
-  for {name, features} <- @examples do
-    test "the examples of docs/#{name}.md run" do
-      examples = GuideTrees.examples(File.read!("docs/#{unquote(name)}.md"))
+  for {path, features} <- @examples do
+    test "the examples of #{path} run" do
+      examples = GuideTrees.examples(File.read!(unquote(path)))
       code = Enum.map_join(examples, &Macro.to_string([&1.modules, &1.code]))
       for feature <- unquote(features), do: assert(code =~ "Tiebeam.#{feature}")
       peer = start_peer("", mock_programs())

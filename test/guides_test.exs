@@ -18,7 +18,12 @@ defmodule GuidesTest do
   @guides Path.wildcard(Path.join(@root, "docs/*.md"))
   @internals Path.wildcard(Path.join(@root, "docs/internals/*.md"))
   @pages Enum.flat_map(
-           ["*.md", "{bench,docs,examples,native}/*.md", "{docs,examples,native,test}/*/*.md"],
+           [
+             "*.md",
+             "{bench,docs,examples,native}/*.md",
+             "{docs,examples,native,test}/*/*.md",
+             "examples/kubernetes/*/*.md"
+           ],
            &Path.wildcard(Path.join(@root, &1))
          )
 

@@ -68,6 +68,9 @@ defmodule Tiebeam.DynamicSupervisor do
   It stays until it exits, or its node stops or is drained. A `:temporary` child without a handoff
   always stays, and ends with its node.
 
+  With `rebalance: false`, a new node gets no partitions, and so not even new children, until
+  another node stops or you call `Tiebeam.Placement.rebalance/1`.
+
   `Tiebeam.Ring` and `Tiebeam.Placement` also work on a supervisor, as in
   `Tiebeam.Placement.drain({MyApp.Cluster, {:supervisor, "games"}}, node)`. Supervisors and rings
   share a namespace, so their names must differ.
@@ -139,6 +142,46 @@ defmodule Tiebeam.DynamicSupervisor do
   starts or restarts has a token above those of the group that yielded. A running child keeps its
   token, because its state may lack that group's writes.
 
+  ## What can be suspended
+
+  These rules also apply to singletons, ring partitions and the holders of strong names. The
+  processes of a child must all finish their callbacks by the same deadline. The deadline follows
+  the lease's end by a quarter of `session_ttl:` less 100 ms, which is 650 ms by default:
+
+  | a process that | is |
+  |---|---|
+  | is idle, or finishes its callback in time | suspended |
+  | calls a suspended server with `GenServer.call` in that time | answered, and then suspended |
+  | waits in a call through Tiebeam: to a child, singleton, pool, ring, process group or state machine, or for a key or lock | suspended in that call, which returns when the lease does. The process is stopped if the call's timeout passes first |
+  | is still in any other callback, or is a task or plain process that still runs | stopped |
+  | is a supervised child or a singleton with a backlog of messages, on OTP 28 or later | suspended after its current callback, and keeps its mailbox |
+  | is any other process that cannot work off its mailbox in time | stopped |
+  | owns a port or socket | stopped. If its handoff outlasts the deadline, the socket closes first, and `terminate/2` does not run |
+  | collects more than 10,000 messages, counted once a minute | stopped, unless it only holds a name |
+
+  If one process is stopped, so is the whole child. The child restarts when the lease returns,
+  without using up a restart. A supervised child restarts with its handoff state if it was between
+  messages.
+
+  Tiebeam cannot see a resource that a child keeps between messages, nor work that another process
+  started for the child, except tasks. A server that is not linked to the child counts as shared,
+  and keeps running, if it has a local, `:global` or `Registry` name.
+
+  A child's linked processes and ports, and the tasks that it awaits, are found in a time that
+  depends only on the child. If a child has thousands of processes that all compute, raise
+  `session_ttl:`.
+
+  A scan of the VM finds the rest: sockets of the module `:socket`, and processes started with
+  `spawn/1`, `GenServer.start/3` or `Task.Supervisor.start_child/3`. Until the scan ends, such a
+  process may run beside a successor, so link the processes that must be exclusive.
+
+  The processes that end a lease have a high priority, so a long run queue does not delay them. Your
+  processes keep their normal priority: a process that has a message to handle, and gets no turn
+  before the deadline, is killed instead of suspended.
+
+  A VM that gets only a fraction of a core can miss the deadline too, if a child has hundreds of
+  processes that compute. Only fencing tokens keep such work from acting beside a successor.
+
   A suspension takes about 4 kB of memory per child. A child with many processes has up to 160 ms
   less to finish its callbacks, with the default `:session_ttl`, which leaves time to kill the
   processes. If a child with more than 50 processes must be stopped, `terminate/2` does not run.
@@ -174,6 +217,10 @@ defmodule Tiebeam.DynamicSupervisor do
   | a new node is slow to fetch the Raft log | work stays where it is until that node has caught up |
   | a node hangs before it has any work | once it is a suspect, the others take its share |
   | all nodes pause, for any time | children that can be suspended resume with their state |
+  | a child is slow to exit | it gets its `shutdown:`, unless you set `release_timeout:`. Allow for that time in the platform's grace period |
+  | a call waits for a frozen owner | the call fails when the successor runs, in Elixir with `{:error, {:down, :replaced}}`; its outcome is unknown |
+  | one link breaks | at most one node loses its work |
+  | the link between a node and the leader is silent, works one way, or drops large packets | the node's work moves as if it were cut off, and it gets none until the leader reaches it |
 
   ## Rust children
 
@@ -187,6 +234,9 @@ defmodule Tiebeam.DynamicSupervisor do
 
   If the node lacks the factory, the result is `{:error, {:no_factory, "lamp"}}`. Rust children
   hand off their state if the nodes enable `DynamicSupervisor::handoff`.
+
+  If both kinds of node start the supervisor, it belongs to the kind whose children are stored, or
+  else to the kind that started it first. The other nodes log a warning, and get no partitions.
 
   ## Guarantees
 

@@ -35,6 +35,9 @@ defmodule Tiebeam.Leader do
   A Raft group that prevails over another raises its tokens above that group's. A supervised child
   keeps its token until it next starts.
 
+  The warning `quorum_lost` means that both the leader and a majority of the voters are missing, or
+  that one of the two has been missing for 5 s.
+
   ## How voters are chosen
 
   With `:expect`, the leader follows these rules, besides those in [the guide](raft.md#voters):
@@ -51,6 +54,17 @@ defmodule Tiebeam.Leader do
   - A dead voter is always replaced before a living voter.
   - A vote that you give with `add_voter/2` stays at least until the leader changes.
 
+  The nodes with disks [hold a majority](raft.md#disks) of the votes. With `expect: 1..3`:
+
+  | nodes with a data directory | the voters are |
+  |---|---|
+  | three or more | three of them, or two and a diskless node that adds a third [zone](raft.md#zones) |
+  | two | both, and one other node |
+  | one | that node alone, so there is no quorum while it is down. With a [witness](witness.md), one other node votes too |
+  | none | any three nodes |
+
+  With `expect: 3` or `3..5`, diskless nodes vote whenever they are needed to reach three voters.
+
   ## When a voter stops
 
   A voter that stops gracefully waits up to 2.5 s for the transfer of its vote, or up to 20 s if
@@ -65,7 +79,8 @@ defmodule Tiebeam.Leader do
   With `:expect`, a voter that has been shutting down for 2 s loses its vote early, if only that
   lets the quorum survive a kill of all such nodes, and adds no single point of failure. A new
   node must have been up for 10 s to become the only voter this way. A leader still leads until it
-  leaves, although `members/2` no longer lists it as a voter.
+  leaves, although `members/2` no longer lists it as a voter. A majority never moves from nodes with
+  data directories to diskless nodes for this reason.
 
   If the node still holds a lock, singleton or partition, other nodes can acquire that claim after
   an eighth of `:session_ttl`, which gives the holder time to stop. With a TTL above 20 s, they
@@ -92,6 +107,23 @@ defmodule Tiebeam.Leader do
   | `{:full, what}` | a limit of the Raft group would be exceeded; not applied | delete something |
   | `:stopped`, `:left` | this node no longer participates | check the log, and restart the cluster on this node |
 
+  ## Disk storage
+
+  The log is compacted when the entries after the snapshot are as large as the snapshot, but at
+  least 2 MiB and at most 24 MiB. The new snapshot is written to a new file, which then replaces the
+  old file.
+
+  Running out of file descriptors is not a disk failure. The member logs a warning, keeps appending
+  to its log, and compacts it once a descriptor is free. Only a member that must install a snapshot
+  from the leader waits for a descriptor, as with a stalled disk.
+
+  If its disk completes no write for 5 s (25 s with `:wan`), a node logs `disk stalled` and is not
+  ready. If the other voters still commit, the node gives up its leadership, and gets another 5 s
+  (or 25 s) to hand off its work. Then the node's writes fail and its session expires. The handoff
+  fails if the cluster writes more than 4 MiB during the stall, or several thousand keys a second.
+  If the other voters cannot commit, the node only suspends its work. The node recovers by itself
+  when the disk does.
+
   ## In-memory storage
 
   With `data_dir: :memory`, a node loses its data when its VM exits or the cluster
@@ -103,7 +135,35 @@ defmodule Tiebeam.Leader do
   The new group's tokens [start from the clock](raft.md#sessions-and-fencing-tokens), and so keep
   rising.
 
-  ## Bootstrap waits without disks
+  ## When a node gets traffic
+
+  A starting node passes [`/serving`](monitoring.md#when-a-node-gets-traffic) after this wait:
+
+  | the cluster | the starting node | `/serving` passes |
+  |---|---|---|
+  | has a quorum | joins the Raft group | once the node has caught up with the Raft log, and has [its vote](raft.md#when-a-node-joins) if a vote is due. A voter also waits up to a minute to reach the voters that its leader reaches |
+  | has a quorum | has another group's data, and cannot join | not while all its peers run. If a peer is down, the check passes after a minute, so that the rollout can bring that peer back |
+  | has no Raft group yet | is among the first nodes | after the [bootstrap](bootstrap.md), or after a minute if it awaits only nodes that are down |
+  | has no quorum, or waits for its witness | resumes from its data directory, or has a name that the Raft group knows | 10 s after the node has connected to its running peers |
+  | has no quorum, or waits for its witness | is new, and all its peers are waiting too, as after a restart of all nodes | 10 s after the node has connected to its peers |
+  | has no quorum, or waits for its witness | is new, and its peers are down or have no data, as in the rollback of a release that keeps crashing | after a minute at most, even without a Raft group. The next new nodes wait 5 s |
+  | has no quorum, or waits for its witness | is new, and a peer with the data still serves | only when the quorum or the witness is back, so that the rollout does not stop that peer. A [rollback](kubernetes.md#rollbacks) then needs an operator |
+  | has a [witness](witness.md), and has lost all its nodes | finds that nobody renews the witness's record | within about 10 s |
+  | has no voters | reaches a listed node that has joined | once the node has copied the registered names of the live members |
+  | has no voters | is among the first nodes | once discovery, if used, lists the node or a connected node, and every listed node has replied. Nodes that are down or booting are not awaited |
+  | has no voters | has another cluster ID than the nodes in its `join:` | never |
+  | is running | cannot connect to any listed node, as with a wrong cookie, certificate or network policy | not while the node [waits for the listed nodes](bootstrap.md). With a data directory, with `expect: 1..3` or without voters, that wait has no time limit, so the rollout stops |
+
+  A *listed* node is a node that discovery, `join:` or `voters:` names. In this table, *peers* are
+  the nodes that the same rollout could stop: BEAM nodes for a BEAM node, and Rust nodes for a Rust
+  node.
+
+  ## Bootstrap waits
+
+  A node *is down* if its host refuses the connection, epmd does not know it, or its host name does
+  not exist. A node *cannot be reached* if it is silent or rejects the handshake, or if a custom
+  `:connect` function fails. DNS lists addresses, so a discovered name gets only 60 s to start if
+  another node runs on its host.
 
   In a cluster [without disks](bootstrap.md#clusters-without-disks), a node that starts without data
   first waits for a result from each discovery strategy, and one second for gossip. An empty or
@@ -152,12 +212,14 @@ defmodule Tiebeam.Leader do
   one that has yielded. With a witness whose record has expired, a node waits only 5 s for nodes
   that do not reply.
 
-  ## Replacing the only node
+  ## Which group yields
 
-  If a Kubernetes Deployment has only one replica and no witness, the old pod must stop before the
-  new pod [gets its vote](raft.md#when-a-node-joins). From then on both pods are voters, and a
-  crash of the new release would leave the old pod without a quorum. So keep `minReadySeconds`
-  below 10, and do not pause such a rollout.
+  If [two Raft groups](recovery.md#two-groups) meet, the group that holds the witness prevails.
+  Without a witness, a group with keys of the application or stored children prevails over a group
+  with neither. Children alone do not prevail over the keys of a group with more voters. Otherwise
+  the group that has been in use for longer prevails. That time ends at the last entry of its log,
+  so an idle group can yield to a younger one. A group does not prevail while its leader is shutting
+  down.
 
   ## From other nodes
 

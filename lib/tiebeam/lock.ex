@@ -268,8 +268,15 @@ defmodule Tiebeam.Lock do
   or is killed if it traps exits, and no `after` block runs. Use `with/4` to survive the loss.
 
   A request that is already sent, an OS process and a NIF call cannot be paused, so check the token
-  in a resource that must reject a late write. See also
-  [Limits](limits.md#paused-functions).
+  in a resource that must reject a late write.
+
+  The function is paused with `:erlang.suspend_process/2`. OTP 28 loses a timeout that is due in the
+  millisecond of the pause. Tiebeam pauses a process just after it wakes, but cannot wait for that
+  after a stall of the VM or under heavy load. Waits of a few milliseconds are then likely to be
+  hit, so use `with/4` for a function that polls. From OTP 28:
+
+  - A sleep that goes on for 30 s after a pause ends the function, as a lost lock does.
+  - A `receive` that is hit waits for its message without a timeout, and keeps the lock.
 
   Raises if the name is invalid, or if this node is not in a Raft group.
 

@@ -79,10 +79,40 @@ defmodule Tiebeam.RustService do
 
   ## Queues
 
+  Each method has one queue, so its calls start in order of arrival, and delay no other method.
+  Calls that run at the same time can still finish in any order; a `fn` with `threads: 1` runs
+  strictly one after another.
+
   Beyond [2 MiB](limits.md#rust-services) of queued arguments per method, calls wait in the VM, so
   a burst does not fill the service's memory. Large arguments and replies travel in parts, and
   calls of other methods overtake them. A queued call may report an invalid argument only when its
   turn comes.
+
+  ## Limits
+
+  These apply besides the [main limits](limits.md#rust-services):
+
+  | quantity | limit | notes |
+  |---|---|---|
+  | nesting of a typed argument | 128 levels | the call raises `ArgumentError` |
+  | nesting of a typed reply | 1,024 levels | each list, map and tuple counts. The call fails with `{:bad_reply, text}` |
+  | requests that a local instance has not read | 1 GiB | further calls fail with `:overloaded` |
+  | queued log entries | 4 MiB each for errors, other events and output | further entries are dropped and counted |
+  | delayed log entries | 2,000 each for errors and other levels | the last 500 are reserved for warnings. Further entries are dropped and counted |
+
+  ## Handles and failures
+
+  | failure | result |
+  |---|---|
+  | nobody receives a reply or an item | its handles are closed |
+  | a handle's owner exits, or its node disconnects | the handle is closed; running calls keep the value |
+  | a value's `Drop` blocks or panics | methods are unaffected; `Tiebeam.RustService.Handle.close/2` waits for the `Drop` |
+  | a call meets a poisoned lock | the handle that holds the lock is closed; if no handle holds the lock, the service restarts |
+
+  ## Instances
+
+  With `:cluster`, a call can go to another node's instance of the crate. A child with an
+  `:init_arg` serves only its own module, and a library's child only that library.
 
   ## Subprocesses
 
@@ -90,10 +120,13 @@ defmodule Tiebeam.RustService do
   initializes the service, `run` removes `TIEBEAM_COOKIE`, `RELEASE_COOKIE`, `TIEBEAM_INIT_ARG` and
   every variable that contains `-setcookie` from its environment.
 
+  A service's threads come and go, so `PR_SET_PDEATHSIG` does not suit its child processes.
+
   ## Stacks
 
-  `RUST_MIN_STACK` sets the stack size of methods. Your runtime's `thread_stack_size` applies only
-  to tasks that you spawn yourself.
+  A method has 8 MiB of stack, like a main thread, and an overflow aborts the service. For more, set
+  `RUST_MIN_STACK` in bytes, as in `env: %{"RUST_MIN_STACK" => "67108864"}`. Your runtime's
+  `thread_stack_size` applies only to tasks that you spawn yourself.
 
   ## Restarts and stops
 
@@ -108,6 +141,9 @@ defmodule Tiebeam.RustService do
   During the application's boot, only the earlier steps of the boot itself, such as `runtime.exs`,
   start such an instance.
 
+  Any other call that comes before the supervisor has started the service fails with `:unavailable`,
+  as a peer's `:erpc` call may during a rollout.
+
   ## Logs
 
   `RUST_LOG` also takes the level names of `Logger`. The level defaults to `info`, and to `debug`
@@ -116,10 +152,10 @@ defmodule Tiebeam.RustService do
 
   A remote service logs the caller's `:request_id` and `traceparent`, and no other metadata.
 
-  Running services use at most two thirds of the log handlers' burst limit, and stopping services a
-  tenth. A stop waits up to a second for the service's delayed entries, the most severe first. A
-  long backlog is joined, and keeps only `:service` as metadata. A warning counts any lines that
-  remain.
+  A log handler drops all entries beyond its burst limit, so a service's bursts are joined and
+  delayed. Running services use at most two thirds of that limit, and stopping services a tenth. A
+  stop waits up to a second for the service's delayed entries, the most severe first. A long backlog
+  is joined, and keeps only `:service` as metadata. A warning counts any lines that remain.
   """
 
   alias Mix.Tiebeam.ServiceModule
@@ -202,8 +238,46 @@ defmodule Tiebeam.RustService do
   exited already, or no instance runs, the message comes at once. Closing a handle sends none.
 
   For a module, this waits during a restart, as `os_pid/1` does. Call it before the calls that set
-  up the state. `Process.demonitor/2` removes the monitor. See [Restore state after a
-  restart](services.md#restore-state-after-a-restart).
+  up the state. `Process.demonitor/2` removes the monitor.
+
+  ## Example
+
+  This server loads a value at boot, and again after each restart of the service:
+
+  ```elixir
+  # lib/my_app/catalog.ex
+  defmodule MyApp.Catalog do
+    use GenServer
+
+    require Logger
+
+    def start_link(_options), do: GenServer.start_link(__MODULE__, nil)
+    def get, do: :persistent_term.get(__MODULE__)
+
+    @impl true
+    def init(nil), do: {:ok, load()}
+
+    @impl true
+    def handle_info({:DOWN, monitor, :process, _pid, _reason}, monitor), do: {:noreply, load()}
+    def handle_info(:retry, nil), do: {:noreply, load()}
+
+    defp load do
+      catalog = MyApp.Shop.open()
+      :persistent_term.put(__MODULE__, catalog)
+      Tiebeam.RustService.monitor(catalog)
+    rescue
+      error in Tiebeam.RustService.Error ->
+        Logger.warning("failed to load the catalog: " <> Exception.message(error))
+        Process.send_after(self(), :retry, 1_000)
+        nil
+    end
+  end
+  ```
+
+  List this child after the service. The child retries because the service can crash again during
+  the load, and a child that raised each time would soon stop its supervisor. Until a load succeeds,
+  calls with the old handle fail with `{:bad_handle, :stale}`; before the first successful load,
+  `get/0` raises. For state without a handle, monitor the service's module instead.
   """
   @spec monitor(module | Handle.t()) :: reference
   def monitor(service) when is_atom(service), do: Server.monitor(service)

@@ -24,6 +24,34 @@ defmodule Tiebeam.Witness do
 
   Each call runs in a new process, which is killed after five seconds. A call that raises, exits
   or is killed counts as an error, and a swap may still take effect afterwards.
+
+  ## Returning nodes and restored databases
+
+  An old node that returns after a new group has started does no work. The old node joins the new
+  group, unless it [holds keys](recovery.md#two-groups). If the new group has ended too, the old
+  group continues once the new group's record expires.
+
+  A restored dump of another cluster's database has that cluster's record. The work is suspended
+  until the record expires, at most 110 s after the dump was taken. Singletons, rings and pools then
+  restart with higher tokens. Different values of `cluster_id:` avoid this problem.
+
+  ## Without a node name
+
+  If production itself is one VM without a name, replace `expect:` with `voters: [:nonode@nohost]`.
+  Every VM with that option competes for the record, scripts included.
+
+  ## Alternatives
+
+  Oban's database peer and an advisory lock need no Erlang distribution, and work down to the last
+  node that reaches the database.
+
+  | | Oban's database peer | session advisory lock | witness |
+  |---|---|---|---|
+  | a node is killed | another leads at its next check after the 30 s lease | the lock is free once the connection closes | within 10 s |
+  | a node is frozen or cut off | another leads after the same lease; the old leader finds out at its next check | held until Postgres drops the connection, which can take hours by default | within 10 s |
+  | the old owner's work | is not stopped, and has no fencing token | is not stopped, and has no fencing token | is suspended, and its token is outdated |
+  | the database is down | no leader | no lock | work continues for `witness_timeout:` |
+  | behind a transaction pooler | works | does not work | works |
   """
 
   @typedoc "An implementation, alone or with the options for its `c:init/1`."

@@ -117,7 +117,7 @@ defmodule Support.Platform do
     manifest = platform.files["checkout.yaml"]
     env = pod_env(manifest, n)
 
-    # As the manual says for a cluster without persistent volumes.
+    # As the README of the manifests says for a cluster without persistent volumes.
     voter = %{"TIEBEAM_NO_VOTE" => "false", "TIEBEAM_DATA_DIR" => ":memory:"}
     env = if persistent?(platform), do: env, else: Map.merge(env, voter)
 

@@ -25,6 +25,18 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   - `:prebuilt` - the `:url` and the `:targets` of a library's
     [prebuilt executables](services.md#ship-a-library). Default: none.
 
+  ## Other platforms, and shared libraries
+
+  `CARGO_BUILD_TARGET`, or a Nerves target, builds services and Tiebeam's NIF for another platform.
+  Mix cannot run such an executable to learn its functions, so first run `mix tiebeam.contract`, and
+  commit the `contract.config` that it writes. To build the executable elsewhere, remove the crate
+  from `:tiebeam_services` and pass `executable:` to `use Tiebeam.RustService`.
+
+  Shared libraries are shipped if they are beside the executable, or if a build script links them
+  from the project or from Cargo's target directory. System libraries must be installed on the
+  target. On macOS, or to start the executable by itself, link it with the rpath `@loader_path` or
+  `$ORIGIN`.
+
   ## Prebuilt files
 
   A library from Hex can have prebuilt executables. `mix compile` downloads the executable for its
@@ -70,6 +82,16 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   patch the NIF, edit the dependency, and set `TIEBEAM_BUILD=1` if it is from Hex. Or build your
   own copy with `cargo build --release` in `native/tiebeam_nif`, and with `TIEBEAM_NIF_DIGEST` set
   to the digest that the error names. The next version with other sources refuses it again.
+
+  ## Skipping the NIF
+
+  The NIF is skipped if every project that depends on Tiebeam has
+  [`tiebeam_nif: false`](configuration.md#the-nif), so a library can skip the NIF for its users. The
+  root project's `true` or `false` overrides its dependencies. A script gets the NIF if it lists
+  `:tiebeam` in `Mix.install/2`.
+
+  The setting must not depend on `Mix.env/0`. After changing it, run
+  `mix deps.compile tiebeam --force`.
 
   ## Command line options
 

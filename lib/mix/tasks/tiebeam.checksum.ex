@@ -10,6 +10,34 @@ defmodule Mix.Tasks.Tiebeam.Checksum do
   package, but do not commit it: it fits that version alone. The library's own checkout always
   builds from source.
 
+  ## The library's project
+
+  Each executable must be a single file, and the crate needs a contract file. A library that uses no
+  cluster and no collected handle sets `tiebeam_nif: false`, which skips Tiebeam's NIF.
+
+  ```elixir
+  # in project/0 of mix.exs
+  [
+    tiebeam_nif: false,
+    tiebeam_services: [
+      engine: [
+        prebuilt: [
+          url: "https://github.com/acme/geo/releases/download/v#{@version}",
+          targets: ~w(x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darwin)
+        ]
+      ]
+    ],
+    package: [files: ~w(lib mix.exs native/engine/src native/engine/Cargo.* native/engine/*.config)]
+  ]
+  ```
+
+  `mix help compile.tiebeam` explains how users download the executables. An application can supply
+  the executable instead, as a Nix build must:
+
+  ```elixir
+  config :geo, :tiebeam_services, engine: [executable: "/opt/geo/bin/engine"]
+  ```
+
   ## Publishing the executables
 
   Upload the gzipped executables for each tag, then run this task and `mix hex.publish`.

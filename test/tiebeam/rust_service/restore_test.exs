@@ -1,4 +1,4 @@
-# The module from the guide's section "Restore state after a restart".
+# The example of `Tiebeam.RustService.monitor/1`.
 defmodule Tiebeam.RustService.RestoreTest do
   use Support.NodeCase, async: true
 
