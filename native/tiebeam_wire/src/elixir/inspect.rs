@@ -10,7 +10,8 @@ use crate::{Map, Term};
 const LIMIT: usize = 1024;
 
 /// Maximum size of an integer that is printed in digits. Converting one takes quadratic time.
-const INTEGER_BITS_MAX: u64 = 4096;
+/// Any integer in a registered name fits.
+const INTEGER_BITS_MAX: u64 = 8192;
 
 /// Formats a term on one line, as Elixir's `inspect/1` does.
 ///
@@ -84,7 +85,7 @@ impl Printer {
             Term::Integer(_) | Term::Big(_) | Term::Float(_) => write!(self, "{term}"),
             Term::Atom(atom) => self.atom(atom.as_str()),
             Term::Binary(bytes) => match std::str::from_utf8(bytes) {
-                Ok(text) if text.chars().all(is_printable) => self.quoted(text.chars()),
+                Ok(text) if text.chars().all(is_printable) => self.quoted(text),
                 _ => self.join("<<", bytes.iter(), ">>", |this, byte| {
                     write!(this, "{byte}")
                 }),
@@ -170,27 +171,25 @@ impl Printer {
         if is_bare {
             self.write_str(text)
         } else {
-            self.quoted(text.chars())
+            self.quoted(text)
         }
     }
 
-    fn quoted(&mut self, text: impl Iterator<Item = char>) -> fmt::Result {
+    fn quoted(&mut self, mut text: &str) -> fmt::Result {
         self.write_char('"')?;
-        let mut text = text.peekable();
-        while let Some(c) = text.next() {
+        while let Some((at, c)) = text.char_indices().find(|(_, c)| may_need_escape(*c)) {
+            self.write_str(&text[..at])?;
+            text = &text[at + c.len_utf8()..];
             match c {
                 '"' | '\\' => write!(self, "\\{c}"),
-                '#' if text.peek() == Some(&'{') => self.write_str("\\#"),
+                '#' if text.starts_with('{') => self.write_str("\\#"),
+                '#' => self.write_char(c),
                 '\u{7}'..='\r' => write!(self, "\\{}", char::from(b"abtnvfr"[c as usize - 7])),
                 '\u{1b}' => self.write_str("\\e"),
-                // Bidirectional controls could disguise the text around them.
-                '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{2028}' | '\u{2029}' => {
-                    write!(self, "\\u{:04X}", u32::from(c))
-                }
-                c if is_printable(c) => self.write_char(c),
                 c => write!(self, "\\u{:04X}", u32::from(c)),
             }?;
         }
+        self.write_str(text)?;
         self.write_char('"')
     }
 
@@ -201,7 +200,7 @@ impl Printer {
         };
         if !elements.is_empty() && elements.iter().all(|element| ascii(element).is_some()) {
             self.write_str("~c")?;
-            return self.quoted(elements.iter().filter_map(ascii));
+            return self.quoted(&elements.iter().filter_map(ascii).collect::<String>());
         }
         let pairs = elements.iter().map(|element| match element.as_tuple()? {
             [key, value] => Some((keyword_key(key)?, value)),
@@ -288,6 +287,16 @@ fn is_word(c: char) -> bool {
 /// Whether the character may appear in a string, as in `String.printable?/1`.
 fn is_printable(c: char) -> bool {
     matches!(c, '\u{7}'..='\r' | '\u{1b}' | ' '..='~' | '\u{a0}'..='\u{fffd}' | '\u{10000}'..)
+}
+
+fn may_need_escape(c: char) -> bool {
+    match c {
+        '"' | '\\' | '#' => true,
+        ' '..='~' => false,
+        // Bidirectional controls could disguise the text around them.
+        '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => true,
+        c => c.is_ascii() || !is_printable(c),
+    }
 }
 
 /// Returns `MyApp.User` for the atom `Elixir.MyApp.User`.
