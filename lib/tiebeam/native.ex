@@ -459,6 +459,14 @@ defmodule Tiebeam.Native do
   @spec status(cluster) :: Tiebeam.Table.Status.t()
   def status(_cluster), do: :erlang.nif_error(missing())
 
+  @doc "Prepares a search of the status page. Returns `nil` if it is blank."
+  @spec search_new(binary) :: reference | nil
+  def search_new(_text), do: :erlang.nif_error(missing())
+
+  @doc "Returns whether a search matches a term in Elixir syntax, or a node name."
+  @spec search_matches?(reference, String.t()) :: boolean
+  def search_matches?(_search, _text), do: :erlang.nif_error(missing())
+
   @doc "Runs a check on an observation from `status/1`."
   @spec health_check(
           map,

@@ -17,7 +17,7 @@ defmodule Tiebeam.Plug do
   |---|---|
   | `/` | the page |
   | `/status` | its data, as JSON |
-  | `/names?search=cart&page=2` | one page of the matching names, as JSON |
+  | `/names?search=cart&page=2` | one page of the [search](#module-searching), as JSON |
   | `/serving`, `/health`, `/ready`, `/metrics` | as `Tiebeam.Plug.Health` |
 
   The page sets its own sources in the content security policy, and keeps your pipeline's other
@@ -37,6 +37,19 @@ defmodule Tiebeam.Plug do
 
   The page refreshes less often when the tables are large. Names are paginated, and other lists are
   truncated at 200 rows.
+
+  ## Searching
+
+  The search covers all registered names, locks, singletons and children of dynamic supervisors,
+  with their scopes, supervisors and nodes. Type any part of a name, or paste it from the page:
+  both `corp\\émile` and `"CORP\\\\Émile"` find that name. Case, the encoding of accents and extra
+  whitespace are ignored.
+
+  A blank search lists the registered names. To select one kind of row, add `kind=singleton`,
+  `lock`, `failing`, `child` or `name` to `/names`.
+
+  A Rust node gives the same results, except that it cannot use a struct's own `Inspect`
+  implementation.
   """
 
   # Plug is not a dependency: an application that uses this plug has it.
@@ -112,12 +125,30 @@ defmodule Tiebeam.Plug do
     query = URI.decode_query(conn.query_string)
     search = Map.get(query, "search", "")
 
-    case Integer.parse(Map.get(query, "page", "1")) do
-      {page, ""} when page >= 0 ->
-        respond(conn, json(options, fn -> Status.Names.page(options.cluster, search, page) end))
+    with {:ok, kind} <- parse_kind(query["kind"]),
+         {:ok, page} <- parse_page(Map.get(query, "page", "1")) do
+      read = fn -> Status.Search.page(options.cluster, search, kind, page) end
+      respond(conn, json(options, read))
+    else
+      {:error, message} -> respond(conn, {400, @text, message})
+    end
+  end
 
-      _invalid ->
-        respond(conn, {400, @text, "invalid page: expected a number from 1\n"})
+  defp parse_kind(nil), do: {:ok, nil}
+
+  defp parse_kind(text) do
+    kinds = Status.Search.kinds()
+
+    case Enum.find(kinds, &(Atom.to_string(&1) == text)) do
+      nil -> {:error, "invalid kind: expected one of #{Enum.join(kinds, ", ")}\n"}
+      kind -> {:ok, kind}
+    end
+  end
+
+  defp parse_page(text) do
+    case Integer.parse(text) do
+      {page, ""} when page >= 0 -> {:ok, page}
+      _invalid -> {:error, "invalid page: expected a number from 1\n"}
     end
   end
 

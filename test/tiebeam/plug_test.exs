@@ -66,7 +66,7 @@ defmodule Tiebeam.PlugTest do
     assert %{"count" => "0"} = json("/names?search=%FF%")
   end
 
-  test "any name is valid JSON of bounded size" do
+  test "any name is valid JSON" do
     names = [
       <<255, 0>>,
       "\"\\\n",
@@ -79,10 +79,16 @@ defmodule Tiebeam.PlugTest do
 
     for name <- names, do: :ok = Tiebeam.Registry.register(Paged, name, self())
     shown = for row <- json("/names")["list"], do: row["name"]
-    assert length(shown) == length(names)
-    assert Enum.map(Enum.drop(names, -1), &inspect/1) -- shown == []
-    assert Enum.all?(shown, &(String.length(&1) < 260))
+    assert shown == Enum.sort(Enum.map(names, &inspect/1))
     assert %{"names" => %{"count" => "7"}, "quorum" => nil} = json("/status")["cluster"]
+  end
+
+  test "fields that a struct hides are neither shown nor searched" do
+    name = {:session, %{node: struct(Tiebeam.Test.Node, cookie: "hunter2")}}
+    :ok = Tiebeam.Registry.register(Paged, name, self())
+    assert [%{"name" => shown}] = json("/names?search=session")["list"]
+    assert shown == inspect(name)
+    assert %{"count" => "0"} = json("/names?search=hunter2")
   end
 
   test "the pages of a large table are in order" do

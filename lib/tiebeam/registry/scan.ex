@@ -64,6 +64,11 @@ defmodule Tiebeam.Registry.Scan do
     |> Stream.map(&put_elem(&1, 1, Key.to_name(elem(&1, 1))))
   end
 
+  @doc "Returns `{name, node, token}` of the application's locks."
+  @spec locks(Tiebeam.name()) :: [{term, node, non_neg_integer}]
+  def locks(cluster),
+    do: Enum.reject(claims(cluster, :lock), &match?({{:tiebeam, :reservation, _, _}, _, _}, &1))
+
   @doc "Returns `{name, node, token}` of the claims of one kind."
   @spec claims(Tiebeam.name(), :lock | :singleton) :: [{term, node, non_neg_integer}]
   def claims(cluster, kind) do

@@ -5,7 +5,7 @@ defmodule Tiebeam.Status.Inventory do
 
   alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.Scan
-  alias Tiebeam.Status.{JSON, Names}
+  alias Tiebeam.Status.{JSON, Names, Search}
 
   # Maximum number of rows per list. The rest are only counted.
   @max_rows 200
@@ -27,7 +27,7 @@ defmodule Tiebeam.Status.Inventory do
       names: names(cluster),
       groups: Scan.count_groups(cluster),
       singletons: inventory.singletons |> holders() |> put_states(cluster),
-      locks: cluster |> Scan.claims(:lock) |> Enum.reject(&reservation?/1) |> holders(),
+      locks: cluster |> Scan.locks() |> holders(),
       failing: failing(cluster),
       unowned: unowned(cluster),
       placement: placement(inventory.shares),
@@ -36,8 +36,6 @@ defmodule Tiebeam.Status.Inventory do
         rows(for row <- Table.Machines.list(cluster), do: %{row | name: Names.text(row.name)})
     }
   end
-
-  defp reservation?({name, _node, _token}), do: match?({:tiebeam, :reservation, _, _}, name)
 
   defp failing(cluster) do
     children =
@@ -64,7 +62,7 @@ defmodule Tiebeam.Status.Inventory do
 
     %{
       count: count,
-      list: if(count <= @max_rows, do: elem(Names.first(cluster, "", @max_rows), 1))
+      list: if(count <= @max_rows, do: Search.names(cluster, @max_rows))
     }
   end
 

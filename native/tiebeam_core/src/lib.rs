@@ -101,6 +101,7 @@ pub mod placement;
 mod random;
 mod ready;
 pub mod registry;
+pub mod search;
 mod setting;
 pub mod state_machine;
 mod time;

@@ -25,6 +25,7 @@ use crate::listing::Listing;
 use crate::partition::PartitionResource;
 use crate::reconciler::Slots;
 use crate::replica::ReplicaResource;
+use crate::search::Search;
 use crate::shared_binary::SharedBytes;
 use crate::state_machine::MachineResource;
 use crate::store::Disk;
@@ -95,7 +96,7 @@ unsafe extern "C" fn upgrade(
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 15]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 16]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -113,6 +114,7 @@ fn open_types(env: Env<'_>) -> bool {
             "backlog",
             "listing",
             "machine",
+            "search",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -132,6 +134,7 @@ fn open_types(env: Env<'_>) -> bool {
         backlog,
         listing,
         machine,
+        search,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -148,6 +151,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Backlog>(env, backlog)
         && open_type::<Listing>(env, listing)
         && open_type::<MachineResource>(env, machine)
+        && open_type::<Search>(env, search)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

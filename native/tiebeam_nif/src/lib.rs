@@ -31,6 +31,7 @@ mod reconciler;
 mod registry;
 mod replica;
 mod requested;
+mod search;
 mod setting;
 mod shared_binary;
 mod state_machine;

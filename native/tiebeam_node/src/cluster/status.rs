@@ -8,6 +8,7 @@ mod machines;
 mod names;
 
 use serde::Serialize;
+use tiebeam_core::search::MAX_TEXT_BYTES;
 use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
 
@@ -15,8 +16,8 @@ pub use inventory::Inventory;
 pub(super) use inventory::has_missing_code;
 pub(crate) use machines::MachineStatus;
 pub(super) use machines::{MachineRow, read as read_machines};
-pub use names::NamePage;
 pub(super) use names::count as count_names;
+pub use names::{NamePage, RowKind};
 
 /// The page's HTML.
 pub const HTML: &str = include_str!("status/page.html");
@@ -27,9 +28,6 @@ pub const JS: &str = include_str!("status/page.js");
 
 /// Maximum number of rows per list. The rest are only counted.
 const MAX_ROWS: usize = 200;
-
-/// Maximum length of a displayed name, in bytes.
-const MAX_TEXT: usize = 256;
 
 /// Scope of dynamic supervisor children, which are named `{Supervisor, Id}`.
 const CHILDREN_SCOPE: &str = "tiebeam_children";
@@ -68,6 +66,7 @@ pub(super) fn is_reserved(name: &[u8]) -> bool {
     matches!(name, [131, b'h', _, first @ ..] if first.starts_with(b"w\x07tiebeam"))
 }
 
+/// Formats a whole name in Elixir syntax.
 fn text(name: &Term) -> String {
-    inspect(name).limit(MAX_TEXT).to_string()
+    inspect(name).limit(MAX_TEXT_BYTES).to_string()
 }

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::Endpoints;
 use super::status::Status;
-use crate::cluster::status::{CSS, HTML, JS, NamePage};
+use crate::cluster::status::{CSS, HTML, JS, NamePage, RowKind};
 
 /// Content Security Policy: allows only this server's scripts, so that a node name cannot inject
 /// one.
@@ -63,11 +63,12 @@ async fn status(State(endpoints): State<Endpoints>) -> Response {
 #[serde(default)]
 struct Search {
     search: String,
+    kind: Option<RowKind>,
     page: usize,
 }
 
 async fn names(State(endpoints): State<Endpoints>, Query(query): Query<Search>) -> Response {
-    let read = move |cluster| NamePage::read(&cluster, &query.search, query.page);
+    let read = move |cluster| NamePage::read(&cluster, &query.search, query.kind, query.page);
     scan(move || endpoints.cluster.map(read)).await
 }
 

@@ -165,7 +165,7 @@ impl Inventory {
 
         singletons.sort();
         locks.sort();
-        let list = (count <= MAX_ROWS).then(|| names::matching(cluster, ""));
+        let list = (count <= MAX_ROWS).then(|| names::first(cluster));
         Self {
             names: Names { count, list },
             groups,
@@ -309,7 +309,7 @@ fn failing(cluster: &ClusterHandle) -> Rows<Failing> {
 }
 
 /// Whether a lock is `{tiebeam, reservation, Supervisor, Partition}`.
-fn is_reservation(lock: &Term) -> bool {
+pub(super) fn is_reservation(lock: &Term) -> bool {
     let Some([tag, kind, _, _]) = lock.as_tuple() else {
         return false;
     };
@@ -323,7 +323,7 @@ fn placed_kind(kind: &Term) -> Option<&'static str> {
 }
 
 /// Parses a slot's claim name, `{Kind, Name, Slot}`.
-fn slot_of(claim: &Term) -> Option<(&'static str, &Term)> {
+pub(super) fn slot_of(claim: &Term) -> Option<(&'static str, &Term)> {
     match claim.as_tuple()? {
         [kind, name, Term::Integer(_)] => Some((placed_kind(kind)?, name)),
         _ => None,

@@ -1,18 +1,22 @@
-//! Search and pagination over the application's names in all scopes.
+//! Search and pagination over names, locks, singletons and children.
 
-use serde::Serialize;
+use std::collections::{BinaryHeap, HashMap};
+
+use serde::{Deserialize, Serialize};
 use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::search::Query;
 use tiebeam_wire::{Atom, Term};
 
-use super::{is_internal, text};
+use super::inventory::{is_reservation, slot_of};
+use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, is_internal, text};
 use crate::cluster::leadership::replica::holder;
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::registry::STRONG_SCOPE;
+use crate::cluster::registry::{DEFAULT_SCOPE, STRONG_SCOPE};
 use crate::term::name::term_of;
 
 const PAGE_SIZE: usize = 25;
 
-/// One page of the names that match a search.
+/// One page of the rows that match a search.
 #[derive(Debug, Serialize)]
 pub struct NamePage {
     /// Number of matches on all pages.
@@ -22,28 +26,46 @@ pub struct NamePage {
     list: Vec<NameRow>,
 }
 
+/// What a row describes. The rarer kinds sort first, so that many names cannot bury them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RowKind {
+    /// A running singleton.
+    Singleton,
+    /// A held lock.
+    Lock,
+    /// A dynamic supervisor's failing child.
+    Failing,
+    /// A dynamic supervisor's running child.
+    Child,
+    /// A registered name.
+    Name,
+}
+
 /// Field order determines the sort order.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct NameRow {
-    scope: String,
+    kind: RowKind,
+    /// A name's scope, or a child's supervisor.
+    scope: Option<String>,
     name: String,
     node: String,
 }
 
 impl NamePage {
-    /// Finds the names whose scope, name or node contains `search`, ignoring ASCII case. `page` is
-    /// one-based and clamped. Linear in the number of names.
-    pub fn read(cluster: &ClusterHandle, search: &str, page: usize) -> Self {
-        let found = matching(cluster, search);
-        let count = found.len();
+    /// Finds the rows whose scope, name or node matches `search`. Without a `kind`, a blank search
+    /// lists the names, and any other covers all kinds. `page` is one-based and clamped. Linear in
+    /// the number of rows.
+    pub fn read(cluster: &ClusterHandle, search: &str, kind: Option<RowKind>, page: usize) -> Self {
+        let limit = page.max(1).saturating_mul(PAGE_SIZE);
+        let (count, mut first) = Search::new(search, kind, limit).run(cluster);
         let pages = count.div_ceil(PAGE_SIZE).max(1);
         let page = page.clamp(1, pages);
-        let rest = found.into_iter().skip((page - 1) * PAGE_SIZE);
         Self {
             count,
             page,
             pages,
-            list: rest.take(PAGE_SIZE).collect(),
+            list: first.split_off((page - 1) * PAGE_SIZE),
         }
     }
 }
@@ -59,31 +81,128 @@ pub(in crate::cluster) fn count(cluster: &ClusterHandle) -> usize {
     count
 }
 
-/// Returns all matches, sorted.
-pub(super) fn matching(cluster: &ClusterHandle, search: &str) -> Vec<NameRow> {
-    let registered = cluster.registry.application_names();
-    let registered = registered
-        .iter()
-        .map(|(key, found)| row(key.scope(), key.name(), &found.pid.node));
-    let claims = cluster.leadership.replica.claims_of(Kind::Name);
-    let strong = claims.into_iter().filter_map(|(name, claim)| {
-        let (pid, _) = holder(&claim.value)?;
-        (!cluster.leadership.has_exited(&pid)).then(|| row(STRONG_SCOPE, name.bytes(), &pid.node))
-    });
-    let search = search.to_ascii_lowercase();
-    let matches = |row: &NameRow| {
-        let mut fields = [&row.scope, &row.name, &row.node].into_iter();
-        fields.any(|field| field.to_ascii_lowercase().contains(&search))
-    };
-    let mut found: Vec<NameRow> = registered.chain(strong).filter(matches).collect();
-    found.sort_unstable();
-    found
+/// Returns the first [`MAX_ROWS`] names, sorted.
+pub(super) fn first(cluster: &ClusterHandle) -> Vec<NameRow> {
+    Search::new("", None, MAX_ROWS).run(cluster).1
 }
 
-fn row(scope: &str, name: &[u8], node: &Atom) -> NameRow {
-    NameRow {
-        scope: text(&Atom::new(scope).map_or_else(|_| Term::from(scope), Term::from)),
-        name: text(&term_of(name)),
-        node: node.as_str().to_owned(),
+/// Counts the matches, and keeps the first `limit` of them.
+struct Search {
+    query: Option<Query>,
+    kind: Option<RowKind>,
+    limit: usize,
+    count: usize,
+    first: BinaryHeap<NameRow>,
+    /// The text of each place's scope, and whether the place matches.
+    places: HashMap<Place, (Option<String>, bool), foldhash::fast::RandomState>,
+}
+
+/// A scope and a node, which many rows share.
+type Place = (Option<Term>, Atom);
+
+impl Search {
+    fn new(search: &str, kind: Option<RowKind>, limit: usize) -> Self {
+        let query = Query::new(search);
+        Self {
+            kind: kind.or(query.is_none().then_some(RowKind::Name)),
+            query,
+            limit,
+            count: 0,
+            first: BinaryHeap::new(),
+            places: HashMap::default(),
+        }
     }
+
+    fn run(mut self, cluster: &ClusterHandle) -> (usize, Vec<NameRow>) {
+        self.scan_registry(cluster);
+        self.scan_claims(cluster, Kind::Singleton, RowKind::Singleton);
+        self.scan_claims(cluster, Kind::Lock, RowKind::Lock);
+        self.scan_claims(cluster, Kind::Name, RowKind::Name);
+        (self.count, self.first.into_sorted_vec())
+    }
+
+    fn covers(&self, kind: RowKind) -> bool {
+        self.kind.is_none_or(|only| only == kind)
+    }
+
+    fn scan_registry(&mut self, cluster: &ClusterHandle) {
+        // Defer decoding until the table is unlocked.
+        let mut rows = Vec::new();
+        cluster.registry.table.each_key(|key, row| {
+            let kind = match key.scope() {
+                scope if !is_internal(scope, key.name()) => RowKind::Name,
+                CHILDREN_SCOPE => RowKind::Child,
+                FAILING_SCOPE => RowKind::Failing,
+                DEFAULT_SCOPE => RowKind::Singleton,
+                _ => return,
+            };
+            if self.covers(kind) {
+                rows.push((kind, key.clone(), row.pid.clone()));
+            }
+        });
+        rows.retain(|(_, _, pid)| !cluster.leadership.has_exited(pid));
+
+        for (kind, key, pid) in rows {
+            let name = term_of(key.name());
+            match (kind, name.as_tuple().unwrap_or_default()) {
+                (RowKind::Name, _) => self.add(kind, Some(atom(key.scope())), &name, pid.node),
+                (RowKind::Child | RowKind::Failing, [supervisor, id]) => {
+                    self.add(kind, Some(supervisor.clone()), id, pid.node);
+                }
+                (RowKind::Singleton, [_, tag, name]) if tag.is_atom("singleton") => {
+                    self.add(kind, None, name, pid.node);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn scan_claims(&mut self, cluster: &ClusterHandle, claims: Kind, kind: RowKind) {
+        if !self.covers(kind) {
+            return;
+        }
+        for (name, claim) in cluster.leadership.replica.claims_of(claims) {
+            let Some((pid, _)) = holder(&claim.value) else {
+                continue;
+            };
+            let name = name.to_term();
+            let is_listed = match claims {
+                Kind::Singleton => slot_of(&name).is_none(),
+                Kind::Lock => !is_reservation(&name),
+                Kind::Name => !cluster.leadership.has_exited(&pid),
+            };
+            if is_listed {
+                let scope = (kind == RowKind::Name).then(|| atom(STRONG_SCOPE));
+                self.add(kind, scope, &name, pid.node);
+            }
+        }
+    }
+
+    fn add(&mut self, kind: RowKind, scope: Option<Term>, name: &Term, node: Atom) {
+        let matches = |text: &str| self.query.as_ref().is_none_or(|query| query.matches(text));
+        let place = self.places.entry((scope, node.clone()));
+        let (scope, is_match) = place.or_insert_with_key(|(scope, node)| {
+            let scope = scope.as_ref().map(text);
+            let is_match = matches(node.as_str()) || scope.as_deref().is_some_and(matches);
+            (scope, is_match)
+        });
+        let name = text(name);
+        if !*is_match && !matches(&name) {
+            return;
+        }
+        self.count += 1;
+        self.first.push(NameRow {
+            kind,
+            scope: scope.clone(),
+            name,
+            node: node.as_str().to_owned(),
+        });
+        if self.first.len() > self.limit {
+            self.first.pop();
+        }
+    }
+}
+
+fn atom(scope: &str) -> Term {
+    Atom::new(scope).map_or_else(|_| Term::from(scope), Term::from)
 }
