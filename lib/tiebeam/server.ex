@@ -516,7 +516,11 @@ defmodule Tiebeam.Server do
   defp current?(core), do: core.node == node()
 
   defp refresh(%{core: %{cluster: core}, options: %{name: name}} = state) do
-    Table.Members.refresh(name, Native.view(core), Native.health(core), Native.metrics(core))
+    health = Native.health(core)
+    # An idle server takes one turn per protocol period.
+    period = 1_000 * state.options.timing.probe_interval * health.multiplier
+    Table.Members.refresh(name, Native.view(core), health, Native.metrics(core))
+    Table.Status.put_due(name, @refresh_interval + period)
     Table.Status.put(name, Native.status(core))
     names = %{state.names | claims: Claim.refresh(state.names.claims, core)}
     %{state | names: names, refreshed_at: Native.now()}

@@ -49,6 +49,8 @@ defmodule Tiebeam.Status do
   end
 
   defp membership(cluster, problem) do
+    # First, so that the rest is no older than this says.
+    overdue = Table.Status.overdue(cluster)
     members = Tiebeam.members(cluster)
     {leader, term} = Table.Raft.leader(cluster)
     {voters, learners} = Table.Raft.members(cluster)
@@ -66,19 +68,23 @@ defmodule Tiebeam.Status do
     health = Map.take(local, [:multiplier, :stalls, :minority])
 
     Map.merge(Map.take(local, [:witness]), %{
+      overdue: overdue,
+      unavailable: local[:reason],
       members: Enum.map(members, &member(&1, roles[&1.node], zones[&1.node])),
       leader: leader,
       term: term,
       store: store,
-      quorum: quorum && Map.delete(quorum, :lost),
+      quorum: quorum,
       health: Map.put(health, :trouble, problem),
       metrics: Map.take(Tiebeam.metrics(cluster), @counters)
     })
   end
 
   defp member(member, role, zone) do
+    round_trip = if member.status in [:alive, :suspect], do: member.round_trip
+
     member
-    |> Map.take([:node, :kind, :status, :round_trip])
-    |> Map.merge(%{role: role, zone: zone})
+    |> Map.take([:node, :kind, :status])
+    |> Map.merge(%{role: role, zone: zone, round_trip: round_trip})
   end
 end

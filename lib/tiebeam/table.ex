@@ -18,7 +18,7 @@ defmodule Tiebeam.Table do
   # | | `:token_floor` | `Table.Raft` |
   # | | `:key_events_queued` | `Leadership.Fanout` |
   # | | `:readiness` | `Table.Readiness` |
-  # | | `:observed`, `:name_mismatch` | `Table.Status` |
+  # | | `:observed`, `:status_due`, `:name_mismatch` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |

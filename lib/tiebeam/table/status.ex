@@ -31,6 +31,18 @@ defmodule Tiebeam.Table.Status do
   @spec put(Tiebeam.name(), t) :: true
   def put(cluster, status), do: :ets.insert(cluster, {:observed, status})
 
+  @doc "Records that the server will write the status again within this many microseconds."
+  @spec put_due(Tiebeam.name(), non_neg_integer) :: true
+  def put_due(cluster, within),
+    do: :ets.insert(cluster, {:status_due, System.monotonic_time(:microsecond) + within})
+
+  @doc "Returns how long that write has been overdue, in milliseconds."
+  @spec overdue(Tiebeam.name()) :: non_neg_integer
+  def overdue(cluster) do
+    due = read(cluster, fn -> :ets.lookup_element(cluster, :status_due, 2) end)
+    max(div(System.monotonic_time(:microsecond) - due, 1_000), 0)
+  end
+
   @doc "Records a listed node whose name is of the other kind, short or long, if it is the first."
   @spec put_name_mismatch(Tiebeam.name(), node, problem :: String.t()) :: boolean
   def put_name_mismatch(cluster, node, problem),

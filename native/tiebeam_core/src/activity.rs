@@ -5,6 +5,10 @@ use core::fmt;
 
 use crate::identity::NodeName;
 
+/// Precedes each remedy for a lost quorum.
+pub(crate) const SURVIVORS_WARNING: &str =
+    "Do not stop the survivors: new nodes get no copy of the data without a quorum";
+
 /// Follows each message about a lost quorum.
 pub(crate) const FORCE_ADVICE: &str = "If the voters are lost for good, run \
     `Tiebeam.Leader.force_new_cluster(cluster, i_know: true)` or \
@@ -155,7 +159,7 @@ impl fmt::Display for Activity {
                 f,
                 "quorum lost: no leader with a majority, {alive} of {voters} voters are alive; \
                  keys, locks and singletons are unavailable until a majority is connected. \
-                 {FORCE_ADVICE}"
+                 {SURVIVORS_WARNING}. {FORCE_ADVICE}"
             ),
             Self::VotersMissing(nodes) => {
                 let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
@@ -203,6 +207,7 @@ mod tests {
         {
             let text = Activity::QuorumLost { alive, voters }.to_string();
             assert_eq!(text.contains(FORCE_ADVICE), expected, "{text}");
+            assert_eq!(text.contains(SURVIVORS_WARNING), expected, "{text}");
         }
     }
 }

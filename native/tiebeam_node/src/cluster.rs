@@ -278,6 +278,7 @@ impl Node {
             timing: pace,
             stored,
         });
+        let probe_interval = timing.probe_interval;
         let core = Cluster::new(Config {
             // Pids are sequential, so a later server on this node has a higher incarnation.
             incarnation: u64::from(process.pid().serial) << 32 | u64::from(process.pid().id),
@@ -296,7 +297,7 @@ impl Node {
         let mut core = core.with_policy(policy).map_err(ClusterError::Policy)?;
 
         let (members, watched) = watch::channel(Arc::from([]));
-        let status = SharedStatus::new(CoreStatus::from_core(&core));
+        let status = SharedStatus::new(CoreStatus::from_core(&core), probe_interval);
         let events = Publisher::new(MAX_EVENTS);
         let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
         let registry_events = Publisher::new(MAX_REGISTRY_EVENTS);

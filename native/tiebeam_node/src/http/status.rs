@@ -28,6 +28,10 @@ pub(super) struct Status {
 
 #[derive(Debug, Serialize)]
 struct Cluster {
+    /// How long the next update of this view has been overdue, in milliseconds.
+    overdue: u128,
+    /// Why singletons, locks and writes are unavailable, and the remedy, as at `/ready`.
+    unavailable: Option<String>,
     members: Vec<MemberRow>,
     /// The leader, as far as this node knows.
     leader: Option<String>,
@@ -48,6 +52,8 @@ struct Cluster {
 #[derive(Debug, Serialize)]
 struct Quorum {
     voters: Vec<String>,
+    /// The voters that have restarted without their data.
+    lost: Vec<String>,
     /// Number of voters that are alive.
     alive: usize,
     /// Quorum size.
@@ -81,7 +87,7 @@ struct MemberRow {
     /// `None` for a member that is not in the Raft group.
     role: Option<&'static str>,
     zone: Option<String>,
-    /// In microseconds.
+    /// In microseconds. `None` for a member that is down.
     round_trip: Option<u64>,
 }
 
@@ -126,6 +132,8 @@ impl Status {
 
 impl Cluster {
     fn read(cluster: &ClusterHandle) -> Self {
+        // First, so that the rest is no older than this says.
+        let overdue = cluster.overdue().as_millis();
         let health = cluster.health();
         let metrics = cluster.metrics();
         let leader = cluster.leader().current().map(|(node, _)| node);
@@ -150,6 +158,8 @@ impl Cluster {
             can_take_over: status.can_take_over,
         });
         Self {
+            overdue,
+            unavailable: cluster.unavailable_reason(),
             quorum: quorum.map(Quorum::from),
             store: cluster.store_bytes().map(|bytes| Store {
                 bytes,
@@ -186,6 +196,7 @@ impl From<group::Quorum> for Quorum {
     fn from(quorum: group::Quorum) -> Self {
         Self {
             voters: quorum.voters.iter().map(ToString::to_string).collect(),
+            lost: quorum.lost.iter().map(ToString::to_string).collect(),
             alive: quorum.alive,
             needed: quorum.needed,
             tolerates: quorum.tolerates,
@@ -196,6 +207,8 @@ impl From<group::Quorum> for Quorum {
 
 impl MemberRow {
     fn new(member: &Member, role: Option<&'static str>, zone: Option<String>) -> Self {
+        let is_up = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
+        let round_trip = member.round_trip.filter(|_| is_up);
         Self {
             node: member.node.to_string(),
             kind: match member.kind {
@@ -206,7 +219,7 @@ impl MemberRow {
             status: status_word(member.status),
             role,
             zone,
-            round_trip: member.round_trip.map(|time| time.as_micros()),
+            round_trip: round_trip.map(|time| time.as_micros()),
         }
     }
 }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use super::member::Member;
 use super::report::{Condition, list};
 use super::{Context, Group};
-use crate::activity::FORCE_ADVICE;
+use crate::activity::{FORCE_ADVICE, SURVIVORS_WARNING};
 use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
 
@@ -102,8 +102,8 @@ impl Member {
         if !self.holds_log(cx) {
             return format!(
                 "no leader has sent this node the Raft log yet; if that lasts, the group may have \
-                 no quorum. `Tiebeam.Status.print` then gives the command that forces a new group \
-                 on the node with the last copy{latest}"
+                 no quorum. {SURVIVORS_WARNING}. `Tiebeam.Status.print` gives the command that \
+                 forces a new group on the node with the last copy{latest}"
             );
         }
         let is_in_pair = self.configuration().has_pair() && self.configuration().votes(cx.member);
@@ -122,7 +122,8 @@ impl Member {
             ),
         };
         format!(
-            "the Raft group has no quorum without these voters: {}; {remedy}. {FORCE_ADVICE}{latest}",
+            "the Raft group has no quorum without these voters: {}; {remedy}. \
+             {SURVIVORS_WARNING}. {FORCE_ADVICE}{latest}",
             list(&absent)
         )
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tiebeam_core::health::Observation;
 use tiebeam_core::leadership::group::{
@@ -34,7 +35,7 @@ use crate::util::sync::Mutex;
 pub(in crate::cluster) const MAX_REQUESTS: usize = 256;
 
 /// How long a leaving node waits for others to take over. The core needs up to 20 s.
-const LEAVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(21);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(21);
 
 /// A handle to the cluster, with access to members, names, groups, locks and keys. Clones share the
 /// same cluster. Dropping all handles does not leave it: the node stays a member until
@@ -153,20 +154,32 @@ impl CoreStatus {
 
 /// Written by the driver after each step and read by handles.
 #[derive(Clone)]
-pub(in crate::cluster) struct SharedStatus(Arc<Mutex<CoreStatus>>);
+pub(in crate::cluster) struct SharedStatus {
+    /// The status, and the time by which the driver must replace it.
+    latest: Arc<Mutex<(CoreStatus, Instant)>>,
+    probe_interval: tiebeam_core::Duration,
+}
 
 impl SharedStatus {
-    pub(in crate::cluster) fn new(status: CoreStatus) -> Self {
-        Self(Arc::new(Mutex::new(status)))
+    pub(in crate::cluster) fn new(
+        status: CoreStatus,
+        probe_interval: tiebeam_core::Duration,
+    ) -> Self {
+        Self {
+            latest: Arc::new(Mutex::new((status, Instant::now()))),
+            probe_interval,
+        }
     }
 
     pub(in crate::cluster) fn set(&self, status: CoreStatus) {
-        *self.0.lock() = status;
+        // An idle driver steps once per protocol period.
+        let period = self.probe_interval.times(status.health.multiplier.into());
+        let due = Instant::now() + Duration::from_micros(period.as_micros());
+        *self.latest.lock() = (status, due);
     }
 
     fn get(&self) -> CoreStatus {
-        let status = self.0.lock();
-        status.clone()
+        self.latest.lock().0.clone()
     }
 }
 
@@ -226,6 +239,12 @@ impl ClusterHandle {
     /// Returns `None` if they are available, or if no voters are configured. Does not block.
     pub fn unavailable_reason(&self) -> Option<String> {
         self.status.get().unavailable_reason
+    }
+
+    /// How long the driver's next step has been overdue. This node's view is at least that old.
+    #[cfg(feature = "http")]
+    pub(crate) fn overdue(&self) -> Duration {
+        Instant::now().saturating_duration_since(self.status.latest.lock().1)
     }
 
     pub(super) fn observation(&self) -> Observation {
