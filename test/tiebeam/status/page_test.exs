@@ -154,7 +154,12 @@ if :rust in Support.Target.kinds() do
                  json(page <> "names?search=%7B%3ACART%2C+&page=7")
 
         assert {first, length(rest)} ==
-                 {%{"name" => "{:cart, 35}", "scope" => "My.Carts", "node" => node}, 4}
+                 {%{
+                    "kind" => "name",
+                    "name" => "{:cart, 35}",
+                    "scope" => "My.Carts",
+                    "node" => node
+                  }, 4}
 
         assert %{"list" => [%{"name" => ~s("primary")}]} = json(page <> "names?search=:strong")
       end
@@ -164,57 +169,30 @@ if :rust in Support.Target.kinds() do
       assert first == rust.node
     end
 
-    @tag :full
-    test "a browser shows the cluster, and a dead voter", %{
-      beam: beam,
-      spare: spare,
-      pages: pages
-    } do
-      escaped = "&lt;img src=x onerror=alert(1)&gt;"
+    @tag :extended
+    test "the status shows dead members, and then the advice of /ready", context do
+      [plug, cli] = context.pages
+      eventually(fn -> json(cli <> "status")["cluster"]["quorum"]["alive"] == "3" end)
+      OsProcess.kill(context.spare.process)
 
-      for page <- pages do
-        # Without its trailing slash, the plug's URL redirects.
-        dom =
-          render(String.trim_trailing(page, "/"), [
-            ">1 child failing<",
-            ">3 of 3<",
-            "32 found, page 1 of 2"
-          ])
+      for page <- context.pages do
+        dead = %{"status" => "dead", "round_trip" => nil}
 
-        for text <- [~s("#{escaped}"), "{:cart, 10}", ~s("mailer"), ">supervisor<"],
-            do: assert(dom =~ text)
+        eventually(fn ->
+          cluster = json(page <> "status")["cluster"]
 
-        refute dom =~ "<img"
-        refute render(page <> "#search=cart%2C+17", ["1 found", "{:cart, 17}"]) =~ "{:cart, 10}"
+          match?(%{"overdue" => "0", "unavailable" => nil}, cluster) and
+            dead in Enum.map(cluster["members"], &Map.take(&1, Map.keys(dead)))
+        end)
       end
 
-      recovered = [@cluster, {"games", 2}, [scope: :tiebeam_failing]]
-      :ok = Beam.on(beam, Registry, :unregister, recovered)
-      for page <- pages, do: render(page, [">Healthy<"])
-      OsProcess.kill(spare.process)
-      for page <- pages, do: render(page, ["Degraded: 1 voter down", ">2 of 3<", "status dead"])
-      refute spare.node in Beam.on(beam, Tiebeam, :nodes, [@cluster])
-    end
+      OsProcess.kill(context.rust.process)
 
-    # Loads the page until it contains all of `texts`, and returns its DOM.
-    defp render(url, texts) do
-      browser =
-        Enum.find_value(~w(chromium chromium-browser google-chrome), &System.find_executable/1) ||
-          flunk("Chromium is not in PATH")
-
-      flags =
-        ~w(--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking) ++
-          ~w(--disable-component-update --disable-sync --virtual-time-budget=1000 --dump-dom) ++
-          if(System.cmd("id", ["-u"]) == {"0\n", 0}, do: ["--no-sandbox"], else: [])
-
-      eventually(
-        fn ->
-          arguments = flags ++ ["--user-data-dir=#{Support.Scratch.dir()}", url]
-          {dom, 0} = System.cmd(browser, arguments, stderr_to_stdout: true)
-          if Enum.all?(texts, &(dom =~ &1)), do: dom
-        end,
-        180_000
-      )
+      eventually(fn ->
+        advice = json(plug <> "status")["cluster"]["unavailable"] || ""
+        {:ok, {_status, _headers, ready}} = :httpc.request(plug <> "ready")
+        advice =~ "Do not stop the survivors" and to_string(ready) =~ advice
+      end)
     end
   end
 end

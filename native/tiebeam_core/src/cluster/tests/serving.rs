@@ -107,6 +107,10 @@ fn nodes_that_restart_without_data_serve_and_do_not_count_as_voters() {
     assert_eq!((quorum.alive, quorum.needed, quorum.lost.len()), (1, 2, 2));
     let reason = survivor.unavailable_reason().unwrap();
     assert!(reason.contains("restarted without their data"), "{reason}");
+    for node in PODS {
+        let reason = world.cluster(node).view().unavailable_reason().unwrap();
+        assert!(reason.contains("Do not stop the survivors"), "{reason}");
+    }
 }
 
 #[test]
