@@ -7,7 +7,8 @@ defmodule Tiebeam.Discovery.ErlangHosts do
        name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.ErlangHosts, matching: "app*"}]}
 
   The file has one host per line, spelled as in the node names, as an Erlang term followed by a
-  dot. Every lookup rereads the file, so hosts can be added at runtime.
+  dot. Every lookup rereads the file, so hosts can be added at runtime. Any other term, such as a
+  list of hosts, fails the lookup.
 
       'h1.example.org'.
       'h2.example.org'.
@@ -48,8 +49,8 @@ defmodule Tiebeam.Discovery.ErlangHosts do
       {:ok, []} ->
         {:ok, [], state}
 
-      {:ok, terms} ->
-        {status, found, _epmd} = Epmd.find(%{hosts: hosts(terms), matching: state.matching})
+      {:ok, hosts} ->
+        {status, found, _epmd} = Epmd.find(%{hosts: hosts, matching: state.matching})
         {status, found, state}
 
       {:error, reason} ->
@@ -57,11 +58,37 @@ defmodule Tiebeam.Discovery.ErlangHosts do
     end
   end
 
-  defp read(nil) do
+  @doc false
+  @spec read(Path.t() | nil) :: {:ok, [String.t()]} | {:error, term}
+  def read(path) do
+    with {:ok, terms} <- consult(path),
+         :ok <- Enum.find_value(terms, :ok, &check/1),
+         do: {:ok, hosts(terms)}
+  end
+
+  defp consult(nil) do
     with terms when is_list(terms) <- :net_adm.host_file(), do: {:ok, terms}
   end
 
-  defp read(path), do: :file.consult(path)
+  defp consult(path), do: :file.consult(path)
+
+  defp check(term) do
+    if problem = problem(term) do
+      text = :io_lib.format(~c"~0tp", [term], chars_limit: 200)
+      {:error, "#{text} #{problem}; write one host per line, as in 'h1.example.org'."}
+    end
+  end
+
+  defp problem(term) do
+    host = host(term) || ""
+
+    cond do
+      is_list(term) and host == "" -> "is a list"
+      String.contains?(host, "@") -> "is a node name"
+      host == "" or not String.valid?(host) or host =~ ~r/[,\s]/ -> "is not a host name"
+      true -> nil
+    end
+  end
 
   @doc """
   Extracts the hosts from the terms of a hosts file, ignoring other terms.

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use tiebeam_wire::Term;
+use tiebeam_wire::text::excerpt;
 
 use super::{Discovery, DiscoveryError, EpmdHosts, Found};
 use crate::node::Node;
@@ -15,7 +16,7 @@ const NAME: &str = ".hosts.erlang";
 /// result keeps the first node unready.
 ///
 /// The file has one host per line, as a dot-terminated Erlang term: `'h1.example.org'.` It is
-/// reread on every lookup, so hosts can be added at run time.
+/// reread on every lookup, so hosts can be added at run time. Any other term fails the lookup.
 ///
 /// Start the machines of the initial voters together: while a listed machine is down, a node that
 /// finds no peers is not ready.
@@ -75,7 +76,16 @@ impl ErlangHosts {
     fn hosts(&self) -> Result<Vec<String>, DiscoveryError> {
         let path = self.path()?;
         let terms = consult(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(terms.iter().filter_map(host).collect())
+        let check = |term| {
+            host(term).map_err(|problem| {
+                let (path, term) = (path.display(), excerpt(term, 200));
+                format!(
+                    "{path}: {term} {problem}; write one host per line, as in 'h1.example.org'."
+                )
+                .into()
+            })
+        };
+        terms.iter().map(check).collect()
     }
 }
 
@@ -89,19 +99,33 @@ fn consult(path: &Path) -> Result<Vec<Term>, DiscoveryError> {
     })
 }
 
-/// Converts a term to a host name, if it is one.
-fn host(term: &Term) -> Option<String> {
-    let host = match term {
+/// Converts a term to a host name, or says why it is none.
+fn host(term: &Term) -> Result<String, &'static str> {
+    let text = match term {
         Term::Atom(host) => host.as_str().to_owned(),
-        Term::Binary(host) => String::from_utf8(host.to_vec()).ok()?,
-        // A double-quoted string is a charlist.
-        Term::List(characters) => {
-            let character = |term: &Term| char::from_u32(u32::try_from(term.as_integer()?).ok()?);
-            characters.iter().map(character).collect::<Option<_>>()?
-        }
-        _ => return None,
+        Term::Binary(host) => String::from_utf8(host.to_vec()).unwrap_or_default(),
+        other => match other.as_list() {
+            Some(items) => charlist(items).ok_or("is a list")?,
+            None => String::new(),
+        },
     };
-    Some(host).filter(|host| !host.is_empty())
+    if text.contains('@') {
+        Err("is a node name")
+    } else if text.is_empty() || text.contains(|it: char| it == ',' || it.is_ascii_whitespace()) {
+        Err("is not a host name")
+    } else {
+        Ok(text)
+    }
+}
+
+/// Reads a double-quoted string.
+fn charlist(items: &[Term]) -> Option<String> {
+    let character = |term: &Term| {
+        let byte = u8::try_from(term.as_integer()?).ok()?;
+        (b' '..=b'~').contains(&byte).then_some(char::from(byte))
+    };
+    let text: Option<String> = items.iter().map(character).collect();
+    text.filter(|text| !text.is_empty())
 }
 
 impl Discovery for ErlangHosts {
@@ -123,11 +147,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_parse_from_atoms_and_strings() {
-        let terms =
-            Term::consult("'h1.example'.\n\"h2\".\n<<\"h3\">>.\nh4.\n5.\n''.\n{h6}.").unwrap();
-        let hosts: Vec<_> = terms.iter().filter_map(host).collect();
-        assert_eq!(hosts, ["h1.example", "h2", "h3", "h4"]);
+    fn hosts_match_shared_vectors() {
+        let vectors = include_str!("../../tests/vectors/hosts_file.txt");
+        crate::vectors::replay(vectors, |words| {
+            let terms = Term::consult(&format!("{}.", words[0])).unwrap();
+            host(&terms[0]).unwrap_or_else(str::to_owned)
+        });
     }
 
     /// The comments on the inputs show what `file:consult/1` returns on OTP 25. `db1.example.org.`
@@ -161,6 +186,8 @@ mod tests {
             (b"\xef\xbb\xbf'h1'.\n", "byte-order mark"),
             // {1,file_io_server,invalid_unicode}
             (b"\xff\xfe'\0h\0", "UTF-8"),
+            // {ok,[[h1,h2]]}
+            (b"['h1', 'h2'].\n", "is a list; write one host per line"),
         ] {
             let error = hosts(bytes).unwrap_err();
             assert!(error.contains(cause), "{error}");
