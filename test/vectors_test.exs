@@ -2,8 +2,9 @@
 defmodule VectorsTest do
   use ExUnit.Case, async: true
 
-  alias Tiebeam.{Codec, Retry, Table}
+  alias Tiebeam.{CircuitBreaker, Codec, Retry, Table}
   alias Tiebeam.CircuitBreaker.Machine
+  alias Tiebeam.Discovery.ErlangHosts
   alias Tiebeam.Leadership.Leases
   alias Tiebeam.Placement.{Eventual, Manager, Strong}
   alias Tiebeam.Registry.{Key, SupervisedChild}
@@ -25,6 +26,28 @@ defmodule VectorsTest do
       [delay, max, retry] = integers(words)
       policy = Retry.new(delay: delay, max: max, attempts: retry + 2, jitter: :none)
       {List.last(Retry.delays(policy)), nil}
+    end)
+  end
+
+  test "retries and circuit breakers classify errors like the shared vectors" do
+    replay("outages.txt", &(hd(&1) != "-"), fn [reason, _error], nil ->
+      reason = term(reason)
+      returned = error_class(fn -> {:error, reason} end)
+      assert error_class(fn -> raise Tiebeam.RustService.Error, reason: reason end) == returned
+      {returned, nil}
+    end)
+  end
+
+  test "the terms of a hosts file match the shared vectors" do
+    path = Support.Scratch.path()
+
+    replay("hosts_file.txt", fn [text], nil ->
+      File.write!(path, text <> ".\n")
+
+      case ErlangHosts.read(path) do
+        {:ok, [host]} -> {host, nil}
+        {:error, message} -> {hd(Regex.run(~r/is [a-z ]+(?=; write one host)/, message)), nil}
+      end
     end)
   end
 
@@ -89,10 +112,13 @@ defmodule VectorsTest do
     end)
   end
 
-  defp replay(file, step) do
+  defp replay(file, applies? \\ fn _words -> true end, step) do
     lines = String.split(File.read!("native/tiebeam_node/tests/vectors/" <> file), "\n")
 
-    for {line, number} <- Enum.with_index(lines, 1), line =~ ~r/^[^#]/, reduce: nil do
+    for {line, number} <- Enum.with_index(lines, 1),
+        line =~ ~r/^[^#]/,
+        applies?.(String.split(line)),
+        reduce: nil do
       state ->
         [operation, results] = String.split(line, " = ")
         [expected | _rust] = String.split(results, " | ")
@@ -159,6 +185,36 @@ defmodule VectorsTest do
     {:ok, tokens, _location} = :erl_scan.string(String.to_charlist(text <> "."))
     {:ok, term} = :erl_parse.parse_term(tokens)
     term
+  end
+
+  defp error_class(fun) do
+    start_supervised!({CircuitBreaker, name: __MODULE__.Breaker, failures: 1}, id: :breaker)
+    attempts = :counters.new(1, [])
+
+    attempt = fn ->
+      :counters.add(attempts, 1, 1)
+      fun.()
+    end
+
+    for call <- [
+          fn -> Retry.run(Retry.new(attempts: 2, delay: 0), attempt) end,
+          fn -> CircuitBreaker.call(__MODULE__.Breaker, fun) end
+        ] do
+      try do
+        call.()
+      rescue
+        Tiebeam.RustService.Error -> :raised
+      end
+    end
+
+    state = CircuitBreaker.state(__MODULE__.Breaker)
+    stop_supervised!(:breaker)
+
+    case {state, :counters.get(attempts, 1)} do
+      {:open, 2} -> :retry
+      {:open, 1} -> :outage
+      {:closed, 1} -> :none
+    end
   end
 
   defp breaker_step(["new" | settings], _state) do

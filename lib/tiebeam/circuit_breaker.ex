@@ -17,14 +17,23 @@ defmodule Tiebeam.CircuitBreaker do
 
   ## Failures
 
-  - An `{:error, reason}` result that indicates an outage: `:noproc`, `:noconnection`,
-    `{:noconnection, node}`, `:timeout`, `{:down, reason}`, `:no_worker`, `:no_owner`,
-    `:no_quorum`, `:busy`. The `:outage?` option of `call/3` overrides this list.
-  - An exit, for example from `GenServer.call/3`. It propagates to the caller.
+  An outage is a failure, whether it is returned as `{:error, reason}`, or raised by a Rust service
+  or by `:erpc`. The `:outage?` option of `call/3` overrides this list.
+
+  | outage | `Tiebeam.Retry` retries it |
+  |---|---|
+  | nothing runs: `:noproc`, `:no_worker`, `:no_owner`, `:unavailable`, `:restoring`, `{:draining, text}` | yes |
+  | no connection or quorum: `:noconnection`, `{:noconnection, node}`, `{:bad_handle, :unreachable}`, `:no_quorum`, `{:not_founded, missing}` | yes |
+  | overload: `:busy`, `{:busy, limit}`, `:overloaded`, `{:overloaded, text}`, `{:full, :outstanding}`, an outbox's `{:full, text}` | yes |
+  | an unknown outcome: `:timeout`, `:unknown`, `:lost`, `{:down, reason}`, `{:erpc, :timeout}`, `{:erpc, :noconnection}` | no |
+  | a failure of this node: `:stopped`, `:unreadable`, `:not_started` | no |
+  | `{:not_started, reason}` with any of these reasons | like the reason |
+
+  An exit, for example from `GenServer.call/3`, is a failure too. It propagates to the caller.
 
   Any other result is a success. So is a call that a running Rust server fails with
-  `{:bad_request, text}`, `{:bad_reply, text}` or a version mismatch. An exception, a throw or the
-  death of the caller counts as neither, because it says nothing about the service.
+  `{:bad_request, text}`, `{:bad_reply, text}` or a version mismatch. Any other exception, a throw
+  or the death of the caller counts as neither, because it says nothing about the service.
 
   ## With retries
 
@@ -68,6 +77,7 @@ defmodule Tiebeam.CircuitBreaker do
 
   alias Tiebeam.Arguments
   alias Tiebeam.CircuitBreaker.Machine
+  alias Tiebeam.Retry.Outage
 
   @typedoc "The `:name` of a breaker."
   @type t :: atom
@@ -130,7 +140,7 @@ defmodule Tiebeam.CircuitBreaker do
           result | {:error, {:open, milliseconds :: non_neg_integer}}
         when result: term
   def call(breaker, fun, options \\ []) when is_function(fun, 0) do
-    %{outage?: outage?} = Arguments.options!(options, outage?: &outage?/1)
+    %{outage?: outage?} = Arguments.options!(options, outage?: &Outage.outage?/1)
 
     case admit(breaker) do
       {:ok, permit} -> run(breaker, permit, fun, outage?)
@@ -172,18 +182,19 @@ defmodule Tiebeam.CircuitBreaker do
     result
   catch
     kind, reason ->
-      record_outcome(breaker, permit, outcome(kind, reason))
+      record_outcome(breaker, permit, outcome(kind, reason, outage?))
       :erlang.raise(kind, reason, __STACKTRACE__)
   end
 
-  defp outcome(:exit, {reason, {_module, _function, _arguments}}),
-    do: if(refusal?(reason), do: :succeeded, else: :failed)
+  defp outcome(:exit, {reason, {_module, _function, _arguments}}, _outage?),
+    do: if(Outage.rejection?(reason), do: :succeeded, else: :failed)
 
-  defp outcome(:exit, _reason), do: :failed
-  defp outcome(_kind, _reason), do: :abandoned
+  defp outcome(:exit, _reason, _outage?), do: :failed
 
-  defp refusal?({tag, text}) when tag in [:bad_request, :bad_reply], do: is_binary(text)
-  defp refusal?(reason), do: match?({:"$tiebeam_version", _expected, _got}, reason)
+  defp outcome(:error, error, outage?),
+    do: if(Outage.raised?(error, outage?), do: :failed, else: :abandoned)
+
+  defp outcome(:throw, _value, _outage?), do: :abandoned
 
   defp record_outcome(breaker, {epoch, trial} = permit, outcome) do
     cond do
@@ -213,13 +224,6 @@ defmodule Tiebeam.CircuitBreaker do
                 "{Tiebeam.CircuitBreaker, name: #{inspect(breaker)}}",
               __STACKTRACE__
   end
-
-  defp outage?({:noconnection, _node}), do: true
-  defp outage?({:down, reason}), do: not refusal?(reason)
-  defp outage?({:busy, _limit}), do: true
-
-  defp outage?(reason),
-    do: reason in [:noproc, :noconnection, :timeout, :no_worker, :no_owner, :no_quorum, :busy]
 
   @impl true
   def init(options) do

@@ -220,7 +220,7 @@ defmodule Tiebeam.Registry do
 
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
-  alias Tiebeam.{Arguments, Retry, Table}
+  alias Tiebeam.{Arguments, Table}
 
   alias Tiebeam.Registry.{
     Ambiguity,
@@ -447,7 +447,7 @@ defmodule Tiebeam.Registry do
     end
 
     if policy,
-      do: Backoff.with_delays(fn -> attempt.(@strong_timeout) end, Retry.delays(policy)),
+      do: Backoff.with_policy(fn -> attempt.(@strong_timeout) end, policy),
       else: Backoff.with_timeout(attempt, timeout || 5_000)
   end
 

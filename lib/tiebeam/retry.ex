@@ -18,6 +18,7 @@ defmodule Tiebeam.Retry do
   """
 
   alias Tiebeam.Arguments
+  alias Tiebeam.Retry.Outage
 
   @jitters [:none, :full, :equal, :decorrelated]
 
@@ -67,13 +68,23 @@ defmodule Tiebeam.Retry do
   """
   @spec delays(t, (-> float)) :: [non_neg_integer]
   def delays(%__MODULE__{} = policy, random \\ &:rand.uniform/0) do
-    {delays, _} =
-      Enum.map_reduce(Enum.take(0..policy.attempts, policy.attempts - 1), 0, fn count, last ->
-        delay = delay(policy, count, last, random)
-        {delay, delay}
-      end)
+    {0, 0}
+    |> Stream.unfold(&next_delay(policy, &1, random))
+    |> Enum.to_list()
+  end
 
-    delays
+  @doc false
+  # Returns the next delay and position, or `nil` after the last attempt. A position is the number
+  # of retries so far, with the latest delay.
+  @spec next_delay(t, position, (-> float)) :: {non_neg_integer, position} | nil
+        when position: {non_neg_integer, non_neg_integer}
+  def next_delay(%__MODULE__{} = policy, position, random \\ &:rand.uniform/0) do
+    {count, last} = position
+
+    if count + 1 < policy.attempts do
+      delay = delay(policy, count, last, random)
+      {delay, {count + 1, delay}}
+    end
   end
 
   defp delay(%{jitter: :decorrelated} = policy, _count, last, random) do
@@ -99,10 +110,12 @@ defmodule Tiebeam.Retry do
   sleeping between attempts. Returns the last result. `{:error, reason}` is retryable if
   `retryable?` returns true for the reason.
 
-  By default, only transient errors that certainly had no effect are retried: `:busy`,
-  `{:busy, limit}`, `:no_worker`, `:noproc`, `:noconnection`, `{:noconnection, node}`,
-  `:no_owner`, `:no_quorum`, `:restoring` and `{:not_founded, missing}`. After others, such as a
-  timeout, the call may have taken effect, and only the caller knows whether a retry is safe.
+  By default, only the [outages](Tiebeam.CircuitBreaker.html#module-failures) that certainly had
+  no effect are retried, such as `:no_quorum` and `:unavailable`. After others, such as a timeout,
+  the call may have taken effect, and only the caller knows whether a retry is safe.
+
+  An outage that is raised, as by a Rust service, is retried by its reason too, and raised again
+  after the last attempt. Other exceptions, exits and throws propagate immediately.
 
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end)
       {:error, :timeout}
@@ -111,27 +124,35 @@ defmodule Tiebeam.Retry do
       {:error, :timeout}
   """
   @spec run(t, (-> result), (term -> boolean)) :: result when result: term
-  def run(%__MODULE__{} = policy, fun, retryable? \\ &retryable?/1) do
-    attempt(fun, retryable?, delays(policy))
-  end
+  def run(%__MODULE__{} = policy, fun, retryable? \\ &Outage.retryable?/1),
+    do: attempt(policy, fun, retryable?, {0, 0})
 
-  defp attempt(fun, _retryable?, []), do: fun.()
+  defp attempt(policy, fun, retryable?, position) do
+    case next_delay(policy, position) do
+      nil ->
+        fun.()
 
-  defp attempt(fun, retryable?, [delay | delays]) do
-    with {:error, reason} = result <- fun.() do
-      if retryable?.(reason) do
-        Process.sleep(delay)
-        attempt(fun, retryable?, delays)
-      else
-        result
-      end
+      {delay, position} ->
+        case try_once(fun, retryable?) do
+          {:done, result} ->
+            result
+
+          :retry ->
+            Process.sleep(delay)
+            attempt(policy, fun, retryable?, position)
+        end
     end
   end
 
-  defp retryable?({:noconnection, _node}), do: true
-  defp retryable?({:not_founded, _missing}), do: true
-  defp retryable?({:busy, _limit}), do: true
-
-  defp retryable?(reason),
-    do: reason in [:busy, :no_worker, :no_owner, :noproc, :noconnection, :no_quorum, :restoring]
+  defp try_once(fun, retryable?) do
+    fun.()
+  catch
+    :error, error ->
+      if Outage.raised?(error, retryable?),
+        do: :retry,
+        else: :erlang.raise(:error, error, __STACKTRACE__)
+  else
+    {:error, reason} = result -> if retryable?.(reason), do: :retry, else: {:done, result}
+    result -> {:done, result}
+  end
 end

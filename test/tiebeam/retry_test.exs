@@ -31,6 +31,30 @@ defmodule Tiebeam.RetryTest do
     assert counted(Retry.new(attempts: 1), {:error, :busy}, nil) == {1, {:error, :busy}}
   end
 
+  test "a refusal of a Rust node is retried, and raised after the last attempt" do
+    refusal = {:exception, {:draining, "retry on another node"}, []}
+
+    for {error, attempts} <- [{refusal, 3}, {{:erpc, :timeout}, 1}, {:badarg, 1}] do
+      count = :counters.new(1, [])
+
+      call = fn ->
+        :counters.add(count, 1, 1)
+        :erlang.error(error)
+      end
+
+      assert catch_error(Retry.run(Retry.new(delay: 0), call)) == error
+      assert :counters.get(count, 1) == attempts
+    end
+  end
+
+  test "delays are computed on demand" do
+    Process.flag(:max_heap_size, 1_000_000)
+    policy = Retry.new(attempts: 4_294_967_295, delay: 0)
+    call = fn error -> fn -> if Process.put(error, true), do: :ok, else: {:error, error} end end
+    assert Retry.run(policy, call.(:busy)) == :ok
+    assert Tiebeam.Registry.Backoff.with_policy(call.({:taken, self()}), policy) == :ok
+  end
+
   test "every jitter stays within its bounds" do
     for jitter <- [:none, :full, :equal, :decorrelated], random <- [0.0, 0.3, 1.0] do
       policy = Retry.new(attempts: 50, delay: 100, max: 2_000, jitter: jitter)

@@ -25,14 +25,14 @@ defmodule Tiebeam.Registry.Backoff do
     end
   end
 
-  @doc "Retries after each of the given delays."
-  def with_delays(register, delays) do
-    case {register.(), delays} do
-      {{:error, {:taken, holder}}, [delay | delays]} ->
+  @doc "Retries after each delay of a `Tiebeam.Retry` policy."
+  def with_policy(register, policy, position \\ {0, 0}) do
+    case {register.(), Tiebeam.Retry.next_delay(policy, position)} do
+      {{:error, {:taken, holder}}, {delay, position}} ->
         await_exit(holder, delay)
-        with_delays(register, delays)
+        with_policy(register, policy, position)
 
-      {result, _delays} ->
+      {result, _next} ->
         result
     end
   end

@@ -430,11 +430,20 @@ impl Failure for LeadershipError {
     fn is_retryable(&self) -> bool {
         matches!(
             self,
-            Self::NoQuorum | Self::NotFounded(_) | Self::Busy { .. } | Self::Restoring
+            Self::NoQuorum
+                | Self::NotFounded(_)
+                | Self::Busy { .. }
+                | Self::Full(Limit::Outstanding)
+                | Self::Processes { .. }
+                | Self::Restoring
         )
     }
 
     fn is_outage(&self) -> bool {
-        self.is_retryable() || matches!(self, Self::Unknown | Self::Stopped | Self::Ended)
+        self.is_retryable()
+            || matches!(
+                self,
+                Self::Unknown | Self::Lost | Self::Unreadable | Self::Stopped | Self::Ended
+            )
     }
 }

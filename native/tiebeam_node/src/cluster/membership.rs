@@ -3,6 +3,7 @@
 mod capability;
 pub(super) mod config;
 pub(super) mod event;
+mod failure;
 pub(super) mod handle;
 mod health;
 mod join;

@@ -278,6 +278,24 @@ impl Failure for RpcError {
     }
 }
 
+impl Failure for SpawnError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Limit(_) => true,
+            Self::Call(error) => error.is_retryable(),
+            Self::NameTaken(_) | Self::Refused(_) | Self::Init(_) | Self::Invalid(_) => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::Limit(_) => true,
+            Self::Call(error) => error.is_outage(),
+            Self::NameTaken(_) | Self::Refused(_) | Self::Init(_) | Self::Invalid(_) => false,
+        }
+    }
+}
+
 /// Whether a Rust node refused to start the function, which is why there is no stack trace.
 fn is_refusal(reason: &Term, stack: &Term) -> bool {
     let Some([tag, Term::Binary(_)]) = reason.as_tuple() else {

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Sender, encoded};
 use crate::otp::pg::Pg;
+use crate::resilience::Failure;
 use crate::util::log::warn;
 use crate::util::paused_clock::pace;
 
@@ -53,6 +54,27 @@ pub enum PubSubError {
     Send(SendError),
     /// Phoenix would reject the event's payload, for this reason. It was not sent to any node.
     Payload(String),
+}
+
+impl Failure for PubSubError {
+    /// Excludes [`Busy`](Self::Busy), after which the other nodes would get the message twice.
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotRunning { .. } => true,
+            Self::Send(error) => error.is_retryable(),
+            Self::Busy(_) => false,
+            Self::Payload(_) => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NotRunning { .. } => true,
+            Self::Send(error) => error.is_outage(),
+            Self::Busy(_) => true,
+            Self::Payload(_) => false,
+        }
+    }
 }
 
 impl fmt::Display for PubSubError {

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::task::Task;
 use crate::node::error::CallError;
+use crate::resilience::{Failure, Reason};
 use crate::util::list;
 use crate::util::log::warn;
 use crate::util::time::core_duration;
@@ -550,6 +551,24 @@ pub enum OperatorError {
     /// The node did not reply.
     #[error("{0}")]
     Call(CallError),
+}
+
+impl Failure for OperatorError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_retryable(),
+            Self::Refused(reason) => Reason(reason).is_retryable(),
+            Self::TakesNoPart(_) | Self::Labels => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_outage(),
+            Self::Refused(reason) => Reason(reason).is_outage(),
+            Self::TakesNoPart(_) | Self::Labels => false,
+        }
+    }
 }
 
 impl From<CallError> for OperatorError {

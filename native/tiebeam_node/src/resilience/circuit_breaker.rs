@@ -45,8 +45,9 @@ impl Default for BreakerSettings {
 /// fast with [`BreakerError::Open`]. After a cooldown it becomes half-open, and a few trial calls
 /// test whether the peer has recovered. Source: M. Nygard, "Release It!", 2007, chapter 5.2.
 ///
-/// [`Failure::is_outage`] decides what counts as a failure: a missing process, a connection
-/// failure, a timeout or an exit. An unexpected reply does not count.
+/// [`Failure::is_outage`] decides what counts as a failure: a missing process or quorum, a
+/// connection failure, overload, a timeout or an exit. A rejected request or an unexpected reply
+/// does not count.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]

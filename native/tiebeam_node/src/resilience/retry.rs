@@ -194,6 +194,14 @@ mod tests {
         assert_eq!(start.elapsed(), delay * (1 + 2 + 3));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn delays_are_computed_on_demand() {
+        let mut results = [Err(CallError::NoProcess), Ok(())].into_iter();
+        let policy = RetryPolicy::new(u32::MAX);
+        let result = policy.run(|| future::ready(results.next().unwrap()));
+        assert!(result.await.is_ok());
+    }
+
     #[test]
     fn preset_policies_match_documentation() {
         let total = |policy: RetryPolicy| -> Duration {

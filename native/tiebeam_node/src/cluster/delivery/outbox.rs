@@ -18,6 +18,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::table::Tables;
 use crate::cluster::registry::{Groups, Shared};
 use crate::node::error::SpawnError;
+use crate::resilience::Failure;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::sync::Mutex;
@@ -332,6 +333,16 @@ pub enum OutboxError {
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Ended,
+}
+
+impl Failure for OutboxError {
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::Full)
+    }
+
+    fn is_outage(&self) -> bool {
+        matches!(self, Self::Full | Self::Ended)
+    }
 }
 
 /// The node's current registry. The node may have left and rejoined since the outbox started.

@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Process, Signal};
 use crate::otp::name_hint::warn_if_confused;
+use crate::resilience::Failure;
 use crate::util::paused_clock::pace;
 
 /// Capacity of the request channel to the driver. Beyond it, callers wait.
@@ -153,6 +154,28 @@ pub enum GlobalError {
         "the global name server exited; unless the node is stopping, check the result and retry"
     )]
     Ended,
+}
+
+impl Failure for GlobalError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotRegistered(_) => true,
+            Self::Send(error) => error.is_retryable(),
+            Self::Spawn(error) => error.is_retryable(),
+            Self::Ended => false,
+            Self::NameTaken { .. } | Self::ProcessNamed(_) => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NotRegistered(_) => true,
+            Self::Send(error) => error.is_outage(),
+            Self::Spawn(error) => error.is_outage(),
+            Self::Ended => true,
+            Self::NameTaken { .. } | Self::ProcessNamed(_) => false,
+        }
+    }
 }
 
 impl From<SendError> for GlobalError {

@@ -13,6 +13,7 @@ use crate::node::Node;
 use crate::placement::failover;
 use crate::placement::gate::{self, Kind, Target};
 use crate::placement::ring::RingError;
+use crate::resilience::{Failure, Reason};
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
@@ -202,5 +203,27 @@ fn is_transient(error: &ClusterChildError) -> bool {
             reason.is_atom("no_quorum") || reason.is_atom("unknown")
         }
         _ => false,
+    }
+}
+
+impl Failure for ClusterChildError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Unavailable => true,
+            Self::Ring(error) => error.is_retryable(),
+            Self::Call(error) => error.is_retryable(),
+            Self::Child(ChildError::Start(reason)) => Reason(reason).is_retryable(),
+            Self::Child(_) | Self::NoFactory(_) | Self::Argument(_) => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::Unavailable => true,
+            Self::Ring(error) => error.is_outage(),
+            Self::Call(error) => error.is_outage(),
+            Self::Child(ChildError::Start(reason)) => Reason(reason).is_outage(),
+            Self::Child(_) | Self::NoFactory(_) | Self::Argument(_) => false,
+        }
     }
 }

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::{Consistency, Kv};
 use crate::cluster::leadership::{LeadershipError, granted};
 use crate::cluster::membership::handle::{DriverRequest, Requester};
+use crate::resilience::Failure;
 use crate::util::private_file::write_private;
 use crate::util::time::core_duration;
 
@@ -46,6 +47,16 @@ pub enum ImportError {
     /// A read or write failed. The import can be retried.
     #[error(transparent)]
     Leadership(#[from] LeadershipError),
+}
+
+impl Failure for ImportError {
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::Leadership(error) if error.is_retryable())
+    }
+
+    fn is_outage(&self) -> bool {
+        matches!(self, Self::Leadership(error) if error.is_outage())
+    }
 }
 
 impl ImportError {
