@@ -30,6 +30,9 @@ defmodule Tiebeam.Command do
   Requires `/bin/sh`. The process group needs `setsid` (Linux), `bash` (macOS) or a `/bin/sh` that
   has job control without a terminal. Otherwise a warning says that only the program is signalled.
 
+  Commands start with the default signal handling, as in a terminal. That needs GNU `env` 8.31 or
+  `perl`. Otherwise, as on a plain Alpine, a warning says that they ignore PIPE, INT and QUIT.
+
   ## Options
 
   A command is a list of the program and its arguments, or a shell command string.
@@ -81,7 +84,7 @@ defmodule Tiebeam.Command do
   require Logger
 
   alias Tiebeam.Arguments
-  alias Tiebeam.Command.{Env, Level, Shell}
+  alias Tiebeam.Command.{Env, Level, Shell, Signals}
 
   @typedoc "A program with its arguments, or a shell command string."
   @type command :: [String.t(), ...] | String.t()
@@ -106,7 +109,7 @@ defmodule Tiebeam.Command do
     name: nil
   ]
 
-  # INT and QUIT are omitted, because a shell makes background jobs ignore them.
+  # INT and QUIT are omitted, because a program ignores them where `Signals` has no tool.
   @signals [:hup, :term, :kill, :usr1, :usr2, :stop, :cont]
 
   @levels [:emergency, :alert, :critical, :error, :warning, :notice, :info, :debug]
@@ -174,6 +177,15 @@ defmodule Tiebeam.Command do
       start: {__MODULE__, :start_link, [Keyword.put(options, :env, checked.env)]},
       shutdown: checked.grace + checked.stop_timeout + 2 * @exit_margin
     }
+  end
+
+  @doc false
+  # Stops like `GenServer.stop/1`, but with this grace period, and says whether it sufficed.
+  @spec stop(GenServer.server(), grace :: non_neg_integer) :: :ok | :killed
+  def stop(command, grace) do
+    monitor = Process.monitor(command)
+    result = GenServer.call(command, {:stop, grace}, :infinity)
+    receive do: ({:DOWN, ^monitor, :process, _pid, _reason} -> result)
   end
 
   @doc "Returns the program's OS pid, or `nil` without `:run`."
@@ -249,6 +261,9 @@ defmodule Tiebeam.Command do
     # The marker is random, so that program output cannot forge the shell's status lines.
     marker = "tiebeam #{Base.encode16(:crypto.strong_rand_bytes(8))} "
 
+    # An embedded program is a service, which resets the signals for its own subprocesses.
+    options = Map.put(options, :signals, if(!options[:owner], do: Signals.tool()))
+
     state = %{
       options: options,
       label: label(options.run || options.start),
@@ -274,9 +289,20 @@ defmodule Tiebeam.Command do
     end
 
     case open(script(options, marker, env), options, env) do
-      {:ok, port} -> await_start(%{state | port: port}, now() + options.start_timeout)
-      {:error, reason} -> {:stop, reason}
+      {:ok, port} ->
+        unless options.signals || options[:owner], do: warn_of_ignored_signals(state)
+        await_start(%{state | port: port}, now() + options.start_timeout)
+
+      {:error, reason} ->
+        {:stop, reason}
     end
+  end
+
+  defp warn_of_ignored_signals(state) do
+    Logger.warning(
+      "#{state.label}: failed to reset the signals, so the program ignores SIGPIPE, and a " <>
+        "pipeline may never end; install GNU coreutils or perl"
+    )
   end
 
   defp await_start(%{port: port, marker: marker} = state, deadline) do
@@ -342,6 +368,9 @@ defmodule Tiebeam.Command do
   @impl true
   def handle_call(:os_pid, _from, state), do: {:reply, state.os_pid, state}
 
+  def handle_call({:stop, grace}, _from, state),
+    do: {:stop, :normal, stop_program(put_in(state.options.grace, grace)), %{state | port: nil}}
+
   def handle_call({:signal, signal}, _from, state) do
     send_signal(state.port, signal)
     {:reply, :ok, state}
@@ -384,17 +413,21 @@ defmodule Tiebeam.Command do
   defp stop_program(%{port: port, options: options} = state) do
     send_signal(port, :term)
 
-    with :running <- await_exit(state, options.grace),
-         # Nothing reads signals while `:stop` runs, so KILL reaches only the program.
-         :ok <- send_signal(port, :kill),
-         :running <- await_exit(state, options.stop_timeout + @exit_margin) do
+    if await_exit(state, options.grace) == :running, do: kill_program(state), else: :ok
+  end
+
+  defp kill_program(%{port: port, options: options} = state) do
+    # Nothing reads signals while `:stop` runs, so KILL reaches only the program.
+    send_signal(port, :kill)
+
+    if await_exit(state, options.stop_timeout + @exit_margin) == :running do
       Logger.error(
         "#{state.label}: failed to stop within #{options.grace + options.stop_timeout} ms, " <>
           "leaving it running"
       )
     end
 
-    :ok
+    :killed
   end
 
   defp await_exit(state, timeout), do: await_exit_until(state, now() + timeout)
@@ -564,7 +597,7 @@ defmodule Tiebeam.Command do
 
   defp open(script, options, env) do
     env = Shell.variables(env)
-    {shell, prelude} = Shell.wrapper()
+    {shell, prelude} = Shell.wrapper(Signals.prefix(options.signals, []))
     exports = for name <- Env.empty(env), do: ["export ", name, "=\n"]
 
     spawn_shell(
@@ -616,12 +649,14 @@ defmodule Tiebeam.Command do
   defp stop_script(%{stop: none}, _env) when none in [nil, false],
     do: "report_status \"ended $tb_ended\"\n"
 
-  defp stop_script(%{stop: stop, log: log}, env) do
+  defp stop_script(%{stop: stop, log: log, signals: signals}, env) do
     output = if log, do: "2>&1", else: ">/dev/null 2>&1"
+    # The command may be a builtin of the shell.
+    prefix = Signals.prefix(signals, ["HUP", "TERM"]) ++ ["/bin/sh", "-c", ~S("$@"), "sh"]
 
     [
       "{ ",
-      Shell.quoted(Shell.argv(stop, env)),
+      Shell.quoted(prefix ++ Shell.argv(stop, env)),
       " 3<&- 4>&- ",
       output,
       "; report_status \"ended $tb_ended\" 4>&1; } | drain >&4\n"

@@ -7,6 +7,7 @@ defmodule Tiebeam.CommandTest do
 
   alias Support.{BeamMember, Net}
   alias Tiebeam.Command
+  alias Tiebeam.Command.{Shell, Signals}
 
   # Both this script and its child ignore SIGTERM.
   @ignores_term "trap '' TERM; sleep 1000 & echo $! >child; while :; do sleep 0.05; done"
@@ -101,9 +102,45 @@ defmodule Tiebeam.CommandTest do
     end
   end
 
+  @tag skip: !Signals.tool() && "needs GNU env or perl"
+  test "every command starts with the default signals, but :stop ignores TERM", context do
+    # Lists the signals that a subprocess survives. Some shells ignore QUIT until they `exec`.
+    probe = fn name ->
+      "ulimit -c 0; for s in HUP INT PIPE QUIT TERM USR1; do " <>
+        ~s[sh -c "exec kill -s $s \\$\\$" && printf '%s ' $s; done 2>/dev/null >#{name}.new; ] <>
+        "echo end >>#{name}.new; mv #{name}.new #{name}"
+    end
+
+    options = for key <- [:start, :run, :check, :stop], do: {key, probe.(key)}
+    options = Keyword.update!(options, :run, &(&1 <> "; exec sleep 1000"))
+    command = start(options ++ [check_interval: 10], context)
+    for name <- ~w(start run check), do: assert({name, written(context, name)} == {name, "end"})
+    GenServer.stop(command)
+    assert written(context, "stop") == "HUP TERM end"
+  end
+
+  for name <- ~w(env perl) do
+    @tag skip:
+           !(File.exists?("/proc/self/status") && Signals.tool() && Shell.find("perl")) &&
+             "needs Linux and perl"
+    test "#{name} resets inherited dispositions and the mask" do
+      tool = Signals.tool(&if(&1 == unquote(name), do: Shell.find(&1))) || Signals.tool()
+
+      inherit = """
+      use POSIX; $SIG{HUP} = $SIG{USR1} = "IGNORE";
+      sigprocmask(SIG_BLOCK, POSIX::SigSet->new(SIGALRM)); $ENV{LC_ALL} = "missing"; exec @ARGV
+      """
+
+      command = Signals.prefix(tool, ["TERM"]) ++ ~w(grep -E Sig[BI] /proc/self/status)
+      assert {output, 0} = System.cmd("perl", ["-e", inherit | command], stderr_to_stdout: true)
+      # Perl leaves FPE ignored.
+      assert output =~ ~r/\ASigBlk:\s0+\nSigIgn:\s0+40[08]0\n\z/
+    end
+  end
+
   @tag skip: !System.find_executable("bash") && "needs bash"
   test "subprocesses end with their program without setsid" do
-    {shell, prelude} = Command.Shell.wrapper(&if(&1 != "setsid", do: System.find_executable(&1)))
+    {shell, prelude} = Shell.wrapper([], &if(&1 != "setsid", do: System.find_executable(&1)))
     script = "#{prelude}guarded '' sh -c 'sleep 1000 & echo $!; wait'"
     options = [:binary, :stderr_to_stdout, line: 80, arg0: "/bin/sh", args: ["-c", script]]
 

@@ -55,6 +55,7 @@ defmodule Tiebeam.Command.Shell do
   guarded() {
     tb_reports=$1
     set -- /bin/sh -c '[ -z "$1" ] || printf "\\n%s%s\\n" "$1" "$$" >&4; shift; exec "$@" 4>&-' sh "$@"
+    eval "set -- $tb_default_signals \\"\\$@\\""
     if [ -n "$tb_setsid" ]; then set -- "$tb_setsid" "$@"; else quiet set -m; fi
     { trap - HUP TERM; exec "$@" 3<&- 4>&4; } &
     tb_child=$!
@@ -74,12 +75,13 @@ defmodule Tiebeam.Command.Shell do
   @typedoc "Returns the path of a tool, if it is installed."
   @type finder :: (String.t() -> String.t() | nil)
 
-  @doc "Returns the shell, and the start of its script."
-  @spec wrapper(finder) :: {String.t(), iodata}
-  def wrapper(find \\ &find/1) do
+  @doc "Returns the shell, and the start of its script. The words of `prefix` reset the signals."
+  @spec wrapper([String.t()], finder) :: {String.t(), iodata}
+  def wrapper(prefix, find \\ &find/1) do
     setsid = find.("setsid")
     shell = if setsid, do: "/bin/sh", else: find.("bash") || "/bin/sh"
     tools = [cat: tool("cat"), grep: tool("grep"), sleep: tool("sleep"), setsid: setsid || ""]
+    tools = [{:default_signals, IO.iodata_to_binary(quoted(prefix))} | tools]
     {shell, [for({name, path} <- tools, do: ["tb_#{name}=", quoted([path]), "\n"]), @functions]}
   end
 
@@ -99,7 +101,9 @@ defmodule Tiebeam.Command.Shell do
   @spec tool(String.t()) :: String.t()
   def tool(name), do: find(name) || name
 
-  defp find(name) do
+  @doc "Like `tool/1`, but returns `nil` if the tool is not installed."
+  @spec find(String.t()) :: String.t() | nil
+  def find(name) do
     standard = :os.find_executable(to_charlist(name), ~c"/usr/bin:/bin")
     if standard, do: to_string(standard), else: System.find_executable(name)
   end
@@ -150,7 +154,9 @@ defmodule Tiebeam.Command.Shell do
 
   defp env_splits?, do: succeeds?(tool("env"), ["-S", "-- /bin/sh -c :"])
 
-  defp succeeds?(program, arguments) do
+  @doc "Returns whether a program runs, and exits with 0."
+  @spec succeeds?(String.t(), [String.t()]) :: boolean
+  def succeeds?(program, arguments) do
     match?({_output, 0}, System.cmd(program, arguments, stderr_to_stdout: true))
   rescue
     _spawn_error -> false
