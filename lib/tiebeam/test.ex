@@ -121,7 +121,7 @@ defmodule Tiebeam.Test do
     from the test VM, because the node does not read `config/*.exs`.
   - `:config` - additional application environment, such as `[my_app: [port: 0]]`.
   - `:children` - child specifications, started in order under a separate supervisor.
-    `stop_node/1` stops them gracefully.
+    `stop_node/2` stops them gracefully.
   - `:env` - environment variables, as a map of strings.
   - `:args` - additional `erl` arguments, as strings.
   - `:logger_level` - the minimum level that the node logs to the test output. Default:
@@ -510,36 +510,61 @@ defmodule Tiebeam.Test do
   be reused.
   """
   @spec kill_node(Node.t()) :: :ok
-  def kill_node(%Node{} = node),
-    do: terminate_node(node, "killed", fn -> Pause.signal(node.os_pid, :KILL) end)
-
-  defp terminate_node(%{process: process} = node, action, fun) do
+  def kill_node(%Node{process: process} = node) do
     monitor = Process.monitor(process)
-    fun.()
+    Pause.signal(node.os_pid, :KILL)
 
     receive do
       {:DOWN, ^monitor, :process, ^process, _reason} -> :ok
     after
       @call_timeout ->
-        ExUnit.Assertions.flunk("#{node.node} is still running after it was #{action}")
+        ExUnit.Assertions.flunk("#{node.node} is still running after it was killed")
     end
   end
 
   @doc """
   Stops a node gracefully, so that it leaves the cluster: first its children in reverse order,
-  then its applications, and finally its OS process.
-  """
-  @spec stop_node(Node.t()) :: :ok
-  def stop_node(%Node{kind: :beam} = node) do
-    :ok =
-      call(node, Supervisor, :stop, [__MODULE__.Supervisor, :normal, :infinity], @start_timeout)
+  then its applications, and finally its OS process. A Rust node gets SIGTERM.
 
-    terminate_node(node, "stopped", fn -> :ok = call(node, :init, :stop, []) end)
+  Waits until the node has exited. If that takes longer than `:within` milliseconds (default:
+  #{@call_timeout}), kills the node and fails the test.
+  """
+  @spec stop_node(Node.t(), keyword) :: :ok
+  def stop_node(%Node{} = node, options \\ []) do
+    %{within: timeout} = Arguments.options!(options, within: @call_timeout)
+
+    with :killed <- stop_or_kill(node, timeout) do
+      ExUnit.Assertions.flunk(
+        "#{node.node} did not stop within #{timeout} ms, and was killed; " <>
+          "pass a longer :within if its shutdown needs more time"
+      )
+    end
   end
 
-  # A Rust node leaves the cluster on SIGTERM.
-  def stop_node(%Node{kind: :rust, process: command}),
-    do: GenServer.stop(command, :normal, @start_timeout)
+  defp stop_or_kill(%Node{kind: :rust, process: command}, timeout),
+    do: Command.stop(command, timeout)
+
+  defp stop_or_kill(%Node{kind: :beam, process: peer} = node, timeout) do
+    monitor = Process.monitor(peer)
+    :peer.cast(peer, __MODULE__, :shut_down, [])
+
+    receive do
+      {:DOWN, ^monitor, :process, ^peer, _reason} -> :ok
+    after
+      timeout ->
+        Process.demonitor(monitor, [:flush])
+        kill_node(node)
+        :killed
+    end
+  end
+
+  # Runs on the node.
+  @doc false
+  def shut_down do
+    Supervisor.stop(__MODULE__.Supervisor, :normal, :infinity)
+  after
+    :init.stop()
+  end
 
   @doc """
   Suspends a node's OS process until `resume_node/1` or the end of the test. Given a duration in

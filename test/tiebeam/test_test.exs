@@ -71,7 +71,7 @@ defmodule Tiebeam.TestTest do
     pause_node(b)
   end
 
-  test "stop_node/1 leaves an application's cluster gracefully" do
+  test "stop_node/2 leaves an application's cluster gracefully" do
     [a] = start_cluster(1, name: Kit)
     b = start_node()
     :ok = call(b, Support.ClusterApplication, :run, [[name: Kit, profile: :fast, join: [a.node]]])
@@ -80,6 +80,33 @@ defmodule Tiebeam.TestTest do
     status = fn -> call(a, Tiebeam, :member, [Kit, b.node]).status end
     eventually(fn -> status.() in [:left, :dead] end, @timeout)
     assert status.() == :left
+  end
+
+  @tag :extended
+  test "stop_node/2 waits for a Rust node's slow cleanup" do
+    dir = Support.Scratch.dir()
+
+    script =
+      "trap 'sleep 6; touch #{dir}/done; exit' TERM; echo ready; while :; do sleep 0.1; done"
+
+    Support.UserShell.program(dir, "slow", script)
+    assert stop_node(start_rust_node(program: Path.join(dir, "slow"))) == :ok
+    assert File.exists?(Path.join(dir, "done"))
+  end
+
+  test "stop_node/2 kills a node that does not stop, and says so" do
+    dir = Support.Scratch.dir()
+    Support.UserShell.program(dir, "stuck", "trap '' TERM; echo ready; exec sleep 1000")
+    beam = start_node()
+    pause_node(beam)
+
+    for node <- [beam, start_rust_node(program: Path.join(dir, "stuck"))] do
+      assert_raise ExUnit.AssertionError, ~r/did not stop within 100 ms, and was killed/, fn ->
+        stop_node(node, within: 100)
+      end
+
+      eventually(fn -> not Support.RustService.running?(node.os_pid) end, @timeout)
+    end
   end
 
   test "readiness is detected despite verbose output" do

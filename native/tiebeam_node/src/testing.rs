@@ -23,6 +23,7 @@ use std::time::Duration;
 use tiebeam_core::Status;
 use tokio::time::{sleep, timeout};
 
+use crate::application::shutdown::leave_and_stop;
 use crate::cluster::membership::{ClusterConfig, ClusterHandle};
 use crate::node::Node;
 use crate::setup::{Config, Cookie, EpmdMode};
@@ -182,10 +183,22 @@ impl TestCluster {
         }
     }
 
-    /// Stops a node gracefully: it hands off its work and leaves the cluster.
+    /// Stops a node gracefully, like [`ClusterHandle::shutdown`]: it finishes its calls and the
+    /// casts of its worker pools, hands off its work and leaves the cluster.
+    ///
+    /// # Panics
+    /// If calls were still running after 60 seconds, so that the stop aborted them.
     pub async fn stop_node(&self, index: usize) {
-        self.handle(index).leave().await;
-        self.node(index).stop().await;
+        let node = self.node(index);
+        let drained = node.drain(TIMEOUT).await;
+        node.resume_forwarded_calls();
+        leave_and_stop(node, Some(self.handle(index))).await;
+        if let Err(error) = drained {
+            panic!(
+                "{} did not stop gracefully, and was killed: {error}",
+                node.name()
+            );
+        }
     }
 
     /// Stops a node without a handoff. Its peers see a crash.

@@ -1,9 +1,11 @@
 //! The test kit.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_node::testing::{TestCluster, eventually};
-use tiebeam_node::{ClusterConfig, HealthError, Node, Status};
+use tiebeam_node::{ClusterConfig, HealthError, Node, Status, Term};
+use tokio::sync::Barrier;
 
 #[tokio::test]
 async fn partition_isolates_a_node_until_healed() {
@@ -38,6 +40,36 @@ async fn stopped_node_leaves_and_killed_node_is_dead() {
     cluster.kill_node(2).await;
     eventually("c is dead", async || status("c@127.0.0.1") == Status::Dead).await;
     cluster.heal().await;
+}
+
+#[tokio::test]
+async fn stopped_node_finishes_its_calls() {
+    let cluster = TestCluster::start(2).await;
+    let gate = Arc::new(Barrier::new(2));
+    let inner = Arc::clone(&gate);
+    cluster.node(1).export("work", "run", 0, move |_| {
+        let gate = Arc::clone(&inner);
+        async move {
+            gate.wait().await;
+            gate.wait().await;
+            Ok(42)
+        }
+    });
+    let call = |function| {
+        let timeout = Duration::from_secs(60);
+        let caller = cluster.node(0);
+        caller.rpc("b@127.0.0.1", "work", function, vec![], timeout)
+    };
+    cluster.node(1).export("work", "ping", 0, async |_| Ok(()));
+    let stop = async {
+        gate.wait().await;
+        tokio::join!(cluster.stop_node(1), async {
+            eventually("b refuses new calls", async || call("ping").await.is_err()).await;
+            gate.wait().await;
+        })
+    };
+    let reply = async { assert_eq!(call("run").await.unwrap(), Term::from(42)) };
+    tokio::join!(reply, stop);
 }
 
 #[tokio::test(start_paused = true)]
