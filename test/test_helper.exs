@@ -18,8 +18,10 @@ if System.get_env("TIEBEAM_TEST_VM") == nil do
     {"ERL_FLAGS", "+sbwt none +sbwtdcpu none +sbwtdio none #{System.get_env("ERL_FLAGS")}"},
     {"ERL_EPMD_PORT",
      System.get_env("ERL_EPMD_PORT") || Integer.to_string(Support.Net.free_port())},
+    # Without `-nocookie`, OTP would create ~/.erlang.cookie, and concurrent VMs would collide.
     {"ELIXIR_ERL_OPTIONS",
-     "#{System.get_env("ELIXIR_ERL_OPTIONS")} -kernel connect_all false -kernel prevent_overlapping_partitions false"}
+     "#{System.get_env("ELIXIR_ERL_OPTIONS")} -nocookie -kernel connect_all false " <>
+       "-kernel prevent_overlapping_partitions false"}
   ]
 
   color = if IO.ANSI.enabled?(), do: ["--color"], else: []

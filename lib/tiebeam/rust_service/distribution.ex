@@ -43,9 +43,9 @@ defmodule Tiebeam.RustService.Distribution do
     name = Naming.private_name(random(3))
     cookie = random(32)
     start_epmd()
-    start = fn -> :net_kernel.start(name, %{name_domain: :longnames}) end
+    start = fn -> on_loopback(fn -> :net_kernel.start(name, %{name_domain: :longnames}) end) end
 
-    case with_cookie_file(cookie, fn -> on_loopback(start) end) do
+    case with_cookie_file(cookie, fn -> with_complete_cookie(start) end) do
       {:ok, _net_kernel} ->
         Node.set_cookie(String.to_atom(cookie))
         :ok
@@ -60,6 +60,23 @@ defmodule Tiebeam.RustService.Distribution do
 
       {:error, reason} ->
         {:error, "failed to start distribution: #{inspect(reason)}"}
+    end
+  end
+
+  # OTP prefers a cookie file in the home directory. Another VM may be creating it right now, which
+  # takes several steps, and OTP rejects it until the last one.
+  defp with_complete_cookie(start) do
+    with {:error, {{:shutdown, {:failed_to_start_child, :auth, _}}, _}} = error <- start.() do
+      if await(&home_cookie_complete?/0, 80), do: start.(), else: error
+    end
+  end
+
+  defp home_cookie_complete? do
+    with home when home != nil <- System.user_home(),
+         {:ok, stat} <- File.stat(Path.join(home, ".erlang.cookie")) do
+      stat.size > 0 and Bitwise.band(stat.mode, 0o077) == 0
+    else
+      _missing -> false
     end
   end
 
@@ -112,14 +129,16 @@ defmodule Tiebeam.RustService.Distribution do
          epmd when epmd != nil <-
            System.find_executable(bundled) || System.find_executable("epmd") do
       System.cmd(epmd, ["-daemon", "-address", "127.0.0.1"], stderr_to_stdout: true)
-      await_epmd(200)
+      await(&epmd_running?/0, 200)
     end
   end
 
-  defp await_epmd(attempts) do
-    if attempts > 0 and not epmd_running?() do
+  defp await(_condition, 0), do: false
+
+  defp await(condition, attempts) do
+    with false <- condition.() do
       Process.sleep(25)
-      await_epmd(attempts - 1)
+      await(condition, attempts - 1)
     end
   end
 

@@ -33,6 +33,25 @@ defmodule Tiebeam.RustService.DistributionTest do
     assert start(dir, dir) =~ "OTP cannot use ~/.erlang.cookie; fix its permissions"
   end
 
+  test "a cookie file that another VM is still creating is awaited", %{dir: dir} do
+    File.write!(Path.join(dir, ".erlang.cookie"), "")
+    File.chmod!(Path.join(dir, ".erlang.cookie"), 0o644)
+
+    # The file is completed once OTP has rejected it.
+    File.write!(Path.join(dir, "start.exs"), """
+    complete = fn _event, _argument ->
+      File.write(".erlang.cookie", "secret")
+      File.chmod(".erlang.cookie", 0o400)
+      :stop
+    end
+
+    :logger.add_primary_filter(:complete, {complete, nil})
+    #{@script}
+    """)
+
+    assert start(dir, dir) =~ "{[ok: :ok], true"
+  end
+
   defp start(dir, home) do
     env = [{"HOME", home}, {"TMPDIR", Path.join(dir, "tmp")}, {"XDG_CONFIG_HOME", "/nonexistent"}]
     libs = {"ERL_LIBS", Path.dirname(Application.app_dir(:tiebeam))}
