@@ -17,6 +17,18 @@ defmodule RunnerTest do
     refute output =~ "continued"
   end
 
+  test "a run that ends early says why" do
+    assert {output, 3} = bash(~S(step checks quietly sh -c 'echo "the cause"; exit 3'; summary))
+    assert output =~ ~r/the cause\n\nFailed after \d+ s: "checks" exited with status 3\.\n\z/
+    assert {output, 1} = bash("step first true; grep -q x /dev/null; summary")
+    assert output =~ ~s("grep -q x /dev/null" exited with status 1)
+  end
+
+  test "a failure in the background fails the run" do
+    assert {output, 3} = bash("when_idle sh -c 'echo cause; exit 3'; step build await_idle_job")
+    assert output =~ "== build\ncause\n"
+  end
+
   test "a passing run ends with its counts and its time" do
     assert {output, 0} =
              bash("""
@@ -71,11 +83,11 @@ defmodule RunnerTest do
     assert String.ends_with?(output, "failure:\n  mix test --seed 7 #{file}:5\n")
   end
 
-  test "the two VMs run each file once, also after a batch has failed" do
+  test "the VMs run each file once, also after a batch has failed" do
     assert {output, 1} =
              bash(~S"""
              mix() { shift; printf 'ran %s\n' "$@"; false; }
-             with_minimal_otp mix_test "$(files_without no_such_tag)" --trace; summary
+             TEST_VMS=3 with_minimal_otp mix_test "$(files_without no_such_tag)" --trace; summary
              """)
 
     ran = for "ran test/" <> file <- String.split(output, "\n"), do: "test/" <> file
@@ -106,6 +118,6 @@ defmodule RunnerTest do
 
   defp bash(script) do
     script = "set -euo pipefail; . bin/test.d/common\n" <> script
-    System.cmd("bash", ["-c", script], env: UserShell.clean_env())
+    System.cmd("bash", ["-c", script], env: UserShell.clean_env(), stderr_to_stdout: true)
   end
 end
