@@ -4,6 +4,8 @@ for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.AddressingTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
 
+    @moduletag :extended
+
     # Makes U call P, through Q, which is connected to U.
     defp u_calls(q, u, p),
       do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])

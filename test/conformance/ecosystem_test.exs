@@ -15,6 +15,8 @@ for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.EcosystemTest, kind) do
     use Support.Case, async: true, kind: kind
 
+    @moduletag :extended
+
     @erl_call erl_call
     @jinterface jinterface
 

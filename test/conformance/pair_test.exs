@@ -7,6 +7,9 @@ for kind <- kinds, other <- kinds do
 
   defmodule Module.concat(Support.Target.module(Conformance.PairTest, kind), "With#{other_name}") do
     use Support.Case, async: true, kind: kind
+
+    @moduletag :extended
+
     @other other
 
     setup_all do

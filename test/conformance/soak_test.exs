@@ -8,6 +8,8 @@ defmodule Conformance.SoakTest do
   use Support.NodeCase, async: true
   alias Support.{Mesh, Net, OsProcess, Target}
 
+  @moduletag :extended
+
   @seconds "TIEBEAM_SOAK_SECONDS" |> System.get_env("0") |> String.to_integer()
   @prefixes [:a, :h, :p, :u, :z]
   @groups [:g1, {:g, 2}, "g3"]

@@ -3,6 +3,8 @@ for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.IdleTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
 
+    @moduletag :extended
+
     @ticktime 4
 
     @tag :full
@@ -20,6 +22,8 @@ for kind <- Support.Target.kinds() do
 
   defmodule Support.Target.module(Conformance.TicksTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
+
+    @moduletag :extended
 
     @ticktime 4
     # A peer is declared down no earlier than three quarters of the tick time after its last
@@ -124,6 +128,8 @@ for kind <- Support.Target.kinds() do
 
   defmodule Support.Target.module(Conformance.ShutdownTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
+
+    @moduletag :extended
 
     # After a clean exit of a peer the reason is `connection_closed`.
     for {trigger, stop} <- ["by function call": :function, "by signal": :signal] do

@@ -10,6 +10,7 @@ defmodule ConservationTest do
   alias Support.{FailureLog, OsProcess}
   alias Tiebeam.{Placement, Ring, Test}
 
+  @moduletag :extended
   @moduletag timeout: 1_200_000
 
   # Together with the profile `:wan`, long enough that a loaded machine causes no failover.
@@ -20,7 +21,6 @@ defmodule ConservationTest do
   # Features that a node can use without running them.
   @remote ~w(children eventual on_demand ring pool singleton keys)a
 
-  @tag :extended
   test "Elixir and Rust hosts conserve what they acknowledged" do
     run([:beam, :rust], 0, 1)
   end

@@ -8,6 +8,8 @@ defmodule Integration.LateDistributionTest do
   alias Support.{Beam, BeamMember, FollowerHandler, Heartbeat, Net, Scratch}
   alias Tiebeam.{Group, KV, Native, Registry, Ring, Singleton}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   defp on(peer, module, function, arguments),

@@ -8,6 +8,8 @@ defmodule Integration.LifecycleTest do
 
   alias Support.Lifecycle.Member
 
+  @moduletag :extended
+
   # A session that outlasts any stall under load, because a name must keep its very token.
   @patient [session_ttl: 10_000]
 

@@ -5,6 +5,8 @@ defmodule Integration.MembershipTest do
   alias Support.{Beam, BeamMember, Certificates, Listener, Cluster, Net, NodeObserver, OsProcess}
   alias Tiebeam.{Group, Member, Registry}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   defp connect(a, b), do: true = Beam.on(a, Node, :connect, [b.node])

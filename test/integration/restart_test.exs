@@ -6,6 +6,8 @@ defmodule Integration.RestartTest do
   alias Support.{Bank, Game}
   alias Tiebeam.{Capabilities, DynamicSupervisor, Pool, Singleton, Table}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @supervisor {@cluster, "s"}
 
@@ -103,7 +105,6 @@ defmodule Integration.RestartTest do
     assert_received {:passive, :shutdown}
   end
 
-  @tag :extended
   test "work started after a leave idles until rejoin" do
     supervisor =
       &{DynamicSupervisor, cluster: @cluster, name: &1, consistency: :eventual, settle: 100}

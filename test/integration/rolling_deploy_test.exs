@@ -6,6 +6,8 @@ defmodule Integration.RollingDeployTest do
   alias Support.{Beam, BeamMember, Net, OsProcess, RustMember, Target}
   alias Tiebeam.{KV, Leader}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   # The limit is generous; the usual time is printed.

@@ -8,6 +8,8 @@ defmodule Integration.ServingTest do
   alias Tiebeam.{Discovery, DynamicSupervisor, Leader, Table}
   alias Tiebeam.Plug.Health
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   test "a node without voters serves once its cookie lets it join a Rust node" do
@@ -57,7 +59,6 @@ defmodule Integration.ServingTest do
     assert check(new) == "ok\n"
   end
 
-  @tag :extended
   test "a new owner does not deny a child that it has yet to receive" do
     supervisor = {@cluster, "s"}
     options = [consistency: :eventual, settle: 0, release_timeout: 500]

@@ -12,6 +12,8 @@ defmodule Tiebeam.ReadCostTest do
   alias Tiebeam.{StateMachine, Status}
   alias Tiebeam.Plug.Health
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @pool {@cluster, "pool"}
   @singleton {@cluster, "singleton"}
@@ -36,7 +38,6 @@ defmodule Tiebeam.ReadCostTest do
     end
   end
 
-  @tag :extended
   test "a read ignores unrelated data, unless its reference names the scan" do
     holder = start_features()
     reads = reads(holder)

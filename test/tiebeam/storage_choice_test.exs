@@ -8,6 +8,8 @@ defmodule Tiebeam.StorageChoiceTest do
   alias Support.{Beam, BeamMember, Net}
   alias Tiebeam.KV
 
+  @moduletag :extended
+
   test "only a node that may vote must choose" do
     node = start_node(config: [tiebeam: [data_dir: nil]])
     configure = &call(node, Application, :put_env, [:tiebeam, &1, &2])
@@ -52,7 +54,6 @@ defmodule Tiebeam.StorageChoiceTest do
       %{peer: peer, put: put}
     end
 
-    @tag :extended
     test "accepts no write once it has one", %{peer: peer, put: put} do
       {:ok, _pid} = Beam.on(peer, Node, :start, [Net.name("a"), :longnames])
       group = fn -> Beam.on(peer, Tiebeam, :health, [BeamMember.cluster()]).group end
@@ -61,7 +62,6 @@ defmodule Tiebeam.StorageChoiceTest do
       assert put.() == {:error, :stopped}
     end
 
-    @tag :extended
     test "keeps working under a name for its own services", %{peer: peer, put: put} do
       name = Beam.on(peer, Tiebeam.Net.Naming, :private_name, ["a"])
       {:ok, _pid} = Beam.on(peer, Node, :start, [name, :longnames])

@@ -7,6 +7,8 @@ defmodule Tiebeam.Command.EnvTest do
   alias Support.{Beam, Scratch}
   alias Tiebeam.Command
 
+  @moduletag :extended
+
   @secret "marked-7Xq2"
   Support.RustService.define(Service, env: %{"TOKEN" => @secret, "EMPTY" => ""})
 

@@ -4,6 +4,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
 
   alias Support.{Beam, BeamMember, Libcluster, Multicast, Net, RustMember}
 
+  @moduletag :extended
   @moduletag skip: Libcluster.skip() || Multicast.skip()
 
   defp gossip(port, secret), do: [port: port, multicast_if: "127.0.0.1"] ++ secret(secret)

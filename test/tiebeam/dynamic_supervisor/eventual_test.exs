@@ -7,6 +7,8 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
   alias Support.{Beam, BeamMember, Game, Net}
   alias Tiebeam.{DynamicSupervisor, Placement}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..40)
@@ -69,7 +71,6 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
     nodes |> Enum.map(&length(Beam.on(&1, Game, :local, []))) |> Enum.sum()
   end
 
-  @tag :extended
   test "a new replica receives the children, and then the tombstones", %{
     nodes: [one, two, three] = nodes,
     options: options

@@ -7,6 +7,8 @@ defmodule Tiebeam.DynamicSupervisor.LostStateTest do
   alias Support.{Beam, BeamMember, Game, Net, Scratch}
   alias Tiebeam.{DynamicSupervisor, Placement, Ring}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..20)

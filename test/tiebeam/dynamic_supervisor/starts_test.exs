@@ -7,6 +7,8 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, Placement}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 
@@ -247,7 +249,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
   end
 
   for consistency <- [:strong, :eventual] do
-    @tag consistency: consistency, extended: true
+    @tag consistency: consistency
     test "#{consistency}: a handoff carries 8 MiB, and no more", %{supervisor: supervisor} do
       sizes = [8_000_000, 200_000, 9_000_000]
       [large, medium, _too_large] = states = Enum.map(sizes, &:rand.bytes/1)
@@ -263,7 +265,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
       eventually(fn -> Tiebeam.KV.list(@cluster, prefix) == {:ok, []} end)
     end
 
-    @tag consistency: consistency, extended: true, options: [max_restarts: 0, max_seconds: 1]
+    @tag consistency: consistency, options: [max_restarts: 0, max_seconds: 1]
     test "#{consistency}: states wait for a release that reads them", %{supervisor: supervisor} do
       for id <- 1..3 do
         {:ok, _pid} = start(supervisor, id)
@@ -278,7 +280,6 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     end
   end
 
-  @tag :extended
   @tag options: [release_timeout: 4_000]
   test "a stop waits for a mailbox that shrinks, within a limit", %{supervisor: supervisor} do
     slow = fn state -> with :ok <- Process.sleep(50), do: {:noreply, state} end

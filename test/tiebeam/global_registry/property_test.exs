@@ -7,6 +7,8 @@ defmodule Tiebeam.GlobalRegistry.PropertyTest do
 
   alias Tiebeam.GlobalRegistry
 
+  @moduletag :extended
+
   @cluster MyApp.Cluster
   @registries [{Registry, Local}, {GlobalRegistry, Global}]
   @runs if System.get_env("TIEBEAM_FULL") == "1", do: 25, else: 1

@@ -5,6 +5,7 @@ defmodule Tiebeam.GlobalRegistry.RestoreTest do
   alias Tiebeam.{GlobalRegistry, Group, Registry}
   alias Tiebeam.GlobalRegistry.Owner
 
+  @moduletag :extended
   @moduletag :capture_log
 
   @cluster __MODULE__.Cluster

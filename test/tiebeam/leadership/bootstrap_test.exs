@@ -9,6 +9,8 @@ defmodule Tiebeam.Leadership.BootstrapTest do
   alias Tiebeam.{Discovery, DynamicSupervisor, KV, Placement, Ring}
   alias Tiebeam.Plug.Health
 
+  @moduletag :extended
+
   @cluster Test.Cluster
 
   # Shorter than the 30 seconds that a node waits for an unresponsive peer.

@@ -5,6 +5,8 @@ defmodule Tiebeam.Leadership.DataDirTest do
   alias Support.{BeamMember, Beam, Net, OsProcess, RustMember, Target}
   alias Tiebeam.KV
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
   @deadline 60_000
 

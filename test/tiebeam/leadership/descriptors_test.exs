@@ -3,6 +3,8 @@ defmodule Tiebeam.Leadership.DescriptorsTest do
 
   alias Support.{Beam, BeamMember, Net}
 
+  @moduletag :extended
+
   test "a voter without file descriptors keeps writing, and compacts its log later" do
     {name, directory} = {Net.name("voter"), Support.Scratch.dir()}
     wrapper = ["sh", "-c", ~s(ulimit -n 128 && exec "$@"), "sh"]

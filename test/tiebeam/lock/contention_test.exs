@@ -6,6 +6,8 @@ defmodule Tiebeam.Lock.ContentionTest do
   alias Support.SingleVoter
   alias Tiebeam.{Lock, Registry}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 

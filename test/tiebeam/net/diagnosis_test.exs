@@ -6,6 +6,8 @@ defmodule Tiebeam.Net.DiagnosisTest do
 
   alias Tiebeam.Net.Diagnosis
 
+  @moduletag :extended
+
   defp unreachable(cluster, node) do
     assert {:unreachable, reason} = Diagnosis.diagnose(cluster, node)
     reason

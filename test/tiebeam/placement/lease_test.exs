@@ -9,6 +9,8 @@ defmodule Tiebeam.Placement.LeaseTest do
   alias Tiebeam.Placement.{Lease, Worker}
   alias Tiebeam.Placement.Manager.Partitions
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
   @moduletag :capture_log

@@ -12,6 +12,8 @@ defmodule Tiebeam.Placement.LostClaimTest do
   alias Tiebeam.Placement.{Lease, Worker}
   alias Tiebeam.Placement.Manager.Backlog
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
   @options [cluster: @cluster, name: "n", settle: 0]

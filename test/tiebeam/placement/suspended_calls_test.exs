@@ -11,6 +11,7 @@ defmodule Tiebeam.Placement.SuspendedCallsTest do
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.Worker
 
+  @moduletag :extended
   @moduletag :capture_log
   @never 600_000
 

@@ -10,6 +10,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
   alias Tiebeam.Descendants.{FencedCall, Scanner, Suspender, Suspension}
   alias Tiebeam.Placement.Worker
 
+  @moduletag :extended
   @moduletag :capture_log
   @never 600_000
 

@@ -7,6 +7,8 @@ defmodule Tiebeam.Placement.TreeTest do
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Placement.{Lease, Manager}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 
@@ -260,8 +262,6 @@ defmodule Tiebeam.Placement.TreeTest do
   end
 
   describe "a hot upgrade without a lease" do
-    @describetag :extended
-
     defmodule Upgraded do
       @moduledoc false
       def start(_type, child), do: Supervisor.start_link([child], strategy: :one_for_one)

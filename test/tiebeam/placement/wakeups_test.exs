@@ -5,6 +5,8 @@ defmodule Tiebeam.Placement.WakeupsTest do
   alias Tiebeam.{Pool, Singleton, Table}
   alias Tiebeam.Placement.Policy
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
 
   setup_all do: Support.SingleVoter.start(@cluster)

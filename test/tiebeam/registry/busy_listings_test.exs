@@ -7,6 +7,8 @@ defmodule Tiebeam.Registry.BusyListingsTest do
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry, Ring, Services}
   alias Tiebeam.Registry.{Listing, RemoteRequest, Scan}
 
+  @moduletag :extended
+
   @cluster BusyListed
   @supervisor {@cluster, "children"}
   @count 200
@@ -43,7 +45,6 @@ defmodule Tiebeam.Registry.BusyListingsTest do
     end
   end
 
-  @tag :extended
   test "on a saturated node, no listing waits for each process" do
     # Its manager holds each partition under a name.
     options = [name: "children", consistency: :eventual]

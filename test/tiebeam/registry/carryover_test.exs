@@ -4,6 +4,7 @@ defmodule Tiebeam.Registry.CarryoverTest do
 
   alias Tiebeam.{Group, KV, Leader, Registry, Services, Test}
 
+  @moduletag :extended
   @moduletag :capture_log
 
   @cluster __MODULE__.Cluster
@@ -137,8 +138,6 @@ defmodule Tiebeam.Registry.CarryoverTest do
   end
 
   describe "beside another node" do
-    @describetag :extended
-
     setup do
       [a, b] = Test.start_cluster(2, name: @cluster)
       %{a: a, b: b}

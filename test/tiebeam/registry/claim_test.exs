@@ -7,6 +7,8 @@ defmodule Tiebeam.Registry.ClaimTest do
 
   alias Tiebeam.{Registry, Table}
 
+  @moduletag :extended
+
   @cluster Tiebeam.Registry.ClaimTest.Cluster
 
   setup context do

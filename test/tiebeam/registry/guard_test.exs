@@ -10,6 +10,8 @@ defmodule Tiebeam.Registry.GuardTest do
   alias Tiebeam.Placement.Worker
   alias Tiebeam.Registry.Guard
 
+  @moduletag :extended
+
   @cluster Guard.Cluster
   @exit [scope: :strong, on_conflict: :exit]
 

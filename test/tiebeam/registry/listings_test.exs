@@ -4,6 +4,8 @@ defmodule Tiebeam.Registry.ListingsTest do
 
   alias Tiebeam.{GlobalRegistry, Group, Metrics, Registry, Services}
 
+  @moduletag :extended
+
   @cluster Listed
   @all [{{:_, :"$1", :_}, [], [:"$1"]}]
 

@@ -7,6 +7,7 @@ defmodule Tiebeam.Registry.RestartTest do
   alias Tiebeam.GlobalRegistry.{Match, Owner, Write}
   alias Tiebeam.Registry.View
 
+  @moduletag :extended
   @moduletag :capture_log
 
   @cluster __MODULE__.Cluster

@@ -5,6 +5,8 @@ defmodule Tiebeam.Registry.StartsTest do
   alias Support.{Beam, BeamMember, Net, Netsplit, RustMember, Starts}
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Registry}
 
+  @moduletag :extended
+
   @cluster BeamMember.cluster()
 
   defp start_nodes(count) do

@@ -9,6 +9,8 @@ defmodule Tiebeam.RustService.CollectorTest do
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Collector, Error, Handle}
 
+  @moduletag :extended
+
   @bytecode Support.RustService.define(Service, timeout: 30_000)
 
   setup context do

@@ -9,6 +9,8 @@ defmodule Tiebeam.RustService.RecoveryTest do
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Error, Frame}
 
+  @moduletag :extended
+
   Support.RustService.define(Service, timeout: 30_000)
 
   setup do: Support.ServiceLog.subscribe(Service)

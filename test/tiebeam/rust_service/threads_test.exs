@@ -9,6 +9,8 @@ defmodule Tiebeam.RustService.ThreadsTest do
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Error, Handle, Server}
 
+  @moduletag :extended
+
   Support.RustService.define(Service, threads: 1, timeout: 30_000)
 
   setup context do
@@ -106,7 +108,6 @@ defmodule Tiebeam.RustService.ThreadsTest do
     assert await([stop]) == [:ok]
   end
 
-  @tag :extended
   @tag options: [threads: 600]
   test "a method that fills the pool blocks no other", %{gate: gate} do
     tasks = enqueue(700, fn -> trace(gate) end)
@@ -115,7 +116,6 @@ defmodule Tiebeam.RustService.ThreadsTest do
   end
 
   if match?({:unix, :linux}, :os.type()) do
-    @tag :extended
     @tag options: [threads: 4]
     test "idle threads exit, and the watchdog sleeps", %{gate: gate, os_pid: os_pid} do
       started = Scratch.path()

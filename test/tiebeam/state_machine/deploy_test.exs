@@ -5,6 +5,8 @@ defmodule Tiebeam.StateMachine.DeployTest do
   alias Support.Scratch
   alias Tiebeam.{StateMachine, Test}
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @timeout 60_000
 
@@ -61,7 +63,6 @@ defmodule Tiebeam.StateMachine.DeployTest do
     end
   end
 
-  @tag :extended
   test "a canary adds a field to a struct" do
     [{old, _replica} | _] = replicas = start([[], [], [fields: [currency: "EUR"]]], 0)
     bill(replicas, 5)

@@ -4,6 +4,8 @@ defmodule Tiebeam.StateMachine.OutageTest do
 
   alias Tiebeam.StateMachine
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
 
   defmodule Slow do

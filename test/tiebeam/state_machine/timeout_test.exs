@@ -5,6 +5,8 @@ defmodule Tiebeam.StateMachine.TimeoutTest do
   alias Support.{Beam, BeamMember, Net, Replicas}
   alias Tiebeam.StateMachine
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
 
   defmodule Slow do
@@ -100,7 +102,6 @@ defmodule Tiebeam.StateMachine.TimeoutTest do
     assert Replicas.status(@cluster, "slow") == nil
   end
 
-  @tag :extended
   test "the timeout holds for a caller on another node", %{replica: replica} do
     peer = BeamMember.start_node(Net.name("caller"))
     call = &Beam.on(peer, StateMachine, &1, [{Slow, node()}, &2, &3], 60_000)

@@ -9,6 +9,8 @@ defmodule Tiebeam.StateMachine.WriterTest do
   alias Tiebeam.{KV, StateMachine}
   alias Tiebeam.StateMachine.Encoding
 
+  @moduletag :extended
+
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 
@@ -99,7 +101,6 @@ defmodule Tiebeam.StateMachine.WriterTest do
     end
   end
 
-  @tag :extended
   test "a release that declares a loss writes before the store fills", %{name: name} do
     keys = for i <- 1..500, do: "filler/#{i}"
     used = fn -> Tiebeam.Table.Status.get(@cluster).store.bytes end
@@ -118,7 +119,6 @@ defmodule Tiebeam.StateMachine.WriterTest do
     assert writes?(name)
   end
 
-  @tag :extended
   test "a release that declares a loss writes before the log fills", %{name: name} do
     store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
     start(name, 1_000, allow_data_loss: true)
@@ -126,7 +126,6 @@ defmodule Tiebeam.StateMachine.WriterTest do
     assert writes?(name)
   end
 
-  @tag :extended
   test "a release that drops a field silently rejects commands, and loses none", %{name: name} do
     store(name, {:snapshot, "0", %{count: 1, dropped: 1}})
     start(name, 1_000)

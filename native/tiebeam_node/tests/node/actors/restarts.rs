@@ -66,7 +66,7 @@ async fn kill_while_called(node: &Node, actor: &ActorRef<Request>, callers: &[Ac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_name_reference_survives_restarts() {
+async fn extended_local_name_reference_survives_restarts() {
     let node = start_node("killed", &[]).await;
     let other = start_node("other", &[&node]).await;
     let starts = Arc::default();
@@ -84,7 +84,7 @@ async fn local_name_reference_survives_restarts() {
 /// The name must be free even if the restarted child registers before the cluster driver has seen
 /// its predecessor exit.
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_name_reference_survives_restarts() {
+async fn extended_cluster_name_reference_survives_restarts() {
     let node = start_node("killed", &[]).await;
     let other = start_node("other", &[&node]).await;
     let local = node.cluster(ClusterConfig::fast()).await.unwrap();

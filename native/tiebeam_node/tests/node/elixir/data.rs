@@ -39,7 +39,7 @@ async fn check(beam: &Beam, property: &str) {
 }
 
 #[tokio::test]
-async fn elixir_data_round_trips_or_fails() {
+async fn extended_elixir_data_round_trips_or_fails() {
     let beam = Beam::start().await;
     let node = &beam.node;
     echo::<Date>(node, "date");
