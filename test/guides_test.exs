@@ -306,6 +306,15 @@ defmodule GuidesTest do
           )
   end
 
+  # Otherwise rustdoc would link to a Markdown file that it has not built.
+  test "rustdoc redirects every link between the guides" do
+    guide = File.read!(Path.join(@root, "native/tiebeam_node/src/guide.rs"))
+
+    for path <- @guides,
+        [_, label, page] <- Regex.scan(~r/^\[(\w+)\]: (\w+)\.md/m, File.read!(path)),
+        do: assert(guide =~ ~r/"\[#{label}\]: crate::guide::#{page}\b/, "#{path}: [#{label}]")
+  end
+
   test "every documented module is in a group, and the first group has ten" do
     [{_title, essentials} | _] = groups = Mix.Project.config()[:docs][:groups_for_modules]
     assert length(essentials) == 10

@@ -101,7 +101,7 @@ defmodule Tiebeam.Capabilities do
 
   @doc """
   Returns a node's announcement, or `nil`. Like the other queries, it reads a local table and
-  never blocks.
+  never waits for another node.
 
       iex> Tiebeam.Capabilities.of(MyApp.Cluster, :"nobody@127.0.0.1")
       nil

@@ -690,7 +690,7 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   @doc """
-  Returns a child's pid according to the local registry, or `nil`. Never blocks.
+  Returns a child's pid according to the local registry, or `nil`. Never waits for another node.
 
   A new process becomes visible about one round trip after it starts. `start_child/3` waits up to
   five seconds for this on the caller's node, also if the child was already started.

@@ -249,7 +249,10 @@ defmodule Tiebeam.GlobalRegistry do
     end
   end
 
-  @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never blocks."
+  @doc """
+  Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never waits for another
+  node.
+  """
   @spec lookup(registry, key) :: [{pid, value}]
   def lookup(registry, key), do: Owner.with_view(registry, &View.lookup(&1, key))
 

@@ -35,8 +35,8 @@ defmodule Tiebeam.Registry do
   The registry is eventually consistent. Each node owns the entries of its local processes, and
   replicates them to all other nodes.
 
-  - Lookups read a local ETS table and never block. A registration is visible locally as soon as
-    `register/5` returns, and on other nodes about a round trip later.
+  - Lookups read a local ETS table and never wait for another node. A registration is visible
+    locally as soon as `register/5` returns, and on other nodes about a round trip later.
   - `register/5` stays available during a netsplit. Two nodes that register the same name
     concurrently, or on different sides of a netsplit, may both get `:ok`. Once they see each
     other's registration, the older one by the nodes' clocks wins, and the other process loses the
@@ -515,8 +515,8 @@ defmodule Tiebeam.Registry do
   @doc """
   Returns the process registered under a name, or `nil`.
 
-  Reads a local table and never blocks, so remote changes within the last round trip may be
-  missing. Never returns a local process that has exited.
+  Reads a local table and never waits for another node, so remote changes within the last round
+  trip may be missing. Never returns a local process that has exited.
 
   Options: `:scope`, and `:hide_suspect` to return `nil` for a process on a suspect node (default:
   `false`).
@@ -566,7 +566,7 @@ defmodule Tiebeam.Registry do
 
   @doc """
   Returns the fencing token of a name in the `:strong` scope, or `nil`. The token increases with
-  each registration. Reads a local table and never blocks.
+  each registration. Reads a local table and never waits for another node.
 
   When two Raft groups merge, a name of the prevailing group keeps its holder and its token, which
   may be lower than that of a holder in the other group. Unregister and register it for a higher

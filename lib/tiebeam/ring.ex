@@ -579,7 +579,7 @@ defmodule Tiebeam.Ring do
 
   @doc """
   Returns the node that owns a key, or `nil`, as seen by this node. Like the other ownership
-  queries, it reads local tables and never blocks.
+  queries, it reads local tables and never waits for another node.
   """
   @spec node_for(t, Registry.name()) :: node | nil
   def node_for(ring, key) do

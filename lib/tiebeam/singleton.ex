@@ -193,7 +193,7 @@ defmodule Tiebeam.Singleton do
 
   @doc """
   Returns the active node and its token, or `nil`, as seen by this node. Reads a local table and
-  never blocks.
+  never waits for another node.
   """
   @spec owner({Tiebeam.name(), Registry.name()}) :: {node, Leader.token() | nil} | nil
   def owner({cluster, name}) do
