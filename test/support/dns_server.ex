@@ -8,7 +8,11 @@ defmodule Support.DnsServer do
   @udp 512
   @tcp 65_535
 
-  @doc "Options: `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free one)."
+  @doc """
+  Options: `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free one), `:zone` (see
+  `replace/2`), `:default` (the records of all other names), and `:delay` (of UDP responses, in
+  milliseconds).
+  """
   def start_link(opts \\ []), do: GenServer.start_link(__MODULE__, opts)
 
   @doc "Returns the server's address and port."
@@ -16,8 +20,8 @@ defmodule Support.DnsServer do
 
   @doc """
   Sets the records of a name: `[{:a, {10, 0, 0, 1}}, {:srv, {0, 0, 4369, 'host'}}]`. With
-  `:broken` the server fails, and with `:silent` it does not answer. A name without records does
-  not exist.
+  `:broken` the server fails, with `:refused` it refuses, and with `:silent` it does not answer. A
+  name without records does not exist.
   """
   def set(server, name, records), do: GenServer.call(server, {:set, name, records})
 
@@ -29,7 +33,10 @@ defmodule Support.DnsServer do
     {udp, tcp} = sockets(opts[:ip] || {127, 0, 0, 1}, opts[:port] || 0, 100)
     server = self()
     spawn_link(fn -> accept(tcp, server) end)
-    {:ok, %{socket: udp, zone: %{}, answers: %{}}}
+    zone = opts[:zone] || %{}
+
+    {:ok,
+     %{socket: udp, zone: zone, default: opts[:default], delay: opts[:delay] || 0, answers: %{}}}
   end
 
   # UDP and TCP must have the same port.
@@ -67,9 +74,14 @@ defmodule Support.DnsServer do
   end
 
   @impl true
-  def handle_info({:udp, socket, address, port, packet}, state) do
+  def handle_info({:udp, _socket, address, port, packet}, state) do
     {response, state} = cached(packet, @udp, state)
-    if response, do: :gen_udp.send(socket, address, port, response)
+    if response, do: Process.send_after(self(), {:send, address, port, response}, state.delay)
+    {:noreply, state}
+  end
+
+  def handle_info({:send, address, port, response}, state) do
+    :gen_udp.send(state.socket, address, port, response)
     {:noreply, state}
   end
 
@@ -78,7 +90,7 @@ defmodule Support.DnsServer do
   defp cached(<<id::16, question::binary>> = packet, max_bytes, state) do
     response =
       Map.get_lazy(state.answers, {question, max_bytes}, fn ->
-        response(packet, state.zone, max_bytes)
+        response(packet, state, max_bytes)
       end)
 
     state = put_in(state.answers[{question, max_bytes}], response)
@@ -102,13 +114,13 @@ defmodule Support.DnsServer do
          do: serve(socket, server)
   end
 
-  defp response(packet, zone, max_bytes) do
+  defp response(packet, state, max_bytes) do
     {:ok, message} = :inet_dns.decode(packet)
     [question] = :inet_dns.msg(message, :qdlist)
     domain = :inet_dns.dns_query(question, :domain)
     type = :inet_dns.dns_query(question, :type)
 
-    with {code, records} <- lookup_result(zone[to_string(domain)]) do
+    with {code, records} <- lookup_result(Map.get(state.zone, to_string(domain), state.default)) do
       answers =
         for {^type, data} <- records do
           :inet_dns.make_rr(domain: domain, type: type, class: :in, ttl: 30, data: data)
@@ -133,9 +145,10 @@ defmodule Support.DnsServer do
       else: reply(message, [tc: true], Enum.take(answers, div(length(answers), 2)), max_bytes)
   end
 
-  # Codes: NXDOMAIN, SERVFAIL, no error.
+  # Codes: NXDOMAIN, SERVFAIL, REFUSED, no error.
   defp lookup_result(nil), do: {3, []}
   defp lookup_result(:broken), do: {2, []}
+  defp lookup_result(:refused), do: {5, []}
   defp lookup_result(:silent), do: nil
   defp lookup_result(records), do: {0, records}
 end

@@ -33,8 +33,8 @@ defmodule Support.Platform do
 
     start_supervised!({HostEpmd, {{127, 0, 0, 1}, platform.epmd_port, %{}}})
     {ip, port} = DnsServer.address(platform.dns)
-    inetrc = :io_lib.format(~c"{resolv_conf, \"\"}.~n{nameserver, ~w, ~w}.~n", [ip, port])
-    File.write!(Path.join(platform.dir, "inetrc"), inetrc)
+    format = ~c"{resolv_conf, \"\"}.~n{nameserver, ~w, ~w}.~n{lookup, [file]}.~n"
+    File.write!(Path.join(platform.dir, "inetrc"), :io_lib.format(format, [ip, port]))
     platform
   end
 

@@ -425,10 +425,12 @@ defmodule Tiebeam.DiscoveryTest do
       stat = File.stat!(path <> "/resolv.conf", time: :posix)
       File.write_stat!(path <> "/resolv.conf", %{stat | atime: stat.atime + 3600}, time: :posix)
 
-      # resolv.conf cannot specify a port, so the server is set in inetrc.
+      # resolv.conf cannot specify a port, so the server is set in inetrc. The lookup method keeps
+      # the VM away from the machine's own servers.
       File.write!(
         path <> "/inetrc",
-        ~s({resolv_conf, "#{path}/resolv.conf"}.\n{nameserver, {127,0,0,1}, #{port}}.\n)
+        ~s({resolv_conf, "#{path}/resolv.conf"}.\n{nameserver, {127,0,0,1}, #{port}}.\n) <>
+          "{lookup, [file]}.\n"
       )
 
       %{

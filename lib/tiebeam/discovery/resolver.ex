@@ -5,18 +5,35 @@ defmodule Tiebeam.Discovery.Resolver do
   # `:inet_res.resolve/5` always queries the servers, and retries over TCP if a response is
   # truncated. `:inet_res.getbyname/3` would also apply the search list, but it reads from a
   # 100-record cache, which evicts some records of a response to store the others.
+  #
+  # The system's resolver hides a failed search domain, so its list can look complete when it is
+  # not. It also prefers `/etc/hosts`, where a container that is named like its service finds only
+  # itself. So it serves the names that DNS does not resolve.
 
   alias Tiebeam.Discovery.Name
   alias Tiebeam.Discovery.Resolver.TCP
   alias Tiebeam.Native
 
-  # Query timeout, in milliseconds, and number of attempts for the servers in `:nameservers`. The
-  # system's name servers use inet's own options.
+  # Timeout per query for a server in `:nameservers`, in milliseconds.
   @query_timeout 2_000
-  @retries 2
 
-  # Overall lookup timeout across all servers and search domains, in milliseconds.
-  @lookup_timeout 15_000
+  # Maximum of the option `timeout` in resolv.conf, in seconds. It is also the default, and leaves
+  # time for a third server.
+  @max_timeout 5
+
+  # Number of times that a query is sent to each server.
+  @rounds 2
+
+  # How long a lookup continues without a response, across all servers and search domains, in
+  # milliseconds.
+  @silence_timeout 15_000
+
+  # Timeout for the system's resolver, in milliseconds. Its other sources are local, and DNS has had
+  # its turn.
+  @system_timeout 2_000
+
+  # The server of a resolv.conf that names none.
+  @local_server {{127, 0, 0, 1}, 53}
 
   @typedoc "Name servers to query, or `nil` for the system's."
   @type servers :: [{:inet.ip_address(), :inet.port_number()}] | nil
@@ -35,7 +52,33 @@ defmodule Tiebeam.Discovery.Resolver do
 
   @doc "Returns all IPv4 and IPv6 addresses of a name."
   @spec addresses(String.t(), servers, trust) :: result(:inet.ip_address())
-  def addresses(name, servers, trust \\ :every), do: lookup(name, [:a, :aaaa], servers, trust)
+  def addresses(name, servers, trust \\ :every) do
+    {status, found} = result = lookup(name, [:a, :aaaa], servers, trust)
+
+    with true <- servers == nil and (status == :error or found == []),
+         false <- own_host?(name),
+         [_ | _] = addresses <- system_addresses(name) do
+      {if(status == :ok, do: :ok, else: :some), addresses}
+    else
+      _no_other_source -> result
+    end
+  end
+
+  defp own_host?(name) do
+    {:ok, short} = :inet.gethostname()
+    Enum.any?([short, :net_adm.localhost()], &:string.equal(name, &1, true))
+  end
+
+  defp system_addresses(name) do
+    resolve = &:inet.getaddrs(to_charlist(name), &1)
+    options = [max_concurrency: 2, timeout: @system_timeout, on_timeout: :kill_task]
+
+    for {:ok, {:ok, addresses}} <- Task.async_stream([:inet, :inet6], resolve, options),
+        address <- addresses,
+        not match?({0, 0, 0, 0, 0, 0xFFFF, _, _}, address),
+        uniq: true,
+        do: address
+  end
 
   @doc "Returns the targets of all SRV records of a name."
   @spec targets(String.t(), servers, trust) :: result(String.t())
@@ -48,37 +91,38 @@ defmodule Tiebeam.Discovery.Resolver do
     # The system configuration may have changed since the last lookup.
     Tiebeam.OTP.refresh_resolver()
     settings = :inet.get_rc()
-
-    if Enum.any?([:nameservers, :alt_nameservers], &List.keymember?(settings, &1, 0)) do
-      search = for domain <- settings[:search] || [settings[:domain] || ""], do: to_string(domain)
-      names = Native.discovery_full_names(name, search, ndots(settings[:resolv_conf]))
-      trust = if hd(names) == name, do: :first, else: trust
-      search(names, types, [servfail_retry_timeout: 0], deadline(), trust)
-    else
-      {:error, {hd(types), :no_name_server}}
-    end
+    conf = read(settings[:resolv_conf])
+    search = for domain <- settings[:search] || [settings[:domain] || ""], do: to_string(domain)
+    names = Native.discovery_full_names(name, search, option(conf, "ndots", 1))
+    trust = if hd(names) == name, do: :first, else: trust
+    seconds = conf |> option("timeout", @max_timeout) |> max(1) |> min(@max_timeout)
+    servers = if Tiebeam.OTP.nameservers() == [], do: [nameservers: [@local_server]], else: []
+    # An inetrc file overrides resolv.conf.
+    timing = for {key, value} <- timing(1_000 * seconds), do: {key, settings[key] || value}
+    search(names, types, servers ++ timing, deadline(), trust)
   end
 
   defp lookup(name, types, servers, trust) do
-    options = [
-      nameservers: servers,
-      timeout: @query_timeout,
-      retry: @retries,
-      servfail_retry_timeout: 0
-    ]
-
+    options = [nameservers: servers] ++ timing(@query_timeout)
     search([String.trim_trailing(name, ".")], types, options, deadline(), trust)
   end
 
-  # inet does not read the option `ndots` of resolv.conf. In pods it is 5.
-  defp ndots(file) do
-    with true <- file not in [nil, ~c""],
-         {:ok, text} <- File.read(file),
-         [_ | _] = options <-
-           Regex.scan(~r/^options\s.*\bndots:(\d+)/m, text, capture: :all_but_first) do
-      options |> List.last() |> hd() |> String.to_integer()
-    else
-      _unset -> 1
+  # In its first round, inet gives each server `timeout / retry`.
+  defp timing(timeout),
+    do: [timeout: @rounds * timeout, retry: @rounds, servfail_retry_timeout: 0]
+
+  defp read(file) do
+    case file && File.read(file) do
+      {:ok, text} -> text
+      _none -> ""
+    end
+  end
+
+  # inet does not read the options of resolv.conf. In pods, `ndots` is 5.
+  defp option(conf, name, default) do
+    case Regex.scan(~r/^options\s.*\b#{name}:(\d+)/m, conf, capture: :all_but_first) do
+      [] -> default
+      values -> values |> List.last() |> hd() |> String.to_integer()
     end
   end
 
@@ -92,7 +136,10 @@ defmodule Tiebeam.Discovery.Resolver do
   defp search([], _types, _options, _deadline, _trust, failure), do: {:error, failure}
 
   defp search([name | names], types, options, deadline, trust, failure) do
-    results = for type <- types, do: {type, query(name, type, options, deadline)}
+    results =
+      types
+      |> Enum.map(&Task.async(fn -> {&1, query(name, &1, options, deadline)} end))
+      |> Task.await_many(:infinity)
 
     failed =
       for {type, {status, reason}} when status != :ok <- results,
@@ -106,6 +153,8 @@ defmodule Tiebeam.Discovery.Resolver do
       [] ->
         failure = failure || List.first(failed)
         trust = if trust == :first and failure == nil, do: :known, else: trust
+        # A dead first server delays the response for every candidate.
+        deadline = if length(failed) < length(types), do: deadline(), else: deadline
         search(names, types, options, deadline, trust, failure)
 
       records when failed == [] and failure == nil ->
@@ -142,7 +191,7 @@ defmodule Tiebeam.Discovery.Resolver do
   defp error_result(:nxdomain), do: {:ok, []}
   defp error_result(reason), do: {:error, reason}
 
-  defp deadline, do: now() + @lookup_timeout
+  defp deadline, do: now() + @silence_timeout
   defp remaining(deadline), do: max(deadline - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 

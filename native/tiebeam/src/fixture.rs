@@ -8,6 +8,8 @@
 
 mod counters;
 mod delivery;
+#[cfg(feature = "networking")]
+mod discovery;
 mod echo;
 mod erlang;
 mod functions;
@@ -84,6 +86,13 @@ pub(crate) fn host(node: &Node) -> Result<Arc<Notify>, SpawnError> {
     export(node, "supervise", supervised::supervise);
     // No BEAM counterpart: this starts servers that use Rust-only features.
     export(node, "start_stream", stream::start_stream);
+    #[cfg(feature = "networking")]
+    {
+        let own = node.clone();
+        export(node, "resolve", move |_, args| {
+            discovery::resolve(own.clone(), args)
+        });
+    }
 
     let stop = Arc::new(Notify::new());
     let notify = Arc::clone(&stop);

@@ -1,32 +1,37 @@
-//! DNS queries for the addresses or SRV targets of a name.
+//! Resolves all addresses or SRV targets of a name.
+//!
+//! Discovery queries the name servers itself. `getaddrinfo` hides a failed search domain or address
+//! family, so its list can look complete when it is not. It also prefers `/etc/hosts`, where a
+//! container that is named like its service finds only itself. So it serves the names that DNS
+//! does not resolve.
+
+mod name_servers;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{
-    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::{IntoName, Name, RData, RecordType};
-use hickory_resolver::system_conf::read_system_conf;
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tiebeam_core::Setting;
 use tiebeam_core::discovery::full_names;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
+use self::name_servers::NameServers;
 use super::DiscoveryError;
 use crate::node::Node;
+use crate::util::host::is_own_host;
 
-/// Timeout per query and name server, and the number of retries.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRIES: usize = 1;
+/// How long a lookup continues without a response, across all servers and search domains.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout for a whole lookup, across all servers and search domains.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for the system's resolver. Its other sources are local, and DNS has had its turn.
+const SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The name servers to query. Defaults to the system's: on Unix, `/etc/resolv.conf` and its search
-/// domains, reread on every lookup. Nothing is cached and `/etc/hosts` is ignored, because the
-/// records are expected to change.
+/// The name servers to query, in order. The next one is asked if a server fails or does not
+/// respond. Nothing is cached, because the records are expected to change.
+///
+/// Defaults to the system's: on Unix, `/etc/resolv.conf` with its search domains, `ndots` and
+/// `timeout`, reread on every lookup. If they yield no address, the system's resolver is asked,
+/// which also knows `/etc/hosts`. This machine's own name is exempt from that.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver {
     name_servers: Vec<SocketAddr>,
@@ -90,57 +95,33 @@ impl Resolver {
         }
     }
 
-    /// Returns the resolver, the FQDNs that `name` expands to, and the trust policy for their
-    /// results.
-    fn prepare(
-        &self,
-        name: &str,
-        trust: Trust,
-    ) -> Result<(TokioResolver, Vec<Name>, Trust), DiscoveryError> {
-        let (config, mut options) = if self.name_servers.is_empty() {
-            read_system_conf()?
-        } else {
-            let servers = self.name_servers.iter().map(|server| {
-                let connections =
-                    [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
-                        connection.port = server.port();
-                        connection
-                    });
-                NameServerConfig::new(server.ip(), true, connections.to_vec())
-            });
-            let config = ResolverConfig::from_name_servers(servers.collect());
-            (config, ResolverOpts::default())
-        };
-        let domains: Vec<_> = match config.search() {
-            [] => config.domain().into_iter().map(Name::to_ascii).collect(),
-            domains => domains.iter().map(Name::to_ascii).collect(),
-        };
-        // Validate the name itself, so that only overlong expansions are skipped below.
-        name.into_name()?;
-        let (names, trust) = expansions(name, &domains, options.ndots, trust);
-        let names = names.iter().filter_map(|name| {
-            let mut name = name.into_name().ok()?;
-            name.set_fqdn(true);
-            Some(name)
-        });
-        let names = names.collect();
-        options.cache_size = 0;
-        options.use_hosts_file = ResolveHosts::Never;
-        options.timeout = QUERY_TIMEOUT;
-        options.attempts = RETRIES;
-        let provider = TokioRuntimeProvider::default();
-        let resolver = TokioResolver::builder_with_config(config, provider).with_options(options);
-        Ok((resolver.build()?, names, trust))
-    }
-
     /// Returns all IPv4 and IPv6 addresses of a name.
     pub(super) async fn addresses(
         &self,
         name: &str,
         trust: Trust,
     ) -> Result<Answer<IpAddr>, DiscoveryError> {
-        let (resolver, names, trust) = self.prepare(name, trust)?;
-        let resolver = &resolver;
+        let answer = self.dns_addresses(name, trust).await;
+        let is_found = matches!(&answer, Ok(answer) if !answer.records.is_empty());
+        if is_found || !self.name_servers.is_empty() || is_own_host(name) {
+            return answer;
+        }
+        match timeout(SYSTEM_TIMEOUT, tokio::net::lookup_host((name, 0))).await {
+            Ok(Ok(found)) => Ok(Answer {
+                records: found.map(|address| address.ip()).collect(),
+                complete: answer.is_ok_and(|answer| answer.complete),
+            }),
+            _ => answer,
+        }
+    }
+
+    async fn dns_addresses(
+        &self,
+        name: &str,
+        trust: Trust,
+    ) -> Result<Answer<IpAddr>, DiscoveryError> {
+        let (servers, names, trust) = self.prepare(name, trust)?;
+        let servers = &servers;
         let address = |data: &RData| match data {
             RData::A(address) => Some(IpAddr::V4(address.0)),
             RData::AAAA(address) => Some(IpAddr::V6(address.0)),
@@ -148,8 +129,8 @@ impl Resolver {
         };
         search(names, trust, |name| async move {
             let (v4, v6) = tokio::join!(
-                query(resolver, &name, RecordType::A, address),
-                query(resolver, &name, RecordType::AAAA, address)
+                servers.query(&name, RecordType::A, address),
+                servers.query(&name, RecordType::AAAA, address)
             );
             vec![v4, v6]
         })
@@ -162,17 +143,42 @@ impl Resolver {
         name: &str,
         trust: Trust,
     ) -> Result<Answer<String>, DiscoveryError> {
-        let (resolver, names, trust) = self.prepare(name, trust)?;
-        let resolver = &resolver;
+        let (servers, names, trust) = self.prepare(name, trust)?;
+        let servers = &servers;
         let target = |data: &RData| match data {
             RData::SRV(service) => Some(service.target.to_ascii()),
             _ => None,
         };
         search(names, trust, |name| async move {
-            vec![query(resolver, &name, RecordType::SRV, target).await]
+            vec![servers.query(&name, RecordType::SRV, target).await]
         })
         .await
     }
+
+    /// Returns the servers, the FQDNs that `name` expands to, and the trust policy for their
+    /// results.
+    fn prepare(
+        &self,
+        name: &str,
+        trust: Trust,
+    ) -> Result<(NameServers, Vec<Name>, Trust), DiscoveryError> {
+        let servers = match self.name_servers.as_slice() {
+            [] => NameServers::of_system()?,
+            addresses => NameServers::at(addresses)?,
+        };
+        // Validate the name itself, so that only overlong expansions are skipped below.
+        fqdn(name)?;
+        let (names, trust) = expansions(name, &servers.search, servers.ndots, trust);
+        let names = names.iter().filter_map(|name| fqdn(name).ok());
+        Ok((servers, names.collect(), trust))
+    }
+}
+
+/// Parses a name. Unlike a host name, it may contain underscores.
+fn fqdn(name: &str) -> Result<Name, DiscoveryError> {
+    let mut name = Name::from_str_relaxed(name)?;
+    name.set_fqdn(true);
+    Ok(name)
 }
 
 /// Returns the FQDNs that `name` expands to, and the trust policy for their results.
@@ -197,7 +203,7 @@ async fn search<T, A>(
 where
     A: Future<Output = Vec<Result<Vec<T>, DiscoveryError>>>,
 {
-    let deadline = Instant::now() + TOTAL_TIMEOUT;
+    let mut deadline = Instant::now() + SILENCE_TIMEOUT;
     // The first failure, with the index of its name.
     let mut failure = None;
     for (at, name) in names.iter().enumerate() {
@@ -205,13 +211,17 @@ where
         let answers = timeout_at(deadline, request(name.clone())).await;
         let timed_out = |_| {
             vec![Err(format!(
-                "DNS lookup of {name} timed out after {TOTAL_TIMEOUT:?}"
+                "DNS lookup of {name} timed out after {SILENCE_TIMEOUT:?}"
             )
             .into())]
         };
         for answer in answers.unwrap_or_else(timed_out) {
             match answer {
-                Ok(found) => records.extend(found),
+                Ok(found) => {
+                    // A dead first server delays the response for every name.
+                    deadline = Instant::now() + SILENCE_TIMEOUT;
+                    records.extend(found);
+                }
                 Err(error) => failure = failure.or(Some((at, error))),
             }
         }
@@ -229,24 +239,6 @@ where
     }
 }
 
-/// Queries one record type. A negative response yields an empty list.
-async fn query<T>(
-    resolver: &TokioResolver,
-    name: &Name,
-    kind: RecordType,
-    read: impl Fn(&RData) -> Option<T>,
-) -> Result<Vec<T>, DiscoveryError> {
-    match resolver.lookup(name.clone(), kind).await {
-        Ok(found) => Ok(found
-            .answers()
-            .iter()
-            .filter_map(|record| read(&record.data))
-            .collect()),
-        Err(error) if error.is_no_records_found() => Ok(Vec::new()),
-        Err(error) => Err(format!("DNS query failed for {name} {kind}: {error}").into()),
-    }
-}
-
 /// Reads a configured DNS name.
 pub(super) fn read_query(text: &str) -> Result<String, String> {
     let name = Setting::Query
@@ -260,7 +252,7 @@ mod tests {
     use super::*;
 
     fn names(texts: &[&str]) -> Vec<Name> {
-        texts.iter().map(|text| text.into_name().unwrap()).collect()
+        texts.iter().map(|text| fqdn(text).unwrap()).collect()
     }
 
     /// FQDNs are usually written without the trailing dot. In a pod, such a name has too few dots

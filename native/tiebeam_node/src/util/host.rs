@@ -8,11 +8,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 pub(crate) async fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     match tokio::net::lookup_host((host, port)).await {
         Ok(addresses) => Ok(addresses.collect()),
-        Err(_) if hostname::get().is_ok_and(|own| is_own(host, &own.to_string_lossy())) => {
-            Ok(vec![(Ipv4Addr::LOCALHOST, port).into()])
-        }
+        Err(_) if is_own_host(host) => Ok(vec![(Ipv4Addr::LOCALHOST, port).into()]),
         Err(error) => Err(error),
     }
+}
+
+/// Whether this is the machine's own name, with or without its domain.
+pub(crate) fn is_own_host(host: &str) -> bool {
+    hostname::get().is_ok_and(|own| is_own(host, &own.to_string_lossy()))
 }
 
 fn is_own(host: &str, own: &str) -> bool {
