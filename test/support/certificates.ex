@@ -60,6 +60,19 @@ defmodule Support.Certificates do
     }
   end
 
+  @doc "Has the CA reissue a certificate as X.509 version 1, without extensions. Returns its path."
+  def version_1(authority, path) do
+    [{:Certificate, der, _}] = :public_key.pem_decode(File.read!(path))
+    {:Certificate, signed, algorithm, _} = :public_key.pkix_decode_cert(der, :plain)
+    {:Certificate, root, _, _} = :public_key.pkix_decode_cert(authority.root.cert, :plain)
+
+    signed =
+      signed |> put_elem(1, :v1) |> put_elem(4, elem(root, 6)) |> put_elem(10, :asn1_NOVALUE)
+
+    der = sign(signed, algorithm, authority.root.key)
+    write(authority.folder, "v1-" <> Path.basename(path), [{:Certificate, der}])
+  end
+
   # RFC 3279 (2.3.1) requires NULL parameters for an RSA key. OTP 29 omits them from its test
   # certificates, which OTP accepts but rustls rejects. Add them and re-sign.
   defp with_parameters(der, signer) do
@@ -67,22 +80,22 @@ defmodule Support.Certificates do
 
     case elem(signed, 7) do
       {:SubjectPublicKeyInfo, {type, @rsa_encryption, :asn1_NOVALUE}, key} ->
-        signed = put_elem(signed, 7, {:SubjectPublicKeyInfo, {type, @rsa_encryption, @null}, key})
-
-        signature =
-          :TBSCertificate
-          |> :public_key.pkix_encode(signed, :plain)
-          |> :public_key.sign(:sha256, signer)
-
-        :public_key.pkix_encode(
-          :Certificate,
-          {:Certificate, signed, algorithm, signature},
-          :plain
-        )
+        signed
+        |> put_elem(7, {:SubjectPublicKeyInfo, {type, @rsa_encryption, @null}, key})
+        |> sign(algorithm, signer)
 
       _ ->
         der
     end
+  end
+
+  defp sign(signed, algorithm, signer) do
+    signature =
+      :TBSCertificate
+      |> :public_key.pkix_encode(signed, :plain)
+      |> :public_key.sign(:sha256, signer)
+
+    :public_key.pkix_encode(:Certificate, {:Certificate, signed, algorithm, signature}, :plain)
   end
 
   defp names(address) when tuple_size(address) == 4,

@@ -141,6 +141,14 @@ pub enum TlsError {
          node starts, or enable the `tls` feature of tiebeam_node"
     )]
     NoProvider,
+    /// This node's certificate cannot be used with any key.
+    #[error("invalid certificate in {}: {reason}", .path.display())]
+    Certificate {
+        /// The file.
+        path: PathBuf,
+        /// The error message.
+        reason: String,
+    },
 }
 
 /// A TLS error on a connection to a peer.

@@ -13,7 +13,9 @@ use tokio_rustls::rustls::client::danger::{
 use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{
+    NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+};
 use tokio_rustls::rustls::{
     self, AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, InvalidMessage,
     RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite,
@@ -23,6 +25,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::pem::{certificates, secret};
 use super::{TlsConfig, TlsError, TlsFailure};
 use crate::util::log::warn;
+
+/// The cause and the remedy for a certificate that rustls cannot parse, though OTP can.
+const OLD_VERSION: &str = "X.509 version 1 or 2, and Rust nodes need version 3; reissue it with an \
+                           extension, such as a subject alternative name (openssl x509 -req \
+                           -extfile FILE)";
 
 /// A node's TLS client and server configuration.
 pub(crate) struct Tls {
@@ -66,6 +73,12 @@ impl Tls {
                 };
                 let chain = certificates(certificate)?;
                 let secret = secret(key)?;
+                if chain.first().is_some_and(is_old_version) {
+                    return Err(TlsError::Certificate {
+                        path: certificate.clone(),
+                        reason: format!("it has {OLD_VERSION}"),
+                    });
+                }
                 if let Some(reason) = own_fault(&verifier.webpki, &chain) {
                     let certificate = certificate.display();
                     warn!("peers will refuse this node's certificate in {certificate}: {reason}");
@@ -182,7 +195,7 @@ fn own_fault(webpki: &WebPkiServerVerifier, chain: &[CertificateDer<'_>]) -> Opt
     let verified = webpki.verify_server_cert(own, intermediates, &host, &[], UnixTime::now());
     match verified {
         Err(rustls::Error::InvalidCertificate(error))
-            if is_outdated(&error) || is_authority(&error) =>
+            if is_outdated(&error) || is_authority(&error) || is_version_error(&error) =>
         {
             Some(certificate_fault(&error))
         }
@@ -204,6 +217,18 @@ fn is_outdated(error: &CertificateError) -> bool {
 /// error.
 fn is_authority(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity"))
+}
+
+/// Whether a certificate in the chain has a version before 3. Only a root may.
+fn is_version_error(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion"))
+}
+
+fn is_old_version(certificate: &CertificateDer<'_>) -> bool {
+    matches!(
+        ParsedCertificate::try_from(certificate),
+        Err(rustls::Error::InvalidCertificate(error)) if is_version_error(&error)
+    )
 }
 
 /// Verifies the server's certificate chain, and optionally its host name.
@@ -298,6 +323,9 @@ fn certificate_fault(error: &CertificateError) -> String {
         }
         error if is_authority(error) => {
             "it is a CA certificate; use a node certificate signed by the CA".to_owned()
+        }
+        error if is_version_error(error) => {
+            format!("it, or an intermediate certificate, has {OLD_VERSION}")
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
