@@ -11,7 +11,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use axum::routing::get;
+use axum::routing::any;
 
 use crate::cluster::membership::{ClusterHandle, HealthError, METRICS_CONTENT_TYPE};
 use crate::node::Node;
@@ -72,16 +72,17 @@ impl Endpoints {
     /// Returns only the route `/serving`, which reveals nothing about the cluster and can be public.
     pub fn serving<S>(&self) -> Router<S> {
         Router::new()
-            .route("/serving", get(serving))
+            .route("/serving", any(serving))
             .with_state(self.clone())
     }
 
-    /// Returns the routes `/serving`, `/health`, `/ready` and `/metrics`.
+    /// Returns the routes `/serving`, `/health`, `/ready` and `/metrics`. They accept any method,
+    /// such as HAProxy's default, `OPTIONS`.
     pub fn probes<S>(&self) -> Router<S> {
         self.serving()
-            .route("/health", get(health))
-            .route("/ready", get(ready))
-            .route("/metrics", get(metrics))
+            .route("/health", any(health))
+            .route("/ready", any(ready))
+            .route("/metrics", any(metrics))
             .with_state(self.clone())
     }
 

@@ -28,11 +28,15 @@ fn get(address: &str, path: &str) -> (String, String) {
 
 /// Like `get`, with a custom `Host` header.
 fn get_as(address: &str, path: &str, host: &str) -> (String, String) {
+    request(address, "GET", path, host)
+}
+
+fn request(address: &str, method: &str, path: &str, host: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(
         stream,
-        "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
     )
     .unwrap();
     let mut text = String::new();
@@ -233,6 +237,36 @@ fn idle_connections_do_not_block_requests() {
     let ping = host.tiebeam(&["ping", "a@127.0.0.1", "--cookie", "secret"]);
     assert!(super::stdout(&ping).starts_with("pong"), "{ping:?}");
     drop(idle);
+}
+
+/// `Tiebeam.PlugTest` has the same table.
+#[test]
+fn checks_accept_any_method_and_the_page_only_reads() {
+    let host = Host::new();
+    let (_a, page) = with_page(&host, "a@127.0.0.1", &["--no-cluster"]);
+    for method in ["GET", "HEAD", "OPTIONS", "POST"] {
+        let of_page = if matches!(method, "GET" | "HEAD") {
+            200
+        } else {
+            405
+        };
+        for (paths, status) in [
+            (&["/serving", "/health", "/ready", "/metrics"][..], 200),
+            (
+                &["/", "/page.css", "/page.js", "/status", "/names"],
+                of_page,
+            ),
+            (&["/nothing"], 404),
+        ] {
+            for path in paths {
+                let (head, _) = request(&page, method, path, &page);
+                assert!(
+                    head.starts_with(&format!("HTTP/1.1 {status} ")),
+                    "{method} {path}: {head}"
+                );
+            }
+        }
+    }
 }
 
 #[test]
