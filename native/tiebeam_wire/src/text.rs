@@ -20,6 +20,8 @@
 //! | opaque term | `#Opaque<43000000…>`: its bytes in hexadecimal | |
 //! | closure | `#Fun<module,index,arity>` | not read: its code is elsewhere |
 //!
+//! A segment that Erlang would truncate, as in `<<256>>` or `<<"木">>`, is an error.
+//!
 //! With `#[serde(with = "..")]`, this module serializes a term field as a string in this syntax, in
 //! every format.
 //!
@@ -478,6 +480,21 @@ mod tests {
         }
         let error = Term::parse("{a,}").unwrap_err();
         assert_eq!(error.to_string(), "expected a term at offset 3, found '}'");
+    }
+
+    #[test]
+    fn segments_are_not_truncated() {
+        for text in [
+            "<<256>>",
+            "<<-129>>",
+            "<<2:1>>",
+            "<<1:0>>",
+            "<<\"Łukasz\">>",
+        ] {
+            let error = Term::parse(text).unwrap_err();
+            assert!(error.expected.contains("can hold"), "{text}");
+        }
+        assert_eq!(parse("<<255,-128,0:0>>").to_string(), "<<255,128>>");
     }
 
     #[test]

@@ -78,8 +78,15 @@ impl Bits {
         true
     }
 
-    /// Appends the low bits of an integer, in two's complement.
+    /// Appends an integer in two's complement; returns whether it fits, signed or unsigned.
     fn append_integer(&mut self, integer: &BigInt, size: usize, little_endian: bool) -> bool {
+        let needed = match integer.sign() {
+            Sign::Minus => (integer + 1_u8).bits() + 1,
+            _ => integer.bits(),
+        };
+        if needed > size as u64 {
+            return false;
+        }
         let digits = integer.to_signed_bytes_le();
         let sign = match integer.sign() {
             Sign::Minus => 0xff,

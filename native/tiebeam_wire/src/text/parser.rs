@@ -653,7 +653,10 @@ impl<'t> Parser<'t> {
         if appended {
             Ok(())
         } else {
-            Err(self.error_at(start, "a value that its size and type can hold"))
+            Err(self.error_at(
+                start,
+                "a value that its size and type can hold (text needs /utf8)",
+            ))
         }
     }
 }
