@@ -84,14 +84,14 @@ defmodule Integration.KubernetesTest do
             assert {0, "tiebeam: " <> output} = stopped
             assert output =~ "no matching ring or pool"
             assert {0, _} = exited
-            assert {0, "green\n"} = tiebeam(cluster, hd(learners), ~s(kv "$NODE" get colour))
+            assert {0, "green"} = tiebeam(cluster, hd(learners), ~s(kv "$NODE" get colour))
             cluster |> Pods.create("StatefulSet", "app", pod) |> Pods.await_ready()
         end
 
       await_members(cluster, 5)
 
       for {pod, _} <- cluster.pods,
-          do: assert({0, "green\n"} = tiebeam(cluster, pod, ~s(kv "$NODE" get colour)))
+          do: assert({0, "green"} = tiebeam(cluster, pod, ~s(kv "$NODE" get colour)))
 
       for {_, %{process: process}} <- cluster.pods, do: assert(OsProcess.alive?(process))
     end

@@ -478,6 +478,8 @@ defmodule Tiebeam.LeadershipTest do
       assert call.({:kv, :get, "a"}) == {:ok, {1, "two"}, revision}
       assert call.({:kv, :list, "a"}) == {:ok, [{"a", {1, "two"}, revision}]}
       assert call.({:kv, :list, "a", :local}) == {:ok, [{"a", {1, "two"}, revision}]}
+      assert call.({:kv, :cas, "a", 0, "three"}) == {:error, {:differs, revision}}
+      assert {:ok, _swapped} = call.({:kv, :cas, "a", revision, "three"})
       assert {:ok, later} = call.({:kv, :delete, "a"})
       assert later > revision
       assert call.({:kv, :get, "a"}) == :not_found

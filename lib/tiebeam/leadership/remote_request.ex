@@ -14,6 +14,8 @@ defmodule Tiebeam.Leadership.RemoteRequest do
   # result.
   @timeout 4_000
 
+  @max_revision 2 ** 63 - 1
+
   @type counter :: :counters.counters_ref()
 
   @doc "Creates the counter of pending requests."
@@ -62,6 +64,9 @@ defmodule Tiebeam.Leadership.RemoteRequest do
 
   defp handler({:kv, :put, key, value}, cluster),
     do: with_key(key, fn -> KV.put(cluster, key, value, timeout: @timeout) end)
+
+  defp handler({:kv, :cas, key, revision, value}, cluster) when revision in 0..@max_revision,
+    do: with_key(key, fn -> KV.cas(cluster, key, revision, value, timeout: @timeout) end)
 
   defp handler({:kv, :delete, key}, cluster),
     do: with_key(key, fn -> KV.delete(cluster, key, timeout: @timeout) end)

@@ -92,7 +92,7 @@ pub(crate) enum Command {
     /// Read and write the replicated key-value store, through any member.
     ///
     /// Exits with 0 only if the cluster acknowledged the request. Values are strings, or terms in
-    /// Erlang syntax with --term.
+    /// Erlang syntax with --term. A string replaces a value of another type only with --string.
     Kv(KvArguments),
     /// List the held locks and their holders, as seen by one member.
     Locks(MembersArguments),
@@ -497,7 +497,7 @@ pub(crate) struct KvArguments {
     /// standard output or input.
     pub(crate) key: Option<String>,
     /// The value to put, or - to read it from standard input, if that is a file or a pipe. Fails if
-    /// a pipe into this command sends nothing within --timeout. After --, a dash is the value.
+    /// it is empty, or sends nothing within --timeout. After --, a dash is the value.
     pub(crate) value: Option<String>,
     /// Read the member's local copy, which may be stale. Does not need a leader.
     #[arg(long)]
@@ -508,6 +508,9 @@ pub(crate) struct KvArguments {
     /// Parse and print values as terms in Erlang syntax instead of strings.
     #[arg(long)]
     pub(crate) term: bool,
+    /// For put: store a string even if the key holds a value of another type.
+    #[arg(long, conflicts_with = "term")]
+    pub(crate) string: bool,
     /// Print JSON: objects with key, value (in Erlang syntax) and revision, in an array for list.
     #[arg(long)]
     pub(crate) json: bool,
@@ -517,7 +520,8 @@ pub(crate) struct KvArguments {
 pub(crate) enum KvAction {
     /// Set a key and print the revision.
     Put,
-    /// Print a key's value. Fails if the key does not exist.
+    /// Print a key's value; a file or a pipe gets a string's exact bytes. Fails if the key does not
+    /// exist.
     Get,
     /// Delete a key and print the revision.
     Delete,

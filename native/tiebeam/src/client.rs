@@ -144,8 +144,14 @@ pub(crate) fn not_started(error: StartError) -> Failure {
 
 /// Prints a line to stdout. Returns an error instead of panicking if stdout is closed.
 pub(crate) fn print(line: fmt::Arguments<'_>) -> Result<(), Failure> {
+    write(format!("{line}\n").as_bytes())
+}
+
+/// Writes exactly these bytes to stdout.
+pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
-    writeln!(stdout, "{line}")
+    stdout
+        .write_all(bytes)
         .and_then(|()| stdout.flush())
         .map_err(|error| Failure::new(format!("failed to write to stdout: {error}")))
 }

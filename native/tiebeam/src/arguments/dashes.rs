@@ -114,12 +114,14 @@ impl Options<'_> {
         long.is_some_and(|long| self.find(long).is_some())
     }
 
-    /// Whether a word has the form of a long option, or is a known one with a single dash.
+    /// Whether a word has the form of a short or long option, or is a known long one with a single
+    /// dash.
     fn resembles(&self, word: &str) -> bool {
         let is_inner = |next: char| matches!(next, 'a'..='z' | '0'..='9' | '-' | '_');
         match name(word).strip_prefix('-') {
             None => false,
-            Some("h" | "V" | "help" | "version") => true,
+            Some("help" | "version") => true,
+            Some(short) if matches!(short.as_bytes(), [b'a'..=b'z' | b'A'..=b'Z']) => true,
             Some(rest) => match rest.strip_prefix('-') {
                 Some(long) if long.starts_with(|first: char| first.is_ascii_lowercase()) => {
                     long.chars().all(is_inner)
@@ -148,7 +150,7 @@ mod tests {
         "-5",
         "-1.5e3",
         "-hV",
-        "-a=b",
+        "-ab=c",
         "--Zx_9",
         "--9",
         "- item",
@@ -193,8 +195,8 @@ mod tests {
             }
         }
         assert_eq!(
-            kv(&["a@h", "put", "-k", "-", "--cookie", "-"]),
-            ["-", "-k", "-"]
+            kv(&["a@h", "put", "-key", "-", "--cookie", "-"]),
+            ["-", "-key", "-"]
         );
     }
 
@@ -211,17 +213,17 @@ mod tests {
                     "--log-format=json",
                     command.get_name(),
                     &option,
-                    "-x",
+                    "-xy",
                 ];
                 let line = Line::new(&root, typed.map(OsString::from));
-                assert_eq!(line.words[3..], [OsString::from(option + "=-x")]);
+                assert_eq!(line.words[3..], [OsString::from(option + "=-xy")]);
             }
         }
     }
 
     #[test]
     fn forgotten_value_is_an_error_that_names_a_working_form() {
-        for word in ["--json", "--timeout=5", "--jsno", "-json", "-h", "--"] {
+        for word in ["--json", "--timeout=5", "--jsno", "-json", "-h", "-x", "--"] {
             let error = parse(&["kv", "a@h", "put", "k", "v", "--cookie", word]).unwrap_err();
             let form = format!("--cookie={word}");
             assert_eq!(error.exit_code(), 2, "{error}");
@@ -233,31 +235,47 @@ mod tests {
 
     #[test]
     fn misspelled_option_is_an_error_that_names_a_working_form() {
-        for word in ["--jsno", "-json", "--cookie_file=a", "--unrelated"] {
-            let error = parse(&["kv", "a@h", "put", "-k", word, "--cookie", "c"]).unwrap_err();
+        for word in [
+            "--jsno",
+            "-json",
+            "--cookie_file=a",
+            "--unrelated",
+            "-i",
+            "-F",
+        ] {
+            let error = parse(&["kv", "a@h", "put", "-key", word, "--cookie", "c"]).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::UnknownArgument);
             assert!(
                 error.to_string().contains(&format!("'-- {word}'")),
                 "{error}"
             );
-            let words = ["a@h", "put", "-k", "--cookie", "c", "--", word];
-            assert_eq!(kv(&words), ["c", "-k", word]);
+            let words = ["a@h", "put", "-key", "--cookie", "c", "--", word];
+            assert_eq!(kv(&words), ["c", "-key", word]);
         }
-        for words in [&["ping", "-x"][..], &["ping", "a@h", "-x"], &["-x"]] {
+        for words in [
+            &["ping", "-x"][..],
+            &["ping", "a@h", "-x"],
+            &["-x"],
+            &["kv", "a@h", "list", "-l"],
+            &["kv", "a@h", "list", "-o=json"],
+            &["kv", "a@h", "put", "-f", "v"],
+            &["kv", "a@h", "export", "-o"],
+            &["rebalance", "a@h", "ring", "-a"],
+        ] {
             assert_eq!(parse(words).unwrap_err().kind(), ErrorKind::UnknownArgument);
         }
     }
 
     #[test]
     fn surplus_value_gets_no_tip() {
-        let error = parse(&["kv", "a@h", "put", "k", "-a", "-b"]).unwrap_err();
-        assert!(error.to_string().contains("'-b'"), "{error}");
+        let error = parse(&["kv", "a@h", "put", "k", "-1", "-2"]).unwrap_err();
+        assert!(error.to_string().contains("'-2'"), "{error}");
         assert!(error.get(ContextKind::Suggested).is_none(), "{error}");
     }
 
     #[test]
     fn help_is_no_value() {
-        for words in [&["kv", "a@h", "put", "-k", "-h"][..], &["help", "kv"]] {
+        for words in [&["kv", "a@h", "put", "-key", "-h"][..], &["help", "kv"]] {
             assert_eq!(parse(words).unwrap_err().kind(), ErrorKind::DisplayHelp);
         }
     }

@@ -1,26 +1,19 @@
 //! `tiebeam kv`: reads and writes the replicated key-value store, through any member.
 
 mod input;
+mod output;
+mod put;
 mod value;
-
-use std::io::IsTerminal;
 
 use serde::Serialize;
 use tiebeam_node::Term;
-use tiebeam_node::wire::decode::{Decoder, Limits};
 
+pub(super) use self::output::format_key;
+use self::output::{Row, print_value, row, table};
 use crate::arguments::{KvAction, KvArguments};
 use crate::commands::{backup, leader};
 use crate::failure::Failure;
-use crate::{client, member, registry, table};
-
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Row {
-    key: String,
-    /// The value in Erlang syntax.
-    value: String,
-    revision: u64,
-}
+use crate::{client, member, registry};
 
 #[derive(Serialize)]
 struct Done<'a> {
@@ -31,6 +24,9 @@ struct Done<'a> {
 pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
     if arguments.overwrite && arguments.action != KvAction::Import {
         return Err(Failure::usage("--overwrite is only valid for import"));
+    }
+    if arguments.string && arguments.action != KvAction::Put {
+        return Err(Failure::usage("--string is only valid for put"));
     }
     let verb = match arguments.action {
         KvAction::Export => return backup::export(&arguments).await,
@@ -46,11 +42,17 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
         action,
         key,
         term,
+        string,
         json,
         ..
     } = arguments;
     let key = key.unwrap_or_default();
-    let reply = member::call(&member, request).await?;
+    let reply = match request.as_slice() {
+        [_, _, key, value] if action == KvAction::Put && !term && !string => {
+            put::keeping_type(&member, key, value).await?
+        }
+        _ => member::call(&member, Term::tuple(request)).await?,
+    };
     let node = member.node;
     let unexpected = || registry::unexpected(&node, &reply);
     if reply.is_atom("not_found") {
@@ -77,15 +79,17 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
                 key,
                 value: value.to_string(),
                 revision: number(revision).ok_or_else(unexpected)?,
+                is_string: value.as_binary().is_some(),
             })?,
-            false => format_value(value, term, std::io::stdout().is_terminal()),
+            false if term => value.to_string(),
+            false => return print_value(value),
         },
         (KvAction::List, [Term::List(rows)]) => {
-            let rows = rows.iter().map(|row| self::row(row, json, term));
+            let rows = rows.iter().map(|listed| row(listed, json, term));
             let rows = rows.collect::<Option<Vec<_>>>().ok_or_else(unexpected)?;
             match json {
                 true => serde_json::to_string(&rows)?,
-                false => table(&rows),
+                false => table(&rows, term),
             }
         }
         _ => return Err(unexpected()),
@@ -93,8 +97,8 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
     client::print(format_args!("{text}"))
 }
 
-/// Builds the request to the member.
-async fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure> {
+/// Builds the elements of the request to the member.
+async fn request(arguments: &KvArguments, verb: &'static str) -> Result<Vec<Term>, Failure> {
     let KvArguments {
         action, key, value, ..
     } = arguments;
@@ -129,7 +133,7 @@ async fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Fa
         }
         _ => {}
     }
-    Ok(Term::tuple(request))
+    Ok(request)
 }
 
 /// Converts an error reason into a message with a remedy.
@@ -163,142 +167,4 @@ pub(super) fn refused(node: &str, reason: &Term) -> Failure {
 
 fn number(term: &Term) -> Option<u64> {
     u64::try_from(term.as_integer()?).ok()
-}
-
-/// Parses `{Key, Value, Revision}`. JSON gets the key verbatim, so that scripts can look it up.
-fn row(row: &Term, json: bool, term: bool) -> Option<Row> {
-    let [key, value, revision] = row.as_tuple()? else {
-        return None;
-    };
-    Some(Row {
-        key: match text(key) {
-            Some(key) if json => key.to_owned(),
-            None if json => key.to_string(),
-            _ => format_key(key),
-        },
-        value: format_cell(value, json || term),
-        revision: number(revision)?,
-    })
-}
-
-/// Formats a key for a person. Those of supervised children contain encoded terms.
-pub(super) fn format_key(key: &Term) -> String {
-    let bytes = key.as_binary().map(|key| key.as_slice());
-    let segments = bytes.and_then(|key| segments(key.strip_prefix(b"tiebeam/")?));
-    segments.map_or_else(|| format_cell(key, false), |rest| format!("tiebeam/{rest}"))
-}
-
-/// Formats a path whose segments are text, or terms in the external term format.
-fn segments(mut path: &[u8]) -> Option<String> {
-    let (limits, mut segments) = (Limits::default(), Vec::new());
-    loop {
-        let mut decoder = Decoder::from_slice(path, &limits);
-        let (segment, length) = match decoder.version() {
-            Ok(()) => (decoder.term().ok()?, decoder.position()),
-            Err(_) => {
-                let text = path.split(|byte| *byte == b'/').next()?;
-                (Term::binary(text), text.len())
-            }
-        };
-        segments.push(format_cell(&segment, false));
-        match path.get(length..)? {
-            [] => return Some(segments.join("/")),
-            [b'/', rest @ ..] => path = rest,
-            _ => return None,
-        }
-    }
-}
-
-/// Formats a table cell: strings without control characters verbatim, anything else in Erlang
-/// syntax.
-fn format_cell(value: &Term, term: bool) -> String {
-    match text(value) {
-        Some(text) if !term && !text.chars().any(char::is_control) => text.to_owned(),
-        _ => value.to_string(),
-    }
-}
-
-/// Formats the result of `get`. A string is printed verbatim, unless a terminal would interpret its
-/// control characters.
-fn format_value(value: &Term, term: bool, terminal: bool) -> String {
-    let has_control_chars = |text: &str| {
-        text.chars()
-            .any(|c| c.is_control() && c != '\n' && c != '\t')
-    };
-    match text(value) {
-        Some(text) if !term && (!terminal || !has_control_chars(text)) => text.to_owned(),
-        _ => value.to_string(),
-    }
-}
-
-fn text(value: &Term) -> Option<&str> {
-    std::str::from_utf8(value.as_binary()?.as_slice()).ok()
-}
-
-fn table(rows: &[Row]) -> String {
-    let cells = |row: &Row| [row.key.clone(), row.revision.to_string(), row.value.clone()];
-    table::table(["KEY", "REVISION", "VALUE"], rows.iter().map(cells))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_print_as_table() {
-        let rows = Term::parse("[{<<\"user:1\">>, <<\"Alice\">>, 7}, {<<\"n\">>, {a, <<1>>}, 12}]");
-        let Ok(Term::List(rows)) = rows else {
-            panic!("a list");
-        };
-        let rows: Option<Vec<_>> = rows
-            .iter()
-            .map(|row| self::row(row, false, false))
-            .collect();
-        assert_eq!(
-            table(&rows.unwrap()),
-            "KEY     REVISION  VALUE\n\
-             user:1  7         Alice\n\
-             n       12        {a,<<1>>}"
-        );
-        assert_eq!(format_cell(&Term::binary("a"), true), "<<\"a\">>");
-        assert_eq!(
-            format_cell(&Term::binary("a\u{1b}[2J"), false),
-            "<<\"a\\e[2J\">>"
-        );
-    }
-
-    #[test]
-    fn keys_of_children_print_as_text() {
-        let name = b"\x83m\0\0\0\x03a/b".as_slice();
-        let key = |id: &[u8]| Term::binary([b"tiebeam/child/", name, b"/12/", id].concat());
-        for (id, text) in [
-            (b"\x83m\0\0\0\x05final".as_slice(), "final"),
-            (b"\x83h\x02w\x04gamea/", "{game,47}"),
-            (b"\x83m\0\0\0\x01\x1b", "<<\"\\e\">>"),
-        ] {
-            assert_eq!(format_key(&key(id)), format!("tiebeam/child/a/b/12/{text}"));
-        }
-        assert!(format_key(&key(b"\x83m\0")).starts_with("<<116,"));
-    }
-
-    #[test]
-    fn json_output_preserves_keys() {
-        let listed = Term::parse("{<<\"a\\tb\">>, <<\"c\\td\">>, 7}").unwrap();
-        let row = row(&listed, true, false).unwrap();
-        assert_eq!(row.key, "a\tb");
-        assert_eq!(row.value, "<<\"c\\td\">>");
-    }
-
-    #[test]
-    fn get_preserves_multiline_values() {
-        let lines = Term::binary("[a]\n\tb = 1\n");
-        assert_eq!(format_value(&lines, false, true), "[a]\n\tb = 1\n");
-        assert_eq!(
-            format_value(&lines, true, true),
-            "<<\"[a]\\n\\tb = 1\\n\">>"
-        );
-        let clears = Term::binary("a\u{1b}[2J");
-        assert_eq!(format_value(&clears, false, false), "a\u{1b}[2J");
-        assert_eq!(format_value(&clears, false, true), "<<\"a\\e[2J\">>");
-    }
 }

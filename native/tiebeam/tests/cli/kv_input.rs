@@ -1,4 +1,4 @@
-//! `kv put KEY -`, with each kind of standard input.
+//! `kv put` with each kind of input, and what `kv get` returns for it.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -68,7 +68,7 @@ impl Store {
     fn assert_refused(&self, put: &Output, words: &[&str]) {
         assert_usage_error(put, words);
         let get = succeeds(&self.host, &["kv", NODE, "get", "k"]);
-        assert_eq!(stdout(&get), "old\n");
+        assert_eq!(stdout(&get), "old");
     }
 
     /// Asserts that a put stored this term. Then resets the key.
@@ -77,7 +77,7 @@ impl Store {
         assert!(put.status.success(), "{put:?}");
         let get = succeeds(&self.host, &["kv", NODE, "get", "k", "--term"]);
         assert_eq!(stdout(&get).trim_end(), term);
-        succeeds(&self.host, &["kv", NODE, "put", "k", "old"]);
+        succeeds(&self.host, &["kv", NODE, "put", "k", "old", "--string"]);
     }
 }
 
@@ -92,7 +92,40 @@ fn dash_reads_a_file_or_a_pipe() {
         store.assert_stored(&store.put(args, store.file(bytes)), term);
         store.assert_stored(&store.put_piped(args, bytes), term);
     }
-    store.assert_stored(&store.put(&["-"], store.file(b"")), "<<>>");
+    store.assert_refused(&store.put(&["-"], store.file(b"")), &["is empty", "KEY ''"]);
+    store.assert_stored(&store.put(&[""], Stdio::null()), "<<>>");
+}
+
+#[test]
+fn get_returns_the_bytes_that_were_put() {
+    let store = Store::start();
+    let all: Vec<u8> = (0..=255).collect();
+    for bytes in [&b"a"[..], b"a\n", b" a\r\n\n", b"caf\xe9", b"false", &all] {
+        assert!(store.put_piped(&["-"], bytes).status.success());
+        let get = succeeds(&store.host, &["kv", NODE, "get", "k"]);
+        assert_eq!((&get.stdout[..], &get.stderr[..]), (bytes, &b""[..]));
+    }
+}
+
+#[test]
+fn string_replaces_another_type_only_on_request() {
+    let store = Store::start();
+    for term in ["true", "5", "\"text\"", "#{a => 1}"] {
+        assert!(store.put(&[term, "--term"], Stdio::null()).status.success());
+        for refused in [
+            store.put(&["false"], Stdio::null()),
+            store.put(&["-"], store.file(b"7")),
+        ] {
+            assert_usage_error(&refused, &[term, "--term", "--string"]);
+        }
+        let get = succeeds(&store.host, &["kv", NODE, "get", "k"]);
+        assert_eq!(stdout(&get), format!("{term}\n"));
+        assert!(String::from_utf8_lossy(&get.stderr).contains("is not a string"));
+        let put = store.put(&["false", "--string"], Stdio::null());
+        store.assert_stored(&put, r#"<<"false">>"#);
+    }
+    let truncated = store.put(&["<<\"木\">>", "--term"], Stdio::null());
+    store.assert_refused(&truncated, &["/utf8"]);
 }
 
 #[test]

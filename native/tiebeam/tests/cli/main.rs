@@ -1158,7 +1158,10 @@ fn keys_survive_failover_and_restart() {
     let put = succeeds(&host, &["kv", a, "put", "user:1", "Alice"]);
     let revision: u64 = stdout(&put).trim().parse().unwrap();
     succeeds(&host, &["kv", b, "put", "user:2", "{bob, 7}", "--term"]);
-    assert_prints(&succeeds(&host, &["kv", c, "get", "user:1"]), "Alice");
+    assert_eq!(
+        stdout(&succeeds(&host, &["kv", c, "get", "user:1"])),
+        "Alice"
+    );
     let list = succeeds(&host, &["kv", b, "list", "user:", "--json"]);
     let rows: serde_json::Value = serde_json::from_str(stdout(&list)).unwrap();
     let alice =
@@ -1213,8 +1216,7 @@ fn large_value_is_truncated_except_in_json() {
     let list = succeeds(&host, &["kv", a, "list", "--json"]);
     let rows: serde_json::Value = serde_json::from_str(stdout(&list)).unwrap();
     assert_eq!(rows[0]["value"], format!("<<\"{large}\">>"));
-    assert_prints(&succeeds(&host, &["kv", a, "get", "large"]), &large);
-    assert_prints(&succeeds(&host, &["kv", a, "get", "small"]), "y\nz");
+    assert_eq!(stdout(&succeeds(&host, &["kv", a, "get", "large"])), large);
 }
 
 #[test]

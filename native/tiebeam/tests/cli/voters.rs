@@ -59,7 +59,7 @@ fn operator_changes_voters_and_recovers_quorum() {
     // the new Raft group.
     drop(lost);
     let local = succeeds(&host, &["kv", a, "get", "k", "--local"]);
-    assert_eq!(stdout(&local), "v\n");
+    assert_eq!(stdout(&local), "v");
     succeeds(&host, &["voters", a, "--force-new-cluster"]);
     await_leader(&host, b, Some(c));
     succeeds(&host, &["kv", b, "put", "k", "w"]);

@@ -16,8 +16,8 @@ const PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
 /// Polling interval for a pipe that another program has made non-blocking.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns up to `limit` bytes of a file or a pipe. Fails if a pipe sends nothing within `wait`,
-/// because the program before it has then probably failed.
+/// Returns up to `limit` bytes of a file or a pipe. Fails if it is empty, or sends nothing within
+/// `wait`, because the program that should have filled it has then probably failed.
 pub(super) async fn read(limit: usize, wait: Duration) -> io::Result<Vec<u8>> {
     let mut stdin = stdin()?;
     let is_file = stdin.metadata()?.is_file();
@@ -35,7 +35,9 @@ pub(super) async fn read(limit: usize, wait: Duration) -> io::Result<Vec<u8>> {
     let first = spawn_blocking(move || {
         let mut bytes = Vec::new();
         match input.read_to_end(&mut bytes)? {
-            0 if !is_file => Err(io::Error::other("it is empty")),
+            0 => Err(io::Error::other(
+                "it is empty; for an empty string, write `put KEY ''`",
+            )),
             _ => Ok((input, bytes)),
         }
     });

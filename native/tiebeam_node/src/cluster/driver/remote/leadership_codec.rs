@@ -84,6 +84,14 @@ impl LeadershipRequest {
                 value: term_bytes(value),
                 expect: Expect::Anything,
             }),
+            ("cas", [key, revision, value]) => {
+                let revision = u64::try_from(revision.as_integer()?).ok()?;
+                bytes(key).map(|key| Command::Put {
+                    key,
+                    value: term_bytes(value),
+                    expect: Expect::Revision(revision),
+                })
+            }
             ("get", [key]) => bytes(key).map(|key| Command::Get {
                 key,
                 read: read.into(),
@@ -238,6 +246,7 @@ mod tests {
             "members",
             "{kv, shut}",
             "{kv, get}",
+            "{kv, cas, <<>>, -1, value}",
             "{whereis, <<\"a\">>}",
             "7",
         ] {
