@@ -234,6 +234,7 @@ defmodule Tiebeam.Leader do
   | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster`, `:advance_tokens` | `{:ok, entry}`, `{:error, reason}`; see the corresponding functions |
   | `{:subscribe_leader, pid}`, `{:unsubscribe_leader, pid}` | `:ok`, `{:error, reason}`; see `subscribe/1` |
   | `{:kv, :put, key, value}` | `{:ok, revision}`, `{:error, reason}` |
+  | `{:kv, :cas, key, revision, value}` | the same, or `{:error, {:differs, revision}}`; an absent key has revision 0 |
   | `{:kv, :get, key}` | `{:ok, value, revision}`, `:not_found`, `{:error, reason}` |
   | `{:kv, :delete, key}` | `{:ok, revision}`, `{:error, reason}` |
   | `{:kv, :list, prefix}` | `{:ok, [{key, value, revision}]}`, `{:error, reason}` |

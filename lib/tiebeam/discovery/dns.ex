@@ -5,6 +5,10 @@ defmodule Tiebeam.Discovery.DNS do
 
       {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.DNS, query: "app.internal"}]}
 
+  The name servers are asked in order, and the next one only if a server fails or does not respond.
+  If the system's servers yield no address, its resolver is asked, which also knows `/etc/hosts`.
+  This machine's own name is exempt from that, because a container finds only itself there.
+
   ## Options
 
   - `:query` - The name to resolve to A and AAAA records, a tuple `{basename, name}`, or a list of
