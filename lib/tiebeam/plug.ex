@@ -18,7 +18,7 @@ defmodule Tiebeam.Plug do
   | `/` | the page |
   | `/status` | its data, as JSON |
   | `/names?search=cart&page=2` | one page of the [search](#module-searching), as JSON |
-  | `/serving`, `/health`, `/ready`, `/metrics` | as `Tiebeam.Plug.Health` |
+  | `/serving`, `/health`, `/ready`, `/metrics` | as `Tiebeam.Plug.Health`, for any method |
 
   The page sets its own sources in the content security policy, and keeps your pipeline's other
   directives, such as `frame-ancestors`.
@@ -83,7 +83,8 @@ defmodule Tiebeam.Plug do
 
     with {^prefix, path} <- Enum.split(conn.path_info, length(prefix)),
          handler when handler != nil <- route(path) do
-      if conn.method in ["GET", "HEAD"],
+      # HAProxy checks with OPTIONS by default.
+      if conn.method in ["GET", "HEAD"] or match?({:health, _check}, handler),
         do: handle(handler, conn, options),
         else:
           respond(conn, {405, @text, "the status page is read-only\n"}, [{"allow", "GET, HEAD"}])

@@ -53,9 +53,24 @@ defmodule Tiebeam.PlugTest do
              "default-src 'self'; img-src data:; base-uri 'self'; frame-ancestors 'self'"
   end
 
+  # The CLI's tests have the same table.
+  test "checks accept any method, and the page only reads" do
+    for method <- ~w(GET HEAD OPTIONS POST),
+        {paths, status} <- [
+          {~w(/serving /health /ready /metrics), 200},
+          {~w(/ /page.css /page.js /status /names),
+           if(method in ~w(GET HEAD), do: 200, else: 405)},
+          {["/nothing"], 404}
+        ],
+        path <- paths do
+      Support.Eventually.eventually(fn ->
+        assert {method, path, request(@options, path, method).status} == {method, path, status}
+      end)
+    end
+  end
+
   test "invalid requests are refused" do
     assert %{status: 404} = request(@options, "/../mix.exs")
-    assert %{status: 405} = request(@options, "/status", "POST")
 
     for page <- ["x", "-1", "1.5", ""],
         do: assert(%{status: 400} = request(@options, "/names?page=#{page}"))
