@@ -12,14 +12,15 @@
 //! assert!(Query::new(name).unwrap().matches(name));
 //! ```
 
+mod fold;
 mod literal;
 
+use alloc::borrow::ToOwned;
 use alloc::string::String;
 
-use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfkc_quick};
-
 use crate::registry::MAX_NAME_BYTES;
-use literal::literal;
+use fold::fold;
+use literal::{hides_text, literal};
 
 /// Maximum length of a formatted name or a query, in bytes. The rest is ignored. Every valid name
 /// fits, because formatting turns a byte into at most six.
@@ -38,18 +39,18 @@ impl Query {
     /// Prepares a query. Returns `None` if it is blank.
     pub fn new(text: &str) -> Option<Self> {
         let text = truncate(text);
-        let typed = fold(text);
-        // Rewriting a pid would drop its node, and find those of other nodes.
-        let literal = literal(text).filter(|_| !text.contains("#PID<"));
-        let literal = literal.map(|text| fold(&text));
-        let literal = literal.filter(|literal| !literal.is_empty() && *literal != typed);
+        let typed = fold(text).trim().to_owned();
+        let literal = fold(&literal(text)).trim().to_owned();
+        // Rewriting a pid drops its node, so the query would find those of other nodes.
+        let is_useful = !literal.is_empty() && literal != typed && !text.contains("#PID<");
+        let literal = is_useful.then_some(literal);
         (!typed.is_empty()).then_some(Self { typed, literal })
     }
 
     /// Returns whether the query matches a term in Elixir syntax, or a node name.
     pub fn matches(&self, text: &str) -> bool {
         let text = truncate(text);
-        self.is_part_of(text) || literal(text).is_some_and(|text| self.is_part_of(&text))
+        self.is_part_of(text) || (hides_text(text) && self.is_part_of(&literal(text)))
     }
 
     fn is_part_of(&self, text: &str) -> bool {
@@ -60,53 +61,6 @@ impl Query {
 
 fn truncate(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
-}
-
-/// Removes the differences that a search ignores.
-fn fold(text: &str) -> String {
-    let folded = if text.is_ascii() {
-        text.to_ascii_lowercase()
-    } else if is_nfkc_quick(text.chars()) == IsNormalized::Yes {
-        fold_characters(text.chars())
-    } else {
-        fold_characters(text.nfkc())
-    };
-    match folded.bytes().any(|byte| byte <= b' ') {
-        true => collapse_whitespace(&folded),
-        false => folded,
-    }
-}
-
-fn fold_characters(characters: impl Iterator<Item = char>) -> String {
-    let mut folded = String::with_capacity(64);
-    for character in characters {
-        match character {
-            _ if character.is_ascii() => folded.push(character.to_ascii_lowercase()),
-            // These letters do not survive a round trip through upper case.
-            'ß' | 'ẞ' => folded.push_str("ss"),
-            'ς' => folded.push('σ'),
-            'İ' | 'ı' => folded.push('i'),
-            // Chat programs and editors replace quotes, and insert invisible characters.
-            '“' | '”' | '„' => folded.push('"'),
-            '‘' | '’' => folded.push('\''),
-            '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}' => {}
-            _ if character.is_whitespace() => folded.push(' '),
-            _ => folded.extend(character.to_lowercase()),
-        }
-    }
-    folded
-}
-
-/// Trims the text, and leaves one space between words, but none after a comma.
-fn collapse_whitespace(text: &str) -> String {
-    let mut collapsed = String::with_capacity(text.len());
-    for word in text.split_ascii_whitespace() {
-        if !collapsed.is_empty() && !collapsed.ends_with(',') {
-            collapsed.push(' ');
-        }
-        collapsed.push_str(word);
-    }
-    collapsed
 }
 
 #[cfg(test)]

@@ -2,10 +2,18 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::str::FromStr;
 
-/// Rewrites a term in Elixir syntax so that its text appears literally. Returns `None` if nothing
-/// needs rewriting. Accepts any input, including part of a term.
+/// Returns `false` if [`literal`] would not change this formatted term.
+pub(super) fn hides_text(text: &str) -> bool {
+    // Unlike `any`, this is vectorized.
+    let is_special = |byte| (byte == b'\\') | (byte == b'<') | (byte == b'[') | (byte == b'~');
+    text.bytes()
+        .fold(false, |found, byte| found | is_special(byte))
+        || text.contains(":\"")
+}
+
+/// Rewrites a term in Elixir syntax so that its text appears literally. Accepts any input,
+/// including part of a term.
 ///
 /// | from | to |
 /// |---|---|
@@ -14,11 +22,8 @@ use core::str::FromStr;
 /// | `~c"ab"`, `[97, 98]` | `'ab'`, as older versions of Elixir print it |
 /// | `:"émile"` | `:émile` |
 /// | `#PID<a@host.12.0>` | `#PID<0.12.0>`, as its own node prints it |
-pub(super) fn literal(text: &str) -> Option<String> {
-    let is_special = |byte| matches!(byte, b'\\' | b'<' | b'[' | b'~');
-    if !text.bytes().any(is_special) && !text.contains(":\"") {
-        return None;
-    }
+/// | `{1,2}` | `{1, 2}` |
+pub(super) fn literal(text: &str) -> String {
     let mut literal = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
@@ -28,13 +33,17 @@ pub(super) fn literal(text: &str) -> Option<String> {
             after
         });
     }
-    (literal != text).then_some(literal)
+    literal
 }
 
 /// Rewrites the term that starts with `first`, if it needs it, and returns the text after it.
 fn rewrite<'a>(first: char, after: &'a str, out: &mut String) -> Option<&'a str> {
     match first {
         '"' => Some(unquote(after, "\"", out)),
+        ',' if !after.starts_with(' ') => {
+            out.push_str(", ");
+            Some(after)
+        }
         '~' => Some(unquote(after.strip_prefix("c\"")?, "'", out)),
         ':' if !out.ends_with(char::is_alphanumeric) => {
             let quoted = after.strip_prefix('"')?;
@@ -111,10 +120,23 @@ fn unescape(text: &str) -> Option<(char, usize)> {
 }
 
 /// Parses comma-separated numbers up to `close`. Also returns the text after it.
-fn numbers<'a, T: FromStr>(text: &'a str, close: &str) -> Option<(Vec<T>, &'a str)> {
-    let is_other = |byte| !matches!(byte, b'0'..=b'9' | b',' | b' ');
-    let (list, rest) = text.split_at(text.bytes().position(is_other)?);
-    let rest = rest.strip_prefix(close)?;
-    let numbers = list.split(',').map(|it| it.trim_ascii().parse().ok());
-    Some((numbers.collect::<Option<_>>()?, rest))
+fn numbers<'a, T: TryFrom<u32>>(text: &'a str, close: &str) -> Option<(Vec<T>, &'a str)> {
+    let mut numbers = Vec::with_capacity(32);
+    let mut number: Option<u32> = None;
+    for (at, byte) in text.bytes().enumerate() {
+        match byte {
+            b'0'..=b'9' => {
+                let tens = number.unwrap_or(0).checked_mul(10)?;
+                number = Some(tens.checked_add(u32::from(byte - b'0'))?);
+            }
+            b' ' => {}
+            _ => {
+                numbers.push(T::try_from(number.take()?).ok()?);
+                if byte != b',' {
+                    return Some((numbers, text[at..].strip_prefix(close)?));
+                }
+            }
+        }
+    }
+    None
 }
