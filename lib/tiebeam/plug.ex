@@ -28,15 +28,20 @@ defmodule Tiebeam.Plug do
 
   ## Reading the page
 
-  The header is green only if no child is failing, no voter is down, the store has room, and no
-  node is avoided because of a fault.
+  The header and the tab's title show the most serious problem, and all problems are listed below
+  the header. It is green only if the checks pass, all work runs, no voter is down, the store has
+  room, and no node is avoided because of a fault.
+
+  The page refreshes every 2 seconds, also in a hidden tab. It is marked as stale once a request
+  fails, a proxy repeats a reply, or the data is 6 seconds old. That age includes any time for which
+  the node has failed to update its own view. With large tables or a slow network, these times grow
+  to 5 and 12 seconds.
 
   A singleton is `active`, `suspended`, or `unknown` if its node does not respond. Only the
   singleton's own node knows the state for certain. On any other node, `suspended` means that the
   node that serves the page has no quorum.
 
-  The page refreshes less often when the tables are large. Names are paginated, and other lists are
-  truncated at 200 rows.
+  Names are paginated, and other lists are truncated at 200 rows.
 
   ## Searching
 
