@@ -1,19 +1,14 @@
 //! The Rust node for `bin/bench leadership`, which starts three of these or mixes them with BEAM
 //! nodes.
 //!
-//! The arguments are the node name, the cookie, comma-separated voters, and a data directory or
-//! `memory`. Prints `ready` and runs until stdin closes. The `bench` process handles the same
-//! requests as `subject.erl` on BEAM nodes.
+//! The `bench` process handles the same requests as `subject.erl` on BEAM nodes.
 
-use std::error::Error;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tiebeam_bench::voter::Voter;
+use tiebeam_bench::voter::{Failure, Voter};
 use tiebeam_node::{
     Atom, Call, ClusterConfig, ClusterHandle, LeadershipError, Node, Pid, Signal, Singleton, Term,
 };
-
-type Failure = Box<dyn Error + Send + Sync>;
 
 /// As in `subject.erl`.
 const SESSION: Duration = Duration::from_secs(1);
@@ -22,15 +17,7 @@ const STEP_DOWN: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [name, cookie, voters, disk] = arguments.as_slice() else {
-        return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER DIRECTORY|memory".into());
-    };
-    let mut settings = ClusterConfig::lan().session(SESSION);
-    if disk != "memory" {
-        settings = settings.data_dir(disk);
-    }
-    let mut voter = Voter::start(name, cookie, voters, settings).await?;
+    let mut voter = Voter::start(ClusterConfig::lan().session(SESSION)).await?;
     let subject = Subject {
         node: voter.node,
         cluster: voter.cluster,

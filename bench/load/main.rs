@@ -1,22 +1,18 @@
 //! The Rust node for `bin/bench load`.
 //!
-//! The arguments are the node name, the cookie and comma-separated voters. Prints `ready` and runs
-//! until stdin closes. The `bench` process handles the same requests as in `on_nodes.exs`.
+//! The `bench` process handles the same requests as in `on_nodes.exs`.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tiebeam_bench::voter::Voter;
+use tiebeam_bench::voter::{Failure, Voter};
 use tiebeam_node::{
     Atom, ClusterConfig, ClusterHandle, Consistency, LockGuard, Node, Process, ServiceFilter,
-    ServiceOptions, Signal, Term,
+    ServiceOptions, Term,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-
-type Failure = Box<dyn Error + Send + Sync>;
 
 const PATIENT: Duration = Duration::from_secs(600);
 
@@ -27,24 +23,16 @@ static DELIVERED: AtomicU64 = AtomicU64::new(0);
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [name, cookie, voters] = arguments.as_slice() else {
-        return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER".into());
-    };
-    let mut voter = Voter::start(name, cookie, voters, ClusterConfig::lan()).await?;
+    let voter = Voter::start(ClusterConfig::lan()).await?;
     let mut subject = Subject {
-        node: voter.node,
-        cluster: voter.cluster,
+        node: voter.node.clone(),
+        cluster: voter.cluster.clone(),
         lock: None,
         workers: Vec::new(),
     };
-    while let Some(signal) = voter.bench.recv().await {
-        if let Signal::Call(call) = signal {
-            let reply = subject.handle(call.request()).await?;
-            call.reply_term(reply)?;
-        }
-    }
-    Ok(())
+    voter
+        .serve(async |request| subject.handle(&request).await)
+        .await
 }
 
 /// Starts `count` tasks that count events: each with its own subscription, or behind one relay.

@@ -1,16 +1,11 @@
 //! The Rust node for `bin/bench machines`. It handles the same requests as `on_nodes.exs`.
-//!
-//! The arguments are the node name, the cookie, comma-separated voters, and a data directory.
 
 use std::collections::{BTreeMap, HashMap};
-use std::error::Error;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_bench::voter::Voter;
-use tiebeam_node::{Atom, ClusterConfig, ClusterHandle, MachineHandle, Signal, StateMachine, Term};
-
-type Failure = Box<dyn Error + Send + Sync>;
+use tiebeam_bench::voter::{Failure, Voter};
+use tiebeam_node::{Atom, ClusterConfig, ClusterHandle, MachineHandle, StateMachine, Term};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -85,21 +80,12 @@ impl Subject {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [name, cookie, voters, directory] = arguments.as_slice() else {
-        return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER DIRECTORY".into());
-    };
-    let settings = ClusterConfig::lan().data_dir(directory);
-    let mut voter = Voter::start(name, cookie, voters, settings).await?;
+    let voter = Voter::start(ClusterConfig::lan()).await?;
     let mut subject = Subject {
-        cluster: voter.cluster,
+        cluster: voter.cluster.clone(),
         banks: HashMap::new(),
     };
-    while let Some(signal) = voter.bench.recv().await {
-        if let Signal::Call(call) = signal {
-            let request = tiebeam_wire::value::from_term(call.request())?;
-            call.reply_term(subject.handle(request).await?)?;
-        }
-    }
-    Ok(())
+    voter
+        .serve(async |request| subject.handle(request).await)
+        .await
 }

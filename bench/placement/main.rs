@@ -1,18 +1,13 @@
 //! The Rust node for `bin/bench placement`. It handles the same requests as `on_nodes.exs`.
-//!
-//! The arguments are the node name, the cookie, and comma-separated voters.
 
-use std::error::Error;
 use std::time::Duration;
 
 use serde::Deserialize;
 use tiebeam_bench::memory::Memory;
-use tiebeam_bench::voter::Voter;
+use tiebeam_bench::voter::{Failure, Voter};
 use tiebeam_node::placement::{ReleaseReason, RingHandler, Route, Standby, TaskMember};
 use tiebeam_node::{Answer, ClusterChild, ClusterConfig, ClusterHandle, DynamicSupervisor};
-use tiebeam_node::{GenServer, Node, Process, ReplyTo, Signal, Term, Token};
-
-type Failure = Box<dyn Error + Send + Sync>;
+use tiebeam_node::{GenServer, Node, Process, ReplyTo, Term, Token};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -187,22 +182,14 @@ impl Subject {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [name, cookie, voters] = arguments.as_slice() else {
-        return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER".into());
-    };
-    let mut voter = Voter::start(name, cookie, voters, ClusterConfig::lan()).await?;
+    let voter = Voter::start(ClusterConfig::lan()).await?;
     let mut subject = Subject {
-        node: voter.node,
-        cluster: voter.cluster,
+        node: voter.node.clone(),
+        cluster: voter.cluster.clone(),
         members: Vec::new(),
         standbys: Vec::new(),
     };
-    while let Some(signal) = voter.bench.recv().await {
-        if let Signal::Call(call) = signal {
-            let request = tiebeam_wire::value::from_term(call.request())?;
-            call.reply_term(subject.handle(request).await?)?;
-        }
-    }
-    Ok(())
+    voter
+        .serve(async |request| subject.handle(request).await)
+        .await
 }

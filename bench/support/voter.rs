@@ -1,9 +1,13 @@
-//! The start of a Rust voter that a harness on the BEAM drives.
+//! A Rust voter that a harness on the BEAM drives.
 
 use std::error::Error;
 use std::net::Ipv4Addr;
 
-use tiebeam_node::{ClusterConfig, ClusterHandle, Config, Cookie, Node, Process};
+use serde::de::DeserializeOwned;
+use tiebeam_node::{ClusterConfig, ClusterHandle, Config, Cookie, Node, Process, Signal, Term};
+
+/// Any error, which ends the benchmark.
+pub type Failure = Box<dyn Error + Send + Sync>;
 
 /// A running voter.
 pub struct Voter {
@@ -14,17 +18,23 @@ pub struct Voter {
 }
 
 impl Voter {
-    /// Starts a node that joins the comma-separated `voters`, and prints `ready`. The OS process
+    /// Starts the node that the program's arguments describe, and prints `ready`. The OS process
     /// exits when stdin closes, so it does not outlive the harness.
-    pub async fn start(
-        name: &str,
-        cookie: &str,
-        voters: &str,
-        settings: ClusterConfig,
-    ) -> Result<Self, Box<dyn Error + Send + Sync>> {
+    ///
+    /// The arguments are the node name, the cookie, comma-separated voters, and optionally a data
+    /// directory or `memory`.
+    pub async fn start(settings: ClusterConfig) -> Result<Self, Failure> {
+        let arguments: Vec<String> = std::env::args().skip(1).collect();
+        let [name, cookie, voters, rest @ ..] = arguments.as_slice() else {
+            return Err("arguments: NAME COOKIE VOTER,VOTER,VOTER [DIRECTORY|memory]".into());
+        };
+        let settings = match rest.first() {
+            Some(directory) if directory != "memory" => settings.data_dir(directory),
+            _ => settings.in_memory(),
+        };
         let config = Config::new(name, Cookie::new(cookie)).listen(Ipv4Addr::LOCALHOST.into());
         let node = Node::start(config).await?;
-        let settings = settings.in_memory().voters(voters.split(',')).join(voters.split(','));
+        let settings = settings.voters(voters.split(',')).join(voters.split(','));
         let cluster = node.cluster(settings).await?;
         let bench = node.spawn("bench")?;
         println!("ready");
@@ -38,5 +48,19 @@ impl Voter {
             cluster,
             bench,
         })
+    }
+
+    /// Replies to the harness's calls, one at a time.
+    pub async fn serve<Request: DeserializeOwned>(
+        mut self,
+        mut handle: impl AsyncFnMut(Request) -> Result<Term, Failure>,
+    ) -> Result<(), Failure> {
+        while let Some(signal) = self.bench.recv().await {
+            if let Signal::Call(call) = signal {
+                let request = tiebeam_wire::value::from_term(call.request())?;
+                call.reply_term(handle(request).await?)?;
+            }
+        }
+        Ok(())
     }
 }
