@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::error::Error;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::panicking;
@@ -386,41 +387,46 @@ impl Started {
 /// Runs a server from `init` to exit. The error is its exit reason.
 ///
 /// A future is as large as the largest that it awaits. This one therefore boxes each callback's,
-/// and whatever else an idle server does not need.
-pub(crate) async fn run_lifecycle<S: GenServer>(
+/// and whatever else an idle server does not need. An `async fn` would hold each argument twice.
+pub(crate) fn run_lifecycle<S: GenServer>(
     server: S,
     mut process: Process,
     startup: Startup,
-) -> Result<(), Term> {
-    let mut held = Held(None);
-    let server = held.0.insert(server);
-    process.entry().is_server.store(true, Ordering::Release);
-    process.defer_requests();
-    let init = async {
-        process.set_concurrency(server.concurrent_calls());
-        server.init(&process).await
-    };
-    let reason = match Box::pin(caught(init)).await {
-        Ok(Ok(())) => {
-            let ended = serve_and_terminate(server, &mut process, startup).await;
-            return ended.unwrap_or_else(|panic| Err(held.drop_after(panic)));
-        }
-        Ok(Err(reason)) => {
-            // The first failure is the reason.
-            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(held))) {
-                log_panic(&*panic);
+) -> impl Future<Output = Result<(), Term>> + Send + use<S> {
+    let mut held = Held(Some(server));
+    async move {
+        let server = held
+            .0
+            .as_mut()
+            .expect("only the destructor takes the server");
+        process.entry().is_server.store(true, Ordering::Release);
+        process.defer_requests();
+        let init = async {
+            process.set_concurrency(server.concurrent_calls());
+            server.init(&process).await
+        };
+        let reason = match Box::pin(caught(init)).await {
+            Ok(Ok(())) => {
+                let ended = serve_and_terminate(server, &mut process, startup).await;
+                return ended.unwrap_or_else(|panic| Err(held.drop_after(panic)));
             }
-            reason
-        }
-        Err(panic) => held.drop_after(panic),
-    };
-    // The starter may start another server under the same name at once.
-    process
-        .node()
-        .router()
-        .exit(process.entry(), reason.clone());
-    startup.failed(reason.clone());
-    Err(reason)
+            Ok(Err(reason)) => {
+                // The first failure is the reason.
+                if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(held))) {
+                    log_panic(&*panic);
+                }
+                reason
+            }
+            Err(panic) => held.drop_after(panic),
+        };
+        // The starter may start another server under the same name at once.
+        process
+            .node()
+            .router()
+            .exit(process.entry(), reason.clone());
+        startup.failed(reason.clone());
+        Err(reason)
+    }
 }
 
 /// Holds a server whose destructor may block. If the server panics, it is dropped during unwinding,
@@ -465,11 +471,15 @@ async fn serve_and_terminate<S: GenServer>(
         name: name.as_ref(),
     };
     let (serving, mut current) = (process.pid().clone(), Current::default());
-    let concurrent_panic = process.concurrent_panic();
-    let served = tokio::select! {
-        biased;
-        panic = concurrent_panic => Err(panic),
-        served = caught(SERVING.scope(serving, serve(server, process, identity, &mut current))) => served,
+    let served = {
+        let concurrent_panic = process.concurrent_panic();
+        // `caught` would hold two copies of the future itself.
+        let serving = pin!(SERVING.scope(serving, serve(server, process, identity, &mut current)));
+        tokio::select! {
+            biased;
+            panic = concurrent_panic => Err(panic),
+            served = caught(serving) => served,
+        }
     };
     process.entry().is_stopping.store(true, Ordering::Release);
     let (reason, finished) = match served {

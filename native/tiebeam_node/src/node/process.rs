@@ -13,6 +13,7 @@ mod timer;
 pub(crate) mod watchers;
 
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,15 +21,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tokio::sync::mpsc;
 
 use crate::node::drain::Permit;
 use crate::node::error::{CallError, SendError, SpawnError};
 use crate::node::gen_server::refuse_system_request;
 use crate::node::process::entry::Entry;
-use crate::node::process::mailbox::Item;
+use crate::node::process::mailbox::{Item, Receiver};
 use crate::node::router::SpawnOptions;
-use crate::node::runtime::wakeups;
 use crate::node::{Node, NodeEvent};
 use crate::term::message::{DecodeError, FromTerm};
 use crate::util::excerpt::Excerpt;
@@ -170,7 +169,7 @@ impl Signal {
 pub struct Process {
     node: Node,
     entry: Arc<Entry>,
-    receiver: mpsc::UnboundedReceiver<Item>,
+    receiver: Receiver,
     /// Calls being handled concurrently. They are dropped with the process.
     concurrent_calls: ConcurrentCalls,
     /// The peer that delivered the last signal, if it was a remote message.
@@ -182,12 +181,7 @@ pub struct Process {
 }
 
 impl Process {
-    pub(crate) fn new(
-        node: Node,
-        entry: Arc<Entry>,
-        receiver: mpsc::UnboundedReceiver<Item>,
-        managed: bool,
-    ) -> Self {
+    pub(crate) fn new(node: Node, entry: Arc<Entry>, receiver: Receiver, managed: bool) -> Self {
         Self {
             node,
             entry,
@@ -275,22 +269,22 @@ impl Process {
         if !self.entry.is_alive() {
             return None;
         }
-        // Only an empty mailbox needs a wakeup.
         let (entry, receiver) = (&self.entry, &mut self.receiver);
-        let next = async {
-            if !receiver.is_empty() {
-                return receiver.recv().await;
+        let mut waiting = None;
+        let next = poll_fn(move |context| {
+            let poll = receiver.poll_recv(context);
+            // The cooperative budget can defer a receiver that has a backlog.
+            if poll.is_pending() && entry.mailbox.len() == 0 {
+                waiting.get_or_insert_with(|| Waiting::start(&entry.is_waiting));
+            } else {
+                waiting.take();
             }
-            let _waiting = Waiting::start(&entry.is_waiting);
-            wakeups::batched(receiver.recv()).await
-        };
+            poll
+        });
         // The node suspends a task that it runs. Any other is suspended here.
         let item = match self.managed {
-            true => next.await?,
-            false => entry
-                .leases
-                .run(pin!(next))
-                .await
+            true => next.await,
+            false => Some(entry.leases.run(pin!(next)).await)
                 .filter(|_| entry.leases.is_empty() || entry.is_alive())?,
         };
         self.received(item)
@@ -315,7 +309,7 @@ impl Process {
 
     /// Returns the next signal, if one is queued.
     pub fn try_recv(&mut self) -> Option<Signal> {
-        let item = self.receiver.try_recv().ok()?;
+        let item = self.receiver.try_recv()?;
         self.received(item)
     }
 

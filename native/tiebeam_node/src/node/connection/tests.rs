@@ -23,7 +23,7 @@ use crate::node::NodeEvent;
 use crate::node::connection::{Connection, ConnectionConfig, Reason};
 use crate::node::process::Destination;
 use crate::node::process::entry::Entry;
-use crate::node::process::mailbox::Item;
+use crate::node::process::mailbox::{Item, Receiver};
 use crate::node::process::watchers::VISITED;
 use crate::node::router::{Outcome, Router};
 use crate::setup::Limits;
@@ -134,7 +134,7 @@ impl Fixture {
     }
 
     /// Spawns a local process.
-    fn process(&self) -> (Arc<Entry>, mpsc::UnboundedReceiver<Item>) {
+    fn process(&self) -> (Arc<Entry>, Receiver) {
         self.router.new_task_process().unwrap()
     }
 
@@ -169,8 +169,8 @@ impl Fixture {
     }
 
     /// Waits for the next item in the mailbox of a process.
-    async fn received(receiver: &mut mpsc::UnboundedReceiver<Item>) -> Item {
-        receiver.recv().await.unwrap()
+    async fn received(receiver: &mut Receiver) -> Item {
+        receiver.recv().await
     }
 }
 
@@ -999,7 +999,7 @@ async fn exited_process_sends_nothing() {
                 }
             });
             let mut dead = false;
-            while let Ok(item) = seen.try_recv() {
+            while let Some(item) = seen.try_recv() {
                 observer.mailbox.on_dequeue(&item);
                 match item {
                     Item::Message { .. } => assert!(!dead, "a message of the dead"),
@@ -1173,8 +1173,8 @@ async fn disconnect_removes_monitors_in_one_pass() {
     assert_eq!(VISITED.get(), 100_000);
     for (entry, receiver) in &mut retained {
         assert_eq!(entry.state().watched_by.len(), 0);
-        assert!(matches!(receiver.try_recv(), Ok(Item::Down { .. })));
-        assert!(receiver.try_recv().is_err());
+        assert!(matches!(receiver.try_recv(), Some(Item::Down { .. })));
+        assert!(receiver.try_recv().is_none());
     }
     assert_eq!(fixture.router.monitored_names(), 0);
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
 use tiebeam_wire::Term;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, SetOnce};
 
 use crate::node::gen_server::{Answer, complete, encode_reply};
 use crate::node::process::{Process, ReplyTo};
@@ -23,8 +23,8 @@ pub(super) struct ConcurrentCalls {
     permits: OnceLock<Permits>,
     /// `None` until the first call. An error is a panic.
     running: Mutex<Option<Jobs<Result<(), Term>>>>,
-    /// Reports a panic to the server that this process runs, if it runs one.
-    panic: OnceLock<watch::Sender<Option<Term>>>,
+    /// Reports the first panic to the server that this process runs, if it runs one.
+    panic: OnceLock<Arc<SetOnce<Term>>>,
 }
 
 /// The concurrency limit and its available permits.
@@ -114,7 +114,7 @@ impl Process {
                 Err(panic) => {
                     entry.is_stopping.store(true, Ordering::Release);
                     match server {
-                        Some(server) => drop(server.send_replace(Some(panic.clone()))),
+                        Some(server) => drop(server.set(panic.clone())),
                         None => node.router().exit(&entry, panic.clone()),
                     }
                     Err(panic)
@@ -153,21 +153,8 @@ impl Process {
 
     /// Completes when a concurrent call panics. The caller must then terminate the process.
     pub(crate) fn concurrent_panic(&self) -> impl Future<Output = Term> + use<> {
-        let sender = self
-            .concurrent_calls
-            .panic
-            .get_or_init(|| watch::Sender::new(None));
-        let mut panic = sender.subscribe();
-        async move {
-            let panic = panic
-                .wait_for(Option::is_some)
-                .await
-                .map(|panic| panic.clone());
-            match panic {
-                Ok(Some(panic)) => panic,
-                _ => std::future::pending().await,
-            }
-        }
+        let panic = Arc::clone(self.concurrent_calls.panic.get_or_init(Arc::default));
+        async move { panic.wait().await.clone() }
     }
 
     /// Cancels the concurrent calls, after a panic.

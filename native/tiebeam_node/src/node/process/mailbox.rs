@@ -1,15 +1,19 @@
 //! Mailboxes: bounded per-process signal queues.
 
+mod queue;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tokio::sync::mpsc;
 
 use crate::node::NodeEvent;
 use crate::node::drain::Permit;
 use crate::node::process::Target;
 use crate::setup::Limits;
+
+/// The receiving end of the mailbox of a task.
+pub(crate) type Receiver = queue::Receiver<Item>;
 
 /// A signal queued in a mailbox.
 #[derive(Debug)]
@@ -77,7 +81,7 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug)]
 enum Queue {
-    Task(mpsc::UnboundedSender<Item>),
+    Task(queue::Sender<Item>),
     Thread(crossbeam_channel::Sender<Item>),
     /// Discards everything. Used by the node's caller process, whose replies are matched by
     /// reference earlier, so only late ones get here.
@@ -92,8 +96,8 @@ pub(crate) struct Full {
 
 impl Mailbox {
     /// Creates a mailbox that a task reads.
-    pub(crate) fn task(limits: &Limits) -> (Self, mpsc::UnboundedReceiver<Item>) {
-        let (sender, receiver) = mpsc::unbounded_channel();
+    pub(crate) fn task(limits: &Limits) -> (Self, Receiver) {
+        let (sender, receiver) = queue::new();
         (Self::with_queue(Queue::Task(sender), limits), receiver)
     }
 
@@ -155,9 +159,9 @@ impl Mailbox {
             let first = !self.dropping.swap(true, Ordering::Relaxed);
             return Err(Full { first });
         }
-        // An error means that the process has exited and dropped its receiver.
         match &self.queue {
-            Queue::Task(sender) => drop(sender.send(item)),
+            Queue::Task(sender) => sender.send(item),
+            // An error means that the process has exited and dropped its receiver.
             Queue::Thread(sender) => drop(sender.send(item)),
             Queue::Discard => {}
         }

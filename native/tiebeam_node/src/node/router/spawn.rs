@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use tiebeam_wire::control::{Control, SpawnResult};
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::node::error::SpawnError;
 use crate::node::process::Target;
 use crate::node::process::entry::Entry;
-use crate::node::process::mailbox::{Item, Mailbox};
+use crate::node::process::mailbox::{Mailbox, Receiver};
 use crate::node::router::{Outcome, Routed, Router};
 
 /// Options for spawning a process on another node.
@@ -48,7 +48,7 @@ pub(super) struct SpawnRequest {
 /// A process created for a spawn request, and the function to run in it.
 pub(crate) struct Spawned {
     pub(crate) entry: Arc<Entry>,
-    pub(crate) receiver: mpsc::UnboundedReceiver<Item>,
+    pub(crate) receiver: Receiver,
     pub(crate) module: Atom,
     pub(crate) function: Atom,
     pub(crate) args: Term,
@@ -221,15 +221,7 @@ impl Router {
     }
 
     /// Creates a process that a task reads.
-    pub(crate) fn new_task_process(
-        &self,
-    ) -> Result<
-        (
-            Arc<Entry>,
-            tokio::sync::mpsc::UnboundedReceiver<crate::node::process::mailbox::Item>,
-        ),
-        SpawnError,
-    > {
+    pub(crate) fn new_task_process(&self) -> Result<(Arc<Entry>, Receiver), SpawnError> {
         let (mailbox, receiver) = Mailbox::task(self.limits());
         Ok((self.add_process(mailbox, self.group_leader())?, receiver))
     }

@@ -5,18 +5,15 @@
 //! incurs a context switch, which costs more than the message itself.
 
 use std::cell::RefCell;
-use std::future::{Future, poll_fn};
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Wake, Waker};
+use std::task::Waker;
 
 thread_local! {
     /// The tasks to wake at the end of [`batch`]; `None` outside of it.
     static HELD: RefCell<Option<Vec<Waker>>> = const { RefCell::new(None) };
 }
 
-/// Runs a function, and only then wakes the [`batched`] futures that it has made ready. The
-/// function must not wait for them.
+/// Runs a function, and only then wakes the tasks that it has passed to [`wake`]. The function
+/// must not wait for them.
 pub(crate) fn batch<T>(function: impl FnOnce() -> T) -> T {
     /// Wakes the tasks, even after a panic.
     struct Release;
@@ -33,39 +30,30 @@ pub(crate) fn batch<T>(function: impl FnOnce() -> T) -> T {
     function()
 }
 
-/// Awaits a future whose wakeup may be deferred by [`batch`]. Each poll allocates.
-pub(crate) async fn batched<T>(future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
-    poll_fn(|context| {
-        let waker = Waker::from(Arc::new(BatchedWaker(context.waker().clone())));
-        future.as_mut().poll(&mut Context::from_waker(&waker))
-    })
-    .await
-}
-
-struct BatchedWaker(Waker);
-
-impl Wake for BatchedWaker {
-    fn wake(self: Arc<Self>) {
-        let hold = |held: &RefCell<Option<Vec<Waker>>>| {
-            let mut held = held.borrow_mut();
-            held.as_mut().map(|held| held.push(self.0.clone()))
-        };
-        // `try_with` fails during thread teardown.
-        if HELD.try_with(hold).ok().flatten().is_none() {
-            self.0.wake_by_ref();
+/// Wakes a task, at the end of the [`batch`] if this thread is in one.
+pub(crate) fn wake(waker: Waker) {
+    let mut waker = Some(waker);
+    // `try_with` fails during thread teardown.
+    let _ = HELD.try_with(|held| {
+        if let Some(held) = &mut *held.borrow_mut() {
+            held.extend(waker.take());
         }
+    });
+    if let Some(waker) = waker {
+        waker.wake();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use tokio::sync::mpsc;
+    use std::task::{Context, Wake};
 
     use super::*;
+    use crate::node::process::mailbox::{Item, Mailbox};
+    use crate::setup::Limits;
 
     #[derive(Default)]
     struct Task(AtomicUsize);
@@ -76,23 +64,23 @@ mod tests {
         }
     }
 
-    /// Runs a test while a task waits on a mailbox. The test receives the mailbox, and a function
-    /// that returns the task's wakeup count.
-    fn with_waiting_task(test: impl FnOnce(mpsc::UnboundedSender<u8>, &dyn Fn() -> usize)) {
-        let (mailbox, mut receiver) = mpsc::unbounded_channel();
+    /// Runs a test while a task waits on a mailbox. The test receives a function that sends to
+    /// it, and one that returns the task's wakeup count.
+    fn with_waiting_task(test: impl FnOnce(&(dyn Fn() + Sync), &dyn Fn() -> usize)) {
+        let (mailbox, mut receiver) = Mailbox::task(&Limits::default());
         let task = Arc::new(Task::default());
         let waker = Waker::from(Arc::clone(&task));
-        let mut waiting = pin!(batched(receiver.recv()));
-        let polled = waiting.as_mut().poll(&mut Context::from_waker(&waker));
+        let polled = receiver.poll_recv(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
-        test(mailbox, &|| task.0.load(Ordering::Relaxed));
+        let send = || assert!(mailbox.push(Item::Killed).is_ok());
+        test(&send, &|| task.0.load(Ordering::Relaxed));
     }
 
     #[test]
     fn wakeups_are_batched_per_read() {
-        with_waiting_task(|mailbox, wakeups| {
+        with_waiting_task(|send, wakeups| {
             batch(|| {
-                (0..100).for_each(|message| mailbox.send(message).unwrap());
+                (0..100).for_each(|_| send());
                 assert_eq!(wakeups(), 0);
             });
             assert_eq!(wakeups(), 1);
@@ -101,9 +89,9 @@ mod tests {
 
     #[test]
     fn cross_thread_message_wakes_immediately() {
-        with_waiting_task(|mailbox, wakeups| {
+        with_waiting_task(|send, wakeups| {
             batch(|| {
-                std::thread::scope(|scope| drop(scope.spawn(|| mailbox.send(1).unwrap())));
+                std::thread::scope(|scope| drop(scope.spawn(send)));
                 assert_eq!(wakeups(), 1);
             });
         });
@@ -111,9 +99,9 @@ mod tests {
 
     #[test]
     fn reader_panic_loses_no_wakeup() {
-        with_waiting_task(|mailbox, wakeups| {
+        with_waiting_task(|send, wakeups| {
             let read = || {
-                mailbox.send(1).unwrap();
+                send();
                 std::panic::resume_unwind(Box::new(()));
             };
             assert!(catch_unwind(AssertUnwindSafe(|| batch::<()>(read))).is_err());

@@ -52,5 +52,5 @@ fn future_size<S, F>(_: impl Fn(S, Process, Startup) -> F) -> usize {
 fn future_of_a_server_holds_no_callback() {
     let small = future_size(run_lifecycle::<Server<1>>);
     assert_eq!(future_size(run_lifecycle::<Server<50_000>>), small);
-    assert!(small <= 2_560, "{small} bytes");
+    assert!(small <= 1_536, "{small} bytes");
 }

@@ -95,5 +95,5 @@ async fn last_message_arrives_despite_write_failure() {
         .await;
     drop(fixture.stream);
     assert_eq!(fixture.running.await.unwrap(), Reason::Closed);
-    assert!(mailbox.try_recv().is_ok());
+    assert!(mailbox.try_recv().is_some());
 }

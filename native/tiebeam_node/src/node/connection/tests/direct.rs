@@ -62,7 +62,7 @@ impl Leased {
         let (pid, to) = (entry.pid.clone(), self.fixture.theirs(1));
         let router = Arc::clone(&self.fixture.router);
         self.processes.push(self.schedulers.spawn(async move {
-            while let Some(Item::Message { message, .. }) = mailbox.recv().await {
+            while let Item::Message { message, .. } = mailbox.recv().await {
                 let to = Destination::Pid(to.clone());
                 router
                     .send(&entry, &entry.pid, to, handle(message))

@@ -22,7 +22,7 @@ impl Fixture {
     }
 
     /// Sends a message to a local process and waits for its delivery.
-    async fn deliver(&mut self, to: &Entry, mailbox: &mut mpsc::UnboundedReceiver<Item>) {
+    async fn deliver(&mut self, to: &Entry, mailbox: &mut Receiver) {
         let to = to.pid.clone();
         let control = Control::Send { from: None, to };
         self.send(control, Some(Term::atom("hello"))).await;
