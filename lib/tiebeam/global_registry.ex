@@ -42,7 +42,27 @@ defmodule Tiebeam.GlobalRegistry do
   | order | Duplicate entries are listed in the order in which this node saw them, which is the registration order for its own processes. |
   | locks | `lock/3` excludes callers on all connected nodes, but not across a netsplit. |
 
-  [Migrating](migrating.md#from-horde) lists the differences from `Horde.Registry`.
+  ## Differences from Horde
+
+  This module replaces `Horde.Registry`, and `Tiebeam.DynamicSupervisor` replaces
+  `Horde.DynamicSupervisor`. [Migrating](migrating.md#from-horde) has the steps.
+
+  | Horde | Tiebeam |
+  |---|---|
+  | `members:`, `delta_crdt_options:`, `strategy:`, `Horde.Cluster` | remove them |
+  | `use Horde.Registry` or `use Horde.DynamicSupervisor`, with `init/1` | there is no `use`; pass the options in the child specification |
+  | listeners get `:unregister` when a process exits | they do not, as in `Registry`; monitor the pid from `:register` |
+  | `wait_for_quorum/2` | `Tiebeam.Leader.await/2`, unless the supervisor is `:eventual` |
+  | `max_restarts:` counts the restarts of all children | it counts per child |
+  | `lookup/1` with a `:via` name | `lookup/2`, or `GenServer.whereis/1` |
+  | `unregister/2` of another process's key | only the process itself unregisters |
+  | the exit signal `{:name_conflict, ..}` | the process stops even if it traps exits; with `on_conflict: :notify` it gets a message instead |
+  | a child's `:id` is ignored | the id is the child's cluster-wide name, so each child needs its own id |
+  | `Supervisor.which_children(name)`, `count_children(name)` | the functions of `Tiebeam.DynamicSupervisor`; no process has the supervisor's name |
+  | `which_children/1` asks each node for its running children | it lists all stored children, with `:restarting` in place of the pid while a child moves or restarts; `children/1` adds the ids |
+  | `distribution_strategy:`, `process_redistribution:` | `placement:` and `rebalance:`; see `Tiebeam.Placement` |
+  | the supervisor's `shutdown:` | remove it; each child gets its own `shutdown:`, and `release_timeout:` sets a limit |
+  | `max_children:` | counts the children of all nodes |
 
   ## Rust nodes and `Tiebeam.Registry`
 
