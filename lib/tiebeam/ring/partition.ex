@@ -211,6 +211,9 @@ defmodule Tiebeam.Ring.Partition do
   defp admit(work, partition),
     do: {:noreply, %{partition | held: :queue.in(work, partition.held)}}
 
+  defp held(%{held: nil}), do: :queue.new()
+  defp held(%{held: queue}), do: queue
+
   defp next(%{held: nil} = partition), do: {:noreply, partition, partition.timeout}
   defp next(partition), do: {:noreply, partition, {:continue, :held}}
 
@@ -326,8 +329,8 @@ defmodule Tiebeam.Ring.Partition do
 
   defp act(partition, {:stop, reason}), do: restart(partition, {:shutdown, {:stopped, reason}})
 
-  defp act(%{held: held} = partition, {:continue, _term} = work),
-    do: next(%{partition | held: :queue.in_r(work, held || :queue.new()), timeout: :infinity})
+  defp act(partition, {:continue, _term} = work),
+    do: next(%{partition | held: :queue.in_r(work, held(partition)), timeout: :infinity})
 
   defp act(partition, timeout), do: next(%{partition | timeout: timeout})
 
@@ -461,7 +464,7 @@ defmodule Tiebeam.Ring.Partition do
 
   # None of them has started. The manager forwards no more, and the callers look up the owner again.
   defp refuse_calls(partition) do
-    for {:call, _key, _request, from} <- :queue.to_list(partition.held || :queue.new()),
+    for {:call, _key, _request, from} <- :queue.to_list(held(partition)),
         do: GenServer.reply(from, @not_owner)
 
     Manager.Requests.refuse_queued()

@@ -34,14 +34,14 @@ defmodule Tiebeam.StateMachine.Call do
 
     # Callers that retry must not queue up queries whose results nobody awaits.
     flag = if kind == :query and node_of(replica) == node(), do: :atomics.new(1, [])
-    request = if flag, do: {:cancellable, flag, request}, else: request
+    request = if flag == nil, do: request, else: {:cancellable, flag, request}
 
     case TimedCall.run(replica, request, timeout, fn -> late(replica, now() + @margin) end) do
       {:reply, reply} ->
         reply
 
       {:given_up, cause} ->
-        if flag, do: :atomics.put(flag, 1, 1)
+        if flag != nil, do: :atomics.put(flag, 1, 1)
         error(kind, cause)
 
       {:down, :noconnection} ->
