@@ -3,7 +3,6 @@
 mod capability;
 pub(super) mod config;
 pub(super) mod event;
-mod failure;
 pub(super) mod handle;
 mod health;
 mod join;

@@ -24,6 +24,7 @@ use crate::cluster::membership::event::{ClusterEvent, ClusterEvents};
 use crate::cluster::registry::{Groups, Registry, Services, Shared};
 use crate::node::Node;
 use crate::node::process::ReplyTo;
+use crate::resilience::Failure;
 use crate::term::name::Name;
 use crate::util::keyed_notify::Registration;
 use crate::util::paused_clock::pace;
@@ -483,4 +484,14 @@ pub enum CommandError {
     /// The local cluster server has exited, or the node has stopped.
     #[error("the local cluster server has exited; restart the cluster")]
     Ended,
+}
+
+impl Failure for CommandError {
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::Busy { .. })
+    }
+
+    fn is_outage(&self) -> bool {
+        matches!(self, Self::Busy { .. } | Self::Ended)
+    }
 }
