@@ -2,7 +2,7 @@
   inputs: [
     "{mix,.formatter}.exs",
     "{lib,test,bin,bench}/**/*.{ex,exs}",
-    "native/*/*.ex",
+    "native/mix/**/*.{ex,exs}",
     "examples/*/*.exs",
     "examples/service/{lib,test}/**/*.{ex,exs}"
   ],

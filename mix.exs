@@ -1,6 +1,4 @@
-# The NIF's Mix compiler lives beside the crate that it builds.
-for part <- ~w(cargo demand prebuilt target compile.tiebeam_nif),
-    do: Code.require_file("native/tiebeam_nif/#{part}.ex", __DIR__)
+Code.require_file("native/mix/nif/compile.tiebeam_nif.exs", __DIR__)
 
 defmodule Tiebeam.MixProject do
   use Mix.Project
@@ -71,8 +69,8 @@ defmodule Tiebeam.MixProject do
       else: []
   end
 
-  defp elixirc_paths(:test), do: ["lib", "test/support"]
-  defp elixirc_paths(_env), do: ["lib"]
+  defp elixirc_paths(:test), do: ["lib", "native/mix", "test/support"]
+  defp elixirc_paths(_env), do: ["lib", "native/mix"]
 
   # The guides are also pages of the Rust documentation (`tiebeam_node::guide`), which compiles
   # their Rust code.
@@ -150,7 +148,8 @@ defmodule Tiebeam.MixProject do
       links: Map.new(List.wrap(@source), &{"Source", &1}),
       # The crates are for Rust services, and for the NIF if there is no prebuilt one.
       files:
-        ~w(lib mix.exs .formatter.exs README.md CHANGELOG.md LICENSE docs Cargo.toml native/tiebeam_nif) ++
+        ~w(lib mix.exs .formatter.exs README.md CHANGELOG.md LICENSE docs) ++
+          ~w(Cargo.toml native/mix native/tiebeam_nif) ++
           for(
             crate <- ~w(core macros node store wire),
             part <- ~w(Cargo.toml src),

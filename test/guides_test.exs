@@ -407,7 +407,7 @@ defmodule GuidesTest do
   end
 
   defp source do
-    ["lib/**/*.ex", "native/tiebeam_nif/*.ex", "native/*/src/**/*.rs"]
+    ["lib/**/*.ex", "native/mix/**/*.{ex,exs}", "native/*/src/**/*.rs"]
     |> Enum.flat_map(&Path.wildcard(Path.join(@root, &1)))
     # Joins the lines of a wrapped string literal, in Rust and in Elixir.
     |> Enum.map_join(&String.replace(File.read!(&1), ~r/\\\n *|" <>\n *"/, ""))

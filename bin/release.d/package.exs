@@ -10,7 +10,7 @@ unless Code.ensure_loaded?(Tiebeam.Native.Sources),
 defmodule Tiebeam.Package do
   @moduledoc false
 
-  alias Mix.Tasks.Compile.TiebeamNif.Prebuilt
+  alias Mix.TiebeamNif.Prebuilt
   alias Tiebeam.Native.Sources
 
   @list "native/tiebeam_nif/prebuilt.config"

@@ -6,7 +6,7 @@ defmodule Mix.Tiebeam.Cargo do
   alias Tiebeam.Command.Level
   alias Tiebeam.Discovery.JSON
 
-  @external_resource Path.expand("../../../native/tiebeam_nif/watchdog.sh", __DIR__)
+  @external_resource Path.expand("../../../native/mix/watchdog.sh", __DIR__)
   @watchdog File.read!(hd(@external_resource))
 
   # Cargo prints nothing while it compiles a large crate. Progress is shown after this many

@@ -15,15 +15,6 @@ defmodule Mix.Tiebeam.Overlay do
   def path(original),
     do: Path.join([Mix.Project.app_path(), Executable.build_root(), ".overlay", original])
 
-  @doc "Returns whether a path is a link to the directory that it is the counterpart of."
-  @spec linked_directory?(Path.t()) :: boolean
-  def linked_directory?(path) do
-    case File.read_link(path) do
-      {:ok, original} -> String.ends_with?(path, "/.overlay" <> original) and File.dir?(path)
-      {:error, _reason} -> false
-    end
-  end
-
   @doc "Creates the counterparts of Cargo packages. `manifests` has the `Cargo.toml` of each."
   @spec sync(%{Path.t() => String.t()}) :: :ok
   def sync(manifests) do

@@ -20,12 +20,11 @@ defmodule Mix.Tasks.NifBuildTest do
   setup do
     dir = Scratch.dir()
 
-    for file <- Path.wildcard("native/tiebeam_nif/*.{ex,sh,toml}"),
+    for file <- ["native/tiebeam_nif/Cargo.toml" | Path.wildcard("native/mix/**/*.*")],
         do: write(dir, "tiebeam/#{file}", File.read!(file))
 
     write(dir, "tiebeam/mix.exs", """
-    for part <- ~w(cargo demand prebuilt target compile.tiebeam_nif),
-        do: Code.require_file("native/tiebeam_nif/\#{part}.ex", __DIR__)
+    Code.require_file("native/mix/nif/compile.tiebeam_nif.exs", __DIR__)
 
     defmodule Tiebeam.MixProject do
       use Mix.Project

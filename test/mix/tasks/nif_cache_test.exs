@@ -17,13 +17,12 @@ defmodule Mix.Tasks.NifCacheTest do
     dir = Scratch.dir()
 
     for pattern <-
-          ~w(native/tiebeam_nif/{*.ex,*.sh,build.rs} lib/tiebeam/native.ex lib/tiebeam/native/*.ex),
+          ~w(native/mix/**/*.* native/tiebeam_nif/build.rs lib/tiebeam/native.ex lib/tiebeam/native/*.ex),
         file <- Path.wildcard(pattern),
         do: write(dir, "tiebeam/#{file}", File.read!(file))
 
     write(dir, "tiebeam/mix.exs", """
-    for part <- ~w(cargo demand prebuilt target compile.tiebeam_nif),
-        do: Code.require_file("native/tiebeam_nif/\#{part}.ex", __DIR__)
+    Code.require_file("native/mix/nif/compile.tiebeam_nif.exs", __DIR__)
 
     defmodule Tiebeam.MixProject do
       use Mix.Project

@@ -14,8 +14,7 @@ defmodule Mix.Tasks.NifDemandTest do
     dir = Scratch.dir()
 
     write(dir, "tiebeam/mix.exs", """
-    for file <- Path.wildcard(#{inspect(Path.expand("native/tiebeam_nif/*.ex"))}),
-        do: Code.require_file(file)
+    Code.require_file(#{inspect(Path.expand("native/mix/nif/compile.tiebeam_nif.exs"))})
 
     defmodule Tiebeam.MixProject do
       use Mix.Project

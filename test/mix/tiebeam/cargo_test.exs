@@ -14,8 +14,8 @@ defmodule Mix.Tiebeam.CargoTest do
     Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target", private: "target", own_packages: []})
     """,
     nif: """
-    Code.require_file(#{inspect(Path.expand("native/tiebeam_nif/cargo.ex"))})
-    apply(Mix.Tasks.Compile.TiebeamNif.Cargo, :build, [])
+    Code.require_file(#{inspect(Path.expand("native/mix/nif/cargo.exs"))})
+    apply(Mix.TiebeamNif.Cargo, :build, [])
     """
   ]
 

@@ -2,8 +2,7 @@
 defmodule Mix.Tiebeam.DownloadTest do
   use ExUnit.Case
 
-  alias Mix.Tiebeam.Prebuilt
-  alias Mix.Tiebeam.Prebuilt.Download
+  alias Mix.Tiebeam.{Download, Prebuilt}
   alias Support.{Certificates, Scratch}
 
   @moduletag :full

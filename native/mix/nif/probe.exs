@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Probe do
+defmodule Mix.TiebeamNif.Probe do
   @moduledoc false
   # Detects a library that was linked against other system libraries, which Cargo does not track.
 

@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Target do
+defmodule Mix.Tiebeam.Target do
   @moduledoc false
   # The platform that the NIF and services are built for: this VM's, unless `CARGO_BUILD_TARGET`
   # or the variables of Nerves name another one.

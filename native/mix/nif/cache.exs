@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
+defmodule Mix.TiebeamNif.Cache do
   @moduledoc false
   # Makes Cargo forget crates whose sources have changed.
   #
@@ -6,7 +6,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cache do
   # record has the content that its artifacts were built from. It is in the target directory,
   # which outlives `_build`, and which several projects may share.
 
-  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Target}
+  alias Mix.TiebeamNif.{Cargo, Target}
 
   @nif "tiebeam_nif"
   @crates [@nif, "tiebeam_core", "tiebeam_store"]

@@ -1,7 +1,8 @@
-Code.require_file("receipt.ex", __DIR__)
+for part <- ~w(cargo demand receipt shared), do: Code.require_file("#{part}.exs", __DIR__)
+Mix.TiebeamNif.Shared.load(~w(Download Prebuilt Target))
 
 # Runs when Mix loads `mix.exs`, because it may never run the compiler below.
-Mix.Tasks.Compile.TiebeamNif.Receipt.invalidate_incomplete_builds(Path.expand("../..", __DIR__))
+Mix.TiebeamNif.Receipt.invalidate_incomplete_builds(Path.expand("../../..", __DIR__))
 
 defmodule Mix.Tasks.Compile.TiebeamNif do
   @moduledoc false
@@ -11,13 +12,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   use Mix.Task.Compiler
 
-  alias Mix.Tasks.Compile.TiebeamNif.{Cache, Cargo, Demand, Fingerprint, Permissions}
-  alias Mix.Tasks.Compile.TiebeamNif.{Prebuilt, Probe, Receipt, Target}
+  alias Mix.TiebeamNif.{Cache, Cargo, Demand, Fingerprint, Permissions}
+  alias Mix.TiebeamNif.{Prebuilt, Probe, Receipt, Shared, Target}
 
   # Every Mix task compiles this file, so these are only loaded for a build from source.
   @compile {:no_warn_undefined, [Cache, Fingerprint, Permissions, Probe]}
 
-  @list Path.join(__DIR__, "prebuilt.config")
+  @crate Path.expand("../../tiebeam_nif", __DIR__)
+  @list Path.join(@crate, "prebuilt.config")
 
   @impl true
   def run(_args) do
@@ -80,7 +82,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   defp update_build(library, target, cause) do
-    Enum.each(~w(cache fingerprint permissions), &Code.require_file("#{&1}.ex", __DIR__))
+    Shared.load(~w(Permissions))
+    Enum.each(~w(cache fingerprint), &Code.require_file("#{&1}.exs", __DIR__))
     sources = Fingerprint.sources()
     inputs = Fingerprint.inputs(sources, target)
     directory = Cargo.target_directory()
@@ -107,7 +110,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   # Later Docker stages, cron and sudo often have no Rust, or only the system's old one.
   defp can_build?(directory) do
-    Permissions.can_build?(Path.join(directory || Path.join(__DIR__, "target"), "release")) and
+    Permissions.can_build?(Path.join(directory || Path.join(@crate, "target"), "release")) and
       Cargo.usable?()
   end
 
@@ -133,7 +136,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   defp links?(library) do
-    Code.require_file("probe.ex", __DIR__)
+    Code.require_file("probe.exs", __DIR__)
     Probe.links?(library)
   end
 

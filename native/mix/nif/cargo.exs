@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
+defmodule Mix.TiebeamNif.Cargo do
   @moduledoc false
   # Builds the NIF from source.
   #
@@ -6,7 +6,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   # flags, and the check takes a tenth of a second. The NIF is always optimised, because it runs
   # in production.
 
-  @crate __DIR__
+  @crate Path.expand("../../tiebeam_nif", __DIR__)
   # Maximum line length that the port delivers in one message.
   @line 65_536
   # Cargo prints nothing while it compiles a large crate. Progress is shown after this many
@@ -133,7 +133,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   # Stops Cargo if the caller or the VM exits. Windows has no shell for it.
   defp open_watchdog do
     if match?({:unix, _name}, :os.type()) do
-      script = File.read!(Path.join(@crate, "watchdog.sh"))
+      script = File.read!(Path.expand("../watchdog.sh", __DIR__))
       Port.open({:spawn_executable, "/bin/sh"}, [:out, args: ["-c", script]])
     end
   end

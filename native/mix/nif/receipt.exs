@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Receipt do
+defmodule Mix.TiebeamNif.Receipt do
   @moduledoc false
   # Records that a build has a NIF, so that its loss can be told from `tiebeam_nif: false`.
   #

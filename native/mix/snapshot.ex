@@ -3,8 +3,6 @@ defmodule Mix.Tiebeam.Snapshot do
   # Content digests of files. Paths are relative to a root if they are inside it, so a snapshot
   # survives copying the project, as between the stages of a Dockerfile.
 
-  alias Mix.Tiebeam.Overlay
-
   @typedoc "Each file's digest, and the metadata under which it need not be computed again."
   @type t :: %{Path.t() => {binary | :missing | :unknown, tuple | nil}}
 
@@ -40,8 +38,16 @@ defmodule Mix.Tiebeam.Snapshot do
 
   defp directory?(path) do
     case File.lstat(path) do
-      {:ok, %{type: :symlink}} -> Overlay.linked_directory?(path)
+      {:ok, %{type: :symlink}} -> overlay_directory?(path)
       {:ok, %{type: type}} -> type == :directory
+      {:error, _reason} -> false
+    end
+  end
+
+  # Returns whether a path is a link to the directory that it is the counterpart of.
+  defp overlay_directory?(path) do
+    case File.read_link(path) do
+      {:ok, original} -> String.ends_with?(path, "/.overlay" <> original) and File.dir?(path)
       {:error, _reason} -> false
     end
   end

@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Permissions do
+defmodule Mix.Tiebeam.Permissions do
   @moduledoc false
   # Detects a read-only file system, or a project of another user. Cargo needs to write even if it
   # has nothing to build.

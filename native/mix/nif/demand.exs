@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Demand do
+defmodule Mix.TiebeamNif.Demand do
   @moduledoc false
   # Decides whether anything in the user's project needs the NIF.
   #

@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Fingerprint do
+defmodule Mix.TiebeamNif.Fingerprint do
   @moduledoc false
   # Tells without Cargo whether the installed NIF was built from the current sources.
   #

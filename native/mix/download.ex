@@ -1,4 +1,4 @@
-defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt.Download do
+defmodule Mix.Tiebeam.Download do
   @moduledoc false
   # Downloads a file over HTTP or HTTPS, with retries, and with the proxies and CAs of the
   # environment. It follows redirects itself, because `:httpc` sends credentials along to any host.

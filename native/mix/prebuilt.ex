@@ -1,6 +1,4 @@
-Code.require_file("download.ex", __DIR__)
-
-defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
+defmodule Mix.Tiebeam.Prebuilt do
   @moduledoc false
   # Selects and fetches the prebuilt NIF, or the prebuilt executable of a service.
   #
@@ -12,7 +10,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   # The name and the checksum are those of the uncompressed file. If it is published as `NAME.gz`,
   # the list also has `{:gzip, name, sha256}`, so that nothing unverified is decompressed.
 
-  alias __MODULE__.Download
+  alias Mix.Tiebeam.Download
 
   defstruct [:subject, :name, :sha256, :gzip_sha256, :address]
 
