@@ -3,7 +3,7 @@ defmodule Mix.Tiebeam.Build do
   # The build of a service in the current Mix environment: a directory with the executable, its
   # libraries, and a manifest that tells without Cargo whether they match the sources.
 
-  alias Mix.Tiebeam.{Cargo, Diagnostics, Files, Libraries, Origin, Overlay, Project}
+  alias Mix.Tiebeam.{Crate, Diagnostics, Files, Libraries, Origin, Overlay, Project}
   alias Mix.Tiebeam.{Permissions, Snapshot, Sources, Target}
   alias Tiebeam.Arguments
   alias Tiebeam.RustService.{Executable, Server}
@@ -78,7 +78,7 @@ defmodule Mix.Tiebeam.Build do
       do: Mix.shell().info("tiebeam: #{cause}; building it with cargo")
 
     with :ok <- check_crate(service),
-         {:ok, workspace} <- Cargo.workspace(service),
+         {:ok, workspace} <- Crate.workspace(service),
          :ok <- check_permissions(service, workspace),
          {:ok, output, sources} <- Sources.build(service, workspace) do
       {install(service, workspace, output, sources), output.diagnostics}

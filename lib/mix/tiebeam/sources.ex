@@ -9,13 +9,13 @@ defmodule Mix.Tiebeam.Sources do
   # Each service has a record. So has each path package outside its workspace, such as Tiebeam's,
   # because all services and Mix environments share the artifacts of those.
 
-  alias Mix.Tiebeam.{Build, Cargo, Diagnostics, Files, Snapshot}
+  alias Mix.Tiebeam.{Build, Crate, Diagnostics, Files, Snapshot}
 
   @configuration ~w(Cargo.toml .cargo/config .cargo/config.toml rust-toolchain rust-toolchain.toml)
 
   @doc "Builds a service. Also returns a snapshot of its sources, relative to the workspace root."
-  @spec build(Build.service(), Cargo.workspace()) ::
-          {:ok, Cargo.output(), Snapshot.t()} | {:error, [Diagnostics.t()]}
+  @spec build(Build.service(), Crate.workspace()) ::
+          {:ok, Crate.output(), Snapshot.t()} | {:error, [Diagnostics.t()]}
   def build(service, %{root: root} = workspace) do
     path = Path.join(workspace.private, "#{service.name}.#{service.profile}#{service.target}")
     record = Files.read_cache(path) || %{sources: %{}, packages: [], built_at: 0}
@@ -26,7 +26,7 @@ defmodule Mix.Tiebeam.Sources do
     Enum.each(backdated, &clean(service, workspace, &1, record))
     clean_shared(service, workspace, backdated)
 
-    case Cargo.build(service, workspace) do
+    case Crate.build(service, workspace) do
       {:ok, output} ->
         sources = snapshot(list(service, workspace, output), root, before, started_at)
         saved = save(path, packages(output, root), sources, output.target, root)
@@ -51,7 +51,7 @@ defmodule Mix.Tiebeam.Sources do
     do: for({directory, name} <- output.packages, do: {Path.relative_to(directory, root), name})
 
   defp clean(service, workspace, package, record) do
-    cleaned? = Cargo.clean(service, workspace, package, record[:target])
+    cleaned? = Crate.clean(service, workspace, package, record[:target])
 
     if cleaned?,
       do:

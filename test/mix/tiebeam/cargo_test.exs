@@ -1,5 +1,5 @@
 # Both Mix compilers run a mock of Cargo, whose build script never finishes.
-defmodule Mix.Tiebeam.CargoTest do
+defmodule Mix.Tiebeam.CrateTest do
   use ExUnit.Case, async: true
 
   import Support.Eventually
@@ -11,7 +11,7 @@ defmodule Mix.Tiebeam.CargoTest do
   @builds [
     service: """
     service = %{name: :lab, path: ".", profile: "dev", cargo_args: []}
-    Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target", private: "target", own_packages: []})
+    Mix.Tiebeam.Crate.build(service, %{root: ".", target: "target", private: "target", own_packages: []})
     """,
     nif: """
     Code.require_file(#{inspect(Path.expand("native/mix/nif/cargo.exs"))})

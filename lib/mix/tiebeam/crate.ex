@@ -1,4 +1,4 @@
-defmodule Mix.Tiebeam.Cargo do
+defmodule Mix.Tiebeam.Crate do
   @moduledoc false
   # Runs Cargo for a service's crate, and parses its output.
 
