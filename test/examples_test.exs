@@ -121,13 +121,13 @@ defmodule ExamplesTest.Service do
   test "examples/service passes its tests and matches its README" do
     env = [
       {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
-      {"CARGO_TARGET_DIR", UserShell.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.projects_target_dir()},
       {"MIX_ENV", "test"},
       {"MIX_BUILD_PATH", Scratch.path()}
     ]
 
     run = &UserShell.run!(&1, "examples/service", env: env)
-    # The checkout has compiled these versions already.
+    # All test projects share the builds of these versions.
     File.cp!("Cargo.lock", "examples/service/native/engine/Cargo.lock")
     run.("cargo fmt --check --manifest-path native/engine/Cargo.toml")
     assert run.("cargo test --manifest-path native/engine/Cargo.toml") =~ "1 passed"

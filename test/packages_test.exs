@@ -19,7 +19,7 @@ defmodule PackagesTest do
     # The NIF is built from the package's sources, and its speed does not matter here.
     env = [
       epmd,
-      {"CARGO_TARGET_DIR", UserShell.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.projects_target_dir()},
       {"CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"}
     ]
 
@@ -85,6 +85,6 @@ defmodule PackagesTest do
     """)
 
     UserShell.run!("cargo build", crate, env: env)
-    Path.join(UserShell.target_dir(), "debug/pricing")
+    Path.join(UserShell.projects_target_dir(), "debug/pricing")
   end
 end

@@ -27,7 +27,7 @@ defmodule ServiceGuideTest do
     dir = Scratch.dir()
 
     env = [
-      {"CARGO_TARGET_DIR", UserShell.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.projects_target_dir()},
       {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
     ]
 
@@ -36,7 +36,7 @@ defmodule ServiceGuideTest do
 
     for "native/" <> path <- Map.keys(files()), [crate | _] = Path.split(path) do
       run.("mix tiebeam.gen.service #{crate}")
-      # The checkout has compiled these versions already.
+      # All test projects share the builds of these versions.
       File.cp!("Cargo.lock", Path.join(project, "native/#{crate}/Cargo.lock"))
     end
 

@@ -15,7 +15,7 @@ defmodule ServiceInstallationTest do
 
     env = [
       {"ERL_EPMD_PORT", "#{Net.free_port()}"},
-      {"CARGO_TARGET_DIR", UserShell.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.projects_target_dir()},
       # One environment for all steps compiles the package once, and without optimization.
       {"MIX_ENV", "test"}
     ]
@@ -30,7 +30,7 @@ defmodule ServiceInstallationTest do
     run.("mix format --check-formatted")
     UserShell.run!("cargo fmt --check", Path.join(project, "native/billing"))
 
-    # The checkout has compiled these versions already.
+    # All test projects share the builds of these versions.
     File.cp!("Cargo.lock", Path.join(project, "native/billing/Cargo.lock"))
     assert run.("cargo test --manifest-path native/billing/Cargo.toml") =~ "1 passed"
     output = run.("mix compile --warnings-as-errors")

@@ -4,10 +4,10 @@ defmodule Mix.Tiebeam.Permissions do
   # has nothing to build.
 
   @doc """
-  Returns whether Cargo can build in this directory, and Mix can install the result. Cargo's home
-  may be read-only, unless a crate is missing there.
+  Returns whether Cargo can build in these directories, and Mix can install the result. Cargo's
+  home may be read-only, unless a crate is missing there.
   """
-  def can_build?(directory), do: writable?(directory) and writable?(Mix.Project.app_path())
+  def can_build?(directories), do: Enum.all?([Mix.Project.app_path() | directories], &writable?/1)
 
   @doc "Returns whether an error of Cargo is `EPERM`, `EACCES` or `EROFS`."
   def denied?(text), do: text =~ ~r/\(os error (1|13|30)\)/

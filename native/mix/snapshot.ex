@@ -25,15 +25,21 @@ defmodule Mix.Tiebeam.Snapshot do
         do: path
   end
 
+  @doc "Returns the digest of a file."
+  @spec digest(Path.t()) :: binary | :missing
+  def digest(path), do: elem(entry(path, nil), 0)
+
   @doc """
-  Returns a path and everything below it, except for hidden files and build output. It follows
-  only the links of the `Overlay`, which cannot form a cycle.
+  Returns a path and everything below it, except for hidden files and build output, which includes
+  the `excluded` directories. It follows only the links of the `Overlay`, which cannot form a cycle.
   """
-  @spec tree(Path.t()) :: [Path.t()]
-  def tree(path) do
-    if directory?(path),
-      do: [path | Enum.flat_map(list(path), &tree(Path.join(path, &1)))],
-      else: [path]
+  @spec tree(Path.t(), [Path.t()]) :: [Path.t()]
+  def tree(path, excluded) do
+    cond do
+      Enum.any?(excluded, &String.starts_with?(path <> "/", &1 <> "/")) -> []
+      directory?(path) -> [path | Enum.flat_map(list(path), &tree(Path.join(path, &1), excluded))]
+      true -> [path]
+    end
   end
 
   defp directory?(path) do

@@ -61,8 +61,11 @@ defmodule Support.UserShell do
     project
   end
 
-  @doc "Returns the checkout's Cargo target directory, where dependencies are already compiled."
+  @doc "Returns the checkout's Cargo target directory."
   def target_dir, do: Path.expand(System.get_env("CARGO_TARGET_DIR", "target"))
+
+  @doc "Returns the target directory of Mix projects, whose `cargo clean` must spare the checkout's."
+  def projects_target_dir, do: Path.join(target_dir(), "projects")
 
   @doc "Creates cargo and rustc stubs that only print this version."
   def rust(dir, version) do

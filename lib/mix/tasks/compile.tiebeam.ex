@@ -16,6 +16,10 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   also those of dependencies, share the target directory `_build/cargo`, unless Cargo is configured
   with another.
 
+  A build of a service or of the NIF matches the content of its sources, or it fails. Cargo misses a
+  file that tar or `rsync -a` has replaced by an older one, so Mix cleans that crate. It also cleans
+  a path dependency that Cargo has built without Mix in the same directory.
+
   ## Options of a service
 
   - `:path` - the directory of the crate. Default: `"native/<name>"`.
@@ -33,9 +37,9 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   from `:tiebeam_services` and pass `executable:` to `use Tiebeam.RustService`.
 
   Shared libraries are shipped if they are beside the executable, or if a build script links them
-  from the project or from Cargo's target directory. System libraries must be installed on the
-  target. On macOS, or to start the executable by itself, link it with the rpath `@loader_path` or
-  `$ORIGIN`.
+  from the project or from Cargo's target or build directory. System libraries must be installed on
+  the target. On macOS, or to start the executable by itself, link it with the rpath `@loader_path`
+  or `$ORIGIN`.
 
   ## Prebuilt files
 

@@ -80,8 +80,11 @@ defmodule Mix.Tiebeam.Build do
     with :ok <- check_crate(service),
          {:ok, workspace} <- Crate.workspace(service),
          :ok <- check_permissions(service, workspace),
-         {:ok, output, sources} <- Sources.build(service, workspace) do
-      {install(service, workspace, output, sources), output.diagnostics}
+         started_at = System.os_time(:second),
+         before = Snapshot.retake(manifest(service)[:sources] || %{}, workspace.root),
+         {:ok, output, diagnostics} <- Crate.build(service, workspace) do
+      sources = Sources.snapshot(service, workspace.root, output, before, started_at)
+      {install(service, workspace, output, sources, diagnostics), diagnostics}
     else
       :read_only ->
         {:noop, diagnostics(service)}
@@ -159,52 +162,57 @@ defmodule Mix.Tiebeam.Build do
 
   # If the build is outdated, the attempt to update it reports the error.
   defp check_permissions(service, workspace) do
-    if Permissions.can_build?(workspace.private) or not current?(service),
-      do: :ok,
-      else: :read_only
+    directories = [Path.join(workspace.target, ".tiebeam"), workspace.build]
+    if Permissions.can_build?(directories) or not current?(service), do: :ok, else: :read_only
   end
 
-  defp install(service, workspace, output, sources) do
+  defp install(service, workspace, output, sources, diagnostics) do
     old = manifest(service)
-    candidates = library_candidates(workspace, output)
+    %{bytes: bytes, file: file} = output.product
+
+    # Build scripts derive the executable's directory from their own, in the build directory.
+    guessed = Path.join(workspace.build, Files.relative(Path.dirname(file), workspace.target))
+    beside = Enum.uniq([Path.expand(guessed), Path.dirname(file)])
+
+    candidates =
+      Enum.flat_map(Enum.uniq(beside ++ link_paths(workspace, output)), &Executable.libraries/1)
+
     libraries = Snapshot.take(candidates, workspace.target, old[:libraries] || %{})
 
     unchanged? =
       installed?(service, old) and Snapshot.changed(old.libraries, libraries) == [] and
-        File.read(executable(service)) == {:ok, output.bytes}
+        File.read(executable(service)) == {:ok, bytes}
 
     Files.write_cache(manifest_path(service), %{
-      files: if(unchanged?, do: old.files, else: copy(service, output, candidates)),
+      files: if(unchanged?, do: old.files, else: copy(service, bytes, candidates, beside)),
       libraries: libraries,
       options: options(service),
       root: Files.relative(workspace.root, service.path),
       sources: sources,
-      diagnostics: output.diagnostics
+      diagnostics: diagnostics
     })
 
     if unchanged?, do: :noop, else: :ok
   end
 
-  # Libraries outside the project and the target directory belong to the system.
-  defp library_candidates(workspace, output) do
-    own = [workspace.target, workspace.root, File.cwd!(), Overlay.path(File.cwd!())]
+  # Libraries outside the project and Cargo's directories belong to the system.
+  defp link_paths(workspace, output) do
+    project = [workspace.root, File.cwd!(), Overlay.path(File.cwd!())]
+    own = [workspace.target, workspace.build | project]
 
-    linked =
-      for path <- Enum.sort(output.link_paths),
-          path = Path.expand(path, workspace.root),
-          Enum.any?(own, &Files.inside?(path, &1)),
-          do: path
-
-    Enum.flat_map(Enum.uniq([Path.dirname(output.executable) | linked]), &Executable.libraries/1)
+    for path <- Enum.sort(Crate.link_paths(output)),
+        path = Path.expand(path, workspace.root),
+        Enum.any?(own, &Files.inside?(path, &1)),
+        do: path
   end
 
-  defp copy(service, output, candidates) do
-    libraries = Libraries.select(output.bytes, candidates, Path.dirname(output.executable))
+  defp copy(service, executable, candidates, beside) do
+    libraries = Libraries.select(executable, candidates, beside)
 
     files =
       libraries
       |> Stream.map(&{Path.basename(&1), File.read!(&1)})
-      |> Stream.concat([{"#{service.name}", output.bytes}])
+      |> Stream.concat([{"#{service.name}", executable}])
       |> Map.new(fn {name, bytes} ->
         Files.install(path(service, name), bytes)
         {name, :erlang.md5(bytes)}

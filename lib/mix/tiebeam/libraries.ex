@@ -4,18 +4,18 @@ defmodule Mix.Tiebeam.Libraries do
 
   @doc """
   Returns the candidates that the executable names, directly or through other libraries. Those in
-  `directory` may be loaded under a computed name, so they are included too, except for aliases of
-  a named library and for Cargo's other products, such as the workspace's NIFs.
+  `directories` may be loaded under a computed name, so they are included too, except for aliases
+  of a named library and for Cargo's other products, such as the workspace's NIFs.
   """
-  @spec select(binary, [Path.t()], Path.t()) :: [Path.t()]
-  def select(executable, candidates, directory) do
+  @spec select(binary, [Path.t()], [Path.t()]) :: [Path.t()]
+  def select(executable, candidates, directories) do
     candidates = Enum.uniq_by(candidates, &Path.basename/1)
     named = named(executable, candidates)
     stems = Enum.map(named, &stem/1)
 
     plugins =
       for path <- candidates,
-          Path.dirname(path) == directory,
+          Path.dirname(path) in directories,
           stem(path) not in stems and not File.exists?(Path.rootname(path) <> ".d"),
           do: path
 

@@ -67,7 +67,7 @@ defmodule Mix.Tiebeam.Release do
       detach()
       from = Path.dirname(executable)
       to = Path.join(Mix.Project.app_path(), prebuilt_dir(module))
-      files = [executable | Libraries.select(bytes, Executable.libraries(from), from)]
+      files = [executable | Libraries.select(bytes, Executable.libraries(from), [from])]
       Enum.each(files, &Files.install(Path.join(to, Path.basename(&1)), File.read!(&1)))
       Files.prune(to, Enum.map(files, &Path.basename/1))
     end

@@ -1,4 +1,4 @@
-for part <- ~w(cargo demand receipt shared), do: Code.require_file("#{part}.exs", __DIR__)
+for part <- ~w(demand receipt shared), do: Code.require_file("#{part}.exs", __DIR__)
 Mix.TiebeamNif.Shared.load(~w(Download Prebuilt Target))
 
 # Runs when Mix loads `mix.exs`, because it may never run the compiler below.
@@ -12,14 +12,12 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   use Mix.Task.Compiler
 
-  alias Mix.TiebeamNif.{Cache, Cargo, Demand, Fingerprint, Permissions}
-  alias Mix.TiebeamNif.{Prebuilt, Probe, Receipt, Shared, Target}
+  alias Mix.TiebeamNif.{Build, Demand, Prebuilt, Receipt, Target}
 
-  # Every Mix task compiles this file, so these are only loaded for a build from source.
-  @compile {:no_warn_undefined, [Cache, Fingerprint, Permissions, Probe]}
+  # Every Mix task compiles this file, so this is only loaded for a build from source.
+  @compile {:no_warn_undefined, Build}
 
-  @crate Path.expand("../../tiebeam_nif", __DIR__)
-  @list Path.join(@crate, "prebuilt.config")
+  @list Path.expand("../../tiebeam_nif/prebuilt.config", __DIR__)
 
   @impl true
   def run(_args) do
@@ -59,12 +57,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   defp obtain(library) do
-    system = Target.system()
-
-    case Prebuilt.find(@list, system, "NIF") do
+    case Prebuilt.find(@list, Target.system(), "NIF") do
       {:ok, prebuilt} -> prebuilt(prebuilt, library)
-      {:none, reason} -> update_build(library, system.target, reason)
-      :source -> update_build(library, system.target, nil)
+      {:none, reason} -> build(library, reason)
+      :source -> build(library, nil)
     end
   end
 
@@ -81,74 +77,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     end
   end
 
-  defp update_build(library, target, cause) do
-    Shared.load(~w(Permissions))
-    Enum.each(~w(cache fingerprint), &Code.require_file("#{&1}.exs", __DIR__))
-    sources = Fingerprint.sources()
-    inputs = Fingerprint.inputs(sources, target)
-    directory = Cargo.target_directory()
-
-    current? = fn -> Fingerprint.current?(inputs, library) end
-
-    try do
-      if can_build?(directory) or not current?.() do
-        result = build(library, directory, sources, cause)
-        Fingerprint.save(inputs, library)
-        result
-      else
-        {:noop, []}
-      end
-    rescue
-      error in Mix.Error ->
-        unless Permissions.denied?(error.message) and current?.(),
-          do: reraise(error, __STACKTRACE__)
-
-        Permissions.warn_kept("the NIF")
-        {:noop, []}
-    end
-  end
-
-  # Later Docker stages, cron and sudo often have no Rust, or only the system's old one.
-  defp can_build?(directory) do
-    Permissions.can_build?(Path.join(directory || Path.join(@crate, "target"), "release")) and
-      Cargo.usable?()
-  end
-
-  defp build(library, directory, sources, cause) do
-    announcement =
-      if not File.exists?(library) do
-        Cargo.check()
-        announcement(cause)
-      end
-
-    output = Cache.build(directory, sources, announcement)
-    result = install(output.bytes, library)
-
-    if result == {:ok, []} and output.cached? and native?(output.library, directory) and
-         not links?(library) do
-      # Build scripts and procedural macros were linked on the same system.
-      Cargo.clean(output.packages, Cache.target(output.library, directory), Target.cargo_env())
-      announcement = announcement("the cached NIF does not load on this system")
-      install(Cache.build(directory, sources, announcement).bytes, library)
-    end
-
-    result
-  end
-
-  defp links?(library) do
-    Code.require_file("probe.exs", __DIR__)
-    Probe.links?(library)
-  end
-
-  defp announcement(cause) do
-    reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
-    "tiebeam: #{reason} with cargo, which takes a few minutes"
-  end
-
-  # Cargo's configuration can select another platform too, which then names a directory.
-  defp native?(file, directory) do
-    not Target.cross?() and directory != nil and
-      Cache.target(file, directory) in [nil, Target.system().target]
+  defp build(library, cause) do
+    Code.require_file("build.exs", __DIR__)
+    Build.run(library, cause, &install(&1, library))
   end
 
   defp install(bytes, library) do

@@ -1,7 +1,7 @@
 defmodule Mix.TiebeamNif.Shared do
   @moduledoc false
-  # Loads the modules that the NIF and the services share. The NIF is built before the
-  # package is compiled, so it gets copies under other names, which the package does not redefine.
+  # Loads the modules that the NIF and the services share. The NIF is built before the package is
+  # compiled, so it gets copies under other names. These modules cannot refer to any in `lib/`.
 
   @doc "Defines `Mix.TiebeamNif.Name` as a copy of `Mix.Tiebeam.Name`. List dependencies first."
   def load(names) do

@@ -39,9 +39,9 @@ defmodule Mix.Tasks.NifBuildTest do
     UserShell.program(Path.join(dir, "rust"), "cargo", """
     [ "$1" = --version ] && echo cargo 1.999.0 && exit
     [ "$1" = build ] || exit
-    [ -e '#{dir}/nif' ] || echo '   Compiling tiebeam_core' >&2
-    echo library >'#{dir}/nif'
-    echo '{"reason":"compiler-artifact","crate_types":["cdylib"],"filenames":["#{dir}/nif"]}'
+    [ -e '#{dir}/libtiebeam_nif.so' ] || echo '   Compiling tiebeam_core' >&2
+    echo library >'#{dir}/libtiebeam_nif.so'
+    echo '{"reason":"compiler-artifact","filenames":["#{dir}/libtiebeam_nif.so"]}'
     printf '\\033[1m\\033[32m    Finished\\033[0m release\\n' >&2
     """)
 

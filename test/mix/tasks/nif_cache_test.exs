@@ -4,7 +4,7 @@ defmodule Mix.Tasks.NifCacheTest do
 
   import Support.ServiceProject, only: [write: 3, replace: 4, run: 3, run!: 3, select_target: 2]
 
-  alias Support.{ReadOnly, Scratch, UserShell}
+  alias Support.{CargoSettings, ReadOnly, Scratch, UserShell}
   alias Tiebeam.Native.Sources
 
   @moduletag :extended
@@ -123,14 +123,29 @@ defmodule Mix.Tasks.NifCacheTest do
     assert build(dir) == []
   end
 
-  for {place, env} <- [default: [], configured: [{"CARGO_BUILD_TARGET_DIR", "../elsewhere"}]] do
-    @tag :full
-    test "a backdated source is noticed without _build (#{place} directory)", %{dir: dir} do
-      build(dir, unquote(env))
+  for setting <- CargoSettings.names() do
+    @tag full: setting != :build_dir_variable
+    test "a backdated source is noticed without _build (#{setting})", %{dir: dir} do
+      env = CargoSettings.put(unquote(setting), dir)
+      build(dir, env)
       File.rm_rf!(Path.join(dir, "shop/_build"))
       backdate(dir, "core", 2)
-      assert build(dir, unquote(env)) == ~w(core nif)
+      refute "store" in build(dir, env)
+      assert build(dir, env) == []
     end
+  end
+
+  @tag :full
+  test "a build fails if its outdated artifacts stay", %{dir: dir} do
+    build(dir)
+    backdate(dir, "core", 2)
+
+    for {programs, message} <- CargoSettings.broken_cleans(dir) do
+      assert {output, 1} = run(Path.join(dir, "shop"), "mix compile", programs: programs)
+      assert output =~ message
+    end
+
+    assert build(dir) == ~w(core nif)
   end
 
   for origin <- [:variable, :configuration] do
@@ -141,7 +156,11 @@ defmodule Mix.Tasks.NifCacheTest do
       backdate(dir, "core", 2)
       assert build(dir, env) == ~w(core nif)
 
-      Enum.each(Path.wildcard("#{dir}/#{@crate}/target/.tiebeam*", match_dot: true), &File.rm!/1)
+      Enum.each(
+        Path.wildcard("#{dir}/#{@crate}/target/**/.*.tiebeam", match_dot: true),
+        &File.rm!/1
+      )
+
       backdate(dir, "core", 3)
       assert "core" in build(dir, env)
       assert build(dir, env) == []
@@ -224,7 +243,6 @@ defmodule Mix.Tasks.NifCacheTest do
     backdate(other, "core", 2)
     env = [{"CARGO_TARGET_DIR", Path.join(dir, "target")}]
 
-    # A first build cleans the crates of every checkout.
     for checkout <- [dir, other, dir], do: build(checkout, env)
     for checkout <- [other, dir], do: assert(build(checkout, env) == ~w(nif))
   end
@@ -315,7 +333,9 @@ defmodule Mix.Tasks.NifCacheTest do
     for name <- ~w(core store nif),
         do: assert(library =~ hd(Regex.run(~r/\w+=\d/, File.read!(Path.join(dir, source(name))))))
 
-    Enum.sort(for [_, name] <- Regex.scan(~r/Compiling tiebeam_(\w+)/, output), do: name)
+    Enum.sort(
+      for [_, name] <- Regex.scan(~r/Compiling tiebeam_(\w+)/, output), uniq: true, do: name
+    )
   end
 
   defp read_only(dir, names, options \\ []) do

@@ -11,7 +11,7 @@ defmodule Mix.Tiebeam.LibrariesTest do
     File.write!("#{beside}/liba.so.1", "\0libb.so\0")
 
     candidates = Enum.flat_map([beside, linked], &Executable.libraries/1)
-    selected = Libraries.select("\0liba.so.1\0", candidates, beside)
+    selected = Libraries.select("\0liba.so.1\0", candidates, [beside])
     assert Enum.map(selected, &Path.basename/1) == ~w(liba.so.1 libb.so libplugin.so)
   end
 end
