@@ -56,8 +56,8 @@ defmodule ChangingChildrenTest do
     assert check(b, "serving") == "ok\n"
     status = Beam.on(b, Tiebeam.Status, :read, [@cluster, Health.init(cluster: @cluster)])
     text = IO.iodata_to_binary(Tiebeam.Status.Text.format(status, nil, %{}))
-    assert text =~ ~r/^children +1 failing$/m
-    assert text =~ ~r/^1 .*MyApp.Room.start_link\/1 is undefined/m
+    assert text =~ ~r/^work +1 failing$/m
+    assert text =~ ~r/^"s" +child +1 .*MyApp.Room.start_link\/1 is undefined/m
 
     assert deploy(b, a, both) == [:ada]
     eventually(fn -> check(b, "health") == "ok\n" end)

@@ -69,6 +69,7 @@ defmodule Tiebeam.Metrics do
     members = Tiebeam.members(cluster)
     health = Tiebeam.health(cluster)
     metrics = Tiebeam.metrics(cluster)
+    failing_work = length(Scan.failing_work(cluster))
     {leader, term} = Table.Raft.leader(cluster)
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
@@ -92,7 +93,12 @@ defmodule Tiebeam.Metrics do
       gauge(
         "failing_children",
         "Number of supervised children in the cluster that keep failing",
-        Registry.count(cluster, scope: :tiebeam_failing)
+        max(Registry.count(cluster, scope: :tiebeam_failing) - failing_work, 0)
+      ),
+      gauge(
+        "failing_work",
+        "Number of singletons, pool workers and ring partitions in the cluster that keep failing",
+        failing_work
       ),
       gauge(
         "unowned_work",

@@ -467,12 +467,16 @@ defmodule Tiebeam.Native do
   @spec search_matches?(reference, String.t()) :: boolean
   def search_matches?(_search, _text), do: :erlang.nif_error(missing())
 
+  @typedoc "Why a check fails."
+  @type trouble :: :raft_stopped | :foreign_group | :no_leader | {:failed, String.t()}
+
+  @doc "Returns all reasons why `/health` fails. `failing_work` names what fails on this node."
+  @spec health_troubles(map, failing_work :: [String.t()]) :: [trouble]
+  def health_troubles(_observation, _failing_work), do: :erlang.nif_error(missing())
+
   @doc "Runs a check on an observation from `status/1`."
-  @spec health_check(
-          map,
-          :serving | :health | {:ready, members :: pos_integer, leader? :: boolean}
-        ) ::
-          :ok | :raft_stopped | :foreign_group | :no_leader | {:failed, String.t()}
+  @spec health_check(map, :serving | {:ready, members :: pos_integer, leader? :: boolean}) ::
+          :ok | trouble
   def health_check(_observation, _check), do: :erlang.nif_error(missing())
 
   @spec metrics(cluster) :: Tiebeam.metrics()
@@ -647,6 +651,15 @@ defmodule Tiebeam.Native do
   """
   @spec cast_limits(release_timeout :: non_neg_integer) :: %{atom => non_neg_integer}
   def cast_limits(_release_timeout), do: :erlang.nif_error(missing())
+
+  @typedoc "What has happened to a slot's work."
+  @type crash_loop_event ::
+          :starting | :started | :failed | :exceeded | :finished | :stopped | :woke
+
+  @doc "See `tiebeam_core::placement::crash_loop`. `nil` stands for no recent failures."
+  @spec crash_loop_step(map | nil, non_neg_integer, crash_loop_event, non_neg_integer) ::
+          map | nil
+  def crash_loop_step(_loop, _now, _event, _cooldown), do: :erlang.nif_error(missing())
 
   @typedoc "The limits of a ring's handoff. Times are in milliseconds."
   @type ring_limits :: %{atom => non_neg_integer}

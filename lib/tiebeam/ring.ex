@@ -133,7 +133,7 @@ defmodule Tiebeam.Ring do
     before another node can own the partition, and half of that margin is reserved for clock
     drift. The default, 50, is safe for any TTL.
   - `:max_restarts` - how often in a row a partition retries `c:on_own/3` on this node. After that,
-    `/health` fails, and the partition moves to another node if there is one. Default: 3.
+    the partition moves to another node if there is one. Default: 3.
   - `:max_seconds` - a partition restarts immediately, with the same token, but after a second if it
     has already exited within this many seconds. Default: 5.
   """

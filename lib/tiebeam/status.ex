@@ -13,7 +13,7 @@ defmodule Tiebeam.Status do
 
   @doc """
   Prints the checks, the Raft group, the members, the singletons, this node's state machines and
-  the failing children. In a release:
+  the failing work. In a release:
 
       bin/my_app rpc 'Tiebeam.Status.print(MyApp.Cluster)'
 
@@ -44,11 +44,11 @@ defmodule Tiebeam.Status do
       connected: Enum.sort(Node.list()),
       processes: :erlang.system_info(:process_count),
       cluster: Map.merge(membership(cluster, unhealthy), Inventory.read(cluster)),
-      waits: not_ready
+      waits: List.first(not_ready)
     }
   end
 
-  defp membership(cluster, problem) do
+  defp membership(cluster, troubles) do
     # First, so that the rest is no older than this says.
     overdue = Table.Status.overdue(cluster)
     members = Tiebeam.members(cluster)
@@ -75,7 +75,7 @@ defmodule Tiebeam.Status do
       term: term,
       store: store,
       quorum: quorum,
-      health: Map.put(health, :trouble, problem),
+      health: Map.merge(health, %{trouble: List.first(troubles), troubles: troubles}),
       metrics: Map.take(Tiebeam.metrics(cluster), @counters)
     })
   end

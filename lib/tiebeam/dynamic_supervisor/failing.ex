@@ -1,49 +1,32 @@
 defmodule Tiebeam.DynamicSupervisor.Failing do
   @moduledoc false
-  # Publishes failing children as names of their partition's process: `{supervisor name, id}` with
-  # the metadata `%{reason: text, since: unix_milliseconds, failures: count, missing_code: boolean}`.
-  # Every node can read them, even without a quorum.
-  #
-  # A partition must not block, so changes are asynchronous. It ignores their replies.
+  # The failing children, which their partitions publish with `Tiebeam.Placement.Failing`.
 
   alias Tiebeam.DynamicSupervisor.{Child, Config}
-  alias Tiebeam.{Registry, Table}
+  alias Tiebeam.{Placement, Registry, Table}
 
   @scope :tiebeam_failing
 
-  # Maximum size of a reason, in bytes. An outage can make all children fail.
-  @max_reason 500
-
   @doc "Lists a child as failing. Code that cannot read the handoff states counts as missing."
-  @spec put(Config.t(), Registry.name(), {Child.exit(), reason :: term}, boolean) :: term
-  def put(%{cluster: cluster, name: name}, id, {exit, reason}, awaits_rollback?) do
-    text = reason |> Exception.format_exit() |> truncate()
-    options = [scope: @scope, on_conflict: :notify, resolve: nil]
+  @spec put(Config.t(), Registry.name(), {Child.exit(), term}, non_neg_integer, boolean) :: term
+  def put(%{cluster: cluster, name: name}, id, {exit, reason}, failures, awaits_rollback?) do
+    since =
+      case Table.if_running(nil, fn -> Registry.lookup(cluster, {name, id}, scope: @scope) end) do
+        {_pid, %{since: since}} -> since
+        _first -> System.os_time(:millisecond)
+      end
 
-    Table.if_running(:ok, fn ->
-      metadata =
-        case Registry.lookup(cluster, {name, id}, scope: @scope) do
-          {_pid, %{failures: count} = last} -> %{last | reason: text, failures: count + 1}
-          _first -> %{reason: text, since: System.os_time(:millisecond), failures: 1}
-        end
-
-      metadata = Map.put(metadata, :missing_code, exit == :missing_code or awaits_rollback?)
-      Registry.register_async(cluster, {name, id}, self(), metadata, options)
-    end)
+    Placement.Failing.put(cluster, {name, id}, %{
+      reason: Placement.Failing.format(reason),
+      since: since,
+      failures: failures,
+      missing_code: exit == :missing_code or awaits_rollback?
+    })
   end
-
-  defp truncate(<<head::binary-size(@max_reason), _rest::binary>>) do
-    with {_incomplete, valid, _rest} <- :unicode.characters_to_binary(head), do: valid
-  end
-
-  defp truncate(text), do: text
 
   @spec delete(Config.t(), Registry.name()) :: term
-  def delete(%{cluster: cluster, name: name}, id) do
-    Table.if_running(:ok, fn ->
-      Registry.Eventual.unregister_async(Table.process(cluster), @scope, {name, id}, self())
-    end)
-  end
+  def delete(%{cluster: cluster, name: name}, id),
+    do: Placement.Failing.delete(cluster, {name, id})
 
   @doc "Waits until a local partition's earlier `delete/2` of a child is visible."
   @spec sync(Tiebeam.DynamicSupervisor.t(), Registry.name()) :: term

@@ -7,6 +7,7 @@ defmodule Tiebeam.Placement.Worker do
   # |---|---|
   # | `{:listed, runner, {id, pid, type, modules}}` | the child's entry for `which_children` |
   # | `{:worker, runner, pid or nil, metadata}` | the child has started, with this group metadata |
+  # | `{:retrying, runner, reason}` | the child has failed to start, and is tried again |
   # | `{:interrupted, runner}` | the child was stopped because it could not be suspended |
 
   @behaviour Tiebeam.Placement.Runner
@@ -75,6 +76,7 @@ defmodule Tiebeam.Placement.Worker do
       {:error, reason} ->
         {max, delay} = retry_policy(worker, reason)
         if retries >= max, do: abort(runner, reason, {:shutdown, {:child_not_started, reason}})
+        unless held_elsewhere?(reason), do: send(runner.owner, {:retrying, self(), reason})
         await_lease(runner, lease, delay)
         start_child(runner, worker, lease, retries + 1)
 
@@ -104,10 +106,14 @@ defmodule Tiebeam.Placement.Worker do
     end
   end
 
-  defp retry_policy(_worker, {:already_started, pid}) when node(pid) != node(),
-    do: {@name_retries, @name_interval}
+  defp retry_policy(worker, reason) do
+    if held_elsewhere?(reason),
+      do: {@name_retries, @name_interval},
+      else: {worker.max_restarts, @retry_delay}
+  end
 
-  defp retry_policy(worker, _reason), do: {worker.max_restarts, @retry_delay}
+  defp held_elsewhere?(reason),
+    do: match?({:already_started, pid} when node(pid) != node(), reason)
 
   defp start_function(%{start: {module, name, arguments}}), do: apply(module, name, arguments)
 

@@ -15,11 +15,11 @@ defmodule Tiebeam.Plug.Health do
   | path | response | for |
   |---|---|---|
   | `/serving` | 200 from when this node has joined its cluster until it shuts down | load balancers and readiness probes |
-  | `/health` | 200 unless this node is overloaded, cannot use its Raft group, or sees children whose code is missing | alerts |
+  | `/health` | 200 unless this node is overloaded, cannot use its Raft group, has work that keeps failing, or sees children whose code is missing | alerts |
   | `/ready` | 200 if this node can take work, and the next node may restart | restart scripts |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` | Prometheus |
 
-  A check that fails responds with 503 and the reason. [Monitoring](monitoring.md#checks) has the
+  A check that fails responds with 503 and the reasons. [Monitoring](monitoring.md#checks) has the
   details. The paths are unauthenticated, and all but `/serving` can reveal node names.
   `Tiebeam.Plug` serves them with the status page, behind your own authentication.
 
@@ -43,6 +43,7 @@ defmodule Tiebeam.Plug.Health do
 
   alias Tiebeam.{Arguments, Metrics, Native, Table}
   alias Tiebeam.DynamicSupervisor.Failing
+  alias Tiebeam.Registry.Scan
 
   @paths [:serving, :health, :ready, :metrics]
 
@@ -164,37 +165,41 @@ defmodule Tiebeam.Plug.Health do
   defp run_check(%{cluster: cluster} = options, check) do
     if_running(options, fn ->
       health = Tiebeam.health(cluster)
-      outcome = outcome(cluster, observation(cluster), check)
-      status = if outcome == :ok, do: 200, else: 503
-      {status, @text, subject(outcome) <> describe(outcome, check, health) <> "\n"}
+      outcomes = outcomes(cluster, observation(cluster), check)
+      status = if outcomes == [:ok], do: 200, else: 503
+
+      {status, @text,
+       Enum.map_join(outcomes, &(subject(&1) <> describe(&1, check, health) <> "\n"))}
     end)
   end
 
   @doc false
-  # Returns why `/health` and `/ready` fail, for the status page.
-  @spec failures(options) :: [String.t() | nil]
+  # Returns the reasons why `/health` and `/ready` fail, for the status page.
+  @spec failures(options) :: [[String.t()]]
   def failures(%{cluster: cluster} = options) do
     health = Tiebeam.health(cluster)
     observation = observation(cluster)
 
     for check <- [:health, ready(options)] do
-      outcome = outcome(cluster, observation, check)
-      if outcome != :ok, do: describe(outcome, check, health)
+      for outcome <- outcomes(cluster, observation, check),
+          outcome != :ok,
+          do: describe(outcome, check, health)
     end
   end
 
-  defp outcome(cluster, observation, check) do
-    missing_code? = check == :health and Failing.missing_code?(cluster)
+  defp outcomes(cluster, observation, :health) do
+    observation = %{observation | has_missing_code: Failing.missing_code?(cluster)}
 
-    with :ok when check == :health <-
-           Native.health_check(%{observation | has_missing_code: missing_code?}, check),
-         [_ | _] = names <- Table.Rings.failing(cluster) do
-      rings = Enum.map_join(names, ", ", &"ring #{inspect(&1)}")
-      {:failed, "is waiting to restart its failed #{rings}; see its log"}
-    else
-      [] -> :ok
-      outcome -> outcome
-    end
+    with [] <- Native.health_troubles(observation, failing_work(cluster)), do: [:ok]
+  end
+
+  defp outcomes(_cluster, observation, check), do: [Native.health_check(observation, check)]
+
+  defp failing_work(cluster) do
+    for {kind, name, _slot, node, _metadata} <- Scan.failing_work(cluster),
+        node == node(),
+        uniq: true,
+        do: "#{kind} #{inspect(name)}"
   end
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a

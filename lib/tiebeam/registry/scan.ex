@@ -41,6 +41,15 @@ defmodule Tiebeam.Registry.Scan do
     if table = Scopes.table(cluster, :tiebeam_failing), do: select(table, spec), else: []
   end
 
+  @doc "Returns `{kind, name, slot, node, metadata}` of the failing singletons, pools and rings."
+  @spec failing_work(Tiebeam.name()) :: [{atom, term, non_neg_integer, node, map}]
+  def failing_work(cluster) do
+    pattern = {{:tiebeam_failing, {:"$1", :"$2", :"$3", :_}}, :"$4", :"$5", :_}
+    guards = [{:is_atom, :"$1"}, {:is_binary, {:map_get, :reason, :"$5"}}]
+    spec = [{pattern, guards, [{{:"$1", :"$2", :"$3", {:node, :"$4"}, :"$5"}}]}]
+    Scopes.select(cluster, :tiebeam_failing, spec)
+  end
+
   @doc "Counts the application's names in all scopes."
   @spec count_names(Tiebeam.name()) :: non_neg_integer
   def count_names(cluster) do

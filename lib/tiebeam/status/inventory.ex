@@ -1,6 +1,6 @@
 defmodule Tiebeam.Status.Inventory do
   @moduledoc false
-  # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node, and of
+  # Inventory of singletons, supervisors, rings, pools, locks and failing work, by node, and of
   # this node's state machines and outbox.
 
   alias Tiebeam.{Codec, Table}
@@ -11,6 +11,9 @@ defmodule Tiebeam.Status.Inventory do
   @max_rows 200
 
   @placement_kinds [:ring, :pool]
+
+  # The kinds of failing work, in the order of their rows.
+  @failing_kinds %{singleton: 0, pool: 1, ring: 2, child: 3}
 
   # A node is absent until it is found among the participants.
   @share %{state: :absent, reason: nil, supervisor?: false, slots: 0, processes: 0}
@@ -38,22 +41,35 @@ defmodule Tiebeam.Status.Inventory do
   end
 
   defp failing(cluster) do
-    children =
-      for {name, id, node, %{since: since, failures: failures} = metadata} <-
-            Scan.failing(cluster),
-          is_integer(since) and is_integer(failures) and String.valid?(metadata.reason) do
-        row = %{supervisor: Names.text(name), id: Names.text(id), node: node}
-        Map.merge(row, Map.take(metadata, [:reason, :since, :failures]))
+    children = Stream.map(Scan.failing(cluster), &Tuple.insert_at(&1, 0, :child))
+
+    failing =
+      for {kind, name, id, node, %{since: since, failures: failures, reason: reason}} <-
+            Stream.concat(Scan.failing_work(cluster), children),
+          is_map_key(@failing_kinds, kind),
+          is_integer(since) and is_integer(failures) and String.valid?(reason) do
+        name = Names.text(name)
+
+        %{
+          kind: kind,
+          name: name,
+          id: if(kind in [:child, :ring], do: Names.text(id)),
+          node: node,
+          supervisor: if(kind == :child, do: name),
+          reason: reason,
+          since: since,
+          failures: failures
+        }
       end
 
-    children |> Enum.sort_by(&{&1.supervisor, &1.id}) |> rows()
+    failing |> Enum.sort_by(&{@failing_kinds[&1.kind], &1.name, &1.id, &1.node}) |> rows()
   end
 
   defp unowned(cluster) do
     rows(
-      for {kind, encoded, partitions} <- Table.Status.get(cluster).unowned,
-          {:ok, name} <- [Codec.decode(encoded)],
-          do: %{kind: kind, name: Names.text(name), partitions: partitions}
+      for work <- Table.Status.get(cluster).unowned,
+          {:ok, name} <- [Codec.decode(work.name)],
+          do: %{work | name: Names.text(name)}
     )
   end
 

@@ -4,7 +4,7 @@ defmodule Tiebeam.Status.Text do
 
   @mebibyte 1024 * 1024
 
-  # Maximum number of failing children that are listed. All are counted.
+  # Maximum number of rows of failing work. All are counted.
   @max_failing 10
 
   @doc "`reason` is why singletons cannot run, and `log` has the log indexes that are known."
@@ -12,10 +12,10 @@ defmodule Tiebeam.Status.Text do
   def format(%{cluster: cluster} = status, reason, log) do
     summary = [
       ["node", status.node],
-      ["health", first_line(cluster.health.trouble) || "ok"],
+      ["health", troubles(cluster.health.troubles)],
       ["ready", first_line(status.waits) || "ok"],
       ["singletons", reason && "cannot run: #{reason}"],
-      ["children", if(cluster.failing.count > 0, do: "#{cluster.failing.count} failing")],
+      ["work", if(cluster.failing.count > 0, do: "#{cluster.failing.count} failing")],
       ["work", if(cluster.unowned.count > 0, do: "#{cluster.unowned.count} without an owner")],
       ["outbox", outbox(cluster.outbox)],
       ["leader", cluster.store && (cluster.leader || "none")],
@@ -35,11 +35,11 @@ defmodule Tiebeam.Status.Text do
 
     singletons = Enum.map(cluster.singletons.list, &[&1.name, &1.state, &1.node, &1.token])
 
-    unowned = Enum.map(cluster.unowned.list, &[&1.name, &1.kind, &1.partitions])
+    unowned = Enum.map(cluster.unowned.list, &[&1.name, &1.kind, &1.partitions, &1.children])
 
     failing =
-      for child <- Enum.take(cluster.failing.list, @max_failing),
-          do: [child.id, child.supervisor, child.node, child.failures, headline(child.reason)]
+      for row <- Enum.take(cluster.failing.list, @max_failing),
+          do: [row.name, row.kind, row.id, row.node, row.failures, headline(row.reason)]
 
     machines =
       for %{error: error} = machine <- cluster.state_machines.list do
@@ -52,8 +52,8 @@ defmodule Tiebeam.Status.Text do
       section(~w(NODE STATUS ROLE ZONE LOG), members),
       section(~w(SINGLETON STATE NODE TOKEN), singletons),
       section(["STATE MACHINE" | ~w(REVISION BYTES LAG RELOADS)] ++ ["LAST ERROR"], machines),
-      section(["WITHOUT AN OWNER" | ~w(KIND PARTITIONS)], unowned),
-      section(["FAILING CHILD" | ~w(SUPERVISOR NODE FAILURES REASON)], failing)
+      section(["WITHOUT AN OWNER" | ~w(KIND PARTITIONS)] ++ ["STORED CHILDREN"], unowned),
+      section(~w(FAILING KIND ID NODE FAILURES REASON), failing)
     ]
   end
 
@@ -75,6 +75,9 @@ defmodule Tiebeam.Status.Text do
   # The first sentence. An exception's banner follows a line such as "an exception was raised:".
   defp headline(reason),
     do: reason |> String.split("** ") |> List.last() |> String.split(["\n", ". "]) |> hd()
+
+  defp troubles([]), do: "ok"
+  defp troubles(troubles), do: Enum.map_join(troubles, "; and ", &first_line/1)
 
   defp first_line(text), do: text && hd(String.split(text, "\n"))
 

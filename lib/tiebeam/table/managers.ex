@@ -84,6 +84,19 @@ defmodule Tiebeam.Table.Managers do
     end
   end
 
+  @doc "Leaves the recent failures of a manager's slots to its successor."
+  @spec put_failures(atom, kind, Tiebeam.Registry.name(), map) :: true
+  def put_failures(cluster, kind, name, failures),
+    do: :ets.insert(members_of(cluster), {{:failures, key(kind, name)}, failures})
+
+  @spec take_failures(atom, kind, Tiebeam.Registry.name()) :: map
+  def take_failures(cluster, kind, name) do
+    case :ets.take(members_of(cluster), {:failures, key(kind, name)}) do
+      [{_key, failures}] -> failures
+      [] -> %{}
+    end
+  end
+
   @doc "Stores the function behind `eligible_peer?/3`, whose rules belong to a higher layer."
   @spec put_peer_check(atom, (atom, kind, Tiebeam.Registry.name() -> boolean)) :: true
   def put_peer_check(cluster, check),

@@ -21,7 +21,14 @@ defmodule Tiebeam.Table.Status do
           store: %{bytes: non_neg_integer, limit: pos_integer} | nil,
           zones: [{node, String.t()}],
           unreached: [node],
-          unowned: [{kind :: atom, name :: binary, partitions :: pos_integer | nil}]
+          unowned: [
+            %{
+              kind: atom,
+              name: binary,
+              partitions: pos_integer | nil,
+              children: pos_integer | nil
+            }
+          ]
         }
 
   @doc "Raises `ArgumentError` until the server has started."

@@ -25,6 +25,8 @@ pub struct Unowned {
     pub name: Vec<u8>,
     /// The number of partitions without an owner. `None` for a pool or a singleton.
     pub partitions: Option<usize>,
+    /// The number of stored children, if this is a supervisor that has some and runs on no node.
+    pub children: Option<usize>,
 }
 
 /// A change in the cluster, for the log. See [`Diagnostic::Activity`](crate::Diagnostic::Activity).
@@ -179,7 +181,9 @@ impl fmt::Display for Activity {
             Self::SingletonLost(_) => f.write_str("stops on this node, which lost its claim"),
             Self::Unowned(work) => {
                 f.write_str("has no owner")?;
-                if let Some(count) = work.partitions {
+                if let Some(count) = work.children {
+                    write!(f, ", so {count} of its stored children run nowhere")?;
+                } else if let Some(count) = work.partitions {
                     write!(f, " for {count} of its partitions")?;
                 }
                 f.write_str(

@@ -4,6 +4,8 @@ mod work_names;
 
 pub use work_names::WorkNames;
 
+use alloc::vec::Vec;
+
 use crate::leadership::group::{Phase, Readiness};
 
 /// Local health multiplier at which a node is unhealthy: it is missing messages or stalling.
@@ -74,7 +76,8 @@ pub enum HealthError {
     /// The local Raft replica has stopped.
     #[error("has stopped participating in its Raft group; see its log")]
     RaftStopped,
-    /// A pool, ring, singleton, supervisor or state machine has failed, and waits for its restart.
+    /// A pool, ring, singleton, supervisor or state machine has failed and waits for its restart,
+    /// or keeps failing soon after it.
     #[error("is waiting to restart its failed {0}; see its log")]
     WorkDown(WorkNames),
     /// The node's application or service is initializing.
@@ -159,48 +162,59 @@ impl Observation {
         }
     }
 
-    /// Checks that nothing needs an operator's attention.
+    /// Checks that nothing needs an operator's attention. Fails with the first of
+    /// [`troubles`](Self::troubles).
     pub fn check_health(&self) -> Result<(), HealthError> {
-        self.check_node()?;
-        let has_leader = self.is_leader_alive || self.is_led_elsewhere;
-        let has_quorum = has_leader || 2 * self.alive_voters > self.voters;
-        match self.readiness {
-            Some(Readiness::Ready) if !has_quorum => Err(HealthError::NoQuorum),
-            // A node that has just started may not have connected to the voters yet.
-            Some(Readiness::Joining) if !has_quorum && self.is_stalled => {
-                Err(HealthError::NoQuorum)
-            }
-            _ if self.is_split => Err(HealthError::TwoGroups),
-            _ if self.awaits_witness => Err(HealthError::WitnessUnavailable),
-            _ if !self.is_stalled && self.has_missing_code => Err(HealthError::MissingCode),
-            _ if !self.is_stalled => Ok(()),
-            None => Err(HealthError::NoPeers),
-            Some(Readiness::Founding | Readiness::Alone) => Err(self.bootstrap_error()),
-            _ if self.is_witness_unavailable => Err(HealthError::WitnessUnavailable),
-            _ if has_leader => Err(HealthError::Unavailable),
-            _ => Err(HealthError::NoLeader),
-        }
+        self.troubles().first().copied().map_or(Ok(()), Err)
     }
 
-    fn check_node(&self) -> Result<(), HealthError> {
-        if self.minority && self.readiness.is_some() && !self.is_leader_alive {
-            Err(HealthError::Minority)
-        } else if self.multiplier >= OVERLOADED_MULTIPLIER {
-            Err(HealthError::Overloaded)
-        } else if self.is_raft_stopped {
-            Err(HealthError::RaftStopped)
-        } else if self.sees_foreign_group && self.readiness != Some(Readiness::Ready) {
-            // The Raft group that prevails stays healthy.
-            Err(HealthError::ForeignGroup)
-        } else {
-            Ok(())
-        }
+    /// Returns all that needs an operator's attention, without what follows from another trouble.
+    pub fn troubles(&self) -> Vec<HealthError> {
+        let mut troubles: Vec<_> = self.node_troubles().collect();
+        let is_cut_off = troubles.iter().any(|it| *it != HealthError::Overloaded);
+        let has_leader = self.is_leader_alive || self.is_led_elsewhere;
+        let has_quorum = has_leader || 2 * self.alive_voters > self.voters;
+        let lacks_quorum = match self.readiness {
+            Some(Readiness::Ready) => !has_quorum,
+            // A node that has just started may not have connected to the voters yet.
+            Some(Readiness::Joining) => !has_quorum && self.is_stalled,
+            _ => false,
+        };
+        let is_explained = is_cut_off || lacks_quorum || self.is_split || self.awaits_witness;
+        let stall = match self.readiness {
+            None => HealthError::NoPeers,
+            Some(Readiness::Founding | Readiness::Alone) => self.bootstrap_error(),
+            _ if self.is_witness_unavailable => HealthError::WitnessUnavailable,
+            _ if has_leader => HealthError::Unavailable,
+            _ => HealthError::NoLeader,
+        };
+        troubles.extend(present([
+            (lacks_quorum && !is_cut_off, HealthError::NoQuorum),
+            (self.is_split, HealthError::TwoGroups),
+            (self.awaits_witness, HealthError::WitnessUnavailable),
+            (self.is_stalled && !is_explained, stall),
+            (self.has_missing_code, HealthError::MissingCode),
+        ]));
+        troubles
+    }
+
+    fn node_troubles(&self) -> impl Iterator<Item = HealthError> {
+        let is_minority = self.minority && self.readiness.is_some() && !self.is_leader_alive;
+        let is_overloaded = self.multiplier >= OVERLOADED_MULTIPLIER;
+        // The Raft group that prevails stays healthy.
+        let yields = self.sees_foreign_group && self.readiness != Some(Readiness::Ready);
+        present([
+            (is_minority, HealthError::Minority),
+            (is_overloaded, HealthError::Overloaded),
+            (self.is_raft_stopped, HealthError::RaftStopped),
+            (yields, HealthError::ForeignGroup),
+        ])
     }
 
     /// Checks that the node is healthy, and that a rolling restart can proceed to the next one.
     pub fn check_ready(&self, min_members: usize, require_leader: bool) -> Result<(), HealthError> {
         self.phase.check()?;
-        self.check_node()?;
+        self.node_troubles().next().map_or(Ok(()), Err)?;
         if !self.is_member {
             return Err(HealthError::NotMember);
         }
@@ -237,6 +251,13 @@ impl Observation {
             _ => HealthError::Bootstrapping,
         }
     }
+}
+
+/// The troubles whose conditions hold.
+fn present<const N: usize>(
+    troubles: [(bool, HealthError); N],
+) -> impl Iterator<Item = HealthError> {
+    (troubles.into_iter()).filter_map(|(holds, trouble)| holds.then_some(trouble))
 }
 
 #[cfg(test)]
@@ -282,6 +303,19 @@ mod tests {
             };
             assert_eq!(has_joined.check_serving(), Ok(()));
         }
+    }
+
+    #[test]
+    fn one_trouble_does_not_hide_another() {
+        let mut node = voter(|node| node.is_leader_alive = false);
+        node.multiplier = 4;
+        node.is_stalled = true;
+        node.has_missing_code = true;
+        assert_eq!(node.troubles(), [Overloaded, NoQuorum, MissingCode]);
+        node.minority = true;
+        node.awaits_witness = true;
+        let expected = [Minority, Overloaded, WitnessUnavailable, MissingCode];
+        assert_eq!(node.troubles(), expected);
     }
 
     #[test]

@@ -46,6 +46,7 @@
 //! ```
 
 pub mod casts;
+pub mod crash_loop;
 pub mod keeper;
 mod linger;
 mod participant;

@@ -1,7 +1,7 @@
 //! Bindings for [`tiebeam_core::health`]. The typespecs are in `lib/tiebeam/native.ex`.
 
 use rustler::{NifMap, NifTaggedEnum, NifUnitEnum};
-use tiebeam_core::health::{HealthError, Observation};
+use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::leadership::group::{Phase, Readiness};
 
 use crate::supervision::mirror;
@@ -76,7 +76,6 @@ conversions! {
 #[derive(NifTaggedEnum)]
 enum Check {
     Serving,
-    Health,
     Ready(usize, bool),
 }
 
@@ -90,20 +89,32 @@ enum Outcome {
     Failed(String),
 }
 
+impl From<HealthError> for Outcome {
+    fn from(error: HealthError) -> Self {
+        match error {
+            HealthError::RaftStopped => Self::RaftStopped,
+            HealthError::ForeignGroup => Self::ForeignGroup,
+            HealthError::NoLeader => Self::NoLeader,
+            error => Self::Failed(error.to_string()),
+        }
+    }
+}
+
 /// `health_check(observation, check) :: outcome`
 #[rustler::nif]
 fn health_check(term: ObservationTerm, check: Check) -> Outcome {
     let node = Observation::from(term);
     let result = match check {
         Check::Serving => node.check_serving(),
-        Check::Health => node.check_health(),
         Check::Ready(min_members, require_leader) => node.check_ready(min_members, require_leader),
     };
-    match result {
-        Ok(()) => Outcome::Ok,
-        Err(HealthError::RaftStopped) => Outcome::RaftStopped,
-        Err(HealthError::ForeignGroup) => Outcome::ForeignGroup,
-        Err(HealthError::NoLeader) => Outcome::NoLeader,
-        Err(error) => Outcome::Failed(error.to_string()),
-    }
+    result.map_or_else(Outcome::from, |()| Outcome::Ok)
+}
+
+/// `health_troubles(observation, failing_work) :: [outcome]`
+#[rustler::nif]
+fn health_troubles(term: ObservationTerm, failing_work: Vec<&str>) -> Vec<Outcome> {
+    let work = WorkNames::list(failing_work).map(HealthError::WorkDown);
+    let troubles = Observation::from(term).troubles().into_iter();
+    troubles.chain(work).map(Outcome::from).collect()
 }

@@ -1,6 +1,7 @@
 //! Stateless placement functions on Elixir terms. Keys and names are binaries in the registry's
 //! encoding.
 
+mod crash_loop;
 mod ring;
 
 use std::collections::BTreeMap;

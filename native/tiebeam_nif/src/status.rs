@@ -16,8 +16,15 @@ struct Status<'a> {
     store: Option<Store>,
     zones: Vec<(Atom, String)>,
     unreached: Vec<Atom>,
-    /// `{kind, name, partitions | nil}`
-    unowned: Vec<(Atom, Binary<'a>, Option<usize>)>,
+    unowned: Vec<UnownedTerm<'a>>,
+}
+
+#[derive(NifMap)]
+struct UnownedTerm<'a> {
+    kind: Atom,
+    name: Binary<'a>,
+    partitions: Option<usize>,
+    children: Option<usize>,
 }
 
 #[derive(NifMap)]
@@ -59,8 +66,12 @@ fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status<'_>> {
         let (view, limit) = (cluster.view(), MAX_STORE_BYTES);
         let zone = |(node, zone): (_, &str)| Ok((node_atom(env, node)?, zone.to_owned()));
         let unowned = |work: &Unowned| {
-            let kind = Atom::from_str(env, work.kind)?;
-            Ok((kind, binary(env, &work.name), work.partitions))
+            Ok(UnownedTerm {
+                kind: Atom::from_str(env, work.kind)?,
+                name: binary(env, &work.name),
+                partitions: work.partitions,
+                children: work.children,
+            })
         };
         let unreached = view.unreached().map(|node| node_atom(env, node));
         Ok(Status {

@@ -102,20 +102,20 @@ impl Endpoints {
 
 async fn serving(State(endpoints): State<Endpoints>) -> impl IntoResponse {
     check_response(match &endpoints.cluster {
-        Some(cluster) => cluster.check_serving(),
-        None => endpoints.node.check_ready(),
+        Some(cluster) => cluster.check_serving().err(),
+        None => endpoints.node.check_ready().err(),
     })
 }
 
 async fn health(State(endpoints): State<Endpoints>) -> impl IntoResponse {
     check_response(match &endpoints.cluster {
-        Some(cluster) => cluster.check_health(),
-        None => endpoints.node.check_health(),
+        Some(cluster) => cluster.troubles(),
+        None => Vec::from_iter(endpoints.node.check_health().err()),
     })
 }
 
 async fn ready(State(endpoints): State<Endpoints>) -> impl IntoResponse {
-    let (status, headers, mut body) = check_response(endpoints.check_ready());
+    let (status, headers, mut body) = check_response(endpoints.check_ready().err());
     if let Some(reason) = endpoints
         .cluster
         .as_ref()
@@ -135,14 +135,13 @@ async fn metrics(State(endpoints): State<Endpoints>) -> impl IntoResponse {
 }
 
 fn check_response(
-    result: Result<(), HealthError>,
+    errors: impl IntoIterator<Item = HealthError>,
 ) -> (StatusCode, [(header::HeaderName, &'static str); 1], String) {
-    let (status, body) = match result {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(error) => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!("this node {error}\n"),
-        ),
+    let line = |error| format!("this node {error}\n");
+    let reasons: String = errors.into_iter().map(line).collect();
+    let (status, body) = match reasons.is_empty() {
+        true => (StatusCode::OK, "ok\n".to_owned()),
+        false => (StatusCode::SERVICE_UNAVAILABLE, reasons),
     };
     (status, [(header::CACHE_CONTROL, "no-store")], body)
 }

@@ -30,13 +30,16 @@
 // Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
 // differ, and `restart` restarts a failed member or a replica of a state `machine`.
+// `crash_loops` finds the slots that keep failing, and `failing` publishes them and such children.
 
 mod backlog;
 mod call_span;
 mod callbacks;
+mod crash_loops;
 mod dispatch;
 mod dynamic_supervisor;
 mod eventual;
+mod failing;
 mod failover;
 mod gate;
 mod lease;

@@ -10,7 +10,7 @@ defmodule Tiebeam.Placement.UnownedTest do
 
   @cluster BeamMember.cluster()
 
-  test "drained work and the singleton of a dead node are reported until they run again" do
+  test "drained work, stored children and the singleton of a dead node are reported until they run again" do
     name = Net.name("b")
     beam = BeamMember.start(name, voters: [name])
     for console <- [:default, Logger], do: Beam.on(beam, :logger, :remove_handler, [console])
@@ -25,6 +25,7 @@ defmodule Tiebeam.Placement.UnownedTest do
 
     singleton = {Singleton, cluster: @cluster, name: "mailer", child: {PoolWorker, nil}}
     {:ok, _} = Beam.start_child(doomed, singleton)
+    orphans = {DynamicSupervisor, cluster: @cluster, name: "orphans"}
 
     for child <- [
           {Pool, cluster: @cluster, name: "api", child: PoolWorker},
@@ -34,11 +35,17 @@ defmodule Tiebeam.Placement.UnownedTest do
         ],
         do: {:ok, _} = Beam.start_child(beam, child)
 
+    {:ok, _} = Beam.start_child(beam, orphans)
+    child = %{id: 1, start: {PoolWorker, :start_link, [nil]}}
+    start = [{@cluster, "orphans"}, child]
+    eventually(fn -> match?({:ok, _}, Beam.on(beam, DynamicSupervisor, :start_child, start)) end)
+
     for name <- ["mailer", "stopped"],
         do: eventually(fn -> Beam.on(beam, Singleton, :owner, [{@cluster, name}]) end)
 
     eventually(fn -> get(page <> "ready") =~ "ok" end)
     Beam.stop_child(beam, {Singleton, @cluster, "stopped"})
+    Beam.stop_child(beam, Supervisor.child_spec(orphans, []).id)
     :ok = Beam.on(beam, Placement, :drain, [@cluster, beam.node])
     BeamMember.kill(doomed)
 
@@ -47,13 +54,14 @@ defmodule Tiebeam.Placement.UnownedTest do
       Enum.all?(texts, &(&1 =~ ~r/^tiebeam_unowned_work #{count}(\.0)?$/m))
     end
 
-    eventually(fn -> counts?.(4) end)
+    eventually(fn -> counts?.(5) end)
 
     expected = [
-      %{kind: :supervisor, name: ~s("carts"), partitions: 256},
-      %{kind: :supervisor, name: ~s("games"), partitions: 256},
-      %{kind: :pool, name: ~s("api"), partitions: nil},
-      %{kind: :singleton, name: ~s("mailer"), partitions: nil}
+      %{kind: :supervisor, name: ~s("carts"), partitions: 256, children: nil},
+      %{kind: :supervisor, name: ~s("games"), partitions: 256, children: nil},
+      %{kind: :supervisor, name: ~s("orphans"), partitions: 256, children: 1},
+      %{kind: :pool, name: ~s("api"), partitions: nil, children: nil},
+      %{kind: :singleton, name: ~s("mailer"), partitions: nil, children: nil}
     ]
 
     assert Beam.on(beam, Tiebeam.Status.Inventory, :read, [@cluster]).unowned.list == expected
@@ -62,6 +70,8 @@ defmodule Tiebeam.Placement.UnownedTest do
     assert for(row <- status["cluster"]["unowned"]["list"], do: {row["kind"], row["name"]}) ==
              for(row <- expected, do: {"#{row.kind}", row.name})
 
+    assert Enum.at(status["cluster"]["unowned"]["list"], 2)["children"] == "1"
+
     for %{kind: kind, name: name} <- expected do
       warning = "#{kind} #{name} has no owner"
       assert {:ok, _} = OsProcess.await_line(rust.process, ~r/#{warning}/)
@@ -69,7 +79,7 @@ defmodule Tiebeam.Placement.UnownedTest do
     end
 
     :ok = Beam.on(beam, Placement, :uncordon, [@cluster, beam.node])
-    {:ok, _} = Beam.start_child(beam, singleton)
+    for child <- [singleton, orphans], do: {:ok, _} = Beam.start_child(beam, child)
     eventually(fn -> counts?.(0) end)
   end
 

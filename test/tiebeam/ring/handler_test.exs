@@ -165,12 +165,12 @@ defmodule Tiebeam.Ring.HandlerTest do
       end
 
       eventually(fn ->
-        health.() == ~s(is waiting to restart its failed ring "r"; see its log)
+        health.() == [~s(is waiting to restart its failed ring "r"; see its log)]
       end)
 
       :atomics.put(broken, 1, 0)
       assert call(1) == {:ok, 1}
-      assert health.() == nil
+      eventually(fn -> health.() == [] end)
       assert Process.alive?(ring)
     end
   end

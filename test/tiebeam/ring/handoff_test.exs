@@ -24,6 +24,7 @@ defmodule Tiebeam.Ring.HandoffTest do
   defp call(key \\ :key, request), do: Ring.call(@ring, key, request, 60_000)
   defp get(key), do: call(key, fn _from, counts -> {:reply, counts[key], counts} end)
   defp partition, do: elem(call(fn _from, state -> {:reply, self(), state} end), 1)
+  defp failing, do: Enum.map(Tiebeam.Registry.Scan.failing_work(@cluster), &elem(&1, 1))
   defp stored, do: elem(KV.list(@cluster, "tiebeam/handoff/"), 1)
 
   defp keeps_state_of(bytes) do
@@ -78,12 +79,12 @@ defmodule Tiebeam.Ring.HandoffTest do
     on_exit(fn -> :persistent_term.erase({Plain, :unreadable}) end)
     :persistent_term.put({Plain, :unreadable}, true)
     start(Handoff, max_restarts: 0)
-    eventually(fn -> Table.Rings.failing(@cluster) == ["r"] end)
+    eventually(fn -> failing() == ["r"] end)
     stop()
     :persistent_term.erase({Plain, :unreadable})
     start(Handoff)
     assert call(1) == {:ok, 2}
-    assert Table.Rings.failing(@cluster) == []
+    eventually(fn -> failing() == [] end)
   end
 
   @tag :full
@@ -101,7 +102,7 @@ defmodule Tiebeam.Ring.HandoffTest do
     assert capture_notices(@ring, fn -> assert get(0) == {:ok, nil} end) =~
              "on_own/3 keeps failing"
 
-    assert Table.Rings.failing(@cluster) == []
+    eventually(fn -> failing() == [] end)
   end
 
   test "a handler without a handoff drops a stored state" do

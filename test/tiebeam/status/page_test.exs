@@ -128,6 +128,8 @@ if :rust in Support.Target.kinds() do
 
       assert cluster["failing"]["list"] == [
                %{
+                 "kind" => "child",
+                 "name" => ~s("games"),
                  "supervisor" => ~s("games"),
                  "id" => "2",
                  "node" => node,

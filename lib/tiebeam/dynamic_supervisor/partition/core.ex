@@ -70,10 +70,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:busy, limit :: pos_integer}
 
   @type notice ::
-          (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
+          (:recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
           | (:shutdown_cut_short | :casts_dropped)
           | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)
-          | (:awaits_rollback | :unreadable)
+          | :unreadable
+          | {:failing | :awaits_rollback, failures :: non_neg_integer}
           | {:messages_dropped, pos_integer}
           | {:state_dropped, cause :: atom}
 

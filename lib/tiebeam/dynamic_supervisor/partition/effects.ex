@@ -68,8 +68,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     state
   end
 
-  def perform(state, {:notify, id, notice}, cause) when notice in [:failing, :awaits_rollback] do
-    Failing.put(state.config, Child.decode_id(id), cause, notice == :awaits_rollback)
+  def perform(state, {:notify, id, {notice, failures}}, cause)
+      when notice in [:failing, :awaits_rollback] do
+    Failing.put(state.config, Child.decode_id(id), cause, failures, notice == :awaits_rollback)
     if state.failing[id] != notice, do: report(state, id, notice, cause)
     put_in(state.failing[id], notice)
   end

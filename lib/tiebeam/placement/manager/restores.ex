@@ -12,7 +12,7 @@ defmodule Tiebeam.Placement.Manager.Restores do
 
   alias Tiebeam.{Native, Table}
   alias Tiebeam.Placement.{Manager, Strong}
-  alias Tiebeam.Placement.Manager.{Notices, State}
+  alias Tiebeam.Placement.Manager.{CrashLoops, Notices, State}
   alias Tiebeam.Ring.{Config, Handoff}
 
   defstruct starts: %{}, kept: %{}, restored: %{}, unreadable: %{}, outdated: %{}
@@ -45,7 +45,7 @@ defmodule Tiebeam.Placement.Manager.Restores do
   @spec started(State.t(), Native.slot()) :: State.t()
   def started(%{partitions: %{restores: restores}} = state, slot) do
     {%{hash: hash}, starts} = Map.pop!(restores.starts, slot)
-    put_failing(state, slot, nil)
+    state = CrashLoops.record(state, slot, :started)
 
     put_in(state.partitions.restores, %{
       restores
@@ -79,18 +79,12 @@ defmodule Tiebeam.Placement.Manager.Restores do
     start = %{start | attempts: attempts + 1, drop?: verdict == :drop_state}
     restores = %{restores | starts: %{restores.starts | slot => start}, unreadable: unreadable}
 
-    if verdict == :hand_on,
-      do: put_failing(state, slot, now() + state.manager.ring.limits.failing)
-
     # A state in memory cannot follow.
     hand_on? = verdict == :hand_on and not is_map_key(restores.kept, slot)
     {if(hand_on?, do: [{:hand_on, slot}], else: []), put_in(state.partitions.restores, restores)}
   end
 
   def exited(state, _slot), do: {[], state}
-
-  defp put_failing(%{manager: %{cluster: cluster, name: name}}, slot, until),
-    do: Table.if_running(true, fn -> Table.Rings.put_failing(cluster, name, slot, until) end)
 
   @doc "Forgets a slot whose claim has ended."
   @spec released(State.t(), Native.slot()) :: State.t()

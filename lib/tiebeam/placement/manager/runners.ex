@@ -22,7 +22,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
   alias Tiebeam.{Descendants, Native, Table, Telemetry}
-  alias Tiebeam.Placement.Manager.{Casts, Partitions, Requests, State}
+  alias Tiebeam.Placement.Manager.{Casts, CrashLoops, Partitions, Requests, State}
   alias Tiebeam.Placement.Strong
 
   # How a `Tiebeam.Placement.Runner` wraps the exit reason of its child.
@@ -42,7 +42,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     spans = Map.put(state.spans, slot, start_span(state.manager, slot, token))
     state = %{state | token: token, suspended: nil, interrupted?: false}
     state = %{state | slots: slots, runners: Map.put(state.runners, runner, slot), spans: spans}
-    Casts.started(state, slot)
+    state |> CrashLoops.record(slot, :starting) |> Casts.started(slot)
   end
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
@@ -133,6 +133,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     if released == nil or not stopped?(reason),
       do: log(state, exit_text(state, slot, reason))
 
+    state = if released, do: state, else: CrashLoops.exited(state, slot, reason)
     exit = with {:shutdown, {:exited, reason}} <- reason, do: {:shutdown, {:child_ended, reason}}
     state |> remove(slot, released || {:exit, exit}) |> fail_requests(runner, slot, reason)
   end
@@ -193,7 +194,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     }
 
     state = %{state | slots: slots, runners: Map.delete(state.runners, runner), spans: spans}
-    Casts.closed(state, slot, runner, reason)
+    state |> CrashLoops.record(slot, :stopped) |> Casts.closed(slot, runner, reason)
   end
 
   defp fail_requests(state, runner, slot, reason) do

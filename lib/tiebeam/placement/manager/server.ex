@@ -12,6 +12,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
   alias Tiebeam.Placement.Manager.{Casts, NodeKind, Partitions, Restores, Settings, Tree, Workers}
+  alias Tiebeam.Placement.Manager.CrashLoops
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -29,7 +30,8 @@ defmodule Tiebeam.Placement.Manager.Server do
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
       state = %State{manager: Settings.put_digest(manager), attributes: manager.attributes}
       state = %{state | partitions: manager.ring && %Partitions{}}
-      {:ok, start_reconciler(Admin.restore(%{state | casts: Casts.new(manager)}))}
+      state = %{state | casts: Casts.new(manager)}
+      {:ok, state |> Admin.restore() |> CrashLoops.restore() |> start_reconciler()}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
       {:error, reason} -> {:stop, reason}
@@ -136,6 +138,9 @@ defmodule Tiebeam.Placement.Manager.Server do
       when event in [:started, :hand_on, :movable, :prolong] and is_map_key(runners, runner),
       do: state |> dispatch({event, runners[runner]}) |> continue()
 
+  def handle_info({CrashLoops, slot}, state),
+    do: {:noreply, CrashLoops.record(state, slot, :woke)}
+
   def handle_info({:decline, runner}, state) when is_map_key(state.runners, runner) do
     slot = state.runners[runner]
     state |> Runners.reopen(slot) |> dispatch({:decline, slot}) |> continue()
@@ -161,6 +166,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     workers = for pid <- List.wrap(worker), into: state.workers, do: {pid, {:to_join, metadata}}
     children = Map.put(state.children, runner, worker)
     state = Groups.join_workers(%{state | workers: workers, children: children, started?: true})
+    state = CrashLoops.record(state, state.runners[runner], :started)
     failed = if Groups.workers_joined?(state), do: [], else: [{:published, false}]
     (failed ++ [{:started, state.runners[runner]}]) |> dispatch_all(state) |> continue()
   end
@@ -244,7 +250,10 @@ defmodule Tiebeam.Placement.Manager.Server do
     Groups.leave(state)
     state = state |> linger(System.monotonic_time(:microsecond), {0, nil}) |> Casts.close()
     Notices.flush(state.notices, state.manager.report)
-    if reason in [:normal, :shutdown], do: Admin.forget(state.manager)
+
+    if reason in [:normal, :shutdown],
+      do: Admin.forget(state.manager),
+      else: CrashLoops.save(state)
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -441,7 +450,15 @@ defmodule Tiebeam.Placement.Manager.Server do
     {[], state}
   end
 
-  defp perform(:give_up, state), do: {[], %{state | exit_reason: {:shutdown, state.cause}}}
+  defp perform(:give_up, state) do
+    state =
+      case state.cause do
+        {:runner_ended, slot, _reason} -> CrashLoops.record(state, slot, :exceeded)
+        _follower -> state
+      end
+
+    {[], %{state | exit_reason: {:shutdown, state.cause}}}
+  end
 
   defp perform(:withdraw, state) do
     stop_follower(state)

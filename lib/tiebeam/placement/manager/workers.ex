@@ -7,7 +7,7 @@ defmodule Tiebeam.Placement.Manager.Workers do
 
   alias Tiebeam.{Descendants, Native}
   alias Tiebeam.Placement.{Flush, Strong, Worker}
-  alias Tiebeam.Placement.Manager.{Runners, State}
+  alias Tiebeam.Placement.Manager.{CrashLoops, Runners, State}
 
   # How long a released pool waits for a worker that is still starting, in milliseconds.
   @abort_delay 5_000
@@ -56,6 +56,11 @@ defmodule Tiebeam.Placement.Manager.Workers do
   @spec handle_info(State.t(), message :: term) :: State.t()
   def handle_info(state, {:listed, runner, child}) when is_map_key(state.runners, runner),
     do: put_in(state.listed[runner], child)
+
+  def handle_info(state, {:retrying, runner, reason}) when is_map_key(state.runners, runner) do
+    slot = state.runners[runner]
+    state |> CrashLoops.exited(slot, reason) |> CrashLoops.record(slot, :starting)
+  end
 
   def handle_info(%{slots: %{0 => {runner, :open}}} = state, {:interrupted, runner}) do
     log(

@@ -127,7 +127,8 @@ impl ActivityLog {
             let status = members.peer_member(node).map(|member| member.status);
             matches!(status, Some(Status::Suspect | Status::Dead))
         };
-        for activity in self.owners.check(now, group.map(Group::claims), is_down) {
+        let (claims, keys) = (group.map(Group::claims), group.map(Group::keys));
+        for activity in self.owners.check(now, claims, keys, is_down) {
             self.output.push(now, activity);
         }
         self.output.advance(now);

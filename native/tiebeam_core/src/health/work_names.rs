@@ -1,5 +1,7 @@
 //! The text in a health error that names failed work.
 
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 use core::fmt;
 
 /// Maximum size of the text, in bytes. Every result of a check has room for it.
@@ -20,6 +22,13 @@ impl WorkNames {
         bytes[..length].copy_from_slice(&text.as_bytes()[..length]);
         let length = length as u8;
         Self { bytes, length }
+    }
+
+    /// Lists each of `names` once, in order. Returns `None` if there are none.
+    #[doc(hidden)]
+    pub fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<Self> {
+        let names = Vec::from_iter(BTreeSet::from_iter(names));
+        (!names.is_empty()).then(|| Self::new(&names.join(", ")))
     }
 
     /// Returns the text.

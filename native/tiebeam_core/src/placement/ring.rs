@@ -7,10 +7,6 @@
 
 use crate::time::Duration;
 
-/// How long a node fails its health check for a partition after [`StartVerdict::HandOn`], unless it
-/// starts there. The node cannot know how the next owner fares.
-pub const FAILING_PERIOD: Duration = Duration::from_secs(15);
-
 /// How long a node retries a state that it cannot restore, before it may drop it. Other nodes get
 /// their attempts in that time.
 const UNREADABLE_GRACE: Duration = Duration::from_secs(30);
@@ -72,7 +68,7 @@ pub struct FailedStart {
 pub enum StartVerdict {
     /// Start it again.
     Retry,
-    /// Report it as failing, and [hand it on](super::keeper::Keeper::hand_on), or else retry.
+    /// [Hand it on](super::keeper::Keeper::hand_on), or else retry.
     HandOn,
     /// Start it once without its state, and drop the state if that succeeds.
     DropState,

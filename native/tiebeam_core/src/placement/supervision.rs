@@ -27,6 +27,10 @@ pub use exit::{ExitFacts, ExitReason, Phase};
 pub use handoff::{ReleasePlan, Tally, replaces};
 pub use restart::{Context, Exit, History, Limits, Ownership, Restart, Verdict};
 
+/// Number of partitions of every supervisor. Must be the same on all nodes and in both languages,
+/// or ids would hash to different partitions.
+pub const PARTITIONS: u32 = 256;
+
 /// Maximum number of children that a partition starts at a time on its own initiative. Further
 /// ones are queued. A child that a caller waits for skips the queue, so that a start can depend on
 /// another one.

@@ -66,14 +66,24 @@ pub fn check(bytes: &[u8]) -> Result<(), NameError> {
     if bytes.len() > MAX_NAME_BYTES {
         return Err(error(Reason::Long { bytes: bytes.len() }, MAX_NAME_BYTES));
     }
+    match leading(bytes)?.len() {
+        end if end < bytes.len() => Err(error(Reason::Trailing, end)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the name with which `bytes` begin, whatever its length.
+pub(crate) fn leading(bytes: &[u8]) -> Result<&[u8], NameError> {
     let mut input = Reader::new(bytes);
     if input.u8()? != VERSION {
-        return Err(error(Reason::Version, 0));
+        return Err(NameError {
+            reason: Reason::Version,
+            at: 0,
+        });
     }
     let mut checker = Checker { bytes, input };
     checker.term(0)?;
-    let end = checker.input.finish();
-    end.map_err(|end| error(Reason::Trailing, end.at()))
+    Ok(&bytes[..checker.input.at()])
 }
 
 struct Checker<'a> {

@@ -55,8 +55,8 @@ pub(super) enum ReplyTerm<'a> {
 
 #[derive(NifTaggedEnum)]
 pub(super) enum NoticeTerm {
-    Failing,
-    AwaitsRollback,
+    Failing(u32),
+    AwaitsRollback(u32),
     Unreadable,
     MessagesDropped(usize),
     Recovered,
@@ -145,8 +145,8 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> NifResult<ReplyTerm<'_>> {
 
 fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
     Ok(match notice {
-        Notice::Failing => NoticeTerm::Failing,
-        Notice::AwaitsRollback => NoticeTerm::AwaitsRollback,
+        Notice::Failing(failures) => NoticeTerm::Failing(failures),
+        Notice::AwaitsRollback(failures) => NoticeTerm::AwaitsRollback(failures),
         Notice::Unreadable => NoticeTerm::Unreadable,
         Notice::MessagesDropped(count) => NoticeTerm::MessagesDropped(count),
         Notice::Recovered => NoticeTerm::Recovered,

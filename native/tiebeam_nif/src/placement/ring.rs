@@ -3,9 +3,7 @@
 
 use rustler::{Binary, Env, NifMap, NifUnitEnum};
 use tiebeam_core::Duration;
-use tiebeam_core::placement::ring::{
-    FAILING_PERIOD, FailedRequests, FailedStart, HandoffPlan, StartVerdict,
-};
+use tiebeam_core::placement::ring::{FailedRequests, FailedStart, HandoffPlan, StartVerdict};
 use tiebeam_core::placement::supervision::parts::{self, MAX_STATE_BYTES, Part};
 
 use crate::supervision::millis;
@@ -17,7 +15,6 @@ struct LimitsTerm {
     balance: u64,
     store: u64,
     prolong: u64,
-    failing: u64,
     max_state_bytes: usize,
 }
 
@@ -30,7 +27,6 @@ fn ring_limits(release_timeout: u64) -> LimitsTerm {
         balance: millis(plan.balance),
         store: millis(plan.store),
         prolong: millis(plan.prolong),
-        failing: millis(FAILING_PERIOD),
         max_state_bytes: MAX_STATE_BYTES,
     }
 }

@@ -3,6 +3,7 @@
 //! `Tiebeam.Plug` serves the same assets and builds the same JSON. The assets are in this crate
 //! because the mix package includes it. Nothing here reads application metadata or key values.
 
+mod failing;
 mod inventory;
 mod machines;
 mod names;
@@ -12,8 +13,8 @@ use tiebeam_core::search::MAX_TEXT_BYTES;
 use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
 
+pub(super) use failing::{count as count_failing, has_missing_code};
 pub use inventory::Inventory;
-pub(super) use inventory::has_missing_code;
 pub(crate) use machines::MachineStatus;
 pub(super) use machines::{MachineRow, read as read_machines};
 pub(super) use names::count as count_names;
@@ -32,7 +33,8 @@ const MAX_ROWS: usize = 200;
 /// Scope of dynamic supervisor children, which are named `{Supervisor, Id}`.
 const CHILDREN_SCOPE: &str = "tiebeam_children";
 
-/// Scope of failing children, which have the same names, and the metadata
+/// Scope of failing work. A child has the same name, and the slot of a singleton, a pool or a ring
+/// is `{Kind, Name, Slot, Node}`. The metadata is
 /// `#{reason => Text, since => UnixMilliseconds, failures => Count, missing_code => Boolean}`.
 pub(crate) const FAILING_SCOPE: &str = "tiebeam_failing";
 

@@ -96,8 +96,10 @@ struct Health {
     multiplier: u32,
     stalls: u64,
     minority: bool,
-    /// Why the node is unhealthy, if it is.
+    /// The first of `troubles`.
     trouble: Option<String>,
+    /// All reasons why the node is unhealthy.
+    troubles: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -135,6 +137,7 @@ impl Cluster {
         // First, so that the rest is no older than this says.
         let overdue = cluster.overdue().as_millis();
         let health = cluster.health();
+        let troubles = Vec::from_iter(cluster.troubles().iter().map(ToString::to_string));
         let metrics = cluster.metrics();
         let leader = cluster.leader().current().map(|(node, _)| node);
         let (voters, learners) = cluster.leader().composition();
@@ -173,7 +176,8 @@ impl Cluster {
                 multiplier: health.multiplier,
                 stalls: health.stalls,
                 minority: health.minority,
-                trouble: cluster.check_health().err().map(|error| error.to_string()),
+                trouble: troubles.first().cloned(),
+                troubles,
             },
             metrics: Counters {
                 sent: metrics.sent,

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tiebeam_core::placement::crash_loop::Event;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -74,6 +75,7 @@ pub(super) async fn run<W: Callbacks>(
 ) -> Result<(), Term> {
     let (mut killed, mut calls) = (slot.control.clone(), task.node().runtime().jobs());
     let mut releasing = false;
+    let _run = slot.crash_loops.starting(slot.number());
     let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
@@ -82,6 +84,11 @@ pub(super) async fn run<W: Callbacks>(
             Some(outcome)
         }
     };
+    if let Some(Err(reason)) = &outcome
+        && killed.borrow().release.is_none()
+    {
+        slot.crash_loops.exited(slot.number(), reason);
+    }
     cancel_calls(&mut slot.requests, &mut calls).await;
     if outcome.is_none() && !releasing {
         // Only the work can stop what it started. No time is left, so poll it just once.
@@ -107,6 +114,7 @@ async fn run_slot<W: Callbacks>(
         control,
         requests,
         reports,
+        crash_loops,
     } = runner;
     // If the channel is full, the next report will do.
     let prolong = || _ = reports.try_send((*id, Report::Prolong));
@@ -116,7 +124,10 @@ async fn run_slot<W: Callbacks>(
     tokio::select! {
         biased;
         () = wait_for(control, lost) => {}
-        owned = caught(work.on_acquire(slot, lease)) => owned.flatten()?,
+        owned = caught(work.on_acquire(slot, lease)) => {
+            owned.flatten()?;
+            crash_loops.record(slot, Event::Started);
+        }
     }
     let failed = 'served: {
         let mut observer = control.clone();

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
+use tiebeam_core::placement::supervision::PARTITIONS;
 use tiebeam_wire::{Pid, Term};
 
 use super::gate::{Gate, Gated};
@@ -42,10 +43,6 @@ pub use child::ClusterChild;
 pub use failing::FailingChild;
 use owner::tagged;
 use partitions::{KEEPS_STATES, Partitions, Settings};
-
-/// Partition count. Must be the same on all nodes and in both languages, or ids would hash to
-/// different partitions.
-const PARTITIONS: u32 = 256;
 
 /// Registry scope for child names.
 const SCOPE: &str = "tiebeam_children";

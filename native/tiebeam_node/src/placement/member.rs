@@ -14,11 +14,13 @@ use std::time::Duration;
 
 use tiebeam_core::NodeName;
 use tiebeam_core::leadership::group::{ClaimStatus, RequestOptions, Retention};
+use tiebeam_core::placement::crash_loop;
 use tiebeam_core::placement::keeper::{Action, Event, Keeper, Order, Reason, Refused, Warning};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::crash_loops::CrashLoops;
 use super::eventual::NO_TOKEN;
 use super::lease::Lease;
 use super::mismatch::Mismatches;
@@ -95,6 +97,8 @@ struct Driver<W: Work> {
     followed: Option<watch::Sender<BTreeSet<u32>>>,
     /// Failure reason for the event being passed to the reconciler.
     failure: Term,
+    /// The slot whose runner has exited last.
+    last_exited: u32,
     /// This process's exit reason.
     failed: Option<Term>,
     /// Whether the application has drained the participant, which then must not rejoin.
@@ -119,6 +123,7 @@ impl<W: Work> Driver<W> {
         task: Arc<Task>,
         work: W,
         stand_in: StandIn,
+        crash_loops: Arc<CrashLoops>,
         pid: &Pid,
     ) -> Result<Self, LeadershipError> {
         let node = task.node();
@@ -131,7 +136,7 @@ impl<W: Work> Driver<W> {
         if task.kind == "ring" {
             reconciler = reconciler.eager();
         }
-        let runners = Runners::new(&task);
+        let runners = Runners::new(&task, crash_loops);
         let dropped = Arc::clone(&runners.dropped_casts);
         Ok(Self {
             reconciler,
@@ -151,6 +156,7 @@ impl<W: Work> Driver<W> {
             registered: 0,
             followed: None,
             failure: Term::atom("normal"),
+            last_exited: 0,
             failed: None,
             is_drained: false,
             stopped: false,
@@ -432,6 +438,7 @@ impl<W: Work> Driver<W> {
                     "restart limit exceeded, this node stops participating: {}",
                     self.failure
                 );
+                (self.runners.crash_loops).record(self.last_exited, crash_loop::Event::Exceeded);
                 let reason = self.failure.clone();
                 // Workers may also exit too often without an error.
                 self.failed = Some(match is_orderly(&reason) {
@@ -601,6 +608,7 @@ impl<W: Work> Driver<W> {
             }
             JobResult::Exited(id, result) => {
                 let slot = id.slot;
+                self.last_exited = slot as u32;
                 if let Err(reason) = result {
                     warn!(task = %self.task.group(), slot, "slot failed: {reason}");
                     self.failure = reason;

@@ -10,6 +10,7 @@ use tiebeam_core::placement::keeper::Order;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
 
+use super::crash_loops::CrashLoops;
 use super::lease::Lease;
 use super::queue;
 use super::settings::AdminRequestTerm;
@@ -100,6 +101,7 @@ pub(super) struct Slot {
     pub(super) control: watch::Receiver<RunnerControl>,
     pub(super) requests: queue::Receiver,
     pub(super) reports: mpsc::Sender<(RunnerId, Report)>,
+    pub(super) crash_loops: Arc<CrashLoops>,
 }
 
 impl Slot {

@@ -3,6 +3,7 @@
 mod busy_work;
 mod calling_self;
 mod casts;
+mod crash_loops;
 mod drains;
 mod dropped_handles;
 mod failures;

@@ -1,7 +1,8 @@
 //! Finds the rings, supervisors, pools and singletons that have no owner.
 //!
 //! Work is expected to run while a node takes part in it, even a drained one, and while the node
-//! that last did is down. Work that was stopped on purpose is neither.
+//! that last did is down. Work that was stopped on purpose is neither. A supervisor is also
+//! expected while the Raft group stores children for it.
 //!
 //! The names are those of the hosts, in their [canonical encoding](crate::registry::name). Terms
 //! are self-delimiting, so the slots of one ring are exactly the names with its prefix.
@@ -14,9 +15,9 @@ use super::singletons::is_singleton;
 use crate::activity::{Activity, Unowned};
 use crate::identity::NodeName;
 use crate::leadership::group::{Report, Row, holder_node};
-use crate::leadership::machine::{Claims, Kind};
-use crate::placement::MAX_SLOTS;
-use crate::registry::{Change, Departure, Entry, Key};
+use crate::leadership::machine::{Claims, Kind, Store};
+use crate::placement::{MAX_SLOTS, supervision};
+use crate::registry::{Change, Departure, Entry, Key, name};
 use crate::time::{Duration, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,6 +48,9 @@ const STRONG_SLOT: &[u8] = b"\x83h\x03w\x04ring";
 
 /// `{tiebeam, ring, Name, Slot}`, the name of a partition without voters.
 const EVENTUAL_SLOT: &[u8] = b"\x83h\x04w\x07tiebeamw\x04ring";
+
+/// The keys of stored children are `tiebeam/child/Supervisor/Partition/Id`.
+const CHILDREN: &[u8] = b"tiebeam/child/";
 
 /// Keys in a participant's metadata. Only a supervisor has the second.
 const PARTITIONS: &[u8] = b"w\x0apartitions";
@@ -158,12 +162,13 @@ impl Owners {
         }
     }
 
-    /// Returns what has changed for the log, if a check is due. `claims` is `None` unless this node
-    /// has a current copy of them.
+    /// Returns what has changed for the log, if a check is due. `claims` and `keys` are `None`
+    /// unless this node has a current copy of them.
     pub(super) fn check(
         &mut self,
         now: Instant,
         claims: Option<&Claims>,
+        keys: Option<&Store>,
         is_down: impl Fn(&NodeName) -> bool,
     ) -> Vec<Activity> {
         let mut changes = Vec::new();
@@ -173,6 +178,14 @@ impl Owners {
         self.next_check = Some(now + CHECK_INTERVAL);
         self.unowned.clear();
         let mut watched = core::mem::take(&mut self.watched);
+        for name in keys.into_iter().flat_map(stored_supervisors) {
+            let id = (Pattern::Ring, name.to_vec());
+            if watched.len() < MAX_WATCHED && !self.has_members(&group_of(&id)) {
+                let watch = watched.entry(id).or_default();
+                watch.partitions = supervision::PARTITIONS as usize;
+                watch.is_supervisor = true;
+            }
+        }
         watched.retain(|id, watch| {
             let checks = |slot| watch.free.get(&slot).map_or(1, |it| it.saturating_add(1));
             watch.is_eventual |= self.eventual_slots(id).next().is_some();
@@ -181,12 +194,18 @@ impl Owners {
             let overdue = watch.free.values().filter(|it| **it >= CHECKS).count();
             // A session can expire before its node is suspected.
             let is_undecided = overdue == 0 && !watch.free.is_empty();
-            let is_expected = self.has_members(&group_of(id))
+            let has_members = self.has_members(&group_of(id));
+            let prefix = [CHILDREN, &[VERSION], &id.1].concat();
+            let keys = keys.filter(|_| watch.is_supervisor && !has_members);
+            let children = || keys.into_iter().flat_map(|keys| keys.list(&prefix));
+            let is_expected = has_members
+                || children().next().is_some()
                 || (watch.last_node.as_ref()).is_some_and(|node| is_undecided || is_down(node));
             let is_unowned = is_expected && overdue > 0;
             let was_reported = core::mem::replace(&mut watch.is_reported, is_unowned);
             if is_unowned {
-                let work = watch.describe(id, overdue);
+                let mut work = watch.describe(id, overdue);
+                work.children = Some(children().count()).filter(|count| *count > 0);
                 changes.extend((!was_reported).then(|| Activity::Unowned(work.clone())));
                 self.unowned.push(work);
             } else if was_reported && watch.free.is_empty() {
@@ -252,8 +271,27 @@ impl Watch {
             },
             name: [&[VERSION], &name[..]].concat(),
             partitions: (*pattern == Pattern::Ring).then_some(free),
+            children: None,
         }
     }
+}
+
+/// The names, without their version bytes, of the supervisors that have children. Reads one key of
+/// each.
+fn stored_supervisors(keys: &Store) -> impl Iterator<Item = &[u8]> {
+    let mut from = CHILDREN.to_vec();
+    core::iter::from_fn(move || {
+        loop {
+            let key = keys.key_from(&from)?;
+            match name::leading(key.strip_prefix(CHILDREN)?) {
+                Ok(name) if key.get(CHILDREN.len() + name.len()) == Some(&b'/') => {
+                    from = [CHILDREN, name, &[b'/' + 1]].concat();
+                    return name.get(1..);
+                }
+                _ => from = [key, &[0]].concat(),
+            }
+        }
+    })
 }
 
 fn is_placed(key: &Key) -> bool {
@@ -297,6 +335,7 @@ mod tests {
         owners: Owners,
         now: Instant,
         is_down: bool,
+        keys: Store,
     }
 
     fn node() -> NodeName {
@@ -331,6 +370,7 @@ mod tests {
                 owners,
                 now: Instant::ZERO,
                 is_down: false,
+                keys: Store::default(),
             }
         }
 
@@ -339,7 +379,8 @@ mod tests {
             let mut events = Vec::new();
             for _ in 0..count {
                 self.now = self.now + CHECK_INTERVAL;
-                let changes = self.owners.check(self.now, claims, |_| self.is_down);
+                let keys = Some(&self.keys);
+                let changes = self.owners.check(self.now, claims, keys, |_| self.is_down);
                 events.extend(changes.iter().map(Activity::event));
             }
             events
@@ -385,6 +426,33 @@ mod tests {
         let claims = Claims::default();
         assert_eq!(ring.check(CHECKS, Some(&claims)), ["work_unowned"]);
         assert_eq!(ring.owners.unowned()[0].partitions, Some(3));
+    }
+
+    #[test]
+    fn stored_children_are_missed_until_a_node_runs_their_supervisor() {
+        let key = |name: &[u8], id: &[u8]| [CHILDREN, &[VERSION], name, b"/7/", id].concat();
+        let (claims, other) = (Claims::default(), b"w\x06jobs/7");
+        let mut observer = Observer::with_participant(Pattern::Pool);
+        observer.owners = Owners::default();
+        observer.keys = Store::with_keys([
+            [CHILDREN, b"no name"].concat(),
+            key(NAME, b"a"),
+            key(NAME, b"b"),
+            key(other, b"a"),
+        ]);
+        assert!(observer.check(CHECKS - 1, Some(&claims)).is_empty());
+        assert_eq!(observer.check(1, Some(&claims)), ["work_unowned"; 2]);
+        let children = |observer: &Observer| {
+            Vec::from_iter(observer.owners.unowned().iter().map(|work| work.children))
+        };
+        assert_eq!(children(&observer), [Some(2), Some(1)]);
+
+        let meta = [PARTITIONS, b"a\x03", RESERVATIONS].concat();
+        let joined = Change::Joined(entry(member(PARTICIPANTS[0].1), &meta));
+        observer.owners.registry_changed(&joined);
+        observer.keys = Store::with_keys([key(NAME, b"a")]);
+        observer.check(1, Some(&claims));
+        assert_eq!(children(&observer), [None]);
     }
 
     #[test]

@@ -117,6 +117,11 @@ impl Group {
         self.cx.copy.machine.claims()
     }
 
+    /// This node's copy of the keys.
+    pub(crate) fn keys(&self) -> &crate::leadership::machine::Store {
+        self.cx.copy.machine.store()
+    }
+
     /// Explains why claims and writes are unavailable on this node. `None` if they are available,
     /// or if only the cluster knows what delays the bootstrap.
     pub(crate) fn unavailable_reason(&self) -> Option<String> {

@@ -40,6 +40,13 @@ impl Store {
         self.keys.get(key)
     }
 
+    /// The first key that is not less than `key`.
+    pub(crate) fn key_from(&self, key: &[u8]) -> Option<&[u8]> {
+        let range = (Bound::Included(key), Bound::Unbounded);
+        let (key, _) = self.keys.range::<[u8], _>(range).next()?;
+        Some(key)
+    }
+
     /// Iterates over the keys with `prefix`, in order.
     pub fn list<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Stored)> {
         self.keys
@@ -155,4 +162,16 @@ impl Store {
 
 fn weight(key: &[u8], stored: &Stored) -> usize {
     key.len() + stored.value.len() + OVERHEAD
+}
+
+#[cfg(test)]
+impl Store {
+    /// Creates a store of empty values.
+    pub(crate) fn with_keys(keys: impl IntoIterator<Item = Vec<u8>>) -> Self {
+        let mut store = Self::default();
+        for key in keys {
+            store.put(1, key, Arc::default(), &Expect::Anything, &mut Vec::new());
+        }
+        store
+    }
 }

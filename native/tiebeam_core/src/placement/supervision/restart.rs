@@ -172,6 +172,8 @@ pub struct History {
     pub failed_on: Vec<NodeName>,
     /// The times of the restarts within the period.
     pub restarts: Vec<Instant>,
+    /// Number of crashes and failed starts since the child was last healthy.
+    pub failures: u32,
     /// Number of consecutive starts that failed.
     pub failed_starts: u32,
     /// When the child exceeded its limits on this node.
@@ -218,6 +220,12 @@ impl History {
         }
     }
 
+    /// The number of failures to report, with the attempts of a current name conflict.
+    pub(super) fn reported_failures(&self) -> u32 {
+        let conflicts = self.conflict.map_or(0, |(_, attempts)| attempts);
+        self.failures.saturating_add(conflicts)
+    }
+
     /// The backoff after [`Verdict::GiveUp`], before jitter.
     pub fn retry_delay(&self, now: Instant) -> Duration {
         let failing = now.since(self.exceeded.unwrap_or(now));
@@ -242,6 +250,7 @@ impl History {
         let has_run = !matches!(exit, Exit::StartFailed | Exit::MissingCode);
         self.exited_here |= has_run;
         self.conflict = None;
+        self.failures = self.failures.saturating_add(1);
         self.failed_starts = match has_run {
             true => 0,
             false => self.failed_starts.saturating_add(1),

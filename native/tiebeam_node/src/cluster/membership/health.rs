@@ -33,12 +33,9 @@ impl Reports {
         work
     }
 
-    fn check(&self, error: fn(WorkNames) -> HealthError) -> Result<(), HealthError> {
+    fn names(&self) -> Option<WorkNames> {
         let names: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
-        match names.is_empty() {
-            true => Ok(()),
-            false => Err(error(WorkNames::new(&names.join(", ")))),
-        }
+        WorkNames::list(names.iter().map(Arc::as_ref))
     }
 }
 
@@ -62,14 +59,25 @@ impl ClusterHandle {
         self.observe().check_serving()
     }
 
-    /// Runs the check behind [`/health`](crate::guide::monitoring#checks). Does not
-    /// block.
+    /// Runs the check behind [`/health`](crate::guide::monitoring#checks), and returns the first
+    /// of its reasons. Does not block.
     pub fn check_health(&self) -> Result<(), HealthError> {
-        self.observe_running()?.check_health()?;
-        self.node().check_health()?;
+        self.troubles().first().copied().map_or(Ok(()), Err)
+    }
+
+    /// Returns all reasons why the health check fails.
+    pub(crate) fn troubles(&self) -> Vec<HealthError> {
+        let mut observation = match self.observe_running() {
+            Ok(observation) => observation,
+            Err(error) => return vec![error],
+        };
+        observation.has_missing_code = has_missing_code(self);
         let outages = self.node().extension::<Outages>();
-        outages.poisoned.check(HealthError::Poisoned)?;
-        outages.restarting.check(HealthError::WorkDown)
+        let mut troubles = observation.troubles();
+        troubles.extend(self.node().check_health().err());
+        troubles.extend(outages.poisoned.names().map(HealthError::Poisoned));
+        troubles.extend(outages.restarting.names().map(HealthError::WorkDown));
+        troubles
     }
 
     /// Fails the health check for work that waits to restart, until the result is dropped.
@@ -114,9 +122,7 @@ impl ClusterHandle {
         if self.is_stopped() {
             return Err(HealthError::ClusterStopped);
         }
-        let mut observation = self.observe();
-        observation.has_missing_code = has_missing_code(self);
-        Ok(observation)
+        Ok(self.observe())
     }
 
     /// The core's observation, with what only this host knows, or knows sooner.

@@ -10,7 +10,7 @@ use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
 use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::status::{FAILING_SCOPE, MachineRow, count_names, read_machines};
+use crate::cluster::status::{MachineRow, count_failing, count_names, read_machines};
 use crate::node::Node;
 
 /// Content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0,
@@ -102,11 +102,16 @@ impl Exposition {
             "Number of process groups in the default scope",
             groups,
         );
-        let failing = cluster.registry().scope(FAILING_SCOPE).count() as f64;
+        let failing = count_failing(cluster);
         self.gauge(
             "failing_children",
             "Number of supervised children in the cluster that keep failing",
-            failing,
+            failing.children as f64,
+        );
+        self.gauge(
+            "failing_work",
+            "Number of singletons, pool workers and ring partitions in the cluster that keep failing",
+            failing.work as f64,
         );
         let help = "Number of rings, supervisors, pools and singletons that lack an owner";
         self.gauge("unowned_work", help, cluster.unowned().len() as f64);

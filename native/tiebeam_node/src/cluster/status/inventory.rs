@@ -1,4 +1,4 @@
-//! Inventory of singletons, supervisors, rings, pools, locks and failing children, by node, and of
+//! Inventory of singletons, supervisors, rings, pools, locks and failing work, by node, and of
 //! this node's state machines and outboxes.
 
 use std::collections::BTreeMap;
@@ -8,9 +8,10 @@ use tiebeam_core::Status;
 use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Atom, Term};
 
+use super::failing::{self, FailingRow};
 use super::machines::{self, MachineRow};
 use super::names::{self, NameRow};
-use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, Rows, is_internal, text};
+use super::{CHILDREN_SCOPE, MAX_ROWS, Rows, is_internal, text};
 use crate::cluster::delivery::OutboxStatus;
 use crate::cluster::leadership::replica::holder;
 use crate::cluster::leadership::{LeaseReader, Token};
@@ -25,7 +26,7 @@ pub struct Inventory {
     groups: usize,
     singletons: Rows<Singleton>,
     locks: Rows<Holder>,
-    failing: Rows<Failing>,
+    failing: Rows<FailingRow>,
     unowned: Rows<Unowned>,
     placement: Rows<Placed>,
     state_machines: Rows<MachineRow>,
@@ -55,24 +56,14 @@ struct Singleton {
     state: &'static str,
 }
 
-/// A failing child. Field order determines the sort order.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct Failing {
-    supervisor: String,
-    id: String,
-    node: String,
-    reason: String,
-    /// In milliseconds since the Unix epoch.
-    since: i64,
-    failures: i64,
-}
-
 #[derive(Debug, Serialize)]
 struct Unowned {
     kind: &'static str,
     name: String,
     /// The number of partitions without an owner. `None` for a pool or a singleton.
     partitions: Option<usize>,
+    /// The number of stored children of a supervisor that runs on no node.
+    children: Option<usize>,
 }
 
 /// A supervisor, a ring or a pool.
@@ -171,7 +162,7 @@ impl Inventory {
             groups,
             singletons: singleton_rows(cluster, singletons),
             locks: locks.into_iter().collect(),
-            failing: failing(cluster),
+            failing: failing::read(cluster),
             unowned: cluster.unowned().iter().map(Unowned::new).collect(),
             placement: shares.0.into_iter().map(Placed::new).collect(),
             state_machines: machines::read(cluster).into_iter().map(quoted).collect(),
@@ -198,6 +189,7 @@ impl Unowned {
             kind: work.kind,
             name: text(&term_of(&work.name)),
             partitions: work.partitions,
+            children: work.children,
         }
     }
 }
@@ -266,46 +258,6 @@ fn singleton_rows(cluster: &ClusterHandle, holders: Vec<Holder>) -> Rows<Singlet
         Singleton { holder, state }
     };
     holders.into_iter().map(row).collect()
-}
-
-/// Whether a child of any supervisor fails because its node lacks its code.
-pub(in crate::cluster) fn has_missing_code(cluster: &ClusterHandle) -> bool {
-    let is_flagged = |meta: Term| Some(meta.as_map()?.get_atom("missing_code")?.is_atom("true"));
-    let mut is_missing = false;
-    // The scan visits the names of all scopes.
-    if cluster.registry().scope(FAILING_SCOPE).count() > 0 {
-        cluster.registry.table.each_name(FAILING_SCOPE, |_, row| {
-            is_missing = is_missing || is_flagged(term_of(&row.meta)) == Some(true);
-        });
-    }
-    is_missing
-}
-
-fn failing(cluster: &ClusterHandle) -> Rows<Failing> {
-    let (table, mut rows) = (&cluster.registry.table, Vec::new());
-    table.each_name(FAILING_SCOPE, |name, row| {
-        rows.push((name.to_vec(), row.clone()))
-    });
-    let children = rows.into_iter().filter_map(|(name, row)| {
-        let (name, metadata) = (term_of(&name), term_of(&row.meta));
-        let [supervisor, id] = name.as_tuple()? else {
-            return None;
-        };
-        let metadata = metadata.as_map()?;
-        let reason = metadata.get_atom("reason")?.as_binary()?;
-        let number = |key| metadata.get_atom(key)?.as_integer();
-        Some(Failing {
-            supervisor: text(supervisor),
-            id: text(id),
-            node: row.pid.node.as_str().to_owned(),
-            reason: str::from_utf8(reason.as_slice()).ok()?.to_owned(),
-            since: number("since")?,
-            failures: number("failures")?,
-        })
-    });
-    let mut children: Vec<_> = children.collect();
-    children.sort();
-    children.into_iter().collect()
 }
 
 /// Whether a lock is `{tiebeam, reservation, Supervisor, Partition}`.

@@ -18,7 +18,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::child::Child;
-use super::failing::FailingEntry;
 use super::instance::{Command, Context, Instance, Outcome};
 use super::owner::tagged;
 use super::partitions::Partitions;
@@ -27,8 +26,9 @@ use super::store::{Store, is_rejection};
 use super::warnings::Cause;
 use crate::cluster::leadership::{LeadershipError, Token, lost_claim};
 use crate::node::process::{Process, Signal};
+use crate::placement::failing::{FailingEntry, reason_text};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
-use crate::term::name::term_of;
+use crate::term::name::{Name, term_of};
 use crate::util::time::{core_duration, std_duration};
 
 type StoreCall = Pin<Box<dyn Future<Output = Result<StoreReply, LeadershipError>> + Send>>;
@@ -387,17 +387,19 @@ impl Driver {
             settings, warnings, ..
         } = &*self.context.partitions;
         let cause = match notice {
-            Notice::Failing | Notice::AwaitsRollback => {
-                let awaits_rollback = notice == Notice::AwaitsRollback;
+            Notice::Failing(failures) | Notice::AwaitsRollback(failures) => {
+                let awaits_rollback = matches!(notice, Notice::AwaitsRollback(_));
                 let entry = self.failing.entry(id.clone()).or_insert_with(|| {
                     warnings.add(Cause::Failing, id, reason);
-                    FailingEntry::new(settings, id)
+                    let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
+                    FailingEntry::new(&settings.task.cluster, name)
                 });
                 if awaits_rollback && !entry.fails_health() {
                     warnings.add(Cause::AwaitsRollback, id, reason);
                 }
                 let fails_health = missing_code || awaits_rollback;
-                return entry.record(reason.unwrap_or(&Term::atom("unknown")), fails_health);
+                let reason = reason_text(reason.unwrap_or(&Term::atom("unknown")));
+                return entry.record(reason, failures, fails_health);
             }
             Notice::Unreadable => {
                 if let Some(factory) = &self.failed_factory {

@@ -9,6 +9,7 @@ use tiebeam_wire::Term;
 use tokio::runtime::Handle;
 
 use crate::node::Node;
+use crate::placement::failing::reason_text;
 use crate::term::name::Name;
 use crate::util::log::warn;
 use crate::util::sync::Mutex;
@@ -19,9 +20,6 @@ const MAX_PERIODS: usize = 10;
 
 /// Maximum number of children that one warning names. All are counted.
 const MAX_EXAMPLES: usize = 5;
-
-/// Maximum length of a logged or published exit reason, which may contain a large state.
-const MAX_REASON_BYTES: usize = 500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
@@ -173,10 +171,4 @@ impl Drop for Warnings {
     fn drop(&mut self) {
         self.flush();
     }
-}
-
-pub(super) fn reason_text(reason: &Term) -> String {
-    let mut text = reason.to_string();
-    text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
-    text
 }

@@ -13,6 +13,7 @@ use super::stand_in::{StandIn, running_participant};
 use super::{Command, Driver};
 use crate::cluster::leadership::LeadershipError;
 use crate::node::process::Process;
+use crate::placement::crash_loops::CrashLoops;
 use crate::placement::restart::{Child, Supervised};
 use crate::placement::runner::Work;
 use crate::placement::task::Task;
@@ -33,6 +34,7 @@ impl Task {
         let task = Arc::new(self.clone());
         let stand_in = StandIn::new(Arc::clone(&task));
         let spec = Spec {
+            crash_loops: CrashLoops::new(Arc::clone(&task)),
             task,
             work,
             stand_in,
@@ -45,6 +47,7 @@ struct Spec<F> {
     task: Arc<Task>,
     work: F,
     stand_in: StandIn,
+    crash_loops: Arc<CrashLoops>,
 }
 
 #[derive(Clone)]
@@ -73,6 +76,7 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
             Arc::clone(&self.task),
             work,
             self.stand_in.clone(),
+            Arc::clone(&self.crash_loops),
             process.pid(),
         )?;
         let is_moving = driver.moving.subscribe();
@@ -91,6 +95,7 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
     }
 
     fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
+        self.crash_loops.postpone(delay);
         let stand_in = self.stand_in.clone();
         async move {
             let _ = tokio::join!(timeout(delay, stand_in.run()), sleep(delay));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
+use crate::placement::crash_loops::CrashLoops;
 use crate::placement::lease::Lease;
 use crate::placement::queue::{self, Backlog, DroppedCasts};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, RunnerId, Slot};
@@ -72,18 +73,20 @@ pub(super) struct Runners {
     detached: BTreeMap<RunnerId, Runner>,
     started: u64,
     pub(super) dropped_casts: Arc<DroppedCasts>,
+    pub(super) crash_loops: Arc<CrashLoops>,
     reporter: mpsc::Sender<(RunnerId, Report)>,
     pub(super) reports: mpsc::Receiver<(RunnerId, Report)>,
 }
 
 impl Runners {
-    pub(super) fn new(task: &Task) -> Self {
+    pub(super) fn new(task: &Task, crash_loops: Arc<CrashLoops>) -> Self {
         let (reporter, reports) = mpsc::channel(task.slots as usize);
         Self {
             attached: BTreeMap::new(),
             detached: BTreeMap::new(),
             started: 0,
             dropped_casts: DroppedCasts::new(task.name.clone()),
+            crash_loops,
             reporter,
             reports,
         }
@@ -117,6 +120,7 @@ impl Runners {
             control: control_receiver,
             requests: request_receiver,
             reports: self.reporter.clone(),
+            crash_loops: Arc::clone(&self.crash_loops),
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tiebeam_core::placement::crash_loop::Event;
 use tiebeam_core::placement::ring::{HandoffPlan, StartVerdict};
 use tiebeam_core::placement::supervision::parts::MAX_STATE_BYTES;
 use tiebeam_wire::{Term, decode, value};
@@ -17,6 +18,7 @@ use super::restores::{Kept, hash};
 use super::store::Store;
 use super::{HANDOFF, Partitions, RingHandler};
 use crate::placement::callbacks::{self, Callbacks, wait_for};
+use crate::placement::crash_loops::CrashLoops;
 use crate::placement::lease::Lease;
 use crate::placement::reentry;
 use crate::placement::request::SlotRequest;
@@ -50,6 +52,7 @@ pub(super) struct Owner<H> {
     lease: Arc<Lease>,
     control: watch::Receiver<RunnerControl>,
     reports: mpsc::Sender<(RunnerId, Report)>,
+    crash_loops: Arc<CrashLoops>,
     store: Store,
     phase: Mutex<Phase>,
     /// The state of an interrupted runner, until the handler has it again.
@@ -82,6 +85,7 @@ impl<H: RingHandler> Owner<H> {
             lease: Arc::clone(&slot.lease),
             control: slot.control.clone(),
             reports: slot.reports.clone(),
+            crash_loops: Arc::clone(&slot.crash_loops),
             store: Store::new(&task, number, Arc::clone(&slot.lease)),
             task,
             phase: Mutex::new(phase),
@@ -184,6 +188,8 @@ impl<H: RingHandler> Owner<H> {
             };
             let (ring, partition) = (&self.task.name, self.number);
             warn!("the ring {ring} failed to restore the state of partition {partition}: {reason}");
+            self.crash_loops.exited(partition, &reason);
+            self.crash_loops.record(partition, Event::Starting);
             attempts = attempts.saturating_add(1);
             let restores = &self.ring.restores;
             let verdict = restores

@@ -3,13 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tiebeam_core::placement::ring::{FAILING_PERIOD, FailedStart, StartVerdict};
-use tokio::time::{Instant, sleep};
+use tiebeam_core::placement::ring::{FailedStart, StartVerdict};
+use tokio::time::Instant;
 
 use super::HANDOFF;
-use crate::node::runtime::Work;
 use crate::placement::task::Task;
-use crate::util::time::{core_duration, std_duration};
+use crate::util::time::core_duration;
 
 /// What a runner leaves to the next one under the same claim.
 pub(super) enum Kept {
@@ -27,8 +26,6 @@ pub(super) struct Restores {
     restored: HashMap<u32, u64>,
     /// The hash of the last state that it has failed to restore, and since when.
     unreadable: HashMap<u32, (u64, Instant)>,
-    /// Each of these fails the health check while it runs.
-    failing: HashMap<u32, Work<()>>,
     /// The partitions whose last other owner had no handoff. A node of `e005deb` leaves a stored
     /// state in place while it serves.
     outdated: HashSet<u32>,
@@ -69,7 +66,6 @@ impl Restores {
     pub(super) fn started(&mut self, partition: u32, state: Option<u64>) {
         self.restored.extend(state.map(|hash| (partition, hash)));
         self.unreadable.remove(&partition);
-        self.failing.remove(&partition);
         self.outdated.remove(&partition);
     }
 
@@ -91,15 +87,6 @@ impl Restores {
             unreadable: self.unreadable.len(),
             restored: self.restored.values().collect::<HashSet<_>>().len(),
         };
-        let verdict = start.verdict();
-        if verdict == StartVerdict::HandOn {
-            let report = task.cluster.report_outage(&task.label());
-            let failing = task.node().runtime().work(async move {
-                sleep(std_duration(FAILING_PERIOD)).await;
-                drop(report);
-            });
-            self.failing.insert(partition, failing);
-        }
-        verdict
+        start.verdict()
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Failing {
 impl Failing {
     pub(super) fn on_effect(&mut self, runner: Pid, effect: &Effect) {
         match effect {
-            Effect::Notify(id, Notice::Failing) => {
+            Effect::Notify(id, Notice::Failing(_)) => {
                 self.listed.insert((id[0], runner));
                 self.reported.insert(id[0]);
             }

@@ -116,12 +116,12 @@ pub enum Reply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
-    /// The child keeps failing, and is retried with backoff. Show it as failing, with the reason.
-    /// Repeated after each attempt; log only the first.
-    Failing,
+    /// The child keeps failing, and is retried with backoff. Show it as failing, with the reason
+    /// and this number of failures. Repeated after each attempt; log only the first.
+    Failing(u32),
     /// Like `Failing`, but this release cannot read the states of such children, so the node's
     /// health check must fail too. The state is kept.
-    AwaitsRollback,
+    AwaitsRollback(u32),
     /// It cannot start with its state. Count it in the [`Tally`](super::super::Tally).
     Unreadable,
     /// Stop showing the child as failing: it is healthy, or was deleted or replaced.

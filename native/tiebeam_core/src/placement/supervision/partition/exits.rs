@@ -184,9 +184,10 @@ impl Partition {
     fn back_off(&mut self, id: &ChildId, health: Health, delay: Duration) {
         let delay = self.random.jitter(delay);
         self.set_timer(Timer::Backoff(id.clone()), delay);
+        let failures = self.children[id].history.reported_failures();
         match self.children[id].readability {
-            Readability::AwaitsRollback => self.notify(id, Notice::AwaitsRollback),
-            _ => self.notify(id, Notice::Failing),
+            Readability::AwaitsRollback => self.notify(id, Notice::AwaitsRollback(failures)),
+            _ => self.notify(id, Notice::Failing(failures)),
         }
         if let Some(child) = self.children.get_mut(id)
             && child.health < health

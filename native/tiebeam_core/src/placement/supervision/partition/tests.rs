@@ -218,6 +218,17 @@ fn eventual_release_flushes_writes_even_without_states() {
 }
 
 #[test]
+fn first_report_counts_the_earlier_failures() {
+    let mut host = Host::running(1, Restart::Permanent);
+    let mut effects = host.fail(Exit::Crashed);
+    let limit = host.partition.settings.limits.max_restarts as u32;
+    for _ in 0..limit {
+        effects = host.fail(Exit::StartFailed);
+    }
+    assert!(effects.contains(&Effect::Notify(id(0), Notice::Failing(limit + 1))));
+}
+
+#[test]
 fn moved_child_is_failing_after_one_failure() {
     let mut host = Host::running(0, Restart::Permanent);
     let mut spec = spec(Restart::Permanent);
@@ -229,7 +240,7 @@ fn moved_child_is_failing_after_one_failure() {
         batches: Vec::new(),
     }));
     let effects = host.fail(Exit::StartFailed);
-    assert!(effects.contains(&Effect::Notify(id(0), Notice::Failing)));
+    assert!(effects.contains(&Effect::Notify(id(0), Notice::Failing(1))));
 }
 
 #[test]

@@ -41,7 +41,8 @@ fn only_an_exceptional_state_is_dropped() {
             host.partition.settings.delete_failing = delete_failing;
             let notices = run(&mut host, Tally { good, unreadable }, true);
             assert_eq!(notices.contains(&dropped), is_exception, "{notices:?}");
-            assert_eq!(notices.contains(&Notice::AwaitsRollback), !is_exception);
+            let awaits_rollback = |notice: &Notice| matches!(notice, Notice::AwaitsRollback(_));
+            assert_eq!(notices.iter().any(awaits_rollback), !is_exception);
         }
     }
 }
@@ -52,7 +53,7 @@ fn outage_blames_neither_state_nor_release() {
         let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
         let unreadable = 0;
         let mut notices = run(&mut host, Tally { good, unreadable }, false);
-        notices.retain(|notice| *notice != Notice::Failing);
+        notices.retain(|notice| !matches!(notice, Notice::Failing(_)));
         assert_eq!(notices, [Notice::GaveUp]);
     }
 }

@@ -1,0 +1,96 @@
+defmodule Tiebeam.Placement.Manager.CrashLoops do
+  @moduledoc false
+  # Reports a singleton, a pool's worker or a ring's partitions while they keep failing on this
+  # node, as `tiebeam_core::placement::crash_loop` decides. `crash_loops` in the manager's state has
+  # an entry for each slot that has failed recently.
+
+  import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
+
+  alias Tiebeam.{Native, Table}
+  alias Tiebeam.Placement.Failing
+  alias Tiebeam.Placement.Manager.State
+
+  @new %{loop: nil, reason: nil, timer: nil, since: nil}
+
+  # The longest delay of a timer, in milliseconds.
+  @max_delay 0xFFFFFFFF
+
+  @doc "Records an exit that no release has caused, or a failed start."
+  @spec exited(State.t(), Native.slot(), reason :: term) :: State.t()
+  def exited(state, _slot, _reason) when is_dynamic_supervisor(state.manager), do: state
+
+  def exited(state, slot, {:shutdown, {step, :normal}}) when step in [:exited, :stopped],
+    do: record(state, slot, :finished)
+
+  def exited(state, slot, reason) do
+    reason =
+      case reason do
+        {:shutdown, {step, cause}} when step in [:exited, :stopped, :child_not_started] -> cause
+        reason -> reason
+      end
+
+    entry = Map.get(state.crash_loops, slot, @new)
+    step(state, slot, %{entry | reason: Failing.format(reason)}, :failed)
+  end
+
+  @spec record(State.t(), Native.slot(), Native.crash_loop_event()) :: State.t()
+  def record(state, slot, event) do
+    case state.crash_loops do
+      %{^slot => entry} -> step(state, slot, entry, event)
+      _healthy -> state
+    end
+  end
+
+  @doc "Leaves the entries to the next manager. Exceeding the restart limit is part of a loop."
+  @spec save(State.t()) :: term
+  def save(%{manager: %{cluster: cluster, kind: kind, name: name}, crash_loops: entries}),
+    do:
+      Table.if_running(true, fn -> Table.Managers.put_failures(cluster, kind, name, entries) end)
+
+  @spec restore(State.t()) :: State.t()
+  def restore(%{manager: %{cluster: cluster, kind: kind, name: name}} = state) do
+    entries = Table.if_running(%{}, fn -> Table.Managers.take_failures(cluster, kind, name) end)
+
+    Enum.reduce(entries, state, fn {slot, entry}, state ->
+      step(state, slot, %{entry | timer: nil}, :woke)
+    end)
+  end
+
+  defp step(%{manager: manager} = state, slot, entry, event) do
+    now = now()
+    if entry.timer, do: Process.cancel_timer(entry.timer, async: true, info: false)
+    loop = Native.crash_loop_step(entry.loop, now, event, manager.cooldown || 0)
+    entry = publish(%{entry | loop: loop}, manager, slot, event)
+
+    if loop do
+      delay = loop.deadline && min(loop.deadline - now, @max_delay)
+      timer = delay && Process.send_after(self(), {__MODULE__, slot}, delay)
+      put_in(state.crash_loops[slot], %{entry | timer: timer})
+    else
+      %{state | crash_loops: Map.delete(state.crash_loops, slot)}
+    end
+  end
+
+  # `since` is set while the slot is listed.
+  defp publish(%{loop: %{is_failing: true} = loop} = entry, manager, slot, event) do
+    since = entry.since || System.os_time(:millisecond)
+    metadata = %{reason: entry.reason, since: since, failures: loop.failures, missing_code: false}
+
+    if entry.since == nil or event in [:failed, :woke],
+      do: Failing.put(manager.cluster, name(manager, slot), metadata)
+
+    %{entry | since: since}
+  end
+
+  defp publish(entry, manager, slot, _event) do
+    if entry.since, do: Failing.delete(manager.cluster, name(manager, slot))
+    %{entry | since: nil}
+  end
+
+  defp name(manager, slot), do: {manager.kind, manager.name, slot, node()}
+
+  defp now do
+    uptime = System.monotonic_time() - :erlang.system_info(:start_time)
+    System.convert_time_unit(uptime, :native, :millisecond)
+  end
+end

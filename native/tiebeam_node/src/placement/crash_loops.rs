@@ -1,0 +1,139 @@
+//! Reports a singleton, a pool's worker or a ring's partitions while they keep failing on this node.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
+use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_wire::{Atom, Term};
+use tokio::time::{Instant, sleep};
+
+use super::failing::{FailingEntry, reason_text};
+use super::task::Task;
+use crate::node::runtime::Work;
+use crate::term::name::Name;
+use crate::util::sync::Mutex;
+use crate::util::time::{core_duration, core_instant, std_duration};
+
+/// The slots that have failed recently. All instances of a participant share this, and its reports
+/// end when the last one has exited.
+pub(super) struct CrashLoops {
+    task: Arc<Task>,
+    origin: Instant,
+    slots: Mutex<HashMap<u32, Entry>>,
+    /// For the timers.
+    this: Weak<Self>,
+}
+
+#[derive(Default)]
+struct Entry {
+    state: CrashLoop,
+    reason: String,
+    report: Option<Report>,
+    timer: Option<Work<()>>,
+}
+
+struct Report {
+    listing: FailingEntry,
+    _outage: Arc<str>,
+}
+
+/// One run of a slot's work, which counts as stopped when this is dropped.
+pub(super) struct Run {
+    crash_loops: Arc<CrashLoops>,
+    slot: u32,
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.crash_loops.record(self.slot, Event::Stopped);
+    }
+}
+
+impl CrashLoops {
+    pub(super) fn new(task: Arc<Task>) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            task,
+            origin: Instant::now(),
+            slots: Mutex::default(),
+            this: Weak::clone(this),
+        })
+    }
+
+    #[must_use]
+    pub(super) fn starting(self: &Arc<Self>, slot: u32) -> Run {
+        self.record(slot, Event::Starting);
+        let crash_loops = Arc::clone(self);
+        Run { crash_loops, slot }
+    }
+
+    /// Records an exit that no release has caused.
+    pub(super) fn exited(&self, slot: u32, reason: &Term) {
+        if reason.is_atom("normal") {
+            return self.record(slot, Event::Finished);
+        }
+        let reason = reason_text(reason);
+        let mut slots = self.slots.lock();
+        let entry = slots.entry(slot).or_default();
+        entry.reason = reason;
+        self.step(slot, entry, Event::Failed);
+    }
+
+    pub(super) fn record(&self, slot: u32, event: Event) {
+        let mut slots = self.slots.lock();
+        if let Some(entry) = slots.get_mut(&slot) {
+            self.step(slot, entry, event);
+            if entry.state.failures == 0 {
+                slots.remove(&slot);
+            }
+        }
+    }
+
+    /// Keeps the reports while the participant waits to restart.
+    pub(super) fn postpone(&self, delay: Duration) {
+        let slots: Vec<u32> = self.slots.lock().keys().copied().collect();
+        for slot in slots {
+            self.record(slot, Event::Postponed(core_duration(delay)));
+        }
+    }
+
+    fn step(&self, slot: u32, entry: &mut Entry, event: Event) {
+        let now = core_instant(self.origin.elapsed());
+        let cooldown = match self.task.sharing {
+            Sharing::Standby { cooldown } | Sharing::Eventual { cooldown } => cooldown,
+            _ => tiebeam_core::Duration::ZERO,
+        };
+        entry.state.step(now, event, cooldown);
+        if !entry.state.is_failing {
+            entry.report = None;
+        } else if event == Event::Failed || entry.report.is_none() {
+            let report = entry.report.get_or_insert_with(|| self.report(slot));
+            let reason = entry.reason.clone();
+            report.listing.record(reason, entry.state.failures, false);
+        }
+        entry.timer = entry.state.deadline.map(|deadline| {
+            let this = Weak::clone(&self.this);
+            self.task.node().runtime().work(async move {
+                sleep(std_duration(deadline.since(now))).await;
+                if let Some(this) = this.upgrade() {
+                    this.record(slot, Event::Woke);
+                }
+            })
+        });
+    }
+
+    fn report(&self, slot: u32) -> Report {
+        let task = &self.task;
+        let name = Name::tuple(&[
+            Atom::of(task.kind).into(),
+            task.name.clone(),
+            slot.into(),
+            task.node().name().into(),
+        ]);
+        Report {
+            listing: FailingEntry::new(&task.cluster, name),
+            _outage: task.cluster.report_outage(&task.label()),
+        }
+    }
+}

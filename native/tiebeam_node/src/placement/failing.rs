@@ -1,0 +1,103 @@
+//! Publishes failing work in the registry, where any node can list it.
+
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use tiebeam_wire::Term;
+use tokio::sync::watch;
+
+use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::{OnConflict, RegisterOptions, Registry, RegistryError};
+use crate::cluster::status::FAILING_SCOPE;
+use crate::node::process::Process;
+use crate::node::runtime::Work;
+use crate::term::name::Name;
+use crate::util::log::debug;
+
+/// Maximum length of a logged or published exit reason, which may contain a large state.
+const MAX_REASON_BYTES: usize = 500;
+
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Metadata {
+    pub(super) reason: String,
+    /// When the work was first listed, in milliseconds since the Unix epoch.
+    since: u64,
+    /// How often it has failed since it was last healthy.
+    failures: u64,
+    /// Whether a child's node lacks the factory, or cannot decode the stored argument or states.
+    missing_code: bool,
+}
+
+/// Lists work as failing until this is dropped.
+pub(super) struct FailingEntry {
+    metadata: watch::Sender<Metadata>,
+    _publisher: Work<()>,
+}
+
+impl FailingEntry {
+    /// `name` has one of the forms of [`FAILING_SCOPE`].
+    pub(super) fn new(cluster: &ClusterHandle, name: Name) -> Self {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (metadata, mut changes) = watch::channel(Metadata {
+            since: now.as_millis() as u64,
+            ..Metadata::default()
+        });
+        let node = cluster.node().clone();
+        let registry = cluster.registry().scope(FAILING_SCOPE);
+        let publisher = async move {
+            // The entry disappears with this process. After an error, the next failure retries.
+            let mut holder = None;
+            while changes.changed().await.is_ok() {
+                let metadata = changes.borrow_and_update().clone();
+                holder = holder.or_else(|| node.spawn_anonymous().ok());
+                if let Some(holder) = &holder
+                    && let Err(error) = publish(&registry, &name, holder, metadata).await
+                {
+                    debug!(work = %name, "failed to list the work as failing: {error}");
+                }
+            }
+        };
+        Self {
+            metadata,
+            _publisher: cluster.node().runtime().work(publisher),
+        }
+    }
+
+    pub(super) fn fails_health(&self) -> bool {
+        self.metadata.borrow().missing_code
+    }
+
+    /// `reason` is a [`reason_text`].
+    pub(super) fn record(&self, reason: String, failures: u32, missing_code: bool) {
+        self.metadata.send_modify(|metadata| {
+            metadata.reason = reason;
+            metadata.failures = failures.into();
+            metadata.missing_code = missing_code;
+        });
+    }
+}
+
+pub(super) fn reason_text(reason: &Term) -> String {
+    let mut text = reason.to_string();
+    text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
+    text
+}
+
+async fn publish(
+    registry: &Registry,
+    name: &Name,
+    holder: &Process,
+    metadata: Metadata,
+) -> Result<(), RegistryError> {
+    if registry.whereis(name).as_ref() == Some(holder.pid()) {
+        return registry.update_meta(name, &metadata).await;
+    }
+    let options = RegisterOptions::internal()
+        .on_conflict(OnConflict::Standby)
+        .meta(&metadata)?;
+    registry
+        .register_with_retry(name, holder.pid(), options, REGISTER_TIMEOUT)
+        .await
+}
