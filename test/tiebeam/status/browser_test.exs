@@ -190,6 +190,33 @@ if :rust in Support.Target.kinds() do
       refute text(tab, "body") =~ to_string(context.spare.node)
     end
 
+    test "all work that does not run turns the header red", %{beam: beam} = context do
+      start_supervisor(beam, "jobs", 1..3)
+      crash = %{id: 1, start: {Task, :start_link, [:erlang, :exit, [@markup]]}}
+      singleton = {Singleton, cluster: @cluster, name: "gateway", cooldown: 100, child: crash}
+      {:ok, _} = Beam.start_child(beam, singleton)
+      kill(context.spare)
+
+      [_from_plug, tab] =
+        for node <- [beam, context.rust] do
+          tab = Browser.open(context.browser, node.url)
+          await_text(tab, "#state.bad", ~r/^1 singleton failing \+\d more/)
+          await_text(tab, "#troubles", "Degraded: 1 voter down")
+          await(tab, "document.title", ~r/^1 singleton failing/)
+          assert text(tab, "#failing .name") == ~s("gateway"\nsingleton)
+          assert text(tab, "#failing .reason") =~ @markup
+          assert eval(tab, "document.images.length") == "0"
+          tab
+        end
+
+      start(:rust, context.spare.node, context.voters)
+      await_text(tab, "#voters", "3 of 3")
+      kill(beam)
+      await_text(tab, "#troubles", "3 stored children run nowhere")
+      assert text(tab, "#state.bad") != ""
+      assert text(tab, "#unowned") =~ ~s("jobs")
+    end
+
     test "the search finds what the user typed", %{beam: beam} = context do
       [pid | _] = for id <- 1..201, do: hold_lock(beam, {:invoice, id})
       long = String.duplicate("x", 300)
