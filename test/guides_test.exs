@@ -95,7 +95,7 @@ defmodule GuidesTest do
        {"native/tiebeam_core/src/placement/supervision/replica/table.rs",
         "const MAX_TOMBSTONES: usize = "}
      ]},
-    {"reason shown for a failing child", [{"lib/tiebeam/placement/failing.ex", "@max_reason "}]},
+    {"reason shown for failing work", [{"lib/tiebeam/placement/failing.ex", "@max_reason "}]},
     {"arguments of a call", [{"lib/tiebeam/rust_service/call.ex", "@max_bytes "}]},
     {"running and queued calls per method",
      [
