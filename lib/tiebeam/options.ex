@@ -285,7 +285,8 @@ defmodule Tiebeam.Options do
       {:error,
        "a named node that may vote needs a data directory; add data_dir: \"/path/on/a/volume\" " <>
          "to the options of Tiebeam. If all data may be lost when the nodes stop, add " <>
-         "data_dir: :memory, or `config :tiebeam, data_dir: :memory` to config/dev.exs"}
+         "data_dir: :memory, or `config :tiebeam, data_dir: :memory` to config/dev.exs. " <>
+         "Beside nodes with disks, a node with expect: should set voter: false instead"}
     else
       :ok
     end

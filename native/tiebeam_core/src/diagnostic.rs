@@ -358,7 +358,7 @@ impl fmt::Display for Diagnostic {
                 "not bootstrapping a Raft group yet, as these nodes hold the keys of a group that \
                  has yielded: {}. There, {EXPORT_ADVICE}. Then reset all of them: restart them \
                  with empty data directories. If the wrong group has yielded, follow \"Two \
-                 groups\" in the Operations guide instead",
+                 groups\" in the Recovery guide instead",
                 Awaited(nodes, false)
             ),
             Self::BootstrapUnlisted => {
@@ -415,7 +415,7 @@ impl fmt::Display for Diagnostic {
             Self::KeysAtRisk => f.write_str(
                 "stopping with what may be the last copy of the keys: no connected node has them \
                  on disk, and without a quorum new nodes get none. Before you stop another node, \
-                 follow \"Lost quorum\" in the Operations guide",
+                 follow \"Lost quorum\" in the Recovery guide",
             ),
             Self::GroupEnded => f.write_str(
                 "no node with the Raft group's log is connected, and this node has no copy. If \
@@ -446,7 +446,7 @@ impl fmt::Display for Diagnostic {
                 f,
                 "cannot join the working Raft group of {}: this node holds keys or children of \
                  another group, which has no leader. If you need that data, start the voters of \
-                 this node's group, or follow \"Two groups\" in the Operations guide. If it is \
+                 this node's group, or follow \"Two groups\" in the Recovery guide. If it is \
                  obsolete, restart this node with an empty data directory",
                 Awaited(nodes, false)
             ),
@@ -454,12 +454,12 @@ impl fmt::Display for Diagnostic {
                 f,
                 "two Raft groups are working, each with its own keys, locks and singletons: this \
                  node's, and that of {}. They merge only if each has a leader, and the discovery \
-                 of each lists the other; follow \"Two groups\" in the Operations guide",
+                 of each lists the other; follow \"Two groups\" in the Recovery guide",
                 Awaited(nodes, false)
             ),
             Self::HandoverFailed => f.write_str(
                 "timed out handing over this node's vote, so the remaining nodes have no quorum; \
-                 restart it with its data directory, or follow \"Lost quorum\" in the Operations \
+                 restart it with its data directory, or follow \"Lost quorum\" in the Recovery \
                  guide",
             ),
             Self::HighLatency { round_trip, limit } => write!(

@@ -77,7 +77,7 @@ impl Wait {
         wait
     }
 
-    /// Returns how long `node` is awaited. `docs/bootstrap_waits.md` has the same table for users.
+    /// Returns how long `node` is awaited. `Tiebeam.Leader` documents the same table.
     pub(super) fn timeout_for(&self, node: &KnownNode, patience: &Patience) -> Duration {
         let is_former_host = node.reach == Reach::Unconnected
             && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.name.host());

@@ -1,5 +1,5 @@
 //! The witness: one external record with compare-and-swap, which lets two voters fail over.
-//! `docs/design.md` has the safety argument.
+//! `docs/internals/design.md` has the safety argument.
 //!
 //! Every node polls the record, one call at a time. A swap always follows a read, and expects the
 //! record that was read. A read may show a swap that the witness later forgets, so only an

@@ -385,7 +385,9 @@ impl fmt::Display for ClusterError {
             Self::NoDataDir => f.write_str(
                 "a node that may vote needs a data directory; set --data-dir, TIEBEAM_DATA_DIR or \
                  ClusterConfig::data_dir to a directory on a volume. If all data may be lost when \
-                 the nodes stop, set it to :memory:, or call ClusterConfig::in_memory()",
+                 the nodes stop, set it to :memory:, or call ClusterConfig::in_memory(). Beside \
+                 nodes with disks, a node with --expect should set --no-vote, TIEBEAM_NO_VOTE or \
+                 ClusterConfig::voter(false) instead",
             ),
             Self::WitnessWithoutVoters => f.write_str(
                 "a witness requires voters; list the voters or set their expected count",
