@@ -64,7 +64,7 @@ defmodule Tiebeam.Status.Text do
   def recovery(command) do
     """
 
-    If the voters are lost for good, read "Lost quorum" in the Operations guide, and then run:
+    If the voters are lost for good, read "Lost quorum" in the Recovery guide, and then run:
     IO.inspect(#{command})
     """
   end

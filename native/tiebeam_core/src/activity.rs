@@ -13,7 +13,7 @@ pub(crate) const SURVIVORS_WARNING: &str =
 pub(crate) const FORCE_ADVICE: &str = "If the voters are lost for good, run \
     `Tiebeam.Leader.force_new_cluster(cluster, i_know: true)` or \
     `tiebeam voters NODE --force-new-cluster` on one survivor: see \"Lost quorum\" in the \
-    Operations guide";
+    Recovery guide";
 
 /// Placed work that should run, but has had no owner for 10 seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]

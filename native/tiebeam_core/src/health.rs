@@ -129,7 +129,7 @@ pub enum HealthError {
     )]
     MissingCode,
     /// Two Raft groups are connected, and neither has yielded.
-    #[error("sees two Raft groups working; follow \"Two groups\" in the Operations guide")]
+    #[error("sees two Raft groups working; follow \"Two groups\" in the Recovery guide")]
     TwoGroups,
     /// The handler of a Rust ring uses a lock that a panic has poisoned.
     #[error("has a poisoned lock in its {0}; check its log and restart it")]

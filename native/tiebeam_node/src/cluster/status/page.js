@@ -225,7 +225,7 @@ function voterTroubles({ quorum, members }) {
       alive < needed
         ? "Only a leader can grant a new vote, so follow the advice for the lost quorum."
         : "Stop no other voter until it votes again. If that does not happen soon, see “Replacing "
-          + "a voter” in the Operations guide.",
+          + "a voter” in the Recovery guide.",
     ),
     alive >= needed && missing > 0 && warning(
       `Degraded: ${plural(missing, "voter")} down`,
