@@ -26,6 +26,29 @@ defmodule Tiebeam.Plug.Health do
   Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. With any other
   server, use `answer/2`.
 
+  ## When a node gets traffic
+
+  A starting node passes [`/serving`](monitoring.md#when-a-node-gets-traffic) after this wait:
+
+  | the cluster | the starting node | `/serving` passes |
+  |---|---|---|
+  | has a quorum | joins the Raft group | once the node has caught up with the Raft log, and has [its vote](raft.md#when-a-node-joins) if a vote is due. A voter also waits up to a minute to reach the voters that its leader reaches |
+  | has a quorum | has another group's data, and cannot join | not while all its peers run. If a peer is down, the check passes after a minute, so that the rollout can bring that peer back |
+  | has no Raft group yet | is among the first nodes | after the [bootstrap](bootstrap.md), or after a minute if it awaits only nodes that are down |
+  | has no quorum, or waits for its witness | resumes from its data directory, or has a name that the Raft group knows | 10 s after the node has connected to its running peers |
+  | has no quorum, or waits for its witness | is new, and all its peers are waiting too, as after a restart of all nodes | 10 s after the node has connected to its peers |
+  | has no quorum, or waits for its witness | is new, and its peers are down or have no data, as in the rollback of a release that keeps crashing | after a minute at most, even without a Raft group. The next new nodes wait 5 s |
+  | has no quorum, or waits for its witness | is new, and a peer with the data still serves | only when the quorum or the witness is back, so that the rollout does not stop that peer. A [rollback](kubernetes.md#rollbacks) then needs an operator |
+  | has a [witness](witness.md), and has lost all its nodes | finds that nobody renews the witness's record | within about 10 s |
+  | has no voters | reaches a listed node that has joined | once the node has copied the registered names of the live members |
+  | has no voters | is among the first nodes | once discovery, if used, lists the node or a connected node, and every listed node has replied. Nodes that are down or booting are not awaited |
+  | has no voters | has another cluster ID than the nodes in its `join:` | never |
+  | is running | cannot connect to any listed node, as with a wrong cookie, certificate or network policy | not while the node [waits for the listed nodes](bootstrap.md). With a data directory, with `expect: 1..3` or without voters, that wait has no time limit, so the rollout stops |
+
+  A *listed* node is a node that discovery, `join:` or `voters:` names. In this table, *peers* are
+  the nodes that the same rollout could stop: BEAM nodes for a BEAM node, and Rust nodes for a Rust
+  node.
+
   ## Options
 
   - `:cluster` - the cluster name. Required.
