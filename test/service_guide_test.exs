@@ -16,6 +16,7 @@ defmodule ServiceGuideTest do
     session: "iex> ",
     edit: "enum Edit",
     cart: "cart = ",
+    overflow: "overflow-checks = true",
     library: "prebuilt:",
     supplied: "config :geo",
     children: "children = ",
@@ -49,6 +50,11 @@ defmodule ServiceGuideTest do
   test "every block is in the project" do
     fragments = for {name, _text} <- @fragments, do: fragment(name)
     assert blocks() -- (Map.values(files()) ++ fragments) == []
+  end
+
+  test "a generated crate has the guide's overflow checks", context do
+    assert File.read!(Path.join(context.project, "native/billing/Cargo.toml")) =~
+             String.trim(fragment(:overflow))
   end
 
   test "the calls return what the guide shows", context do
