@@ -153,8 +153,8 @@ pub(super) fn defers_removal(
     next: &BTreeSet<MemberId>,
 ) -> bool {
     let current = me.configuration();
-    let nodes = || outgoing.iter().filter_map(|&voter| me.node_of(cx, voter));
-    if outgoing.is_empty() || !nodes().all(|node| me.is_node_leaving(cx, &node)) {
+    let mut nodes = outgoing.iter().filter_map(|&voter| me.node_of(cx, voter));
+    if outgoing.is_empty() || !nodes.all(|node| me.is_node_leaving(cx, &node)) {
         return false;
     }
     let shrinks = next.len() < current.voters().count()
@@ -163,26 +163,26 @@ pub(super) fn defers_removal(
     let loses_disks = removes_disk && rests_on_disks(cx, me) && !can_restart(cx, me, next);
     let promotes_diskless =
         removes_disk && (next.iter()).any(|&voter| is_diskless(cx, voter) && !current.votes(voter));
+    // The wait must not make the durable voters that stay depend on diskless ones.
+    let can_return = |voter| is_dependable(cx, me, voter) && !is_diskless(cx, voter);
+
     if !(shrinks || loses_disks || promotes_diskless) {
-        return false;
+        false
+    } else if loses_disks && keeps_votes_on_disks(cx, me) {
+        true
+    } else if !is_majority(current, |voter| is_staying(cx, me, voter)) {
+        lingers_for_quorum(cx, me)
+    } else if shrinks && is_majority(current, can_return) {
+        retains_vote(cx, me, outgoing)
+    } else if loses_disks {
+        awaits_news_of_stop(cx, me, outgoing, LINGER)
+    } else {
+        promotes_diskless && awaits_news_of_stop(cx, me, outgoing, DISKLESS_DELAY)
     }
-    if loses_disks && keeps_votes_on_disks(cx, me) {
-        return true;
-    }
-    if is_majority(current, |voter| is_staying(cx, me, voter)) {
-        // The wait must not make the durable voters that stay depend on diskless ones.
-        let can_return = |voter| is_dependable(cx, me, voter) && !is_diskless(cx, voter);
-        if shrinks && is_majority(current, can_return) {
-            return nodes().any(|node| me.leaving_for(cx, &node) < VOTE_RETENTION);
-        }
-        let delay = if loses_disks { LINGER } else { DISKLESS_DELAY };
-        let may_precede_news = |&voter: &MemberId| {
-            let is_recent = |node| me.leaving_for(cx, &node) < delay;
-            me.node_of(cx, voter).is_some_and(is_recent)
-                && me.stopping_for(cx, voter).is_none_or(|time| time < delay)
-        };
-        return (loses_disks || promotes_diskless) && outgoing.iter().any(may_precede_news);
-    }
+}
+
+/// Whether the leaving voters still stay, because the others have no quorum without them.
+fn lingers_for_quorum(cx: &Context, me: &Member) -> bool {
     // A platform may kill a node that lingers, so any node that runs on shortens the wait.
     let is_shutting_down = |node| me.is_shutting_down(cx, node);
     let linger = match me.present(cx).keys().all(is_shutting_down) {
@@ -190,10 +190,32 @@ pub(super) fn defers_removal(
         false => LINGER,
     };
     // The voters that the quorum depends on may not have resigned yet.
-    let replying = current.voters().filter(|&voter| is_replying(cx, me, voter));
-    let lingering = replying
+    let voters = me.configuration().voters();
+    let lingering = voters
+        .filter(|&voter| is_replying(cx, me, voter))
         .filter_map(|voter| me.node_of(cx, voter))
         .filter(|node| me.is_node_leaving(cx, node));
     let longest = lingering.map(|node| me.leaving_for(cx, &node)).max();
     longest.is_some_and(|longest| longest < linger)
+}
+
+/// Whether one of the `outgoing` voters still keeps its vote, although it may have left.
+fn retains_vote(cx: &Context, me: &Member, outgoing: &BTreeSet<MemberId>) -> bool {
+    let mut nodes = outgoing.iter().filter_map(|&voter| me.node_of(cx, voter));
+    nodes.any(|node| me.leaving_for(cx, &node) < VOTE_RETENTION)
+}
+
+/// Whether one of the `outgoing` voters began to stop within `delay`, so that the diskless nodes
+/// may yet turn out to be stopping too.
+fn awaits_news_of_stop(
+    cx: &Context,
+    me: &Member,
+    outgoing: &BTreeSet<MemberId>,
+    delay: Duration,
+) -> bool {
+    let is_recent = |node| me.leaving_for(cx, &node) < delay;
+    outgoing.iter().any(|&voter| {
+        me.node_of(cx, voter).is_some_and(is_recent)
+            && me.stopping_for(cx, voter).is_none_or(|time| time < delay)
+    })
 }
