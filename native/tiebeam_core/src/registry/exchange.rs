@@ -5,11 +5,11 @@
 //! ```text
 //!   owner                                   peer
 //!     │ ── Operations(from, head) ───────────► │   new operations, one message per turn
-//!     │ ◄─────────────────────────── Have(seq) │   delayed acknowledgement
+//!     │ ◄──────────────────────────── Ack(seq) │   delayed acknowledgement
 //!     │ ── Operations(head, head, none) ─────► │   if unacknowledged: announce the head again
-//!     │ ◄───────────────────── Have(seq, want) │   operations are missing
+//!     │ ◄──────────────── Ack(seq, wants_more) │   operations are missing
 //!     │ ── Operations(seq, ..) ──────────────► │   replay from the log, a window at a time
-//!     │ ── Behind(head) ─────────────────────► │   or, if new or too far behind: compare tables
+//!     │ ── Truncated(head) ──────────────────► │   or, if new or too far behind: compare tables
 //!     │ ◄─────────────────────────── Compare() │   digests of ranges, a window at a time
 //!     │ ── Compared(at) ─────────────────────► │   per range: same, split, or its items
 //! ```
