@@ -262,6 +262,7 @@ defmodule Tiebeam.Native do
           | {:unregistered | :left, key, pid :: encoded, removal_reason}
           | {:purged, node, creation :: non_neg_integer, :down | :left | :restarted,
              keys :: binary | [tuple]}
+          | {:purge_started, node, :down | :left | :restarted}
           | {:purge_batch, node, keys :: binary | [tuple], last? :: boolean}
 
   @type reply ::

@@ -654,7 +654,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   # The keys of a large node follow in batches.
-  defp apply_change({:purged, node, _creation, reason, ""}, state),
+  defp apply_change({:purge_started, node, reason}, state),
     do: %{state | purges: state.purges ++ [Purge.new(state.cluster, node, reason)]}
 
   defp apply_change({:purged, node, _creation, reason, keys}, state) do

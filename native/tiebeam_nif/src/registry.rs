@@ -24,7 +24,7 @@ mod atoms {
         done, taken, unknown, exited, refused, length, scope_full, scopes_full, full,
         // Rows.
         requested, registered, updated, replaced, unregistered, joined, rejoined, left, purged,
-        purge_batch, lost, missed, down, restarted,
+        purge_started, purge_batch, lost, missed, down, restarted,
         // Conflicts.
         promoted, resolve, older, younger, neither,
     }
@@ -213,14 +213,12 @@ pub(crate) fn change<'a>(
                 Departure::Left => atoms::left(),
                 Departure::Restarted => atoms::restarted(),
             };
+            let node = node_atom(env, node)?;
+            if keys.is_empty() {
+                return Ok(Some((atoms::purge_started(), node, reason).encode(env)));
+            }
             let keys = binary(env, &pack(keys));
-            let purged = (
-                atoms::purged(),
-                node_atom(env, node)?,
-                creation,
-                reason,
-                keys,
-            );
+            let purged = (atoms::purged(), node, creation, reason, keys);
             Ok(Some(purged.encode(env)))
         }
     }

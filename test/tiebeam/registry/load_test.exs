@@ -98,7 +98,7 @@ defmodule Tiebeam.Registry.LoadTest do
     test = self()
     add = &for(what <- [:registered, :joined], n <- &1, do: {what, {{:s, n}, test, nil, &2}})
 
-    purged = {:purged, :a@h, 1, :down, ""}
+    purged = {:purge_started, :a@h, :down}
     keys = &(for(n <- &1, do: {:s, n}) ++ for(n <- &1, do: {:s, n, test}))
     returned = [1, 1_500, 3_000]
     encode = &Tiebeam.Codec.encode/1

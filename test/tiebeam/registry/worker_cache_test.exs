@@ -45,7 +45,7 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
           fn -> :ok = Group.leave(@cluster, group, self()) end,
           fn -> change([joined]) end,
           fn -> change([{:purged, :a@h, 1, :down, [key]}]) end,
-          fn -> change([joined, {:purged, :a@h, 1, :down, ""}]) end,
+          fn -> change([joined, {:purge_started, :a@h, :down}]) end,
           fn -> change([{:purge_batch, :a@h, [key], true}]) end
         ] do
       assert fetch(kind, [:old]) == [:old]
