@@ -83,7 +83,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::leadership::group;
-use tiebeam_core::{Cluster, Config, Event, Kind, NodeName};
+use tiebeam_core::{Cluster, Config, Event, Kind, Member, NodeName};
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::{mpsc, watch};
 
@@ -98,11 +98,13 @@ use crate::cluster::driver::{
     Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watchdog, Watches, WitnessCalls,
     connection_events,
 };
+use crate::cluster::leadership::replica::LeaderUpdate;
+use crate::cluster::leadership::witness::AnyWitness;
 use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::membership::event::MAX_EVENTS;
-use crate::cluster::membership::handle::{CoreStatus, MAX_REQUESTS, SharedStatus};
-use crate::cluster::membership::{ClusterConfig, ClusterError, ClusterHandle};
-use crate::cluster::registry::event::MAX_REGISTRY_EVENTS;
+use crate::cluster::membership::handle::{CoreStatus, DriverRequest, MAX_REQUESTS, SharedStatus};
+use crate::cluster::membership::{ClusterConfig, ClusterError, ClusterEvent, ClusterHandle};
+use crate::cluster::registry::event::{KeyedEvent, MAX_REGISTRY_EVENTS};
 use crate::cluster::registry::resolvers::{Resolvers, Verdicts};
 use crate::cluster::registry::table::Tables;
 use crate::cluster::registry::{DEFAULT_SCOPE, Shared};
@@ -114,6 +116,26 @@ use crate::util::time::{core_duration, std_duration};
 
 /// How often a rejoining node polls for its graceful leave to complete.
 const LEAVE_POLL: Duration = Duration::from_millis(20);
+
+/// A configured core, and what its driver needs from the configuration.
+struct OpenedCore {
+    core: Cluster,
+    /// Whether the node takes part in a Raft group.
+    is_participant: bool,
+    writer: Writer,
+    dials: Dials,
+    witness: Option<AnyWitness>,
+    verdict_time: Duration,
+    probe_interval: tiebeam_core::Duration,
+}
+
+/// The driver's ends of the channels that a [`ClusterHandle`] reads.
+struct Outputs {
+    members: watch::Sender<Arc<[Member]>>,
+    events: Publisher<ClusterEvent>,
+    registry_events: Publisher<KeyedEvent>,
+    leaders: Publisher<LeaderUpdate>,
+}
 
 impl Node {
     /// Joins a cluster: this node looks for the other members and becomes visible to them.
@@ -204,19 +226,46 @@ impl Node {
     }
 
     async fn start_cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
-        let name = |text: &str| NodeName::parse(text).map_err(ClusterError::Name);
-        let named_voters = match &config.voters {
-            Voters::Named(nodes) => &nodes[..],
-            Voters::None | Voters::Expect(_) => &[],
-        };
         // These fail as `ClusterError::Name`, before the stricter check of the settings.
-        for node in config.join.iter().chain(named_voters) {
-            name(node)?;
+        node_names(&config.join)?;
+        if let Voters::Named(nodes) = &config.voters {
+            node_names(nodes)?;
         }
+        let config = config.read_settings(self.name().as_str())?;
+        let registered = Atom::new(&config.process)
+            .map_err(|error| ClusterError::Process(SpawnError::Invalid(error.to_string())))?;
+        let process = self.spawn_driver(&registered).await;
+        let process = process.map_err(ClusterError::Process)?;
+        let opened = self.open_core(config, process.pid()).await?;
+        let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
+        let (handle, outputs) = self.new_handle(&opened, &registered, requests);
+        let mut driver = self.new_driver(opened, &handle, outputs);
+
+        process.monitor_nodes();
+        let up = |visible| move |node| NodeEvent::Up { node, visible };
+        let visible = self.nodes().into_iter().map(up(true));
+        let hidden = self.hidden_nodes().into_iter().map(up(false));
+        let connected = visible
+            .chain(hidden)
+            .flat_map(|event| connection_events(event, self));
+        driver.step(connected.chain([Event::Woke]), &process);
+        self.serve(process, |process| async move {
+            driver.run(process, request_rx).await;
+            Ok(())
+        });
+        Ok(handle)
+    }
+
+    /// Opens the store, and configures the core for the server with this pid.
+    async fn open_core(
+        &self,
+        config: ClusterConfig,
+        server: &Pid,
+    ) -> Result<OpenedCore, ClusterError> {
         let ClusterConfig {
             cluster,
             join,
-            process,
+            process: _,
             metadata,
             evict,
             timing,
@@ -229,7 +278,7 @@ impl Node {
             mut policy,
             witness,
             allows_memory: _,
-        } = config.read_settings(self.name().as_str())?;
+        } = config;
         let timeout = policy
             .witness_timeout
             .unwrap_or(group::DEFAULT_WITNESS_TIMEOUT);
@@ -237,27 +286,16 @@ impl Node {
         #[cfg(not(feature = "store"))]
         let data_dir: Option<std::convert::Infallible> = None;
         let verdict_time = std_duration(limits.resolve_timeout);
-        let own = name(self.name().as_str())?;
-        let join: Vec<NodeName> = join
-            .iter()
-            .map(|node| name(node))
-            .collect::<Result<_, _>>()?;
+        let own = NodeName::parse(self.name().as_str()).map_err(ClusterError::Name)?;
+        let join = node_names(&join)?;
         let dials = Dials::joining(join.iter().filter_map(|node| Atom::new(node.as_str()).ok()));
-        let registered = Atom::new(&process)
-            .map_err(|error| ClusterError::Process(SpawnError::Invalid(error.to_string())))?;
-        let process = self.spawn_driver(&registered).await;
-        let process = process.map_err(ClusterError::Process)?;
         let voters = match voters {
             Voters::None if data_dir.is_some() => return Err(ClusterError::NothingToKeep),
             Voters::None if witness.is_some() => return Err(ClusterError::WitnessWithoutVoters),
             Voters::None => None,
-            Voters::Named(nodes) => {
-                let nodes = nodes
-                    .iter()
-                    .map(|node| name(node))
-                    .collect::<Result<_, _>>()?;
-                Some(group::Voters::Named(nodes))
-            }
+            Voters::Named(nodes) => Some(group::Voters::Named(
+                node_names(&nodes)?.into_iter().collect(),
+            )),
             Voters::Expect(count) => Some(group::Voters::Expect(count)),
         };
         let is_participant = voters.is_some();
@@ -282,7 +320,7 @@ impl Node {
         let probe_interval = timing.probe_interval;
         let core = Cluster::new(Config {
             // Pids are sequential, so a later server on this node has a higher incarnation.
-            incarnation: u64::from(process.pid().serial) << 32 | u64::from(process.pid().id),
+            incarnation: u64::from(server.serial) << 32 | u64::from(server.id),
             cluster,
             join,
             seed: rand::random(),
@@ -295,17 +333,31 @@ impl Node {
             ..Config::new(own, self.creation(), Kind::Rust)
         })
         .map_err(ClusterError::Config)?;
-        let mut core = core.with_policy(policy).map_err(ClusterError::Policy)?;
+        Ok(OpenedCore {
+            core: core.with_policy(policy).map_err(ClusterError::Policy)?,
+            is_participant,
+            writer,
+            dials,
+            witness,
+            verdict_time,
+            probe_interval,
+        })
+    }
 
+    fn new_handle(
+        &self,
+        opened: &OpenedCore,
+        registered: &Atom,
+        requests: mpsc::Sender<DriverRequest>,
+    ) -> (ClusterHandle, Outputs) {
         let (members, watched) = watch::channel(Arc::from([]));
-        let status = SharedStatus::new(CoreStatus::from_core(&core), probe_interval);
+        let status = SharedStatus::new(CoreStatus::from_core(&opened.core), opened.probe_interval);
         let events = Publisher::new(MAX_EVENTS);
-        let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
         let registry_events = Publisher::new(MAX_REGISTRY_EVENTS);
         let leaders = Publisher::new(MAX_LEADER_CHANGES);
         let leadership = leadership::Shared {
             node: self.clone(),
-            is_participant,
+            is_participant: opened.is_participant,
             replica: Arc::default(),
             requests: requests.clone(),
             clock: Clock::start(),
@@ -316,7 +368,7 @@ impl Node {
         };
         let registry = Shared {
             node: self.clone(),
-            table: self.extension::<Tables>().begin(&registered),
+            table: self.extension::<Tables>().begin(registered),
             requests: requests.clone(),
             events: registry_events.subscriptions(),
             resolvers: Resolvers::default(),
@@ -328,14 +380,26 @@ impl Node {
         };
         let handle = ClusterHandle {
             members: watched,
-            status: status.clone(),
+            status,
             events: events.subscriptions(),
             requests,
-            registry: registry.clone(),
-            leadership: leadership.clone(),
+            registry,
+            leadership,
             process: registered.clone(),
             leaving: watch::Sender::new(false),
         };
+        let outputs = Outputs {
+            members,
+            events,
+            registry_events,
+            leaders,
+        };
+        (handle, outputs)
+    }
+
+    fn new_driver(&self, opened: OpenedCore, handle: &ClusterHandle, outputs: Outputs) -> Driver {
+        let mut core = opened.core;
+        let leadership = handle.leadership.clone();
         let contacts = ContactFeed::start(self, &mut core, leadership.clock.now());
         let replica = Arc::clone(&leadership.replica);
         let watchdog = Watchdog::new(
@@ -344,43 +408,35 @@ impl Node {
             leadership.clock,
             replica,
         );
-        let mut driver = Driver {
+        Driver {
             node: self.clone(),
-            registered,
+            registered: handle.process.clone(),
             core,
-            members: Members::new(members),
-            status,
-            event_subscribers: EventSubscribers::new(events, leaders),
+            members: Members::new(outputs.members),
+            status: handle.status.clone(),
+            event_subscribers: EventSubscribers::new(outputs.events, outputs.leaders),
             observations: Observations::default(),
             calls: Calls::default(),
-            dials,
+            dials: opened.dials,
             contacts,
             hosts: Hosts::default(),
-            registry,
-            registry_events,
+            registry: handle.registry.clone(),
+            registry_events: outputs.registry_events,
             watched: Watched::default(),
             verdicts: Verdicts::default(),
-            verdict_time,
+            verdict_time: opened.verdict_time,
             lists: Lists::default(),
             atoms: Atoms::default(),
-            writer,
+            writer: opened.writer,
             leadership,
             watchdog,
             watches: Watches::default(),
-            witness_calls: WitnessCalls::new(witness),
-        };
-        process.monitor_nodes();
-        let up = |visible| move |node| NodeEvent::Up { node, visible };
-        let visible = self.nodes().into_iter().map(up(true));
-        let hidden = self.hidden_nodes().into_iter().map(up(false));
-        let connected = visible
-            .chain(hidden)
-            .flat_map(|event| connection_events(event, self));
-        driver.step(connected.chain([Event::Woke]), &process);
-        self.serve(process, |process| async move {
-            driver.run(process, request_rx).await;
-            Ok(())
-        });
-        Ok(handle)
+            witness_calls: WitnessCalls::new(opened.witness),
+        }
     }
+}
+
+fn node_names(nodes: &[String]) -> Result<Vec<NodeName>, ClusterError> {
+    let parse = |node: &String| NodeName::parse(node).map_err(ClusterError::Name);
+    nodes.iter().map(parse).collect()
 }
