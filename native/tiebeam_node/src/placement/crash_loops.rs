@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
 use tiebeam_core::placement::keeper::Sharing;
-use tiebeam_wire::{Atom, Term};
+use tiebeam_wire::Term;
 use tokio::time::{Instant, sleep};
 
 use super::failing::{FailingEntry, reason_text};
@@ -126,7 +126,7 @@ impl CrashLoops {
     fn report(&self, slot: u32) -> Report {
         let task = &self.task;
         let name = Name::tuple(&[
-            Atom::of(task.kind).into(),
+            task.kind.tag().into(),
             task.name.clone(),
             slot.into(),
             task.node().name().into(),

@@ -29,6 +29,7 @@ use super::links;
 use super::member::TaskMember;
 use super::ring::{Ring, RingError};
 use super::settings::Operator;
+use super::task::TaskKind;
 use crate::actor::supervisor::ChildError;
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
@@ -206,7 +207,7 @@ impl ClusterHandle {
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
         let mut ring = self.ring(&name, PARTITIONS);
-        ring.may_be_eventual = true;
+        ring.task.kind = TaskKind::Supervisor;
         ring.task.release_timeout = DEFAULT_RELEASE_TIMEOUT;
         DynamicSupervisor {
             settings: Settings {
@@ -344,6 +345,7 @@ impl DynamicSupervisor {
     /// [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
+        self.ring.task.kind = TaskKind::Supervisor;
         self.settings.task = self.ring.task.clone();
         self
     }
@@ -376,7 +378,6 @@ impl DynamicSupervisor {
         let (settings, me) = (self.settings.clone(), me.map_err(LeadershipError::Node)?);
         let mut task = self.ring.task.clone();
         task.retains_claims = true;
-        task.supervises = true;
         task.meta.push((RESERVATIONS, Term::atom("true")));
         task.meta.push((KEEPS_STATES, Term::atom("true")));
         task.start(move |_| Partitions::new(settings.clone(), me.clone()))

@@ -86,7 +86,7 @@ impl Task {
     }
 
     pub(super) fn eventual_slot(&self, slot: u32) -> Name {
-        let [tiebeam, kind] = ["tiebeam", self.kind].map(|atom| Name::from(Atom::of(atom)));
+        let [tiebeam, kind] = [Atom::of("tiebeam"), self.kind.tag()].map(Name::from);
         Name::tuple(&[tiebeam, kind, self.name.clone(), slot.into()])
     }
 

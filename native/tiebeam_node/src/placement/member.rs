@@ -26,7 +26,7 @@ use super::lease::Lease;
 use super::mismatch::Mismatches;
 use super::restart::is_orderly;
 use super::runner::{self, ReleaseReason, Report, RunnerId, Work};
-use super::task::Task;
+use super::task::{Task, TaskKind};
 use crate::cluster::leadership::{ClaimRequest, LeadershipError, Token, claim_status, lost_claim};
 use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
@@ -133,7 +133,7 @@ impl<W: Work> Driver<W> {
             reconciler = reconciler.supervising();
         }
         // Callers wait while a partition has no owner.
-        if task.kind == "ring" {
+        if task.kind.has_partitions() {
             reconciler = reconciler.eager();
         }
         let runners = Runners::new(&task, crash_loops);
@@ -265,7 +265,8 @@ impl<W: Work> Driver<W> {
         }
         self.work.stopped();
         self.runners.clear();
-        let (node, is_ring) = (self.task.node().clone(), self.task.kind == "ring");
+        let node = self.task.node().clone();
+        let is_ring = self.task.kind.has_partitions();
         let has_peers = || !node.router().connections().is_empty();
         linger(&mut process, is_ring, has_peers, |it| _ = self.receive(it)).await;
         self.handover.close();
@@ -509,7 +510,7 @@ impl<W: Work> Driver<W> {
         }
         let (mut claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
         if self.task.retains_claims {
-            let retention = match self.task.kind == "ring" && !self.task.is_supervisor() {
+            let retention = match self.task.kind == TaskKind::Ring {
                 true => Retention::UntilAdvance,
                 false => Retention::Reacquire,
             };

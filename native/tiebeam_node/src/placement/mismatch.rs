@@ -6,7 +6,7 @@ use tiebeam_core::placement::SharedSettings;
 use tiebeam_core::placement::keeper::Sharing;
 use tiebeam_wire::Term;
 
-use super::task::Task;
+use super::task::{Task, TaskKind};
 use crate::util::log::warn;
 
 /// The metadata key of a participant's [`SharedSettings::digest`].
@@ -33,7 +33,7 @@ impl Mismatches {
 impl Task {
     pub(super) fn settings_digest(&self) -> Vec<u8> {
         let mut settings = SharedSettings::default();
-        if self.kind == "pool" && self.sharing == Sharing::Spread {
+        if self.kind == TaskKind::Pool && self.sharing == Sharing::Spread {
             settings.replicas = self.slots as usize;
         }
         settings.followers = self.followers;

@@ -26,7 +26,7 @@ use super::links;
 use super::member::TaskMember;
 use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
-use super::task::Task;
+use super::task::{Task, TaskKind};
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::Registration;
@@ -115,7 +115,7 @@ impl ClusterHandle {
         ClusterPool {
             task: Task {
                 sharing: Sharing::Local,
-                ..Task::new(self, "pool", name.into())
+                ..Task::new(self, TaskKind::Pool, name.into())
             },
         }
     }

@@ -27,7 +27,7 @@ use super::reentry;
 use super::request::{CAST_WAITS, PASSES_CASTS, SlotRequest, failed, tagged_error};
 use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
-use super::task::{SlotHolder, Task};
+use super::task::{SlotHolder, Task, TaskKind};
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
@@ -227,8 +227,6 @@ pub trait RingHandler: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Ring {
     pub(super) task: Task,
-    /// Whether this may be a BEAM supervisor with `consistency: :eventual`.
-    pub(super) may_be_eventual: bool,
     hands_off: bool,
     counts: Arc<Counts>,
 }
@@ -244,9 +242,8 @@ impl ClusterHandle {
                 slots: partitions,
                 max_per_node: MAX_SLOTS,
                 meta: vec![(PARTITIONS, Term::from(partitions))],
-                ..Task::new(self, "ring", name.into())
+                ..Task::new(self, TaskKind::Ring, name.into())
             },
-            may_be_eventual: false,
             hands_off: false,
             counts: self.node().extension(),
         }
@@ -393,7 +390,8 @@ impl Ring {
     /// Returns a partition's last known owner. Reads a local table without blocking.
     pub fn owner(&self, partition: u32) -> Option<SlotHolder> {
         match self.task.holder(partition) {
-            None if self.may_be_eventual => self.task.eventual_holder(partition),
+            // It may be a BEAM supervisor with `consistency: :eventual`.
+            None if self.task.is_supervisor() => self.task.eventual_holder(partition),
             holder => holder,
         }
     }

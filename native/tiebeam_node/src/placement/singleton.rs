@@ -19,7 +19,7 @@ use super::callbacks::{self, Callbacks};
 use super::lease::Lease;
 use super::member::TaskMember;
 use super::runner::{ReleaseReason, Slot, Work};
-use super::task::Task;
+use super::task::{Task, TaskKind};
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::error::CallError;
@@ -86,7 +86,7 @@ impl ClusterHandle {
         let task = Task {
             claim: Term::atom("nil"),
             sharing: Sharing::Standby { cooldown },
-            ..Task::new(self, "singleton", name.into())
+            ..Task::new(self, TaskKind::Singleton, name.into())
         };
         Singleton { task }
     }

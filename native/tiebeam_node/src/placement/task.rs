@@ -41,13 +41,37 @@ const DEFAULT_RUNNING_CASTS: usize = 768;
 /// The same defaults as those of Elixir's `Supervisor`.
 const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
 
+/// What a task's slots are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TaskKind {
+    Ring,
+    /// The ring under a dynamic supervisor.
+    Supervisor,
+    Pool,
+    Singleton,
+}
+
+impl TaskKind {
+    /// The atom in the names of the task's groups and claims.
+    pub(super) fn tag(self) -> Atom {
+        Atom::of(match self {
+            Self::Ring | Self::Supervisor => "ring",
+            Self::Pool => "pool",
+            Self::Singleton => "singleton",
+        })
+    }
+
+    pub(super) fn has_partitions(self) -> bool {
+        matches!(self, Self::Ring | Self::Supervisor)
+    }
+}
+
 /// Settings of a ring, pool or singleton, whose slots are distributed across nodes.
 #[derive(Clone)]
 pub(super) struct Task {
     pub(super) cluster: ClusterHandle,
     pub(super) claims: Claims,
-    /// `ring`, `pool` or `singleton`.
-    pub(super) kind: &'static str,
+    pub(super) kind: TaskKind,
     pub(super) name: Name,
     pub(super) slots: u32,
     pub(super) sharing: Sharing,
@@ -77,8 +101,6 @@ pub(super) struct Task {
     pub(super) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
     pub(super) retains_claims: bool,
-    /// Whether the slots are the partitions of a dynamic supervisor.
-    pub(super) supervises: bool,
     /// Whether a ring's partitions are suspended without `on_release`.
     pub(super) is_suspendable: bool,
     /// Whether a slot's casts run concurrently, like its calls.
@@ -99,7 +121,7 @@ pub struct SlotHolder {
 }
 
 impl Task {
-    pub(super) fn new(cluster: &ClusterHandle, kind: &'static str, name: Name) -> Self {
+    pub(super) fn new(cluster: &ClusterHandle, kind: TaskKind, name: Name) -> Self {
         Self {
             cluster: cluster.clone(),
             claims: cluster.claims(),
@@ -121,7 +143,6 @@ impl Task {
             meta: Vec::new(),
             claim: Term::from(Map::new()),
             retains_claims: false,
-            supervises: false,
             is_suspendable: false,
             has_concurrent_casts: false,
             orders_by_partition: false,
@@ -134,20 +155,22 @@ impl Task {
     }
 
     pub(super) fn is_supervisor(&self) -> bool {
-        self.supervises
+        self.kind == TaskKind::Supervisor
     }
 
     /// Describes the task in logs and health checks.
     pub(super) fn label(&self) -> String {
-        match self.is_supervisor() {
-            true => format!("supervisor {}", self.name),
-            false => format!("{} {}", self.kind, self.name),
-        }
+        let kind = match self.kind {
+            TaskKind::Ring => "ring",
+            TaskKind::Supervisor => "supervisor",
+            TaskKind::Pool => "pool",
+            TaskKind::Singleton => "singleton",
+        };
+        format!("{kind} {}", self.name)
     }
 
     pub(super) fn group(&self) -> Name {
-        let (tiebeam, kind) = (Atom::of("tiebeam"), Atom::of(self.kind));
-        Name::from((tiebeam, kind, &self.name))
+        Name::from((Atom::of("tiebeam"), self.kind.tag(), &self.name))
     }
 
     /// Returns the group of a pool's workers.
@@ -169,7 +192,7 @@ impl Task {
         if self.is_singleton() {
             return self.name.clone();
         }
-        Name::from((Atom::of(self.kind), &self.name, slot))
+        Name::from((self.kind.tag(), &self.name, slot))
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -283,7 +306,7 @@ impl Task {
     }
 
     pub(super) fn task_name(&self) -> Name {
-        Name::from((Atom::of(self.kind), &self.name))
+        Name::from((self.kind.tag(), &self.name))
     }
 
     pub(super) fn holders(&self) -> Vec<Option<NodeName>> {
@@ -447,14 +470,14 @@ mod tests {
         let name = Name::from(Atom::of("jobs"));
         let vectors = include_str!("../../tests/vectors/task_names.txt");
         crate::vectors::replay(vectors, |words| {
-            let mut kinds = ["ring", "pool", "singleton"].into_iter();
-            let kind = kinds.find(|kind| *kind == words[1]).unwrap();
+            let mut kinds = [TaskKind::Ring, TaskKind::Pool, TaskKind::Singleton].into_iter();
+            let kind = kinds.find(|kind| kind.tag().as_str() == words[1]).unwrap();
             let mut task = Task::new(&cluster, kind, name.clone());
-            if kind == "singleton" {
+            if kind == TaskKind::Singleton {
                 let cooldown = Default::default();
                 task.sharing = Sharing::Eventual { cooldown };
             }
-            let derived = match (words[0], kind) {
+            let derived = match (words[0], words[1]) {
                 ("ranking_key", "singleton") => task.ranking_key(&Seen::default()),
                 ("ranking_key", _) => task.task_name(),
                 ("participants", _) | ("eventual_claim", "singleton") => task.group(),
@@ -491,8 +514,9 @@ mod tests {
         let pid = process.pid();
         let (groups, names) = (cluster.groups(), cluster.registry());
         let task = |kind, name: &str| Task::new(&cluster, kind, name.into());
-        let (singleton, other) = (task("singleton", "mailer"), task("ring", "other"));
-        let mut ring = task("ring", "users");
+        let singleton = task(TaskKind::Singleton, "mailer");
+        let other = task(TaskKind::Ring, "other");
+        let mut ring = task(TaskKind::Ring, "users");
         ring.anti_affinity = Some(singleton.name.clone());
         let rows = [
             (ring.group(), true),
@@ -537,7 +561,7 @@ mod tests {
     #[tokio::test]
     async fn departed_node_is_not_republished() {
         let (node, cluster) = single_node().await;
-        let task = Task::new(&cluster, "ring", "users".into());
+        let task = Task::new(&cluster, TaskKind::Ring, "users".into());
         cluster.leave().await;
         let left = Some(Condition::Stopped(Stopped::Left));
         assert_eq!(cluster.group_condition(), left);

@@ -14,7 +14,7 @@ use crate::node::error::{CallError, SendError};
 use crate::node::gen_server::is_serving;
 use crate::placement::call_span::CallSpan;
 use crate::placement::failover;
-use crate::placement::task::Task;
+use crate::placement::task::{Task, TaskKind};
 use crate::util::paused_clock::pace;
 use crate::util::time::{deadline_in, std_duration};
 
@@ -103,10 +103,11 @@ where
     E: From<CallError> + Display,
     F: Future<Output = Result<Option<Target>, E>>,
 {
-    // Among rings, only supervisors have gates.
     let pattern = match task.kind {
-        "ring" => "dynamic_supervisor",
-        kind => kind,
+        TaskKind::Ring => "ring",
+        TaskKind::Supervisor => "dynamic_supervisor",
+        TaskKind::Pool => "pool",
+        TaskKind::Singleton => "singleton",
     };
     let span = (kind == Kind::Call).then(|| CallSpan::new(pattern, &task.name));
     let span = span.as_ref();

@@ -92,7 +92,7 @@ impl Handover {
 
     /// Asks the peers for the casts of a slot whose runner has just started.
     pub(super) fn started(&mut self, slot: u32, runners: &Runners) {
-        if self.task.kind != "ring" {
+        if !self.task.kind.has_partitions() {
             return;
         }
         self.claiming(slot);
