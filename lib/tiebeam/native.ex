@@ -520,12 +520,13 @@ defmodule Tiebeam.Native do
   @spec route(key :: binary, [{node, weight :: pos_integer}]) :: node | nil
   def route(_key, _nodes), do: :erlang.nif_error(missing())
 
-  @typedoc "What the nodes of one kind have in a dynamic supervisor."
+  @typedoc "What the nodes of one side have in a dynamic supervisor."
   @type presence :: {children? :: boolean, partitions :: non_neg_integer, eligible? :: boolean}
 
-  @doc "Returns whether BEAM nodes must leave a dynamic supervisor to Rust nodes."
-  @spec yields_supervisor(beam :: presence, rust :: presence) :: boolean
-  def yields_supervisor(_beam, _rust), do: :erlang.nif_error(missing())
+  @doc "Returns whether a side must leave a dynamic supervisor to the opposite side."
+  @spec yields_supervisor(:beam | :eventual | :strong, own :: presence, other :: presence) ::
+          boolean
+  def yields_supervisor(_side, _own, _other), do: :erlang.nif_error(missing())
 
   @doc "Hashes the settings that all participants must share. `away_from` is encoded, or empty."
   @spec settings_digest(boolean, non_neg_integer, non_neg_integer, policy, binary) :: binary
@@ -533,7 +534,7 @@ defmodule Tiebeam.Native do
     do: :erlang.nif_error(missing())
 
   @doc "Names the settings in which two digests differ."
-  @spec differing_settings(binary, binary) :: [String.t()]
+  @spec differing_settings(binary, binary) :: [atom]
   def differing_settings(_own, _other), do: :erlang.nif_error(missing())
 
   @typedoc "A node's view of a ring or pool. See `Tiebeam.Placement.View`."

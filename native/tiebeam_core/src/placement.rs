@@ -69,10 +69,9 @@ pub use participant::{
     DEFAULT_WEIGHT, Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_PINS, MAX_WEIGHT, Participant,
 };
 pub use policy::{Label, Policy, Rebalance};
-pub use presence::Presence;
+pub use presence::{Presence, Side};
 pub use route::route;
-#[doc(hidden)]
-pub use shared_settings::SharedSettings;
+pub use shared_settings::{SharedSetting, SharedSettings};
 pub use turn::{Moves, Turn, View};
 
 use alloc::vec::Vec;

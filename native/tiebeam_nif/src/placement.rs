@@ -6,11 +6,12 @@ mod ring;
 
 use std::collections::BTreeMap;
 
-use rustler::{Atom, Binary, Env, Error, NifResult, Term};
+use rustler::{Atom, Binary, Env, Error, NifResult, NifUnitEnum, Term};
 use tiebeam_core::placement::{
-    self, Label, MAX_SLOTS, Participant, Policy, Presence, Rebalance, SharedSettings, Task, View,
+    self, Label, MAX_SLOTS, Participant, Policy, Presence, Rebalance, SharedSettings, Side, Task,
+    View,
 };
-use tiebeam_core::{Duration, Kind, NodeName};
+use tiebeam_core::{Duration, NodeName};
 
 use crate::terms::{binary, node_atom, node_name};
 
@@ -42,14 +43,34 @@ fn route(env: Env<'_>, key: Binary<'_>, nodes: Vec<(Term<'_>, u32)>) -> NifResul
     node.map(|node| node_atom(env, &node)).transpose()
 }
 
+#[derive(NifUnitEnum)]
+enum SideTerm {
+    Beam,
+    Eventual,
+    Strong,
+}
+
 /// `{has_children, partitions, is_eligible}`
 type PresenceTerm = (bool, usize, bool);
 
-/// `yields_supervisor(beam, rust) :: boolean`
+fn presence(term: PresenceTerm) -> Presence {
+    let (has_children, partitions, is_eligible) = term;
+    Presence {
+        has_children,
+        partitions,
+        is_eligible,
+    }
+}
+
+/// `yields_supervisor(side, own, other) :: boolean`
 #[rustler::nif]
-fn yields_supervisor(beam: PresenceTerm, rust: PresenceTerm) -> bool {
-    let presence = |(children, partitions, eligible)| Presence::new(children, partitions, eligible);
-    presence(beam).yields_to(presence(rust), Kind::Beam)
+fn yields_supervisor(side: SideTerm, own: PresenceTerm, other: PresenceTerm) -> bool {
+    let side = match side {
+        SideTerm::Beam => Side::Beam,
+        SideTerm::Eventual => Side::Eventual,
+        SideTerm::Strong => Side::Strong,
+    };
+    side.yields(presence(own), presence(other))
 }
 
 /// `settings_digest(is_eventual, replicas, followers, policy, away_from) :: digest`
@@ -73,8 +94,10 @@ fn settings_digest<'a>(
 
 /// `differing_settings(own, other) :: [name]`
 #[rustler::nif]
-fn differing_settings(own: Binary<'_>, other: Binary<'_>) -> Vec<&'static str> {
-    SharedSettings::differences(&own, &other).collect()
+fn differing_settings(env: Env<'_>, own: Binary<'_>, other: Binary<'_>) -> NifResult<Vec<Atom>> {
+    SharedSettings::differences(&own, &other)
+        .map(|setting| Atom::from_str(env, setting.as_str()))
+        .collect()
 }
 
 /// `{node, weight, labels, draining, cordoned, pinned}`

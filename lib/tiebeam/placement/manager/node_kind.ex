@@ -2,7 +2,7 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
   @moduledoc false
   # Keeps BEAM and Rust nodes from sharing a dynamic supervisor: neither can start the other's
   # children. Nor can nodes with another `:consistency`, which store them elsewhere.
-  # `tiebeam_core::placement::Presence` decides which kind runs it.
+  # `tiebeam_core::placement::Side` decides which side runs it.
 
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
@@ -31,7 +31,7 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
 
   defp other_owners(%{manager: manager} = state) do
     cond do
-      "consistency" in state.mismatches and yields_consistency?(manager) ->
+      :consistency in state.mismatches and yields_consistency?(manager) ->
         "nodes with another :consistency; use the same on all"
 
       manager.claims == Strong and yields_to_rust?(manager) ->
@@ -56,19 +56,17 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
   def only(participants, cluster, kind),
     do: Map.filter(participants, fn {node, _attributes} -> kind(cluster, node) == kind end)
 
-  # Only a side without partitions yields, so no running child is stopped. The eventual nodes are
-  # the BEAM's side of the core's rule, and so win a tie, also against Rust.
   defp yields_consistency?(%{cluster: cluster, name: name} = manager) do
     {others, own} =
       cluster
       |> Manager.all(:ring, name)
-      |> Enum.split_with(&("consistency" in Settings.differences(manager, elem(&1, 1))))
+      |> Enum.split_with(&(:consistency in Settings.differences(manager, elem(&1, 1))))
 
-    strong? = manager.claims == Strong
-    eventual = presence(manager, Eventual, if(strong?, do: others, else: own))
-    strong = presence(manager, Strong, if(strong?, do: own, else: others))
-    {_children?, held, _eligible?} = if strong?, do: strong, else: eventual
-    held == 0 and Native.yields_supervisor(eventual, strong) != strong?
+    {side, opposite} =
+      if manager.claims == Strong, do: {:strong, Eventual}, else: {:eventual, Strong}
+
+    own = presence(manager, manager.claims, own)
+    Native.yields_supervisor(side, own, presence(manager, opposite, others))
   end
 
   defp presence(%{cluster: cluster, name: name} = manager, claims, members) do
@@ -96,7 +94,7 @@ defmodule Tiebeam.Placement.Manager.NodeKind do
     else
       stored = manager.stored_kinds.(cluster, name)
       presence = &{&1 in stored, Map.get(held, &1, 0), eligible?.(&1)}
-      Native.yields_supervisor(presence.(:beam), presence.(:rust))
+      Native.yields_supervisor(:beam, presence.(:beam), presence.(:rust))
     end
   end
 

@@ -35,7 +35,7 @@ defmodule Tiebeam.Placement.Manager.Settings do
   end
 
   @doc "Names the settings in which a participant with this metadata differs from the manager."
-  @spec differences(Manager.t(), metadata :: map) :: [String.t()]
+  @spec differences(Manager.t(), metadata :: map) :: [atom]
   def differences(%{metadata: %{settings: own}}, %{settings: other})
       when is_binary(other) and other != own,
       do: Native.differing_settings(own, other)
@@ -60,7 +60,7 @@ defmodule Tiebeam.Placement.Manager.Settings do
 
   # The standbys of a strong singleton publish nothing, so only its claim reveals them.
   defp mismatches(%{kind: :singleton, cluster: cluster, name: name}),
-    do: if(Strong.holder(cluster, :singleton, name, 0), do: ["consistency"], else: [])
+    do: if(Strong.holder(cluster, :singleton, name, 0), do: [:consistency], else: [])
 
   defp mismatches(manager) do
     for {_pid, metadata} <- Manager.all(manager.cluster, manager.kind, manager.name),

@@ -1,38 +1,50 @@
-//! Decides whether BEAM or Rust nodes run a dynamic supervisor that both have started. Neither can
-//! start the other's children.
+//! Decides which side runs a dynamic supervisor that two sides have started. BEAM and Rust nodes
+//! cannot start each other's children, and eventual and strong nodes store them in different places.
 
-use crate::membership::Kind;
+/// A set of nodes that cannot share a dynamic supervisor with the opposite set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// BEAM nodes, against Rust nodes.
+    Beam,
+    /// Rust nodes, against BEAM nodes.
+    Rust,
+    /// Nodes with eventual consistency, against strong ones.
+    Eventual,
+    /// Nodes with strong consistency, against eventual ones.
+    Strong,
+}
 
-/// What the nodes of one kind have in a dynamic supervisor.
+/// What the nodes of one [`Side`] have in a dynamic supervisor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Presence {
-    /// Whether the store has children for this kind of node.
+    /// Whether they have stored children.
     pub has_children: bool,
-    /// The number of partitions that such nodes hold.
+    /// The number of partitions that they hold.
     pub partitions: usize,
     /// Whether one of them is [eligible](super::View::eligible) for partitions.
     pub is_eligible: bool,
 }
 
 impl Presence {
-    /// Creates a presence from its fields, in order.
-    pub fn new(has_children: bool, partitions: usize, is_eligible: bool) -> Self {
-        Self {
-            has_children,
-            partitions,
-            is_eligible,
-        }
-    }
-
-    /// Whether the nodes of `kind`, which have this presence, must leave all partitions to the
-    /// other kind.
-    ///
     /// Stored children decide first, so that they wait while their nodes restart. Otherwise the
-    /// incumbent stays, and the BEAM wins a tie.
-    pub fn yields_to(self, other: Self, kind: Kind) -> bool {
-        let rank = |it: Self, is_beam| (it.has_children, it.partitions, it.is_eligible, is_beam);
-        other != Self::default() && rank(other, kind == Kind::Rust) > rank(self, kind != Kind::Rust)
+    /// incumbent stays.
+    fn rank(self) -> (bool, usize, bool) {
+        (self.has_children, self.partitions, self.is_eligible)
+    }
+}
+
+impl Side {
+    /// Whether this side must leave all partitions to the other.
+    ///
+    /// BEAM nodes and eventual nodes win a tie. A side that holds partitions never yields to another
+    /// consistency, so no running child is stopped for that.
+    pub fn yields(self, own: Presence, other: Presence) -> bool {
+        match self {
+            Self::Beam => own.rank() < other.rank(),
+            Self::Rust => own.rank() <= other.rank() && other != Presence::default(),
+            Self::Eventual => own.rank() < other.rank() && own.partitions == 0,
+            Self::Strong => own.rank() <= other.rank() && own.partitions == 0,
+        }
     }
 }
 
@@ -42,18 +54,26 @@ mod tests {
 
     #[test]
     fn children_outrank_partitions_and_eligibility() {
+        let presence = |has_children, partitions, is_eligible| Presence {
+            has_children,
+            partitions,
+            is_eligible,
+        };
         let ascending = [
             Presence::default(),
-            Presence::new(false, 0, true),
-            Presence::new(false, 1, false),
-            Presence::new(false, 255, true),
-            Presence::new(true, 0, false),
-            Presence::new(true, 1, false),
+            presence(false, 0, true),
+            presence(false, 1, false),
+            presence(false, 255, true),
+            presence(true, 0, false),
+            presence(true, 1, false),
         ];
-        for (i, beam) in ascending.into_iter().enumerate() {
-            for (j, rust) in ascending.into_iter().enumerate() {
-                assert_eq!(beam.yields_to(rust, Kind::Beam), i < j);
-                assert_eq!(rust.yields_to(beam, Kind::Rust), i >= j && i > 0);
+        for (i, own) in ascending.into_iter().enumerate() {
+            for (j, other) in ascending.into_iter().enumerate() {
+                let is_idle = own.partitions == 0;
+                assert_eq!(Side::Beam.yields(own, other), i < j);
+                assert_eq!(Side::Rust.yields(own, other), i <= j && j > 0);
+                assert_eq!(Side::Eventual.yields(own, other), i < j && is_idle);
+                assert_eq!(Side::Strong.yields(own, other), i <= j && is_idle);
             }
         }
     }

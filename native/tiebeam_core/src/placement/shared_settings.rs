@@ -6,22 +6,52 @@ use alloc::vec::Vec;
 use super::{Label, MAX_SLOTS, Policy};
 use crate::hash::siphash;
 
-/// The settings in a digest, in order. Later versions may only append to this list.
-const NAMES: [&str; 6] = [
-    "consistency",
-    "replicas",
-    "followers",
-    "placement",
-    "away_from",
-    "rebalance",
-];
+/// One of the [`SharedSettings`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SharedSetting {
+    /// [`SharedSettings::is_eventual`].
+    Consistency,
+    /// [`SharedSettings::replicas`].
+    Replicas,
+    /// [`SharedSettings::followers`].
+    Followers,
+    /// The constraints of [`SharedSettings::policy`].
+    Placement,
+    /// [`SharedSettings::away_from`].
+    AwayFrom,
+    /// The rebalancing rules of [`SharedSettings::policy`].
+    Rebalance,
+}
+
+impl SharedSetting {
+    /// The settings in a digest, in order. Later versions may only append to this list.
+    const ALL: [Self; 6] = [
+        Self::Consistency,
+        Self::Replicas,
+        Self::Followers,
+        Self::Placement,
+        Self::AwayFrom,
+        Self::Rebalance,
+    ];
+
+    /// Returns the name of the option.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Consistency => "consistency",
+            Self::Replicas => "replicas",
+            Self::Followers => "followers",
+            Self::Placement => "placement",
+            Self::AwayFrom => "away_from",
+            Self::Rebalance => "rebalance",
+        }
+    }
+}
 
 /// Size of one setting's hash. A collision only hides a warning.
 const HASH_BYTES: usize = 4;
 
 /// The settings that all participants of a ring, pool or supervisor must share. The partition count
 /// is published as it is, because callers need it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct SharedSettings {
@@ -41,7 +71,7 @@ impl SharedSettings {
     /// Returns a hash of each setting. Equivalent spellings have the same digest.
     pub fn digest(&self) -> Vec<u8> {
         let rebalance = self.policy.rebalance;
-        let encoded: [Vec<u8>; NAMES.len()] = [
+        let encoded: [Vec<u8>; SharedSetting::ALL.len()] = [
             numbers(&[self.is_eventual.into()]),
             numbers(&[self.replicas as u64]),
             numbers(&[self.followers as u64]),
@@ -58,12 +88,15 @@ impl SharedSettings {
     }
 
     /// Names the settings in which two digests differ. Skips those that either digest lacks.
-    pub fn differences(own: &[u8], other: &[u8]) -> impl Iterator<Item = &'static str> {
+    pub fn differences(own: &[u8], other: &[u8]) -> impl Iterator<Item = SharedSetting> {
         let pairs = own
             .chunks_exact(HASH_BYTES)
             .zip(other.chunks_exact(HASH_BYTES));
         let differs = |(name, (own, other))| (own != other).then_some(name);
-        NAMES.into_iter().zip(pairs).filter_map(differs)
+        SharedSetting::ALL
+            .into_iter()
+            .zip(pairs)
+            .filter_map(differs)
     }
 }
 
@@ -97,7 +130,10 @@ mod tests {
         let mut other = SharedSettings::default();
         let own = other.digest();
         change(&mut other);
-        SharedSettings::differences(&own, &other.digest()).collect()
+        let other = other.digest();
+        SharedSettings::differences(&own, &other)
+            .map(SharedSetting::as_str)
+            .collect()
     }
 
     fn label(value: &str) -> Label {

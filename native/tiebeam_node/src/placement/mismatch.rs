@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tiebeam_core::placement::SharedSettings;
 use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_core::placement::{SharedSetting, SharedSettings};
 use tiebeam_wire::Term;
 
 use super::task::{Task, TaskKind};
@@ -14,7 +14,7 @@ pub(super) const SETTINGS: &str = "settings";
 
 /// The settings that differed at the last check.
 #[derive(Default)]
-pub(super) struct Mismatches(BTreeSet<&'static str>);
+pub(super) struct Mismatches(BTreeSet<SharedSetting>);
 
 impl Mismatches {
     /// Reads the local tables, and logs each setting that has begun to differ.
@@ -22,7 +22,8 @@ impl Mismatches {
         let differing = task.differing_settings();
         for setting in differing.difference(&self.0) {
             warn!(
-                "the setting `{setting}` of the {} differs between nodes; use the same on all",
+                "the setting `{}` of the {} differs between nodes; use the same on all",
+                setting.as_str(),
                 task.label()
             );
         }
@@ -44,10 +45,13 @@ impl Task {
         settings.digest()
     }
 
-    fn differing_settings(&self) -> BTreeSet<&'static str> {
+    fn differing_settings(&self) -> BTreeSet<SharedSetting> {
         let mut differing = BTreeSet::new();
         if self.is_eventual() {
-            differing.extend(self.has_strong_holder().then_some("consistency"));
+            differing.extend(
+                self.has_strong_holder()
+                    .then_some(SharedSetting::Consistency),
+            );
             return differing;
         }
         let own = self.settings_digest();

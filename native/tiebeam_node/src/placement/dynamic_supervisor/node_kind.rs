@@ -2,8 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tiebeam_core::Kind;
-use tiebeam_core::placement::Presence;
+use tiebeam_core::placement::{Presence, Side};
 
 use super::child::Child;
 use super::prefix;
@@ -22,7 +21,7 @@ impl KindCheck {
     /// Reads the local tables, and logs when this node becomes excluded.
     pub(super) fn is_excluded(&self, task: &Task) -> bool {
         let [rust, beam] = presences(task);
-        let is_excluded = rust.yields_to(beam, Kind::Rust);
+        let is_excluded = Side::Rust.yields(rust, beam);
         if !self.was_excluded.swap(is_excluded, Ordering::Relaxed) && is_excluded {
             warn!(
                 "this node gets no partitions of the supervisor {}, which belongs to BEAM nodes; \
