@@ -676,6 +676,13 @@ defmodule Tiebeam.Native do
   @spec ring_needs_restart(facts :: map) :: boolean
   def ring_needs_restart(_facts), do: :erlang.nif_error(missing())
 
+  @doc """
+  Returns the partition count by which a ring's keys are hashed, given the participants' valid counts
+  and the owners of the first partitions. Returns `nil` if that depends on later partitions.
+  """
+  @spec ring_count([{pid, pos_integer}, ...], owners :: [pid | nil]) :: pos_integer | nil
+  def ring_count(_counts, _owners), do: :erlang.nif_error(missing())
+
   @doc "Returns one part of a handoff state and the size of the later ones, or `nil` after the last."
   @spec state_part(write :: non_neg_integer, state :: binary, index :: non_neg_integer) ::
           {binary, following :: non_neg_integer} | nil

@@ -546,13 +546,11 @@ defmodule Tiebeam.Ring do
     with count when count != nil <- count(ring), do: Native.partition(encoded_key, count)
   end
 
-  # A node that joins with another count gets no partitions, so it must not decide how keys are
-  # hashed. While the counts differ, that of the lowest partition's owner applies.
   defp count({cluster, name} = ring) do
     case WorkerCache.fetch(cluster, :ring, name, fn -> distinct_counts(ring) end) do
       [] -> nil
       [{_pid, count}] -> count
-      counts -> elem(find_owner(ring, counts) || hd(counts), 1)
+      counts -> count_by_owners(ring, counts, 1)
     end
   end
 
@@ -562,12 +560,14 @@ defmodule Tiebeam.Ring do
     with [_, _ | _] <- Enum.uniq_by(counts, &elem(&1, 1)), do: counts
   end
 
-  defp find_owner(ring, counts) do
-    {_pid, max} = Enum.max_by(counts, &elem(&1, 1))
+  # Reads only about as many owners as the core needs, which is usually one.
+  defp count_by_owners(ring, counts, length) do
+    owners =
+      for partition <- 0..(length - 1) do
+        with {pid, _token} <- holder(ring, partition), do: pid
+      end
 
-    Enum.find_value(0..(max - 1), fn partition ->
-      with {pid, _token} <- holder(ring, partition), do: List.keyfind(counts, pid, 0)
-    end)
+    Native.ring_count(counts, owners) || count_by_owners(ring, counts, 4 * length)
   end
 
   # Returns the participants that advertise a valid number for a setting, with that number.

@@ -50,6 +50,7 @@ pub mod crash_loop;
 pub mod keeper;
 mod linger;
 mod participant;
+mod partition_counts;
 mod policy;
 mod presence;
 pub mod ring;
@@ -68,6 +69,7 @@ pub use linger::{Linger, LingerWakeup};
 pub use participant::{
     DEFAULT_WEIGHT, Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_PINS, MAX_WEIGHT, Participant,
 };
+pub use partition_counts::PartitionCounts;
 pub use policy::{Label, Policy, Rebalance};
 pub use presence::{Presence, Side};
 pub use route::route;

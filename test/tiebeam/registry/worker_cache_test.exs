@@ -99,7 +99,8 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
           :ok = Group.join(@cluster, group, Enum.random([self(), pid]), %{partitions: partitions})
       end
 
-      [{_pid, %{partitions: count}} | _] = Manager.all(@cluster, :ring, "p")
+      # No partition has an owner.
+      count = Enum.max(for {_pid, meta} <- Manager.all(@cluster, :ring, "p"), do: meta.partitions)
       assert Ring.partition_for(@target, key) == Tiebeam.Placement.partition(key, count)
     end
   end

@@ -1,8 +1,9 @@
 //! Bindings for [`tiebeam_core::placement::ring`]. All times are in milliseconds. The typespecs are
 //! in `lib/tiebeam/native.ex`.
 
-use rustler::{Binary, Env, NifMap, NifUnitEnum};
+use rustler::{Binary, Env, NifMap, NifUnitEnum, Term};
 use tiebeam_core::Duration;
+use tiebeam_core::placement::PartitionCounts;
 use tiebeam_core::placement::ring::{FailedRequests, FailedStart, HandoffPlan, StartVerdict};
 use tiebeam_core::placement::supervision::parts::{self, MAX_STATE_BYTES, Part};
 
@@ -29,6 +30,18 @@ fn ring_limits(release_timeout: u64) -> LimitsTerm {
         prolong: millis(plan.prolong),
         max_state_bytes: MAX_STATE_BYTES,
     }
+}
+
+/// `ring_count([{pid, count}], owners) :: count | nil`
+#[rustler::nif]
+fn ring_count<'a>(counts: Vec<(Term<'a>, u32)>, owners: Vec<Term<'a>>) -> Option<u32> {
+    let mut needs_more = false;
+    let count = PartitionCounts::new(counts)?.routing_count(|partition| {
+        let owner = owners.get(partition as usize).copied();
+        needs_more |= owner.is_none();
+        owner
+    });
+    (!needs_more).then_some(count)
 }
 
 #[derive(NifMap)]

@@ -45,7 +45,6 @@ use crate::util::sync::Mutex;
 pub(super) use attempts::Attempts;
 use owner::Owner;
 use restores::Restores;
-use routing::Counts;
 
 /// The metadata key of a participant's partition count.
 const PARTITIONS: &str = "partitions";
@@ -228,7 +227,8 @@ pub trait RingHandler: Send + Sync + 'static {
 pub struct Ring {
     pub(super) task: Task,
     hands_off: bool,
-    counts: Arc<Counts>,
+    /// The group of the participants, which every request reads.
+    group: Name,
 }
 
 impl ClusterHandle {
@@ -237,15 +237,16 @@ impl ClusterHandle {
     /// [`ClusterConfig::voters`](crate::ClusterConfig::voters).
     pub fn ring(&self, name: impl Into<Name>, partitions: u32) -> Ring {
         let partitions = clamp_count("a ring", partitions);
+        let task = Task {
+            slots: partitions,
+            max_per_node: MAX_SLOTS,
+            meta: vec![(PARTITIONS, Term::from(partitions))],
+            ..Task::new(self, TaskKind::Ring, name.into())
+        };
         Ring {
-            task: Task {
-                slots: partitions,
-                max_per_node: MAX_SLOTS,
-                meta: vec![(PARTITIONS, Term::from(partitions))],
-                ..Task::new(self, TaskKind::Ring, name.into())
-            },
+            group: task.group(),
+            task,
             hands_off: false,
-            counts: self.node().extension(),
         }
     }
 }

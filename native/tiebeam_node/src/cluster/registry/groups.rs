@@ -1,9 +1,11 @@
 //! The Rust API for process groups.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
+use tiebeam_core::placement::PartitionCounts;
 use tiebeam_core::registry::{Command, What};
 use tiebeam_wire::{Pid, Term};
 use tokio::task::JoinSet;
@@ -61,6 +63,17 @@ impl ClusterHandle {
         let shared = &self.registry;
         let keep = |row: &Row| may_have_key(&row.meta, key);
         shared.visible(shared.table.members_where(&shared.scope, group, keep))
+    }
+
+    /// Returns the partition counts of a ring's participants, which `count` reads from their
+    /// metadata. They are cached until the group changes.
+    pub(crate) fn partition_counts(
+        &self,
+        group: &Name,
+        count: fn(&Term) -> Option<u32>,
+    ) -> Option<Arc<PartitionCounts<Pid>>> {
+        let count = |row: &Row| count(&Registration::from_row(row.clone()).meta_term().ok()?);
+        self.registry.table.partition_counts(group, count)
     }
 }
 

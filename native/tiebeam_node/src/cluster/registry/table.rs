@@ -4,11 +4,12 @@
 use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
 use tiebeam_core::NodeName;
+use tiebeam_core::placement::PartitionCounts;
 use tiebeam_core::registry::{Change, Entry, Key};
 use tiebeam_wire::{Atom, Pid};
 use tokio::sync::Notify;
@@ -47,11 +48,20 @@ impl Stored {
 
 /// The members of a group.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Members(HashMap<Pid, Stored>);
+pub(in crate::cluster) struct Members {
+    rows: HashMap<Pid, Stored>,
+    /// For the participants of a ring. Readers fill it, and each change of the rows empties it.
+    counts: OnceLock<Option<Arc<PartitionCounts<Pid>>>>,
+}
 
 impl Members {
+    fn rows_mut(&mut self) -> &mut HashMap<Pid, Stored> {
+        self.counts.take();
+        &mut self.rows
+    }
+
     pub(in crate::cluster) fn values(&self) -> impl Iterator<Item = &Row> {
-        self.0.values().filter_map(Stored::visible)
+        self.rows.values().filter_map(Stored::visible)
     }
 
     fn is_visible(&self) -> bool {
@@ -231,10 +241,24 @@ impl Table {
             .unwrap_or_default()
     }
 
+    /// Returns the partition counts of a ring's participants. `count` reads one, and is not called
+    /// again until the group changes. It must not use the table, which is locked meanwhile.
+    pub(super) fn partition_counts(
+        &self,
+        group: &Name,
+        count: impl Fn(&Row) -> Option<u32>,
+    ) -> Option<Arc<PartitionCounts<Pid>>> {
+        let lookup_key = (DEFAULT_SCOPE, &**group.bytes());
+        let members = self.groups.get(&lookup_key as &dyn LookupKey)?;
+        let published = |row: &Row| Some((row.pid.clone(), count(row)?));
+        let read = || PartitionCounts::new(members.values().filter_map(published)).map(Arc::new);
+        members.counts.get_or_init(read).clone()
+    }
+
     pub(super) fn member(&self, scope: &str, group: &Name, pid: &Pid) -> Option<Row> {
         let lookup_key = (scope, &**group.bytes());
         let members = self.groups.get(&lookup_key as &dyn LookupKey)?;
-        members.0.get(pid)?.visible().cloned()
+        members.rows.get(pid)?.visible().cloned()
     }
 
     /// Calls `visit` with each group of a scope, in no particular order. `visit` must not use the
@@ -283,7 +307,7 @@ impl Table {
                     self.groups
                         .entry(Address(entry.key.clone()))
                         .or_default()
-                        .0
+                        .rows_mut()
                         .insert(row.pid.clone(), Stored { row, owner });
                     self.notify_placement(&entry.key);
                 }
@@ -294,10 +318,10 @@ impl Table {
                     return;
                 };
                 if let Some(mut members) = self.groups.get_mut(&address) {
-                    members.0.remove(&pid);
+                    members.rows_mut().remove(&pid);
                 }
                 self.groups
-                    .remove_if(&address, |_, members| members.0.is_empty());
+                    .remove_if(&address, |_, members| members.rows.is_empty());
                 self.notify_placement(key);
             }
             Change::Purged {
@@ -359,14 +383,14 @@ impl Table {
             if let Some(pid) = pid_of(pid, atoms)
                 && let Some(mut members) = self.groups.get_mut(&address)
                 && members
-                    .0
+                    .rows
                     .get(&pid)
                     .is_some_and(|stored| stored.owner.is_purged())
             {
-                members.0.remove(&pid);
+                members.rows_mut().remove(&pid);
             }
             self.groups
-                .remove_if(&address, |_, members| members.0.is_empty());
+                .remove_if(&address, |_, members| members.rows.is_empty());
         }
     }
 
@@ -475,8 +499,8 @@ impl Row {
 mod tests {
     use std::time::Duration;
 
-    use tiebeam_core::registry::{Command, Departure, OnConflict};
-    use tiebeam_core::{CallId, Instant, Ready};
+    use tiebeam_core::registry::{Command, Departure, Gone, OnConflict};
+    use tiebeam_core::{CallId, Instant, Random, Ready};
     use tiebeam_wire::Term;
 
     use super::*;
@@ -584,6 +608,48 @@ mod tests {
         table.clear();
         assert_eq!(table.count("s"), 0);
         assert!(table.members("s", &"g".into()).is_empty());
+    }
+
+    #[test]
+    fn cached_partition_counts_follow_every_change() {
+        let table = Arc::new(Table::default());
+        let group = Name::from("g");
+        let count = |row: &Row| Some(u32::from(*row.meta.last()?));
+        let mut random = Random::from_seed(7);
+        for _ in 0..500 {
+            let id = random.below(3) as u32;
+            let node = ["a@h", "b@h", "c@h"][id as usize];
+            let join = Command::Join {
+                scope: DEFAULT_SCOPE.to_owned(),
+                group: group.bytes().clone(),
+                pid: pid_bytes(&pid(id)),
+                meta: term_bytes(&Term::from(random.below(3) as u32)),
+            };
+            let Some(Change::Joined(entry)) = changes(node, [join]).pop() else {
+                panic!("expected a new member");
+            };
+            let change = match random.below(4) {
+                0 => Change::Left {
+                    key: entry.key,
+                    pid: pid_bytes(&pid(id)),
+                    gone: Gone::Exited,
+                },
+                1 => Change::Purged {
+                    node: entry.node,
+                    creation: entry.creation,
+                    departure: Departure::Down,
+                    keys: vec![entry.key],
+                },
+                _ => Change::Joined(entry),
+            };
+            apply(&table, &[change]);
+            let rows = table.members(DEFAULT_SCOPE, &group);
+            let published = rows
+                .iter()
+                .map(|row| (row.pid.clone(), count(row).unwrap()));
+            let cached = table.partition_counts(&group, count);
+            assert_eq!(cached.as_deref(), PartitionCounts::new(published).as_ref());
+        }
     }
 
     #[tokio::test]
