@@ -31,7 +31,6 @@ pub struct Unowned {
 
 /// A change in the cluster, for the log. See [`Diagnostic::Activity`](crate::Diagnostic::Activity).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Activity {
     /// A node became a member, or came back.
     MemberUp(NodeName),

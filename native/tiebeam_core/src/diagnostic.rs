@@ -30,7 +30,6 @@ const EXPORT_ADVICE: &str = "export the keys with `tiebeam kv NODE export --loca
 /// is [`work`](Self::work), they put its kind and name before the text. For a wait that any deploy
 /// can cause, only the alternate format (`{:#}`) has advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Diagnostic {
     /// A change in the cluster. These messages are rate-limited.
     Activity(Activity),

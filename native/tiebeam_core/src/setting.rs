@@ -19,7 +19,6 @@ const QUOTES: [char; 2] = ['"', '\''];
 
 /// A setting whose value may come from an environment variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Setting<'a> {
     /// The cluster ID.
     ClusterId,

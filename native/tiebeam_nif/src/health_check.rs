@@ -49,7 +49,7 @@ macro_rules! conversions {
                     phase: match node.phase {
                         Phase::Starting => PhaseTerm::Starting,
                         Phase::Stopping => PhaseTerm::Stopping,
-                        _ => PhaseTerm::Running,
+                        Phase::Running => PhaseTerm::Running,
                     },
                     $($field: node.$field),+
                 }

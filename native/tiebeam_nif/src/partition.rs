@@ -85,8 +85,3 @@ fn step<'a>(
     let deadline = partition.deadline().map(Instant::as_micros);
     Ok((effects, deadline, partition.child_count()))
 }
-
-/// The error for a variant of a non-exhaustive core enum that has no term.
-pub(crate) fn unsupported<T>() -> NifResult<T> {
-    Err(Error::RaiseAtom("unsupported"))
-}

@@ -14,7 +14,6 @@ use crate::partition::store::{
     ReplyTerm, RequestTerm, SpecTerm, decode_batch, decode_id, decode_ids, decode_nodes,
     decode_spec, encode_batch, encode_ids, encode_spec,
 };
-use crate::partition::unsupported;
 use crate::placement::atoms_of;
 use crate::supervision::millis;
 use crate::terms::{binary, node_atom, node_name};
@@ -166,7 +165,6 @@ fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTerm<'_>> {
         Effect::Stopped(nodes) => EffectTerm::Stopped(atoms_of(env, &nodes)?),
         Effect::Complete(partition, is_complete) => EffectTerm::Complete(partition, is_complete),
         Effect::FirstSyncDone { timed_out } => EffectTerm::FirstSyncDone(timed_out),
-        _ => return unsupported(),
     })
 }
 
@@ -214,7 +212,6 @@ fn encode_reply(env: Env<'_>, reply: StoreReply) -> NifResult<ReplyTerm<'_>> {
         StoreReply::Reserved(ids) => ReplyTerm::Reserved(encode_ids(env, &ids)),
         StoreReply::Rejected => ReplyTerm::Rejected,
         StoreReply::Unavailable => ReplyTerm::Unavailable,
-        _ => return unsupported(),
     })
 }
 
@@ -242,7 +239,6 @@ fn encode_message(env: Env<'_>, message: Message) -> NifResult<MessageTerm<'_>> 
         Message::Check(digests) => MessageTerm::Check(term(digests)),
         Message::SyncRequest(digests) => MessageTerm::SyncRequest(term(digests)),
         Message::SyncReply(digests) => MessageTerm::SyncReply(term(digests)),
-        _ => return unsupported(),
     })
 }
 

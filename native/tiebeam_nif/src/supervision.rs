@@ -2,15 +2,13 @@
 //! typespecs are in `lib/tiebeam/native.ex`.
 
 use rustler::types::tuple::get_tuple;
-use rustler::{NifMap, NifResult, NifUnitEnum, Term};
+use rustler::{NifMap, NifUnitEnum, Term};
 use tiebeam_core::Duration;
 use tiebeam_core::placement::supervision::partition::Ticket;
 use tiebeam_core::placement::supervision::parts::MAX_STATE_BYTES;
 use tiebeam_core::placement::supervision::{
     self, CallFailure, Exit, ExitFacts, ExitReason, Phase, ReleasePlan,
 };
-
-use crate::partition::unsupported;
 
 /// Declares an atom enum that mirrors a core enum.
 macro_rules! mirror {
@@ -54,7 +52,7 @@ struct FactsTerm {
 
 /// `classify_exit(reason, facts) :: exit`
 #[rustler::nif]
-fn classify_exit(reason: Term<'_>, term: FactsTerm) -> NifResult<ExitTerm> {
+fn classify_exit(reason: Term<'_>, term: FactsTerm) -> ExitTerm {
     let phase = Phase::from(term.phase);
     let depth = if phase == Phase::Start {
         MAX_TREE_DEPTH
@@ -74,7 +72,7 @@ fn classify_exit(reason: Term<'_>, term: FactsTerm) -> NifResult<ExitTerm> {
     let mut facts = ExitFacts::new(shape, phase);
     (facts.is_interrupted, facts.is_displaced) = (term.interrupted, term.displaced);
     (facts.is_code_missing, facts.is_link_warned) = (term.missing_code, term.link_warned);
-    Ok(match facts.classify() {
+    match facts.classify() {
         Exit::Normal => ExitTerm::Normal,
         Exit::Shutdown => ExitTerm::Shutdown,
         Exit::Crashed => ExitTerm::Crashed,
@@ -84,8 +82,7 @@ fn classify_exit(reason: Term<'_>, term: FactsTerm) -> NifResult<ExitTerm> {
         Exit::StartFailed => ExitTerm::StartFailed,
         Exit::MissingCode => ExitTerm::MissingCode,
         Exit::Interrupted => ExitTerm::Interrupted,
-        _ => return unsupported(),
-    })
+    }
 }
 
 /// Unwraps a supervisor's `{shutdown, {failed_to_start_child, Id, Cause}}`.

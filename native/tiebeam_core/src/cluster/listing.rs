@@ -16,7 +16,6 @@ use crate::time::Instant;
 
 /// A driver's report about the nodes that it can find. See [`Cluster::contact`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Contact {
     /// Whether discovery has yet to return a result, so unknown nodes may exist.
     Searching(bool),

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 /// The part of an application's node names before the `@`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Basename<'a> {
     /// This node's own. Other nodes may differ in the release ID at its end.
     Own(&'a str),

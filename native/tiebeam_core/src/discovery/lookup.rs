@@ -2,7 +2,6 @@
 
 /// The outcome of one lookup. `T` is the driver's list of node names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Lookup<T> {
     /// The source listed these nodes.
     Found(T),

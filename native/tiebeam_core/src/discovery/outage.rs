@@ -12,7 +12,6 @@ const REJECTION_GRACE: Duration = Duration::from_secs(5);
 
 /// How a dial failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DialFailure {
     /// The node is not running, or does not reply.
     Unreachable,

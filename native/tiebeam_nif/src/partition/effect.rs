@@ -5,7 +5,6 @@ use tiebeam_core::placement::supervision::MAX_PENDING;
 use tiebeam_core::placement::supervision::partition::{DropCause, Effect, Notice, Reply};
 
 use super::store::{RequestTerm, encode_request};
-use super::unsupported;
 use crate::supervision::millis;
 use crate::terms::binary;
 
@@ -107,9 +106,9 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
         Effect::Stop(id) => EffectTerm::Stop(binary(env, &id)),
         Effect::Kill(id) => EffectTerm::Kill(binary(env, &id)),
         Effect::Reply(number, id, reply) => {
-            EffectTerm::Reply(number, binary(env, &id), encode_reply(env, reply)?)
+            EffectTerm::Reply(number, binary(env, &id), encode_reply(env, reply))
         }
-        Effect::Notify(id, notice) => EffectTerm::Notify(binary(env, &id), encode_notice(notice)?),
+        Effect::Notify(id, notice) => EffectTerm::Notify(binary(env, &id), encode_notice(notice)),
         Effect::Suspend => EffectTerm::Suspend,
         Effect::Resume => EffectTerm::Resume,
         Effect::HandOn => EffectTerm::HandOn,
@@ -119,12 +118,11 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
         Effect::Exit => EffectTerm::Exit,
         Effect::RequestTurn(children) => EffectTerm::RequestTurn(children),
         Effect::EndTurn => EffectTerm::EndTurn,
-        _ => return unsupported(),
     })
 }
 
-fn encode_reply(env: Env<'_>, reply: Reply) -> NifResult<ReplyTerm<'_>> {
-    Ok(match reply {
+fn encode_reply(env: Env<'_>, reply: Reply) -> ReplyTerm<'_> {
+    match reply {
         Reply::AlreadyStarted(spec) => ReplyTerm::AlreadyStarted(binary(env, &spec)),
         Reply::AlreadyPresent(spec) => ReplyTerm::AlreadyPresent(binary(env, &spec)),
         Reply::Started => ReplyTerm::Started,
@@ -139,12 +137,11 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> NifResult<ReplyTerm<'_>> {
         Reply::Unknown => ReplyTerm::Unknown,
         Reply::Forwarded => ReplyTerm::Forwarded,
         Reply::Ticket(ticket) => ReplyTerm::Ticket(binary(env, &ticket.to_bytes())),
-        _ => return unsupported(),
-    })
+    }
 }
 
-fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
-    Ok(match notice {
+fn encode_notice(notice: Notice) -> NoticeTerm {
+    match notice {
         Notice::Failing(failures) => NoticeTerm::Failing(failures),
         Notice::AwaitsRollback(failures) => NoticeTerm::AwaitsRollback(failures),
         Notice::Unreadable => NoticeTerm::Unreadable,
@@ -170,8 +167,6 @@ fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
             DropCause::Conflict => CauseTerm::Conflict,
             DropCause::Interrupted => CauseTerm::Interrupted,
             DropCause::Lost => CauseTerm::Lost,
-            _ => return unsupported(),
         }),
-        _ => return unsupported(),
-    })
+    }
 }

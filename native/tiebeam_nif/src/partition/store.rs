@@ -7,7 +7,6 @@ use tiebeam_core::placement::supervision::partition::{
 };
 use tiebeam_core::{Duration, NodeName};
 
-use super::unsupported;
 use crate::placement::atoms_of;
 use crate::supervision::millis;
 use crate::terms::{binary, node_name};
@@ -93,7 +92,6 @@ pub(crate) fn encode_spec<'a>(env: Env<'a>, spec: &Spec) -> NifResult<SpecTerm<'
         Restart::Permanent => RestartTerm::Permanent,
         Restart::Transient => RestartTerm::Transient,
         Restart::Temporary => RestartTerm::Temporary,
-        _ => return unsupported(),
     };
     let failed_on = atoms_of(env, &spec.failed_on)?.encode(env);
     let bytes = binary(env, &spec.bytes);
@@ -138,7 +136,6 @@ pub(super) fn encode_request(env: Env<'_>, request: StoreRequest) -> NifResult<R
             RequestTerm::Prune(all.iter().map(|batch| encode_batch(env, batch)).collect())
         }
         StoreRequest::Reserve(ids) => RequestTerm::Reserve(encode_ids(env, &ids)),
-        _ => return unsupported(),
     })
 }
 

@@ -6,7 +6,6 @@ use tiebeam_core::leadership::machine::Expect;
 use tiebeam_core::state_machine::{Effect, Question, Refusal, Request};
 
 use super::{StoreError, millis};
-use crate::partition::unsupported;
 use crate::shared_binary::shared_binary;
 use crate::terms::binary;
 
@@ -105,6 +104,11 @@ pub(super) fn encode_effect(
             Question::Observe => QuestionTerm::Observe,
         }),
     })
+}
+
+/// The error for a request that only the events of a Rust host cause.
+fn unsupported<T>() -> NifResult<T> {
+    Err(rustler::Error::RaiseAtom("unsupported"))
 }
 
 fn encode_request(env: Env<'_>, request: Request) -> NifResult<RequestTerm<'_>> {

@@ -543,7 +543,7 @@ impl<W: Work> Driver<W> {
         }
         self.reconcile(own, |reconciler, now, actions| match status {
             ClaimStatus::Resumed => reconciler.resume(now, slot, token.0, actions),
-            _ => reconciler.suspend(now, slot, token.0, actions),
+            ClaimStatus::Suspended => reconciler.suspend(now, slot, token.0, actions),
         })
         .await;
         None

@@ -72,7 +72,6 @@ impl Fence {
 /// How long a claim outlives the [`SessionLease`]. Meanwhile it is suspended, for any time. Only a
 /// lock that may outlive its session is given up, after a minute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Retention {
     /// Until the session ends.
     Session,
@@ -157,7 +156,6 @@ pub struct ClaimEvent {
 
 /// Whether the holder of a retained claim may act.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClaimStatus {
     /// The lease expired. The holder must stop acting, but may keep its state.
     Suspended,

@@ -10,7 +10,6 @@ use crate::time::{Duration, Instant};
 /// How far the application that embeds a node is. A Raft group avoids depending on one that is not
 /// running. The discriminants are used on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub enum Phase {
     /// It has started, or its driver cannot tell.
     #[default]

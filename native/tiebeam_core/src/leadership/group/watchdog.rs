@@ -40,7 +40,6 @@ pub struct ClaimLease {
 
 /// An expiry that the watchdog has reported to the holders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Expiry {
     /// The session lease ended at this time.
     Session(Instant),

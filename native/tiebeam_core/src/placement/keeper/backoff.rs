@@ -16,7 +16,6 @@ const MAX: Duration = Duration::from_secs(300);
 
 /// Why a node accepts no new slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CordonReason {
     /// An operator has cordoned it.
     Operator,

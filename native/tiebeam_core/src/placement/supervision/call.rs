@@ -17,7 +17,6 @@ const MAX_DELAY: Duration = Duration::from_millis(100);
 
 /// Why a call got no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CallFailure {
     /// The process did not exist when the request arrived, or the request was never sent.
     NotDelivered,

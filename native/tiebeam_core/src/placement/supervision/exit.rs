@@ -4,7 +4,6 @@ use super::Exit;
 
 /// The shape of an exit reason. The default is that of any other term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ExitReason<'a> {
     /// An atom.
     Atom(&'a str),
@@ -18,7 +17,6 @@ pub enum ExitReason<'a> {
 
 /// How far a child had come when it exited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Phase {
     /// Its start function failed, or returned `ignore`.
     Start,

@@ -31,7 +31,6 @@ const MAX_REMEMBERED: usize = 4096;
 
 /// When a child is restarted, as in OTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Restart {
     /// Always.
     Permanent,
@@ -43,7 +42,6 @@ pub enum Restart {
 
 /// How a child exited, or why it did not start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Exit {
     /// It exited with `normal`.
     Normal,
@@ -67,7 +65,6 @@ pub enum Exit {
 
 /// This node's ownership of the child's partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Ownership {
     /// The node owns the partition.
     Owned,

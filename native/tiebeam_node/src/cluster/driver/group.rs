@@ -110,7 +110,7 @@ impl Driver {
     pub(super) fn notify_holder(&mut self, event: group::ClaimEvent) {
         let status = match event.status {
             ClaimStatus::Resumed => Status::Resumed,
-            _ => Status::Suspended,
+            ClaimStatus::Suspended => Status::Suspended,
         };
         let key = (event.kind, event.name);
         self.watchdog.notify(key, &event.pid, event.token, status);

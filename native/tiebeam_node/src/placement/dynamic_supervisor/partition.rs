@@ -316,7 +316,9 @@ impl Driver {
                 self.instances.clear();
                 self.has_exited = true;
             }
-            other => debug_assert!(false, "unhandled effect: {other:?}"),
+            Effect::RequestTurn(_) | Effect::EndTurn => {
+                debug_assert!(false, "partitions on a Rust node take no turns");
+            }
         }
     }
 
@@ -423,7 +425,9 @@ impl Driver {
             Notice::MovedWithoutState => return warnings.add(Cause::MovedWithoutState, id, None),
             Notice::CopyStopped => Cause::CopyStopped,
             Notice::StateDropped(cause) => Cause::StateDropped(cause),
-            other => return debug_assert!(false, "unhandled notice: {other:?}"),
+            Notice::StartedWithoutState | Notice::CastsDropped => {
+                return debug_assert!(false, "only the BEAM's partitions cause {notice:?}");
+            }
         };
         warnings.add(cause, id, reason);
     }

@@ -193,7 +193,7 @@ fn encode(reply: &Reply, pid: Option<&Pid>, reason: Option<&Term>) -> Option<Ter
         Reply::NotFound => error(Term::atom("not_found")),
         Reply::Ticket(ticket) => tagged("ticket", Term::binary(&ticket.to_bytes()[..])),
         Reply::Busy => tagged_error("busy", Term::from(MAX_PENDING as u64)),
-        _ => error(Term::atom("unknown")),
+        Reply::Unknown => error(Term::atom("unknown")),
     })
 }
 

@@ -103,8 +103,12 @@ impl Store {
                 }
             }
             StoreRequest::Reserve(ids) => self.reserve(&ids).await?,
-            // Only a partition without voters sends other requests.
-            _ => return Ok(StoreReply::Rejected),
+            // Only a partition without voters sends these.
+            StoreRequest::Restore(..)
+            | StoreRequest::RestoreCopy(..)
+            | StoreRequest::Finish(..) => {
+                return Ok(StoreReply::Rejected);
+            }
         }
         Ok(StoreReply::Done)
     }

@@ -102,7 +102,6 @@ impl Cause {
                 DropCause::Conflict => "dropped handoff states after a conflict with another copy",
                 DropCause::Interrupted => "dropped handoff states of interrupted children",
                 DropCause::Lost => "dropped handoff states because their partitions were lost",
-                _ => "dropped handoff states",
             },
         }
     }

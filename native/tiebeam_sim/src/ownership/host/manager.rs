@@ -185,13 +185,13 @@ impl Manager {
         if let Some(runner) = self.runners.get(&slot) {
             let message = match event.status {
                 ClaimStatus::Suspended => Message::Claim(event.clone()),
-                _ => Message::Resume { token },
+                ClaimStatus::Resumed => Message::Resume { token },
             };
             world.send(*runner, message);
         }
         self.drive(world, |reconciler, now, actions| match event.status {
             ClaimStatus::Suspended => reconciler.suspend(now, slot, token, actions),
-            _ => reconciler.resume(now, slot, token, actions),
+            ClaimStatus::Resumed => reconciler.resume(now, slot, token, actions),
         });
     }
 

@@ -227,7 +227,6 @@ impl ReplicaProcess {
             Effect::Stored(_, entry) => drop(world.nodes[node].entries.insert(entry.id[0], entry)),
             Effect::Evicted(_, id) => drop(world.nodes[node].entries.remove(&id[0])),
             Effect::Stopped(_) => self.flow = Flow::Exit,
-            other => unreachable!("unknown effect: {other:?}"),
         }
     }
 

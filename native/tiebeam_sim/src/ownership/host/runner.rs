@@ -267,7 +267,6 @@ impl Runner {
                 world.send(self.manager, Message::Slot(self.pid, effect));
             }
             Effect::Exit => self.flow = Flow::Exit,
-            other => unreachable!("unknown effect: {other:?}"),
         }
     }
 

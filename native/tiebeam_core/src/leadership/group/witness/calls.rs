@@ -60,7 +60,6 @@ pub struct WitnessSwap {
 
 /// The result of a [`WitnessCall`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WitnessReply {
     /// A read found no record.
     Empty,

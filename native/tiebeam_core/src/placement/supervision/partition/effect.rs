@@ -7,7 +7,6 @@ use crate::time::Duration;
 
 /// An effect that the host of a [`Partition`](super::Partition) performs, without blocking.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Effect {
     /// Send a request to the store.
     Store(StoreRequest),
@@ -80,7 +79,6 @@ pub enum Effect {
 
 /// The reply to a [`Request`](super::Request).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// The child has started and is stored. Its process may have exited since.
     Started,
@@ -114,7 +112,6 @@ pub enum Reply {
 
 /// Something to report about a child. A failure refers to the current `Exited` event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Notice {
     /// The child keeps failing, and is retried with backoff. Show it as failing, with the reason
     /// and this number of failures. Repeated after each attempt; log only the first.
@@ -156,7 +153,6 @@ pub enum Notice {
 
 /// Why a child's state was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum DropCause {
     /// The current event is [`Handoff::Failed`](super::Handoff::Failed).
     HandoffFailed,

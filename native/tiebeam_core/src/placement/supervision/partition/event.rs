@@ -14,7 +14,6 @@ pub type RequestId = u64;
 
 /// An event for a [`Partition`](super::Partition).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Event {
     /// The partition was created, or its [deadline](super::Partition::deadline) was reached.
     Timer,
@@ -81,7 +80,6 @@ pub enum Event {
 
 /// A request for one child.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Request {
     /// Start and store a new child.
     Start(Spec),
@@ -99,7 +97,6 @@ pub enum Request {
 
 /// The outcome of reading a child's final state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Handoff {
     /// The state. Above [`MAX_STATE_BYTES`](super::super::parts::MAX_STATE_BYTES), it serves only a
     /// restart on this node.
@@ -114,7 +111,6 @@ pub enum Handoff {
 
 /// Why a partition is released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Release {
     /// To balance the nodes. Children that would lose their states stay, until another release
     /// follows. The partition may also [decline](super::Effect::Decline).

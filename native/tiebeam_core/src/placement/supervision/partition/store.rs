@@ -81,7 +81,6 @@ impl Batch {
 /// With voters, reads must reflect the grant of the partition's claim and all completed writes.
 /// Writes are fenced by that claim, or by the reservation once it has been acquired.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StoreRequest {
     /// Read the reservations, then these children (`None`: all), then all batches. Replies with
     /// [`StoreReply::Loaded`].
@@ -122,7 +121,6 @@ pub enum StoreRequest {
 
 /// The reply to a [`StoreRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StoreReply {
     /// The write succeeded.
     Done,

@@ -10,7 +10,6 @@ use crate::time::Duration;
 
 /// An event for a [`Replica`](super::Replica).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Event {
     /// The [deadline](super::Replica::deadline) was reached.
     Timer,
@@ -58,7 +57,6 @@ pub enum Event {
 
 /// An effect that the host of a [`Replica`](super::Replica) performs, without blocking.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Effect {
     /// Send a message to a node's replica, or drop it if there is no connection.
     Send(NodeName, Message),
@@ -86,7 +84,6 @@ pub enum Effect {
 
 /// A message between replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Message {
     /// A sequence number, a partition, and some of its entries. A probe has no entries, and neither
     /// has a signal, which is identified by a partition near `0xFFFF`.
