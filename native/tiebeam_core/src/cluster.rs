@@ -433,14 +433,12 @@ impl Cluster {
 
     /// Whether a departed node's rows are yet to be reported, in table changes or
     /// [batches](Ready::purge_batches). The notice of its departure does not wait for them.
-    #[doc(hidden)]
     pub fn is_purging(&self) -> bool {
         self.phase != Phase::Left && (!self.departed.is_empty() || self.registry.is_purging())
     }
 
     /// Removes the entries of departed nodes from the registry, as the next step would. A driver
     /// that can afford a [long](Self::is_long) step thus gets the purge together with the notice.
-    #[doc(hidden)]
     pub fn purge_departed(&mut self, now: Instant) {
         for (node, departure) in core::mem::take(&mut self.departed) {
             self.registry.down(now, &node, departure, &mut self.ready);

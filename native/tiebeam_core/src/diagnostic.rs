@@ -140,18 +140,15 @@ pub enum Diagnostic {
     /// This node has bootstrapped an empty Raft group, after it gave up waiting for these nodes.
     BootstrappedWithout(Vec<NodeName>),
     /// This node does not bootstrap a Raft group while these nodes are listed and down.
-    #[doc(hidden)]
     BootstrapAwaitsData(Vec<NodeName>),
     /// This node does not bootstrap a Raft group while these nodes keep the keys of one that has
     /// yielded.
-    #[doc(hidden)]
     BootstrapAwaitsReset(Vec<NodeName>),
     /// This node does not bootstrap a Raft group while these listed nodes have another cluster ID.
     BootstrapAwaitsClusterId(Vec<NodeName>),
     /// This node does not bootstrap a Raft group while these peers look for one, or bootstrap one.
     BootstrapAwaitsPeers(Vec<NodeName>),
     /// This node keeps the data of a leaderless Raft group, and so cannot join that of these nodes.
-    #[doc(hidden)]
     GroupStranded(Vec<NodeName>),
 }
 

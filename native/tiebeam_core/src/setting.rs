@@ -108,7 +108,6 @@ impl Setting<'_> {
 
     /// Whether a value ends in a comment, which Docker and systemd keep as part of it. Quotes and
     /// `verbatim:` mark a `#` as intended.
-    #[doc(hidden)]
     pub fn ends_in_comment(text: &str) -> bool {
         let text = text.trim();
         let is_literal = Self::trim(text) != text || text.starts_with(VERBATIM);

@@ -26,7 +26,6 @@ pub enum Contact {
     Listed(Vec<NodeName>),
     /// The listed nodes that may stay listed when they are gone, as in a static list. Replaces the
     /// previous ones.
-    #[doc(hidden)]
     Static(Vec<NodeName>),
     /// No polled discovery has a result. Withdraws the previous list.
     Unlisted,

@@ -233,7 +233,6 @@ impl Keeper {
 
     /// Replaces [`Settings::name`], the key by which nodes are ranked. Call it before
     /// [`Event::Seen`].
-    #[doc(hidden)]
     pub fn rank_by(&mut self, key: &[u8]) {
         if self.settings.name != key {
             self.settings.name = key.to_vec();

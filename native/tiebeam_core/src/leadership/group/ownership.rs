@@ -19,7 +19,6 @@ pub struct SessionLease {
     ///
     /// Read it before checking the lease of the child's partition. It is a committed revision, so
     /// any later owner of that partition then has a higher token.
-    #[doc(hidden)]
     pub token_floor: Index,
     /// How long holders have after the expiry to stop their work.
     pub(super) grace: Duration,

@@ -32,7 +32,6 @@ pub struct Policy {
     pub bootstrap_timeout: Option<Duration>,
     /// The maximum wait for a node that is down or has not started Tiebeam. Unlike
     /// `bootstrap_timeout`, it ends no wait for discovery, or for a node that cannot be reached.
-    #[doc(hidden)]
     pub down_node_timeout: Option<Duration>,
     /// For a discovery that lists only ready nodes. A node that finds no peer then reports
     /// [`Readiness::Alone`](super::Readiness::Alone), and with a range it bootstraps as soon as

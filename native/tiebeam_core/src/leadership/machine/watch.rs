@@ -20,13 +20,11 @@ impl WatchId {
 
     /// Returns the ID of one of Tiebeam's own watches, which do not count toward [`MAX_WATCHES`].
     /// There is one for each state machine and dynamic supervisor.
-    #[doc(hidden)]
     pub const fn internal(number: u64) -> Self {
         Self(Self::FIRST_INTERNAL | number)
     }
 
     /// See [`WatchId::internal`].
-    #[doc(hidden)]
     pub const fn is_internal(self) -> bool {
         self.0 >= Self::FIRST_INTERNAL
     }

@@ -207,10 +207,8 @@ pub enum Mutation {
     /// A Raft group never replaces the expired record of another that had higher tokens.
     ForeignRecordPersists,
     /// A voter keeps its vote until it resigns, however long its application takes to stop.
-    #[doc(hidden)]
     SlowStopIgnored,
     /// Diskless nodes that are shutting down take the votes of durable ones.
-    #[doc(hidden)]
     FullStopLosesDisks,
 }
 

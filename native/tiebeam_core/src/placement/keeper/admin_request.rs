@@ -72,7 +72,6 @@ impl Order {
     ///
     /// # Errors
     /// [`Refusal::Draining`] for a request that needs a running participant.
-    #[doc(hidden)]
     pub fn apply_offline(self, participant: &mut Participant) -> Result<(), Refusal> {
         match self {
             Self::Pin(_) | Self::StepDown(_) => return Err(Refusal::Draining),
@@ -84,7 +83,6 @@ impl Order {
     }
 
     /// Records an accepted request in a participant's properties.
-    #[doc(hidden)]
     pub fn change(self, participant: &mut Participant) {
         match self {
             Self::Pin(slot) => drop(participant.pinned.insert(slot)),
