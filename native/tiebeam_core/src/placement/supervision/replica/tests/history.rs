@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 
 use super::*;
 
-const PARTITIONS: usize = 64;
+const FEW_PARTITIONS: usize = 64;
 const ENDED: usize = 20_000;
 const LIVE: usize = 1_000;
 
@@ -48,7 +48,7 @@ impl Cluster {
     fn request(&mut self, at: usize, number: usize, request: StoreRequest) {
         let event = Event::Request {
             id: 0,
-            partition: (number % PARTITIONS) as u32,
+            partition: (number % FEW_PARTITIONS) as u32,
             request,
             wall_clock: self.net.now.as_micros() / 1000,
         };
@@ -118,7 +118,8 @@ impl Cluster {
     }
 
     fn entries(&self, at: usize) -> impl Iterator<Item = &Entry> {
-        (0..PARTITIONS as u32).flat_map(move |partition| self.net.replicas[at].entries(partition))
+        (0..FEW_PARTITIONS as u32)
+            .flat_map(move |partition| self.net.replicas[at].entries(partition))
     }
 
     fn assert_converged(&mut self) {
@@ -272,7 +273,7 @@ fn child_that_starts_before_the_history_arrives_follows_its_predecessor() {
         let mut cluster = Cluster::aged();
         let generation = cluster.net.replicas[0]
             .table
-            .get((last % PARTITIONS) as u32, &id(last))
+            .get((last % FEW_PARTITIONS) as u32, &id(last))
             .map(|entry| entry.version.generation);
         cluster.request(0, last, ending);
         let younger_copy = cluster.net.now.as_micros() / 1000 + 1;
@@ -317,7 +318,7 @@ fn returning_replica_learns_of_children_that_started_and_ended_in_its_absence() 
 #[test]
 fn new_replica_receives_the_history_of_a_single_partition() {
     let mut cluster = Cluster::new();
-    for number in (0..PARTITIONS).chain((1..100).map(|n| n * PARTITIONS)) {
+    for number in (0..FEW_PARTITIONS).chain((1..100).map(|n| n * FEW_PARTITIONS)) {
         cluster.request(0, number, Delete(id(number)));
     }
     cluster.link(0, 1);
