@@ -10,8 +10,8 @@ defmodule ConstantsTest do
     {"registry/name.ex", :max_meta_bytes, "core/src/registry", "MAX_META_BYTES"},
     {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
     {"registry/resolvers.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
-    {"server.ex", :batch_delay, "core/src/leadership", "MAX_BATCH_DELAY"},
-    {"options.ex", :session_ttl, "core/src/leadership", {"MIN_TTL", "MAX_TTL"}},
+    {"server.ex", :batch_delay, "core/src/raft", "MAX_BATCH_DELAY"},
+    {"options.ex", :session_ttl, "core/src/raft", {"MIN_TTL", "MAX_TTL"}},
     {"placement.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
     {"placement/policy.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
     {"placement/participant.ex", :default_weight, "core/src/placement", "DEFAULT_WEIGHT"},
@@ -36,7 +36,7 @@ defmodule ConstantsTest do
 
   # A longer margin would let suspended work overlap with its successor.
   test "the suspension deadline uses the core's session TTLs and margin" do
-    config = File.read!("native/tiebeam_core/src/leadership/group/config.rs")
+    config = File.read!("native/tiebeam_core/src/raft/group/config.rs")
 
     for {profile, attribute} <- [{"LAN", :lan_session_ttl}, {"WAN", :wan_session_ttl}] do
       pattern = ~r/const #{profile}: .*?session: Duration::from_secs\((\d+)\)/s
@@ -46,7 +46,7 @@ defmodule ConstantsTest do
 
     divisor = elixir("table/raft.ex", :margin_divisor)
 
-    assert File.read!("native/tiebeam_core/src/leadership/group/client/session.rs") =~
+    assert File.read!("native/tiebeam_core/src/raft/group/client/session.rs") =~
              ~r"fn minus_drift.*\n.*as_micros\(\) / #{divisor} \* #{divisor - 1}\)"
   end
 

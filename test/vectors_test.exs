@@ -5,8 +5,8 @@ defmodule VectorsTest do
   alias Tiebeam.{CircuitBreaker, Codec, Retry, Table}
   alias Tiebeam.CircuitBreaker.Machine
   alias Tiebeam.Discovery.ErlangHosts
-  alias Tiebeam.Leadership.Leases
   alias Tiebeam.Placement.{Eventual, Manager, Strong}
+  alias Tiebeam.Raft.Leases
   alias Tiebeam.Registry.{Key, SupervisedChild}
   alias Tiebeam.RustService.BusyPoll
   alias Tiebeam.StateMachine.Callbacks

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{self, Stored, Timing, Voters};
-use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::fsm::Expect;
+use tiebeam_core::raft::group::{self, Stored, Timing, Voters};
 use tiebeam_core::registry::{self, OnConflict};
 use tiebeam_core::{
     Answer, CallId, Cluster, Command, Config, Duration, Event, Instant, Kind, NodeName, Question,
@@ -40,7 +40,7 @@ pub fn write(count: u32) {
             expect: Expect::Anything,
         };
         let timeout = Duration::from_secs(30);
-        cores.request(0, Command::Leadership(group::Request { command, timeout }));
+        cores.request(0, Command::Raft(group::Request { command, timeout }));
         while cores.answers <= number {
             cores.pass(Duration::from_millis(1));
         }
@@ -161,8 +161,7 @@ impl Cores {
             assert!(
                 matches!(
                     answer,
-                    Answer::Registry(registry::Answer::Done)
-                        | Answer::Leadership(group::Answer::Done(_))
+                    Answer::Registry(registry::Answer::Done) | Answer::Raft(group::Answer::Done(_))
                 ),
                 "{answer}"
             );

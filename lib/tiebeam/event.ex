@@ -84,7 +84,7 @@ defmodule Tiebeam.Event do
   # its own subscribers.
   @spec from_notice(
           Tiebeam.Native.notice()
-          | Tiebeam.Leadership.Driver.notice()
+          | Tiebeam.Raft.Driver.notice()
           | Tiebeam.Server.Reporter.unreached()
         ) ::
           t | {:leader, node | nil, term :: non_neg_integer} | nil

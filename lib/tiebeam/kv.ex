@@ -35,9 +35,9 @@ defmodule Tiebeam.KV do
   defaults to 5,000.
   """
 
-  alias Tiebeam.{Arguments, Codec, Leader, Leadership, Standalone, Table, Telemetry}
+  alias Tiebeam.{Arguments, Codec, Leader, Raft, Standalone, Table, Telemetry}
   alias Tiebeam.KV.{Backup, Listing}
-  alias Tiebeam.Leadership.Fanout
+  alias Tiebeam.Raft.Fanout
 
   @typedoc "A binary of at most 1,024 bytes."
   @type key :: binary
@@ -66,7 +66,7 @@ defmodule Tiebeam.KV do
   """
   @spec put(Tiebeam.name(), key, value, keyword) :: {:ok, revision} | {:error, refusal}
   def put(cluster, key, value, options \\ []) do
-    {key, value} = {key!(key), Leadership.encode(value)}
+    {key, value} = {key!(key), Raft.encode(value)}
     write(cluster, :put, key, &{:put, key, value, &1}, :anything, options)
   end
 
@@ -86,7 +86,7 @@ defmodule Tiebeam.KV do
   @spec cas(Tiebeam.name(), key, expected :: revision | :absent | {:value, value}, value, keyword) ::
           {:ok, revision} | {:error, {:differs, revision} | refusal}
   def cas(cluster, key, expected, value, options \\ []) do
-    {key, value} = {key!(key), Leadership.encode(value)}
+    {key, value} = {key!(key), Raft.encode(value)}
     write(cluster, :cas, key, &{:put, key, value, &1}, expect!(expected), options)
   end
 
@@ -118,7 +118,7 @@ defmodule Tiebeam.KV do
   end
 
   defp expect!(:absent), do: {:revision, 0}
-  defp expect!({:value, value}), do: {:value, Leadership.encode(value)}
+  defp expect!({:value, value}), do: {:value, Raft.encode(value)}
 
   defp expect!(revision) do
     if Arguments.revision?(revision) do
@@ -153,13 +153,13 @@ defmodule Tiebeam.KV do
   # are equal, retry conditionally on that revision.
   defp commit(cluster, key, command, condition, expect, deadline) do
     with {:error, {:differs, revision}} <-
-           Leadership.submit(cluster, command.(condition), remaining(deadline)),
+           Raft.submit(cluster, command.(condition), remaining(deadline)),
          {:equal, revision} <- compare(cluster, key, expect, revision, deadline),
          do: commit(cluster, key, command, {:revision, revision}, expect, deadline)
   end
 
   defp compare(cluster, key, {:value, expected}, revision, deadline) when revision > 0 do
-    case Leadership.request(cluster, {:get, key, {:at_least, revision}}, remaining(deadline)) do
+    case Raft.request(cluster, {:get, key, {:at_least, revision}}, remaining(deadline)) do
       {:value, {revision, found}} ->
         if Codec.decode(found) === Codec.decode(expected),
           do: {:equal, revision},
@@ -169,7 +169,7 @@ defmodule Tiebeam.KV do
         {:error, {:differs, 0}}
 
       other ->
-        Leadership.error(other)
+        Raft.error(other)
     end
   end
 
@@ -226,15 +226,15 @@ defmodule Tiebeam.KV do
   defp get(cluster, key, read, timeout) do
     if read == :local do
       case :ets.lookup(Table.raft_of(cluster), {:key, key}) do
-        [{_key, revision, value}] -> {:ok, Leadership.decode!(value), revision}
+        [{_key, revision, value}] -> {:ok, Raft.decode!(value), revision}
         [] -> :not_found
       end
     else
       span(cluster, :get, key, fn ->
-        case Leadership.request(cluster, {:get, key, read}, timeout) do
-          {:value, {revision, value}} -> {:ok, Leadership.decode!(value), revision}
+        case Raft.request(cluster, {:get, key, read}, timeout) do
+          {:value, {revision, value}} -> {:ok, Raft.decode!(value), revision}
           {:value, nil} -> :not_found
-          other -> Leadership.error(other)
+          other -> Raft.error(other)
         end
       end)
     end
@@ -389,7 +389,7 @@ defmodule Tiebeam.KV do
   @spec watch(Tiebeam.name(), prefix :: binary) :: {:ok, revision} | {:error, Leader.error()}
   def watch(cluster, prefix) do
     with :ok <- check_shared(key!(prefix)),
-         do: Leadership.submit(cluster, {:watch, prefix}, Leadership.timeout())
+         do: Raft.submit(cluster, {:watch, prefix}, Raft.timeout())
   end
 
   @doc "Cancels the caller's watch. Earlier messages may still be in its mailbox."
@@ -398,6 +398,6 @@ defmodule Tiebeam.KV do
     command = {:unwatch, key!(prefix)}
     # Changes that are still queued would be dropped.
     Fanout.await(cluster)
-    with {:ok, _revision} <- Leadership.submit(cluster, command, Leadership.timeout()), do: :ok
+    with {:ok, _revision} <- Raft.submit(cluster, command, Raft.timeout()), do: :ok
   end
 end

@@ -221,8 +221,8 @@ defmodule Tiebeam.Leader do
   | `:locks`, `:singletons` | a list of `{name, token, pid, metadata}` |
   """
 
-  alias Tiebeam.{Arguments, Leadership, Native, Standalone, Table}
-  alias Tiebeam.Leadership.Guard
+  alias Tiebeam.{Arguments, Native, Raft, Standalone, Table}
+  alias Tiebeam.Raft.Guard
 
   @typedoc "A fencing token: the leader's term, which is greater than that of any earlier leader."
   @type token :: pos_integer
@@ -281,7 +281,7 @@ defmodule Tiebeam.Leader do
         if Native.now() < expires_at, do: {:ok, term}, else: false
 
       nil ->
-        Leadership.warn_unconfigured(cluster)
+        Raft.warn_unconfigured(cluster)
         false
     end
   end
@@ -298,7 +298,7 @@ defmodule Tiebeam.Leader do
   def leader(cluster) do
     case Table.Raft.leader(cluster) do
       {nil, _term} ->
-        Leadership.warn_unconfigured(cluster)
+        Raft.warn_unconfigured(cluster)
         :none
 
       {node, term} ->
@@ -325,7 +325,7 @@ defmodule Tiebeam.Leader do
   def await(cluster, options \\ [])
 
   def await(cluster, options) when is_list(options),
-    do: await(cluster, Arguments.options!(options, timeout: Leadership.timeout()).timeout)
+    do: await(cluster, Arguments.options!(options, timeout: Raft.timeout()).timeout)
 
   def await(cluster, timeout) do
     unless timeout == :infinity or (is_integer(timeout) and timeout >= 0) do
@@ -442,7 +442,7 @@ defmodule Tiebeam.Leader do
           {:ok, term :: token} | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def step_down(cluster, to \\ nil, options \\ []) do
     Arguments.refuse_options!(to, "node", nil)
-    to = if to != nil, do: Leadership.node!(to)
+    to = if to != nil, do: Raft.node!(to)
     submit(cluster, {:step_down, to}, options)
   end
 
@@ -458,9 +458,9 @@ defmodule Tiebeam.Leader do
   def members(cluster, options \\ []) do
     %{timeout: timeout} = Arguments.request_options!(options)
 
-    case Leadership.request(cluster, :members, timeout) do
+    case Raft.request(cluster, :members, timeout) do
       {:members, members} -> {:ok, members}
-      other -> Leadership.error(other)
+      other -> Raft.error(other)
     end
   end
 
@@ -472,7 +472,7 @@ defmodule Tiebeam.Leader do
   @spec add_voter(Tiebeam.name(), node, keyword) ::
           :ok | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def add_voter(cluster, node, options \\ []),
-    do: submit_ok(cluster, {:add_voter, Leadership.node!(node)}, options)
+    do: submit_ok(cluster, {:add_voter, Raft.node!(node)}, options)
 
   @doc """
   Demotes a voter to learner, and returns when that is complete.
@@ -485,7 +485,7 @@ defmodule Tiebeam.Leader do
   @spec remove_voter(Tiebeam.name(), node, keyword) ::
           :ok | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def remove_voter(cluster, node, options \\ []),
-    do: submit_ok(cluster, {:remove_voter, Leadership.node!(node)}, options)
+    do: submit_ok(cluster, {:remove_voter, Raft.node!(node)}, options)
 
   @doc """
   Bootstraps a new Raft group from this node's data, with this node as the only voter.
@@ -525,10 +525,10 @@ defmodule Tiebeam.Leader do
   end
 
   defp force(cluster, node, timeout) when node == node(),
-    do: Leadership.submit(cluster, :force_new_group, timeout)
+    do: Raft.submit(cluster, :force_new_group, timeout)
 
   defp force(cluster, node, timeout) do
-    GenServer.call({Table.process(cluster), Leadership.node!(node)}, :force_new_cluster, timeout)
+    GenServer.call({Table.process(cluster), Raft.node!(node)}, :force_new_cluster, timeout)
   catch
     :exit, _reason -> {:error, :unknown}
   end
@@ -549,6 +549,6 @@ defmodule Tiebeam.Leader do
 
   defp submit(cluster, command, options) do
     %{timeout: timeout} = Arguments.request_options!(options)
-    Leadership.submit(cluster, command, timeout)
+    Raft.submit(cluster, command, timeout)
   end
 end

@@ -24,9 +24,9 @@ defmodule Tiebeam.Lock do
   the lock was granted, it is released automatically.
   """
 
-  alias Tiebeam.{Arguments, Codec, Leader, Leadership, OptionType, Registry, Table, Telemetry}
-  alias Tiebeam.Leadership.{Guard, Leases}
+  alias Tiebeam.{Arguments, Codec, Leader, OptionType, Raft, Registry, Table, Telemetry}
   alias Tiebeam.Lock.Transaction
+  alias Tiebeam.Raft.{Guard, Leases}
   alias Tiebeam.Registry.{Key, Listing, Name}
 
   @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
@@ -97,7 +97,7 @@ defmodule Tiebeam.Lock do
   defp request_lock(cluster, name, wait?, options) do
     options = Arguments.request_options!(options, [ttl: nil, metadata: nil], ttl: :ttl)
     pid = self()
-    value = Leadership.holder(pid, options.metadata)
+    value = Raft.holder(pid, options.metadata)
 
     with :ok <- Tiebeam.Standalone.check_shared(),
          {:ok, bytes} <- Name.encode(name) do
@@ -105,7 +105,7 @@ defmodule Tiebeam.Lock do
 
       span(cluster, :acquire, name, fn ->
         deadline = now() + options.timeout
-        request = fn -> Leadership.request(cluster, command, max(deadline - now(), 0), pid) end
+        request = fn -> Raft.request(cluster, command, max(deadline - now(), 0), pid) end
         reply = request.()
         retry_deadline = min(deadline, now() + @holder_exit_timeout)
 
@@ -116,7 +116,7 @@ defmodule Tiebeam.Lock do
 
         case reply do
           {:done, token} -> {:ok, token}
-          other -> Leadership.error(other)
+          other -> Raft.error(other)
         end
       end)
     end
@@ -142,7 +142,7 @@ defmodule Tiebeam.Lock do
 
       match?(
         {:holder, {^token, _value}},
-        Leadership.request(cluster, {:holder, :lock, bytes, :local}, 0)
+        Raft.request(cluster, {:holder, :lock, bytes, :local}, 0)
       ) ->
         await_release(lock, token, deadline)
 
@@ -220,7 +220,7 @@ defmodule Tiebeam.Lock do
       )
 
   defp submit(cluster, command, timeout) do
-    with {:ok, _token} <- Leadership.submit(cluster, command, timeout), do: :ok
+    with {:ok, _token} <- Raft.submit(cluster, command, timeout), do: :ok
   end
 
   defp token!(token) do

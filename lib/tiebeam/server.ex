@@ -4,7 +4,7 @@ defmodule Tiebeam.Server do
   # are made by the core.
   #
   # Each part of the core has its own driver module and state: `Tiebeam.Server.Membership`,
-  # `Tiebeam.Registry.Driver` for names and groups, and `Tiebeam.Leadership.Driver` for Raft.
+  # `Tiebeam.Registry.Driver` for names and groups, and `Tiebeam.Raft.Driver` for Raft.
   #
   # Failure detection and the lease depend on how quickly this process replies, so it waits for
   # nothing that the application can use up: sends neither connect nor suspend, blocking calls run
@@ -14,7 +14,7 @@ defmodule Tiebeam.Server do
   #
   # | work | module | message | slice | replies that it holds |
   # |---|---|---|---|---|
-  # | key events | `Leadership.Fanout` | `:send_key_events` | 4 to 40 ms | to watchers, and to the writers of queued changes |
+  # | key events | `Raft.Fanout` | `:send_key_events` | 4 to 40 ms | to watchers, and to the writers of queued changes |
   # | service changes | `Services.Watches` | `:continue_services` | about 10 ms | to watchers |
   # | waiters for a name | `Registry.Waiters` | `{:continue_waiters, _}` | 256 waiters | to the remaining waiters |
   # | indexing a view | `Registry.Views` | `{:continue_view, _}` | 512 entries | to the view's owner |
@@ -36,13 +36,23 @@ defmodule Tiebeam.Server do
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Registry.Request, only: :macros
 
-  alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Standalone, Table, Witness}
+  alias Tiebeam.{Codec, Error, Member, Native, Options, Raft, Standalone, Table, Witness}
   alias Tiebeam.KV.Listing
-  alias Tiebeam.Leadership.{Fanout, Subscribers, Watchdog, Watches}
   alias Tiebeam.Net.Connection
+  alias Tiebeam.Raft.{Fanout, Subscribers, Watchdog, Watches}
   alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers, Waiters}
-  alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Phase}
-  alias Tiebeam.Server.{RemoteRequest, RevocableCall}
+
+  alias Tiebeam.Server.{
+    Calls,
+    Connections,
+    Contacts,
+    Core,
+    Mailbox,
+    Membership,
+    Phase,
+    RemoteRequest,
+    RevocableCall
+  }
 
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
   # up to 20 s, and the supervisor waits longer.
@@ -110,7 +120,7 @@ defmodule Tiebeam.Server do
       calls: Calls.new(),
       membership: Membership.new(options, reporter),
       names: Driver.new(options.name, reporter),
-      group: Leadership.Driver.new(options, reporter)
+      group: Raft.Driver.new(options, reporter)
     }
 
     {:ok, start_core(state)}
@@ -155,7 +165,7 @@ defmodule Tiebeam.Server do
 
   defp call(:leave, {caller, _tag} = from, state) when node(caller) == node() do
     submit(
-      notify_strong_names(%{state | group: Leadership.Driver.abandon_claims(state.group)}),
+      notify_strong_names(%{state | group: Raft.Driver.abandon_claims(state.group)}),
       from,
       :leave
     )
@@ -187,7 +197,7 @@ defmodule Tiebeam.Server do
 
     # A turn costs as much as many writes, so batch them until the next one, which the store's
     # reply or any other message triggers.
-    if Leadership.Driver.batch?(state.group, command) and length(state.batched) < @max_batched do
+    if Raft.Driver.batch?(state.group, command) and length(state.batched) < @max_batched do
       if state.batched == [], do: Process.send_after(self(), :flush_batch, @batch_delay)
       {:noreply, %{state | batched: [message | state.batched]}}
     else
@@ -200,7 +210,7 @@ defmodule Tiebeam.Server do
       handled = Membership.call(state.membership, request, from) ->
         reply(handled, &%{state | membership: &1})
 
-      handled = Leadership.Driver.call(state.group, request, from) ->
+      handled = Raft.Driver.call(state.group, request, from) ->
         reply(handled, &%{state | group: &1})
 
       handled = Notifier.call(state.names.notifier, request, from) ->
@@ -254,7 +264,7 @@ defmodule Tiebeam.Server do
       names = Driver.handle_down(state.names, monitor) ->
         {:noreply, %{state | names: names}}
 
-      handled = Leadership.Driver.handle_down(state.group, monitor, pid) ->
+      handled = Raft.Driver.handle_down(state.group, monitor, pid) ->
         {command, group} = handled
         state = %{state | group: group}
         if command, do: submit(state, nil, {:leadership, command, 0}), else: {:noreply, state}
@@ -306,7 +316,7 @@ defmodule Tiebeam.Server do
   @impl true
   def terminate(reason, state) do
     cond do
-      graceful?(reason) and not Leadership.Driver.store_exited?(state.group) ->
+      graceful?(reason) and not Raft.Driver.store_exited?(state.group) ->
         close(leave(state))
 
       # The supervisor was killed.
@@ -320,7 +330,7 @@ defmodule Tiebeam.Server do
   end
 
   defp close(state) do
-    Leadership.Driver.abandon_claims(state.group)
+    Raft.Driver.abandon_claims(state.group)
     Table.if_running(:ok, fn -> Fanout.flush(state.group.watches.fanout, @flush_timeout) end)
     Core.stop(state.core)
   end
@@ -328,7 +338,7 @@ defmodule Tiebeam.Server do
   # Waits until the Raft group has transferred this node's leadership and claims.
   defp leave(state) do
     {:noreply, state} = if state.batched == [], do: {:noreply, state}, else: batch(state, [])
-    state = %{state | group: Leadership.Driver.abandon_claims(state.group)}
+    state = %{state | group: Raft.Driver.abandon_claims(state.group)}
     {:noreply, state} = submit(state, nil, :leave)
     await_transfer(state, Native.now() + @shutdown_timeout)
   end
@@ -337,7 +347,7 @@ defmodule Tiebeam.Server do
     remaining = div(deadline - Native.now(), 1000)
     wake = with {_deadline, timer} <- state.core.timer, do: timer
 
-    if Leadership.Driver.stopped?(state.group) or remaining <= 0 do
+    if Raft.Driver.stopped?(state.group) or remaining <= 0 do
       state
     else
       receive do
@@ -417,11 +427,11 @@ defmodule Tiebeam.Server do
     state =
       if inherits?,
         do: previous.cluster |> Native.forfeit_claims() |> Enum.reduce(state, &perform/2),
-        else: %{state | group: Leadership.Driver.abandon_claims(state.group)}
+        else: %{state | group: Raft.Driver.abandon_claims(state.group)}
 
     origin = Native.now()
     Listing.reset(state.group.raft_table)
-    {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
+    {settings, group} = Raft.Driver.restart(state.group, settings, origin)
     core = Core.new(name, settings, origin)
 
     inherited =
@@ -561,7 +571,7 @@ defmodule Tiebeam.Server do
     # Claim holders are monitored, like name holders.
     with {:ok, holders} <- Holders.add(state.names.holders, pid),
          {:ok, command, watches} <- Watches.handle_request(state.group.watches, command, caller) do
-      exits = Leadership.Driver.preceding_events(state.group, command)
+      exits = Raft.Driver.preceding_events(state.group, command)
       command = {:leadership, command, timeout}
       state = put_in(put_in(state.names.holders, holders).group.watches, watches)
       {events, state} = track_call(state, {from, command}, command)
@@ -579,7 +589,7 @@ defmodule Tiebeam.Server do
          %{group: %{instance_id: instance_id}} = state,
          _preceding
        ),
-       do: {[result], %{state | group: Leadership.Driver.persisted(state.group, result)}}
+       do: {[result], %{state | group: Raft.Driver.persisted(state.group, result)}}
 
   defp event({:lease_expired, {kind, value}}, %{core: core} = state, _preceding)
        when kind in [:session, :claim] and value in 0..0xFFFFFFFFFFFFFFFF do
@@ -650,7 +660,7 @@ defmodule Tiebeam.Server do
 
   # A node that has been ready accepts traffic, however briefly it was.
   defp perform({:leadership, {:readiness, _readiness} = report}, state) do
-    group = Leadership.Driver.perform(state.group, report)
+    group = Raft.Driver.perform(state.group, report)
     %{state | group: group, refreshed_at: -@refresh_interval}
   end
 
@@ -661,11 +671,11 @@ defmodule Tiebeam.Server do
   end
 
   defp perform({:leadership, report}, state) do
-    notify_strong_names(%{state | group: Leadership.Driver.perform(state.group, report)})
+    notify_strong_names(%{state | group: Raft.Driver.perform(state.group, report)})
   end
 
   defp perform({:persist, token, pending}, state) do
-    case Leadership.Driver.persist(state.group, token, pending) do
+    case Raft.Driver.persist(state.group, token, pending) do
       :done -> add_follow_up(state, {:persisted, token})
       {:later, group} -> %{state | group: group}
     end
@@ -745,7 +755,7 @@ defmodule Tiebeam.Server do
   # ---- notifications
 
   defp notify_strong_names(state) do
-    {changed, group} = Leadership.Driver.changed(state.group)
+    {changed, group} = Raft.Driver.changed(state.group)
     update_in(%{state | group: group}.names.notifier, &Notifier.notify_strong(&1, changed))
   end
 

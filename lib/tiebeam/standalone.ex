@@ -5,7 +5,7 @@ defmodule Tiebeam.Standalone do
 
   require Logger
 
-  alias Tiebeam.{Leadership, Options, Table}
+  alias Tiebeam.{Options, Raft, Table}
   alias Tiebeam.Net.Naming
 
   # Maximum time that `start_link` waits for readiness, in milliseconds. After that the work
@@ -89,7 +89,7 @@ defmodule Tiebeam.Standalone do
   Returns an error if the cluster needs other voters or a witness, which a non-distributed node
   cannot use. Requests that need the Raft group return it instead of timing out.
   """
-  @spec check(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
+  @spec check(Tiebeam.name()) :: :ok | {:error, Raft.no_group()}
   def check(cluster) do
     cond do
       excluded?(cluster) ->
@@ -111,11 +111,11 @@ defmodule Tiebeam.Standalone do
   end
 
   @doc "Like `check/1`, but also returns an error in a release task."
-  @spec check_singleton(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
+  @spec check_singleton(Tiebeam.name()) :: :ok | {:error, Raft.no_group()}
   def check_singleton(cluster), do: with(:ok <- check_shared(), do: check(cluster))
 
   @doc "Returns an error in a release task, for a request that only the cluster may answer."
-  @spec check_shared() :: :ok | {:error, Leadership.no_group()}
+  @spec check_shared() :: :ok | {:error, Raft.no_group()}
   def check_shared do
     if release_task?() do
       {:error,

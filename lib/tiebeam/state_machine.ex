@@ -152,7 +152,7 @@ defmodule Tiebeam.StateMachine do
   - `:process` - the replica's registered name. Default: the module.
   """
 
-  alias Tiebeam.{Arguments, Leader, Leadership, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Raft, Telemetry}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.StateMachine.{Call, Replica}
 
@@ -312,7 +312,7 @@ defmodule Tiebeam.StateMachine do
   @spec command(server, term, keyword | timeout) :: {:ok, reply :: term} | {:error, error}
   def command(server, command, options \\ []) do
     %{timeout: timeout} = Arguments.call_options!(options, [], timeout: :request_timeout)
-    bytes = Leadership.encode(command)
+    bytes = Raft.encode(command)
 
     Telemetry.span([:state_machine, :command], %{machine: server}, fn ->
       if byte_size(bytes) > @max_command_bytes,

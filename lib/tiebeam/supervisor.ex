@@ -8,10 +8,10 @@ defmodule Tiebeam.Supervisor do
 
   require Logger
 
-  alias Tiebeam.{Leadership, Options, Server, Table, Witness}
+  alias Tiebeam.{Options, Raft, Server, Table, Witness}
   alias Tiebeam.Discovery.Connector
-  alias Tiebeam.Leadership.{Store, Watchdog}
   alias Tiebeam.Net.DeadPeers
+  alias Tiebeam.Raft.{Store, Watchdog}
   alias Tiebeam.Registry.{Backpressure, Liveness, Mutex}
   alias Tiebeam.Server.{Publisher, Reporter}
 
@@ -56,7 +56,7 @@ defmodule Tiebeam.Supervisor do
   end
 
   defp warn_unused_options(options) do
-    {:no_group, hint} = Leadership.no_group()
+    {:no_group, hint} = Raft.no_group()
 
     for {option, default} <- [
           data_dir: :memory,

@@ -16,18 +16,18 @@ defmodule Tiebeam.Table do
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `{{:workers, _, _}, mark, value}` | `Registry.WorkerCache` |
   # | | `:token_floor` | `Table.Raft` |
-  # | | `:key_events_queued` | `Leadership.Fanout` |
+  # | | `:key_events_queued` | `Raft.Fanout` |
   # | | `:readiness` | `Table.Readiness` |
   # | | `:observed`, `:status_due`, `:name_mismatch` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
   # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
-  # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
+  # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Raft.Driver` |
   # | | `{:keys_version, version}` | `KV.Listing` |
   # | | `{{:unlisted, _}, token, pid, meta}` | `Table.Raft` |
-  # | | `{{:stale, _}, token, pid, meta}` | `Leadership.StaleNames` |
-  # | leases | all | `Leadership.Leases` |
+  # | | `{{:stale, _}, token, pid, meta}` | `Raft.StaleNames` |
+  # | leases | all | `Raft.Leases` |
   # | subscriptions, events | all | `Server.Publisher` |
   # | services | all | `Services.Watches`, `Services.WatchTable`, `Services.Cache` |
   # | members | `{:member, _}`, `{:vital, _}` | `Table.Members` |
@@ -43,8 +43,8 @@ defmodule Tiebeam.Table do
   # | | `{:choice, _, _, _}`, `{:standby, _, _}` | `Registry.Policies` |
   # | | `{:unsent_event, _, _, _, _}` | `Registry.UnsentEvents` |
   # | | `{:guest, _, _, _}` | `Registry.Driver` |
-  # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
-  # | | `{:key_watcher, _, _}` | `Leadership.Watchers` |
+  # | | `{:leader_subscriber, _}` | `Raft.Subscribers` |
+  # | | `{:key_watcher, _, _}` | `Raft.Watchers` |
 
   require Logger
 

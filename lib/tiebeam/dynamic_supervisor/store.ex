@@ -13,8 +13,8 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # `NAME`, `ID` and each of `ids` are in the external term format. It is self-delimiting, so no
   # name is a prefix of another.
 
+  alias Tiebeam.{Codec, KV, Leader, Native, Raft, Registry, Table}
   alias Tiebeam.DynamicSupervisor.Child
-  alias Tiebeam.{Codec, KV, Leader, Leadership, Native, Registry, Table}
   alias Tiebeam.Placement.Lease
   alias Tiebeam.Registry.{Key, Name}
 
@@ -141,7 +141,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
   defp perform(%{reservation: nil, owner: owner} = store, {:reserve, ids}) do
     store = %{store | lock: free_lock(store)}
-    value = Leadership.holder(owner, ids)
+    value = Raft.holder(owner, ids)
     command = {:acquire, :lock, reservation(store), value, nil, Codec.encode(owner), false}
 
     with {:done, token} <- write(store, command, %{retention: :session}),
@@ -149,7 +149,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   end
 
   defp perform(store, {:reserve, ids}) do
-    value = Leadership.holder(store.owner, ids)
+    value = Raft.holder(store.owner, ids)
     write(store, {:update, :lock, reservation(store), store.reservation, value})
   end
 
@@ -233,7 +233,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
     Enum.reduce_while(ids, {:ok, []}, fn id, {:ok, rows} ->
       case read(store, &{:get, prefix <> id, &1}) do
         {:value, {revision, value}} ->
-          {:cont, {:ok, [{id, Leadership.decode!(value), revision} | rows]}}
+          {:cont, {:ok, [{id, Raft.decode!(value), revision} | rows]}}
 
         {:value, nil} ->
           {:cont, {:ok, rows}}
@@ -264,16 +264,15 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
   # The token is the revision of the claim, and the previous owner's writes precede it.
   defp read(%{partition_id: {cluster, _name, _partition}, lease: lease}, command),
-    do:
-      Leadership.request(cluster, command.({:at_least, Lease.token(lease)}), Leadership.timeout())
+    do: Raft.request(cluster, command.({:at_least, Lease.token(lease)}), Raft.timeout())
 
   defp list(%{partition_id: {cluster, _name, _partition}, lease: lease} = store, kind),
     do: KV.list(cluster, prefix(store, kind), min_revision: Lease.token(lease))
 
-  defp write(store, command, options \\ %{}, timeout \\ Leadership.timeout()) do
+  defp write(store, command, options \\ %{}, timeout \\ Raft.timeout()) do
     options = Map.merge(%{fence: fence(store), retention: nil, bulk_prefix: nil}, options)
     holder = if options.retention, do: store.owner
-    Leadership.request(elem(store.partition_id, 0), {:with, command, options}, timeout, holder)
+    Raft.request(elem(store.partition_id, 0), {:with, command, options}, timeout, holder)
   end
 
   defp fence(%{reservation: nil, partition_id: {_cluster, name, partition}} = store),

@@ -1,9 +1,9 @@
 defmodule Tiebeam.KV.Backup do
   @moduledoc false
   # Exports and imports the keys. The format and the rules are in
-  # `tiebeam_core::leadership::backup`.
+  # `tiebeam_core::raft::backup`.
 
-  alias Tiebeam.{Leader, Leadership, Native, Standalone, Table}
+  alias Tiebeam.{Leader, Native, Raft, Standalone, Table}
 
   # Number of concurrent writes of an import. They share the syncs of the Raft log.
   @max_concurrency 64
@@ -16,10 +16,10 @@ defmodule Tiebeam.KV.Backup do
           {:ok, binary} | {:error, Leader.error()}
   def export(cluster, read, timeout) do
     with :ok <- Standalone.check_shared(),
-         {:value, _value} <- Leadership.request(cluster, {:get, "", read}, timeout) do
+         {:value, _value} <- Raft.request(cluster, {:get, "", read}, timeout) do
       GenServer.call(Table.process(cluster), :export, :infinity)
     else
-      other -> Leadership.error(other)
+      other -> Raft.error(other)
     end
   end
 
@@ -111,12 +111,12 @@ defmodule Tiebeam.KV.Backup do
 
   defp announce(cluster, timeout) do
     with {:ok, _revision} <-
-           Leadership.submit(
+           Raft.submit(
              cluster,
-             {:put, @imported, Leadership.encode(true), :anything},
+             {:put, @imported, Raft.encode(true), :anything},
              timeout
            ),
-         do: Leadership.submit(cluster, {:delete, @imported, :anything}, timeout)
+         do: Raft.submit(cluster, {:delete, @imported, :anything}, timeout)
   end
 
   defp run_all(items, concurrency, write) do
@@ -126,7 +126,7 @@ defmodule Tiebeam.KV.Backup do
   end
 
   defp write(cluster, command, timeout) do
-    case Leadership.submit(cluster, command, timeout) do
+    case Raft.submit(cluster, command, timeout) do
       {:ok, _revision} -> :ok
       {:error, {:differs, _revision}} -> {:error, {:conflict, elem(command, 1)}}
       error -> error

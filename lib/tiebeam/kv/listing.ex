@@ -6,7 +6,7 @@ defmodule Tiebeam.KV.Listing do
   # row `{:keys_version, version}` shows whether a key has changed meanwhile, as in a seqlock. The
   # version is `:changing` while the server writes the keys of a step, and missing without keys.
 
-  alias Tiebeam.{KV, Leader, Leadership, Native, Table}
+  alias Tiebeam.{KV, Leader, Native, Raft, Table}
 
   @type rows :: [{KV.key(), KV.value(), KV.revision()}]
 
@@ -14,9 +14,9 @@ defmodule Tiebeam.KV.Listing do
   @spec request(Tiebeam.name(), prefix :: binary, read :: term, timeout :: non_neg_integer) ::
           {:ok, rows} | {:error, Leader.error()}
   def request(cluster, prefix, read, timeout) do
-    case Leadership.request(cluster, {:list, prefix, read}, timeout) do
+    case Raft.request(cluster, {:list, prefix, read}, timeout) do
       {:values, listing} -> {:ok, take(listing, [])}
-      other -> Leadership.error(other)
+      other -> Raft.error(other)
     end
   end
 
@@ -71,5 +71,5 @@ defmodule Tiebeam.KV.Listing do
   defp scan(_table, _other, _prefix, rows), do: Enum.reverse(rows)
 
   defp decode(rows),
-    do: for({key, value, revision} <- rows, do: {key, Leadership.decode!(value), revision})
+    do: for({key, value, revision} <- rows, do: {key, Raft.decode!(value), revision})
 end

@@ -3,9 +3,9 @@ defmodule Tiebeam.Lock.Transaction do
   # Runs a function in the caller while it holds a lock: see `Tiebeam.Lock.trans/4`. The
   # claim belongs to a `Tiebeam.Lock.Guard`, so the caller gets no notification.
 
-  alias Tiebeam.{Codec, Leadership, Lock, Standalone, Telemetry}
-  alias Tiebeam.Leadership.Leases
+  alias Tiebeam.{Codec, Lock, Raft, Standalone, Telemetry}
   alias Tiebeam.Lock.Guard
+  alias Tiebeam.Raft.Leases
   alias Tiebeam.Registry.{Name, Reason}
 
   # Maximum timeout of one request, in milliseconds. The caller loses its place in the node's queue
@@ -69,7 +69,7 @@ defmodule Tiebeam.Lock.Transaction do
   end
 
   defp acquire(%{cluster: cluster, name: name} = lock, guard, deadline) do
-    value = Leadership.holder(self(), lock.metadata)
+    value = Raft.holder(self(), lock.metadata)
     command = {:acquire, :lock, lock.bytes, value, nil, Codec.encode(guard), true}
 
     Telemetry.span([:lock, :request], %{cluster: cluster, operation: :acquire, name: name}, fn ->
@@ -85,7 +85,7 @@ defmodule Tiebeam.Lock.Transaction do
         {:ok, token}
 
       reply ->
-        unless retryable?(reply), do: raise!(Leadership.error(reply))
+        unless retryable?(reply), do: raise!(Raft.error(reply))
 
         if expired?(deadline) do
           {:error, :timeout}
@@ -98,7 +98,7 @@ defmodule Tiebeam.Lock.Transaction do
 
   # The cluster's server may crash and restart.
   defp call(cluster, command, guard, timeout) do
-    Leadership.request(cluster, command, timeout, guard)
+    Raft.request(cluster, command, timeout, guard)
   catch
     :exit, _reason -> :unknown
   end

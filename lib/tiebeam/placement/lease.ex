@@ -5,7 +5,7 @@ defmodule Tiebeam.Placement.Lease do
   # without a Raft claim, and is always valid.
 
   alias Tiebeam.{Leader, Table}
-  alias Tiebeam.Leadership.Leases
+  alias Tiebeam.Raft.Leases
 
   # The elements of the cell.
   @token 1

@@ -3,15 +3,15 @@ defmodule Tiebeam.Placement.Strong do
   # Slot claims granted by the Raft group (`Tiebeam.Leader`). `Tiebeam.Placement.Eventual` has the
   # same functions.
 
-  alias Tiebeam.{Codec, Leader, Leadership, Native, Registry, Standalone, Table}
+  alias Tiebeam.{Codec, Leader, Native, Raft, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Manager, Reconciler}
   alias Tiebeam.Registry.{Key, Name}
 
   @type slot :: non_neg_integer
 
   @doc "Returns an error if this node cannot hold claims."
-  @spec init(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
-  defdelegate init(cluster), to: Leadership, as: :check_configured
+  @spec init(Tiebeam.name()) :: :ok | {:error, Raft.no_group()}
+  defdelegate init(cluster), to: Raft, as: :check_configured
 
   @doc "Returns whether claims can be granted, as far as this node knows."
   @spec has_leader?(Tiebeam.name()) :: boolean
@@ -63,7 +63,7 @@ defmodule Tiebeam.Placement.Strong do
   @spec request(Native.reconciler_action(), Reconciler.server(), Manager.t()) ::
           {reference, Reconciler.request()}
   def request({:claim, slot, timeout, queue?}, server, manager) do
-    value = Leadership.holder(self(), manager.claim_metadata)
+    value = Raft.holder(self(), manager.claim_metadata)
     name = encode(manager, slot)
     command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), queue?}
     retention = if manager.ring, do: :until_advance, else: :reacquire
@@ -92,7 +92,7 @@ defmodule Tiebeam.Placement.Strong do
   end
 
   defp raft_request({server, _monitor}, command, timeout, pid),
-    do: Leadership.request_async(server, command, timeout, pid)
+    do: Raft.request_async(server, command, timeout, pid)
 
   @doc """
   Converts a Raft reply to a reconciler event. Some replies only mean that the request may succeed

@@ -10,7 +10,7 @@ defmodule Tiebeam.Registry.Guard do
   require Logger
   require Tiebeam.Descendants.Suspension
 
-  alias Tiebeam.{Codec, Descendants, Leadership, Table}
+  alias Tiebeam.{Codec, Descendants, Raft, Table}
   alias Tiebeam.Descendants.{Scanner, Suspension}
   alias Tiebeam.Registry.{Key, Listing, Name, SupervisedChild}
 
@@ -213,7 +213,7 @@ defmodule Tiebeam.Registry.Guard do
 
     with {leader, _term} when leader != nil <- Table.Raft.leader(cluster),
          {:holder, holder} <-
-           Leadership.request(cluster, {:holder, :name, bytes, :linear}, Leadership.timeout()) do
+           Raft.request(cluster, {:holder, :name, bytes, :linear}, Raft.timeout()) do
       # The claim of a local process that has exited is about to be released.
       case holder && Codec.decode(elem(holder, 1)) do
         {:ok, {pid, _meta}} when is_pid(pid) ->

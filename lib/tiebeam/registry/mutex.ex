@@ -7,9 +7,9 @@ defmodule Tiebeam.Registry.Mutex do
 
   use GenServer
 
-  alias Tiebeam.Leadership.TimedCall
-  alias Tiebeam.Server.{Calls, Monitor}
   alias Tiebeam.Table
+  alias Tiebeam.Raft.TimedCall
+  alias Tiebeam.Server.{Calls, Monitor}
 
   # How often a caller checks that the member it waits for is responsive, in milliseconds.
   @check_interval 250

@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Reason do
   @moduledoc false
   # Formats registry errors.
 
-  alias Tiebeam.{Error, Leadership, Registry}
+  alias Tiebeam.{Error, Raft, Registry}
 
   @spec describe(Registry.error() | {:not_theirs, pid, node}) :: String.t()
   def describe({:invalid_name, reason}), do: reason
@@ -50,7 +50,7 @@ defmodule Tiebeam.Registry.Reason do
     do: "failed to reach a quorum in time, or the Raft group does not exist yet"
 
   def describe(:no_group) do
-    {:no_group, hint} = Leadership.no_group()
+    {:no_group, hint} = Raft.no_group()
     "this node is not in a Raft group: " <> hint
   end
 

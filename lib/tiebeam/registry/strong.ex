@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Strong do
   @moduledoc false
   # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
-  alias Tiebeam.{Codec, Leadership, Table}
+  alias Tiebeam.{Codec, Raft, Table}
   alias Tiebeam.Registry.{Guard, Key, Listing, Liveness, Mutex, Name}
 
   # Maximum attempts to register a name that is held, but free a moment later. Each failed attempt
@@ -36,7 +36,7 @@ defmodule Tiebeam.Registry.Strong do
         name: name,
         bytes: bytes,
         pid: pid,
-        value: Leadership.holder(pid, metadata),
+        value: Raft.holder(pid, metadata),
         retention: if(options[:on_conflict] == :exit, do: :reacquire, else: :restore),
         deadline: now() + options[:timeout],
         release_deadline: now() + min(options[:release_timeout] || :infinity, options[:timeout])
@@ -55,10 +55,10 @@ defmodule Tiebeam.Registry.Strong do
     command = {:acquire, :name, bytes, request.value, nil, Codec.encode(pid), false}
     command = {:with, command, %{retention: request.retention}}
 
-    case Leadership.request(cluster, command, remaining(request), pid) do
+    case Raft.request(cluster, command, remaining(request), pid) do
       {:done, token} ->
         # Waits until the local table shows the name.
-        Leadership.request(
+        Raft.request(
           cluster,
           {:holder, :name, bytes, {:at_least, token}},
           remaining(request)
@@ -67,7 +67,7 @@ defmodule Tiebeam.Registry.Strong do
         :ok
 
       {:held, _value, token} ->
-        case Leadership.request(
+        case Raft.request(
                cluster,
                {:holder, :name, bytes, {:at_least, token}},
                remaining(request)
@@ -75,11 +75,11 @@ defmodule Tiebeam.Registry.Strong do
           {:holder, {token, held}} -> handle_taken(request, token, held, attempts)
           {:holder, nil} when attempts > 1 -> acquire(request, attempts - 1)
           {:holder, nil} -> {:error, {:busy, @max_attempts}}
-          other -> Leadership.error(other)
+          other -> Raft.error(other)
         end
 
       other ->
-        Leadership.error(other)
+        Raft.error(other)
     end
   end
 
@@ -142,7 +142,7 @@ defmodule Tiebeam.Registry.Strong do
     with {:ok, bytes} <- Name.encode(name),
          {:ok, _bytes} <- Name.encode_meta(metadata),
          {:ok, token, pid} <- local_claim(cluster, name, nil),
-         :not_held <- update(cluster, bytes, token, Leadership.holder(pid, metadata), timeout),
+         :not_held <- update(cluster, bytes, token, Raft.holder(pid, metadata), timeout),
          do: {:error, :unknown}
   end
 
@@ -164,10 +164,10 @@ defmodule Tiebeam.Registry.Strong do
 
   defp update(cluster, bytes, token, value, timeout) do
     # The core replies once the local table shows the change.
-    case Leadership.request(cluster, {:update, :name, bytes, token, value}, timeout) do
+    case Raft.request(cluster, {:update, :name, bytes, token, value}, timeout) do
       {:done, _token} -> :ok
       :not_held -> :not_held
-      other -> Leadership.error(other)
+      other -> Raft.error(other)
     end
   end
 
@@ -181,7 +181,7 @@ defmodule Tiebeam.Registry.Strong do
 
         # A local process may have lost the name, and must not get it back.
         {:error, :unknown} = error ->
-          Leadership.request(cluster, {:release, :name, bytes, 0}, 0)
+          Raft.request(cluster, {:release, :name, bytes, 0}, 0)
           error
 
         error ->
@@ -206,16 +206,16 @@ defmodule Tiebeam.Registry.Strong do
   end
 
   defp release(cluster, bytes, token, timeout) do
-    case Leadership.request(cluster, {:release, :name, bytes, token}, timeout) do
+    case Raft.request(cluster, {:release, :name, bytes, token}, timeout) do
       {:done, entry} ->
-        Leadership.request(cluster, {:holder, :name, bytes, {:at_least, entry}}, timeout)
+        Raft.request(cluster, {:holder, :name, bytes, {:at_least, entry}}, timeout)
         :ok
 
       :not_held ->
         {:error, :unknown}
 
       other ->
-        Leadership.error(other)
+        Raft.error(other)
     end
   end
 

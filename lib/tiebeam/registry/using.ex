@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.Using do
 
   require Logger
 
-  alias Tiebeam.{Leadership, Registry, Table}
+  alias Tiebeam.{Raft, Registry, Table}
   alias Tiebeam.Registry.{Ambiguity, Options}
 
   @doc "Returns the code that `use Tiebeam.Registry` injects for these options."
@@ -72,7 +72,7 @@ defmodule Tiebeam.Registry.Using do
 
     # An application may have voters only in production, and must also start without them.
     with :strong <- options[:scope],
-         {:error, {:no_group, hint}} <- Leadership.check_configured(cluster) do
+         {:error, {:no_group, hint}} <- Raft.check_configured(cluster) do
       Logger.warning(
         "#{inspect(cluster)}: the :strong scope is unavailable on this node: #{hint}"
       )

@@ -7,7 +7,7 @@ defmodule Tiebeam.Ring.Store do
   # The functions run in the partition's process. They retry until the store answers, and return
   # `:lost` if the claim is lost first.
 
-  alias Tiebeam.{Codec, Leadership, Native, Table}
+  alias Tiebeam.{Codec, Native, Raft, Table}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.KV.Listing
   alias Tiebeam.Placement.{Lease, Strong}
@@ -81,7 +81,7 @@ defmodule Tiebeam.Ring.Store do
     claim = encode(Strong.key(:ring, config.name, partition.number))
     options = Map.put(options, :fence, {:singleton, claim, Lease.token(partition.lease)})
 
-    case Leadership.request(config.cluster, {:with, command, options}, @timeout) do
+    case Raft.request(config.cluster, {:with, command, options}, @timeout) do
       {:done, _revision} -> :ok
       _failure -> :retry
     end

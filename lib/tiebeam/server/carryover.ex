@@ -7,12 +7,12 @@ defmodule Tiebeam.Server.Carryover do
   # Tiebeam's own processes and the registries of `Tiebeam.Registry.Offline` register again by
   # themselves. Their entries and those of other nodes become events for the subscribers.
 
-  alias Tiebeam.Leadership.StaleNames
+  alias Tiebeam.{Event, Table}
+  alias Tiebeam.Raft.StaleNames
   alias Tiebeam.Registry.{Key, Scopes, Subscriptions, UnsentEvents, Views}
   alias Tiebeam.Server.{HeldEvents, Publisher}
   alias Tiebeam.Server.Carryover.Holder
   alias Tiebeam.Services.Cache
-  alias Tiebeam.{Event, Table}
 
   @internal_scopes [:tiebeam_children, :tiebeam_failing, :tiebeam_meta]
 

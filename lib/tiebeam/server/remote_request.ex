@@ -21,15 +21,15 @@ defmodule Tiebeam.Server.RemoteRequest do
   # | `{:child_names, pid}`, for a supervised child on this node | `[{supervisor name, id}]` |
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
   #
-  # `Tiebeam.Server` handles the first five itself. See `Tiebeam.Leadership.RemoteRequest` for
+  # `Tiebeam.Server` handles the first five itself. See `Tiebeam.Raft.RemoteRequest` for
   # leader, key and lock requests.
 
-  alias Tiebeam.{Leadership, Member, Registry, Table}
+  alias Tiebeam.{Member, Raft, Registry, Table}
 
   @doc """
   Returns the reply, `:later` if another process will reply, or a request to submit to the core.
   """
-  @spec handle(term, GenServer.from(), Tiebeam.name(), Leadership.RemoteRequest.counter()) ::
+  @spec handle(term, GenServer.from(), Tiebeam.name(), Raft.RemoteRequest.counter()) ::
           {:reply, term} | :later | {:ask, tuple}
   def handle(request, from, cluster, in_flight) do
     with {:change, operation, scope, name, pid, meta} <- Registry.RemoteRequest.parse(request),
@@ -49,7 +49,7 @@ defmodule Tiebeam.Server.RemoteRequest do
         {:reply, {:error, {:invalid, Registry.describe(reason)}}}
 
       nil ->
-        Leadership.RemoteRequest.handle(request, from, cluster, in_flight)
+        Raft.RemoteRequest.handle(request, from, cluster, in_flight)
     end
   end
 

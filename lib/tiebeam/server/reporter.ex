@@ -51,7 +51,7 @@ defmodule Tiebeam.Server.Reporter do
   @type unreached :: {:unreached, node, reason :: String.t() | nil}
 
   @doc "Enqueues a notice without blocking."
-  @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Leadership.Driver.notice() | unreached) ::
+  @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Raft.Driver.notice() | unreached) ::
           :ok
   def publish(reporter, notice), do: enqueue(reporter, {:notice, notice})
 

@@ -5,7 +5,7 @@ defmodule Tiebeam.Server.RevocableCall do
   # The request carries a ticket, which only one side can take: the server before it handles the
   # request, or the caller at its timeout. A caller that is too late waits for the reply.
 
-  alias Tiebeam.Leadership.TimedCall
+  alias Tiebeam.Raft.TimedCall
 
   @type ticket :: :atomics.atomics_ref()
 

@@ -7,8 +7,8 @@ defmodule Tiebeam.StateMachine.Call do
   # while the replica answers pings. A ping is a system message, which the Elixir replicas of
   # version 0.2.0-g and older understand too.
 
-  alias Tiebeam.Leadership.TimedCall
   alias Tiebeam.Table
+  alias Tiebeam.Raft.TimedCall
 
   # In milliseconds: how long after the timeout a replica that answers pings counts as hung, the
   # interval between pings, and the time for an answer.

@@ -4,7 +4,7 @@ defmodule Tiebeam.StateMachine.Callbacks do
 
   require Logger
 
-  alias Tiebeam.Leadership
+  alias Tiebeam.Raft
   alias Tiebeam.StateMachine.Encoding
 
   @spec init(module, argument :: term) :: state :: term
@@ -24,7 +24,7 @@ defmodule Tiebeam.StateMachine.Callbacks do
           {replies :: [term], state}
         when state: term
   def apply_batch(module, name, revision, commands, state) do
-    Enum.map_reduce(Leadership.decode!(commands), state, fn command, state ->
+    Enum.map_reduce(Raft.decode!(commands), state, fn command, state ->
       try do
         command(module, command, state)
       catch
@@ -71,7 +71,7 @@ defmodule Tiebeam.StateMachine.Callbacks do
   @doc "Returns the size of the snapshot after an encoded command, or `nil` if the command fails."
   @spec size_after(module, command :: binary, state :: term) :: pos_integer | nil
   def size_after(module, command, state) do
-    {_reply, state} = command(module, Leadership.decode!(command), state)
+    {_reply, state} = command(module, Raft.decode!(command), state)
     byte_size(Encoding.encode(module.snapshot(state)))
   catch
     _kind, _reason -> nil
@@ -82,7 +82,7 @@ defmodule Tiebeam.StateMachine.Callbacks do
           {:ok, state :: term, reproduced? :: boolean} | {:error, String.t()}
   def restore(module, bytes, digest) do
     if :erlang.md5(bytes) == digest do
-      stored = Leadership.decode!(bytes)
+      stored = Raft.decode!(bytes)
       state = module.restore(stored)
       {:ok, state, preserves?(stored, module.snapshot(state))}
     else

@@ -3,7 +3,7 @@ defmodule Tiebeam.StateMachine.Store do
   # Sends a replica's requests to the cluster's server, and turns that server's messages into the
   # core's events. The server sends the changes of an internal watch before its later replies.
 
-  alias Tiebeam.{Leadership, Table}
+  alias Tiebeam.{Raft, Table}
   alias Tiebeam.StateMachine.{Call, Core}
 
   # - `server`, `monitor`: the server's pid and its monitor, from the first request until it exits.
@@ -25,9 +25,9 @@ defmodule Tiebeam.StateMachine.Store do
   def open(cluster, name) do
     prefix = "tiebeam/machine/#{name}/"
 
-    case Leadership.watch_internal(cluster, prefix) do
+    case Raft.watch_internal(cluster, prefix) do
       {:ok, _revision} -> {:ok, %__MODULE__{cluster: cluster, prefix: prefix}}
-      {:error, :no_group} -> {:error, Leadership.no_group()}
+      {:error, :no_group} -> {:error, Raft.no_group()}
       {:error, reason} -> {:error, reason}
     end
   end
@@ -43,7 +43,7 @@ defmodule Tiebeam.StateMachine.Store do
   end
 
   def request(store, id, request, timeout) do
-    reference = Leadership.request_async(store.server, command(store, request), max(timeout, 1))
+    reference = Raft.request_async(store.server, command(store, request), max(timeout, 1))
     kind = if match?({:keys, _prefix}, request), do: :keys, else: :rows
     {:ok, %{store | pending: Map.put(store.pending, reference, {id, kind})}}
   end
@@ -61,7 +61,7 @@ defmodule Tiebeam.StateMachine.Store do
   @doc "Returns the event for a message, or `nil` if the core needs none."
   @spec event(t, message :: tuple) :: {Core.event() | nil, t}
   def event(store, {:tiebeam, _cluster, {:kv, :put, key, value, revision}}),
-    do: {{:changed, key, Leadership.encode(value), revision}, store}
+    do: {{:changed, key, Raft.encode(value), revision}, store}
 
   def event(store, {:tiebeam, _cluster, {:kv, :delete, key, revision}}),
     do: {if(key == store.prefix <> "reset", do: {:changed, key, nil, revision}), store}
@@ -88,7 +88,7 @@ defmodule Tiebeam.StateMachine.Store do
   defp reply({:differs, _revision} = reason, _kind), do: failure(:differs, {:error, reason})
   defp reply({:full, :store} = reason, _kind), do: failure(:full, {:error, reason})
   defp reply(:unknown, _kind), do: failure(:unknown, {:error, :unknown})
-  defp reply(other, _kind), do: failure(:other, Leadership.error(other))
+  defp reply(other, _kind), do: failure(:other, Raft.error(other))
 
   defp failure(kind, {:error, reason} = error),
     do: {:failed, kind, :erlang.term_to_binary(error), inspect(reason)}

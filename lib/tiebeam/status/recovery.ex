@@ -3,7 +3,7 @@ defmodule Tiebeam.Status.Recovery do
   # Finds the most recent copy of the Raft log after a loss of the quorum. It may be on a Rust
   # node, where an operator can run no command.
 
-  alias Tiebeam.{Leader, Leadership, Table}
+  alias Tiebeam.{Leader, Raft, Table}
 
   # How long the status waits for the peers, in milliseconds.
   @timeout 2_000
@@ -45,7 +45,7 @@ defmodule Tiebeam.Status.Recovery do
   end
 
   defp command(cluster) do
-    case Leadership.request(cluster, :latest_log, @timeout) do
+    case Raft.request(cluster, :latest_log, @timeout) do
       {:members, [%{node: node}]} ->
         "Tiebeam.Leader.force_new_cluster(#{inspect(cluster)}, node: #{inspect(node)}, i_know: true)"
 

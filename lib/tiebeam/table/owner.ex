@@ -9,8 +9,8 @@ defmodule Tiebeam.Table.Owner do
   use GenServer, shutdown: 30_000
 
   alias Tiebeam.{Options, Table}
+  alias Tiebeam.Raft.{Store, Watchdog}
   alias Tiebeam.Registry.Offline
-  alias Tiebeam.Leadership.{Store, Watchdog}
   alias Tiebeam.Server.{Carryover, Core, Publisher, Reporter}
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.

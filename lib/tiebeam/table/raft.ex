@@ -1,6 +1,6 @@
 defmodule Tiebeam.Table.Raft do
   @moduledoc false
-  # This node's view of the Raft group. `Tiebeam.Leadership.Driver` writes it.
+  # This node's view of the Raft group. `Tiebeam.Raft.Driver` writes it.
 
   import Tiebeam.Table, only: [read: 2]
 

@@ -25,11 +25,11 @@ use crate::config::{Config, ConfigError};
 use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
-use crate::leadership::Index;
-use crate::leadership::group::{self, Group, Request, RequestOptions, SessionLease};
 use crate::membership::message::{self, Body};
 use crate::membership::{Health, Kind, Member, Membership, Metrics, Status};
 use crate::notice::{Notice, Why};
+use crate::raft::Index;
+use crate::raft::group::{self, Group, Request, RequestOptions, SessionLease};
 use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};
 use crate::time::{Duration, Instant};
@@ -204,14 +204,14 @@ impl Cluster {
         request: Request,
         options: RequestOptions,
     ) {
-        let command = Command::Leadership(request);
+        let command = Command::Raft(request);
         self.dispatch(now, Event::Asked { call, command }, options);
     }
 
     /// Disables a rule of the Raft group from now on, for mutation testing.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
-    pub fn switch_off(&mut self, mutation: crate::leadership::Mutation) {
+    pub fn switch_off(&mut self, mutation: crate::raft::Mutation) {
         if let Some(group) = &mut self.group {
             group.switch_off(mutation);
         }
@@ -564,7 +564,7 @@ impl Cluster {
                 self.registry.asked(now, call, command, &mut self.ready);
                 return None;
             }
-            Command::Leadership(request) => {
+            Command::Raft(request) => {
                 let Some(group) = &mut self.group else {
                     return Some(Answer::NoGroup);
                 };
@@ -695,7 +695,7 @@ impl<'a> View<'a> {
     }
 
     /// The size of the local replica's keys and values, which counts against
-    /// [`MAX_STORE_BYTES`](crate::leadership::machine::MAX_STORE_BYTES). `None` if Raft is not
+    /// [`MAX_STORE_BYTES`](crate::raft::fsm::MAX_STORE_BYTES). `None` if Raft is not
     /// configured.
     pub fn store_bytes(&self) -> Option<usize> {
         self.group.map(Group::store_bytes)
@@ -750,7 +750,7 @@ impl<'a> View<'a> {
         self.group.is_some_and(Group::is_disk_stalled)
     }
 
-    /// Returns a [backup](crate::leadership::backup) of the local replica's keys, or `None` if this
+    /// Returns a [backup](crate::raft::backup) of the local replica's keys, or `None` if this
     /// node has no replica. Linear in the size of the store.
     pub fn export(&self) -> Option<Vec<u8>> {
         self.group?.export()

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::leadership::group;
+use crate::raft::group;
 use crate::registry;
 
 /// A request from a local caller.
@@ -19,8 +19,8 @@ pub enum Command {
     Broadcast(Vec<u8>),
     /// A registry request. The reply is [`Answer::Registry`](crate::Answer::Registry).
     Registry(registry::Command),
-    /// A request to the Raft group. The reply is [`Answer::Leadership`](crate::Answer::Leadership).
-    Leadership(group::Request),
+    /// A request to the Raft group. The reply is [`Answer::Raft`](crate::Answer::Raft).
+    Raft(group::Request),
     /// Leaves the cluster gracefully: notifies all members, and repeats that only to those that
     /// missed it. Idempotent. If the node participates in Raft, the driver must keep stepping until
     /// [`Stopped::Left`](group::Stopped::Left), at most one election timeout, while the node
@@ -51,8 +51,8 @@ pub enum Answer {
     },
     /// The reply to [`Command::Registry`](crate::Command::Registry).
     Registry(registry::Answer),
-    /// The reply to [`Command::Leadership`](crate::Command::Leadership).
-    Leadership(group::Answer),
+    /// The reply to [`Command::Raft`](crate::Command::Raft).
+    Raft(group::Answer),
     /// Raft is not configured on this node; see [`Config::leadership`](crate::Config::leadership).
     NoGroup,
 }
@@ -70,7 +70,7 @@ impl fmt::Display for Answer {
                 "too many broadcasts in flight, the limit is {limit}; try again in a second"
             ),
             Self::Registry(reply) => reply.fmt(f),
-            Self::Leadership(reply) => reply.fmt(f),
+            Self::Raft(reply) => reply.fmt(f),
             Self::NoGroup => f.write_str(
                 "no Raft group: this node was started without voters; configure the voters",
             ),

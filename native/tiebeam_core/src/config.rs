@@ -4,8 +4,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::identity::NodeName;
-use crate::leadership::group;
 use crate::membership::{Kind, MAX_METADATA_BYTES};
+use crate::raft::group;
 use crate::registry::Limits;
 use crate::time::Duration;
 

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::call_id::CallId;
 use crate::command::Command;
 use crate::identity::NodeName;
-use crate::leadership::PersistToken;
+use crate::raft::PersistToken;
 use crate::registry::Keep;
 
 /// An event that the driver passes to [`Cluster::handle`](crate::Cluster::handle).

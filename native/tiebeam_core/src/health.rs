@@ -6,7 +6,7 @@ pub use work_names::WorkNames;
 
 use alloc::vec::Vec;
 
-use crate::leadership::group::{Phase, Readiness};
+use crate::raft::group::{Phase, Readiness};
 
 /// Local health multiplier at which a node is unhealthy: it is missing messages or stalling.
 const OVERLOADED_MULTIPLIER: u32 = 4;
@@ -44,7 +44,7 @@ pub struct Observation {
     pub awaits_witness: bool,
     /// Number of voters, or 0 if this node does not know them.
     pub voters: usize,
-    /// [`Quorum::alive`](crate::leadership::group::Quorum::alive).
+    /// [`Quorum::alive`](crate::raft::group::Quorum::alive).
     pub alive_voters: usize,
     /// Whether keys, locks and singletons have been unavailable for longer than an election takes,
     /// or a bootstrap. Without voters, whether this node has failed to join for that long.

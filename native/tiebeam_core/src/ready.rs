@@ -7,9 +7,9 @@ use crate::call_id::CallId;
 use crate::command::Answer;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
-use crate::leadership::group;
-use crate::leadership::machine::WatchId;
 use crate::notice::Notice;
+use crate::raft::fsm::WatchId;
+use crate::raft::group;
 use crate::registry::{Change, Entry, Key, Loss, PurgeBatch};
 use crate::time::Duration;
 
@@ -35,7 +35,7 @@ pub struct Ready {
     pub lease_updates: Vec<group::LeaseUpdate>,
     /// Disk writes. Acknowledge each with [`Event::Persisted`](crate::Event::Persisted), which is
     /// cumulative. A driver without a disk acknowledges immediately, and uses a new
-    /// [`MemberId`](crate::leadership::MemberId) at each start.
+    /// [`MemberId`](crate::raft::MemberId) at each start.
     pub writes: Vec<group::Disk>,
     /// Bytes for the cores of other nodes, where they arrive as
     /// [`Event::Received`](crate::Event::Received). Best effort; a node that is not connected is

@@ -1,7 +1,7 @@
 //! Backups of the key-value store. The work grows with the store, so it runs on dirty schedulers.
 
 use rustler::{Binary, Encoder, Env, NifMap, NifResult, ResourceArc, Term};
-use tiebeam_core::leadership::backup::{self, ImportError, Put};
+use tiebeam_core::raft::backup::{self, ImportError, Put};
 
 use crate::terms::binary;
 use crate::{Member, with};

@@ -2,7 +2,7 @@
 
 use rustler::{NifMap, NifTaggedEnum, NifUnitEnum};
 use tiebeam_core::health::{HealthError, Observation, WorkNames};
-use tiebeam_core::leadership::group::{Phase, Readiness};
+use tiebeam_core::raft::group::{Phase, Readiness};
 
 use crate::supervision::mirror;
 

@@ -21,11 +21,11 @@ mod discovery;
 mod entry;
 mod guard;
 mod health_check;
-mod leadership;
 mod linger;
 mod listing;
 mod partition;
 mod placement;
+mod raft;
 mod ready;
 mod reconciler;
 mod registry;
@@ -47,7 +47,7 @@ use std::time::{Duration, Instant};
 
 use rustler::schedule::consume_timeslice;
 use rustler::{Atom, Binary, Encoder, Env, NifResult, ResourceArc, Term};
-use tiebeam_core::leadership::group::Report;
+use tiebeam_core::raft::group::Report;
 use tiebeam_core::{Cluster, Command, Event};
 
 use requested::Requested;
@@ -94,7 +94,7 @@ fn forfeit_claims(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Vec<Te
         Some(cluster) => cluster.forfeit_claims(),
         None => Vec::new(),
     };
-    let encode = |lost| leadership::report(env, &Report::Lost(lost));
+    let encode = |lost| raft::report(env, &Report::Lost(lost));
     lost.into_iter().map(encode).collect()
 }
 
@@ -225,8 +225,8 @@ fn step_while<'a>(
                 match event {
                     Event::Asked {
                         call,
-                        command: Command::Leadership(request),
-                    } => cluster.submit(now, call, request, leadership::options(term)?),
+                        command: Command::Raft(request),
+                    } => cluster.submit(now, call, request, raft::options(term)?),
                     event => cluster.handle(now, event),
                 }
             }

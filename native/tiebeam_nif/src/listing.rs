@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rustler::schedule::consume_timeslice;
 use rustler::{Binary, Env, Resource, ResourceArc};
-use tiebeam_core::leadership::machine::Stored;
+use tiebeam_core::raft::fsm::Stored;
 
 use crate::terms::binary;
 

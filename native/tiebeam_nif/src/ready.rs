@@ -1,16 +1,13 @@
 //! Encodes the core's effects as one list of Elixir terms, in execution order.
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
-use tiebeam_core::leadership::group::{Readiness, Report, SessionLease};
+use tiebeam_core::raft::group::{Readiness, Report, SessionLease};
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
 use crate::backlog::{self, Backlog, CHUNK};
-use crate::leadership;
-use crate::registry;
 use crate::requested::Requested;
 use crate::terms::{self, binary, node_atom};
-use crate::watchdog;
-use crate::witness;
+use crate::{raft, registry, watchdog, witness};
 
 mod atoms {
     rustler::atoms! {
@@ -90,7 +87,7 @@ fn encode<'a>(
     } = ready;
     let mut list = Vec::new();
     if after.lease != before.lease {
-        list.push(leadership::session_lease(env, after.lease));
+        list.push(raft::session_lease(env, after.lease));
     }
     // A purge may also begin and end within the step.
     let has_purge = before.purging || after.purging || !purge_batches.is_empty();
@@ -116,19 +113,19 @@ fn encode<'a>(
         }
     }
     for report in &reports {
-        list.push(leadership::report(env, report)?);
+        list.push(raft::report(env, report)?);
         if matches!(report, Report::Readiness(Readiness::Ready)) {
-            list.push(leadership::caught_up(env));
+            list.push(raft::caught_up(env));
         }
     }
     if !ended_watches.is_empty() {
-        list.push(leadership::unwatched(env, &ended_watches));
+        list.push(raft::unwatched(env, &ended_watches));
     }
     if !lease_updates.is_empty() {
         list.push(watchdog::updates(env, &lease_updates));
     }
     for disk in writes {
-        list.push(leadership::persist(env, disk));
+        list.push(raft::persist(env, disk));
     }
     for (to, bytes) in &messages {
         list.push((atoms::send(), node_atom(env, to)?, binary(env, bytes)).encode(env));
@@ -149,7 +146,7 @@ fn encode<'a>(
         }
     }
     if after.lagging != before.lagging {
-        list.push(leadership::lagging(env, after.lagging));
+        list.push(raft::lagging(env, after.lagging));
     }
     for batch in &purge_batches {
         list.push((atoms::names(), vec![registry::purge_batch(env, batch)?]).encode(env));
@@ -158,7 +155,7 @@ fn encode<'a>(
         list.push((atoms::purging(), false).encode(env));
     }
     for event in &claim_events {
-        list.push(leadership::claim_event(env, event)?);
+        list.push(raft::claim_event(env, event)?);
     }
     list.extend(
         witness_calls

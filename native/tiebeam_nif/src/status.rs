@@ -1,8 +1,8 @@
 //! What the checks, the metrics and the status page read beside the health.
 
 use rustler::{Atom, Binary, Env, NifMap, NifResult, ResourceArc};
-use tiebeam_core::leadership::group;
-use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
+use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
+use tiebeam_core::raft::group;
 use tiebeam_core::{NodeName, Unowned};
 
 use crate::health_check::ObservationTerm;

@@ -5,10 +5,10 @@ use std::sync::{Mutex, PoisonError};
 
 use rustler::{Atom, Encoder, Env, ResourceArc, Term};
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::MemberId;
+use tiebeam_core::raft::MemberId;
 use tiebeam_store::{Opened, Store, StoreError};
 
-use crate::leadership::{Loaded, Pending};
+use crate::raft::{Loaded, Pending};
 
 mod atoms {
     rustler::atoms! { ok, retry, error, in_use, foreign, failed }

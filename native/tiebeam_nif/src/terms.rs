@@ -2,15 +2,15 @@
 //! `lib/tiebeam/native.ex`.
 
 use rustler::{Atom, Binary, Encoder, Env, Error, NewBinary, NifMap, NifResult, NifStruct, Term};
-use tiebeam_core::leadership::PersistToken;
-use tiebeam_core::leadership::group::{Condition, Policy};
+use tiebeam_core::raft::PersistToken;
+use tiebeam_core::raft::group::{Condition, Policy};
 use tiebeam_core::registry::Limits;
 use tiebeam_core::{
     Answer, CallId, Command, Config, Contest, Duration, Event, Health, Kind, Member, Metrics,
     NodeName, Notice, Status, Timing, Why,
 };
 
-use crate::{atom, leadership, registry};
+use crate::{atom, raft, registry};
 
 mod atoms {
     rustler::atoms! {
@@ -48,7 +48,7 @@ pub(crate) struct Settings<'a> {
     /// Likewise.
     down_node_timeout: Option<u64>,
     ready_when_alone: bool,
-    leadership: Option<leadership::RaftSettings<'a>>,
+    leadership: Option<raft::RaftSettings<'a>>,
 }
 
 /// [`Timing`] in milliseconds, the resolution of BEAM timers.
@@ -119,7 +119,7 @@ impl From<Times> for Timing {
 impl Settings<'_> {
     pub(crate) fn policy(&self) -> Policy {
         let raft = self.leadership.as_ref();
-        let mut policy = raft.map_or_else(Policy::default, leadership::RaftSettings::policy);
+        let mut policy = raft.map_or_else(Policy::default, raft::RaftSettings::policy);
         policy.bootstrap_timeout = self.bootstrap_timeout.map(Duration::from_millis);
         policy.down_node_timeout = self.down_node_timeout.map(Duration::from_millis);
         policy.ready_when_alone = self.ready_when_alone;
@@ -146,7 +146,7 @@ impl Settings<'_> {
             upkeep: self
                 .leadership
                 .as_ref()
-                .map_or_else(Default::default, leadership::RaftSettings::maintenance),
+                .map_or_else(Default::default, raft::RaftSettings::maintenance),
             leadership: self
                 .leadership
                 .map(|part| part.into_config(name))
@@ -263,8 +263,8 @@ fn command(term: Term<'_>) -> NifResult<Command> {
     if let Some(command) = registry::command(term)? {
         return Ok(Command::Registry(command));
     }
-    if let Some(request) = leadership::request(term)? {
-        return Ok(Command::Leadership(request));
+    if let Some(request) = raft::request(term)? {
+        return Ok(Command::Raft(request));
     }
     let (tag, bytes) = term.decode::<(Atom, Term<'_>)>()?;
     if tag == atoms::set_metadata() {
@@ -298,7 +298,7 @@ pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'
         Answer::TooLong { bytes, limit } => (atoms::too_long(), bytes, limit).encode(env),
         Answer::Busy { limit } => (atoms::busy(), limit).encode(env),
         Answer::Registry(reply) => registry::encode_reply(env, reply)?,
-        Answer::Leadership(reply) => leadership::encode_reply(env, reply)?,
+        Answer::Raft(reply) => raft::encode_reply(env, reply)?,
         Answer::NoGroup => atoms::no_group().encode(env),
     })
 }
@@ -400,7 +400,7 @@ impl<'a> HealthMap<'a> {
             multiplier: health.multiplier,
             stalls: health.stalls,
             minority: health.minority,
-            group: leadership::condition(env, group)?,
+            group: raft::condition(env, group)?,
         })
     }
 }

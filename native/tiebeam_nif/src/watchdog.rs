@@ -1,10 +1,10 @@
-//! What the core and `Tiebeam.Leadership.Watchdog` tell each other.
+//! What the core and `Tiebeam.Raft.Watchdog` tell each other.
 
 use rustler::{Atom, Encoder, Env, NifResult, ResourceArc, Term};
 use tiebeam_core::Instant;
-use tiebeam_core::leadership::group::{ClaimLease, Expiry, LeaseUpdate};
+use tiebeam_core::raft::group::{ClaimLease, Expiry, LeaseUpdate};
 
-use crate::leadership::kind_atom;
+use crate::raft::kind_atom;
 use crate::terms::binary;
 use crate::{Member, with};
 

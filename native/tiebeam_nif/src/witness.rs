@@ -2,7 +2,7 @@
 
 use rustler::{Atom, Encoder, Env, NifMap, NifResult, NifTaggedEnum, Term};
 use tiebeam_core::Duration;
-use tiebeam_core::leadership::group::{WitnessCall, WitnessReply, WitnessStatus};
+use tiebeam_core::raft::group::{WitnessCall, WitnessReply, WitnessStatus};
 
 mod atoms {
     rustler::atoms! { witness, read, swap }

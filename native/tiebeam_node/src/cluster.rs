@@ -72,8 +72,8 @@ mod clock;
 mod codec;
 pub mod delivery;
 mod driver;
-pub mod leadership;
 pub mod membership;
+pub mod raft;
 pub mod registry;
 mod similar_name;
 pub mod status;
@@ -82,7 +82,7 @@ mod term;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::leadership::group;
+use tiebeam_core::raft::group;
 use tiebeam_core::{Cluster, Config, Event, Kind, Member, NodeName};
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::{mpsc, watch};
@@ -98,12 +98,12 @@ use crate::cluster::driver::{
     Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watchdog, Watches, WitnessCalls,
     connection_events,
 };
-use crate::cluster::leadership::replica::LeaderUpdate;
-use crate::cluster::leadership::witness::AnyWitness;
-use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::membership::event::MAX_EVENTS;
 use crate::cluster::membership::handle::{CoreStatus, DriverRequest, MAX_REQUESTS, SharedStatus};
 use crate::cluster::membership::{ClusterConfig, ClusterError, ClusterEvent, ClusterHandle};
+use crate::cluster::raft::replica::LeaderUpdate;
+use crate::cluster::raft::witness::AnyWitness;
+use crate::cluster::raft::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::registry::event::{KeyedEvent, MAX_REGISTRY_EVENTS};
 use crate::cluster::registry::resolvers::{Resolvers, Verdicts};
 use crate::cluster::registry::table::Tables;
@@ -355,7 +355,7 @@ impl Node {
         let events = Publisher::new(MAX_EVENTS);
         let registry_events = Publisher::new(MAX_REGISTRY_EVENTS);
         let leaders = Publisher::new(MAX_LEADER_CHANGES);
-        let leadership = leadership::Shared {
+        let leadership = raft::Shared {
             node: self.clone(),
             is_participant: opened.is_participant,
             replica: Arc::default(),

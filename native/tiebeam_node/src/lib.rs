@@ -122,7 +122,7 @@ pub mod prelude {
 
 #[doc(hidden)]
 pub use cluster::status;
-pub use cluster::{delivery, leadership, membership, registry};
+pub use cluster::{delivery, membership, raft as leadership, registry};
 pub use node::{Node, NodeEvent, NodeEvents, WeakNode};
 /// See the module [`service`](mod@service) and the [guide](guide::services).
 ///

@@ -1,7 +1,7 @@
 //! A simulated disk, which holds values instead of bytes.
 
-use tiebeam_core::leadership::group::{Disk, Stored};
-use tiebeam_core::leadership::{PersistToken, Restored, Write};
+use tiebeam_core::raft::group::{Disk, Stored};
+use tiebeam_core::raft::{PersistToken, Restored, Write};
 
 /// Applies a write of a Raft group member, and returns its token.
 pub(crate) fn persist(stored: &mut Stored, disk: Disk) -> PersistToken {

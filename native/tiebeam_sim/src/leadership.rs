@@ -1,7 +1,7 @@
 //! Simulates Raft groups in virtual time.
 //!
 //! A [`World`] runs the members of one Raft group, each an engine that implements
-//! [`Consensus`](tiebeam_core::leadership::Consensus).
+//! [`Consensus`](tiebeam_core::raft::Consensus).
 //!
 //! - The network drops, duplicates, delays and reorders messages, and partitions in either
 //!   direction.
@@ -19,7 +19,7 @@
 //! cargo run --release -p tiebeam_sim --bin leadership -- --seed 42
 //! ```
 //!
-//! The same scenarios run on two engines: [`Replica`](tiebeam_core::leadership::Replica), and
+//! The same scenarios run on two engines: [`Replica`](tiebeam_core::raft::Replica), and
 //! TiKV's `raft` with the cargo feature `judge`.
 
 mod check;

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use tiebeam_core::leadership::{Index, Snapshot};
+use tiebeam_core::raft::{Index, Snapshot};
 
 use crate::fields::{MemberState, RecordFields};
 use crate::log::Log;

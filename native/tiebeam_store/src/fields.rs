@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use tiebeam_core::leadership::group::{Disk, Founding, Stored};
-use tiebeam_core::leadership::{Entry, HardState, Index, MemberId, Restored, Snapshot};
+use tiebeam_core::raft::group::{Disk, Founding, Stored};
+use tiebeam_core::raft::{Entry, HardState, Index, MemberId, Restored, Snapshot};
 
 use crate::error::StoreError;
 use crate::record::{self, Input, Malformed};

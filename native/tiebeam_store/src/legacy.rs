@@ -23,8 +23,8 @@ use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
     StorageBackend, TableDefinition,
 };
-use tiebeam_core::leadership::group::Stored;
-use tiebeam_core::leadership::{Entry, MemberId};
+use tiebeam_core::raft::group::Stored;
+use tiebeam_core::raft::{Entry, MemberId};
 
 use self::header::{PAGE, RedundantHeader};
 use crate::error::StoreError;

@@ -1,7 +1,7 @@
 //! Durable Raft state: a member's ID, bootstrap record, term, vote, snapshot and log.
 //!
 //! A [`Store`] is a write-ahead log in a node's data directory. It makes no decisions: the core
-//! specifies each write ([`Disk`](tiebeam_core::leadership::group::Disk)), which is durable when
+//! specifies each write ([`Disk`](tiebeam_core::raft::group::Disk)), which is durable when
 //! the call returns. Only then does the driver notify the core. Raft's safety depends on this order
 //! (Ongaro's dissertation, 3.8).
 //!
@@ -18,7 +18,7 @@
 //! | after a power failure, the last record is truncated or has a zeroed sector | indistinguishable from a torn write, so it is dropped with a [warning](Store::warnings) |
 //! | `leadership.log` is missing | [`StoreError::Missing`] |
 //! | `leadership.redb` is missing or empty | it holds no data and is recreated, with a warning |
-//! | both files are missing | a new store is created with a new [`MemberId`](tiebeam_core::leadership::MemberId), because a member that lost its vote must not reuse its ID |
+//! | both files are missing | a new store is created with a new [`MemberId`](tiebeam_core::raft::MemberId), because a member that lost its vote must not reuse its ID |
 //! | a write clears a log that has entries or a snapshot | the log is kept as `leadership.log.former-N`, with a warning |
 //! | two processes use one directory | [`StoreError::InUse`] for the second one |
 //! | an older release wrote the store | it is migrated to the current format |

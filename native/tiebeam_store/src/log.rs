@@ -20,8 +20,8 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-use tiebeam_core::leadership::Index;
-use tiebeam_core::leadership::group::Stored;
+use tiebeam_core::raft::Index;
+use tiebeam_core::raft::group::Stored;
 
 use crate::error::StoreError;
 use crate::fields::{MemberState, RecordFields, Replay};

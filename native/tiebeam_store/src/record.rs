@@ -20,10 +20,8 @@
 use std::sync::Arc;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::group::Founding;
-use tiebeam_core::leadership::{
-    Configuration, Entry, HardState, Index, MemberId, Payload, Snapshot,
-};
+use tiebeam_core::raft::group::Founding;
+use tiebeam_core::raft::{Configuration, Entry, HardState, Index, MemberId, Payload, Snapshot};
 
 /// A decoding error, with the name of the expected record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

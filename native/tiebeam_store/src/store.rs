@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use redb::StorageBackend;
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::group::{Disk, Stored};
-use tiebeam_core::leadership::{Index, MemberId, Snapshot};
+use tiebeam_core::raft::group::{Disk, Stored};
+use tiebeam_core::raft::{Index, MemberId, Snapshot};
 
 use crate::compaction::{Compaction, PART_BYTES};
 use crate::error::StoreError;

@@ -93,7 +93,7 @@ defmodule Tiebeam.Lock.TransactionTest do
 
   test "the caller exits if the cluster is killed" do
     {_caller, monitor} = hold(false)
-    Process.exit(Process.whereis(Tiebeam.Leadership.Watchdog.process(@cluster)), :kill)
+    Process.exit(Process.whereis(Tiebeam.Raft.Watchdog.process(@cluster)), :kill)
     Process.exit(Process.whereis(@cluster), :kill)
     assert_receive {:DOWN, ^monitor, :process, _caller, {:lock_lost, "a"}}
   end

@@ -3,8 +3,8 @@ defmodule Tiebeam.Net.ForwarderTest do
 
   import ExUnit.CaptureLog
 
-  alias Tiebeam.Leadership.Leases
   alias Tiebeam.Net.Forwarder
+  alias Tiebeam.Raft.Leases
 
   # The same process, as a node of this name would have had it before a restart.
   defp former(pid) do

@@ -8,9 +8,9 @@ defmodule Tiebeam.Placement.LostClaimTest do
   alias Support.CounterChild, as: Counter
   alias Support.RingCounter
   alias Tiebeam.{Codec, DynamicSupervisor, Lock, Pool, Ring, Singleton, Table}
-  alias Tiebeam.Leadership.{Leases, Watchdog}
   alias Tiebeam.Placement.{Lease, Worker}
   alias Tiebeam.Placement.Manager.Backlog
+  alias Tiebeam.Raft.{Leases, Watchdog}
 
   @moduletag :extended
 
@@ -103,7 +103,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
       :sys.suspend(manager)
       [release] = lose_claims()
       assert_receive {:DOWN, ^monitor, :process, _child, :killed}
-      {:ok, _token} = Tiebeam.Leadership.submit(@cluster, release, 30_000)
+      {:ok, _token} = Tiebeam.Raft.submit(@cluster, release, 30_000)
       :sys.resume(manager)
       assert unquote(module).call(@name, :up, timeout: 30_000) == {:ok, 1}
     end

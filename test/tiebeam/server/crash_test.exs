@@ -4,7 +4,7 @@ defmodule Tiebeam.Server.CrashTest do
 
   alias Support.{Game, Holder, Scratch}
   alias Tiebeam.{DynamicSupervisor, Leader, Lock, Registry, Singleton, Table}
-  alias Tiebeam.Leadership.Watchdog
+  alias Tiebeam.Raft.Watchdog
   alias Tiebeam.Server.{Publisher, Reporter}
 
   @moduletag :extended
@@ -93,7 +93,7 @@ defmodule Tiebeam.Server.CrashTest do
 
   test "holders are notified if no server follows", %{token: token} do
     {_id, supervisor, _, _} =
-      @cluster |> Supervisor.which_children() |> List.keyfind(Tiebeam.Leadership.Store, 0)
+      @cluster |> Supervisor.which_children() |> List.keyfind(Tiebeam.Raft.Store, 0)
 
     :sys.suspend(supervisor)
     kill(:tiebeam)

@@ -5,9 +5,9 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
 
   import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
 
-  alias Tiebeam.Leadership
-  alias Tiebeam.Placement.Manager.State
+  alias Tiebeam.Raft
   alias Tiebeam.Placement.Strong
+  alias Tiebeam.Placement.Manager.State
 
   @key "tiebeam/imported"
 
@@ -17,7 +17,7 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   @spec start(State.t()) :: State.t()
   def start(%{manager: %{claims: Strong} = manager, server: {server, _monitor}} = state)
       when is_dynamic_supervisor(manager) do
-    request = Leadership.request_async(server, {:watch_internal, @key}, Leadership.timeout())
+    request = Raft.request_async(server, {:watch_internal, @key}, Raft.timeout())
     %{state | import_watch: request}
   end
 

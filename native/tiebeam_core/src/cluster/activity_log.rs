@@ -10,9 +10,9 @@ use alloc::vec::Vec;
 
 use crate::activity::{Activity, Unowned};
 use crate::identity::NodeName;
-use crate::leadership::group::{Group, Led, Readiness, Report};
 use crate::membership::{Membership, Status};
 use crate::notice::Notice;
+use crate::raft::group::{Group, Led, Readiness, Report};
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 use owners::Owners;

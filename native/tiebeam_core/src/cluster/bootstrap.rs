@@ -11,14 +11,14 @@
 //! **In a cluster with disks, no seed or listed node is given up on.** One that is down, cannot be
 //! reached or has another cluster ID may hold the data. That applies to a node with a data
 //! directory, and to one without that has met such a node. Only discovery, a configured timeout or
-//! an operator's [forced start](crate::leadership::group::Command::ForceNewGroup) ends the wait.
+//! an operator's [forced start](crate::raft::group::Command::ForceNewGroup) ends the wait.
 //!
 //! Without disks, the wait for a node also ends when it:
 //!
 //! - is known not to run, or not to run Tiebeam. With a voter range, that may only mean that it is
 //!   booting, so a listed node and a connected seed get time for that. If many are down, see
 //!   [`outage`](super::outage); or
-//! - stays silent for [`Patience::TIMEOUT`](crate::leadership::group::Patience::TIMEOUT). There is
+//! - stays silent for [`Patience::TIMEOUT`](crate::raft::group::Patience::TIMEOUT). There is
 //!   no such timeout for a node that discovery still lists, nor, with a voter range, for a seed or
 //!   for discovery itself.
 //!
@@ -51,8 +51,8 @@ use crate::diagnostic::Diagnostic;
 use crate::discovery::{STARTUP_GRACE, is_other_family};
 use crate::event::Event;
 use crate::identity::NodeName;
-use crate::leadership::group::{Announced, Group, Hold};
 use crate::membership::{MAX_PEERS, Membership};
+use crate::raft::group::{Announced, Group, Hold};
 use crate::time::{Duration, Instant};
 use wait::{Progress, Wait};
 
@@ -74,7 +74,7 @@ pub(super) struct Bootstrap {
     search: Option<Wait>,
     /// At most [`MAX_PEERS`] discovered nodes.
     discovered: BTreeSet<NodeName>,
-    /// The wait for a listing that is [evidence](crate::leadership::group::Evidence).
+    /// The wait for a listing that is [evidence](crate::raft::group::Evidence).
     unlisted: Option<Wait>,
     /// At most [`MAX_PEERS`] nodes that do not run Tiebeam, until their next connection.
     not_running: BTreeSet<NodeName>,

@@ -8,8 +8,8 @@ use super::{Cluster, View};
 use crate::discovery::STARTUP_GRACE;
 use crate::health::Observation;
 use crate::identity::NodeName;
-use crate::leadership::group::{Condition, Group, Phase, Quorum};
 use crate::membership::Status;
+use crate::raft::group::{Condition, Group, Phase, Quorum};
 use crate::time::{Duration, Instant};
 
 /// Minimum interval between two reviews, which keeps them off the path of each request.
@@ -25,7 +25,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     pub(super) phase: Phase,
-    /// See [`Policy::bootstrap_timeout`](crate::leadership::group::Policy::bootstrap_timeout).
+    /// See [`Policy::bootstrap_timeout`](crate::raft::group::Policy::bootstrap_timeout).
     pub(super) bootstrap_timeout: Option<Duration>,
     /// The unconnected nodes that were last reported not to run, before this one accepted traffic.
     pub(super) not_running: BTreeSet<NodeName>,

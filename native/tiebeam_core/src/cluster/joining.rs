@@ -16,8 +16,8 @@ use super::bootstrap::Missing;
 use crate::diagnostic::Diagnostic;
 use crate::discovery::STARTUP_GRACE;
 use crate::identity::NodeName;
-use crate::leadership::group::{Evidence, Patience};
 use crate::membership::{Membership, Reach, Status};
+use crate::raft::group::{Evidence, Patience};
 use crate::registry::Registry;
 use crate::time::{Duration, Instant};
 

@@ -40,7 +40,7 @@ use super::bootstrap::{Missing, insert};
 use super::listing::Listing;
 use crate::discovery::Basename;
 use crate::identity::NodeName;
-use crate::leadership::group::{Announced, Group, Hold};
+use crate::raft::group::{Announced, Group, Hold};
 
 /// What a node that looks for its Raft group knows about the listed nodes that are down.
 #[derive(Debug, Default)]

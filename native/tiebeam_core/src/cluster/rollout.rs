@@ -7,8 +7,8 @@
 use super::Cluster;
 use crate::discovery::Basename;
 use crate::identity::NodeName;
-use crate::leadership::group::Group;
 use crate::membership::{Kind, Member};
+use crate::raft::group::Group;
 
 impl Cluster {
     /// Whether `node` may belong to this node's application.

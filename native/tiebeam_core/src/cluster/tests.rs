@@ -18,7 +18,7 @@ use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::leadership::{MemberId, group};
+use crate::raft::{MemberId, group};
 use crate::registry::{self, Change, Departure, Key, OnConflict};
 use crate::{
     Answer, CallId, Cluster, Command, Config, Event, Instant, Kind, NodeName, Ready, Task, Why,

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::effect::{Effects, Refusal, Request};
 use super::keys::{Commands, Keys};
 use super::settings::{MAX_COMMAND_BYTES, MAX_QUEUED_COMMANDS};
-use crate::leadership::machine::Expect;
+use crate::raft::fsm::Expect;
 use crate::time::Instant;
 
 /// Maximum number of batches in flight. Commands that arrive meanwhile form the next batch.

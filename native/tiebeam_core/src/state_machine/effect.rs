@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::keys::{Commands, Digest};
-use crate::leadership::group::Read;
-use crate::leadership::machine::Expect;
+use crate::raft::fsm::Expect;
+use crate::raft::group::Read;
 use crate::time::{Duration, Instant};
 
 /// An output. See [`Replica`](super::Replica) for the type parameters.

@@ -5,8 +5,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::keys::Digest;
-use crate::leadership::group::Read;
-use crate::leadership::machine::Stored;
+use crate::raft::fsm::Stored;
+use crate::raft::group::Read;
 use crate::time::Instant;
 
 /// An input. See [`Replica`](super::Replica) for the type parameters.

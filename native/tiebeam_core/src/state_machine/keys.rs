@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::bytes::{Reader, Writer};
-use crate::leadership::machine::Stored;
+use crate::raft::fsm::Stored;
 
 const VERSION: u8 = 131;
 const SMALL_INTEGER: u8 = 97;

@@ -10,7 +10,7 @@ use core::mem::take;
 
 use super::effect::{Effects, Refusal, Request};
 use super::keys::Keys;
-use crate::leadership::group::Read;
+use crate::raft::group::Read;
 use crate::time::Instant;
 
 /// Maximum number of queries that wait for their read to begin, and of reads in flight.

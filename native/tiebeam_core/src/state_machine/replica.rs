@@ -24,7 +24,7 @@ use super::queries::{Queries, Query};
 use super::settings::Settings;
 use super::spacing::Spacing;
 use super::writer::{Draft, Writer};
-use crate::leadership::group::Read;
+use crate::raft::group::Read;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
 use apply::Pass;

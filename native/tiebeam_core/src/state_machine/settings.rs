@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::leadership::machine::MAX_STORE_BYTES;
 use crate::membership::Kind;
+use crate::raft::fsm::MAX_STORE_BYTES;
 use crate::time::Duration;
 
 /// Maximum size of a command in the external term format, in bytes. A batch with one such command

@@ -19,8 +19,8 @@ use super::keys::{self, Digest, Keys, Snapshot};
 use super::mutation::{Mutation, Mutations};
 use super::priority::snapshot_id;
 use super::settings::Settings;
-use crate::leadership::group::Read;
-use crate::leadership::machine::Expect;
+use crate::raft::fsm::Expect;
+use crate::raft::group::Read;
 use crate::random::Random;
 use crate::time::Duration;
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{self, Read, Report, Stored, Voters};
-use tiebeam_core::leadership::machine::{Expect, Kind as ClaimKind};
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::fsm::{Expect, Kind as ClaimKind};
+use tiebeam_core::raft::group::{self, Read, Report, Stored, Voters};
 use tiebeam_core::registry::{self, OnConflict};
 use tiebeam_core::{
     CallId, Cluster, Command, Config, Duration, Event, Instant, Kind, MAX_PEERS, NodeName,
@@ -181,7 +181,7 @@ fn command(random: &mut Random) -> Command {
     let text = |random: &mut Random| format!("n{}", random.below(20));
     let bytes = |random: &mut Random| Arc::<[u8]>::from(text(random).as_bytes());
     let leadership = |command| {
-        Command::Leadership(group::Request {
+        Command::Raft(group::Request {
             command,
             timeout: Duration::from_millis(500),
         })

@@ -1,8 +1,8 @@
 //! A replica's effects as Elixir terms.
 
 use rustler::{Binary, Env, NifResult, NifTaggedEnum};
-use tiebeam_core::leadership::group::Read;
-use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::raft::fsm::Expect;
+use tiebeam_core::raft::group::Read;
 use tiebeam_core::state_machine::{Effect, Question, Refusal, Request};
 
 use super::{StoreError, millis};

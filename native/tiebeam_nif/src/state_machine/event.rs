@@ -1,7 +1,7 @@
 //! A replica's events and answers as Elixir terms.
 
 use rustler::{Binary, Error, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc};
-use tiebeam_core::leadership::group::Read;
+use tiebeam_core::raft::group::Read;
 use tiebeam_core::state_machine::{Answer, Event, Failure, Reply};
 
 use super::{StoreError, instant};

@@ -11,8 +11,8 @@ use tiebeam_wire::handshake::NodeName;
 use super::settings::Settings;
 use super::shutdown::DRAIN_TIMEOUT;
 use super::variables::{Variables, flag, seconds};
-use crate::cluster::leadership::Voters;
 use crate::cluster::membership::ClusterConfig;
+use crate::cluster::raft::Voters;
 #[cfg(feature = "discovery")]
 use crate::discovery::Spec;
 use crate::setup::{Config, Cookie, EpmdMode, TlsConfig};

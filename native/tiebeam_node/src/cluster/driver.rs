@@ -40,8 +40,8 @@ use crate::cluster::driver::disk::Writer;
 use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
-use crate::cluster::leadership;
 use crate::cluster::membership::handle::{CoreStatus, DriverRequest, SharedStatus};
+use crate::cluster::raft;
 use crate::cluster::registry::Shared;
 use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Verdicts;
@@ -85,7 +85,7 @@ pub(super) struct Driver {
     /// Persists the Raft log.
     pub(super) writer: Writer,
     /// Raft state shared with handles, chiefly the local replica.
-    pub(super) leadership: leadership::Shared,
+    pub(super) leadership: raft::Shared,
     pub(super) watchdog: Watchdog,
     pub(super) watches: Watches,
     pub(super) witness_calls: WitnessCalls,
@@ -224,7 +224,7 @@ impl Driver {
                 match event {
                     Event::Asked {
                         call,
-                        command: Command::Leadership(request),
+                        command: Command::Raft(request),
                     } => {
                         let options = self.calls.take_options(call);
                         self.core.submit(now, call, request, options);

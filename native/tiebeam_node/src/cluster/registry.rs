@@ -24,9 +24,9 @@ use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::cluster::codec::pid_bytes;
-use crate::cluster::leadership;
-use crate::cluster::leadership::strong::StrongNames;
 use crate::cluster::membership::handle::{DriverRequest, Requester};
+use crate::cluster::raft;
+use crate::cluster::raft::strong::StrongNames;
 use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Resolvers;
 use crate::cluster::registry::table::{Row, Table};
@@ -88,7 +88,7 @@ pub(super) struct Shared {
     /// Whether lookups omit processes on suspect nodes.
     pub(super) hide_suspects: bool,
     /// The state that strong names need.
-    pub(super) leadership: leadership::Shared,
+    pub(super) leadership: raft::Shared,
 }
 
 impl Shared {

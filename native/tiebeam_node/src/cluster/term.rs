@@ -1,8 +1,6 @@
 //! Term encoding of replies and events, matching the Elixir package's structs and events.
 
-use tiebeam_core::leadership::group::{
-    Condition, Missing, Standing as RaftMemberStatus, WitnessStatus,
-};
+use tiebeam_core::raft::group::{Condition, Missing, Standing as RaftMemberStatus, WitnessStatus};
 use tiebeam_core::{Contest, Kind, Member, Metrics, NodeName, Status, View};
 use tiebeam_wire::{Atom, Map, Term};
 

@@ -1,8 +1,8 @@
 //! The JSON document at `/status`.
 
 use serde::Serialize;
-use tiebeam_core::leadership::group;
-use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
+use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
+use tiebeam_core::raft::group;
 use tiebeam_core::{Kind, Member, Status as MemberStatus};
 
 use super::Endpoints;

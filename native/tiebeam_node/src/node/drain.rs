@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::Phase;
+use tiebeam_core::raft::group::Phase;
 use tiebeam_wire::Term;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};

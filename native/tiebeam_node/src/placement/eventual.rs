@@ -11,7 +11,7 @@ use tiebeam_wire::{Atom, Pid};
 
 use super::singleton::SingletonHolder;
 use super::task::{SlotHolder, Task};
-use crate::cluster::leadership::Token;
+use crate::cluster::raft::Token;
 use crate::cluster::registry::{RegisterOptions, RegistryError};
 use crate::node::process::Signal;
 use crate::term::name::Name;

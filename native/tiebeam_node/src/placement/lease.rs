@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::cluster::leadership::{Cover, LeaseReader, Token};
+use crate::cluster::raft::{Cover, LeaseReader, Token};
 use crate::node::process::{ProcessLease, while_valid};
 
 /// Validity is read from the clock, so it is correct immediately after a pause of the node, before

@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 
 use super::restart::{Child, Supervised};
-use crate::cluster::leadership::{Consistency, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::{Consistency, LeadershipError};
 use crate::cluster::status::MachineStatus;
 use crate::node::process::Process;
 use crate::util::paused_clock::pace;

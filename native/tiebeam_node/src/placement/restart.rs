@@ -7,8 +7,8 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::leadership::LeadershipError;
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::LeadershipError;
 use crate::node::process::{Process, Signal, Target};
 use crate::resilience::{Backoff, Jitter};
 use crate::util::deferred_log;

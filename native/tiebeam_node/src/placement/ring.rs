@@ -28,8 +28,8 @@ use super::request::{CAST_WAITS, PASSES_CASTS, SlotRequest, failed, tagged_error
 use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{SlotHolder, Task, TaskKind};
-use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::{LeadershipError, Token};
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
 use crate::resilience::Failure;

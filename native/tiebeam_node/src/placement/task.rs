@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::{Condition, Stopped};
 use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
+use tiebeam_core::raft::group::{Condition, Stopped};
 use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
 use tokio::sync::Semaphore;
@@ -25,8 +25,8 @@ use super::mismatch::SETTINGS;
 use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant, weight_of};
 use super::singleton::SingletonHolder;
-use crate::cluster::leadership::{Claims, LeaseReader, Token};
 use crate::cluster::membership::{ClusterHandle, PlacementUpdates, suspects};
+use crate::cluster::raft::{Claims, LeaseReader, Token};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::term::name::Name;
@@ -449,8 +449,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::cluster::leadership::ClaimRequest;
     use crate::cluster::membership::ClusterConfig;
+    use crate::cluster::raft::ClaimRequest;
     use crate::epmd::EpmdMode;
     use crate::setup::{Config, Cookie};
 

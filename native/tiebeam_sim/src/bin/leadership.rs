@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_core::leadership::Replica;
+use tiebeam_core::raft::Replica;
 #[cfg(feature = "judge")]
 use tiebeam_sim::leadership::ReferenceEngine;
 use tiebeam_sim::leadership::figures::{FailoverCause, failover, percentile};

@@ -1,7 +1,7 @@
 //! The interface through which a world starts a consensus engine.
 
 use tiebeam_core::Instant;
-use tiebeam_core::leadership::{Configuration, Consensus, MemberId, Replica, Restored, Settings};
+use tiebeam_core::raft::{Configuration, Consensus, MemberId, Replica, Restored, Settings};
 
 use super::plan::Plan;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::{MAX_TAIL, Settings};
+use tiebeam_core::raft::{MAX_TAIL, Settings};
 use tiebeam_core::{Duration, Random};
 
 /// Changes the settings of a member before it starts.

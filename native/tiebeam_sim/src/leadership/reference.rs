@@ -21,7 +21,7 @@ use raft::{
     Config, GetEntriesContext, RaftState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole,
     Storage, StorageError,
 };
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::{
     Configuration, Consensus, DecodeError, Effect, Entry, HardState, Index, MemberId, Payload,
     PersistToken, RaftTerm, Refusal, RequestId, Restored, Role, Snapshot, Standing, Status, Write,
 };

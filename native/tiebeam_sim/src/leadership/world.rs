@@ -9,7 +9,7 @@ mod targeted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::{
     Configuration, Effect, Entry, MemberId, Payload, PersistToken, RequestId, Role, Snapshot, Write,
 };
 use tiebeam_core::{Instant, Random};

@@ -1,9 +1,9 @@
 //! The scenario for the slot reconciler's own rules: unusual settings, failing workers, admin
 //! requests, and faults in quick succession.
 
-use tiebeam_core::leadership::group::Voters;
 use tiebeam_core::placement::Rebalance;
 use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::raft::group::Voters;
 use tiebeam_core::{Duration, Random};
 
 use super::check::Tolerance;

@@ -1,9 +1,9 @@
 //! The settings that a seed selects. Except in [`Scenario::Churn`], timeouts are the product's
 //! defaults.
 
-use tiebeam_core::leadership::group::{Policy, Timing, Voters};
 use tiebeam_core::placement::keeper::{Keeper, Settings, Sharing};
 use tiebeam_core::placement::supervision::{Restart, partition, replica};
+use tiebeam_core::raft::group::{Policy, Timing, Voters};
 use tiebeam_core::{Cluster, Duration, Random};
 
 use super::scenario::{LivesScenario, Scenario};

@@ -1,7 +1,7 @@
 //! The scenarios of a hosting platform: a range of voters, nodes that are replaced under new names,
 //! a witness, and the loss of a majority or of all nodes.
 
-use tiebeam_core::leadership::group::{
+use tiebeam_core::raft::group::{
     Command, DEFAULT_WITNESS_TIMEOUT, Request, RequestOptions, Voters,
 };
 use tiebeam_core::{Duration, Random};

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use tiebeam_core::leadership::group::{self, Command, RequestOptions};
-use tiebeam_core::leadership::machine::Expect;
 use tiebeam_core::placement::supervision::{Exit, Restart};
+use tiebeam_core::raft::fsm::Expect;
+use tiebeam_core::raft::group::{self, Command, RequestOptions};
 use tiebeam_core::{Answer, Duration};
 
 use super::check::Tolerance;
@@ -157,7 +157,7 @@ impl World {
 
     /// The application writes only in scenarios that keep the quorum and leave it room.
     pub(super) fn on_application_write(&mut self, node: usize, reply: Answer) {
-        if !matches!(reply, Answer::Leadership(group::Answer::Done(_))) {
+        if !matches!(reply, Answer::Raft(group::Answer::Done(_))) {
             self.violate(
                 Rule::Handoff,
                 format!("a write of the application failed: {reply:?}"),

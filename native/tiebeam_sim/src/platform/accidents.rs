@@ -1,6 +1,6 @@
 //! Ordinary accidents that happen to three voters with volumes. Their work runs under a lock.
 
-use tiebeam_core::leadership::group::{Command, Phase};
+use tiebeam_core::raft::group::{Command, Phase};
 use tiebeam_core::{Duration, Kind};
 
 use super::check::{Rule, Violation};

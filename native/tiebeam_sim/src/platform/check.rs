@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use tiebeam_core::leadership::{Index, RaftTerm};
+use tiebeam_core::raft::{Index, RaftTerm};
 use tiebeam_core::{Duration, Instant};
 
 use super::accidents::Accident;

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::{
+use tiebeam_core::raft::fsm::{Expect, WatchId};
+use tiebeam_core::raft::group::{
     self, Answer, Command, Disk, Phase, Policy, Readiness, Report, Request, Row, Stopped, Stored,
     Timing, Upkeep, Voters,
 };
-use tiebeam_core::leadership::machine::{Expect, WatchId};
-use tiebeam_core::leadership::{Index, MemberId};
+use tiebeam_core::raft::{Index, MemberId};
 use tiebeam_core::{
     CallId, Cluster, Config, Contact, Duration, Event, Instant, NodeName, Question, Task,
 };
@@ -368,7 +368,7 @@ impl World {
         node.last_call += 1;
         let call = CallId(node.last_call);
         node.calls.insert(call, pending);
-        let command = tiebeam_core::Command::Leadership(Request { command, timeout });
+        let command = tiebeam_core::Command::Raft(Request { command, timeout });
         self.step(id, Event::Asked { call, command })
     }
 
@@ -422,15 +422,15 @@ impl World {
         }
         for (call, answer) in ready.answers {
             match (self.nodes[id].calls.remove(&call), answer) {
-                (Some(Call::Acquire), tiebeam_core::Answer::Leadership(Answer::Done(token))) => {
+                (Some(Call::Acquire), tiebeam_core::Answer::Raft(Answer::Done(token))) => {
                     self.granted(id, token)?
                 }
-                (Some(Call::Put(key)), tiebeam_core::Answer::Leadership(Answer::Done(_))) => {
+                (Some(Call::Put(key)), tiebeam_core::Answer::Raft(Answer::Done(_))) => {
                     self.acknowledged(id, key)
                 }
                 (
                     Some(Call::Replica(watch, number, request)),
-                    tiebeam_core::Answer::Leadership(answer),
+                    tiebeam_core::Answer::Raft(answer),
                 ) => self.store_answered(id, watch, number, &request, answer),
                 _ => {}
             }

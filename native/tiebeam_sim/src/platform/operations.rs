@@ -1,7 +1,7 @@
 //! What a platform does to its machines.
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{Condition, Stopped, Stored, Timing};
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::group::{Condition, Stopped, Stored, Timing};
 use tiebeam_core::{Duration, Kind, NodeName};
 
 use super::check::Rule;

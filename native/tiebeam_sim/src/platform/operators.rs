@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use tiebeam_core::leadership::group::Command;
+use tiebeam_core::raft::group::Command;
 use tiebeam_core::{Duration, NodeName};
 
 use super::check::{Rule, Violation};

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use tiebeam_core::leadership::group::DEFAULT_WITNESS_TIMEOUT;
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::DEFAULT_WITNESS_TIMEOUT;
 use tiebeam_core::{Duration, NodeName, Random};
 
 use super::accidents::{ACCIDENTS, Accident};

@@ -3,7 +3,7 @@
 
 use tiebeam_core::Duration;
 use tiebeam_core::health::HealthError;
-use tiebeam_core::leadership::group::Command;
+use tiebeam_core::raft::group::Command;
 
 use super::check::Rule;
 use super::world::{Id, Outcome, World};

@@ -1,7 +1,7 @@
 //! The sequences of operations and faults, and what must hold after each.
 
 use tiebeam_core::Duration;
-use tiebeam_core::leadership::group::Timing;
+use tiebeam_core::raft::group::Timing;
 
 use super::check::{Rule, Violation};
 use super::network::Outage;

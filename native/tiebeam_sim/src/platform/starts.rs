@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use tiebeam_core::leadership::group::Command;
+use tiebeam_core::raft::group::Command;
 use tiebeam_core::{Contact, Duration, Instant, NodeName, Random};
 
 use super::check::{Rule, Violation};

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
-use tiebeam_core::leadership::group::Phase;
+use tiebeam_core::raft::group::Phase;
 use tiebeam_core::{Duration, Instant, Random};
 
 use super::check::{Rule, Violation};

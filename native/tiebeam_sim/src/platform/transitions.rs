@@ -2,7 +2,7 @@
 
 use tiebeam_core::Duration;
 use tiebeam_core::health::HealthError;
-use tiebeam_core::leadership::group::Phase;
+use tiebeam_core::raft::group::Phase;
 
 use super::check::Rule;
 use super::network::Outage;

@@ -6,7 +6,7 @@ mod scenario;
 
 use std::collections::BTreeSet;
 
-use tiebeam_core::leadership::group::{WitnessCall, WitnessReply};
+use tiebeam_core::raft::group::{WitnessCall, WitnessReply};
 use tiebeam_core::{Duration, Event, Instant};
 
 use super::world::{Due, Id, Outcome, World};

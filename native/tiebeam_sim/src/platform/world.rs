@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{Disk, Phase, Stored, WitnessCall, WitnessReply};
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::group::{Disk, Phase, Stored, WitnessCall, WitnessReply};
 use tiebeam_core::{Cluster, Contact, Duration, Event, Instant, Random};
 
 use super::check::{History, Violation};

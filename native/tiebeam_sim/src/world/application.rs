@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use tiebeam_core::leadership::group::Policy;
+use tiebeam_core::raft::group::Policy;
 use tiebeam_core::{Cluster, Instant, Ready, View};
 
 use super::World;

@@ -1,7 +1,7 @@
 //! Platform simulations of what operators do to a StatefulSet and to a Deployment.
 
 use tiebeam_core::Cluster;
-use tiebeam_core::leadership::Mutation;
+use tiebeam_core::raft::Mutation;
 use tiebeam_sim::ownership::Counters;
 use tiebeam_sim::platform::{Rule, World, run_kubernetes_seeds};
 

@@ -9,7 +9,7 @@ use tiebeam_sim::leadership::ReferenceEngine;
 use tiebeam_sim::leadership::figures::{FailoverCause, failover, percentile};
 use tiebeam_sim::leadership::{Counters, Engine, Kind, Plan, World, run_seeds};
 
-use tiebeam_core::leadership::Replica;
+use tiebeam_core::raft::Replica;
 
 fn seeds() -> u64 {
     let selected = std::env::var("LEADERSHIP_SEEDS").ok();

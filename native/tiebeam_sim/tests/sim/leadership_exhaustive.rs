@@ -12,7 +12,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use stateright::{Checker, Model, Property};
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::{
     Configuration, Consensus, Effect, Entry, Index, MemberId, RaftTerm, Replica, RequestId,
     Restored, Role, Settings, Write,
 };

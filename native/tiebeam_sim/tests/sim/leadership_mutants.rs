@@ -1,7 +1,7 @@
 //! Mutation tests for Raft. Each rule must prove necessary: it has a pinned seed that violates a
 //! property with the rule disabled, and passes with it enabled.
 
-use tiebeam_core::leadership::{Mutation, Replica};
+use tiebeam_core::raft::{Mutation, Replica};
 use tiebeam_sim::leadership::{ConfigHook, Kind, Plan, Violation, World};
 
 /// Number of seeds that the search tries per fault profile.

@@ -2,7 +2,7 @@
 //! that at most one member holds a lease.
 
 use tiebeam_core::Duration;
-use tiebeam_core::leadership::Replica;
+use tiebeam_core::raft::Replica;
 use tiebeam_sim::leadership::{Plan, World};
 
 fn seeds() -> u64 {

@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::path::Path;
 
-use tiebeam_core::leadership::transcript::{describe, describe_entry, describe_members};
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::transcript::{describe, describe_entry, describe_members};
+use tiebeam_core::raft::{
     Configuration, Consensus, Effect, MemberId, Replica, RequestId, Restored, Settings, Write,
 };
 use tiebeam_core::{Duration, Instant};
@@ -210,11 +210,7 @@ impl Fixture {
     fn request(
         &mut self,
         id: u64,
-        action: impl FnOnce(
-            &mut Replica,
-            Instant,
-            RequestId,
-        ) -> Result<(), tiebeam_core::leadership::Refusal>,
+        action: impl FnOnce(&mut Replica, Instant, RequestId) -> Result<(), tiebeam_core::raft::Refusal>,
     ) {
         self.requests += 1;
         let request = RequestId(self.requests);

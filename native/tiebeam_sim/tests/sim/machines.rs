@@ -1,6 +1,6 @@
 //! Platform simulations of replicated state machines.
 
-use tiebeam_core::leadership;
+use tiebeam_core::raft;
 use tiebeam_core::state_machine::Mutation;
 use tiebeam_sim::platform::{MACHINE_CYCLE, Rule, World, run_machine_seeds};
 
@@ -53,7 +53,7 @@ impl Mutant {
         let world = World::machines(seed);
         match self {
             Self::WatchesFromLogIndex => {
-                world.mutated(|core| core.switch_off(leadership::Mutation::WatchesFromLogIndex))
+                world.mutated(|core| core.switch_off(raft::Mutation::WatchesFromLogIndex))
             }
             Self::Replica(mutation) => world.with_replicas(move |it| it.switch_off(mutation)),
         }

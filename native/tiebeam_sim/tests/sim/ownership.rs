@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tiebeam_core::leadership;
 use tiebeam_core::placement::keeper;
 use tiebeam_core::placement::supervision::{partition, replica};
+use tiebeam_core::raft;
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
 use tiebeam_sim::ownership::{
     CYCLE, Counters, Mutant, Rule, World, run_link_seeds, run_lives_seeds, run_platform_seeds,
@@ -15,7 +15,7 @@ macro_rules! mutant {
     (raft, $name:ident) => {
         (
             stringify!($name),
-            Mutant::Cluster(|it| it.switch_off(leadership::Mutation::$name)),
+            Mutant::Cluster(|it| it.switch_off(raft::Mutation::$name)),
         )
     };
     (slots, $name:ident) => {

@@ -2,7 +2,7 @@
 //! that they catch.
 
 use tiebeam_core::Cluster;
-use tiebeam_core::leadership::Mutation;
+use tiebeam_core::raft::Mutation;
 use tiebeam_sim::platform::{CYCLE, Rule, World, run_mixed_seeds, run_seeds};
 
 /// A mutant's name and effect, and the rule that it violates on a pinned seed.

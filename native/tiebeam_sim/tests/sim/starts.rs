@@ -1,7 +1,7 @@
 //! The sweep over the first starts of a cluster.
 
 use tiebeam_core::Cluster;
-use tiebeam_core::leadership::Mutation;
+use tiebeam_core::raft::Mutation;
 use tiebeam_sim::platform::{Rule, World, sweep_starts};
 
 fn check_every(step: u64) {

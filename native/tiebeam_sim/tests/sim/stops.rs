@@ -1,7 +1,7 @@
 //! The sweep over the stops of nodes.
 
 use tiebeam_core::Cluster;
-use tiebeam_core::leadership::Mutation;
+use tiebeam_core::raft::Mutation;
 use tiebeam_sim::platform::{Rule, World, critical_stops, run_stops, sweep_stops};
 
 fn check_every(step: u64) {

@@ -2,7 +2,7 @@
 //! has a mutant that they catch.
 
 use tiebeam_core::Cluster;
-use tiebeam_core::leadership::Mutation;
+use tiebeam_core::raft::Mutation;
 use tiebeam_sim::platform::{CYCLE, Rule, World, run_witnessed_seeds};
 
 /// A mutant's name and effect, and a seed on which it breaks a safety rule.

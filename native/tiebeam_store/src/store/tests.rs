@@ -13,8 +13,8 @@ use std::sync::Arc;
 use flate2::read::GzDecoder;
 use redb::{Database, ReadableDatabase, TableDefinition};
 use tiebeam_core::Random;
-use tiebeam_core::leadership::group::Founding;
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::group::Founding;
+use tiebeam_core::raft::{
     Configuration, Entry, HardState, Index, Payload, PersistToken, RaftTerm, Restored, Snapshot,
     Write,
 };

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::group::{Answer, Command, Disk, Founding, Read, Stored};
-use tiebeam_core::leadership::machine::{Expect, Kind};
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::fsm::{Expect, Kind};
+use tiebeam_core::raft::group::{Answer, Command, Disk, Founding, Read, Stored};
+use tiebeam_core::raft::{
     Configuration, Entry, HardState, MemberId, Payload, PersistToken, Restored, Snapshot, Write,
 };
 use tiebeam_store::FILE_NAME;

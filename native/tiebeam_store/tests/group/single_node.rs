@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{
-    Answer, Command, Config, Group, Read, Request, Timing, Voters,
-};
-use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::fsm::Expect;
+use tiebeam_core::raft::group::{Answer, Command, Config, Group, Read, Request, Timing, Voters};
 use tiebeam_core::{CallId, Duration, Instant, NodeName};
 use tiebeam_store::{Opened, Store};
 
@@ -94,7 +92,7 @@ impl SingleNode {
         loop {
             let ready = self.group.ready();
             for (call, reply) in ready.answers {
-                if let tiebeam_core::Answer::Leadership(reply) = reply {
+                if let tiebeam_core::Answer::Raft(reply) = reply {
                     self.replies.insert(call, reply);
                 }
             }

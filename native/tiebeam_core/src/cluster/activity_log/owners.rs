@@ -14,9 +14,9 @@ use alloc::vec::Vec;
 use super::singletons::is_singleton;
 use crate::activity::{Activity, Unowned};
 use crate::identity::NodeName;
-use crate::leadership::group::{Report, Row, holder_node};
-use crate::leadership::machine::{Claims, Kind, Store};
 use crate::placement::{MAX_SLOTS, supervision};
+use crate::raft::fsm::{Claims, Kind, Store};
+use crate::raft::group::{Report, Row, holder_node};
 use crate::registry::{Change, Departure, Entry, Key, name};
 use crate::time::{Duration, Instant};
 

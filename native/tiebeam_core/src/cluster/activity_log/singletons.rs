@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use crate::activity::Activity;
 use crate::identity::NodeName;
-use crate::leadership::group::{Report, Row, holder_node};
-use crate::leadership::machine::Kind;
+use crate::raft::fsm::Kind;
+use crate::raft::group::{Report, Row, holder_node};
 use crate::registry::Change;
 
 /// The encodings of `{ring, _, _}` and `{pool, _, _}` start like this. These claims are slots.

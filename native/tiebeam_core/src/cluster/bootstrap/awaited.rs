@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use super::{Bootstrap, Cluster};
 use crate::identity::NodeName;
-use crate::leadership::group::{Announced, Group, Patience};
 use crate::membership::{Membership, Reach, Status};
+use crate::raft::group::{Announced, Group, Patience};
 
 /// The outstanding response from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

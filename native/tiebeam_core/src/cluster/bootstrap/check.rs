@@ -11,8 +11,8 @@ use crate::cluster::joining::{self, Joining};
 use crate::cluster::outage;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
-use crate::leadership::group::{Evidence, Group, Hold, Patience};
 use crate::membership::Reach;
+use crate::raft::group::{Evidence, Group, Hold, Patience};
 use crate::ready::Task;
 use crate::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! The wait for one node, or for discovery: when it starts, how long it lasts, and when it is logged.
 
 use super::awaited::{KnownNode, Missing};
-use crate::leadership::group::{Hold, Patience};
 use crate::membership::Reach;
+use crate::raft::group::{Hold, Patience};
 use crate::time::{Duration, Instant};
 
 /// Maximum wait for the host that a sole voter has moved from. Discovery often lists that for a

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::name;
 use super::world::World;
-use crate::leadership::group::{Condition, Readiness, Voters};
+use crate::raft::group::{Condition, Readiness, Voters};
 use crate::{Contact, Diagnostic, Event};
 
 /// A world without disks in which `old@h` has a group of its own, and is frozen.

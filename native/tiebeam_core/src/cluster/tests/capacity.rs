@@ -3,8 +3,8 @@
 use alloc::vec;
 
 use super::world::World;
-use crate::leadership::group::{self, Request};
-use crate::leadership::machine::Expect;
+use crate::raft::fsm::Expect;
+use crate::raft::group::{self, Request};
 use crate::{CallId, Command, Duration, Event};
 
 #[test]
@@ -27,7 +27,7 @@ fn nearly_full_store_is_logged_once_until_it_has_room_again() {
             expect: Expect::Anything,
         };
         let timeout = Duration::from_secs(1);
-        let command = Command::Leadership(Request { command, timeout });
+        let command = Command::Raft(Request { command, timeout });
         let call = CallId(1);
         world.send("a@h", Event::Asked { call, command });
         world.run(1_000);

@@ -5,7 +5,7 @@ use alloc::string::ToString;
 
 use super::name;
 use super::world::World;
-use crate::leadership::group::Voters;
+use crate::raft::group::Voters;
 use crate::{CallId, Command, Contact, Diagnostic, Duration, Event};
 
 const NEW: [&str; 3] = ["app@new1", "app@new2", "app@new3"];

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::name;
 use super::world::World;
-use crate::leadership::group::{self, Answer, Request, Voters, WitnessReply};
+use crate::raft::group::{self, Answer, Request, Voters, WitnessReply};
 use crate::{CallId, Command, Diagnostic, Duration, Event, Instant};
 
 const NODES: [&str; 3] = ["a@h1", "b@h2", "c@h3"];
@@ -27,7 +27,7 @@ fn force(world: &mut World, node: &str) {
         command: group::Command::ForceNewGroup,
         timeout: Duration::from_secs(4),
     };
-    let (call, command) = (CallId(world.now), Command::Leadership(request));
+    let (call, command) = (CallId(world.now), Command::Raft(request));
     world.send(node, Event::Asked { call, command });
 }
 
@@ -35,7 +35,7 @@ fn force(world: &mut World, node: &str) {
 fn reply(world: &mut World, node: &str) -> Answer {
     world.run_until(5_000, |world| !world.node(node).answers.is_empty());
     match world.node(node).answers.remove(0) {
-        (_, crate::Answer::Leadership(answer)) => answer,
+        (_, crate::Answer::Raft(answer)) => answer,
         other => panic!("{other:?}"),
     }
 }

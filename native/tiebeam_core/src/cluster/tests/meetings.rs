@@ -5,8 +5,8 @@ use alloc::sync::Arc;
 
 use super::name;
 use super::world::World;
-use crate::leadership::group::{self, Request};
-use crate::leadership::machine::Expect;
+use crate::raft::fsm::Expect;
+use crate::raft::group::{self, Request};
 use crate::{CallId, Command, Contact, Diagnostic, Duration, Event};
 
 /// Starts nodes that each bootstrap alone, the oldest first.
@@ -21,7 +21,7 @@ fn separate_groups(nodes: &[&str]) -> World {
 }
 
 fn put(world: &mut World, node: &str, key: &str) {
-    let command = Command::Leadership(Request {
+    let command = Command::Raft(Request {
         command: group::Command::Put {
             key: key.into(),
             value: Arc::default(),

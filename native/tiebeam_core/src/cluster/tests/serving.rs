@@ -3,8 +3,8 @@
 use super::name;
 use super::world::World;
 use crate::health::HealthError;
-use crate::leadership::group::{self, DEFAULT_WITNESS_TIMEOUT, Request, WitnessReply};
-use crate::leadership::machine::Expect;
+use crate::raft::fsm::Expect;
+use crate::raft::group::{self, DEFAULT_WITNESS_TIMEOUT, Request, WitnessReply};
 use crate::{CallId, Command, Contact, Diagnostic, Duration, Event, Instant};
 
 const RECORD: &str = "tiebeam/1 group=7 epoch=3 taker= voters=11,12 stopped= ttl=108000000 \
@@ -260,7 +260,7 @@ fn node_that_leaves_with_keys_warns_only_without_a_quorum_or_disk() {
             expect: Expect::Anything,
         };
         let timeout = Duration::from_secs(1);
-        let put = Command::Leadership(Request { command, timeout });
+        let put = Command::Raft(Request { command, timeout });
         submit(&mut world, put);
         killed.iter().for_each(|node| world.kill(node));
         submit(&mut world, Command::Leave);

@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use super::world::World;
 use super::{name, register};
-use crate::leadership::group;
-use crate::leadership::machine::Kind;
+use crate::raft::fsm::Kind;
+use crate::raft::group;
 use crate::{CallId, Command, Diagnostic, Duration, Event, Task};
 
 const NODES: [&str; 3] = ["a@h", "b@h", "c@h"];
@@ -39,7 +39,7 @@ pub(super) fn claim_name(world: &mut World, node: &str, name: &[u8]) {
         wait: false,
     };
     let timeout = Duration::from_secs(5);
-    let command = Command::Leadership(group::Request { command, timeout });
+    let command = Command::Raft(group::Request { command, timeout });
     let call = CallId(2);
     world.send(node, Event::Asked { call, command });
 }

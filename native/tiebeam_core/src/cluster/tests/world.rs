@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::name;
-use crate::leadership::{MemberId, group};
+use crate::raft::{MemberId, group};
 use crate::{
     Activity, Answer, CallId, Cluster, Config, Contact, Diagnostic, Event, Instant, Kind, NodeName,
     Question, Ready, Task,

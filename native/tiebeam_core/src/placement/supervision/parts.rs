@@ -1,7 +1,7 @@
 //! A handoff state that is larger than a value in the store, as numbered parts.
 //!
 //! The parts are written one after the other, as
-//! [bulk writes](crate::leadership::group::RequestOptions::bulk_following). There is no manifest:
+//! [bulk writes](crate::raft::group::RequestOptions::bulk_following). There is no manifest:
 //! a state exists once all its parts do, and the next owner deletes any others.
 
 use alloc::vec::Vec;

@@ -11,8 +11,8 @@ use core::fmt::Display;
 use core::mem::take;
 
 use super::{Asked, Phase, Replica, TIMEOUT};
-use crate::leadership::group::Read;
-use crate::leadership::machine::Stored;
+use crate::raft::fsm::Stored;
+use crate::raft::group::Read;
 use crate::state_machine::diagnostic::Diagnostic;
 use crate::state_machine::effect::{Question, Refusal, Request};
 use crate::state_machine::event::{Answer, Reply};

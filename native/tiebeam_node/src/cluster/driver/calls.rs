@@ -4,10 +4,10 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::RequestOptions;
+use tiebeam_core::raft::group::RequestOptions;
 use tiebeam_core::{Answer, CallId, Cluster};
 
-use crate::cluster::driver::remote::{leadership_codec, registry_codec};
+use crate::cluster::driver::remote::{raft_codec, registry_codec};
 use crate::cluster::membership::handle::Requester;
 use crate::cluster::registry::done;
 use crate::util::log::debug;
@@ -66,7 +66,7 @@ pub(super) fn reply(requester: Requester, reply: Answer) {
         Requester::Export(waiting) => drop(waiting.send((reply, None))),
         Requester::Process(reply_to) => {
             let reply = match reply {
-                Answer::Leadership(_) | Answer::NoGroup => leadership_codec::encode_reply(reply),
+                Answer::Raft(_) | Answer::NoGroup => raft_codec::encode_reply(reply),
                 reply => registry_codec::encode_reply(done(reply)),
             };
             if let Err(error) = reply_to.reply_term(reply) {

@@ -9,8 +9,8 @@ use std::time::Instant;
 use tiebeam_core::Event;
 #[cfg(feature = "store")]
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::group::{Disk, Stored};
-use tiebeam_core::leadership::{MemberId, PersistToken};
+use tiebeam_core::raft::group::{Disk, Stored};
+use tiebeam_core::raft::{MemberId, PersistToken};
 #[cfg(feature = "store")]
 use tiebeam_store::{Store, StoreError};
 use tokio::sync::mpsc;
@@ -243,7 +243,7 @@ impl Drop for Thread {
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use tiebeam_core::leadership::Write;
+    use tiebeam_core::raft::Write;
 
     use super::*;
 

@@ -1,11 +1,11 @@
 //! Event subscribers: local handles, and processes on any node.
 
-use tiebeam_core::leadership::group::Led;
+use tiebeam_core::raft::group::Led;
 use tiebeam_wire::{Pid, Reference, Term};
 
 use crate::cluster::driver::subscribers::Subscribers;
-use crate::cluster::leadership::replica::LeaderUpdate;
 use crate::cluster::membership::event::ClusterEvent;
+use crate::cluster::raft::replica::LeaderUpdate;
 use crate::cluster::term;
 use crate::node::process::Process;
 use crate::util::publisher::Publisher;

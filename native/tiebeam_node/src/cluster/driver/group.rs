@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tiebeam_core::leadership::group::{self, ClaimStatus, Led, Readiness, Report, Row};
+use tiebeam_core::raft::group::{self, ClaimStatus, Led, Readiness, Report, Row};
 use tiebeam_core::{Command, Event};
 
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::watchdog::Status;
-use crate::cluster::leadership::kv::KvChange;
-use crate::cluster::leadership::replica::{Composition, LeaderUpdate, Lease};
 use crate::cluster::membership::event::ClusterEvent;
+use crate::cluster::raft::kv::KvChange;
+use crate::cluster::raft::replica::{Composition, LeaderUpdate, Lease};
 use crate::node::process::Process;
 use crate::util::log::{error, info, warn};
 
@@ -120,7 +120,7 @@ impl Driver {
     pub(super) fn without_reply(&mut self, command: group::Command) -> Event {
         Event::Asked {
             call: self.calls.without_reply(),
-            command: Command::Leadership(group::Request {
+            command: Command::Raft(group::Request {
                 command,
                 timeout: tiebeam_core::Duration::ZERO,
             }),

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
 use tiebeam_wire::{Binary, Term};
 use tokio::sync::Semaphore;
 
-use crate::cluster::driver::remote::leadership_codec;
+use crate::cluster::driver::remote::raft_codec;
 use crate::cluster::driver::remote::registry_codec::Read;
-use crate::cluster::leadership::kv::Kv;
-use crate::cluster::leadership::replica::Replica;
+use crate::cluster::raft::kv::Kv;
+use crate::cluster::raft::replica::Replica;
 use crate::cluster::registry::Shared;
 use crate::cluster::term;
 use crate::node::process::Call;
@@ -39,22 +39,22 @@ impl Lists {
 
     /// Replies with the held locks, or the active singletons.
     pub(super) fn claims(&self, replica: Arc<Replica>, kind: Kind, call: Call) {
-        let claims = async move { leadership_codec::claims(&replica, kind) };
+        let claims = async move { raft_codec::claims(&replica, kind) };
         reply_in_turn(Arc::clone(&self.claims), call, claims);
     }
 
     /// Replies with a list of keys.
     pub(super) fn keys(&self, kv: Kv, prefix: Vec<u8>, call: Call) {
-        let kv = kv.timeout(leadership_codec::TIMEOUT);
-        let keys = async move { leadership_codec::keys(kv.list(prefix).await) };
+        let kv = kv.timeout(raft_codec::TIMEOUT);
+        let keys = async move { raft_codec::keys(kv.list(prefix).await) };
         self.reply(call, keys);
     }
 
     /// Replies with a backup of the keys.
     pub(super) fn export(&self, kv: Kv, call: Call) {
         self.reply(call, async move {
-            let backup = kv.timeout(leadership_codec::TIMEOUT).export().await;
-            leadership_codec::result(backup.map(Term::binary).map_err(|error| error.reason()))
+            let backup = kv.timeout(raft_codec::TIMEOUT).export().await;
+            raft_codec::result(backup.map(Term::binary).map_err(|error| error.reason()))
         });
     }
 
@@ -63,7 +63,7 @@ impl Lists {
         self.reply(call, async move {
             let keys = kv.import(backup.as_slice()).await;
             let keys = keys.map(|keys| Term::from(keys as u64));
-            leadership_codec::result(keys.map_err(|error| error.reason()))
+            raft_codec::result(keys.map_err(|error| error.reason()))
         });
     }
 
@@ -77,7 +77,7 @@ impl Lists {
                     ("replaced", Term::List(replaced)),
                 ])
             });
-            leadership_codec::result(restored.map_err(|error| error.reason()))
+            raft_codec::result(restored.map_err(|error| error.reason()))
         });
     }
 

@@ -1,6 +1,6 @@
 //! Calls from processes on any node: `GenServer.call({:tiebeam, node}, request)`.
 
-pub(super) mod leadership_codec;
+pub(super) mod raft_codec;
 pub(super) mod registry_codec;
 
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use tiebeam_wire::{Atom, Pid, Term};
 
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::driver::Driver;
-use crate::cluster::leadership::kv::Kv;
 use crate::cluster::membership::handle::{DriverRequest, Requester};
+use crate::cluster::raft::kv::Kv;
 use crate::cluster::registry::RegistryError;
 use crate::cluster::registry::table::Row;
 use crate::cluster::term;
@@ -19,7 +19,7 @@ use crate::node::process::{Call, Process};
 use crate::term::name::Name;
 use crate::util::log::debug;
 
-use leadership_codec::LeadershipRequest;
+use raft_codec::RaftRequest;
 use registry_codec::RegistryRequest;
 
 impl Driver {
@@ -72,39 +72,39 @@ impl Driver {
                     return self.unregister(scope, &name, call, peer, process);
                 }
                 Some(Err(refusal)) => refusal,
-                None => match LeadershipRequest::parse(call.request()) {
-                    Some(Ok(LeadershipRequest::Leader)) => {
-                        leadership_codec::leader(&self.leadership.replica.leadership())
+                None => match RaftRequest::parse(call.request()) {
+                    Some(Ok(RaftRequest::Leader)) => {
+                        raft_codec::leader(&self.leadership.replica.leadership())
                     }
-                    Some(Ok(LeadershipRequest::Claims(kind))) => {
+                    Some(Ok(RaftRequest::Claims(kind))) => {
                         let replica = Arc::clone(&self.leadership.replica);
                         self.lists.claims(replica, kind, call);
                         return None;
                     }
-                    Some(Ok(LeadershipRequest::List(prefix, read))) => {
+                    Some(Ok(RaftRequest::List(prefix, read))) => {
                         let kv = Kv::new(self.leadership.clone()).consistency(read);
                         self.lists.keys(kv, prefix, call);
                         return None;
                     }
-                    Some(Ok(LeadershipRequest::Export(read))) => {
+                    Some(Ok(RaftRequest::Export(read))) => {
                         let kv = Kv::new(self.leadership.clone()).consistency(read);
                         self.lists.export(kv, call);
                         return None;
                     }
-                    Some(Ok(LeadershipRequest::Import(backup))) => {
+                    Some(Ok(RaftRequest::Import(backup))) => {
                         let kv = Kv::new(self.leadership.clone());
                         self.lists.import(kv, backup, call);
                         return None;
                     }
-                    Some(Ok(LeadershipRequest::Restore(backup))) => {
+                    Some(Ok(RaftRequest::Restore(backup))) => {
                         let kv = Kv::new(self.leadership.clone());
                         self.lists.restore(kv, backup, call);
                         return None;
                     }
-                    Some(Ok(LeadershipRequest::Command(request))) => {
+                    Some(Ok(RaftRequest::Command(request))) => {
                         let (_, reply_to) = call.into_parts();
                         let requester = Requester::Process(reply_to);
-                        let command = Command::Leadership(request);
+                        let command = Command::Raft(request);
                         return self.request_event(DriverRequest { command, requester }, process);
                     }
                     Some(Err(refusal)) => refusal,

@@ -3,8 +3,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group;
-use tiebeam_core::leadership::machine::MAX_WATCHES;
+use tiebeam_core::raft::fsm::MAX_WATCHES;
+use tiebeam_core::raft::group;
 use tiebeam_core::{Answer, Command, Event, registry};
 use tokio::sync::mpsc;
 
@@ -12,8 +12,8 @@ use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::calls::reply;
 use crate::cluster::driver::watched::MAX_REMOTE;
-use crate::cluster::leadership::kv::KvChanges;
 use crate::cluster::membership::handle::{DriverRequest, MAX_REQUESTS, Requester};
+use crate::cluster::raft::kv::KvChanges;
 use crate::node::process::Process;
 
 impl Driver {
@@ -61,12 +61,12 @@ impl Driver {
     ) -> Option<Event> {
         let requester = match (requester, &mut command) {
             (Requester::Watch(_, changes, _), _) if changes.is_closed() => return None,
-            (Requester::Watch(waiting, changes, overflow), Command::Leadership(request)) => {
+            (Requester::Watch(waiting, changes, overflow), Command::Raft(request)) => {
                 if let group::Command::Watch { watch, prefix } = &mut request.command {
                     let Some((shared, receiver)) = self.watches.add(*watch, prefix, overflow)
                     else {
                         let busy = group::Answer::Busy { limit: MAX_WATCHES };
-                        reply(Requester::Handle(waiting), Answer::Leadership(busy));
+                        reply(Requester::Handle(waiting), Answer::Raft(busy));
                         return None;
                     };
                     *watch = shared;
@@ -109,7 +109,7 @@ fn process_of(command: &Command) -> Option<&Arc<[u8]>> {
         Command::Registry(
             registry::Command::Register { pid, .. } | registry::Command::Join { pid, .. },
         ) => Some(pid),
-        Command::Leadership(request) => match &request.command {
+        Command::Raft(request) => match &request.command {
             group::Command::Acquire { pid, .. } => Some(pid),
             _ => None,
         },

@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::thread::{self, Thread};
 
 use tiebeam_core::Instant;
-use tiebeam_core::leadership::group::{ClaimLease, Expiry, LeaseUpdate};
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{ClaimLease, Expiry, LeaseUpdate};
 use tiebeam_wire::Term;
 use tokio::sync::Notify;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::{Atoms, pid_of};
-use crate::cluster::driver::remote::leadership_codec::kind_term;
-use crate::cluster::leadership::replica::Replica;
+use crate::cluster::driver::remote::raft_codec::kind_term;
+use crate::cluster::raft::replica::Replica;
 use crate::node::Node;
 use crate::term::name::term_of;
 use crate::util::deferred_log;

@@ -3,10 +3,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use tiebeam_core::leadership::machine::{MAX_WATCHES, WatchId};
+use tiebeam_core::raft::fsm::{MAX_WATCHES, WatchId};
 
-use crate::cluster::leadership::kv::KvChange;
-use crate::cluster::leadership::watch_channel::{Overflow, Receiver, Sender};
+use crate::cluster::raft::kv::KvChange;
+use crate::cluster::raft::watch_channel::{Overflow, Receiver, Sender};
 
 /// Maximum number of watchers that one slice wakes. Each can cost a system call.
 const MAX_WAKEUPS: usize = 256;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::{WitnessCall, WitnessReply};
+use tiebeam_core::raft::group::{WitnessCall, WitnessReply};
 use tokio::task::JoinSet;
 
-use crate::cluster::leadership::witness::AnyWitness;
+use crate::cluster::raft::witness::AnyWitness;
 use crate::node::Node;
 use crate::util::panic::caught;
 use crate::util::time::std_duration;

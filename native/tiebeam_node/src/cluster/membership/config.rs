@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::leadership::group;
+use tiebeam_core::raft::group;
 use tiebeam_core::registry::Limits;
 use tiebeam_core::{ConfigError, NodeNameError, SettingError, Timing};
 #[cfg(feature = "store")]
 use tiebeam_store::StoreError;
 
-use crate::cluster::leadership::witness::{AnyWitness, Witness};
+use crate::cluster::raft::witness::{AnyWitness, Witness};
 use crate::node::error::SpawnError;
 use crate::util::list;
 use crate::util::time::core_duration;

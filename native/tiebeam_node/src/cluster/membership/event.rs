@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::util::publisher::Subscription;
 use crate::util::stream::{SourceStream, impl_stream};
 use crate::util::time::std_duration;
-use tiebeam_core::leadership::group::Condition;
+use tiebeam_core::raft::group::Condition;
 use tiebeam_core::{Contest, Member, NodeName, Notice};
 
 /// Maximum number of events buffered for a slow subscriber. Beyond that, it gets a count of missed

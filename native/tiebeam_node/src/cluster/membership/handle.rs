@@ -5,22 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tiebeam_core::health::Observation;
-use tiebeam_core::leadership::group::{
-    Condition, Quorum, Readiness, RequestOptions, WitnessStatus,
-};
-use tiebeam_core::leadership::machine;
+use tiebeam_core::raft::fsm;
+use tiebeam_core::raft::group::{Condition, Quorum, Readiness, RequestOptions, WitnessStatus};
 use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics, NodeName, Status};
 use tiebeam_wire::Atom;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::cluster::leadership::claim::Claims;
-use crate::cluster::leadership::kv::{Kv, KvChanges};
-use crate::cluster::leadership::leader::Leader;
-use crate::cluster::leadership::lock::Locks;
-use crate::cluster::leadership::replica::LeaderUpdate;
-use crate::cluster::leadership::watch_channel::Overflow;
-use crate::cluster::leadership::{self, LeadershipError};
 use crate::cluster::membership::event::{ClusterEvent, ClusterEvents};
+use crate::cluster::raft::claim::Claims;
+use crate::cluster::raft::kv::{Kv, KvChanges};
+use crate::cluster::raft::leader::Leader;
+use crate::cluster::raft::lock::Locks;
+use crate::cluster::raft::replica::LeaderUpdate;
+use crate::cluster::raft::watch_channel::Overflow;
+use crate::cluster::raft::{self, LeadershipError};
 use crate::cluster::registry::{Groups, Registry, Services, Shared};
 use crate::node::Node;
 use crate::node::process::ReplyTo;
@@ -48,7 +46,7 @@ pub struct ClusterHandle {
     pub(in crate::cluster) events: Subscriptions<ClusterEvent>,
     pub(in crate::cluster) requests: mpsc::Sender<DriverRequest>,
     pub(in crate::cluster) registry: Shared,
-    pub(in crate::cluster) leadership: leadership::Shared,
+    pub(in crate::cluster) leadership: raft::Shared,
     /// Registered name of the cluster server.
     pub(in crate::cluster) process: Atom,
     /// Whether this node is leaving or has left. Its rings, pools and singletons hold a receiver
@@ -346,12 +344,12 @@ impl ClusterHandle {
 
     /// Returns the claims that singletons, rings and pools use.
     pub(crate) fn claims(&self) -> Claims {
-        Claims::new(self.leadership.clone(), machine::Kind::Singleton)
+        Claims::new(self.leadership.clone(), fsm::Kind::Singleton)
     }
 
     /// Returns the claims with which a supervisor's partitions reserve their children.
     pub(crate) fn reservations(&self) -> Claims {
-        Claims::new(self.leadership.clone(), machine::Kind::Lock)
+        Claims::new(self.leadership.clone(), fsm::Kind::Lock)
     }
 
     /// Returns the local node.
@@ -443,7 +441,7 @@ impl ClusterHandle {
             .map_err(|_| CommandError::Ended)?;
         match reply_rx.await.map_err(|_| CommandError::Ended)? {
             // The other replies belong to other commands.
-            Answer::Done | Answer::Registry(_) | Answer::Leadership(_) | Answer::NoGroup => Ok(()),
+            Answer::Done | Answer::Registry(_) | Answer::Raft(_) | Answer::NoGroup => Ok(()),
             Answer::Left => Err(CommandError::Left),
             Answer::TooLong { bytes, limit } => Err(CommandError::TooLong { bytes, limit }),
             Answer::Busy { limit } => Err(CommandError::Busy { limit }),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use tiebeam_core::health::{HealthError, Observation, WorkNames};
-use tiebeam_core::leadership::group::{Condition, Phase, Stopped};
+use tiebeam_core::raft::group::{Condition, Phase, Stopped};
 
 use super::ClusterHandle;
 use crate::cluster::status::has_missing_code;

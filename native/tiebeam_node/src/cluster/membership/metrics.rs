@@ -5,8 +5,8 @@ use std::fmt::{Display, Write as _};
 use std::sync::OnceLock;
 
 use tiebeam_core::Status;
-use tiebeam_core::leadership::group::WitnessStatus;
-use tiebeam_core::leadership::machine::MAX_STORE_BYTES;
+use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
+use tiebeam_core::raft::group::WitnessStatus;
 use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;

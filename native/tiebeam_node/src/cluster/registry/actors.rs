@@ -7,7 +7,7 @@ use tiebeam_wire::{Pid, Term};
 
 use crate::actor::actor_ref::ClusterName;
 use crate::actor::{ActorRef, ChildSpec};
-use crate::cluster::leadership::{LeadershipError, StrongNames};
+use crate::cluster::raft::{LeadershipError, StrongNames};
 use crate::cluster::registry::{
     OnConflict, RegisterOptions, Registry, RegistryError, ServiceOptions, Services, Shared,
 };

@@ -85,7 +85,7 @@ pub(in crate::cluster) fn done(reply: tiebeam_core::Answer) -> Result<(), Regist
         tiebeam_core::Answer::Left => Err(RegistryError::Left),
         // These replies belong to other commands.
         tiebeam_core::Answer::Done
-        | tiebeam_core::Answer::Leadership(_)
+        | tiebeam_core::Answer::Raft(_)
         | tiebeam_core::Answer::NoGroup
         | tiebeam_core::Answer::TooLong { .. }
         | tiebeam_core::Answer::Busy { .. } => Err(RegistryError::Ended),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tiebeam_core::Status;
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
 use tiebeam_wire::{Atom, Term};
 
 use super::failing::{self, FailingRow};
@@ -13,9 +13,9 @@ use super::machines::{self, MachineRow};
 use super::names::{self, NameRow};
 use super::{CHILDREN_SCOPE, MAX_ROWS, Rows, is_internal, text};
 use crate::cluster::delivery::OutboxStatus;
-use crate::cluster::leadership::replica::holder;
-use crate::cluster::leadership::{LeaseReader, Token};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::replica::holder;
+use crate::cluster::raft::{LeaseReader, Token};
 use crate::cluster::registry::DEFAULT_SCOPE;
 use crate::term::name::term_of;
 

@@ -3,14 +3,14 @@
 use std::collections::{BinaryHeap, HashMap};
 
 use serde::{Deserialize, Serialize};
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::search::Query;
 use tiebeam_wire::{Atom, Term};
 
 use super::inventory::{is_reservation, slot_of};
 use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, is_internal, text};
-use crate::cluster::leadership::replica::holder;
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::replica::holder;
 use crate::cluster::registry::{DEFAULT_SCOPE, STRONG_SCOPE};
 use crate::term::name::term_of;
 

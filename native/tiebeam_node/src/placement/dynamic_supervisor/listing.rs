@@ -7,7 +7,7 @@ use tiebeam_wire::{Pid, Term};
 
 use super::child::Child;
 use super::{DynamicSupervisor, prefix};
-use crate::cluster::leadership::LeadershipError;
+use crate::cluster::raft::LeadershipError;
 use crate::placement::task::Task;
 use crate::term::name::Name;
 use crate::util::log::warn;

@@ -24,7 +24,7 @@ use super::partitions::Partitions;
 use super::requests::Requests;
 use super::store::{Store, is_rejection};
 use super::warnings::Cause;
-use crate::cluster::leadership::{LeadershipError, Token, lost_claim};
+use crate::cluster::raft::{LeadershipError, Token, lost_claim};
 use crate::node::process::{Process, Signal};
 use crate::placement::failing::{FailingEntry, reason_text};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};

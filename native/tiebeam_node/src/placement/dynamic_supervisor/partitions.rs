@@ -17,7 +17,7 @@ use super::node_kind::KindCheck;
 use super::partition::Driver;
 use super::warnings::Warnings;
 use super::{Factory, RETRY_DELAY, SCOPE};
-use crate::cluster::leadership::Overflow;
+use crate::cluster::raft::Overflow;
 use crate::cluster::registry::Registry;
 use crate::node::Node;
 use crate::placement::runner::{Slot, Work};

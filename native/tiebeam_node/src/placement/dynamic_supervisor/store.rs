@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::{Fence, RequestOptions, Retention};
-use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::placement::supervision::MAX_RESERVATIONS;
 use tiebeam_core::placement::supervision::partition::{
     Batch, ChildId, Spec, State, StoreReply, StoreRequest,
 };
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{Fence, RequestOptions, Retention};
 use tiebeam_wire::{Atom, Pid, Term, value};
 
 use super::child::Child;
 use super::partitions::Settings;
 use super::{PARTITIONS, prefix};
-use crate::cluster::leadership::{ClaimRequest, Consistency, Kv, KvEntry, LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::{ClaimRequest, Consistency, Kv, KvEntry, LeadershipError, Token};
 use crate::placement::lease::Lease;
 use crate::term::name::{Name, term_of};
 use crate::util::sync::Mutex;

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::request::{Caller, Query, ReplicaRequest};
 use super::{BUSY, MachineInfo, StateMachine, state, store};
-use crate::cluster::leadership::{Kv, KvChange, KvChanges, LeadershipError, Overflow};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::raft::{Kv, KvChange, KvChanges, LeadershipError, Overflow};
 use crate::cluster::status::MachineStatus;
 use crate::node::gen_server::{refuse_system_request, system_request};
 use crate::node::process::{Process, Signal, reply_to_of};

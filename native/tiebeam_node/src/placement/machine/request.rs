@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{DEFAULT_TIMEOUT, MAX_MACHINE_COMMAND_BYTES, MachineInfo, StateMachine};
-use crate::cluster::leadership::{Consistency, LeadershipError};
+use crate::cluster::raft::{Consistency, LeadershipError};
 use crate::node::process::{Call, ReplyTo};
 use crate::term::typed;
 use crate::util::time::deadline_in;

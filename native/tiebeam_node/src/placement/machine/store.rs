@@ -1,9 +1,9 @@
 //! Performs a replica's requests to the key-value store.
 
-use tiebeam_core::leadership::group::{Answer, Command, Read};
+use tiebeam_core::raft::group::{Answer, Command, Read};
 use tiebeam_core::state_machine::{Failure, Reply, Request};
 
-use crate::cluster::leadership::{Consistency, Kv, KvEntry, LeadershipError, Limit};
+use crate::cluster::raft::{Consistency, Kv, KvEntry, LeadershipError, Limit};
 
 /// Performs any request but [`Request::Watch`], whose changes only the replica can receive.
 pub(super) async fn request(kv: &Kv, request: Request) -> Reply<LeadershipError> {

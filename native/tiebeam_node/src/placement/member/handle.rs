@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::stand_in::{StandIn, running_participant};
 use super::{Command, Driver};
-use crate::cluster::leadership::LeadershipError;
+use crate::cluster::raft::LeadershipError;
 use crate::node::process::Process;
 use crate::placement::crash_loops::CrashLoops;
 use crate::placement::restart::{Child, Supervised};

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tiebeam_core::leadership::group::{Fence, RequestOptions};
-use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::placement::supervision::parts::{self, Part};
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{Fence, RequestOptions};
 use tiebeam_wire::Term;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::leadership::{Consistency, Kv, KvEntry, LeadershipError};
+use crate::cluster::raft::{Consistency, Kv, KvEntry, LeadershipError};
 use crate::placement::lease::Lease;
 use crate::placement::task::Task;
 use crate::util::log::debug;

@@ -10,7 +10,7 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 
 use super::{Singleton, Standby, parse_request, publish_status};
-use crate::cluster::leadership::{LeadershipError, Token};
+use crate::cluster::raft::{LeadershipError, Token};
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
 use crate::node::gen_server::GenServer;

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
-use tiebeam_core::leadership::machine::MAX_WATCHES;
+use tiebeam_core::raft::fsm::MAX_WATCHES;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use tiebeam_core::leadership::machine::MAX_WATCHES;
+use tiebeam_core::raft::fsm::MAX_WATCHES;
 use tiebeam_node::{Consistency, Kv, KvChange, KvChanges, StateMachine};
 use tokio::task::JoinSet;
 

@@ -6,7 +6,7 @@
 //! seen applying the entry is an upper bound for it. A member that belatedly wins an older term may
 //! lack the entry, which is harmless.
 
-use tiebeam_core::leadership::{Entry, Payload};
+use tiebeam_core::raft::{Entry, Payload};
 
 use crate::leadership::Violation;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tiebeam_core::leadership::{Entry, Payload};
+use tiebeam_core::raft::{Entry, Payload};
 
 use crate::leadership::Violation;
 

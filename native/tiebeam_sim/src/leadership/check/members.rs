@@ -2,7 +2,7 @@
 //! log have intersecting quorums. No configuration follows an uncommitted one, or is appended by a
 //! leader that has not committed an entry in its term (the bug found in 2015).
 
-use tiebeam_core::leadership::Configuration;
+use tiebeam_core::raft::Configuration;
 
 use crate::leadership::Violation;
 
@@ -54,7 +54,7 @@ pub(in crate::leadership) fn changes(
 
 #[test]
 fn unsafe_configuration_change_is_detected() {
-    use tiebeam_core::leadership::MemberId;
+    use tiebeam_core::raft::MemberId;
     let ids = |numbers: &[u64]| numbers.iter().copied().map(MemberId).collect::<Vec<_>>();
     let plain = |voters| Configuration::new(ids(voters), []).unwrap();
     let joint = |voters, outgoing| Configuration::joint(ids(voters), ids(outgoing), []).unwrap();

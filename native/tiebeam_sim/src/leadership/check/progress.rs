@@ -2,7 +2,7 @@
 //! even across restarts. Purged ≤ snapshot ≤ applied ≤ committed ≤ last always holds. A leader only
 //! commits entries from its own term by counting replicas (3.6.2).
 
-use tiebeam_core::leadership::{Role, Status};
+use tiebeam_core::raft::{Role, Status};
 
 use crate::leadership::Violation;
 

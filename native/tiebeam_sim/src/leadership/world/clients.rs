@@ -1,7 +1,7 @@
 //! Simulated clients. Each has one request in flight, retries it with the same number, and
 //! eventually gives up.
 
-use tiebeam_core::leadership::{Refusal, RequestId};
+use tiebeam_core::raft::{Refusal, RequestId};
 
 use super::{Event, MS, World};
 use crate::leadership::engine::Engine;

@@ -1,7 +1,7 @@
 //! Links between members: loss, duplication, delay, partitions, stalls, and messages from a newer
 //! version.
 
-use tiebeam_core::leadership::{MemberId, RequestId};
+use tiebeam_core::raft::{MemberId, RequestId};
 
 use super::machine::machine_of;
 use super::{Event, MS, World};

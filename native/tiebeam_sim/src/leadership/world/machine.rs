@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use tiebeam_core::Instant;
-use tiebeam_core::leadership::{
+use tiebeam_core::raft::{
     Configuration, Entry, MemberId, Payload, PersistToken, Restored, Snapshot, Write,
 };
 

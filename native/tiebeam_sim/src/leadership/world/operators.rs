@@ -1,6 +1,6 @@
 //! Two uncoordinated operators that request membership changes.
 
-use tiebeam_core::leadership::{Configuration, MemberId, Refusal, RequestId};
+use tiebeam_core::raft::{Configuration, MemberId, Refusal, RequestId};
 
 use super::{Event, MS, World, majorities};
 use crate::leadership::engine::Engine;

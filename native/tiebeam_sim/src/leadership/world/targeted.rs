@@ -4,7 +4,7 @@
 //! heartbeats. A second candidate's vote requests are delayed beyond the election timeout. A member
 //! crashes before persisting a snapshot that replaced its log.
 
-use tiebeam_core::leadership::Role;
+use tiebeam_core::raft::Role;
 
 use super::links::Busy;
 use super::{Event, MS, World};

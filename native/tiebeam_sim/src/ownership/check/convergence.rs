@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use tiebeam_core::leadership::group::Readiness;
 use tiebeam_core::placement::supervision::partition::StoreReply;
+use tiebeam_core::raft::group::Readiness;
 
 use crate::ownership::World;
 use crate::ownership::host::{Pid, Process, Status, decode_number};

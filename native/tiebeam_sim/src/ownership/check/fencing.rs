@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::leadership::group::{self, Fence};
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{self, Fence};
 use tiebeam_core::{Answer, CallId, Duration, Instant};
 
 use crate::ownership::host::Pid;
@@ -55,12 +55,12 @@ impl World {
     /// In the log, a write precedes the release and the next grant of its claim.
     pub(crate) fn check_write(&mut self, call: CallId, reply: &Answer) {
         let fencing = &mut self.history.fencing;
-        if let (Some(claim), Answer::Leadership(group::Answer::Done(index))) =
+        if let (Some(claim), Answer::Raft(group::Answer::Done(index))) =
             (fencing.releases.remove(&call), reply)
         {
             fencing.changes.entry(claim).or_default().insert(*index);
         }
-        let (Some(fence), Answer::Leadership(reply)) = (fencing.writes.remove(&call), reply) else {
+        let (Some(fence), Answer::Raft(reply)) = (fencing.writes.remove(&call), reply) else {
             return;
         };
         let changes = &fencing.changes[&(fence.kind, fence.name[0])];

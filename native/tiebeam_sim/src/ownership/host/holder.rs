@@ -1,9 +1,7 @@
 //! A process that registers a strong name whenever it is free, and works while it holds it.
 
-use tiebeam_core::leadership::group::{
-    Answer, ClaimStatus, Command, Request, RequestOptions, Retention,
-};
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{Answer, ClaimStatus, Command, Request, RequestOptions, Retention};
 use tiebeam_core::{Duration, Instant};
 
 use super::codec::{decode_claim, encode_claim};
@@ -150,7 +148,7 @@ impl Holder {
 
     fn on_server_reply(&mut self, world: &mut World, reply: tiebeam_core::Answer) {
         let pending = self.pending.take().expect("a request is in flight");
-        let tiebeam_core::Answer::Leadership(reply) = reply else {
+        let tiebeam_core::Answer::Raft(reply) = reply else {
             // The node has left.
             return;
         };

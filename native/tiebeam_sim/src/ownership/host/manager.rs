@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::leadership::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
-use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::placement::keeper::{Action, Event, Keeper, Reason, Refused, Seen};
 use tiebeam_core::placement::supervision::partition::{self, Effect, Release, Reply};
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
 use tiebeam_core::{Answer, CallId, Duration, Instant, registry};
 
 use super::codec::encode_claim;
@@ -145,11 +145,11 @@ impl Manager {
             return;
         };
         let result = match reply {
-            Answer::Leadership(group::Answer::Done(token)) => Ok(token),
+            Answer::Raft(group::Answer::Done(token)) => Ok(token),
             Answer::Registry(registry::Answer::Done) => Ok(EVENTUAL_TOKEN),
-            Answer::Leadership(group::Answer::Held { .. })
+            Answer::Raft(group::Answer::Held { .. })
             | Answer::Registry(registry::Answer::Taken { .. }) => Err(Refused::Held),
-            Answer::Leadership(group::Answer::NoLeader | group::Answer::Unknown) => {
+            Answer::Raft(group::Answer::NoLeader | group::Answer::Unknown) => {
                 Err(Refused::Unanswered)
             }
             _ => Err(Refused::Denied),

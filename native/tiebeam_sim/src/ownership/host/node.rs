@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{Disk, Stored};
 use tiebeam_core::placement::supervision::replica::Entry;
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::group::{Disk, Stored};
 use tiebeam_core::{CallId, Command, Duration, Event, Instant, Random};
 
 use super::server::Tables;

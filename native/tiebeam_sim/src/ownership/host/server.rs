@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{self, Condition, Report, RequestOptions, Row, Stopped};
-use tiebeam_core::leadership::machine::{Claim, Kind, Stored};
+use tiebeam_core::raft::MemberId;
+use tiebeam_core::raft::fsm::{Claim, Kind, Stored};
+use tiebeam_core::raft::group::{self, Condition, Report, RequestOptions, Row, Stopped};
 use tiebeam_core::registry::{self, OnConflict};
 use tiebeam_core::{
     Answer, CallId, Command, Contact, Duration, Event, NodeName, Question, Ready, Task,
@@ -179,7 +179,7 @@ impl World {
     }
 
     fn fail_call(&mut self, pid: Pid, call: CallId) {
-        let reply = Answer::Leadership(group::Answer::Unknown);
+        let reply = Answer::Raft(group::Answer::Unknown);
         self.send(pid, Message::ServerReply(call, reply));
     }
 
@@ -333,7 +333,7 @@ impl World {
         for (call, reply) in ready.answers {
             self.check_write(call, &reply);
             if let Some(pid) = self.nodes[node].calls.remove(&call) {
-                let is_done = matches!(reply, Answer::Leadership(group::Answer::Done(_)));
+                let is_done = matches!(reply, Answer::Raft(group::Answer::Done(_)));
                 match is_done.then(|| self.reply_delay(node)).flatten() {
                     Some(delay) => self.send_after(delay, pid, Message::ServerReply(call, reply)),
                     None => self.send(pid, Message::ServerReply(call, reply)),

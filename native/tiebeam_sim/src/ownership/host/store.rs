@@ -1,8 +1,8 @@
 //! A partition's store with voters: local reads, and fenced writes to the Raft group.
 
-use tiebeam_core::leadership::group::{self, Command, Fence, RequestOptions, Retention};
-use tiebeam_core::leadership::machine::{Expect, Kind};
 use tiebeam_core::placement::supervision::partition::{Batch, ChildId, StoreReply, StoreRequest};
+use tiebeam_core::raft::fsm::{Expect, Kind};
+use tiebeam_core::raft::group::{self, Command, Fence, RequestOptions, Retention};
 use tiebeam_core::{Answer, Duration};
 
 use super::codec::{
@@ -120,9 +120,9 @@ impl RaftStore {
     ) -> Option<StoreReply> {
         let request = self.pending.take().expect("a write is in flight");
         let index = match reply {
-            Answer::Leadership(group::Answer::Done(index)) => index,
-            Answer::Leadership(group::Answer::Held { .. }) => return Some(StoreReply::Rejected),
-            Answer::Leadership(group::Answer::Full(_)) => {
+            Answer::Raft(group::Answer::Done(index)) => index,
+            Answer::Raft(group::Answer::Held { .. }) => return Some(StoreReply::Rejected),
+            Answer::Raft(group::Answer::Full(_)) => {
                 world.counters.count("writes to a full store");
                 return Some(StoreReply::Rejected);
             }

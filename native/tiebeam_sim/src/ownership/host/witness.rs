@@ -1,7 +1,7 @@
 //! The driver's calls to the witness.
 
 use tiebeam_core::Duration;
-use tiebeam_core::leadership::group::{WitnessCall, WitnessReply};
+use tiebeam_core::raft::group::{WitnessCall, WitnessReply};
 
 use super::{Message, Pid};
 use crate::ownership::World;

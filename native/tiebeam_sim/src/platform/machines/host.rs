@@ -1,7 +1,7 @@
 //! The driver of a node's replica, and its callers.
 
-use tiebeam_core::leadership::group::{Answer as StoreAnswer, Command, Read};
-use tiebeam_core::leadership::machine::{Limit, Stored, WatchId};
+use tiebeam_core::raft::fsm::{Limit, Stored, WatchId};
+use tiebeam_core::raft::group::{Answer as StoreAnswer, Command, Read};
 use tiebeam_core::state_machine::{
     Answer, Effect, Event, Failure, Limits, Question, Refusal, Reply, Request, Settings,
 };

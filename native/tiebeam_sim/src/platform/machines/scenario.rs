@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::Command;
-use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::raft::fsm::Expect;
+use tiebeam_core::raft::group::Command;
 use tiebeam_core::{Duration, Kind};
 
 use super::host::{Host, Release};

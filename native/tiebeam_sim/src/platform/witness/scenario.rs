@@ -1,7 +1,7 @@
 //! The scenarios of a platform with a witness.
 
 use tiebeam_core::Duration;
-use tiebeam_core::leadership::group::Command;
+use tiebeam_core::raft::group::Command;
 
 use super::Mode;
 use crate::platform::check::Rule;

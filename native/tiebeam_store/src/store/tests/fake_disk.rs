@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::StorageBackend;
 use tiebeam_core::Random;
-use tiebeam_core::leadership::MemberId;
+use tiebeam_core::raft::MemberId;
 
 use crate::error::StoreError;
 use crate::log::Medium;

@@ -6,7 +6,7 @@ use tiebeam_core::registry::{Command, OnConflict};
 use tiebeam_wire::{Atom, Pid, Term};
 
 use crate::cluster::codec::{pid_bytes, term_bytes};
-use crate::cluster::leadership::strong::StrongNames;
+use crate::cluster::raft::strong::StrongNames;
 use crate::cluster::registry::{
     self, DEFAULT_SCOPE, GLOBAL_SCOPE, Groups, Registration, Registry, RegistryError, STRONG_SCOPE,
     Shared, no_meta,

@@ -6,17 +6,15 @@ use std::future::{Future, pending};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::{ClaimStatus, RequestOptions, Retention};
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::raft::fsm::Kind;
+use tiebeam_core::raft::group::{ClaimStatus, RequestOptions, Retention};
 use tiebeam_wire::Term;
 use tokio::sync::watch;
 
 use crate::cluster::driver::tests::start;
-use crate::cluster::leadership::claim::Claims;
-use crate::cluster::leadership::{
-    ClaimRequest, LeadershipError, LockGuard, claim_status, lost_claim,
-};
 use crate::cluster::membership::{ClusterConfig, ClusterHandle};
+use crate::cluster::raft::claim::Claims;
+use crate::cluster::raft::{ClaimRequest, LeadershipError, LockGuard, claim_status, lost_claim};
 use crate::node::Node;
 use crate::node::process::Process;
 use crate::term::name::Name;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tiebeam_core::Instant;
-use tiebeam_core::leadership::group::{ClaimLease, Expiry, Row, SessionLease};
-use tiebeam_core::leadership::machine::{Claim, Kind, SessionId};
+use tiebeam_core::raft::fsm::{Claim, Kind, SessionId};
+use tiebeam_core::raft::group::{ClaimLease, Expiry, Row, SessionLease};
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::driver::tests::start;
 use crate::cluster::driver::watchdog::{Key, Status, Watchdog};
-use crate::cluster::leadership::{claim_status, lost_claim};
+use crate::cluster::raft::{claim_status, lost_claim};
 use crate::term::name::Name;
 
 fn key(word: &str) -> Key {

@@ -1,0 +1,81 @@
+//! A node of a release before `e005deb` is refused, and no Raft group starts beside it.
+
+use alloc::string::ToString;
+
+use super::super::message::{Details, Message};
+use super::super::{Founding, Readiness, Voters};
+use super::net::{Net, Recorded, named_voters, node};
+use super::stray::{announce, send, stray};
+use crate::notice::Notice;
+use crate::raft::{Configuration, MemberId};
+
+fn warnings(net: &Net, name: char) -> usize {
+    let is_warning = |output: &&Recorded| match output {
+        Recorded::Notice(Notice::Ignored { why, .. }) => {
+            why.to_string().contains("to e005deb first")
+        }
+        _ => false,
+    };
+    net.outputs(name).filter(is_warning).count()
+}
+
+#[test]
+fn no_group_is_bootstrapped_while_such_a_node_is_connected() {
+    for voters in [Voters::Expect(2), named_voters("ab")] {
+        for beside in ['a', 'b'] {
+            let mut net = Net::new(1);
+            net.start('a', voters.clone());
+            net.start('b', voters.clone());
+            for _ in 0..40 {
+                send(&mut net, 'x', beside, Message::ShortAnnounce);
+                net.pass(5_000);
+            }
+            for name in ['a', 'b'] {
+                assert_eq!(net.group(name).readiness(), Readiness::Founding);
+            }
+            assert_eq!(warnings(&net, beside), 1);
+            let reason = net.group(beside).unavailable_reason().unwrap();
+            assert!(reason.starts_with("x@h runs a release"), "{reason}");
+
+            net.with_group(beside, |group, now| group.down(now, &node('x')));
+            assert!(net.group(beside).lost_log_holders().eq([&node('x')]));
+            net.until("there is a leader", Net::leader);
+        }
+    }
+}
+
+#[test]
+fn messages_of_such_a_node_are_ignored() {
+    let mut net = Net::new(1);
+    net.start('a', named_voters("ab"));
+    net.start('b', named_voters("ab"));
+    net.crash('a');
+    let members = [(MemberId(7), 'a'), (net.group('b').cx.member, 'b')];
+    let configuration = Configuration::new(members.map(|it| it.0), []).unwrap();
+    let record = Founding {
+        group: 7,
+        configuration: configuration.on_nodes(members.map(|it| (it.0, node(it.1)))),
+        agreed: true,
+    };
+    // An agreed record is no valid request, which a node that reads it reports.
+    send(&mut net, 'a', 'b', Message::ShortAnnounce);
+    send(&mut net, 'a', 'b', Message::Prepare(record));
+    assert!(!(net.outputs('b')).any(|output| matches!(output, Recorded::Notice(_))));
+}
+
+#[test]
+fn short_announcement_beside_a_complete_one_is_ignored() {
+    for is_first_lost in [false, true] {
+        let mut net = Net::new(1);
+        net.start('a', Voters::Expect(2));
+        if is_first_lost {
+            send(&mut net, 'x', 'a', Message::ShortAnnounce);
+        }
+        for _ in 0..3 {
+            announce(&mut net, 'x', 'a', stray(7, Details::default()));
+            send(&mut net, 'x', 'a', Message::ShortAnnounce);
+        }
+        assert_eq!(net.group('a').cx.too_old_peer(), None);
+        assert_eq!(warnings(&net, 'a'), 0);
+    }
+}
