@@ -99,7 +99,7 @@ impl Cluster {
         let mut config = config;
         let group = config.leadership.take().map(|settings| {
             Group::new(config.node.clone(), &config.cluster, config.seed, settings)
-                .map(|group| group.with_upkeep(config.upkeep))
+                .map(|group| group.with_maintenance(config.maintenance))
         });
         Ok(Self {
             joining: group.is_none().then(Joining::default),

@@ -52,7 +52,7 @@ pub struct Config {
     /// Raft settings, or `None` if this node does not participate.
     pub leadership: Option<group::Config>,
     /// How the Raft group replaces its voters.
-    pub upkeep: group::Upkeep,
+    pub maintenance: group::Maintenance,
     /// The rule disabled by a mutation test.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
@@ -172,7 +172,7 @@ impl Config {
             timing: Timing::default(),
             registry: Limits::default(),
             leadership: None,
-            upkeep: group::Upkeep::default(),
+            maintenance: group::Maintenance::default(),
             #[cfg(feature = "mutants")]
             mutation: None,
         }

@@ -7,9 +7,9 @@ use rustler::types::tuple::get_tuple;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifMap, NifResult, ResourceArc, Term};
 use tiebeam_core::raft::fsm::{self, Expect, Kind, Limit, WatchId};
 use tiebeam_core::raft::group::{
-    Answer, ClaimEvent, Command, Condition, Config, Disk, Fence, Holding, Missing, Policy, Read,
-    Readiness, Report, Request, RequestOptions, Retention, Row, SessionLease, Standing, Stopped,
-    Stored, Timing, Upkeep, Voters,
+    Answer, ClaimEvent, Command, Condition, Config, Disk, Fence, Holding, Maintenance, Missing,
+    Policy, Read, Readiness, Report, Request, RequestOptions, Retention, Row, SessionLease,
+    Standing, Stopped, Stored, Timing, Voters,
 };
 use tiebeam_core::raft::{MemberId, PersistToken};
 use tiebeam_core::{Duration, Instant, NodeName};
@@ -62,8 +62,8 @@ pub(crate) struct RaftSettings<'a> {
 }
 
 impl RaftSettings<'_> {
-    pub(crate) const fn maintenance(&self) -> Upkeep {
-        Upkeep {
+    pub(crate) const fn maintenance(&self) -> Maintenance {
+        Maintenance {
             replace_after: Duration::from_millis(self.replace_after),
             durable: self.durable,
         }

@@ -143,7 +143,7 @@ impl Settings<'_> {
                 ..Limits::default()
             },
             timing: self.timing.into(),
-            upkeep: self
+            maintenance: self
                 .leadership
                 .as_ref()
                 .map_or_else(Default::default, raft::RaftSettings::maintenance),

@@ -299,7 +299,7 @@ impl Node {
             Voters::Expect(count) => Some(group::Voters::Expect(count)),
         };
         let is_participant = voters.is_some();
-        let upkeep = group::Upkeep {
+        let maintenance = group::Maintenance {
             replace_after: core_duration(replace_after),
             durable: data_dir.is_some(),
         };
@@ -329,7 +329,7 @@ impl Node {
             timing,
             registry: limits,
             leadership,
-            upkeep,
+            maintenance,
             ..Config::new(own, self.creation(), Kind::Rust)
         })
         .map_err(ClusterError::Config)?;

@@ -8,7 +8,7 @@ pub(crate) fn persist(stored: &mut Stored, disk: Disk) -> PersistToken {
     if disk.clear {
         stored.restored = Restored::default();
     }
-    stored.founding = disk.founding.or(stored.founding.take());
+    stored.bootstrap = disk.bootstrap.or(stored.bootstrap.take());
     let token = disk.write.token;
     write(&mut stored.restored, disk.write);
     token

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tiebeam_core::raft::group::{Disk, Founding, Stored};
+use tiebeam_core::raft::group::{BootstrapRecord, Disk, Stored};
 use tiebeam_core::raft::{Entry, HardState, Index, MemberId, Restored, Snapshot};
 
 use crate::error::StoreError;
@@ -47,7 +47,7 @@ pub(crate) struct MemberState {
     /// `node in cluster`, for the node that opened the store last.
     pub(crate) owner: String,
     pub(crate) member: MemberId,
-    pub(crate) bootstrap: Option<Founding>,
+    pub(crate) bootstrap: Option<BootstrapRecord>,
     pub(crate) hard_state: HardState,
     pub(crate) committed: Index,
 }
@@ -67,7 +67,7 @@ impl MemberState {
     /// Combines this state with a snapshot and entries.
     pub(crate) fn with(&self, snapshot: Option<Snapshot>, entries: Vec<Entry>) -> Stored {
         Stored {
-            founding: self.bootstrap.clone(),
+            bootstrap: self.bootstrap.clone(),
             restored: Restored {
                 hard: self.hard_state,
                 committed: self.committed,
@@ -98,7 +98,7 @@ impl MemberState {
         if disk.clear {
             self.hard_state = HardState::default();
         }
-        if let Some(bootstrap) = &disk.founding {
+        if let Some(bootstrap) = &disk.bootstrap {
             self.bootstrap = Some(bootstrap.clone());
         }
         if let Some(hard_state) = disk.write.hard {
@@ -124,7 +124,7 @@ impl RecordFields {
     /// Adds the contents of a write, except for its snapshot.
     pub(crate) fn put_write(&mut self, disk: &Disk) {
         let write = &disk.write;
-        if let Some(bootstrap) = &disk.founding {
+        if let Some(bootstrap) = &disk.bootstrap {
             self.put(Kind::Bootstrap, &[&record::bootstrap(bootstrap)]);
         }
         if let Some(hard_state) = &write.hard {
@@ -178,7 +178,7 @@ impl RecordFields {
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     identity: Option<(MemberId, String)>,
-    bootstrap: Option<Founding>,
+    bootstrap: Option<BootstrapRecord>,
     hard_state: HardState,
     committed: Index,
     snapshot: Vec<u8>,

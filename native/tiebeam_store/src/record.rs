@@ -20,7 +20,7 @@
 use std::sync::Arc;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::raft::group::Founding;
+use tiebeam_core::raft::group::BootstrapRecord;
 use tiebeam_core::raft::{Configuration, Entry, HardState, Index, MemberId, Payload, Snapshot};
 
 /// A decoding error, with the name of the expected record.
@@ -56,19 +56,19 @@ pub(crate) fn read_index(bytes: &[u8]) -> Result<Index> {
     Ok(index)
 }
 
-pub(crate) fn bootstrap(bootstrap: &Founding) -> Vec<u8> {
+pub(crate) fn bootstrap(bootstrap: &BootstrapRecord) -> Vec<u8> {
     let mut out = bootstrap.group.to_be_bytes().to_vec();
     out.push(u8::from(bootstrap.agreed));
     put_configuration(&mut out, &bootstrap.configuration);
     out
 }
 
-pub(crate) fn read_bootstrap(bytes: &[u8]) -> Result<Founding> {
+pub(crate) fn read_bootstrap(bytes: &[u8]) -> Result<BootstrapRecord> {
     let mut input = Input(bytes, "founding");
     let (group, agreed) = (input.u64()?, input.flag()?);
     let configuration = input.configuration()?;
     input.finish()?;
-    Ok(Founding {
+    Ok(BootstrapRecord {
         group,
         configuration,
         agreed,
@@ -270,7 +270,7 @@ mod tests {
             assert_eq!(read_hard(&hard_state(&state)), Ok(state));
         }
         for agreed in [false, true] {
-            let record = Founding {
+            let record = BootstrapRecord {
                 group: 77,
                 configuration: joint(),
                 agreed,
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn truncated_record_is_rejected() {
-        let record = bootstrap(&Founding {
+        let record = bootstrap(&BootstrapRecord {
             group: 77,
             configuration: joint(),
             agreed: true,
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn fuzz_records() {
         let vote = Some(MemberId(2));
-        let record = Founding {
+        let record = BootstrapRecord {
             group: 5,
             configuration: joint(),
             agreed: true,

@@ -139,7 +139,7 @@ use writes::{Purpose, Writes};
 pub(crate) use bootstrap::{Announced, Evidence, Hold, Patience};
 pub(crate) use client::holder_node;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
-pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
+pub use config::{BootstrapRecord, Config, ConfigError, Maintenance, Stored, Timing, Voters};
 pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, SessionLease};
 pub use phase::Phase;
 pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
@@ -223,11 +223,14 @@ impl Group {
             timing,
             stored,
         } = config;
-        let replacement_id = stored.founding.as_ref().and_then(Founding::replacement_id);
+        let replacement_id = stored
+            .bootstrap
+            .as_ref()
+            .and_then(BootstrapRecord::replacement_id);
         let member = replacement_id.unwrap_or(original_member);
         let voters = bootstrap::check(voters).map_err(|count| ConfigError::Voters { count })?;
         let mut random = Random::from_seed(seed ^ member.0.rotate_left(32));
-        let record = match &stored.founding {
+        let record = match &stored.bootstrap {
             Some(record) => record.with_replacement_id(None).configuration,
             None => super::Configuration::new([member], []).unwrap_or_default(),
         };
@@ -246,7 +249,7 @@ impl Group {
             original_member,
             voters,
             timing,
-            maintenance: Upkeep::default(),
+            maintenance: Maintenance::default(),
             policy: Policy::default(),
             random,
             wall_clock_origin: 0,
@@ -283,7 +286,7 @@ impl Group {
 
     /// Sets the voter replacement policy.
     #[must_use]
-    pub fn with_upkeep(mut self, maintenance: Upkeep) -> Self {
+    pub fn with_maintenance(mut self, maintenance: Maintenance) -> Self {
         self.cx.maintenance = maintenance;
         self
     }

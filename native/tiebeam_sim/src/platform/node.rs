@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tiebeam_core::raft::fsm::{Expect, WatchId};
 use tiebeam_core::raft::group::{
-    self, Answer, Command, Disk, Phase, Policy, Readiness, Report, Request, Row, Stopped, Stored,
-    Timing, Upkeep, Voters,
+    self, Answer, Command, Disk, Maintenance, Phase, Policy, Readiness, Report, Request, Row,
+    Stopped, Stored, Timing, Voters,
 };
 use tiebeam_core::raft::{Index, MemberId};
 use tiebeam_core::{
@@ -145,7 +145,7 @@ impl World {
         let volume = machine.volume.map(|volume| &self.volumes[volume]);
         let stored = volume.map_or_else(Stored::default, |volume| volume.stored.clone());
         let group = stored
-            .founding
+            .bootstrap
             .as_ref()
             .filter(|record| record.agreed)
             .map(|record| record.group);
@@ -162,9 +162,9 @@ impl World {
                 timing: machine.timing,
                 stored,
             }),
-            upkeep: Upkeep {
+            maintenance: Maintenance {
                 durable: volume.is_some(),
-                ..Upkeep::default()
+                ..Maintenance::default()
             },
             ..Config::new(name.clone(), id as u32, machine.kind)
         };
@@ -290,7 +290,7 @@ impl World {
 
     pub(super) fn written(&mut self, id: Id, disk: Disk) -> Outcome {
         let token = disk.write.token;
-        if let Some(record) = &disk.founding {
+        if let Some(record) = &disk.bootstrap {
             self.nodes[id].group = record.agreed.then_some(record.group);
             self.nodes[id].has_promised = !record.agreed;
             self.check_bootstrap(id, record.group)?;

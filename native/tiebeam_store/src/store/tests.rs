@@ -13,7 +13,7 @@ use std::sync::Arc;
 use flate2::read::GzDecoder;
 use redb::{Database, ReadableDatabase, TableDefinition};
 use tiebeam_core::Random;
-use tiebeam_core::raft::group::Founding;
+use tiebeam_core::raft::group::BootstrapRecord;
 use tiebeam_core::raft::{
     Configuration, Entry, HardState, Index, Payload, PersistToken, RaftTerm, Restored, Snapshot,
     Write,
@@ -49,7 +49,7 @@ fn entries(range: Range<Index>, term: RaftTerm) -> Vec<Entry> {
 
 fn nothing() -> Disk {
     Disk {
-        founding: None,
+        bootstrap: None,
         clear: false,
         write: Write {
             token: PersistToken(1),
@@ -86,8 +86,8 @@ fn snapshot(index: Index, term: RaftTerm) -> Snapshot {
     }
 }
 
-fn bootstrap(agreed: bool) -> Founding {
-    Founding {
+fn bootstrap(agreed: bool) -> BootstrapRecord {
+    BootstrapRecord {
         group: 9,
         configuration: configuration(),
         agreed,
@@ -122,13 +122,13 @@ fn writes_survive_reopen() {
     assert_eq!(opened.member, MemberId(5));
     assert!(opened.stored.is_empty());
     let mut first = appended(voted(1), entries(1..5, 1));
-    first.founding = Some(bootstrap(true));
+    first.bootstrap = Some(bootstrap(true));
     opened.store.write(&first).unwrap();
     drop(opened);
 
     let reopened = Store::open(&directory.0, &name("a@h"), "default", || unreachable!()).unwrap();
     assert_eq!(reopened.member, MemberId(5));
-    assert_eq!(reopened.stored.founding, Some(bootstrap(true)));
+    assert_eq!(reopened.stored.bootstrap, Some(bootstrap(true)));
     assert_eq!(reopened.stored.restored.hard, voted(1));
     assert_eq!(reopened.stored.restored.entries, entries(1..5, 1));
     assert_eq!(reopened.stored.restored.snapshot, None);
@@ -169,12 +169,12 @@ fn entries_replace_purge_and_truncate_in_that_order() {
 
     let mut reset = appended(HardState::default(), Vec::new());
     reset.clear = true;
-    reset.founding = Some(bootstrap(false));
+    reset.bootstrap = Some(bootstrap(false));
     store.write(&reset).unwrap();
     drop(store);
     let opened = directory.open().unwrap();
     assert_eq!(opened.stored.restored, Restored::default());
-    assert_eq!(opened.stored.founding, Some(bootstrap(false)));
+    assert_eq!(opened.stored.bootstrap, Some(bootstrap(false)));
     assert_eq!(opened.member, MemberId(5));
 }
 

@@ -12,7 +12,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use tiebeam_core::NodeName;
 use tiebeam_core::raft::fsm::{Expect, Kind};
-use tiebeam_core::raft::group::{Answer, Command, Disk, Founding, Read, Stored};
+use tiebeam_core::raft::group::{Answer, BootstrapRecord, Command, Disk, Read, Stored};
 use tiebeam_core::raft::{
     Configuration, Entry, HardState, MemberId, Payload, PersistToken, Restored, Snapshot, Write,
 };
@@ -76,7 +76,7 @@ fn records(format: u32) -> Stored {
         payload,
     });
     Stored {
-        founding: Some(Founding {
+        bootstrap: Some(BootstrapRecord {
             group: 77,
             configuration: bootstrap.clone().on_nodes(nodes.clone()),
             agreed: true,
@@ -170,9 +170,12 @@ fn group_resumes_from_every_format() {
 #[ignore = "writes the files of the present format"]
 fn manual_write_format_fixtures() {
     let directory = Directory::new();
-    let Stored { founding, restored } = records(LATEST);
+    let Stored {
+        bootstrap,
+        restored,
+    } = records(LATEST);
     let disk = Disk {
-        founding,
+        bootstrap,
         clear: false,
         write: Write {
             token: PersistToken(1),

@@ -77,7 +77,7 @@ impl World {
             ..Config::new(name(node), creation.count() as u32, kind)
         };
         config.cluster = self.cluster_id.map_or(config.cluster, Into::into);
-        config.upkeep.durable = !self.is_diskless;
+        config.maintenance.durable = !self.is_diskless;
         let cluster = Cluster::new(config).unwrap();
         self.add(
             node,

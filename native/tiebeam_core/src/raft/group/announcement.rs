@@ -4,7 +4,7 @@
 use alloc::collections::BTreeSet;
 
 use super::bootstrap::{self, Announced, Hold, Outside, Stage};
-use super::config::{Founding, Voters};
+use super::config::{BootstrapRecord, Voters};
 use super::life_cycle::Departure;
 use super::member::{Member, MemberStep};
 use super::message::{Activity, Announce, Details, LEAVING, Message, NAMED, RELEASE, WAITING};
@@ -32,7 +32,12 @@ pub(super) enum Reply {
 
 impl Context {
     /// What a node without a running engine announces.
-    fn details(&self, to: &NodeName, record: Option<&Founding>, group: Option<u64>) -> Details {
+    fn details(
+        &self,
+        to: &NodeName,
+        record: Option<&BootstrapRecord>,
+        group: Option<u64>,
+    ) -> Details {
         Details {
             election: self.timing.election,
             started_at: self.started_at,
@@ -57,7 +62,7 @@ impl Context {
     fn send_announcement(
         &mut self,
         to: &NodeName,
-        record: Option<&Founding>,
+        record: Option<&BootstrapRecord>,
         status: Option<u8>,
         details: Details,
         reply: Reply,
@@ -237,7 +242,7 @@ impl Group {
     }
 
     /// Handles an announcement from a node that is already in a Raft group.
-    fn on_group_announced(&mut self, from: &NodeName, record: Founding) {
+    fn on_group_announced(&mut self, from: &NodeName, record: BootstrapRecord) {
         let Self { cx, state, .. } = self;
         // The two sides of a fork share their group ID.
         let has_lost_fork = matches!(state, State::Yielded(yielded) if yielded.branch.is_some());

@@ -12,7 +12,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
 use super::Context;
-use super::config::{Founding, Stored};
+use super::config::{BootstrapRecord, Stored};
 use super::state::State;
 use crate::call_id::CallId;
 use crate::identity::NodeName;
@@ -48,7 +48,7 @@ pub(super) enum Stage {
     Searching,
     /// This node promised not to take part in any other bootstrap.
     Promised {
-        record: Founding,
+        record: BootstrapRecord,
         /// Whether the promise is persisted.
         saved: bool,
         /// Members that have promised. Only the initiator counts them.
@@ -69,7 +69,7 @@ pub(super) enum Stage {
 /// A Raft group whose engine can start once this is on disk.
 #[derive(Debug)]
 pub(super) struct Bootstrapped {
-    pub(super) record: Founding,
+    pub(super) record: BootstrapRecord,
     pub(super) restored: Restored,
     pub(super) origin: Origin,
 }
@@ -88,11 +88,14 @@ pub(super) enum Origin {
 impl Outside {
     /// Continues from the persisted state. See [`Stage::Resuming`] for `former_name`.
     pub(super) fn new(stored: Stored, former_name: Option<NodeName>) -> Self {
-        let Stored { founding, restored } = stored;
+        let Stored {
+            bootstrap,
+            restored,
+        } = stored;
         Self {
-            has_history: founding.is_some(),
+            has_history: bootstrap.is_some(),
             since: Instant::ZERO,
-            stage: match founding {
+            stage: match bootstrap {
                 None => Stage::Searching,
                 Some(record) if record.agreed => Stage::Resuming {
                     stored: Box::new(Bootstrapped {
@@ -124,7 +127,7 @@ impl Outside {
 
 impl Stage {
     /// The bootstrap record, once it is on disk. It must not be announced before.
-    pub(super) const fn persisted_record(&self) -> Option<&Founding> {
+    pub(super) const fn persisted_record(&self) -> Option<&BootstrapRecord> {
         match self {
             Self::Searching | Self::Promised { saved: false, .. } | Self::Agreed(_) => None,
             Self::Promised { record, .. } => Some(record),

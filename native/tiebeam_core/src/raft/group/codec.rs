@@ -51,7 +51,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::PREFIX;
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::message::{
     Activity, AdminRequest, Announce, Details, Envelope, LastEntry, Message, Outcome, Rank,
     RejectReason, Tokens,
@@ -236,7 +236,7 @@ fn put_offer(out: &mut Vec<u8>, offer: LeaseOffer) {
     out.put_u64(offer.remaining.as_micros());
 }
 
-fn put_bootstrap(out: &mut Vec<u8>, record: &Founding) {
+fn put_bootstrap(out: &mut Vec<u8>, record: &BootstrapRecord) {
     out.put_u64(record.group);
     out.put_flag(record.agreed);
     let count = out.len();
@@ -286,7 +286,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Envelope, DecodeError> {
     Ok(envelope)
 }
 
-fn read_bootstrap(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
+fn read_bootstrap(input: &mut Reader<'_>) -> Result<BootstrapRecord, DecodeError> {
     let group = input.u64()?;
     let agreed = input.flag("agreed")?;
     let count = usize::from(input.u8()?);
@@ -306,7 +306,7 @@ fn read_bootstrap(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
     let configuration = Configuration::new(ids, [])
         .map_err(|_| input.invalid("bootstrap record has no members"))?
         .on_nodes(members);
-    Ok(Founding {
+    Ok(BootstrapRecord {
         group,
         configuration,
         agreed,
@@ -504,9 +504,9 @@ mod tests {
         NodeName::parse(name).unwrap()
     }
 
-    fn record() -> Founding {
+    fn record() -> BootstrapRecord {
         let members = [(MemberId(3), node("b@h")), (MemberId(9), node("a@h"))];
-        Founding {
+        BootstrapRecord {
             group: 7,
             configuration: Configuration::new([MemberId(3), MemberId(9)], [])
                 .unwrap()

@@ -31,8 +31,8 @@ pub enum Voters {
     Named(Vec<NodeName>),
     /// The expected number of voters. The first connected nodes with this setting bootstrap the
     /// Raft group, which then maintains the count by replacing voters that leave or stay down
-    /// ([`Upkeep`]). With [`Policy::max_voters`](super::Policy::max_voters), it is the lower end
-    /// of a range.
+    /// ([`Maintenance`]). With [`Policy::max_voters`](super::Policy::max_voters), it is the lower
+    /// end of a range.
     ///
     /// Use this only if fewer than twice this many nodes start before bootstrap. Otherwise, each
     /// side of a netsplit could bootstrap a Raft group, and one of the two would have to yield.
@@ -89,7 +89,7 @@ impl Timing {
 /// Voter replacement policy, applied as nodes join and leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[doc(alias = "voter replacement")]
-pub struct Upkeep {
+pub struct Maintenance {
     /// How long a voter may be down before it is replaced, with `Voters::Expect`. Should exceed the
     /// duration of a restart, and be the same on all nodes.
     pub replace_after: Duration,
@@ -98,7 +98,7 @@ pub struct Upkeep {
     pub durable: bool,
 }
 
-impl Default for Upkeep {
+impl Default for Maintenance {
     fn default() -> Self {
         Self {
             replace_after: Duration::from_secs(60),
@@ -111,7 +111,7 @@ impl Default for Upkeep {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stored {
     /// The bootstrap record that this node accepted, if any.
-    pub founding: Option<Founding>,
+    pub bootstrap: Option<BootstrapRecord>,
     /// The persisted state of the engine.
     pub restored: Restored,
 }
@@ -119,7 +119,7 @@ pub struct Stored {
 impl Stored {
     /// Whether nothing was ever written.
     pub fn is_empty(&self) -> bool {
-        self.founding.is_none()
+        self.bootstrap.is_none()
             && self.restored.hard == HardState::default()
             && self.restored.snapshot.is_none()
             && self.restored.entries.is_empty()
@@ -133,7 +133,7 @@ impl Stored {
     /// log reaches.
     pub(super) fn had_vote(&self, member: MemberId) -> bool {
         let restored = &self.restored;
-        let record = self.founding.iter().filter(|record| record.agreed);
+        let record = self.bootstrap.iter().filter(|record| record.agreed);
         let first = record.map(|record| &record.configuration);
         let settled = restored
             .snapshot
@@ -155,7 +155,7 @@ impl Stored {
 /// The bootstrap record of a Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(alias = "bootstrap")]
-pub struct Founding {
+pub struct BootstrapRecord {
     /// The Raft group ID, unique to each bootstrap. Messages with another ID are rejected.
     pub group: u64,
     /// The initial members, which are all voters. A node that was in another Raft group before
@@ -166,7 +166,7 @@ pub struct Founding {
     pub agreed: bool,
 }
 
-impl Founding {
+impl BootstrapRecord {
     /// The member ID that replaces [`Config::member`] in this Raft group, if any.
     pub(super) fn replacement_id(&self) -> Option<MemberId> {
         self.configuration.learners().next()

@@ -5,7 +5,7 @@ use alloc::string::String;
 use super::bootstrap::Hold;
 use super::client::JobId;
 use super::command::Answer;
-use super::config::{Timing, Upkeep, Voters};
+use super::config::{Maintenance, Timing, Voters};
 use super::disk_monitor::DiskMonitor;
 use super::last_reported::LastReported;
 use super::machine_copy::MachineCopy;
@@ -36,12 +36,12 @@ use crate::timers::Timers;
 pub(super) struct Context {
     pub(super) node: NodeName,
     pub(super) member: MemberId,
-    /// The ID that the data directory was created with. See `Founding::replacement_id`.
+    /// The ID that the data directory was created with. See `BootstrapRecord::replacement_id`.
     pub(super) original_member: MemberId,
     pub(super) cluster: u64,
     pub(super) voters: Voters,
     pub(super) timing: Timing,
-    pub(super) maintenance: Upkeep,
+    pub(super) maintenance: Maintenance,
     pub(super) policy: Policy,
     pub(super) random: Random,
     /// The wall-clock time at [`Instant::ZERO`], in microseconds since the Unix epoch.

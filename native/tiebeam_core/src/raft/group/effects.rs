@@ -46,7 +46,7 @@ impl MemberStep<'_> {
         match effect {
             Effect::Persist(write) => {
                 let disk = Disk {
-                    founding: None,
+                    bootstrap: None,
                     clear: false,
                     write,
                 };

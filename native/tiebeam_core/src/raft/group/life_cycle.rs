@@ -7,7 +7,7 @@ use core::ops::ControlFlow;
 
 use super::bootstrap::{self, Bootstrapped, Origin, Outside, Stage};
 use super::command::Answer;
-use super::config::{Founding, Stored, Timing};
+use super::config::{BootstrapRecord, Stored, Timing};
 use super::member::{Member, MemberStep};
 use super::report::{Report, Stopped};
 use super::state::State;
@@ -30,7 +30,7 @@ pub(super) type Flow = ControlFlow<Departure>;
 pub(super) enum Departure {
     /// A forced group continues it. The session and all requests carry over, as after a leader
     /// change.
-    Superseded(Founding),
+    Superseded(BootstrapRecord),
     /// This node has forced that group itself.
     Forced(Box<Bootstrapped>),
     /// No copy of its log is left.
@@ -154,7 +154,7 @@ impl Group {
     }
 
     /// Moves from a Raft group that was superseded or has yielded to the one of `record`.
-    pub(super) fn join(&mut self, record: Founding) {
+    pub(super) fn join(&mut self, record: BootstrapRecord) {
         let mut outside = Outside::after(self.cx.now);
         bootstrap::agree(&mut self.cx, &mut outside, record);
         self.state = State::Outside(outside);

@@ -3,7 +3,7 @@
 
 use super::Context;
 use super::client::Client;
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::graceful_leave::GracefulLeave;
 use super::leader::LeaderClock;
 use super::merge::Conflict;
@@ -20,7 +20,7 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub(super) struct Member {
     /// The group's bootstrap record, which holds its ID.
-    pub(super) record: Founding,
+    pub(super) record: BootstrapRecord,
     pub(super) engine: Replica,
     /// When the engine started.
     pub(super) since: Instant,

@@ -5,7 +5,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::phase::Phase;
 use super::position::Revision;
 use super::witness::LeaseOffer;
@@ -33,7 +33,7 @@ pub(super) enum Message {
     ShortAnnounce,
     /// Requests a promise not to bootstrap another Raft group. Sent by the voter with the lowest
     /// name.
-    Prepare(Founding),
+    Prepare(BootstrapRecord),
     /// Confirms that the promise is persisted.
     Promise { group: u64 },
     /// Releases the receiver from its promise, because the sender abandoned the bootstrap.
@@ -95,7 +95,7 @@ pub(super) const WAITING: u8 = u8::MAX - 2;
 pub(super) struct Announce {
     pub(super) member: MemberId,
     /// The bootstrap record that the sender agreed to or promised.
-    pub(super) record: Option<Founding>,
+    pub(super) record: Option<BootstrapRecord>,
     /// The maximum voter count that the sender expects; [`NAMED`] if its voters are named,
     /// [`LEAVING`] if it is about to leave, [`WAITING`] if no node may bootstrap yet.
     pub(super) expects: u8,

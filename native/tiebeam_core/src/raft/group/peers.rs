@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::message::{Activity, Announce, Details, LEAVING};
 use super::phase::Phase;
 use crate::identity::NodeName;
@@ -50,7 +50,7 @@ pub(super) struct Peer {
 
 impl Peer {
     /// The bootstrap record that the node agreed to or promised.
-    pub(super) fn record(&self) -> Option<&Founding> {
+    pub(super) fn record(&self) -> Option<&BootstrapRecord> {
         self.announcement.as_ref()?.record.as_ref()
     }
 

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::readiness::Readiness;
 use crate::identity::NodeName;
 use crate::raft::engine::entry::{Index, RaftTerm};
@@ -77,7 +77,7 @@ pub enum Report {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
     /// Replaces the bootstrap record.
-    pub founding: Option<Founding>,
+    pub bootstrap: Option<BootstrapRecord>,
     /// Whether to clear the term, vote, log and snapshot first, because the node starts over with a
     /// new bootstrap record.
     pub clear: bool,

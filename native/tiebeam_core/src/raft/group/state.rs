@@ -13,7 +13,7 @@
 use alloc::boxed::Box;
 
 use super::bootstrap::{Outside, Stage};
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::member::Member;
 use super::report::Stopped;
 use super::witness::SignOff;
@@ -68,7 +68,7 @@ impl State {
     }
 
     /// The bootstrap record that this node may announce.
-    pub(super) fn record(&self) -> Option<&Founding> {
+    pub(super) fn record(&self) -> Option<&BootstrapRecord> {
         match self {
             Self::Outside(outside) => outside.stage.persisted_record(),
             Self::Member(member) => Some(&member.record),

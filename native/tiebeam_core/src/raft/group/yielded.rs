@@ -12,7 +12,7 @@
 use alloc::vec::Vec;
 
 use super::bootstrap::{self, LogEnd, revives};
-use super::config::Founding;
+use super::config::BootstrapRecord;
 use super::life_cycle::{Departure, Flow};
 use super::member::Member;
 use super::merge::{foreign_peers, is_working, rivals};
@@ -38,7 +38,7 @@ const LOST_FORK: u64 = 4;
 #[derive(Debug)]
 pub(super) struct Yielded {
     /// The bootstrap record of the group that has yielded.
-    pub(super) record: Founding,
+    pub(super) record: BootstrapRecord,
     /// The nodes to which it has yielded. After a restart, empty until it meets them again.
     pub(super) to: Vec<NodeName>,
     /// Its last rank. If that has keys, this node keeps them.
@@ -57,7 +57,7 @@ impl Yielded {
     }
 
     /// The bootstrap record of the Raft group that this node joins now, if any.
-    fn next_group<'a>(&self, cx: &'a Context) -> Option<&'a Founding> {
+    fn next_group<'a>(&self, cx: &'a Context) -> Option<&'a BootstrapRecord> {
         let group = self.record.group;
         let is_revival = |peer: &&Peer| {
             peer.carries_group() && peer.group().is_some_and(|other| revives(other, group))
@@ -162,7 +162,7 @@ impl Member {
             entries: Vec::new(),
         };
         let disk = Disk {
-            founding: None,
+            bootstrap: None,
             clear: false,
             write,
         };

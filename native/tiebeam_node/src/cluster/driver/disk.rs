@@ -249,7 +249,7 @@ mod tests {
 
     fn disk(token: u64) -> Disk {
         Disk {
-            founding: None,
+            bootstrap: None,
             clear: false,
             write: Write {
                 token: PersistToken(token),

@@ -85,7 +85,7 @@ impl World {
                 config.join = seeds.iter().copied().map(crate::node).collect();
             }
             config.leadership.clone_from(&group);
-            config.upkeep.durable = has_disks;
+            config.maintenance.durable = has_disks;
         });
         self.cluster.retune(configure);
         self.nodes[node].server = Some(self.new_pid(node));

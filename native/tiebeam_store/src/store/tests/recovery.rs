@@ -160,7 +160,7 @@ fn files_are_private_and_directory_mode_is_kept() {
 #[test]
 fn log_with_data_is_set_aside_before_it_is_cleared() {
     let mut cleared = nothing();
-    (cleared.clear, cleared.founding) = (true, Some(bootstrap(true)));
+    (cleared.clear, cleared.bootstrap) = (true, Some(bootstrap(true)));
     let mut forced = cleared.clone();
     (forced.write.hard, forced.write.snapshot) = (Some(voted(2)), Some(snapshot(9, 2)));
 

@@ -30,7 +30,7 @@ use crate::raft::engine::restored::Restored;
 use crate::raft::group::Context;
 use crate::raft::group::announcement::Reply;
 use crate::raft::group::command::Answer;
-use crate::raft::group::config::{Founding, Voters};
+use crate::raft::group::config::{BootstrapRecord, Voters};
 use crate::raft::group::message::Message;
 use crate::raft::group::peers::Peer;
 use crate::raft::group::report::{Missing, list};
@@ -38,7 +38,7 @@ use crate::raft::group::state::State;
 use crate::time::Instant;
 
 /// Returns the voter with the lowest node name.
-pub(super) fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
+pub(super) fn initiator(record: &BootstrapRecord) -> Option<(MemberId, &NodeName)> {
     let configuration = &record.configuration;
     let members = configuration
         .voters()
@@ -47,7 +47,7 @@ pub(super) fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
 }
 
 /// The proposal to which this node has promised, whether or not that is on disk.
-fn promised(stage: &Stage) -> Option<&Founding> {
+fn promised(stage: &Stage) -> Option<&BootstrapRecord> {
     match stage {
         Stage::Promised { record, .. } => Some(record),
         _ => None,
@@ -58,7 +58,7 @@ fn promised(stage: &Stage) -> Option<&Founding> {
 fn awaited_promises<'a>(
     cx: &Context,
     stage: &'a Stage,
-) -> Option<(&'a Founding, Vec<&'a NodeName>)> {
+) -> Option<(&'a BootstrapRecord, Vec<&'a NodeName>)> {
     let Stage::Promised {
         record,
         saved: true,
@@ -74,7 +74,7 @@ fn awaited_promises<'a>(
 
 fn other_voters<'a>(
     cx: &Context,
-    record: &'a Founding,
+    record: &'a BootstrapRecord,
 ) -> impl Iterator<Item = (MemberId, &'a NodeName)> + use<'a> {
     let (own, configuration) = (cx.member, &record.configuration);
     let others = configuration.voters().filter(move |&member| member != own);
@@ -130,7 +130,7 @@ pub(crate) fn on_existing_group(
     cx: &mut Context,
     outside: &mut Outside,
     from: &NodeName,
-    record: Founding,
+    record: BootstrapRecord,
 ) {
     match &outside.stage {
         Stage::Agreed(_) | Stage::Resuming { .. } => {}
@@ -157,7 +157,7 @@ pub(crate) fn on_promised_elsewhere(
     state: &mut State,
     from: &NodeName,
     member: MemberId,
-    record: &Founding,
+    record: &BootstrapRecord,
 ) {
     if is_initiator(cx, record) {
         let own = match state.stage() {
@@ -185,13 +185,17 @@ pub(crate) fn on_promised_elsewhere(
 
 /// Whether other nodes are about to bootstrap this group or to receive its log, so that this node
 /// should join it afterwards.
-pub(super) fn is_in_progress_elsewhere(cx: &Context, state: &State, record: &Founding) -> bool {
+pub(super) fn is_in_progress_elsewhere(
+    cx: &Context,
+    state: &State,
+    record: &BootstrapRecord,
+) -> bool {
     matches!(state.stage(), Some(Stage::Searching))
         && (record.agreed || !record.configuration.contains(cx.member) && !is_obsolete(cx, record))
 }
 
 /// Whether the initiator has been down for so long that it is not expected to return.
-fn is_abandoned(cx: &Context, since: Instant, record: &Founding) -> bool {
+fn is_abandoned(cx: &Context, since: Instant, record: &BootstrapRecord) -> bool {
     initiator(record)
         .is_none_or(|(_, node)| cx.downtime(node, since) >= cx.maintenance.replace_after)
 }
@@ -236,7 +240,7 @@ pub(crate) fn advance(cx: &mut Context, outside: &mut Outside) {
         stage if stage.hold(cx) != Hold::None => {}
         Stage::Searching => {
             if let Some(configuration) = candidates(cx).filter(|_| cx.may_propose()) {
-                let record = Founding {
+                let record = BootstrapRecord {
                     group: origin::new_group_id(cx),
                     configuration,
                     agreed: false,
@@ -256,7 +260,7 @@ pub(crate) fn advance(cx: &mut Context, outside: &mut Outside) {
 }
 
 /// Withdraws this initiator's proposal, agrees to it, or requests the outstanding promises.
-fn advance_proposal(cx: &mut Context, outside: &mut Outside, record: Founding) {
+fn advance_proposal(cx: &mut Context, outside: &mut Outside, record: BootstrapRecord) {
     let is_lost = other_voters(cx, &record).any(|(member, node)| {
         !cx.peers.is_up(node)
             || cx
@@ -280,7 +284,12 @@ fn advance_proposal(cx: &mut Context, outside: &mut Outside, record: Founding) {
     }
 }
 
-pub(crate) fn on_prepare(cx: &mut Context, state: &mut State, from: &NodeName, record: Founding) {
+pub(crate) fn on_prepare(
+    cx: &mut Context,
+    state: &mut State,
+    from: &NodeName,
+    record: BootstrapRecord,
+) {
     let from_initiator = initiator(&record).is_some_and(|(_, node)| node == from);
     let includes_self = record.configuration.node(cx.member) == Some(&cx.node);
     if !from_initiator || !includes_self || record.agreed {
@@ -380,7 +389,7 @@ pub(crate) fn on_withdraw(outside: &mut Outside, from: &NodeName, group: u64) ->
 pub(super) fn promise(
     cx: &mut Context,
     outside: &mut Outside,
-    record: Founding,
+    record: BootstrapRecord,
     forced: Option<ForcedStart>,
 ) {
     origin::save(cx, record.clone(), &Restored::default());
@@ -393,7 +402,7 @@ pub(super) fn promise(
 }
 
 /// Enters a Raft group that exists.
-pub(crate) fn agree(cx: &mut Context, outside: &mut Outside, record: Founding) {
+pub(crate) fn agree(cx: &mut Context, outside: &mut Outside, record: BootstrapRecord) {
     // This node may have voted in that group before, and has forgotten it. Only a pending promise
     // to that group shows that it has not.
     let is_promised = promised(&outside.stage).is_some_and(|own| own.group == record.group);
@@ -403,7 +412,7 @@ pub(crate) fn agree(cx: &mut Context, outside: &mut Outside, record: Founding) {
         false => origin::initial_state(cx, &record),
     };
     let new_id = needs_new_id.then(|| MemberId(cx.random.bits()));
-    let record = Founding {
+    let record = BootstrapRecord {
         agreed: true,
         ..record.with_replacement_id(new_id)
     };
@@ -458,12 +467,12 @@ pub(crate) fn saved(
     None
 }
 
-fn is_initiator(cx: &Context, record: &Founding) -> bool {
+fn is_initiator(cx: &Context, record: &BootstrapRecord) -> bool {
     initiator(record).is_some_and(|(member, _)| member == cx.member)
 }
 
 /// Whether the initiator has returned with a different member ID.
-pub(super) fn is_obsolete(cx: &Context, record: &Founding) -> bool {
+pub(super) fn is_obsolete(cx: &Context, record: &BootstrapRecord) -> bool {
     let Some((member, node)) = initiator(record) else {
         return true;
     };

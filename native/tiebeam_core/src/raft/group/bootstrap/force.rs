@@ -10,7 +10,7 @@ use crate::call_id::CallId;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::{Entry, Payload, RaftTerm};
-use crate::raft::group::config::Founding;
+use crate::raft::group::config::BootstrapRecord;
 use crate::raft::group::life_cycle::Departure;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::LastEntry;
@@ -62,7 +62,7 @@ impl LogEnd {
         // No other node has a log of the new group, so the ID from the data directory is unused.
         cx.member = cx.original_member;
         let configuration = Configuration::new([cx.member], []).ok()?;
-        let record = Founding {
+        let record = BootstrapRecord {
             group,
             configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
             agreed: true,

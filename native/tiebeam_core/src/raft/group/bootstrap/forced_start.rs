@@ -9,7 +9,7 @@ use super::{Outside, Stage, origin};
 use crate::call_id::CallId;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::group::command::Answer;
-use crate::raft::group::config::Founding;
+use crate::raft::group::config::BootstrapRecord;
 use crate::raft::group::message::Details;
 use crate::raft::group::{Context, Group};
 use crate::time::{Duration, Instant};
@@ -85,7 +85,7 @@ pub(crate) fn force_start(
         return cx.reply(call, Answer::Refused(reason));
     }
     let configuration = Configuration::new([cx.member], []).unwrap_or_default();
-    let record = Founding {
+    let record = BootstrapRecord {
         group: origin::new_group_id(cx),
         configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
         agreed: false,

@@ -4,7 +4,7 @@ use super::Stage;
 use super::agreement::{initiator, is_in_progress_elsewhere};
 use crate::identity::NodeName;
 use crate::raft::engine::mutation::Mutation;
-use crate::raft::group::config::{Founding, Voters};
+use crate::raft::group::config::{BootstrapRecord, Voters};
 use crate::raft::group::message::{Activity, WAITING};
 use crate::raft::group::state::State;
 use crate::raft::group::{Context, Group};
@@ -140,7 +140,7 @@ impl Group {
     /// has given a promise to a node that is gone.
     pub(crate) fn is_stuck(&self, node: &NodeName) -> bool {
         let cx = &self.cx;
-        let is_abandoned = |record: &Founding| {
+        let is_abandoned = |record: &BootstrapRecord| {
             !record.agreed && initiator(record).is_none_or(|(_, node)| !cx.peers.is_up(node))
         };
         cx.peers.get_announced(node).is_some_and(|peer| {

@@ -10,7 +10,7 @@ use crate::raft::engine::mutation::Mutation;
 use crate::raft::engine::restored::Restored;
 use crate::raft::engine::snapshot::{Snapshot, Write};
 use crate::raft::fsm::{MAX_TOKEN, Machine};
-use crate::raft::group::config::Founding;
+use crate::raft::group::config::BootstrapRecord;
 use crate::raft::group::report::Disk;
 use crate::raft::group::writes::Purpose;
 use crate::raft::group::{Context, tokens};
@@ -33,7 +33,7 @@ pub(super) const fn first_token(group: u64) -> Index {
 }
 
 /// This node's first state in a Raft group. Nodes that join later start empty.
-pub(super) fn initial_state(cx: &Context, record: &Founding) -> Restored {
+pub(super) fn initial_state(cx: &Context, record: &BootstrapRecord) -> Restored {
     if !record.configuration.votes(cx.member) || cx.mutations.contains(Mutation::TokensRestart) {
         return Restored::default();
     }
@@ -55,7 +55,7 @@ pub(super) fn initial_state(cx: &Context, record: &Founding) -> Restored {
 
 /// A log that consists of a snapshot of `machine`.
 pub(super) fn from_snapshot(
-    record: &Founding,
+    record: &BootstrapRecord,
     index: Index,
     term: RaftTerm,
     machine: &Machine,
@@ -75,7 +75,7 @@ pub(super) fn from_snapshot(
 
 /// Persists a bootstrap record and the first state. The same write clears the data of any earlier
 /// Raft group.
-pub(super) fn save(cx: &mut Context, record: Founding, state: &Restored) {
+pub(super) fn save(cx: &mut Context, record: BootstrapRecord, state: &Restored) {
     let write = Write {
         token: PersistToken(0),
         hard: (state.hard.term > 0).then_some(state.hard),
@@ -88,7 +88,7 @@ pub(super) fn save(cx: &mut Context, record: Founding, state: &Restored) {
     cx.persist(
         Purpose::Bootstrap(record.group, record.agreed),
         Disk {
-            founding: Some(record),
+            bootstrap: Some(record),
             clear: true,
             write,
         },

@@ -48,7 +48,7 @@ fn named_voters_bootstrap_one_group() {
         assert!(net.outputs(name).any(|output| *output == members), "{name}");
         assert!(
             net.stored(name)
-                .founding
+                .bootstrap
                 .as_ref()
                 .is_some_and(|record| record.agreed)
         );

@@ -2,7 +2,7 @@
 //! announcement of its node `x`.
 
 use super::super::message::{Activity, Details, Rank};
-use super::super::{Founding, Phase, Voters};
+use super::super::{BootstrapRecord, Phase, Voters};
 use super::net::{Net, Recorded, done, followers, node, put};
 use super::stray::{announce, announcement, stray};
 use crate::diagnostic::Diagnostic;
@@ -34,7 +34,7 @@ const OLDER: u64 = u64::MAX;
 struct Meeting {
     net: Net,
     subject: char,
-    record: Founding,
+    record: BootstrapRecord,
     /// The ID of the other group.
     other: u64,
 }

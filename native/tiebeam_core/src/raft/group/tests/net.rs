@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::super::{
-    Answer, ClaimEvent, Command, Config, Disk, Group, Hold, LeaseUpdate, Lost, Policy, Read,
-    Readiness, Report, Request, RequestOptions, Stored, Timing, Upkeep, Voters,
+    Answer, ClaimEvent, Command, Config, Disk, Group, Hold, LeaseUpdate, Lost, Maintenance, Policy,
+    Read, Readiness, Report, Request, RequestOptions, Stored, Timing, Voters,
 };
 use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
@@ -232,9 +232,9 @@ impl Net {
                 ..Policy::default()
             })
             .unwrap()
-            .with_upkeep(Upkeep {
+            .with_maintenance(Maintenance {
                 durable: !self.diskless.contains(&name),
-                ..Upkeep::default()
+                ..Maintenance::default()
             });
         #[cfg(feature = "mutants")]
         if let Some(mutation) = self.mutation {
@@ -665,8 +665,8 @@ fn write(stored: &mut Stored, disk: Disk) {
     if disk.clear {
         stored.restored = Default::default();
     }
-    if disk.founding.is_some() {
-        stored.founding = disk.founding;
+    if disk.bootstrap.is_some() {
+        stored.bootstrap = disk.bootstrap;
     }
     let Write {
         hard,

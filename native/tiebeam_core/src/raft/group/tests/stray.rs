@@ -3,7 +3,7 @@
 use super::super::codec::encode;
 use super::super::message::{Activity, Announce, Details, Envelope, Message, Tokens};
 use super::super::position::Revision;
-use super::super::{Founding, number_of};
+use super::super::{BootstrapRecord, number_of};
 use super::net::{Net, node};
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::entry::MemberId;
@@ -12,7 +12,7 @@ use crate::raft::engine::entry::MemberId;
 pub(super) fn stray(group: u64, details: Details) -> Announce {
     let member = MemberId(7);
     let configuration = Configuration::new([member], []).unwrap();
-    let record = Founding {
+    let record = BootstrapRecord {
         group,
         configuration: configuration.on_nodes([(member, node('x'))]),
         agreed: true,
@@ -20,7 +20,11 @@ pub(super) fn stray(group: u64, details: Details) -> Announce {
     announcement(member, record, details)
 }
 
-pub(super) fn announcement(member: MemberId, record: Founding, details: Details) -> Announce {
+pub(super) fn announcement(
+    member: MemberId,
+    record: BootstrapRecord,
+    details: Details,
+) -> Announce {
     Announce {
         member,
         record: Some(record),

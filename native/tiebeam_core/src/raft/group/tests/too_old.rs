@@ -3,7 +3,7 @@
 use alloc::string::ToString;
 
 use super::super::message::{Details, Message};
-use super::super::{Founding, Readiness, Voters};
+use super::super::{BootstrapRecord, Readiness, Voters};
 use super::net::{Net, Recorded, named_voters, node};
 use super::stray::{announce, send, stray};
 use crate::notice::Notice;
@@ -52,7 +52,7 @@ fn messages_of_such_a_node_are_ignored() {
     net.crash('a');
     let members = [(MemberId(7), 'a'), (net.group('b').cx.member, 'b')];
     let configuration = Configuration::new(members.map(|it| it.0), []).unwrap();
-    let record = Founding {
+    let record = BootstrapRecord {
         group: 7,
         configuration: configuration.on_nodes(members.map(|it| (it.0, node(it.1)))),
         agreed: true,

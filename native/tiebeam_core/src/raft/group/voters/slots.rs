@@ -2,7 +2,7 @@
 //!
 //! With [`Voters::Expect`], the Raft group maintains its voter count automatically, because each
 //! deploy brings new node names and no list identifies the voters. In a single change, the leader
-//! replaces all voters that are leaving or have been down for [`Upkeep::replace_after`] with
+//! replaces all voters that are leaving or have been down for [`Maintenance::replace_after`] with
 //! caught-up replicas, fills vacant slots, and moves votes to the nodes that `selection` prefers.
 //! The change needs a quorum, so a leader on the minority side of a netsplit replaces no voter.
 //!
@@ -15,7 +15,7 @@
 //!
 //! The leader may leave a slot vacant, so a learner with a disk requests one that stays so.
 //!
-//! [`Upkeep::replace_after`]: crate::raft::group::Upkeep::replace_after
+//! [`Maintenance::replace_after`]: crate::raft::group::Maintenance::replace_after
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

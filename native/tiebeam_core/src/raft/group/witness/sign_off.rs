@@ -10,7 +10,7 @@ use super::rules::set_voters;
 use crate::raft::engine::entry::{Index, MemberId};
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::MAX_TOKEN;
-use crate::raft::group::config::Founding;
+use crate::raft::group::config::BootstrapRecord;
 use crate::raft::group::member::Member;
 use crate::raft::group::report::Stopped;
 use crate::raft::group::state::State;
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct SignOff {
     /// The bootstrap record of the group that this node has left.
-    pub(crate) record: Founding,
+    pub(crate) record: BootstrapRecord,
     /// Whether it had asked to be removed from the configuration.
     pub(crate) has_resigned: bool,
     voters: BTreeSet<MemberId>,
