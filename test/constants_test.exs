@@ -19,7 +19,7 @@ defmodule ConstantsTest do
     {"placement/participant.ex", :max_labels, "core/src/placement", "MAX_LABELS"},
     {"placement/participant.ex", :max_label_bytes, "core/src/placement", "MAX_LABEL_BYTES"},
     {"placement/participant.ex", :max_pins, "core/src/placement", "MAX_PINS"},
-    {"dynamic_supervisor.ex", :partitions, "core/src/placement/supervision", "PARTITIONS"},
+    {"dynamic_supervisor.ex", :partitions, "core/src/dynamic_supervisor", "PARTITIONS"},
     {"state_machine.ex", :max_command_bytes, "core/src/state_machine", "MAX_COMMAND_BYTES"},
     {"outbox.ex", :stop_timeout, "core/src/delivery", "STOP_TIMEOUT"},
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},

@@ -80,17 +80,15 @@ defmodule GuidesTest do
      [{"lib/tiebeam/placement/manager/casts.ex", "@max_held "}]},
     {"handoff state of a supervised child or a ring's partition",
      [
-       {"native/tiebeam_core/src/placement/supervision/parts.rs",
-        "const MAX_STATE_BYTES: usize = "}
+       {"native/tiebeam_core/src/dynamic_supervisor/parts.rs", "const MAX_STATE_BYTES: usize = "}
      ]},
     {"children per supervisor with `consistency: :eventual`",
      [
-       {"native/tiebeam_core/src/placement/supervision/replica.rs",
-        "const MAX_CHILDREN: usize = "}
+       {"native/tiebeam_core/src/dynamic_supervisor/replica.rs", "const MAX_CHILDREN: usize = "}
      ]},
     {"deletions remembered with `consistency: :eventual`",
      [
-       {"native/tiebeam_core/src/placement/supervision/replica/table.rs",
+       {"native/tiebeam_core/src/dynamic_supervisor/replica/table.rs",
         "const MAX_TOMBSTONES: usize = "}
      ]},
     {"reason shown for failing work", [{"lib/tiebeam/placement/failing.ex", "@max_reason "}]},

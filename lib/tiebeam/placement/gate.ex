@@ -2,7 +2,7 @@ defmodule Tiebeam.Placement.Gate do
   @moduledoc false
   # Forwards calls to a local server and tracks which of them the server has taken from its
   # mailbox, so that callers know which calls to retry when it exits. The state is embedded in the
-  # process that acts as the gate. `tiebeam_core::placement::supervision` has the rule, and
+  # process that acts as the gate. `tiebeam_core::dynamic_supervisor` has the rule, and
   # `Tiebeam.Placement.Gate.Caller` the other side.
   #
   # | call to a gate, in both languages | reply |

@@ -2,7 +2,7 @@ defmodule Tiebeam.Ring.Store do
   @moduledoc false
   # Keeps the state of a partition in the Raft group while it moves. Each key
   # `tiebeam/handoff/NAME/PARTITION/part/INDEX` has a binary: one part of the state's external term
-  # format (`tiebeam_core::placement::supervision::parts`). Every write is fenced by the claim.
+  # format (`tiebeam_core::dynamic_supervisor::parts`). Every write is fenced by the claim.
   #
   # The functions run in the partition's process. They retry until the store answers, and return
   # `:lost` if the claim is lost first.

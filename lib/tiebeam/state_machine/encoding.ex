@@ -2,7 +2,7 @@ defmodule Tiebeam.StateMachine.Encoding do
   @moduledoc false
   # A canonical form of the external term format: equal terms have equal bytes on every node,
   # release and language. `term_to_binary/2` does not guarantee that across releases. The Rust
-  # counterpart is `native/tiebeam_node/src/placement/machine/encoding.rs`, and the shared test
+  # counterpart is `native/tiebeam_node/src/state_machine/encoding.rs`, and the shared test
   # vectors are in `native/tiebeam_node/tests/vectors/states.txt`.
   #
   # The rules: use the smallest tag that fits, as OTP does since 26; encode atoms as UTF-8; never

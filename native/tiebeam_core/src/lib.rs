@@ -89,6 +89,7 @@ mod config;
 pub mod delivery;
 mod diagnostic;
 pub mod discovery;
+pub mod dynamic_supervisor;
 mod event;
 mod growth;
 mod hash;

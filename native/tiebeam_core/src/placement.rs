@@ -57,7 +57,6 @@ pub mod ring;
 mod route;
 mod share;
 mod shared_settings;
-pub mod supervision;
 mod turn;
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tiebeam_core::discovery::{
 };
 use tiebeam_core::{Duration, Instant};
 
-use crate::supervision::mirror;
+use crate::dynamic_supervisor::mirror;
 
 mod atoms {
     rustler::atoms! { ok, address, pod, hostname }

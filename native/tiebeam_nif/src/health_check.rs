@@ -4,7 +4,7 @@ use rustler::{NifMap, NifTaggedEnum, NifUnitEnum};
 use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::raft::group::{Phase, Readiness};
 
-use crate::supervision::mirror;
+use crate::dynamic_supervisor::mirror;
 
 mirror!(ReadinessTerm, Readiness: Founding, Alone, Joining, Ready);
 mirror!(PhaseTerm, Phase: Starting, Running, Stopping);

@@ -5,7 +5,7 @@ use tiebeam_core::placement::casts::{self, BacklogPlan};
 use tiebeam_core::placement::{Linger, LingerWakeup};
 use tiebeam_core::{Duration, Instant};
 
-use crate::supervision::millis;
+use crate::dynamic_supervisor::millis;
 
 /// `{woke_at, idle, total}`
 type LingerTerm = (u64, u64, u64);

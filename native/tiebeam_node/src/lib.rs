@@ -80,6 +80,7 @@ pub mod actor;
 pub mod application;
 mod cluster;
 pub mod discovery;
+mod dynamic_supervisor;
 pub mod epmd;
 pub mod gen_stage;
 pub mod guide;
@@ -99,6 +100,7 @@ pub mod setup;
 #[cfg(test)]
 #[path = "../tests/skip/mod.rs"]
 mod skip;
+mod state_machine;
 pub mod term;
 #[cfg(feature = "test-util")]
 pub mod testing;

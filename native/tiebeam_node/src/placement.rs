@@ -4,11 +4,11 @@
 //! groups, through which participants discover each other. BEAM nodes running Tiebeam participate
 //! like Rust nodes.
 
-// The modules named here are in `placement/`. `ring`, `pool`, `singleton` and `dynamic_supervisor`
-// are the patterns. Each describes itself as a `task`, with `settings`, and starts a `member`: the
-// process that claims slots as the core's slot reconciler decides. Every slot that it holds gets a
-// `runner`, which acts only under its `lease`. `callbacks` is the usual runner: acquire, serve,
-// release.
+// The modules named here are in `placement/`. `ring`, `pool` and `singleton` are the patterns, and
+// `../dynamic_supervisor/` builds on a ring. Each describes itself as a `task`, with `settings`,
+// and starts a `member`: the process that claims slots as the core's slot reconciler decides. Every
+// slot that it holds gets a `runner`, which acts only under its `lease`. `callbacks` is the usual
+// runner: acquire, serve, release.
 //
 // The path of a cast to a ring:
 //
@@ -29,7 +29,7 @@
 //
 // Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
-// differ, and `restart` restarts a failed member or a replica of a state `machine`.
+// differ, and `restart` restarts a failed member or a replica of a state machine.
 // `crash_loops` finds the slots that keep failing, and `failing` publishes them and such children.
 
 mod backlog;
@@ -37,31 +37,33 @@ mod call_span;
 mod callbacks;
 mod crash_loops;
 mod dispatch;
-mod dynamic_supervisor;
 mod eventual;
-mod failing;
-mod failover;
-mod gate;
-mod lease;
-mod links;
-mod machine;
-mod member;
+pub(crate) mod failing;
+pub(crate) mod failover;
+pub(crate) mod gate;
+pub(crate) mod lease;
+pub(crate) mod links;
+pub(crate) mod member;
 mod mismatch;
 mod poison;
 mod pool;
 mod queue;
 mod reentry;
-mod request;
-mod restart;
-mod ring;
-mod runner;
+pub(crate) mod request;
+pub(crate) mod restart;
+pub(crate) mod ring;
+pub(crate) mod runner;
 mod schedule;
-mod settings;
+pub(crate) mod settings;
 mod singleton;
-mod task;
+pub(crate) mod task;
 
-pub use dynamic_supervisor::{ClusterChild, ClusterChildError, DynamicSupervisor, FailingChild};
-pub use machine::{MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, StateMachine};
+pub use crate::dynamic_supervisor::{
+    ClusterChild, ClusterChildError, DynamicSupervisor, FailingChild,
+};
+pub use crate::state_machine::{
+    MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, StateMachine,
+};
 pub use member::TaskMember;
 pub use pool::{ClusterPool, ClusterPoolMember, Route, RouteError};
 pub use ring::{Ring, RingError, RingHandler, RingMember};

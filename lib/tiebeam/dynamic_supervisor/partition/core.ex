@@ -1,7 +1,7 @@
 defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   @moduledoc false
   # Wraps the NIF's partition state machine with its clock and timer.
-  # `tiebeam_core::placement::supervision::partition` documents the events and effects.
+  # `tiebeam_core::dynamic_supervisor::partition` documents the events and effects.
 
   alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
   alias Tiebeam.Native

@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor.Replica.Core do
   @moduledoc false
-  # Steps `tiebeam_core::placement::supervision::replica`, which documents the events and effects,
+  # Steps `tiebeam_core::dynamic_supervisor::replica`, which documents the events and effects,
   # and sends the calling process `:timer` at its deadline.
 
   alias Tiebeam.DynamicSupervisor.Store

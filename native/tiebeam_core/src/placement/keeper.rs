@@ -208,7 +208,7 @@ impl Keeper {
         self
     }
 
-    /// Declares that the runners are [partitions](super::supervision::partition).
+    /// Declares that the runners are [partitions](crate::dynamic_supervisor::partition).
     ///
     /// - One that fails is restarted under a new claim. Under the same token, its successor could
     ///   load the children before its last write is applied.

@@ -1,9 +1,10 @@
 //! The rules for a ring's partition: how its state moves, and what follows its failures.
 //!
 //! A released partition handles its backlog, awaits its deferred replies, stores its state in
-//! [parts](super::supervision::parts), and only then gives up its claim. The next owner loads the state, starts
-//! with it, and deletes it before it handles a request. So a stored state is always the latest, and
-//! survives any failed start. If a handoff fails, a move for balance is declined.
+//! [parts](crate::dynamic_supervisor::parts), and only then gives up its claim. The next owner
+//! loads the state, starts with it, and deletes it before it handles a request. So a stored state
+//! is always the latest, and survives any failed start. If a handoff fails, a move for balance is
+//! declined.
 
 use crate::time::Duration;
 

@@ -97,7 +97,7 @@ impl<'a> View<'a> {
 
     /// Like [`turn`](Self::turn), but releases none of `declined` for balance. Also returns the
     /// slots that are released only for balance.
-    pub(super) fn turn_excluding(
+    pub(crate) fn turn_excluding(
         self,
         me: &NodeName,
         now: Instant,
@@ -178,7 +178,7 @@ impl<'a> View<'a> {
     }
 
     /// The free slots that fill the quota of `me`, even if they are assigned to other nodes.
-    pub(super) fn leftovers(self, me: &NodeName) -> Vec<usize> {
+    pub(crate) fn leftovers(self, me: &NodeName) -> Vec<usize> {
         let spread = self.spread(false);
         let share = spread.shares.iter().find(|share| share.node == me);
         let is_free = |slot: &usize| self.holders[*slot].is_none() && spread.pins[*slot].is_none();

@@ -5,7 +5,7 @@ use rustler::{NifMap, NifUnitEnum};
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event, Phase};
 use tiebeam_core::{Duration, Instant};
 
-use crate::supervision::mirror;
+use crate::dynamic_supervisor::mirror;
 
 mirror!(EventTerm, Event: Starting, Started, Failed, Exceeded, Finished, Stopped, Woke);
 mirror!(PhaseTerm, Phase: Down, Starting, Running);

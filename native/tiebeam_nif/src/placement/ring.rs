@@ -3,11 +3,11 @@
 
 use rustler::{Binary, Env, NifMap, NifUnitEnum, Term};
 use tiebeam_core::Duration;
+use tiebeam_core::dynamic_supervisor::parts::{self, MAX_STATE_BYTES, Part};
 use tiebeam_core::placement::PartitionCounts;
 use tiebeam_core::placement::ring::{FailedRequests, FailedStart, HandoffPlan, StartVerdict};
-use tiebeam_core::placement::supervision::parts::{self, MAX_STATE_BYTES, Part};
 
-use crate::supervision::millis;
+use crate::dynamic_supervisor::millis;
 use crate::terms::binary;
 
 #[derive(NifMap)]

@@ -5,8 +5,8 @@ use tiebeam_core::raft::group::Read;
 use tiebeam_core::state_machine::{Answer, Event, Failure, Reply};
 
 use super::{StoreError, instant};
+use crate::dynamic_supervisor::mirror;
 use crate::listing::Listing;
-use crate::supervision::mirror;
 
 mirror!(FailureTerm, Failure: Differs, Full, Unknown, Other);
 

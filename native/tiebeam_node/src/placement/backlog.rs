@@ -13,7 +13,7 @@ use crate::util::time::{core_duration, std_duration};
 
 /// Cuts a partition's backlog off when its time is up. Returns when its running requests must be
 /// cancelled. `prolong` restarts the slot reconciler's timeout.
-pub(super) async fn limit_partition(backlog: &Backlog, task: &Task, prolong: impl Fn()) {
+pub(crate) async fn limit_partition(backlog: &Backlog, task: &Task, prolong: impl Fn()) {
     let mut finished = backlog.finished();
     let has_progressed = |plan: &BacklogPlan, elapsed| {
         if backlog.is_cut_off() {
@@ -28,7 +28,7 @@ pub(super) async fn limit_partition(backlog: &Backlog, task: &Task, prolong: imp
 }
 
 /// Returns when the release of a slot must be cancelled, which kills its worker if it has one.
-pub(super) async fn limit_worker(worker: Option<Pid>, task: &Task, prolong: impl Fn()) {
+pub(crate) async fn limit_worker(worker: Option<Pid>, task: &Task, prolong: impl Fn()) {
     let queued = || task.node().mailbox_len(worker.as_ref()?);
     let mut last = queued();
     let has_progressed = |plan: &BacklogPlan, elapsed| {

@@ -9,20 +9,20 @@ use tracing::{Span, debug_span};
 use crate::term::name::Name;
 
 /// Covers all attempts of one call, and closes when it is dropped.
-pub(super) struct CallSpan(Span);
+pub(crate) struct CallSpan(Span);
 
 impl CallSpan {
-    pub(super) fn new(pattern: &'static str, name: &Name) -> Self {
+    pub(crate) fn new(pattern: &'static str, name: &Name) -> Self {
         Self(debug_span!("call", pattern, %name, node = Empty, error = Empty))
     }
 
     /// Records the process that got the request.
-    pub(super) fn served_by(&self, server: &Pid) {
+    pub(crate) fn served_by(&self, server: &Pid) {
         self.0.record("node", server.node.as_str());
     }
 
     /// Records why the call failed.
-    pub(super) fn failed(&self, error: &dyn Display) {
+    pub(crate) fn failed(&self, error: &dyn Display) {
         self.0.record("error", display(error));
     }
 }

@@ -21,7 +21,7 @@ use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
 /// The steps of a slot's work.
-pub(super) trait Callbacks: Send + Sync + 'static {
+pub(crate) trait Callbacks: Send + Sync + 'static {
     /// Called when this node acquires the slot, and again after an error or panic.
     fn on_acquire(
         &self,
@@ -68,7 +68,7 @@ pub(super) trait Callbacks: Send + Sync + 'static {
 }
 
 /// Implements [`Work::run`](super::runner::Work::run) with callbacks.
-pub(super) async fn run<W: Callbacks>(
+pub(crate) async fn run<W: Callbacks>(
     work: &Arc<W>,
     mut slot: Slot,
     task: &Task,
@@ -173,7 +173,7 @@ async fn cancel_calls(requests: &mut queue::Receiver, calls: &mut Jobs<()>) {
 }
 
 /// Waits for a control signal that satisfies `is`.
-pub(super) async fn wait_for(
+pub(crate) async fn wait_for(
     control: &mut watch::Receiver<RunnerControl>,
     is: impl Fn(RunnerControl) -> bool,
 ) {

@@ -18,7 +18,7 @@ use crate::util::time::{core_duration, core_instant, std_duration};
 
 /// The slots that have failed recently. All instances of a participant share this, and its reports
 /// end when the last one has exited.
-pub(super) struct CrashLoops {
+pub(crate) struct CrashLoops {
     task: Arc<Task>,
     origin: Instant,
     slots: Mutex<HashMap<u32, Entry>>,
@@ -40,7 +40,7 @@ struct Report {
 }
 
 /// One run of a slot's work, which counts as stopped when this is dropped.
-pub(super) struct Run {
+pub(crate) struct Run {
     crash_loops: Arc<CrashLoops>,
     slot: u32,
 }
@@ -52,7 +52,7 @@ impl Drop for Run {
 }
 
 impl CrashLoops {
-    pub(super) fn new(task: Arc<Task>) -> Arc<Self> {
+    pub(crate) fn new(task: Arc<Task>) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             task,
             origin: Instant::now(),
@@ -62,14 +62,14 @@ impl CrashLoops {
     }
 
     #[must_use]
-    pub(super) fn starting(self: &Arc<Self>, slot: u32) -> Run {
+    pub(crate) fn starting(self: &Arc<Self>, slot: u32) -> Run {
         self.record(slot, Event::Starting);
         let crash_loops = Arc::clone(self);
         Run { crash_loops, slot }
     }
 
     /// Records an exit that no release has caused.
-    pub(super) fn exited(&self, slot: u32, reason: &Term) {
+    pub(crate) fn exited(&self, slot: u32, reason: &Term) {
         if reason.is_atom("normal") {
             return self.record(slot, Event::Finished);
         }
@@ -80,7 +80,7 @@ impl CrashLoops {
         self.step(slot, entry, Event::Failed);
     }
 
-    pub(super) fn record(&self, slot: u32, event: Event) {
+    pub(crate) fn record(&self, slot: u32, event: Event) {
         let mut slots = self.slots.lock();
         if let Some(entry) = slots.get_mut(&slot) {
             self.step(slot, entry, event);
@@ -91,7 +91,7 @@ impl CrashLoops {
     }
 
     /// Keeps the reports while the participant waits to restart.
-    pub(super) fn postpone(&self, delay: Duration) {
+    pub(crate) fn postpone(&self, delay: Duration) {
         let slots: Vec<u32> = self.slots.lock().keys().copied().collect();
         for slot in slots {
             self.record(slot, Event::Postponed(core_duration(delay)));

@@ -24,8 +24,8 @@ use crate::util::sync::Mutex;
 const TIME_SLICE: Duration = Duration::from_micros(200);
 
 /// What the runner of a partition shares with its jobs.
-pub(super) struct Partition {
-    pub(super) ring: Name,
+pub(crate) struct Partition {
+    pub(crate) ring: Name,
     number: u32,
     lease: Arc<Lease>,
     schedule: Mutex<Schedule>,
@@ -37,7 +37,7 @@ pub(super) struct Partition {
 
 impl Partition {
     /// Accesses the schedule from a job, and wakes the runner if that leaves it work.
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Schedule) -> T) -> T {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Schedule) -> T) -> T {
         let mut schedule = self.schedule.lock();
         let result = change(&mut schedule);
         if schedule.needs_runner() {
@@ -67,7 +67,7 @@ impl Partition {
 
 /// Handles requests until `released` completes, and then finishes the accepted work, unless that is
 /// [cut off](Backlog::cut_off).
-pub(super) async fn serve<W: Callbacks>(
+pub(crate) async fn serve<W: Callbacks>(
     work: &Arc<W>,
     (number, lease): (u32, &Arc<Lease>),
     (requests, released): (&mut queue::Receiver, impl Future<Output = ()>),

@@ -18,25 +18,25 @@ use crate::term::name::Name;
 use crate::util::time::core_duration;
 
 /// Placeholder token for applications. Without consensus, a token cannot fence anything.
-pub(super) const NO_TOKEN: Token = Token(0);
+pub(crate) const NO_TOKEN: Token = Token(0);
 
 /// Metadata key of Rust participants. A peer of `e005deb` ranks as [`Task::ranking_key`] does only
 /// if all of them have it.
-pub(super) const RANKS_BY_NAME: &str = "ranks_by_name";
+pub(crate) const RANKS_BY_NAME: &str = "ranks_by_name";
 
 impl Task {
     /// Whether the claim is a registry name rather than a Raft claim.
-    pub(super) fn is_eventual(&self) -> bool {
+    pub(crate) fn is_eventual(&self) -> bool {
         matches!(self.sharing, Sharing::Eventual { .. })
     }
 
     /// Whether a strong singleton of this name is active. Its standbys publish nothing, so only its
     /// claim reveals it.
-    pub(super) fn has_strong_holder(&self) -> bool {
+    pub(crate) fn has_strong_holder(&self) -> bool {
         self.claims.holder(&self.name).is_some()
     }
 
-    pub(super) fn set_cooldown(&mut self, cooldown: Duration) {
+    pub(crate) fn set_cooldown(&mut self, cooldown: Duration) {
         let cooldown = core_duration(cooldown);
         self.sharing = match self.is_eventual() {
             true => Sharing::Eventual { cooldown },
@@ -50,7 +50,7 @@ impl Task {
     /// It is the bare name beside a BEAM node, and `{singleton, Name}` among Rust nodes alone.
     /// Draining nodes do not count, so the key does not change between their release of the name
     /// and their exit.
-    pub(super) fn ranking_key(&self, seen: &Seen) -> Name {
+    pub(crate) fn ranking_key(&self, seen: &Seen) -> Name {
         let mut candidates = seen.participants.iter().filter(|(_, it)| !it.draining);
         match candidates.any(|(node, _)| self.is_beam(node)) {
             true => self.name.clone(),
@@ -60,7 +60,7 @@ impl Task {
 
     /// Registers `own` under the name and returns the event for the slot reconciler. `token` is a
     /// node-local claim number.
-    pub(super) async fn register(&self, own: &Pid, token: u64) -> Result<Event, RegistryError> {
+    pub(crate) async fn register(&self, own: &Pid, token: u64) -> Result<Event, RegistryError> {
         let options = RegisterOptions::internal().meta_term(&self.claim);
         let registry = self.cluster.registry();
         let reason = match registry.register_with(self.group(), own, options).await {
@@ -76,7 +76,7 @@ impl Task {
     }
 
     /// Releases the name. An error means that this node no longer holds it.
-    pub(super) async fn unregister(&self, token: u64) -> Event {
+    pub(crate) async fn unregister(&self, token: u64) -> Event {
         let _ = self.cluster.registry().unregister(self.group()).await;
         Event::GivenBack {
             slot: 0,
@@ -85,20 +85,20 @@ impl Task {
         }
     }
 
-    pub(super) fn eventual_slot(&self, slot: u32) -> Name {
+    pub(crate) fn eventual_slot(&self, slot: u32) -> Name {
         let [tiebeam, kind] = [Atom::of("tiebeam"), self.kind.tag()].map(Name::from);
         Name::tuple(&[tiebeam, kind, self.name.clone(), slot.into()])
     }
 
     /// Returns the holder of a partition of a BEAM supervisor with `consistency: :eventual`.
-    pub(super) fn eventual_holder(&self, slot: u32) -> Option<SlotHolder> {
+    pub(crate) fn eventual_holder(&self, slot: u32) -> Option<SlotHolder> {
         let pid = self.cluster.registry().whereis(self.eventual_slot(slot))?;
         let token = NO_TOKEN;
         Some(SlotHolder { pid, token })
     }
 
     /// Returns the active node, from a local table.
-    pub(super) fn registered(&self) -> Option<SingletonHolder> {
+    pub(crate) fn registered(&self) -> Option<SingletonHolder> {
         let found = self.cluster.registry().lookup(self.group())?;
         let meta = found.meta_term().ok()?;
         Some(SingletonHolder {
@@ -111,7 +111,7 @@ impl Task {
 
 /// Whether this is the message `{tiebeam, Cluster, {lost, Scope, Name, Kept}}`: another node
 /// registered the name earlier.
-pub(super) fn is_name_lost(signal: &Signal) -> bool {
+pub(crate) fn is_name_lost(signal: &Signal) -> bool {
     let Signal::Message(message) = signal else {
         return false;
     };

@@ -20,8 +20,8 @@ const MAX_REASON_BYTES: usize = 500;
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Metadata {
-    pub(super) reason: String,
+pub(crate) struct Metadata {
+    pub(crate) reason: String,
     /// When the work was first listed, in milliseconds since the Unix epoch.
     since: u64,
     /// How often it has failed since it was last healthy.
@@ -31,14 +31,14 @@ pub(super) struct Metadata {
 }
 
 /// Lists work as failing until this is dropped.
-pub(super) struct FailingEntry {
+pub(crate) struct FailingEntry {
     metadata: watch::Sender<Metadata>,
     _publisher: Work<()>,
 }
 
 impl FailingEntry {
     /// `name` has one of the forms of [`FAILING_SCOPE`].
-    pub(super) fn new(cluster: &ClusterHandle, name: Name) -> Self {
+    pub(crate) fn new(cluster: &ClusterHandle, name: Name) -> Self {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (metadata, mut changes) = watch::channel(Metadata {
             since: now.as_millis() as u64,
@@ -65,12 +65,12 @@ impl FailingEntry {
         }
     }
 
-    pub(super) fn fails_health(&self) -> bool {
+    pub(crate) fn fails_health(&self) -> bool {
         self.metadata.borrow().missing_code
     }
 
     /// `reason` is a [`reason_text`].
-    pub(super) fn record(&self, reason: String, failures: u32, missing_code: bool) {
+    pub(crate) fn record(&self, reason: String, failures: u32, missing_code: bool) {
         self.metadata.send_modify(|metadata| {
             metadata.reason = reason;
             metadata.failures = failures.into();
@@ -79,7 +79,7 @@ impl FailingEntry {
     }
 }
 
-pub(super) fn reason_text(reason: &Term) -> String {
+pub(crate) fn reason_text(reason: &Term) -> String {
     let mut text = reason.to_string();
     text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
     text

@@ -16,7 +16,7 @@ const REPLACED: &str = "replaced";
 
 /// Waits until the callee has a successor and its node is unresponsive, at least until `earliest`.
 /// A responsive node still replies, or reports the callee's exit.
-pub(super) async fn replaced(
+pub(crate) async fn replaced(
     cluster: &ClusterHandle,
     callee: &Pid,
     earliest: Instant,
@@ -34,12 +34,12 @@ pub(super) async fn replaced(
 }
 
 /// Whether the failure detector regards a process's node as alive.
-pub(super) fn is_alive(cluster: &ClusterHandle, pid: &Pid) -> bool {
+pub(crate) fn is_alive(cluster: &ClusterHandle, pid: &Pid) -> bool {
     let member = cluster.member(pid.node.as_str());
     member.is_some_and(|member| member.status == Status::Alive)
 }
 
-pub(super) fn is_replaced(error: &CallError) -> bool {
+pub(crate) fn is_replaced(error: &CallError) -> bool {
     let CallError::Exit(reason) = error else {
         return false;
     };
@@ -47,7 +47,7 @@ pub(super) fn is_replaced(error: &CallError) -> bool {
 }
 
 /// Makes a timeout name the caller's limit, not the time that was left for the last attempt.
-pub(super) fn with_timeout(error: CallError, timeout: Duration) -> CallError {
+pub(crate) fn with_timeout(error: CallError, timeout: Duration) -> CallError {
     match error {
         CallError::Timeout(_) => CallError::Timeout(timeout),
         error => error,

@@ -1,7 +1,7 @@
 //! Calls to servers that move between nodes, retried only if they were certainly not handled.
 //!
 //! `lib/tiebeam/placement/gate.ex` describes the messages, and
-//! [`tiebeam_core::placement::supervision`] has the rule. A Rust server is its own gate: [`Gated`]
+//! [`tiebeam_core::dynamic_supervisor`] has the rule. A Rust server is its own gate: [`Gated`]
 //! sends the receipt before it handles a call. It admits calls and replies to them only under its
 //! slot's lease.
 
@@ -24,18 +24,18 @@ use crate::term::message::{DecodeError, FromTerm};
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 use caller::Envelope;
-pub(super) use caller::{Kind, Target, send};
-pub(super) use server::{ServerProcess, killed};
+pub(crate) use caller::{Kind, Target, send};
+pub(crate) use server::{ServerProcess, killed};
 
 /// Adds a server's gate to the metadata of its name or group membership.
-pub(super) fn publish(mut meta: Map, server: &Pid) -> Term {
+pub(crate) fn publish(mut meta: Map, server: &Pid) -> Term {
     meta.insert(Term::atom("gate"), Term::from(server));
     Term::from(meta)
 }
 
 /// The state that a [`Gated`] server shares with its owner.
 #[derive(Default)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     calls: Mutex<Calls>,
     has_new_cast: AtomicBool,
     /// The lease that each callback needs to begin, if the server is
@@ -59,7 +59,7 @@ struct Calls {
 
 impl Gate {
     /// Creates the gate of a server whose process may outlast `lease`, to finish a callback.
-    pub(super) fn with_lease(lease: Arc<Lease>) -> Self {
+    pub(crate) fn with_lease(lease: Arc<Lease>) -> Self {
         Self {
             lease: Some(lease),
             ..Self::default()
@@ -68,7 +68,7 @@ impl Gate {
 
     /// Lets no further callback begin, unless one or a concurrent call is running. Returns whether
     /// the server can now be killed without losing its [state](Self::take_final_state).
-    pub(super) fn freeze_if_idle(&self) -> bool {
+    pub(crate) fn freeze_if_idle(&self) -> bool {
         let mut calls = self.calls.lock();
         if calls.is_idle && calls.concurrent.as_ref().is_none_or(|it| it.in_use() == 0) {
             (calls.is_frozen, calls.keeps_final_state) = (true, true);
@@ -102,7 +102,7 @@ impl Gate {
 
     /// Closes the gate and waits for admitted calls to complete. Later callers retry once the
     /// server has exited.
-    pub(super) async fn drain(&self, node: &Node, server: &Pid) {
+    pub(crate) async fn drain(&self, node: &Node, server: &Pid) {
         let is_used = {
             let mut calls = self.calls.lock();
             calls.is_closed = true;
@@ -118,23 +118,23 @@ impl Gate {
     }
 
     /// Whether the server has taken a cast from its mailbox since the last call of this method.
-    pub(super) fn take_new_cast(&self) -> bool {
+    pub(crate) fn take_new_cast(&self) -> bool {
         self.has_new_cast.swap(false, Ordering::Relaxed)
     }
 
     /// Whether a caller still waits for a reply that the server has deferred.
-    pub(super) fn owes_replies(&self) -> bool {
+    pub(crate) fn owes_replies(&self) -> bool {
         let (calls, now) = (self.calls.lock(), Instant::now());
         let mut deferred = calls.deferred.iter();
         deferred.any(|(from, deadline)| now < *deadline && !from.is_closed())
     }
 
     /// Makes the server leave its state here if it is killed between two messages.
-    pub(super) fn keep_final_state(&self) {
+    pub(crate) fn keep_final_state(&self) {
         self.calls.lock().keeps_final_state = true;
     }
 
-    pub(super) fn take_final_state(&self) -> Option<Term> {
+    pub(crate) fn take_final_state(&self) -> Option<Term> {
         self.calls.lock().final_state.take()
     }
 
@@ -157,7 +157,7 @@ impl Gate {
 }
 
 /// Sends an OTP `sys` request. Returns `None` if the server exits first.
-pub(super) async fn system_request(
+pub(crate) async fn system_request(
     node: &Node,
     server: &Pid,
     request: &'static str,
@@ -174,13 +174,13 @@ pub(super) async fn system_request(
 }
 
 /// Wraps a server to also accept calls from [`send`].
-pub(super) struct Gated<S: GenServer> {
+pub(crate) struct Gated<S: GenServer> {
     server: S,
     gate: Arc<Gate>,
     /// Whether the server is between callbacks, so that its state is consistent.
     is_idle: bool,
     /// Whether other nodes run equivalent servers, on which a refused caller can retry.
-    pub(super) has_replicas: bool,
+    pub(crate) has_replicas: bool,
 }
 
 impl<S: GenServer> Drop for Gated<S> {
@@ -193,7 +193,7 @@ impl<S: GenServer> Drop for Gated<S> {
 }
 
 /// A call as it arrived, neither copied nor decoded.
-pub(super) struct Received(Term);
+pub(crate) struct Received(Term);
 
 impl FromTerm for Received {
     fn from_term(term: &Term) -> Result<Self, DecodeError> {
@@ -206,7 +206,7 @@ impl FromTerm for Received {
 }
 
 impl<S: GenServer> Gated<S> {
-    pub(super) fn new(server: S, gate: Arc<Gate>) -> Self {
+    pub(crate) fn new(server: S, gate: Arc<Gate>) -> Self {
         Self {
             server,
             gate,

@@ -13,7 +13,7 @@ use crate::node::process::{ProcessLease, while_valid};
 /// Validity is read from the clock, so it is correct immediately after a pause of the node, before
 /// any notification has arrived.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     /// `None` for a slot without a Raft claim, whose lease is always valid.
     session: Option<LeaseReader>,
     claim: watch::Sender<Claim>,
@@ -27,7 +27,7 @@ struct Claim {
 }
 
 impl Lease {
-    pub(super) fn new(session: Option<LeaseReader>, token: Token) -> Arc<Self> {
+    pub(crate) fn new(session: Option<LeaseReader>, token: Token) -> Arc<Self> {
         let claim = watch::Sender::new(Claim {
             token,
             cover: Cover::Claim,
@@ -37,17 +37,17 @@ impl Lease {
     }
 
     /// The latest token, even if the lease is invalid.
-    pub(super) fn token(&self) -> Token {
+    pub(crate) fn token(&self) -> Token {
         self.claim.borrow().token
     }
 
     /// The minimum token of a child that starts now. Only a merge of Raft groups raises it.
-    pub(super) fn token_floor(&self) -> u64 {
+    pub(crate) fn token_floor(&self) -> u64 {
         self.session.as_ref().map_or(0, LeaseReader::token_floor)
     }
 
     /// Returns the token if the lease is valid.
-    pub(super) fn current(&self) -> Option<Token> {
+    pub(crate) fn current(&self) -> Option<Token> {
         let Claim {
             token,
             cover,
@@ -58,36 +58,36 @@ impl Lease {
     }
 
     /// Whether the lease has just run out, and work that has begun may still finish.
-    pub(super) fn is_in_grace(&self) -> bool {
+    pub(crate) fn is_in_grace(&self) -> bool {
         let claim = *self.claim.borrow();
         let is_in_grace = |session: &LeaseReader| session.is_in_grace(claim.token);
         !claim.is_revoked && self.session.as_ref().is_some_and(is_in_grace)
     }
 
     /// Reports that the claim was suspended or resumed, possibly under a new token.
-    pub(super) fn update(&self, token: Token) {
+    pub(crate) fn update(&self, token: Token) {
         self.claim.send_modify(|claim| claim.token = token);
     }
 
     /// Lets the work outlast the slot's claim, because a reservation protects it from now on.
-    pub(super) fn detach(&self) {
+    pub(crate) fn detach(&self) {
         self.claim.send_modify(|claim| claim.cover = Cover::Session);
     }
 
     /// Invalidates the lease permanently.
-    pub(super) fn revoke(&self) {
+    pub(crate) fn revoke(&self) {
         self.claim.send_modify(|claim| claim.is_revoked = true);
     }
 
     /// Waits until the lease is valid. Stays pending once it is revoked.
-    pub(super) async fn valid(&self) {
+    pub(crate) async fn valid(&self) {
         if !self.confirm().await {
             pending().await
         }
     }
 
     /// Runs a future, which is not polled while the lease is invalid.
-    pub(super) async fn run<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
+    pub(crate) async fn run<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
         loop {
             if let Some(output) = while_valid(|| self.is_valid(), work.as_mut()).await {
                 return output;
@@ -114,7 +114,7 @@ impl Lease {
 
     /// Waits until [`Lease::current`] differs from `seen`. An expiry wakes this only once it is
     /// [reported](Lease::update).
-    pub(super) async fn changed(&self, seen: Option<Token>) {
+    pub(crate) async fn changed(&self, seen: Option<Token>) {
         if seen.is_none() {
             return self.valid().await;
         }
@@ -126,7 +126,7 @@ impl Lease {
     }
 
     /// Runs a future with a timeout, which restarts after each suspension.
-    pub(super) async fn timeout<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
+    pub(crate) async fn timeout<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
         loop {
             let seen = self.current();
@@ -163,7 +163,7 @@ impl ProcessLease for Lease {
 /// Lets a process run on during the [grace period](Lease::is_in_grace). The process itself must
 /// begin nothing new then.
 #[derive(Debug)]
-pub(super) struct WithGrace(pub(super) Arc<Lease>);
+pub(crate) struct WithGrace(pub(crate) Arc<Lease>);
 
 impl ProcessLease for WithGrace {
     fn token(&self) -> Option<u64> {

@@ -30,19 +30,19 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 struct Children(Mutex<HashMap<Pid, Option<Instant>>>);
 
 /// Receives the warnings for a child until it is dropped.
-pub(super) struct LinkWatch {
+pub(crate) struct LinkWatch {
     children: Arc<Children>,
     pid: Pid,
 }
 
 impl LinkWatch {
-    pub(super) fn new(node: &Node, pid: Pid) -> Self {
+    pub(crate) fn new(node: &Node, pid: Pid) -> Self {
         let children = node.extension::<Children>();
         children.0.lock().insert(pid.clone(), None);
         Self { children, pid }
     }
 
-    pub(super) fn is_warned(&self) -> bool {
+    pub(crate) fn is_warned(&self) -> bool {
         let expiry = self.children.0.lock().get(&self.pid).copied().flatten();
         expiry.is_some_and(|expiry| Instant::now() < expiry)
     }
@@ -55,7 +55,7 @@ impl Drop for LinkWatch {
 }
 
 /// Lets other nodes warn the children of this one.
-pub(super) fn export(node: &Node) {
+pub(crate) fn export(node: &Node) {
     let warn = |process: Process, args: Vec<Term>| -> Running {
         Box::pin(async move {
             let (pids, millis): (Vec<Pid>, u32) = Args(args).decode()?;
@@ -70,7 +70,7 @@ pub(super) fn export(node: &Node) {
 
 /// Warns the children on all nodes that the exit of a local process can reach, if its stop may
 /// take `shutdown`.
-pub(super) async fn warn(node: &Node, stopping: &Pid, shutdown: Duration) {
+pub(crate) async fn warn(node: &Node, stopping: &Pid, shutdown: Duration) {
     let Some(entry) = node.router().process(stopping) else {
         return;
     };
@@ -98,7 +98,7 @@ pub(super) async fn warn(node: &Node, stopping: &Pid, shutdown: Duration) {
 }
 
 /// Whether the exit of a local child would reach another one, or leave this node.
-pub(super) fn may_reach_child(node: &Node, child: &Pid) -> bool {
+pub(crate) fn may_reach_child(node: &Node, child: &Pid) -> bool {
     let mut reaches_child = false;
     let remote = spread(node, vec![child.clone()], |pid, _| {
         reaches_child |= pid != child

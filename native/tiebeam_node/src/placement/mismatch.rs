@@ -10,15 +10,15 @@ use super::task::{Task, TaskKind};
 use crate::util::log::warn;
 
 /// The metadata key of a participant's [`SharedSettings::digest`].
-pub(super) const SETTINGS: &str = "settings";
+pub(crate) const SETTINGS: &str = "settings";
 
 /// The settings that differed at the last check.
 #[derive(Default)]
-pub(super) struct Mismatches(BTreeSet<SharedSetting>);
+pub(crate) struct Mismatches(BTreeSet<SharedSetting>);
 
 impl Mismatches {
     /// Reads the local tables, and logs each setting that has begun to differ.
-    pub(super) fn check(&mut self, task: &Task) {
+    pub(crate) fn check(&mut self, task: &Task) {
         let differing = task.differing_settings();
         for setting in differing.difference(&self.0) {
             warn!(
@@ -32,7 +32,7 @@ impl Mismatches {
 }
 
 impl Task {
-    pub(super) fn settings_digest(&self) -> Vec<u8> {
+    pub(crate) fn settings_digest(&self) -> Vec<u8> {
         let mut settings = SharedSettings::default();
         if self.kind == TaskKind::Pool && self.sharing == Sharing::Spread {
             settings.replicas = self.slots as usize;

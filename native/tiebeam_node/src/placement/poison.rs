@@ -15,7 +15,7 @@ use crate::util::sync::Mutex;
 
 /// The partitions whose callbacks have found a lock poisoned. Like the handler, it outlasts a
 /// restart of the participant.
-pub(super) struct Poisoned {
+pub(crate) struct Poisoned {
     cluster: ClusterHandle,
     ring: Name,
     /// Each partition holds the same report.
@@ -23,7 +23,7 @@ pub(super) struct Poisoned {
 }
 
 impl Poisoned {
-    pub(super) fn new(task: &Task) -> Self {
+    pub(crate) fn new(task: &Task) -> Self {
         Self {
             cluster: task.cluster.clone(),
             ring: task.name.clone(),
@@ -31,7 +31,7 @@ impl Poisoned {
         }
     }
 
-    pub(super) fn insert(&self, partition: u32) {
+    pub(crate) fn insert(&self, partition: u32) {
         let mut partitions = self.partitions.lock();
         let report = partitions.values().next().cloned();
         let report = report.unwrap_or_else(|| self.report(partition));
@@ -39,7 +39,7 @@ impl Poisoned {
     }
 
     /// Records that the handler has set up or discarded a partition's state without a panic.
-    pub(super) fn remove(&self, partition: u32) {
+    pub(crate) fn remove(&self, partition: u32) {
         self.partitions.lock().remove(&partition);
     }
 

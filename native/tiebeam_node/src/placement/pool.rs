@@ -10,9 +10,9 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use serde::Serialize;
 use tiebeam_core::NodeName;
+use tiebeam_core::dynamic_supervisor::ReleasePlan;
 use tiebeam_core::placement::casts::BacklogPlan;
 use tiebeam_core::placement::keeper::Sharing;
-use tiebeam_core::placement::supervision::ReleasePlan;
 use tiebeam_core::placement::{self, DEFAULT_WEIGHT, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};
@@ -391,7 +391,7 @@ impl From<CallError> for RouteError {
 }
 
 /// The `Work` implementation for pools: the local workers, by slot.
-pub(super) struct Workers<F> {
+pub(crate) struct Workers<F> {
     task: Task,
     /// The process group in which callers find the workers.
     group: Name,
@@ -421,7 +421,7 @@ impl Worker {
 }
 
 impl<F> Workers<F> {
-    pub(super) fn new(task: &Task, group: Name, worker: Arc<F>) -> Self {
+    pub(crate) fn new(task: &Task, group: Name, worker: Arc<F>) -> Self {
         Self {
             task: task.clone(),
             group,

@@ -25,7 +25,7 @@ const LOG_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a cast was not handled.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cause {
+pub(crate) enum Cause {
     Full,
     Misrouted,
     Lost,
@@ -35,7 +35,7 @@ pub(super) enum Cause {
 }
 
 /// A participant's dropped casts that have not been logged yet.
-pub(super) struct DroppedCasts {
+pub(crate) struct DroppedCasts {
     ring: Name,
     counts: Mutex<BTreeMap<Cause, usize>>,
     added: Notify,
@@ -43,7 +43,7 @@ pub(super) struct DroppedCasts {
 }
 
 impl DroppedCasts {
-    pub(super) fn new(ring: Name) -> Arc<Self> {
+    pub(crate) fn new(ring: Name) -> Arc<Self> {
         Arc::new(Self {
             ring,
             counts: Mutex::default(),
@@ -52,14 +52,14 @@ impl DroppedCasts {
         })
     }
 
-    pub(super) fn add(&self, cause: Cause, count: usize) {
+    pub(crate) fn add(&self, cause: Cause, count: usize) {
         if count > 0 {
             *self.counts.lock().entry(cause).or_default() += count;
             self.added.notify_one();
         }
     }
 
-    pub(super) async fn log(self: Arc<Self>) -> Infallible {
+    pub(crate) async fn log(self: Arc<Self>) -> Infallible {
         loop {
             self.added.notified().await;
             sleep(LOG_DELAY).await;
@@ -67,7 +67,7 @@ impl DroppedCasts {
         }
     }
 
-    pub(super) fn flush(&self) {
+    pub(crate) fn flush(&self) {
         let counts = std::mem::take(&mut *self.counts.lock());
         for (cause, count) in counts {
             let cause = match cause {
@@ -102,18 +102,18 @@ impl Drop for DroppedCasts {
 }
 
 /// A cast that is in no queue.
-pub(super) struct Cast {
+pub(crate) struct Cast {
     key: Term,
     request: Term,
 }
 
 impl Cast {
-    pub(super) fn new(key: Term, request: Term) -> Self {
+    pub(crate) fn new(key: Term, request: Term) -> Self {
         Self { key, request }
     }
 
     /// Reads `{Key, Request}`.
-    pub(super) fn from_pair(pair: Term) -> Option<Self> {
+    pub(crate) fn from_pair(pair: Term) -> Option<Self> {
         let Term::Tuple(elements) = pair else {
             return None;
         };
@@ -122,12 +122,12 @@ impl Cast {
     }
 
     /// Returns the key and the request, for another node.
-    pub(super) fn into_terms(mut self) -> [Term; 2] {
+    pub(crate) fn into_terms(mut self) -> [Term; 2] {
         self.request.decode_deferred();
         [self.key, self.request]
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         held(&self.key) + held(&self.request)
     }
 }
@@ -140,7 +140,7 @@ impl From<Cast> for SlotRequest {
 }
 
 /// The requests that a runner has accepted and not finished.
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     calls: AtomicUsize,
     casts: AtomicUsize,
     cast_bytes: AtomicUsize,
@@ -154,26 +154,26 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn finished(&self) -> u64 {
+    pub(crate) fn finished(&self) -> u64 {
         self.finished.load(Relaxed)
     }
 
     /// Tells the runner to start no further cast.
-    pub(super) fn cut_off(&self) {
+    pub(crate) fn cut_off(&self) {
         self.is_cut_off.send_replace(true);
     }
 
-    pub(super) fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         *self.is_cut_off.borrow()
     }
 
-    pub(super) async fn wait_for_cut_off(&self) {
+    pub(crate) async fn wait_for_cut_off(&self) {
         // The sender is in `self`.
         let _ = self.is_cut_off.subscribe().wait_for(|it| *it).await;
     }
 
     /// Takes the casts that a runner has left, in their order.
-    pub(super) fn take_returned(&self) -> Vec<Cast> {
+    pub(crate) fn take_returned(&self) -> Vec<Cast> {
         let mut returned = std::mem::take(&mut *self.returned.lock());
         returned.sort_unstable_by_key(|(number, _)| *number);
         returned.into_iter().map(|(_, cast)| cast).collect()
@@ -188,7 +188,7 @@ impl Drop for Backlog {
 
 /// Creates a queue with a mailbox's limits for casts. Calls have a lower limit, because their
 /// callers retry until they time out, whereas a queued call is handled however late.
-pub(super) fn channel(limits: &Limits, dropped: &Arc<DroppedCasts>) -> (Sender, Receiver) {
+pub(crate) fn channel(limits: &Limits, dropped: &Arc<DroppedCasts>) -> (Sender, Receiver) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let backlog = Arc::new(Backlog {
         calls: AtomicUsize::new(0),
@@ -209,9 +209,9 @@ pub(super) fn channel(limits: &Limits, dropped: &Arc<DroppedCasts>) -> (Sender, 
     (sender, Receiver { receiver, backlog })
 }
 
-pub(super) struct Sender {
+pub(crate) struct Sender {
     sender: mpsc::UnboundedSender<Queued>,
-    pub(super) backlog: Arc<Backlog>,
+    pub(crate) backlog: Arc<Backlog>,
     max_casts: usize,
     max_bytes: usize,
 }
@@ -219,7 +219,7 @@ pub(super) struct Sender {
 impl Sender {
     /// Enqueues a request. If the queue is full, a caller retries, and a cast is dropped. If it is
     /// closed, a caller retries, and a cast is [returned](Backlog::take_returned).
-    pub(super) fn send(&self, request: SlotRequest) {
+    pub(crate) fn send(&self, request: SlotRequest) {
         let backlog = &self.backlog;
         let share = if request.from.is_some() {
             if backlog.calls.load(Relaxed) >= MAX_CALLS {
@@ -251,9 +251,9 @@ impl Sender {
 
 /// A request that has not started. It counts toward the queue's limits even once it is received.
 /// Dropping it refuses a call, and [returns](Backlog::take_returned) a cast.
-pub(super) struct Queued {
-    pub(super) request: SlotRequest,
-    pub(super) arrival: Instant,
+pub(crate) struct Queued {
+    pub(crate) request: SlotRequest,
+    pub(crate) arrival: Instant,
     backlog: Arc<Backlog>,
     share: Option<Share>,
 }
@@ -266,7 +266,7 @@ enum Share {
 
 impl Queued {
     /// Stops counting this request toward the queue's limits.
-    pub(super) fn leave_queue(&mut self) {
+    pub(crate) fn leave_queue(&mut self) {
         match self.share.take() {
             Some(Share::Call) => _ = self.backlog.calls.fetch_sub(1, Relaxed),
             Some(Share::Cast { bytes, .. }) => {
@@ -277,7 +277,7 @@ impl Queued {
         }
     }
 
-    pub(super) fn start(mut self) -> (SlotRequest, Unhandled) {
+    pub(crate) fn start(mut self) -> (SlotRequest, Unhandled) {
         self.leave_queue();
         let request = self.take_request();
         let backlog = request.from.is_none().then(|| Arc::clone(&self.backlog));
@@ -302,10 +302,10 @@ impl Drop for Queued {
 }
 
 /// Counts a cast as dropped, unless its handler finishes.
-pub(super) struct Unhandled(Option<Arc<Backlog>>);
+pub(crate) struct Unhandled(Option<Arc<Backlog>>);
 
 impl Unhandled {
-    pub(super) fn disarm(mut self) {
+    pub(crate) fn disarm(mut self) {
         if let Some(backlog) = self.0.take() {
             backlog.finished.fetch_add(1, Relaxed);
         }
@@ -320,9 +320,9 @@ impl Drop for Unhandled {
     }
 }
 
-pub(super) struct Receiver {
+pub(crate) struct Receiver {
     receiver: mpsc::UnboundedReceiver<Queued>,
-    pub(super) backlog: Arc<Backlog>,
+    pub(crate) backlog: Arc<Backlog>,
 }
 
 impl Receiver {
@@ -330,12 +330,12 @@ impl Receiver {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(super) async fn recv(&mut self) -> Option<Queued> {
+    pub(crate) async fn recv(&mut self) -> Option<Queued> {
         self.receiver.recv().await
     }
 
     /// Warns, at a limited rate for the whole ring, that a key's casts are falling behind.
-    pub(super) fn warn_of_backlog(&self, partition: u32) {
+    pub(crate) fn warn_of_backlog(&self, partition: u32) {
         let ring = &self.backlog.dropped.ring;
         if self.backlog.dropped.warnings.lock().is_due("backlog") {
             deferred_log::sync_scope(|| {
@@ -351,7 +351,7 @@ impl Receiver {
     }
 
     /// Warns, at a limited rate for the whole ring, that a call may have missed its caller's casts.
-    pub(super) fn warn_of_overtaking(&self, partition: u32, callee: &Name) {
+    pub(crate) fn warn_of_overtaking(&self, partition: u32, callee: &Name) {
         let ring = &self.backlog.dropped.ring;
         if self.backlog.dropped.warnings.lock().is_due("overtaking") {
             deferred_log::sync_scope(|| {
@@ -366,12 +366,12 @@ impl Receiver {
     }
 
     /// Refuses further requests.
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.receiver.close();
     }
 
     /// Closes the queue, and drops its requests.
-    pub(super) fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.close();
         while self.receiver.try_recv().is_ok() {}
     }

@@ -40,7 +40,7 @@ tokio::task_local! {
 }
 
 /// Runs `on_own` or `on_release`, during which the partition handles no call.
-pub(super) fn transition_scope<F: Future>(
+pub(crate) fn transition_scope<F: Future>(
     ring: &Name,
     partition: u32,
     callback: F,
@@ -49,13 +49,13 @@ pub(super) fn transition_scope<F: Future>(
 }
 
 /// Whether this local partition handles no call until the current task's callback returns.
-pub(super) fn blocks(ring: &Name, partition: u32) -> bool {
+pub(crate) fn blocks(ring: &Name, partition: u32) -> bool {
     let is_same = |(name, number): &(Name, u32)| *number == partition && name == ring;
     TRANSITION.try_with(is_same).unwrap_or(false)
 }
 
 /// Runs a cast's handler.
-pub(super) fn cast_scope<F: Future>(
+pub(crate) fn cast_scope<F: Future>(
     partition: &Arc<Partition>,
     key: Term,
     handler: F,
@@ -64,7 +64,7 @@ pub(super) fn cast_scope<F: Future>(
 }
 
 /// Runs a call's handler, whose own calls inherit its mark.
-pub(super) fn call_scope<F: Future>(
+pub(crate) fn call_scope<F: Future>(
     is_marked: bool,
     handler: F,
 ) -> impl Future<Output = F::Output> {
@@ -72,13 +72,13 @@ pub(super) fn call_scope<F: Future>(
 }
 
 /// The mark for a call that the current task makes.
-pub(super) fn mark() -> Option<&'static str> {
+pub(crate) fn mark() -> Option<&'static str> {
     let is_marked = CAST.try_with(|_| ()).is_ok() || IS_MARKED.try_with(|it| *it).unwrap_or(false);
     is_marked.then_some(CAST_WAITS)
 }
 
 /// Must be polled for as long as a call to this key of this ring is pending.
-pub(super) async fn break_deadlock(ring: &Task, callee: &Name) -> Infallible {
+pub(crate) async fn break_deadlock(ring: &Task, callee: &Name) -> Infallible {
     if let Ok((partition, key)) = CAST.try_with(Clone::clone) {
         open_key(&partition, &key, ring, callee).await;
     }

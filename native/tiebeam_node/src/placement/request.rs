@@ -7,23 +7,23 @@ use crate::node::process::ReplyTo;
 use crate::term::typed;
 
 /// The mark of a call that a cast waits for, and the metadata key of a participant that sets it.
-pub(super) const CAST_WAITS: &str = "cast_waits";
+pub(crate) const CAST_WAITS: &str = "cast_waits";
 
 /// The metadata key of a participant that fetches and passes on casts when a partition moves.
-pub(super) const PASSES_CASTS: &str = "passes_casts";
+pub(crate) const PASSES_CASTS: &str = "passes_casts";
 
 /// A call or a cast.
-pub(super) struct SlotRequest {
-    pub(super) key: Term,
+pub(crate) struct SlotRequest {
+    pub(crate) key: Term,
     /// It may be [deferred](Term::is_deferred) if the work reads typed requests.
-    pub(super) request: Term,
+    pub(crate) request: Term,
     /// `None` for a cast.
-    pub(super) from: Option<Caller>,
+    pub(crate) from: Option<Caller>,
 }
 
 impl SlotRequest {
     /// Whether this is a call that a cast waits for, directly or through other calls.
-    pub(super) fn is_marked(&self) -> bool {
+    pub(crate) fn is_marked(&self) -> bool {
         let from = self.from.as_ref().and_then(|caller| caller.from.as_ref());
         from.is_some_and(|from| from.has_mark(CAST_WAITS))
     }
@@ -31,13 +31,13 @@ impl SlotRequest {
 
 /// A caller awaiting a reply. Dropping it sends the caller to the current owner, unless its request
 /// was [admitted](Caller::admit).
-pub(super) struct Caller {
+pub(crate) struct Caller {
     from: Option<ReplyTo>,
     is_admitted: bool,
 }
 
 impl Caller {
-    pub(super) fn new(from: ReplyTo) -> Self {
+    pub(crate) fn new(from: ReplyTo) -> Self {
         Self {
             from: Some(from),
             is_admitted: false,
@@ -45,12 +45,12 @@ impl Caller {
     }
 
     /// Records that the request may take effect, so that it must not be retried.
-    pub(super) fn admit(&mut self) {
+    pub(crate) fn admit(&mut self) {
         self.is_admitted = true;
     }
 
     /// Converts a reply to a term for this caller, or to an error if it cannot be encoded.
-    pub(super) fn encode<R: Serialize>(&self, reply: &R) -> Term {
+    pub(crate) fn encode<R: Serialize>(&self, reply: &R) -> Term {
         let term = match &self.from {
             Some(from) => from.encode(reply),
             None => typed::to_term(reply),
@@ -58,7 +58,7 @@ impl Caller {
         term.unwrap_or_else(|error| failed(error.to_string()))
     }
 
-    pub(super) fn reply(mut self, reply: Term) {
+    pub(crate) fn reply(mut self, reply: Term) {
         if let Some(from) = self.from.take() {
             // The caller may be gone.
             let _ = from.reply_term(reply);
@@ -66,7 +66,7 @@ impl Caller {
     }
 
     /// Replies with backpressure.
-    pub(super) async fn reply_paced(mut self, reply: Term) {
+    pub(crate) async fn reply_paced(mut self, reply: Term) {
         if let Some(from) = self.from.clone() {
             let _ = from.reply_term_paced(reply).await;
             self.from = None;
@@ -86,16 +86,16 @@ impl Drop for Caller {
 }
 
 /// Builds `{error, {not_owner, Node}}`, with the current owner or `nil` if unknown.
-pub(super) fn not_owner(node: Option<Term>) -> Term {
+pub(crate) fn not_owner(node: Option<Term>) -> Term {
     tagged_error("not_owner", node.unwrap_or_else(|| Term::atom("nil")))
 }
 
 /// Builds `{error, {failed, Text}}`.
-pub(super) fn failed(text: String) -> Term {
+pub(crate) fn failed(text: String) -> Term {
     tagged_error("failed", Term::from(text))
 }
 
 /// Builds `{error, {Tag, Detail}}`.
-pub(super) fn tagged_error(tag: &'static str, detail: Term) -> Term {
+pub(crate) fn tagged_error(tag: &'static str, detail: Term) -> Term {
     Term::tuple([Term::atom("error"), Term::tuple([Term::atom(tag), detail])])
 }

@@ -23,12 +23,12 @@ const BACKOFF: Backoff =
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// Whether a process with this exit reason was stopped on purpose.
-pub(super) fn is_orderly(reason: &Term) -> bool {
+pub(crate) fn is_orderly(reason: &Term) -> bool {
     reason.is_atom("normal") || reason.is_atom("shutdown")
 }
 
 /// Starts the instances of a supervised process.
-pub(super) trait Child: Send + 'static {
+pub(crate) trait Child: Send + 'static {
     /// What handles use to reach an instance.
     type Channel: Clone + Send;
 
@@ -44,7 +44,7 @@ pub(super) trait Child: Send + 'static {
 }
 
 /// A handle to a process that is restarted when it fails, also after all handles are dropped.
-pub(super) struct Supervised<C> {
+pub(crate) struct Supervised<C> {
     cluster: ClusterHandle,
     supervisor: Pid,
     pids: Pids,
@@ -60,7 +60,7 @@ struct State<C> {
 impl<C: Clone + Send + 'static> Supervised<C> {
     /// Starts the first instance, which without `restarts` is the only one. `label` names the work
     /// in the log and the health check.
-    pub(super) fn start(
+    pub(crate) fn start(
         cluster: &ClusterHandle,
         label: String,
         restarts: bool,
@@ -93,22 +93,22 @@ impl<C: Clone + Send + 'static> Supervised<C> {
     }
 
     /// The pid of the latest instance.
-    pub(super) fn pid(&self) -> &Pid {
+    pub(crate) fn pid(&self) -> &Pid {
         &self.pids.last().pid
     }
 
-    pub(super) fn channel(&self) -> C {
+    pub(crate) fn channel(&self) -> C {
         self.state.lock().channel.clone()
     }
 
     /// Makes the latest instance the last one.
-    pub(super) fn stop_restarting(&self) {
+    pub(crate) fn stop_restarting(&self) {
         self.state.lock().is_stopped = true;
         self.stop.notify_one();
     }
 
     /// Waits until the last instance has exited.
-    pub(super) async fn exited(&self) {
+    pub(crate) async fn exited(&self) {
         self.cluster.node().wait_for_exit(&self.supervisor).await;
         self.cluster.node().wait_for_exit(self.pid()).await;
     }

@@ -42,7 +42,7 @@ use crate::util::log_throttle::LogThrottle;
 use crate::util::panic::{caught, is_poisoned};
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
-pub(super) use attempts::Attempts;
+pub(crate) use attempts::Attempts;
 use owner::Owner;
 use restores::Restores;
 
@@ -225,7 +225,7 @@ pub trait RingHandler: Send + Sync + 'static {
 /// valid.
 #[derive(Clone)]
 pub struct Ring {
-    pub(super) task: Task,
+    pub(crate) task: Task,
     hands_off: bool,
     /// The group of the participants, which every request reads.
     group: Name,

@@ -22,15 +22,15 @@ use crate::util::panic::caught;
 /// Cleanup timeout after a lost claim: under an eighth of the minimum session TTL. This node learns
 /// of the loss a quarter of a TTL before another node can acquire the claim, and half of that
 /// margin is reserved for clock drift.
-pub(super) const LOST_CLAIM_TIMEOUT: Duration = Duration::from_millis(50);
+pub(crate) const LOST_CLAIM_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Maximum number of queued calls per slot, and also of concurrent ones: more than enough to
 /// saturate a node.
-pub(super) const MAX_CALLS: usize = 1024;
+pub(crate) const MAX_CALLS: usize = 1024;
 
 /// The work that a node runs for its slots. An internal trait, implemented by each placement
 /// pattern.
-pub(super) trait Work: Send + Sync + 'static {
+pub(crate) trait Work: Send + Sync + 'static {
     /// Whether the work reads its requests as Rust values, so that large ones may be
     /// [deferred](Term::is_deferred).
     const READS_TYPED_REQUESTS: bool = false;
@@ -89,30 +89,30 @@ pub(super) trait Work: Send + Sync + 'static {
 
 /// Identifies a runner. A slot may have a detached one besides its current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RunnerId {
-    pub(super) slot: usize,
-    pub(super) serial: u64,
+pub(crate) struct RunnerId {
+    pub(crate) slot: usize,
+    pub(crate) serial: u64,
 }
 
 /// A slot, as its runner sees it.
-pub(super) struct Slot {
-    pub(super) id: RunnerId,
-    pub(super) lease: Arc<Lease>,
-    pub(super) control: watch::Receiver<RunnerControl>,
-    pub(super) requests: queue::Receiver,
-    pub(super) reports: mpsc::Sender<(RunnerId, Report)>,
-    pub(super) crash_loops: Arc<CrashLoops>,
+pub(crate) struct Slot {
+    pub(crate) id: RunnerId,
+    pub(crate) lease: Arc<Lease>,
+    pub(crate) control: watch::Receiver<RunnerControl>,
+    pub(crate) requests: queue::Receiver,
+    pub(crate) reports: mpsc::Sender<(RunnerId, Report)>,
+    pub(crate) crash_loops: Arc<CrashLoops>,
 }
 
 impl Slot {
-    pub(super) fn number(&self) -> u32 {
+    pub(crate) fn number(&self) -> u32 {
         self.id.slot as u32
     }
 }
 
 /// A runner's message to the slot reconciler.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Report {
+pub(crate) enum Report {
     /// The slot is failing here, and should move to another node.
     Relocate,
     /// The runner declines an optional release.
@@ -141,18 +141,18 @@ pub enum ReleaseReason {
 
 /// Control signals for a slot's runner.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct RunnerControl {
+pub(crate) struct RunnerControl {
     /// Release the slot, for this reason.
-    pub(super) release: Option<ReleaseReason>,
+    pub(crate) release: Option<ReleaseReason>,
     /// Whether the runner may decline the release.
-    pub(super) is_optional: bool,
+    pub(crate) is_optional: bool,
     /// Stop immediately.
-    pub(super) kill: bool,
+    pub(crate) kill: bool,
 }
 
 /// Notifies the work of changes to the followed slots, until the sender is dropped. Calls for one
 /// slot are sequential.
-pub(super) async fn follow<W: Work>(
+pub(crate) async fn follow<W: Work>(
     node: &Node,
     work: Arc<W>,
     mut followed: watch::Receiver<BTreeSet<u32>>,

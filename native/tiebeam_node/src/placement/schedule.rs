@@ -33,7 +33,7 @@ const MAX_WORKERS: usize = 16 * MAX_CALLS;
 const BACKLOG_AGE: Duration = Duration::from_secs(2);
 
 /// Work for the runner to spawn.
-pub(super) enum Job {
+pub(crate) enum Job {
     /// A request that nothing waits for.
     Concurrent(Queued),
     /// A worker, with the key that is reserved for it.
@@ -42,7 +42,7 @@ pub(super) enum Job {
 
 /// The calls that overtake a key's casts. Each set includes the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Calls {
+pub(crate) enum Calls {
     /// Those that a cast waits for.
     Marked,
     All,
@@ -88,7 +88,7 @@ impl Key {
 }
 
 #[derive(Default)]
-pub(super) struct Schedule {
+pub(crate) struct Schedule {
     /// The key that stands for all others, if the whole partition has one order.
     shared_key: Option<Term>,
     keys: HashMap<Term, Key>,
@@ -110,10 +110,10 @@ pub(super) struct Schedule {
 }
 
 /// A cast that may start, with the key under which it is ordered.
-pub(super) type Cast = (Term, Queued);
+pub(crate) type Cast = (Term, Queued);
 
 impl Schedule {
-    pub(super) fn new(orders_by_partition: bool) -> Self {
+    pub(crate) fn new(orders_by_partition: bool) -> Self {
         Self {
             shared_key: orders_by_partition.then(|| Term::atom("partition")),
             ..Self::default()
@@ -121,16 +121,16 @@ impl Schedule {
     }
 
     /// Whether further requests must stay in the partition's queue.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.running + self.startable.len() >= MAX_CALLS
     }
 
     /// Adds a request that waits for no other.
-    pub(super) fn add_concurrent(&mut self, request: Queued) {
+    pub(crate) fn add_concurrent(&mut self, request: Queued) {
         self.startable.push_back(request);
     }
 
-    pub(super) fn add_cast(&mut self, cast: Queued) {
+    pub(crate) fn add_cast(&mut self, cast: Queued) {
         let name = self.shared_key.as_ref().unwrap_or(&cast.request.key);
         let key = self.keys.entry(name.clone());
         let key = key.or_insert_with_key(|name| {
@@ -147,7 +147,7 @@ impl Schedule {
     }
 
     /// Adds a call, or drops it if too many are waiting. Its caller then retries.
-    pub(super) fn add_call(&mut self, mut call: Queued) {
+    pub(crate) fn add_call(&mut self, mut call: Queued) {
         let name = self.shared_key.as_ref().unwrap_or(&call.request.key);
         let Some(key) = self.keys.get_mut(name) else {
             return self.add_concurrent(call);
@@ -177,7 +177,7 @@ impl Schedule {
     }
 
     /// Whether the runner has a job to spawn, or something to report.
-    pub(super) fn needs_runner(&self) -> bool {
+    pub(crate) fn needs_runner(&self) -> bool {
         let has_report = self.has_new_backlog || self.overtaking.is_some();
         self.can_start_request() || self.needs_spare() || has_report
     }
@@ -191,7 +191,7 @@ impl Schedule {
         !self.ready.is_empty() && !self.has_spare
     }
 
-    pub(super) fn next_job(&mut self) -> Option<Job> {
+    pub(crate) fn next_job(&mut self) -> Option<Job> {
         if self.can_start_request() {
             self.running += 1;
             return self.startable.pop_front().map(Job::Concurrent);
@@ -206,22 +206,22 @@ impl Schedule {
     }
 
     /// Whether a key has developed a backlog since the last call.
-    pub(super) fn take_new_backlog(&mut self) -> bool {
+    pub(crate) fn take_new_backlog(&mut self) -> bool {
         std::mem::take(&mut self.has_new_backlog)
     }
 
     /// If an unmarked call has overtaken a cast since the last call of this method, returns the
     /// ring that the cast waits for.
-    pub(super) fn take_overtaking(&mut self) -> Option<Name> {
+    pub(crate) fn take_overtaking(&mut self) -> Option<Name> {
         self.overtaking.take()
     }
 
-    pub(super) fn concurrent_finished(&mut self) {
+    pub(crate) fn concurrent_finished(&mut self) {
         self.running -= 1;
     }
 
     /// Returns a new worker's first cast. Without one, the worker must exit.
-    pub(super) fn first_cast(&mut self, reserved: Option<Term>) -> Option<Cast> {
+    pub(crate) fn first_cast(&mut self, reserved: Option<Term>) -> Option<Cast> {
         self.has_spare &= reserved.is_some();
         let cast = reserved.and_then(|name| self.pop_cast(&name));
         cast.or_else(|| self.take_ready_key())
@@ -229,7 +229,7 @@ impl Schedule {
 
     /// Records that a worker has finished a cast, and returns its next one. Without one, the worker
     /// must exit. Unless it `may_continue`, it only gets a cast that a call waits for.
-    pub(super) fn next_cast(&mut self, name: &Term, may_continue: bool) -> Option<Cast> {
+    pub(crate) fn next_cast(&mut self, name: &Term, may_continue: bool) -> Option<Cast> {
         if let Some(key) = self.keys.get_mut(name) {
             key.finished += 1;
             key.opening = None;
@@ -258,7 +258,7 @@ impl Schedule {
     }
 
     /// Drops the casts that have not started, and the calls that wait for any cast.
-    pub(super) fn cut_off(&mut self) {
+    pub(crate) fn cut_off(&mut self) {
         self.keys.clear();
         self.ready.clear();
         self.reserved.clear();
@@ -282,7 +282,7 @@ impl Schedule {
 
     /// Lets these calls overtake a key's casts, until the running one has finished. That cast waits
     /// for the ring `callee`.
-    pub(super) fn open(&mut self, name: &Term, to: Calls, callee: &Name) {
+    pub(crate) fn open(&mut self, name: &Term, to: Calls, callee: &Name) {
         let Some(key) = self.keys.get_mut(name) else {
             return;
         };
@@ -306,12 +306,12 @@ impl Schedule {
     }
 
     /// Whether all keys share one order.
-    pub(super) fn has_shared_key(&self) -> bool {
+    pub(crate) fn has_shared_key(&self) -> bool {
         self.shared_key.is_some()
     }
 
     /// The calls that [opening](Self::open) a key has released since the key was last idle.
-    pub(super) fn overtaken_by(&self, name: &Term) -> Option<Calls> {
+    pub(crate) fn overtaken_by(&self, name: &Term) -> Option<Calls> {
         self.keys.get(name)?.overtaken_by
     }
 }

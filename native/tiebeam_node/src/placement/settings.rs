@@ -79,7 +79,7 @@ impl Placement {
         self
     }
 
-    pub(super) fn apply_to(self, policy: &mut Policy) {
+    pub(crate) fn apply_to(self, policy: &mut Policy) {
         policy.on = self.nodes;
         policy.label = self.label;
         policy.avoid = self.avoid;
@@ -146,7 +146,7 @@ impl Rebalance {
         self
     }
 
-    pub(super) fn rules(self) -> Rules {
+    pub(crate) fn rules(self) -> Rules {
         Rules {
             threshold: self.threshold,
             max_concurrent: self.max_concurrent,
@@ -158,7 +158,7 @@ impl Rebalance {
 // ---- participant metadata
 
 /// Parses participant metadata. Missing or malformed values fall back to the default.
-pub(super) fn participant(meta: &Map) -> Participant {
+pub(crate) fn participant(meta: &Map) -> Participant {
     let field = |key| meta.get(&Term::atom(key));
     let is_true = |key| field(key).is_some_and(|value| value.is_atom("true"));
     let weight = field("weight").and_then(weight_of);
@@ -174,7 +174,7 @@ pub(super) fn participant(meta: &Map) -> Participant {
 }
 
 /// Writes the non-default values to the metadata.
-pub(super) fn describe(participant: &Participant, meta: &mut Map) {
+pub(crate) fn describe(participant: &Participant, meta: &mut Map) {
     let Participant {
         weight,
         labels,
@@ -211,7 +211,7 @@ fn pins_of(term: &Term) -> Option<BTreeSet<usize>> {
     slots.iter().map(slot).collect()
 }
 
-pub(super) fn weight_of(term: &Term) -> Option<u32> {
+pub(crate) fn weight_of(term: &Term) -> Option<u32> {
     let weight = u32::try_from(term.as_integer()?).ok()?;
     (1..=MAX_WEIGHT).contains(&weight).then_some(weight)
 }
@@ -235,7 +235,7 @@ fn labels_term(labels: &Labels) -> Term {
 // ---- admin requests
 
 /// Term encoding of admin requests, which any node can send to a participant.
-pub(super) trait AdminRequestTerm: Sized {
+pub(crate) trait AdminRequestTerm: Sized {
     /// Parses a request. Returns `None` if it is unknown or has an invalid argument.
     fn parse(request: &Term) -> Option<Self>;
 
@@ -349,7 +349,7 @@ macro_rules! task_settings {
         }
     };
 }
-pub(super) use task_settings;
+pub(crate) use task_settings;
 
 /// An admin handle for a ring or pool. From any node, it can move, drain and reweight work on all
 /// participants, including BEAM nodes. Each request changes the metadata that a participant
@@ -371,7 +371,7 @@ pub struct Participation {
 }
 
 impl Operator {
-    pub(super) fn new(task: Task) -> Self {
+    pub(crate) fn new(task: Task) -> Self {
         Self { task }
     }
 
@@ -519,7 +519,7 @@ impl fmt::Debug for Operator {
 }
 
 /// Clamps a partition or replica count to the valid range, with a warning if it was outside.
-pub(super) fn clamp_count(node: &str, requested: u32) -> u32 {
+pub(crate) fn clamp_count(node: &str, requested: u32) -> u32 {
     let slots = requested.clamp(1, MAX_SLOTS as u32);
     if slots != requested {
         warn!(

@@ -43,7 +43,7 @@ const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
 
 /// What a task's slots are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TaskKind {
+pub(crate) enum TaskKind {
     Ring,
     /// The ring under a dynamic supervisor.
     Supervisor,
@@ -53,7 +53,7 @@ pub(super) enum TaskKind {
 
 impl TaskKind {
     /// The atom in the names of the task's groups and claims.
-    pub(super) fn tag(self) -> Atom {
+    pub(crate) fn tag(self) -> Atom {
         Atom::of(match self {
             Self::Ring | Self::Supervisor => "ring",
             Self::Pool => "pool",
@@ -61,54 +61,54 @@ impl TaskKind {
         })
     }
 
-    pub(super) fn has_partitions(self) -> bool {
+    pub(crate) fn has_partitions(self) -> bool {
         matches!(self, Self::Ring | Self::Supervisor)
     }
 }
 
 /// Settings of a ring, pool or singleton, whose slots are distributed across nodes.
 #[derive(Clone)]
-pub(super) struct Task {
-    pub(super) cluster: ClusterHandle,
-    pub(super) claims: Claims,
-    pub(super) kind: TaskKind,
-    pub(super) name: Name,
-    pub(super) slots: u32,
-    pub(super) sharing: Sharing,
+pub(crate) struct Task {
+    pub(crate) cluster: ClusterHandle,
+    pub(crate) claims: Claims,
+    pub(crate) kind: TaskKind,
+    pub(crate) name: Name,
+    pub(crate) slots: u32,
+    pub(crate) sharing: Sharing,
     /// Anti-affinity: nodes that run the pool or singleton with this name get no slots.
-    pub(super) anti_affinity: Option<Name>,
+    pub(crate) anti_affinity: Option<Name>,
     /// Maximum number of slots per node.
-    pub(super) max_per_node: usize,
-    pub(super) settle: Duration,
-    pub(super) release_timeout: Duration,
+    pub(crate) max_per_node: usize,
+    pub(crate) settle: Duration,
+    pub(crate) release_timeout: Duration,
     /// Whether `release_timeout` also applies to a child's own shutdown, or a worker's backlog.
-    pub(super) limits_shutdown: bool,
+    pub(crate) limits_shutdown: bool,
     /// Placement constraints and rebalancing policy.
-    pub(super) policy: Policy,
+    pub(crate) policy: Policy,
     /// Whether the application has set the rebalancing policy.
-    pub(super) has_explicit_rebalance: bool,
+    pub(crate) has_explicit_rebalance: bool,
     /// The initial weight, labels and state of this node.
-    pub(super) participant: Participant,
+    pub(crate) participant: Participant,
     /// Number of followers per slot.
-    pub(super) followers: usize,
+    pub(crate) followers: usize,
     /// Maximum number of slot restarts, and their period.
-    pub(super) restarts: (u32, Duration),
+    pub(crate) restarts: (u32, Duration),
     /// Whether a participant that has failed is restarted.
-    pub(super) rejoins: bool,
+    pub(crate) rejoins: bool,
     /// The settings that must be the same on all nodes, as metadata.
-    pub(super) meta: Vec<(&'static str, Term)>,
+    pub(crate) meta: Vec<(&'static str, Term)>,
     /// The metadata of this node's claims.
-    pub(super) claim: Term,
+    pub(crate) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
-    pub(super) retains_claims: bool,
+    pub(crate) retains_claims: bool,
     /// Whether a ring's partitions are suspended without `on_release`.
-    pub(super) is_suspendable: bool,
+    pub(crate) is_suspendable: bool,
     /// Whether a slot's casts run concurrently, like its calls.
-    pub(super) has_concurrent_casts: bool,
+    pub(crate) has_concurrent_casts: bool,
     /// Whether all keys of a slot share one order.
-    pub(super) orders_by_partition: bool,
+    pub(crate) orders_by_partition: bool,
     /// Limits the running casts of all slots.
-    pub(super) cast_permits: Arc<Semaphore>,
+    pub(crate) cast_permits: Arc<Semaphore>,
 }
 
 /// The last known owner of a partition or replica.
@@ -121,7 +121,7 @@ pub struct SlotHolder {
 }
 
 impl Task {
-    pub(super) fn new(cluster: &ClusterHandle, kind: TaskKind, name: Name) -> Self {
+    pub(crate) fn new(cluster: &ClusterHandle, kind: TaskKind, name: Name) -> Self {
         Self {
             cluster: cluster.clone(),
             claims: cluster.claims(),
@@ -150,16 +150,16 @@ impl Task {
         }
     }
 
-    pub(super) fn is_singleton(&self) -> bool {
+    pub(crate) fn is_singleton(&self) -> bool {
         matches!(self.sharing, Sharing::Standby { .. }) || self.is_eventual()
     }
 
-    pub(super) fn is_supervisor(&self) -> bool {
+    pub(crate) fn is_supervisor(&self) -> bool {
         self.kind == TaskKind::Supervisor
     }
 
     /// Describes the task in logs and health checks.
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         let kind = match self.kind {
             TaskKind::Ring => "ring",
             TaskKind::Supervisor => "supervisor",
@@ -169,44 +169,44 @@ impl Task {
         format!("{kind} {}", self.name)
     }
 
-    pub(super) fn group(&self) -> Name {
+    pub(crate) fn group(&self) -> Name {
         Name::from((Atom::of("tiebeam"), self.kind.tag(), &self.name))
     }
 
     /// Returns the group of a pool's workers.
-    pub(super) fn workers(pool: &Name) -> Name {
+    pub(crate) fn workers(pool: &Name) -> Name {
         Name::from((Atom::of("tiebeam"), Atom::of("workers"), pool))
     }
 
     /// Returns the group of a singleton's server.
-    pub(super) fn server(singleton: &Name) -> Name {
+    pub(crate) fn server(singleton: &Name) -> Name {
         Name::from((Atom::of("tiebeam"), Atom::of("child"), singleton))
     }
 
     /// Returns the group of the replicas of a BEAM supervisor with `consistency: :eventual`.
-    pub(super) fn replicas(supervisor: &Name) -> Name {
+    pub(crate) fn replicas(supervisor: &Name) -> Name {
         Name::from((Atom::of("tiebeam"), Atom::of("replica"), supervisor))
     }
 
-    pub(super) fn slot(&self, slot: u32) -> Name {
+    pub(crate) fn slot(&self, slot: u32) -> Name {
         if self.is_singleton() {
             return self.name.clone();
         }
         Name::from((self.kind.tag(), &self.name, slot))
     }
 
-    pub(super) fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         self.cluster.node()
     }
 
     /// Subscribes to the changes of what [`Task::seen`] reads.
-    pub(super) fn updates(&self) -> PlacementUpdates {
+    pub(crate) fn updates(&self) -> PlacementUpdates {
         let names = [&self.name].into_iter().chain(&self.anti_affinity);
         self.cluster.placement_updates(names)
     }
 
     /// Returns the holder of a slot, from a local table.
-    pub(super) fn holder(&self, slot: u32) -> Option<SlotHolder> {
+    pub(crate) fn holder(&self, slot: u32) -> Option<SlotHolder> {
         if self.is_eventual() {
             let SingletonHolder { pid, token, .. } = self.registered()?;
             return Some(SlotHolder { pid, token });
@@ -219,7 +219,7 @@ impl Task {
     }
 
     /// Returns the metadata of all participants. Metadata that is not a map is ignored.
-    pub(super) fn participant_metadata(&self) -> impl Iterator<Item = (Pid, Map)> {
+    pub(crate) fn participant_metadata(&self) -> impl Iterator<Item = (Pid, Map)> {
         let members = self.cluster.groups().members(self.group()).into_iter();
         members.filter_map(|member| match member.meta_term() {
             Ok(Term::Map(meta)) => Some((member.pid, meta)),
@@ -228,7 +228,7 @@ impl Task {
     }
 
     /// Returns the participating nodes and their processes, in no particular order.
-    pub(super) fn participations(&self) -> Vec<Participation> {
+    pub(crate) fn participations(&self) -> Vec<Participation> {
         let to_participation = |(pid, meta): (Pid, Map)| Participation {
             pid,
             participant: participant(&meta),
@@ -237,7 +237,7 @@ impl Task {
     }
 
     /// Returns the weights that participating nodes have published. The others have the default.
-    pub(super) fn weights(&self) -> HashMap<Atom, u32> {
+    pub(crate) fn weights(&self) -> HashMap<Atom, u32> {
         let members = self.cluster.group_members_with(&self.group(), "weight");
         let weight = |member: Registration| {
             let weight = weight_of(member.meta_or_nil().as_map()?.get_atom("weight")?)?;
@@ -247,18 +247,18 @@ impl Task {
     }
 
     /// Whether a node is known to be a BEAM node.
-    pub(super) fn is_beam(&self, node: &NodeName) -> bool {
+    pub(crate) fn is_beam(&self, node: &NodeName) -> bool {
         let member = self.cluster.member(node.as_str());
         member.is_some_and(|member| member.kind == Kind::Beam)
     }
 
     /// Whether the participant exits after an operator's drain, which then cannot be undone.
-    pub(super) fn ends_drained(&self) -> bool {
+    pub(crate) fn ends_drained(&self) -> bool {
         !self.rejoins || self.is_singleton()
     }
 
     /// Returns the participating nodes, and whether all of them have the same settings.
-    pub(super) fn nodes(&self) -> (BTreeMap<NodeName, Participant>, bool) {
+    pub(crate) fn nodes(&self) -> (BTreeMap<NodeName, Participant>, bool) {
         let (mut nodes, mut settings_match) = (BTreeMap::new(), true);
         for (pid, meta) in self.participant_metadata() {
             let is_match = |(key, value): &(&'static str, Term)| {
@@ -289,27 +289,27 @@ impl Task {
     }
 
     /// Whether every participant advertises this feature in its metadata.
-    pub(super) fn all_support(&self, feature: &'static str) -> bool {
+    pub(crate) fn all_support(&self, feature: &'static str) -> bool {
         let key = Term::atom(feature);
         self.participant_metadata()
             .all(|(_, meta)| meta.get(&key).is_some_and(|value| value.is_atom("true")))
     }
 
     /// Whether slots are held under Raft claims.
-    pub(super) fn needs_claims(&self) -> bool {
+    pub(crate) fn needs_claims(&self) -> bool {
         self.sharing != Sharing::Local && !self.is_eventual()
     }
 
     /// The reader for the lease of a slot, if slots need claims.
-    pub(super) fn lease(&self) -> Option<LeaseReader> {
+    pub(crate) fn lease(&self) -> Option<LeaseReader> {
         self.needs_claims().then(|| self.claims.lease())
     }
 
-    pub(super) fn task_name(&self) -> Name {
+    pub(crate) fn task_name(&self) -> Name {
         Name::from((self.kind.tag(), &self.name))
     }
 
-    pub(super) fn holders(&self) -> Vec<Option<NodeName>> {
+    pub(crate) fn holders(&self) -> Vec<Option<NodeName>> {
         let holder = |slot| NodeName::parse(self.holder(slot)?.pid.node.as_str()).ok();
         (0..self.slots).map(holder).collect()
     }
@@ -320,7 +320,7 @@ impl Task {
     }
 
     /// Reads the local tables for the slot reconciler.
-    pub(super) fn seen(&self) -> Seen {
+    pub(crate) fn seen(&self) -> Seen {
         let (mut participants, alike) = self.nodes();
         if self.is_supervisor() {
             participants.retain(|node, _| !self.is_beam(node));
@@ -355,7 +355,7 @@ impl Task {
     }
 
     /// Returns the participant metadata to publish.
-    pub(super) fn metadata(&self, participant: &Participant) -> Map {
+    pub(crate) fn metadata(&self, participant: &Participant) -> Map {
         let mut meta = Map::new();
         for (key, value) in &self.meta {
             meta.insert(Term::atom(key), value.clone());
@@ -373,7 +373,7 @@ impl Task {
     }
 
     /// Returns the slot reconciler settings for the node `me`.
-    pub(super) fn reconciler_settings(&self, me: NodeName, participant: Participant) -> Settings {
+    pub(crate) fn reconciler_settings(&self, me: NodeName, participant: Participant) -> Settings {
         let name = self.task_name().bytes().to_vec();
         let (failures, period) = self.restarts;
         // One timeout for in-flight calls, and another for the work itself.
@@ -419,20 +419,20 @@ impl Task {
     }
 
     /// Returns the nodes eligible for slots, sorted by name. Reads local tables.
-    pub(super) fn eligible(&self) -> Vec<NodeName> {
+    pub(crate) fn eligible(&self) -> Vec<NodeName> {
         let (nodes, _) = self.nodes();
         self.with_view(&nodes, &[], |view| view.eligible().cloned().collect())
     }
 
     /// Whether another node would claim a slot that this one releases. Reads local tables.
-    pub(super) fn has_successor(&self) -> bool {
+    pub(crate) fn has_successor(&self) -> bool {
         let (mut nodes, _) = self.nodes();
         nodes.retain(|node, it| !it.cordoned && node.as_str() != self.node().name().as_str());
         self.with_view(&nodes, &[], |view| view.eligible().next().is_some())
     }
 
     /// Returns a slot's followers, in order of succession. Reads local tables.
-    pub(super) fn followers_of(&self, slot: u32) -> Vec<NodeName> {
+    pub(crate) fn followers_of(&self, slot: u32) -> Vec<NodeName> {
         let (nodes, _) = self.nodes();
         self.with_view(&nodes, &self.holders(), |view| {
             view.followers(slot as usize, self.followers)

@@ -18,8 +18,8 @@ pub(super) use tolerance::Tolerance;
 use std::fmt;
 
 use tiebeam_core::Instant;
-use tiebeam_core::placement::supervision::Exit;
-use tiebeam_core::placement::supervision::partition::{ChildId, DropCause, Effect, Event, Notice};
+use tiebeam_core::dynamic_supervisor::Exit;
+use tiebeam_core::dynamic_supervisor::partition::{ChildId, DropCause, Effect, Event, Notice};
 
 use super::World;
 use super::host::{Child, Pid, Process};

@@ -1,6 +1,6 @@
 //! The faults that scenarios are made of.
 
-use tiebeam_core::placement::supervision::Exit;
+use tiebeam_core::dynamic_supervisor::Exit;
 use tiebeam_core::{Duration, Instant};
 
 use super::World;

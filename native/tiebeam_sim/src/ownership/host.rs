@@ -24,8 +24,8 @@ pub(super) use message::Message;
 pub(super) use node::{Node, Status};
 pub(super) use worker::Worker;
 
-use tiebeam_core::placement::supervision::CallFailure;
-use tiebeam_core::placement::supervision::partition::StoreReply;
+use tiebeam_core::dynamic_supervisor::CallFailure;
+use tiebeam_core::dynamic_supervisor::partition::StoreReply;
 use tiebeam_core::{Event, Instant};
 
 use super::World;

@@ -1,8 +1,8 @@
 //! The settings that a seed selects. Except in [`Scenario::Churn`], timeouts are the product's
 //! defaults.
 
+use tiebeam_core::dynamic_supervisor::{Restart, partition, replica};
 use tiebeam_core::placement::keeper::{Keeper, Settings, Sharing};
-use tiebeam_core::placement::supervision::{Restart, partition, replica};
 use tiebeam_core::raft::group::{Policy, Timing, Voters};
 use tiebeam_core::{Cluster, Duration, Random};
 

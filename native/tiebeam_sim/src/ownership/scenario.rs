@@ -8,7 +8,7 @@ pub(super) use links::LinkScenario;
 pub(super) use lives::LivesScenario;
 
 use tiebeam_core::Duration;
-use tiebeam_core::placement::supervision::Restart;
+use tiebeam_core::dynamic_supervisor::Restart;
 
 use super::check::Tolerance;
 use super::host::{Caller, Operation, Status};

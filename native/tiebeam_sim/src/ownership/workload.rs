@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use tiebeam_core::placement::supervision::{Exit, Restart};
+use tiebeam_core::dynamic_supervisor::{Exit, Restart};
 use tiebeam_core::raft::fsm::Expect;
 use tiebeam_core::raft::group::{self, Command, RequestOptions};
 use tiebeam_core::{Answer, Duration};

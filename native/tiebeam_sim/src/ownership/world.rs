@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use tiebeam_core::dynamic_supervisor::partition::ChildId;
 use tiebeam_core::placement::Participant;
-use tiebeam_core::placement::supervision::partition::ChildId;
 use tiebeam_core::{Duration, Instant, Random};
 
 use super::check::{History, Violation};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use tiebeam_core::dynamic_supervisor::{partition, replica};
 use tiebeam_core::placement::keeper;
-use tiebeam_core::placement::supervision::{partition, replica};
 use tiebeam_core::raft;
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
 use tiebeam_sim::ownership::{

@@ -13,8 +13,9 @@ use alloc::vec::Vec;
 
 use super::singletons::is_singleton;
 use crate::activity::{Activity, Unowned};
+use crate::dynamic_supervisor;
 use crate::identity::NodeName;
-use crate::placement::{MAX_SLOTS, supervision};
+use crate::placement::MAX_SLOTS;
 use crate::raft::fsm::{Claims, Kind, Store};
 use crate::raft::group::{Report, Row, holder_node};
 use crate::registry::{Change, Departure, Entry, Key, name};
@@ -182,7 +183,7 @@ impl Owners {
             let id = (Pattern::Ring, name.to_vec());
             if watched.len() < MAX_WATCHED && !self.has_members(&group_of(&id)) {
                 let watch = watched.entry(id).or_default();
-                watch.partitions = supervision::PARTITIONS as usize;
+                watch.partitions = dynamic_supervisor::PARTITIONS as usize;
                 watch.is_supervisor = true;
             }
         }

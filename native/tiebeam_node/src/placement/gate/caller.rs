@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
 
-use tiebeam_core::placement::supervision::{CallFailure, retry_delay};
+use tiebeam_core::dynamic_supervisor::{CallFailure, retry_delay};
 use tiebeam_wire::{Pid, Term};
 use tokio::time::{Instant, sleep_until};
 
@@ -20,7 +20,7 @@ use crate::util::time::{deadline_in, std_duration};
 
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::placement) enum Kind {
+pub(crate) enum Kind {
     Call,
     Cast,
 }
@@ -66,13 +66,13 @@ impl Envelope {
 }
 
 /// A server, with its gate if it has one. A worker in Elixir may not.
-pub(in crate::placement) struct Target {
-    pub(in crate::placement) pid: Pid,
+pub(crate) struct Target {
+    pub(crate) pid: Pid,
     gate: Option<Pid>,
 }
 
 impl Target {
-    pub(in crate::placement) fn new(pid: Pid, meta: &Term) -> Self {
+    pub(crate) fn new(pid: Pid, meta: &Term) -> Self {
         let gate = match meta {
             Term::Map(meta) => meta.get(&Term::atom("gate")),
             _ => None,
@@ -92,7 +92,7 @@ impl From<Registration> for Target {
 /// Sends a request to the server that `find` returns, retrying if it was definitely not handled.
 /// Returns the reply for [`Node::read_reply`], or `None` if no server accepted the request within
 /// the timeout.
-pub(in crate::placement) async fn send<E, F>(
+pub(crate) async fn send<E, F>(
     task: &Task,
     (kind, request): (Kind, Term),
     timeout: Duration,

@@ -12,18 +12,18 @@ use crate::placement::lease::Lease;
 
 /// The exit reason of a server that its owner killed. Callers do not retry after a plain `killed`,
 /// because a gate on the BEAM may then owe receipts. A Rust server never does.
-pub(in crate::placement) fn killed() -> Term {
+pub(crate) fn killed() -> Term {
     Term::tuple([Term::atom("shutdown"), Term::atom("killed")])
 }
 
 /// A server that runs and replies only under its slot's lease. Dropping this kills it.
-pub(in crate::placement) struct ServerProcess {
+pub(crate) struct ServerProcess {
     node: Node,
     entry: Arc<Entry>,
 }
 
 impl ServerProcess {
-    pub(in crate::placement) fn run<F>(
+    pub(crate) fn run<F>(
         process: Process,
         lease: &Arc<Lease>,
         body: impl FnOnce(Process) -> F,
@@ -37,23 +37,23 @@ impl ServerProcess {
         Self { node, entry }
     }
 
-    pub(in crate::placement) fn pid(&self) -> &Pid {
+    pub(crate) fn pid(&self) -> &Pid {
         &self.entry.pid
     }
 
-    pub(in crate::placement) fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.entry.is_alive()
     }
 
     /// Whether a local process other than `parent` is linked to the server, and has no lease that
     /// would suspend it.
-    pub(in crate::placement) fn has_unleased_links(&self, parent: &Pid) -> bool {
+    pub(crate) fn has_unleased_links(&self, parent: &Pid) -> bool {
         let mut local = self.local_links(parent).into_iter();
         local.any(|entry| !entry.leases.has_claim())
     }
 
     /// Whether the server's exit would reach a local process other than `parent`.
-    pub(in crate::placement) fn has_local_links(&self, parent: &Pid) -> bool {
+    pub(crate) fn has_local_links(&self, parent: &Pid) -> bool {
         !self.local_links(parent).is_empty()
     }
 
@@ -67,7 +67,7 @@ impl ServerProcess {
             .collect()
     }
 
-    pub(in crate::placement) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.node.router().exit(&self.entry, killed());
     }
 }

@@ -21,7 +21,7 @@ use crate::util::deferred_log;
 
 impl Task {
     /// Starts this node's participant. `work` is called again for each restart.
-    pub(in crate::placement) fn start<W: Work>(
+    pub(crate) fn start<W: Work>(
         &self,
         work: impl Fn(&Self) -> W + Send + 'static,
     ) -> Result<TaskMember, LeadershipError> {

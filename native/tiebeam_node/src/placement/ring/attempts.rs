@@ -16,7 +16,7 @@ use crate::util::time::deadline_in;
 const LOOKUP_BACKOFF: Backoff =
     Backoff::exponential(Duration::from_millis(5), Duration::from_millis(100));
 
-pub(in crate::placement) struct Attempts<'a> {
+pub(crate) struct Attempts<'a> {
     ring: &'a Ring,
     key: &'a Name,
     /// The key's partition at the last lookup.
@@ -29,11 +29,7 @@ pub(in crate::placement) struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    pub(in crate::placement) fn new(
-        ring: &'a Ring,
-        key: &'a Name,
-        timeout: Duration,
-    ) -> Result<Self, RingError> {
+    pub(crate) fn new(ring: &'a Ring, key: &'a Name, timeout: Duration) -> Result<Self, RingError> {
         key.check().map_err(RingError::Name)?;
         Ok(Self {
             ring,
@@ -51,12 +47,12 @@ impl<'a> Attempts<'a> {
         Self { mark, ..self }
     }
 
-    pub(in crate::placement) fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
     /// Returns the owner for the next attempt, after a backoff unless it is the first.
-    pub(in crate::placement) async fn next_owner(&mut self) -> Result<Pid, RingError> {
+    pub(crate) async fn next_owner(&mut self) -> Result<Pid, RingError> {
         loop {
             let partition = self.partition;
             match self.delays.as_mut().map(Delays::next_delay) {
@@ -77,7 +73,7 @@ impl<'a> Attempts<'a> {
 
     /// Calls an owner. Returns `None` if the request was not handled. From `abandon_at` on, the
     /// call fails once the owner is [replaced](failover::replaced).
-    pub(in crate::placement) async fn call(
+    pub(crate) async fn call(
         &self,
         owner: &Pid,
         request: Term,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
 use tiebeam_core::placement::crash_loop::Event;
 use tiebeam_core::placement::ring::{HandoffPlan, StartVerdict};
-use tiebeam_core::placement::supervision::parts::MAX_STATE_BYTES;
 use tiebeam_wire::{Term, decode, value};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};

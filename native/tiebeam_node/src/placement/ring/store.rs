@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tiebeam_core::placement::supervision::parts::{self, Part};
+use tiebeam_core::dynamic_supervisor::parts::{self, Part};
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::raft::group::{Fence, RequestOptions};
 use tiebeam_wire::Term;

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{
+use tiebeam_core::dynamic_supervisor::partition::{
     Effect, Event, Notice, Reply, Request, RequestId, StoreReply, StoreRequest,
 };
-use tiebeam_core::placement::supervision::{Exit, Restart};
+use tiebeam_core::dynamic_supervisor::{Exit, Restart};
 
 use super::Tolerance;
 use crate::ownership::host::{Child, Pid, decode_number};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tiebeam_core::placement::supervision::partition::StoreReply;
+use tiebeam_core::dynamic_supervisor::partition::StoreReply;
 use tiebeam_core::raft::group::Readiness;
 
 use crate::ownership::World;

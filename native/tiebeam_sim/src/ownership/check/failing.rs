@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{Effect, Notice};
+use tiebeam_core::dynamic_supervisor::partition::{Effect, Notice};
 
 use crate::ownership::host::Pid;
 use crate::ownership::plan::{Id, Role};

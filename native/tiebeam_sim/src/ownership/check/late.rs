@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{Reply, RequestId};
+use tiebeam_core::dynamic_supervisor::partition::{Reply, RequestId};
 
 use crate::ownership::host::{Pid, ReplyTo};
 use crate::ownership::{Rule, World};

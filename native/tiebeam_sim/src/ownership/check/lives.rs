@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{Effect, Notice, Reply, StoreRequest};
+use tiebeam_core::dynamic_supervisor::partition::{Effect, Notice, Reply, StoreRequest};
 use tiebeam_core::{Duration, Instant};
 
 use super::Tolerance;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{
+use tiebeam_core::dynamic_supervisor::partition::{
     Effect, Event, Notice, Reply, StoreReply, StoreRequest,
 };
 use tiebeam_core::{Duration, Instant};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tiebeam_core::placement::supervision::CallFailure;
-use tiebeam_core::placement::supervision::partition::{DropCause, Effect, Notice, Reply};
+use tiebeam_core::dynamic_supervisor::CallFailure;
+use tiebeam_core::dynamic_supervisor::partition::{DropCause, Effect, Notice, Reply};
 
 use crate::ownership::host::{Caller, Operation, Outcome, Pid, Status};
 use crate::ownership::plan::Role;

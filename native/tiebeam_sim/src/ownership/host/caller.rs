@@ -1,7 +1,7 @@
 //! A process that makes one request, and retries it while it has certainly had no effect.
 
-use tiebeam_core::placement::supervision::partition::{Reply, Ticket};
-use tiebeam_core::placement::supervision::{CallFailure, retry_delay};
+use tiebeam_core::dynamic_supervisor::partition::{Reply, Ticket};
+use tiebeam_core::dynamic_supervisor::{CallFailure, retry_delay};
 use tiebeam_core::{Duration, Instant, Status};
 
 use super::{Flow, Message, Pid, Process};

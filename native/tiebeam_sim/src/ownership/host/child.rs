@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use tiebeam_core::placement::supervision::partition::{Event, Handoff};
-use tiebeam_core::placement::supervision::{self, CallFailure, Exit, ExitFacts, ExitReason};
+use tiebeam_core::dynamic_supervisor::partition::{Event, Handoff};
+use tiebeam_core::dynamic_supervisor::{self, CallFailure, Exit, ExitFacts, ExitReason};
 use tiebeam_core::{Answer, Duration, Instant, registry};
 
 use super::caller::ReplyTo;
@@ -124,7 +124,7 @@ impl Child {
             Message::LinkWarning => self.warn_links(world),
             Message::LinkExit(from, reason) if self.target == Some(from) => {
                 world.counters.count("exits through links");
-                let mut facts = ExitFacts::new(reason, supervision::Phase::Run);
+                let mut facts = ExitFacts::new(reason, dynamic_supervisor::Phase::Run);
                 facts.is_link_warned = self.is_warned(world.now);
                 (self.exit, self.reason) = (Some(facts.classify()), reason);
             }

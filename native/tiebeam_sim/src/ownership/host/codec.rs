@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::supervision::partition::{Batch, ChildId, Spec, State};
+use tiebeam_core::dynamic_supervisor::partition::{Batch, ChildId, Spec, State};
 
 use crate::node;
 use crate::ownership::World;

@@ -1,7 +1,7 @@
 //! Links between children, on any nodes. An exit spreads from a child to those that link to it.
 
 use tiebeam_core::Duration;
-use tiebeam_core::placement::supervision::ExitReason;
+use tiebeam_core::dynamic_supervisor::ExitReason;
 
 use super::{Message, Pid, Process};
 use crate::ownership::World;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tiebeam_core::dynamic_supervisor::partition::{self, Effect, Release, Reply};
 use tiebeam_core::placement::keeper::{Action, Event, Keeper, Reason, Refused, Seen};
-use tiebeam_core::placement::supervision::partition::{self, Effect, Release, Reply};
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::raft::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
 use tiebeam_core::{Answer, CallId, Duration, Instant, registry};

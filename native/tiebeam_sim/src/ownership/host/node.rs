@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tiebeam_core::placement::supervision::replica::Entry;
+use tiebeam_core::dynamic_supervisor::replica::Entry;
 use tiebeam_core::raft::MemberId;
 use tiebeam_core::raft::group::{Disk, Stored};
 use tiebeam_core::{CallId, Command, Duration, Event, Instant, Random};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::placement::supervision::partition::{self, RequestId, StoreReply, StoreRequest};
-use tiebeam_core::placement::supervision::replica::{Effect, Event, Replica};
+use tiebeam_core::dynamic_supervisor::partition::{self, RequestId, StoreReply, StoreRequest};
+use tiebeam_core::dynamic_supervisor::replica::{Effect, Event, Replica};
 use tiebeam_core::{NodeName, Status};
 
 use super::codec::node_index;

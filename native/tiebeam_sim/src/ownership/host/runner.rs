@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::Duration;
 
-use tiebeam_core::placement::supervision::partition::{
+use tiebeam_core::dynamic_supervisor::partition::{
     ChildId, Effect, Event, Partition, Reply, Request, RequestId, Settings, StoreReply,
     StoreRequest,
 };
-use tiebeam_core::placement::supervision::{CallFailure, Limits, Restart};
+use tiebeam_core::dynamic_supervisor::{CallFailure, Limits, Restart};
 
 use super::caller::{self, ReplyTo};
 use super::codec::child_id;

@@ -1,6 +1,6 @@
 //! A partition's store with voters: local reads, and fenced writes to the Raft group.
 
-use tiebeam_core::placement::supervision::partition::{Batch, ChildId, StoreReply, StoreRequest};
+use tiebeam_core::dynamic_supervisor::partition::{Batch, ChildId, StoreReply, StoreRequest};
 use tiebeam_core::raft::fsm::{Expect, Kind};
 use tiebeam_core::raft::group::{self, Command, Fence, RequestOptions, Retention};
 use tiebeam_core::{Answer, Duration};

@@ -1,7 +1,7 @@
 //! The runner of a slot of a singleton, a pool or a ring, with the application's code in it.
 
 use tiebeam_core::Duration;
-use tiebeam_core::placement::supervision::partition::Event;
+use tiebeam_core::dynamic_supervisor::partition::Event;
 
 use super::manager::EVENTUAL_TOKEN;
 use super::{Flow, Message, Pid, Process};

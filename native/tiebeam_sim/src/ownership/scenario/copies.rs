@@ -1,7 +1,7 @@
 //! Without voters, a child whose node is unreachable gets a copy, and either may exit by itself.
 
 use tiebeam_core::Duration;
-use tiebeam_core::placement::supervision::Exit;
+use tiebeam_core::dynamic_supervisor::Exit;
 
 use crate::ownership::check::Tolerance;
 use crate::ownership::host::{Caller, Message, Operation, Pid};

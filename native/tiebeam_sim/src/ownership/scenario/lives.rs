@@ -1,6 +1,6 @@
 //! Users on one node fill and finish their carts, while another node stops, pauses or is cut off.
 
-use tiebeam_core::placement::supervision::{Exit, Restart};
+use tiebeam_core::dynamic_supervisor::{Exit, Restart};
 
 use crate::ownership::check::Tolerance;
 use crate::ownership::host::{Caller, Message, Operation};

@@ -1,0 +1,48 @@
+//! Casts that were acknowledged, but that a child left in its mailbox when it stopped by itself.
+//!
+//! A child that starts on demand may stop whenever it is idle. Such casts start it again, as a call
+//! would, whatever its restart type and even during a release. The host keeps them meanwhile.
+
+use super::{ChildId, Notice, Partition};
+use crate::dynamic_supervisor::Exit;
+
+/// Maximum number of consecutive processes that take no cast, so that a child which always exits
+/// immediately is not started forever.
+const MAX_FUTILE_STARTS: u8 = 5;
+
+/// Whether the host keeps casts for a child's next process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Casts {
+    None,
+    Waiting,
+    /// A start is in progress or has failed. A release makes no second attempt.
+    Offered,
+}
+
+impl Partition {
+    pub(super) fn on_casts_left(&mut self, id: &ChildId, made_progress: bool) {
+        if let Some(child) = self.children.get_mut(id) {
+            child.casts = Casts::Waiting;
+            child.futile_starts = match made_progress {
+                true => 0,
+                false => child.futile_starts + 1,
+            };
+        }
+    }
+
+    /// Returns whether the child starts again for its casts. After a crash they are dropped like
+    /// the rest of its mailbox, because each might cause another.
+    pub(super) fn restarts_for_casts(&mut self, id: &ChildId, exit: Exit) -> bool {
+        let child = self.children.get_mut(id);
+        let Some(child) = child.filter(|child| child.casts == Casts::Waiting) else {
+            return false;
+        };
+        let restarts = matches!(exit, Exit::Normal | Exit::Shutdown)
+            && child.futile_starts < MAX_FUTILE_STARTS;
+        if !restarts {
+            (child.casts, child.futile_starts) = (Casts::None, 0);
+            self.notify(id, Notice::CastsDropped);
+        }
+        restarts
+    }
+}

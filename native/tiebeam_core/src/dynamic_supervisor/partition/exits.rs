@@ -1,0 +1,229 @@
+//! Applies the [verdict](Verdict) on a child's exit, and tracks which children are failing.
+
+use super::child::{Child, Health, Probe, Process, Readability, Record};
+use super::mutation::Mutation;
+use super::queue::Job;
+use super::{ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
+use crate::dynamic_supervisor::{Context, Exit, Restart, Verdict};
+use crate::time::Duration;
+
+/// A child whose backoff for a taken name has reached this length is failing.
+const LONG_CONFLICT: Duration = Duration::from_secs(1);
+
+impl Partition {
+    pub(super) fn on_exited(&mut self, id: &ChildId, exit: Exit) {
+        self.starting.remove(id);
+        self.timers.cancel(&Timer::Healthy(id.clone()));
+        let child = self.children.get_mut(id);
+        let Some(child) = child.filter(|child| child.process != Process::Idle) else {
+            return;
+        };
+        let was_stopped = matches!(child.process, Process::Stopping(_) | Process::Killed);
+        let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
+        (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
+        (child.is_kept, child.backlog) = (false, None);
+        let was_stateless = core::mem::take(&mut child.is_stateless);
+        match child.record {
+            Record::New => {
+                child.revert_start();
+                if let Some((request, _)) = child.caller.take() {
+                    let reply = match was_stopped {
+                        true => Reply::NotOwner,
+                        false => Reply::NotStarted,
+                    };
+                    self.reply(request, id, reply);
+                }
+            }
+            Record::Creating | Record::Stored => {
+                match exit {
+                    Exit::Interrupted if had_state => self.drop_state(id, DropCause::Interrupted),
+                    Exit::Displaced if had_state => self.drop_state(id, DropCause::Conflict),
+                    _ => {}
+                }
+                // A job may complete its work instead of obeying a request to stop.
+                let has_finished = exit == Exit::Normal && self.children[id].state.is_none();
+                let exit = match was_stopped && !has_finished && exit != Exit::Displaced {
+                    true => Exit::Interrupted,
+                    false => exit,
+                };
+                if was_stateless {
+                    self.report_reset(id, exit);
+                }
+                if !self.restarts_for_casts(id, exit) {
+                    self.decide(id, exit, uptime);
+                }
+            }
+            Record::Deleting | Record::Deleted => {}
+        }
+        self.advance(id);
+    }
+
+    /// Reports that a move or a conflict has stopped a child that cannot hand off its state.
+    fn report_reset(&mut self, id: &ChildId, exit: Exit) {
+        let moves =
+            self.release.is_some() && !self.peers.is_empty() && !self.children[id].is_single_use();
+        match exit {
+            Exit::Displaced => self.notify(id, Notice::CopyStopped),
+            Exit::Interrupted if self.has_lost() => self.notify(id, Notice::CopyStopped),
+            Exit::Interrupted if moves => self.notify(id, Notice::MovedWithoutState),
+            _ => {}
+        }
+    }
+
+    fn decide(&mut self, id: &ChildId, exit: Exit, uptime: Duration) {
+        // The node that kept the partition decides, but must not run finished work again.
+        if self.has_lost() && exit != Exit::Normal {
+            return;
+        }
+        let Some(mut child) = self.children.remove(id) else {
+            return;
+        };
+        let probe = match exit {
+            Exit::Interrupted => Probe::Off,
+            _ => core::mem::replace(&mut child.probe, Probe::Off),
+        };
+        let context = self.context(&child, exit, uptime);
+        let mut verdict = child.history.decide(self.now, exit, &context);
+        if exit == Exit::StartFailed && context.has_state {
+            verdict = self.judge_state(id, &mut child, probe, verdict);
+        }
+        if child.spec.failed_on != child.history.failed_on {
+            child.spec.failed_on.clone_from(&child.history.failed_on);
+            child.needs_update = true;
+        }
+        // A restart after a crash does not turn the original into a copy.
+        let (since, inherited) = child.first_start.unwrap_or((self.now, Duration::ZERO));
+        let age = child.inherited_age.plus(uptime);
+        let age = age.max(inherited.plus(self.now.since(since)));
+        self.children.insert(id.clone(), child);
+        self.apply(id, exit, age, verdict);
+    }
+
+    /// The circumstances of an exit. `child` must not be among `self.children`.
+    fn context(&self, child: &Child, exit: Exit, uptime: Duration) -> Context<'_> {
+        // A temporary child that has handed off its state is moving, not restarting.
+        let restart = match child.spec.restart {
+            Restart::Temporary if child.state.is_some() => Restart::Transient,
+            restart => restart,
+        };
+        let mut context = Context::new(restart, self.settings.limits, &self.settings.me);
+        context.uptime = uptime;
+        context.has_state = child.state.is_some();
+        context.keeps_failing = self.keeps_failing(child);
+        let is_finished = restart != Restart::Permanent && exit == Exit::Normal;
+        if self.is_active() && !is_finished && !self.is_immovable() {
+            let is_healthy = |sibling: &Child| sibling.health == Health::Healthy;
+            context.peers = &self.peers;
+            context.has_siblings =
+                !self.reserved.is_empty() || self.children.values().any(is_healthy);
+        }
+        context
+    }
+
+    fn keeps_failing(&self, child: &Child) -> bool {
+        let deletes = self.settings.delete_failing || self.has_mutation(Mutation::DeletesFailing);
+        !deletes || child.readability >= Readability::Unreadable
+    }
+
+    fn apply(&mut self, id: &ChildId, exit: Exit, age: Duration, verdict: Verdict) {
+        let has_failed = matches!(exit, Exit::Crashed | Exit::StartFailed);
+        match verdict {
+            Verdict::Delete if self.settings.eventual => {
+                let now = self.now;
+                self.delete(id, |id| Job::Finish(id, age, now));
+            }
+            Verdict::Delete => self.delete(id, Job::Delete),
+            Verdict::Abandon => {
+                if self.children[id].is_single_use() {
+                    self.notify(id, Notice::TemporaryEnded);
+                }
+                self.abandon(id);
+            }
+            _ if self.release.is_some() => {}
+            // It was failing on its previous node.
+            Verdict::Restart(delay)
+                if has_failed && !self.children[id].spec.failed_on.is_empty() =>
+            {
+                self.back_off(id, Health::Failing, delay);
+            }
+            Verdict::Keep | Verdict::Restart(Duration::ZERO) => {}
+            Verdict::Restart(delay) => {
+                if matches!(exit, Exit::NameTaken | Exit::Ignored) && delay >= LONG_CONFLICT {
+                    self.back_off(id, Health::Failing, delay);
+                } else {
+                    self.set_timer(Timer::Backoff(id.clone()), delay);
+                }
+            }
+            Verdict::BackOff(delay) => self.back_off(id, Health::Failing, delay),
+            Verdict::HandOn(delay) => {
+                self.back_off(id, Health::Relocating, delay);
+                self.effects.push(Effect::HandOn);
+            }
+            Verdict::DropState => self.drop_state(id, DropCause::StartFailed),
+            Verdict::GiveUp if self.keeps_failing(&self.children[id]) => {
+                let delay = self.children[id].history.retry_delay(self.now);
+                self.back_off(id, Health::GaveUp, delay);
+            }
+            Verdict::GiveUp => {
+                self.notify(id, Notice::GaveUp);
+                self.abandon(id);
+            }
+        }
+    }
+
+    /// Without voters, the store keeps a child that has a state, so the one that it could not use
+    /// goes first.
+    fn abandon(&mut self, id: &ChildId) {
+        if self.settings.eventual && self.children[id].state.is_some() {
+            self.discard_stored_states(id);
+        }
+        self.delete(id, Job::Abandon);
+    }
+
+    /// Jitter keeps children that failed together from retrying together.
+    fn back_off(&mut self, id: &ChildId, health: Health, delay: Duration) {
+        let delay = self.random.jitter(delay);
+        self.set_timer(Timer::Backoff(id.clone()), delay);
+        let failures = self.children[id].history.reported_failures();
+        match self.children[id].readability {
+            Readability::AwaitsRollback => self.notify(id, Notice::AwaitsRollback(failures)),
+            _ => self.notify(id, Notice::Failing(failures)),
+        }
+        if let Some(child) = self.children.get_mut(id)
+            && child.health < health
+        {
+            child.health = health;
+            match health {
+                Health::Relocating => self.notify(id, Notice::HandingOn),
+                Health::GaveUp => self.notify(id, Notice::GaveUp),
+                Health::Healthy | Health::Failing => {}
+            }
+        }
+    }
+
+    pub(super) fn drop_state(&mut self, id: &ChildId, cause: DropCause) {
+        if let Some(child) = self.children.get_mut(id) {
+            (child.state, child.is_unsaved) = (None, false);
+            child.readability = Readability::Unknown;
+        }
+        self.discard_stored_states(id);
+        self.notify(id, Notice::StateDropped(cause));
+    }
+
+    pub(super) fn on_healthy(&mut self, id: &ChildId) {
+        self.recover(id);
+        self.advance(id);
+    }
+
+    /// Forgets a child's failures.
+    pub(super) fn recover(&mut self, id: &ChildId) {
+        let Some(child) = self.children.get_mut(id) else {
+            return;
+        };
+        child.needs_update |= !core::mem::take(&mut child.spec.failed_on).is_empty();
+        if core::mem::replace(&mut child.health, Health::Healthy) != Health::Healthy {
+            self.timers.cancel(&Timer::Backoff(id.clone()));
+            self.notify(id, Notice::Recovered);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The states that exceed a batch.
+//!
+//! They are stored one at a time, and only while no smaller state waits. With voters each takes
+//! several writes, for which the store may have no room or no time:
+//!
+//! | release | outcome |
+//! |---|---|
+//! | for balance | the child restarts here with its state, and stays |
+//! | any other on a node that keeps running | the release is [postponed](super::full_store) |
+//! | a shutdown | retried until [`ReleasePlan::large_states`](super::ReleasePlan::large_states), when the state is dropped |
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::super::stored_states::part_batch;
+use super::super::{Batch, ChildId, DropCause, Notice, Partition, Release, StoreRequest, Timer};
+use super::{Job, Process, RETRY_DELAY, ReleaseTimer};
+use crate::dynamic_supervisor::parts::{MAX_STATE_BYTES, Part};
+use crate::time::Instant;
+
+#[derive(Debug)]
+pub(in super::super) struct LargeStates {
+    queued: BTreeSet<ChildId>,
+    /// When the first of them was queued, and when a part was last stored.
+    since: Instant,
+    progress: Instant,
+    write: Option<Write>,
+    /// The keys of parts that must be deleted.
+    abandoned: Vec<Vec<u8>>,
+}
+
+/// The state that is being stored, and the index of its next part.
+#[derive(Debug)]
+struct Write {
+    id: ChildId,
+    number: u64,
+    index: usize,
+}
+
+impl Write {
+    fn key(&self, index: usize) -> Vec<u8> {
+        format!("{:016X}.{index}", self.number).into_bytes()
+    }
+}
+
+impl LargeStates {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            queued: BTreeSet::new(),
+            since: now,
+            progress: now,
+            write: None,
+            abandoned: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queued.is_empty()
+    }
+
+    /// Returns whether the state was queued.
+    pub(super) fn remove(&mut self, id: &ChildId) -> bool {
+        self.queued.remove(id)
+    }
+
+    pub(in super::super) fn take_abandoned(&mut self) -> Vec<Batch> {
+        let keys = self.abandoned.drain(..);
+        keys.map(|key| Batch::new(key, Vec::new())).collect()
+    }
+}
+
+impl Partition {
+    /// Takes the next step for a child whose unsaved state has this size.
+    pub(super) fn release_large(&mut self, id: &ChildId, bytes: usize) {
+        let (Some(release), Some(child)) = (&mut self.release, self.children.get(id)) else {
+            return;
+        };
+        if bytes <= MAX_STATE_BYTES && (self.settings.eventual || !self.has_old_peers) {
+            if release.large.is_empty() {
+                (release.large.since, release.large.progress) = (self.now, self.now);
+            }
+            release.large.queued.insert(id.clone());
+        } else if release.reason != Release::Balance || child.history.failed_starts > 0 {
+            self.abandon_large(id);
+            self.drop_state(id, DropCause::TooLarge);
+        } else if child.process == Process::Idle {
+            self.restart_here(id);
+        } else {
+            self.stop(id);
+        }
+    }
+
+    /// Queues the next write, or gives up. No write of a handoff may be in flight.
+    pub(super) fn continue_large(&mut self) {
+        let Some(release) = self.release.as_ref().filter(|it| !it.large.is_empty()) else {
+            return;
+        };
+        let is_stuck = self.now.since(release.large.progress) >= self.plan().replies
+            && !self.settings.eventual;
+        let is_due = release.window.is_idle()
+            && !release.needs_flush
+            && !self.timers.is_set(&Timer::Release(ReleaseTimer::SavePart));
+        match release.reason {
+            Release::Balance if is_stuck => {
+                for id in release.large.queued.clone() {
+                    if self.children.get(&id).map(|it| it.process) == Some(Process::Idle) {
+                        self.restart_here(&id);
+                    }
+                }
+            }
+            Release::Move if is_stuck && self.is_detached() => {
+                if let Some(release) = &mut self.release {
+                    (release.is_store_full, release.large.progress) = (true, self.now);
+                }
+                self.postpone();
+            }
+            _ if is_due => self.store.push_once(Job::SaveLarge),
+            _ => {}
+        }
+    }
+
+    fn restart_here(&mut self, id: &ChildId) {
+        self.abandon_large(id);
+        if let Some(child) = self.children.get_mut(id) {
+            child.is_kept = true;
+        }
+        self.notify(id, Notice::MovePostponed);
+        self.start(id);
+    }
+
+    pub(in super::super) fn next_large_write(&mut self) -> Option<StoreRequest> {
+        let large = &mut self.release.as_mut()?.large;
+        let id = large.queued.first()?.clone();
+        let write = large.write.get_or_insert_with(|| Write {
+            id,
+            number: self.random.bits(),
+            index: 0,
+        });
+        let state = self.children.get(&write.id)?.state.as_ref()?;
+        let key = write.key(write.index);
+        if self.settings.eventual {
+            let states = vec![(large.write.take()?.id, state.clone())];
+            return Some(StoreRequest::Save(Batch::new(key, states)));
+        }
+        let part = Part::of(&write.id, write.number, &state.bytes, write.index)?;
+        let batch = part_batch(key, &part);
+        Some(StoreRequest::SavePart(batch, part.following()))
+    }
+
+    pub(in super::super) fn on_part_saved(&mut self, is_last: bool) {
+        let Some(large) = self.release.as_mut().map(|release| &mut release.large) else {
+            return;
+        };
+        large.progress = self.now;
+        if let Some(write) = large.write.take_if(|_| is_last) {
+            self.on_states_saved(&[write.id]);
+        } else if let Some(write) = &mut large.write {
+            write.index += 1;
+        }
+    }
+
+    pub(in super::super) fn on_part_rejected(&mut self) {
+        self.set_release_timer(ReleaseTimer::SavePart, RETRY_DELAY);
+    }
+
+    /// Stops storing a child's state, and deletes its parts, including one in flight.
+    pub(super) fn abandon_large(&mut self, id: &ChildId) {
+        let Some(large) = self.release.as_mut().map(|release| &mut release.large) else {
+            return;
+        };
+        large.remove(id);
+        if let Some(write) = large.write.take_if(|write| write.id == *id) {
+            let keys = (0..=write.index).map(|index| write.key(index));
+            large.abandoned.extend(keys);
+            self.store.push_once(Job::DeleteParts);
+        }
+    }
+
+    /// Whether the release outlasts its timeout for large states, which wait for those of all other
+    /// partitions. One that began late still has some time.
+    pub(super) fn awaits_large(&self) -> bool {
+        let plan = self.plan();
+        self.release.as_ref().is_some_and(|release| {
+            let limit = (release.began + plan.large_states).max(release.large.since + plan.trial);
+            let is_limited = release.reason == Release::Shutdown || !self.is_detached();
+            !release.large.is_empty() && (self.now < limit || !is_limited)
+        })
+    }
+}

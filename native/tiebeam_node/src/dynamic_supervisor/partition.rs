@@ -1,0 +1,459 @@
+//! Feeds events to a partition's state machine, and carries out its effects.
+
+mod forward;
+
+use std::collections::{HashMap, VecDeque};
+use std::future::{Future, pending};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tiebeam_core::dynamic_supervisor::Exit;
+use tiebeam_core::dynamic_supervisor::partition::{
+    ChildId, Effect, Event, Notice, Partition, Release, Reply, RequestId, StoreReply, StoreRequest,
+};
+use tiebeam_wire::{Term, value};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::child::Child;
+use super::instance::{Command, Context, Instance, Outcome};
+use super::owner::tagged;
+use super::partitions::Partitions;
+use super::requests::Requests;
+use super::store::{Store, is_rejection};
+use super::warnings::Cause;
+use crate::cluster::raft::{LeadershipError, Token, lost_claim};
+use crate::node::process::{Process, Signal};
+use crate::placement::failing::{FailingEntry, reason_text};
+use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
+use crate::term::name::{Name, term_of};
+use crate::util::time::{core_duration, std_duration};
+
+type StoreCall = Pin<Box<dyn Future<Output = Result<StoreReply, LeadershipError>> + Send>>;
+
+pub(super) struct Driver {
+    machine: Partition,
+    /// Time origin of the state machine.
+    origin: Instant,
+    context: Arc<Context>,
+    slot: Slot,
+    /// The token with which the lease was last seen valid, or `None` while suspended.
+    token: Option<Token>,
+    instances: HashMap<ChildId, Instance>,
+    outcomes: mpsc::UnboundedReceiver<Outcome>,
+    failing: HashMap<ChildId, FailingEntry>,
+    /// The factory of each child that is starting with a state, or has failed to.
+    restoring: HashMap<ChildId, String>,
+    /// The factory whose start has failed in the current event.
+    failed_factory: Option<String>,
+    requests: Requests,
+    store: Arc<Store>,
+    store_call: Option<StoreCall>,
+    /// Why the store last rejected a write.
+    rejection: Option<Term>,
+    /// Reports to send before the next event.
+    reports: VecDeque<Report>,
+    /// Holds the reservation. Declared after `instances`, so that it outlives the children.
+    claimant: Process,
+    /// Whether the participant knows that only the children that stay are left.
+    is_settled: bool,
+    needs_peers: bool,
+    has_exited: bool,
+}
+
+impl Driver {
+    pub(super) fn new(partitions: Arc<Partitions>, slot: Slot) -> Result<Self, Term> {
+        let (settings, lease) = (&partitions.settings, Arc::clone(&slot.lease));
+        let claimant = settings.node().spawn_anonymous();
+        let claimant = claimant.map_err(|error| Term::from(error.to_string()))?;
+        let store = Store::new(
+            settings,
+            slot.number(),
+            Arc::clone(&lease),
+            claimant.pid().clone(),
+        );
+        let (sender, outcomes) = mpsc::unbounded_channel();
+        Ok(Self {
+            machine: partitions.new_machine(),
+            origin: Instant::now(),
+            token: Some(lease.token()),
+            context: Arc::new(Context {
+                partitions,
+                lease,
+                outcomes: sender,
+            }),
+            slot,
+            instances: HashMap::new(),
+            outcomes,
+            failing: HashMap::new(),
+            restoring: HashMap::new(),
+            failed_factory: None,
+            requests: Requests::default(),
+            store: Arc::new(store),
+            store_call: None,
+            rejection: None,
+            reports: VecDeque::new(),
+            claimant,
+            is_settled: false,
+            needs_peers: false,
+            has_exited: false,
+        })
+    }
+
+    pub(super) async fn run(mut self) -> Result<(), Term> {
+        let mut imports = self.context.partitions.imports.subscribe();
+        self.handle(Event::Timer, None);
+        while !self.has_exited {
+            while let Some(report) = self.reports.pop_front() {
+                // Without a participant, this future is about to be dropped.
+                let _ = self.slot.reports.send((self.slot.id, report)).await;
+            }
+            let since_origin = self
+                .machine
+                .deadline()
+                .map(|at| Duration::from_micros(at.as_micros()));
+            let deadline = since_origin.and_then(|delay| self.origin.checked_add(delay));
+            let mut reason = None;
+            let event = tokio::select! {
+                biased;
+                Ok(()) = self.slot.control.changed() => {
+                    control_event(*self.slot.control.borrow_and_update())
+                }
+                signal = self.claimant.recv() => match signal {
+                    Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
+                    Some(Signal::Call(call)) => {
+                        let slot = self.slot.number();
+                        let accept = |it| self.requests.accept(slot, it, &self.instances);
+                        forward::open(call).and_then(accept).unwrap_or(Event::Timer)
+                    }
+                    // The reservation was suspended or resumed.
+                    Some(_) => Event::Timer,
+                    None => return Err(Term::atom("killed")),
+                },
+                result = wait_for(self.store_call.as_mut()) => self.store_event(result),
+                Some((event, cause)) = self.outcomes.recv() => {
+                    reason = cause;
+                    event
+                }
+                Ok(()) = imports.changed() => Event::Changed(None),
+                Some(queued) = self.slot.requests.recv() => {
+                    let (request, _) = queued.start();
+                    let slot = self.slot.number();
+                    self.requests.accept(slot, request, &self.instances).unwrap_or(Event::Timer)
+                }
+                () = self.context.lease.changed(self.token) => Event::Timer,
+                () = wait_for(deadline.map(sleep_until)) => Event::Timer,
+            };
+            self.handle(event, reason.as_ref());
+            if std::mem::take(&mut self.needs_peers) && !self.read_peers() && self.is_settled {
+                self.handle(Event::Release(Release::Move), None);
+            }
+            if self.is_settled != self.machine.is_settled() {
+                self.is_settled = !self.is_settled;
+                self.reports.push_back(Report::Settled(self.is_settled));
+            }
+        }
+        self.store.release_reservation().await;
+        Ok(())
+    }
+
+    fn store_event(&mut self, result: Result<StoreReply, LeadershipError>) -> Event {
+        self.store_call = None;
+        Event::Store(match result {
+            Ok(reply) => reply,
+            Err(error) if is_rejection(&error) => {
+                self.rejection = Some(error.reason());
+                StoreReply::Rejected
+            }
+            Err(_) => StoreReply::Unavailable,
+        })
+    }
+
+    /// Handles an event, after the changes to the lease and the peers that it depends on.
+    fn handle(&mut self, event: Event, reason: Option<&Term>) {
+        if self
+            .context
+            .partitions
+            .settings
+            .node()
+            .router()
+            .is_stopping()
+        {
+            return self.step(Event::Lost, None);
+        }
+        let token = self.context.lease.current();
+        if std::mem::replace(&mut self.token, token) != token && event != Event::Lost {
+            self.step(token.map_or(Event::Suspend, |_| Event::Resume), None);
+        }
+        let needs_peers = match &event {
+            Event::Release(_) => true,
+            Event::Exited(id, _) => self
+                .instances
+                .remove(id)
+                .is_none_or(|exited| !exited.is_stopping()),
+            _ => false,
+        };
+        if needs_peers {
+            self.read_peers();
+        }
+        self.update_tally(&event);
+        if let Event::Exited(id, Exit::Crashed) = &event
+            && !self.failing.contains_key(id)
+        {
+            let warnings = &self.context.partitions.warnings;
+            warnings.add(Cause::Crashed, id, reason);
+        }
+        self.step(event, reason);
+    }
+
+    /// Returns whether this node may keep children that have stayed behind.
+    fn read_peers(&mut self) -> bool {
+        let peers = self.context.partitions.peers();
+        (self.store.has_old_peers).store(peers.has_old, Ordering::Relaxed);
+        self.step(Event::OldPeers(peers.has_old), None);
+        self.step(Event::Peers(peers.nodes), None);
+        !peers.is_excluded && !self.store.is_overlooked()
+    }
+
+    fn update_tally(&mut self, event: &Event) {
+        let (Event::Started { id, .. } | Event::Exited(id, _)) = event else {
+            return;
+        };
+        let Some(factory) = self.restoring.remove(id) else {
+            return;
+        };
+        let has_started = matches!(event, Event::Started { .. });
+        let tally =
+            (self.context.partitions).tally(&factory, |it| it.good += u64::from(has_started));
+        if !has_started {
+            self.failed_factory = Some(factory);
+            self.step(Event::Tally(tally), None);
+        }
+    }
+
+    fn forward(&mut self, request: RequestId, id: ChildId) {
+        let holders = self.store.holders().filter(|(_, ids)| ids.contains(&id));
+        let holders: Vec<_> = holders.map(|(holder, _)| holder).collect();
+        let node = self.context.partitions.settings.node();
+        let (slot, outcomes) = (self.slot.number(), self.context.outcomes.clone());
+        self.requests.forward(request, &id, |term| {
+            let (caller, id) = (node.clone(), id.clone());
+            node.runtime().work(async move {
+                let answer = forward::ask(&caller, holders, slot, term_of(&id), term).await;
+                // The partition may have exited.
+                let _ = outcomes.send((Event::Forwarded(request, id, answer.is_some()), answer));
+            })
+        });
+    }
+
+    fn step(&mut self, event: Event, reason: Option<&Term>) {
+        let now = tiebeam_core::Instant::from_micros(self.origin.elapsed().as_micros() as u64);
+        let mut effects = Vec::new();
+        let missing_code = matches!(event, Event::Exited(_, Exit::MissingCode));
+        self.machine.handle(now, event, &mut effects);
+        for effect in effects {
+            self.execute(effect, reason, missing_code);
+        }
+    }
+
+    fn execute(&mut self, effect: Effect, reason: Option<&Term>, missing_code: bool) {
+        match effect {
+            Effect::Store(request) => self.call_store(request),
+            Effect::Start {
+                id, spec, state, ..
+            } => self.start(id, &spec, state.as_deref()),
+            Effect::Register(id) => self.with_instance(&id, Instance::register),
+            Effect::Drain(id, replies) => {
+                let drain = Command::Drain(std_duration(replies));
+                self.with_instance(&id, |instance| instance.command(drain));
+            }
+            Effect::TryDrain(id, limit) => {
+                let drain = Command::TryDrain(std_duration(limit));
+                self.with_instance(&id, |instance| instance.command(drain));
+            }
+            Effect::Forward(request, id) => self.forward(request, id),
+            // The events must follow the remaining effects.
+            Effect::ReadPeers => self.needs_peers = true,
+            Effect::WarnLinks(id) => {
+                self.with_instance(&id, |instance| instance.command(Command::Interrupt));
+            }
+            Effect::Stop(id) => self.stop(id),
+            Effect::Kill(id) => self.with_instance(&id, |instance| instance.server().kill()),
+            // Children read the lease themselves, so they are already suspended or resumed.
+            Effect::Suspend => self.instances.values_mut().for_each(Instance::suspend),
+            Effect::Resume => {}
+            // The partition exits, and has just killed the child.
+            Effect::Reply(request, id, Reply::Terminated) if self.instances.contains_key(&id) => {
+                let caller = self.requests.take(request, &id);
+                let finished = self.instances[&id].finished();
+                let runtime = self.context.partitions.settings.node().runtime();
+                runtime.services().spawn(async move {
+                    finished.await;
+                    if let Some(caller) = caller {
+                        caller.reply(tagged("answer", Term::atom("ok")));
+                    }
+                });
+            }
+            Effect::Reply(request, id, reply) => {
+                let server = self.instances.get(&id).map(Instance::server);
+                let pid = server
+                    .filter(|server| server.is_alive())
+                    .map(|server| server.pid());
+                let reason = match reply {
+                    Reply::Rejected => self.rejection.as_ref(),
+                    _ => reason,
+                };
+                self.requests.reply(request, &id, &reply, pid, reason);
+            }
+            Effect::Notify(id, notice) => self.notify(&id, notice, reason, missing_code),
+            Effect::HandOn => self.reports.push_back(Report::Relocate),
+            Effect::Decline => self.reports.push_back(Report::Decline),
+            Effect::Movable => self.reports.push_back(Report::Movable),
+            Effect::Detach => self.reports.push_back(Report::Detach),
+            Effect::Exit => {
+                self.instances.clear();
+                self.has_exited = true;
+            }
+            Effect::RequestTurn(_) | Effect::EndTurn => {
+                debug_assert!(false, "partitions on a Rust node take no turns");
+            }
+        }
+    }
+
+    fn with_instance(&mut self, id: &ChildId, apply: impl FnOnce(&mut Instance)) {
+        if let Some(instance) = self.instances.get_mut(id) {
+            apply(instance);
+        }
+    }
+
+    fn start(&mut self, id: ChildId, spec: &[u8], state: Option<&[u8]>) {
+        let factories = &self.context.partitions.settings.factories;
+        if state.is_some()
+            && let Ok(child) = value::from_bytes::<Child>(spec)
+            && let Some((name, _)) = child.factory()
+            && factories.contains_key(name)
+        {
+            self.restoring.insert(id.clone(), name.to_owned());
+        }
+        match Instance::start(&self.context, id.clone(), spec, state) {
+            Ok(instance) => {
+                self.requests.record_start(&id, instance.server().pid());
+                self.instances.insert(id, instance);
+            }
+            // The receiver is in `self`.
+            Err((exit, reason)) => drop(
+                self.context
+                    .outcomes
+                    .send((Event::Exited(id, exit), Some(reason))),
+            ),
+        }
+    }
+
+    fn stop(&mut self, id: ChildId) {
+        let Some(instance) = self.instances.get(&id) else {
+            return;
+        };
+        // `Command::Interrupt` includes the stop.
+        if !instance.is_stopping() {
+            instance.command(Command::Stop);
+        }
+        if !self.context.partitions.settings.task.limits_shutdown {
+            let event = Event::Stopping(id, core_duration(instance.shutdown_timeout()));
+            // The receiver is in `self`.
+            let _ = self.context.outcomes.send((event, None));
+        }
+    }
+
+    fn call_store(&mut self, request: StoreRequest) {
+        // A new child can be looked up as soon as its start is acknowledged.
+        let registered = match &request {
+            StoreRequest::Create(id, _) => self
+                .instances
+                .get_mut(id)
+                .and_then(|new| new.registered.take()),
+            _ => None,
+        };
+        let store = Arc::clone(&self.store);
+        self.store_call = Some(Box::pin(async move {
+            if let Some(registered) = registered {
+                let _ = registered.await;
+            }
+            store.execute(request).await
+        }));
+    }
+
+    fn notify(&mut self, id: &ChildId, notice: Notice, reason: Option<&Term>, missing_code: bool) {
+        let Partitions {
+            settings, warnings, ..
+        } = &*self.context.partitions;
+        let cause = match notice {
+            Notice::Failing(failures) | Notice::AwaitsRollback(failures) => {
+                let awaits_rollback = matches!(notice, Notice::AwaitsRollback(_));
+                let entry = self.failing.entry(id.clone()).or_insert_with(|| {
+                    warnings.add(Cause::Failing, id, reason);
+                    let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
+                    FailingEntry::new(&settings.task.cluster, name)
+                });
+                if awaits_rollback && !entry.fails_health() {
+                    warnings.add(Cause::AwaitsRollback, id, reason);
+                }
+                let fails_health = missing_code || awaits_rollback;
+                let reason = reason_text(reason.unwrap_or(&Term::atom("unknown")));
+                return entry.record(reason, failures, fails_health);
+            }
+            Notice::Unreadable => {
+                if let Some(factory) = &self.failed_factory {
+                    (self.context.partitions).tally(factory, |it| it.unreadable += 1);
+                }
+                Cause::Unreadable
+            }
+            Notice::MessagesDropped(count) => {
+                let count = Term::from(format!("{count} messages"));
+                return warnings.add(Cause::MessagesDropped, id, Some(&count));
+            }
+            Notice::Recovered => return drop(self.failing.remove(id)),
+            Notice::HandingOn => Cause::Relocating,
+            Notice::GaveUp => Cause::GaveUp {
+                is_deleted: settings.delete_failing,
+            },
+            Notice::TemporaryEnded => Cause::TemporaryExited,
+            Notice::NotDeleted => Cause::NotDeleted,
+            Notice::ShutdownCutShort => Cause::ShutdownCutShort,
+            Notice::MovePostponed => Cause::MovePostponed,
+            Notice::MovedWithoutState => return warnings.add(Cause::MovedWithoutState, id, None),
+            Notice::CopyStopped => Cause::CopyStopped,
+            Notice::StateDropped(cause) => Cause::StateDropped(cause),
+            Notice::StartedWithoutState | Notice::CastsDropped => {
+                return debug_assert!(false, "only the BEAM's partitions cause {notice:?}");
+            }
+        };
+        warnings.add(cause, id, reason);
+    }
+}
+
+impl Drop for Driver {
+    /// A cancelled partition still replies to its callers and logs the states that it drops.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.step(Event::Lost, None);
+        }
+    }
+}
+
+fn control_event(control: RunnerControl) -> Event {
+    match control.release.filter(|_| !control.kill) {
+        Some(ReleaseReason::Rebalance) if control.is_optional => Event::Release(Release::Balance),
+        Some(ReleaseReason::Rebalance) => Event::Release(Release::Move),
+        Some(ReleaseReason::Drain) => Event::Release(Release::Shutdown),
+        Some(ReleaseReason::Lost) | None => Event::Lost,
+    }
+}
+
+async fn wait_for<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => pending().await,
+    }
+}

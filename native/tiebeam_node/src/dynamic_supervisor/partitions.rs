@@ -1,0 +1,186 @@
+//! What a supervisor's local partitions share, and the `Work` implementation that runs them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::ser::Error as _;
+use tiebeam_core::NodeName;
+use tiebeam_core::dynamic_supervisor::{Limits, Tally, partition};
+use tiebeam_wire::Term;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::exclusion::Exclusion;
+use super::node_kind::KindCheck;
+use super::partition::Driver;
+use super::warnings::Warnings;
+use super::{Factory, RETRY_DELAY, SCOPE};
+use crate::cluster::raft::Overflow;
+use crate::cluster::registry::Registry;
+use crate::node::Node;
+use crate::placement::runner::{Slot, Work};
+use crate::placement::task::Task;
+use crate::term::name::Name;
+use crate::term::typed;
+use crate::util::sync::Mutex;
+use crate::util::time::core_duration;
+
+/// The key that an importer writes when it has finished.
+const IMPORTED: &str = "tiebeam/imported";
+
+/// Metadata key of a participant that reads states in parts, respects all reservations and forwards
+/// requests to their holders. One of `e005deb` lacks it.
+pub(super) const KEEPS_STATES: &str = "keeps_states";
+
+/// A supervisor's settings.
+#[derive(Clone)]
+pub(super) struct Settings {
+    /// The settings of the supervisor's ring.
+    pub(super) task: Task,
+    pub(super) name: Name,
+    pub(super) factories: BTreeMap<String, Factory>,
+    /// The factories whose children hand off their states.
+    pub(super) handoff: BTreeSet<String>,
+    /// The factories whose children are killed instead of suspended.
+    pub(super) unsuspendable: BTreeSet<String>,
+    /// Maximum number of restarts, and their period.
+    pub(super) restarts: (usize, Duration),
+    pub(super) delete_failing: bool,
+}
+
+impl Settings {
+    pub(super) fn node(&self) -> &Node {
+        self.task.node()
+    }
+
+    /// Checks that the options name existing factories.
+    pub(super) fn check(&self) -> Result<(), typed::Error> {
+        for (option, names) in [
+            ("handoff", &self.handoff),
+            ("unsuspendable", &self.unsuspendable),
+        ] {
+            if let Some(name) = names
+                .iter()
+                .find(|name| !self.factories.contains_key(*name))
+            {
+                return Err(typed::Error::custom(format_args!(
+                    "unknown factory {name:?} in `{option}` of the supervisor {}; its factories \
+                     are {:?}",
+                    self.name,
+                    self.factories.keys()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn names(&self) -> Registry {
+        self.task.cluster.registry().scope(SCOPE)
+    }
+}
+
+/// The other nodes that may own partitions.
+pub(super) struct Peers {
+    pub(super) nodes: Vec<NodeName>,
+    /// Whether any of them runs `e005deb`.
+    pub(super) has_old: bool,
+    /// Whether this node is known to be ineligible.
+    pub(super) is_excluded: bool,
+}
+
+/// The partitions that this node owns.
+pub(super) struct Partitions {
+    pub(super) settings: Settings,
+    pub(super) warnings: Arc<Warnings>,
+    /// Notified when an import may have changed the stored children.
+    pub(super) imports: watch::Sender<()>,
+    pub(super) exclusion: Arc<Exclusion>,
+    /// The factories with a handoff of which no child has started yet.
+    pub(super) unchecked: Mutex<BTreeSet<String>>,
+    /// By factory.
+    tallies: Mutex<BTreeMap<String, Tally>>,
+    kind_check: KindCheck,
+    me: NodeName,
+}
+
+impl Partitions {
+    pub(super) fn new(settings: Settings, me: NodeName) -> Self {
+        Self {
+            warnings: Warnings::new(settings.node(), settings.name.clone()),
+            imports: watch::Sender::new(()),
+            exclusion: settings.node().extension(),
+            unchecked: Mutex::new(settings.handoff.clone()),
+            tallies: Mutex::default(),
+            kind_check: KindCheck::default(),
+            settings,
+            me,
+        }
+    }
+
+    pub(super) fn new_machine(&self) -> partition::Partition {
+        let (restarts, period) = self.settings.restarts;
+        let limits = Limits::new(restarts, core_duration(period));
+        let timeout = core_duration(self.settings.task.release_timeout);
+        let mut settings =
+            partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
+        settings.delete_failing = self.settings.delete_failing;
+        settings.moves_stateless = self.settings.task.has_explicit_rebalance;
+        partition::Partition::new(settings)
+    }
+
+    /// Reads the other participants from the local tables.
+    pub(super) fn peers(&self) -> Peers {
+        let task = &self.settings.task;
+        let mut nodes = task.eligible();
+        let (mut is_excluded, mut has_old) = (false, false);
+        for (pid, meta) in task.participant_metadata() {
+            let is_eligible = nodes.iter().any(|node| node.as_str() == pid.node.as_str());
+            has_old |= is_eligible && meta.get_atom(KEEPS_STATES).is_none();
+            is_excluded |= !is_eligible && pid.node.as_str() == self.me.as_str();
+        }
+        nodes.retain(|node| *node != self.me && !task.is_beam(node));
+        Peers {
+            nodes,
+            has_old,
+            is_excluded,
+        }
+    }
+
+    /// Updates the tally of a factory that this node has, and returns it.
+    pub(super) fn tally(&self, factory: &str, update: impl FnOnce(&mut Tally)) -> Tally {
+        let mut tallies = self.tallies.lock();
+        let tally = tallies.entry(factory.to_owned()).or_default();
+        update(tally);
+        *tally
+    }
+}
+
+impl Work for Partitions {
+    async fn run(self: Arc<Self>, slot: Slot, _task: Arc<Task>) -> Result<(), Term> {
+        Driver::new(self, slot)?.run().await
+    }
+
+    async fn background(&self) -> Infallible {
+        loop {
+            let kv = self.settings.task.cluster.kv();
+            if let Ok((mut changes, _)) = kv.watch_from(IMPORTED.as_bytes(), Overflow::Skip).await {
+                // An import may have finished before the watch began.
+                self.imports.send_replace(());
+                while changes.recv().await.is_some() {
+                    self.imports.send_replace(());
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn is_excluded(&self) -> bool {
+        self.kind_check.is_excluded(&self.settings.task)
+    }
+
+    fn stopped(&self) {
+        self.warnings.flush();
+    }
+}

@@ -1,0 +1,173 @@
+//! Logs what happens to children as one warning per cause, since a fault can affect thousands.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiebeam_core::dynamic_supervisor::partition::DropCause;
+use tiebeam_wire::Term;
+use tokio::runtime::Handle;
+
+use crate::node::Node;
+use crate::placement::failing::reason_text;
+use crate::term::name::Name;
+use crate::util::log::warn;
+use crate::util::sync::Mutex;
+
+/// Warnings are collected until one such period passes without any, or for [`MAX_PERIODS`].
+const BATCH_PERIOD: Duration = Duration::from_secs(1);
+const MAX_PERIODS: usize = 10;
+
+/// Maximum number of children that one warning names. All are counted.
+const MAX_EXAMPLES: usize = 5;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    Crashed,
+    Failing,
+    Relocating,
+    GaveUp { is_deleted: bool },
+    TemporaryExited,
+    NotDeleted,
+    Blocked,
+    NoState,
+    HandoffFailed,
+    Unreadable,
+    AwaitsRollback,
+    MessagesDropped,
+    Unanswered,
+    ShutdownCutShort,
+    MovePostponed,
+    MovedWithoutState,
+    CopyStopped,
+    StateDropped(DropCause),
+}
+
+impl Cause {
+    fn message(self) -> &'static str {
+        match self {
+            Self::Crashed => "children exited abnormally",
+            Self::Failing => "children failed on this node, retrying with backoff",
+            Self::Relocating => "failed to run children; moving their partitions to another node",
+            Self::GaveUp { is_deleted: true } => "gave up on failing children and deleted them",
+            Self::GaveUp { .. } => "gave up on moving failing children, retrying with backoff",
+            Self::TemporaryExited => "deleted temporary children that had no state to move with",
+            Self::NotDeleted => "failed to delete finished children in time; they may start again",
+            Self::Blocked => {
+                "failed to kill children that block their threads, waiting for them; move \
+                 blocking work to `spawn_blocking`"
+            }
+            Self::NoState => {
+                "handoff cannot work for children without a state; implement `GenServer::state`"
+            }
+            Self::HandoffFailed => {
+                "failed to hand off states; these children stay on this node, and lose their states \
+                 when it stops"
+            }
+            Self::Unreadable => "children start only without their handoff states",
+            Self::AwaitsRollback => {
+                "this release cannot read the handoff states of children; keeping the states, and \
+                 failing the health check until a rollback or a fix"
+            }
+            Self::MessagesDropped => {
+                "stopped busy children and dropped their messages; raise `Ring::release_timeout`"
+            }
+            Self::Unanswered => {
+                "stopped children that had not replied to deferred calls, which fail; raise \
+                 `Ring::release_timeout`"
+            }
+            Self::ShutdownCutShort => {
+                "killed children within their shutdown timeout, because `Ring::release_timeout` \
+                 elapsed, the node stopped or their partitions were lost"
+            }
+            Self::MovePostponed => {
+                "failed to move children because the store is full, or an older release cannot take \
+                 such large states; restarting them on this node with their states"
+            }
+            Self::MovedWithoutState => {
+                "moved children without their states; enable `DynamicSupervisor::handoff`"
+            }
+            Self::CopyStopped => "stopped children that lost a name conflict, with their states",
+            Self::StateDropped(cause) => match cause {
+                DropCause::HandoffFailed => "dropped handoff states that are invalid",
+                DropCause::TooLarge => {
+                    "dropped handoff states above 8 MiB, or above 100 KiB beside an older release"
+                }
+                DropCause::Busy => {
+                    "dropped handoff states of busy children; raise `Ring::release_timeout`"
+                }
+                DropCause::StoreFull => "dropped handoff states because the store is full",
+                DropCause::NotStored => "dropped handoff states that were not stored in time",
+                DropCause::StartFailed => "dropped handoff states that children fail to start with",
+                DropCause::Conflict => "dropped handoff states after a conflict with another copy",
+                DropCause::Interrupted => "dropped handoff states of interrupted children",
+                DropCause::Lost => "dropped handoff states because their partitions were lost",
+            },
+        }
+    }
+}
+
+pub(super) struct Warnings {
+    supervisor: Name,
+    services: Handle,
+    /// The count and the examples for each cause.
+    pending: Mutex<BTreeMap<Cause, (usize, Vec<String>)>>,
+}
+
+impl Warnings {
+    pub(super) fn new(node: &Node, supervisor: Name) -> Arc<Self> {
+        let services = node.runtime().services().clone();
+        Arc::new(Self {
+            supervisor,
+            services,
+            pending: Mutex::default(),
+        })
+    }
+
+    pub(super) fn add(self: &Arc<Self>, cause: Cause, id: &[u8], reason: Option<&Term>) {
+        let mut pending = self.pending.lock();
+        if pending.is_empty() {
+            let warnings = Arc::clone(self);
+            self.services.spawn(async move {
+                for _ in 0..MAX_PERIODS {
+                    let count = warnings.count();
+                    tokio::time::sleep(BATCH_PERIOD).await;
+                    if warnings.count() <= count {
+                        break;
+                    }
+                }
+                warnings.flush();
+            });
+        }
+        let (count, examples) = pending.entry(cause).or_default();
+        *count += 1;
+        if examples.len() < MAX_EXAMPLES {
+            examples.push(match reason {
+                Some(reason) => format!(
+                    "{} ({})",
+                    Name::from_bytes_unchecked(id),
+                    reason_text(reason)
+                ),
+                None => Name::from_bytes_unchecked(id).to_string(),
+            });
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.pending.lock().values().map(|(count, _)| count).sum()
+    }
+
+    pub(super) fn flush(&self) {
+        let pending = std::mem::take(&mut *self.pending.lock());
+        for (cause, (count, examples)) in pending {
+            let examples = examples.join(", ");
+            warn!(supervisor = %self.supervisor, count, %examples, "{}", cause.message());
+        }
+    }
+}
+
+impl Drop for Warnings {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
