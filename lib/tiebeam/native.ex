@@ -590,7 +590,7 @@ defmodule Tiebeam.Native do
 
   @type slot :: non_neg_integer
 
-  @typedoc "A slot reconciler event. See `tiebeam_core::placement::keeper`."
+  @typedoc "A slot reconciler event. See `tiebeam_core::placement::reconciler`."
   @type reconciler_event ::
           :woke
           | :changed
@@ -693,25 +693,25 @@ defmodule Tiebeam.Native do
   def state_join(_parts), do: :erlang.nif_error(missing())
 
   @doc "Creates a slot reconciler."
-  @spec keeper_new(reconciler_settings) :: reconciler
-  def keeper_new(_settings), do: :erlang.nif_error(missing())
+  @spec reconciler_new(reconciler_settings) :: reconciler
+  def reconciler_new(_settings), do: :erlang.nif_error(missing())
 
   @doc """
   Passes an event at `now` (monotonic microseconds) to a slot reconciler. Also returns whether the
   next step may be slow.
   """
-  @spec keeper_step(reconciler, now :: non_neg_integer, reconciler_event) ::
+  @spec reconciler_step(reconciler, now :: non_neg_integer, reconciler_event) ::
           {[reconciler_action], deadline :: non_neg_integer | nil, long :: boolean}
-  def keeper_step(_reconciler, _now, _event), do: :erlang.nif_error(missing())
+  def reconciler_step(_reconciler, _now, _event), do: :erlang.nif_error(missing())
 
-  @doc "Like `keeper_step/3`, but on a dirty scheduler. For `:seen` and other slow steps."
-  @spec keeper_step_long(reconciler, now :: non_neg_integer, reconciler_event) ::
+  @doc "Like `reconciler_step/3`, but on a dirty scheduler. For `:seen` and other slow steps."
+  @spec reconciler_step_long(reconciler, now :: non_neg_integer, reconciler_event) ::
           {[reconciler_action], deadline :: non_neg_integer | nil, long :: boolean}
-  def keeper_step_long(_reconciler, _now, _event), do: :erlang.nif_error(missing())
+  def reconciler_step_long(_reconciler, _now, _event), do: :erlang.nif_error(missing())
 
   @doc "Returns why the node accepts no new slots, if it does not."
-  @spec keeper_cordon_reason(reconciler) :: :operator | :unable | :failing | nil
-  def keeper_cordon_reason(_reconciler), do: :erlang.nif_error(missing())
+  @spec reconciler_cordon_reason(reconciler) :: :operator | :unable | :failing | nil
+  def reconciler_cordon_reason(_reconciler), do: :erlang.nif_error(missing())
 
   @typedoc """
   A sender's pending messages. See `tiebeam_core::delivery`. Targets and receivers are encoded

@@ -2,9 +2,9 @@ defmodule Tiebeam.Placement.Manager do
   @moduledoc false
   # The per-node process of a ring, pool or singleton. It represents the node in the participants'
   # group, holds the claims on the node's slots, and is the parent of each slot's *runner*, the
-  # process that does the work. The slot reconciler in the NIF (`tiebeam_core::placement::keeper`)
-  # makes the decisions. This module has the settings and the client functions, and `Server` the
-  # process.
+  # process that does the work. The slot reconciler in the NIF
+  # (`tiebeam_core::placement::reconciler`) makes the decisions. This module has the settings and
+  # the client functions, and `Server` the process.
   #
   # | item | name |
   # |---|---|

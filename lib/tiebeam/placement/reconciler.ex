@@ -2,7 +2,7 @@ defmodule Tiebeam.Placement.Reconciler do
   @moduledoc false
   # Wraps the NIF's slot reconciler with its clock and timer. The reconciler decides when to
   # claim, start, release and kill. `Tiebeam.Placement.Manager` feeds it events and
-  # performs its actions. See `tiebeam_core::placement::keeper` for the contract.
+  # performs its actions. See `tiebeam_core::placement::reconciler` for the contract.
 
   alias Tiebeam.{Native, Table}
 
@@ -21,7 +21,7 @@ defmodule Tiebeam.Placement.Reconciler do
 
   @spec new(Native.reconciler_settings()) :: t
   def new(settings) do
-    resource = Native.keeper_new(settings)
+    resource = Native.reconciler_new(settings)
     %__MODULE__{resource: resource, node: node(), origin: System.monotonic_time(:microsecond)}
   end
 
@@ -38,8 +38,8 @@ defmodule Tiebeam.Placement.Reconciler do
 
     {actions, deadline, long?} =
       if (reconciler.long? or seen?) and Native.Dirty.available?(),
-        do: Native.keeper_step_long(reconciler.resource, now, event),
-        else: Native.keeper_step(reconciler.resource, now, event)
+        do: Native.reconciler_step_long(reconciler.resource, now, event),
+        else: Native.reconciler_step(reconciler.resource, now, event)
 
     {actions, set_timer(%{reconciler | long?: long?}, deadline, event)}
   end

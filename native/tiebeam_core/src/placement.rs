@@ -47,12 +47,12 @@
 
 pub mod casts;
 pub mod crash_loop;
-pub mod keeper;
 mod linger;
 mod participant;
 mod partition_counts;
 mod policy;
 mod presence;
+pub mod reconciler;
 pub mod ring;
 mod route;
 mod share;

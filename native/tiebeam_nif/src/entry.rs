@@ -103,7 +103,7 @@ fn open_types(env: Env<'_>) -> bool {
             "loaded",
             "pending",
             "disk",
-            "keeper",
+            "reconciler",
             "discovered",
             "outbox",
             "inbox",

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use rustler::{
     Binary, Env, Error, NifMap, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term,
 };
-use tiebeam_core::placement::keeper::{
-    Action, Event, Keeper, Limits, Order, Reason, Refused, Seen, Settings, Sharing, Warning,
+use tiebeam_core::placement::reconciler::{
+    Action, Event, Limits, Order, Reason, Reconciler, Refused, Seen, Settings, Sharing, Warning,
 };
 use tiebeam_core::placement::{MAX_SLOTS, Participant};
 use tiebeam_core::{Duration, Instant};
@@ -15,11 +15,11 @@ use tiebeam_core::{Duration, Instant};
 use crate::placement::{LabelTerm, ParticipantTerm, PolicyTerm, labels, participant, policy};
 use crate::terms::{binary, node_name};
 
-pub(crate) struct Slots(Mutex<Keeper>);
+pub(crate) struct Slots(Mutex<Reconciler>);
 
 impl rustler::Resource for Slots {}
 
-/// The argument of `keeper_new/1`. Durations are milliseconds.
+/// The argument of `reconciler_new/1`. Durations are milliseconds.
 #[derive(NifMap)]
 struct SettingsTerm<'a> {
     name: Binary<'a>,
@@ -134,9 +134,9 @@ enum ReasonTerm {
     Lost,
 }
 
-/// `keeper_new(settings) :: keeper`
+/// `reconciler_new(settings) :: reconciler`
 #[rustler::nif]
-fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
+fn reconciler_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
     let (me, participant) = participant(settings.participant)?;
     let is_supervising = settings.supervising;
     let is_eager = matches!(settings.sharing, SharingTerm::Eager);
@@ -171,7 +171,7 @@ fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
         ),
         ..Settings::new(me, settings.name.as_slice().to_vec(), settings.slots)
     };
-    let mut reconciler = Keeper::new(settings);
+    let mut reconciler = Reconciler::new(settings);
     if is_supervising {
         reconciler = reconciler.supervising();
     }
@@ -186,9 +186,9 @@ fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
 /// The actions, the next deadline, and whether the next step may be long.
 type Stepped<'a> = (Vec<ActionTerm<'a>>, Option<u64>, bool);
 
-/// `keeper_step(keeper, now, event) :: {actions, deadline | nil, long}`. Times are microseconds.
+/// `reconciler_step(reconciler, now, event) :: {actions, deadline | nil, long}`. Times are microseconds.
 #[rustler::nif]
-fn keeper_step<'a>(
+fn reconciler_step<'a>(
     env: Env<'a>,
     slots: ResourceArc<Slots>,
     now: u64,
@@ -197,10 +197,10 @@ fn keeper_step<'a>(
     step(env, &slots, now, event)
 }
 
-/// Like `keeper_step`, for a potentially long step: hashing thousands of slots for a hundred nodes
-/// takes on the order of 10 ms.
+/// Like `reconciler_step`, for a potentially long step: hashing thousands of slots for a hundred
+/// nodes takes on the order of 10 ms.
 #[rustler::nif(schedule = "DirtyIo")]
-fn keeper_step_long<'a>(
+fn reconciler_step_long<'a>(
     env: Env<'a>,
     slots: ResourceArc<Slots>,
     now: u64,
@@ -209,9 +209,9 @@ fn keeper_step_long<'a>(
     step(env, &slots, now, event)
 }
 
-/// `keeper_cordon_reason(keeper) :: reason | nil`
+/// `reconciler_cordon_reason(reconciler) :: reason | nil`
 #[rustler::nif]
-fn keeper_cordon_reason(env: Env<'_>, slots: ResourceArc<Slots>) -> NifResult<rustler::Atom> {
+fn reconciler_cordon_reason(env: Env<'_>, slots: ResourceArc<Slots>) -> NifResult<rustler::Atom> {
     let reconciler = slots.0.lock();
     let reason = reconciler
         .map_err(|_| Error::RaiseAtom("panicked_before"))?
@@ -307,7 +307,11 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
     })
 }
 
-fn action_term<'a>(env: Env<'a>, reconciler: &Keeper, action: Action) -> NifResult<ActionTerm<'a>> {
+fn action_term<'a>(
+    env: Env<'a>,
+    reconciler: &Reconciler,
+    action: Action,
+) -> NifResult<ActionTerm<'a>> {
     let millis = |span: Duration| span.as_micros() / 1000;
     Ok(match action {
         Action::Look => ActionTerm::Look,

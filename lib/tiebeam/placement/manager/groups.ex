@@ -20,7 +20,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
   @spec join(State.t()) :: boolean
   def join(%{manager: manager, attributes: attributes} = state) do
     metadata = Map.merge(manager.metadata, Participant.metadata(attributes))
-    reason = Native.keeper_cordon_reason(state.reconciler.resource)
+    reason = Native.reconciler_cordon_reason(state.reconciler.resource)
     metadata = if reason, do: Map.put(metadata, :cordon_reason, reason), else: metadata
     group = Manager.group(manager.kind, manager.name)
     request(state, :join, group, self(), metadata) in [:ok, {:error, :left}]

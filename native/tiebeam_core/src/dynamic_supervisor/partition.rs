@@ -1,6 +1,6 @@
 //! The life of one partition and its children on their owner, as a pure state machine.
 //!
-//! A host creates a [`Partition`] as the runner of a [slot](crate::placement::keeper), feeds it
+//! A host creates a [`Partition`] as the runner of a [slot](crate::placement::reconciler), feeds it
 //! timestamped [events](Event), and performs its [effects](Effect) in order. Specifications and
 //! states are opaque bytes.
 //!

@@ -144,7 +144,7 @@ pub enum Verdict {
     /// It has exceeded its limits. Log why, and start it again after this delay.
     BackOff(Duration),
     /// Like `BackOff`, but first store [`History::failed_on`] with the specification and
-    /// [hand the partition on](crate::placement::keeper::Keeper::hand_on).
+    /// [hand the partition on](crate::placement::reconciler::Reconciler::hand_on).
     HandOn(Duration),
     /// No node can start it with its handed-off state. Drop that, and start it without.
     DropState,

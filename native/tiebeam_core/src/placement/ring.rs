@@ -69,7 +69,7 @@ pub struct FailedStart {
 pub enum StartVerdict {
     /// Start it again.
     Retry,
-    /// [Hand it on](super::keeper::Keeper::hand_on), or else retry.
+    /// [Hand it on](super::reconciler::Reconciler::hand_on), or else retry.
     HandOn,
     /// Start it once without its state, and drop the state if that succeeds.
     DropState,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
-use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_wire::Term;
 use tokio::time::{Instant, sleep};
 

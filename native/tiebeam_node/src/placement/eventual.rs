@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tiebeam_core::placement::keeper::{Event, Refused, Seen, Sharing};
+use tiebeam_core::placement::reconciler::{Event, Refused, Seen, Sharing};
 use tiebeam_wire::{Atom, Pid};
 
 use super::singleton::SingletonHolder;

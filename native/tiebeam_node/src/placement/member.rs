@@ -1,5 +1,5 @@
 //! The per-node process of a ring, pool or singleton. It executes the actions of the slot
-//! reconciler ([`Keeper`]) and forwards requests to the slots.
+//! reconciler ([`Reconciler`]) and forwards requests to the slots.
 
 mod handle;
 mod handover;
@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use tiebeam_core::NodeName;
 use tiebeam_core::placement::crash_loop;
-use tiebeam_core::placement::keeper::{Action, Event, Keeper, Order, Reason, Refused, Warning};
+use tiebeam_core::placement::reconciler::{
+    Action, Event, Order, Reason, Reconciler, Refused, Warning,
+};
 use tiebeam_core::raft::group::{ClaimStatus, RequestOptions, Retention};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -71,7 +73,7 @@ enum JobResult {
 
 struct Driver<W: Work> {
     task: Arc<Task>,
-    reconciler: Keeper,
+    reconciler: Reconciler,
     /// Time origin of the slot reconciler.
     origin: Instant,
     work: Arc<W>,
@@ -128,7 +130,7 @@ impl<W: Work> Driver<W> {
     ) -> Result<Self, LeadershipError> {
         let node = task.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
-        let mut reconciler = Keeper::new(task.reconciler_settings(own, stand_in.participant()));
+        let mut reconciler = Reconciler::new(task.reconciler_settings(own, stand_in.participant()));
         if task.is_supervisor() {
             reconciler = reconciler.supervising();
         }
@@ -305,7 +307,7 @@ impl<W: Work> Driver<W> {
     async fn reconcile(
         &mut self,
         own: &Pid,
-        call: impl FnOnce(&mut Keeper, tiebeam_core::Instant, &mut Vec<Action>),
+        call: impl FnOnce(&mut Reconciler, tiebeam_core::Instant, &mut Vec<Action>),
     ) {
         let (now, mut actions, mut events) = (self.now(), Vec::new(), VecDeque::new());
         call(&mut self.reconciler, now, &mut actions);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_core::placement::{SharedSetting, SharedSettings};
 use tiebeam_wire::Term;
 

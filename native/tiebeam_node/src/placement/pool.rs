@@ -12,7 +12,7 @@ use serde::Serialize;
 use tiebeam_core::NodeName;
 use tiebeam_core::dynamic_supervisor::ReleasePlan;
 use tiebeam_core::placement::casts::BacklogPlan;
-use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_core::placement::{self, DEFAULT_WEIGHT, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};

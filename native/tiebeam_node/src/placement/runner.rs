@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_core::placement::{
     Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_PINS, MAX_SLOTS, MAX_WEIGHT, Participant, Policy,
     Rebalance as Rules,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
-use tiebeam_core::placement::keeper::{Order, Sharing};
+use tiebeam_core::placement::reconciler::{Order, Sharing};
 use tiebeam_wire::{Pid, Term, value};
 use tokio::sync::watch;
 

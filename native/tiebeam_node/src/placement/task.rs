@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
+use tiebeam_core::placement::reconciler::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::raft::group::{Condition, Stopped};
 use tiebeam_core::{Kind, NodeName, Status};

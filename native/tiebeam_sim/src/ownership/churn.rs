@@ -2,7 +2,7 @@
 //! requests, and faults in quick succession.
 
 use tiebeam_core::placement::Rebalance;
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_core::raft::group::Voters;
 use tiebeam_core::{Duration, Random};
 

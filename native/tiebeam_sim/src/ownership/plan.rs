@@ -2,7 +2,7 @@
 //! defaults.
 
 use tiebeam_core::dynamic_supervisor::{Restart, partition, replica};
-use tiebeam_core::placement::keeper::{Keeper, Settings, Sharing};
+use tiebeam_core::placement::reconciler::{Reconciler, Settings, Sharing};
 use tiebeam_core::raft::group::{Policy, Timing, Voters};
 use tiebeam_core::{Cluster, Duration, Random};
 
@@ -239,13 +239,13 @@ impl Plan {
         self.children.clear();
     }
 
-    pub(super) fn new_reconciler(&self, on: usize) -> Keeper {
+    pub(super) fn new_reconciler(&self, on: usize) -> Reconciler {
         let mut settings = self.reconciler.clone();
         settings.me = node(on);
         if let Some(Mutant::Reconciler(mutate)) = self.mutant {
             mutate(&mut settings);
         }
-        let mut reconciler = Keeper::new(settings);
+        let mut reconciler = Reconciler::new(settings);
         if self.is_strong() && matches!(self.pattern, Pattern::Supervisor | Pattern::Ring) {
             reconciler = reconciler.eager();
         }

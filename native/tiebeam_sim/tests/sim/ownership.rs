@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tiebeam_core::dynamic_supervisor::{partition, replica};
-use tiebeam_core::placement::keeper;
+use tiebeam_core::placement::reconciler;
 use tiebeam_core::raft;
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
 use tiebeam_sim::ownership::{
@@ -21,7 +21,7 @@ macro_rules! mutant {
     (slots, $name:ident) => {
         (
             stringify!($name),
-            Mutant::Reconciler(|it| it.mutation = Some(keeper::Mutation::$name)),
+            Mutant::Reconciler(|it| it.mutation = Some(reconciler::Mutation::$name)),
         )
     };
     (partition, $name:ident) => {
@@ -271,7 +271,7 @@ fn every_rule_catches_its_mutants() {
     let rules: BTreeSet<_> = SUPERVISOR_MUTANTS.iter().map(|(_, rule, _)| rule).collect();
     assert_eq!(rules.len(), 7);
     let names: Vec<_> = RING_MUTANTS.iter().map(|((name, _), ..)| *name).collect();
-    assert_eq!(names, keeper::Mutation::ALL.map(|it| format!("{it:?}")));
+    assert_eq!(names, reconciler::Mutation::ALL.map(|it| format!("{it:?}")));
     check_mutants(World::new, Supervisor, SUPERVISOR_MUTANTS);
     check_mutants(World::new, Singleton, SINGLETON_MUTANTS);
     check_mutants(World::new, Ring, RING_MUTANTS);

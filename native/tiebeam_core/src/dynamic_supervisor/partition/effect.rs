@@ -55,8 +55,9 @@ pub enum Effect {
     /// Report something about a child to the user.
     Notify(ChildId, Notice),
     /// Relocate the partition: a child keeps failing on this node, and may run on another. The host
-    /// calls [`Keeper::hand_on`](crate::placement::keeper::Keeper::hand_on), which releases the
-    /// partition. Unrelated to a [`Handoff`](super::Handoff), which carries one child's state.
+    /// calls [`Reconciler::hand_on`](crate::placement::reconciler::Reconciler::hand_on), which
+    /// releases the partition. Unrelated to a [`Handoff`](super::Handoff), which carries one
+    /// child's state.
     #[doc(alias = "Relocate")]
     HandOn,
     /// Tell the slot reconciler that the partition stays, because a move would end a child or drop

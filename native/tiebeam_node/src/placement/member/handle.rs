@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};

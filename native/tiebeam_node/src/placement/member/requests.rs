@@ -1,6 +1,6 @@
 //! Dispatches a participant's messages: admin requests to the reconciler, and the rest to slots.
 
-use tiebeam_core::placement::keeper::{Event, Order};
+use tiebeam_core::placement::reconciler::{Event, Order};
 use tiebeam_wire::{Pid, Term};
 
 use super::{Caller, Driver};

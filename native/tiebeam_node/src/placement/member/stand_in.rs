@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::placement::Participant;
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_wire::{Pid, Term};
 use tokio::time::timeout;
 

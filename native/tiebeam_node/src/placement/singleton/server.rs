@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 

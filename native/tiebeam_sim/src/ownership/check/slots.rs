@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tiebeam_core::Instant;
-use tiebeam_core::placement::keeper::{Action, Reason};
+use tiebeam_core::placement::reconciler::{Action, Reason};
 
 use super::Tolerance;
 use crate::ownership::host::{Pid, Process, Worker};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tiebeam_core::dynamic_supervisor::partition::{self, Effect, Release, Reply};
-use tiebeam_core::placement::keeper::{Action, Event, Keeper, Reason, Refused, Seen};
+use tiebeam_core::placement::reconciler::{Action, Event, Reason, Reconciler, Refused, Seen};
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::raft::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
 use tiebeam_core::{Answer, CallId, Duration, Instant, registry};
@@ -19,7 +19,7 @@ pub(super) const EVENTUAL_TOKEN: u64 = 1;
 
 pub(crate) struct Manager {
     pid: Pid,
-    reconciler: Keeper,
+    reconciler: Reconciler,
     timer: Timer,
     runners: BTreeMap<usize, Pid>,
     detached: BTreeSet<Pid>,
@@ -227,7 +227,7 @@ impl Manager {
     fn drive(
         &mut self,
         world: &mut World,
-        step: impl FnOnce(&mut Keeper, Instant, &mut Vec<Action>),
+        step: impl FnOnce(&mut Reconciler, Instant, &mut Vec<Action>),
     ) {
         let mut actions = Vec::new();
         step(&mut self.reconciler, world.now, &mut actions);

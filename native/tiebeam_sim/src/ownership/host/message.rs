@@ -2,7 +2,7 @@
 
 use tiebeam_core::dynamic_supervisor::partition::{self, Release, StoreReply, StoreRequest};
 use tiebeam_core::dynamic_supervisor::{Exit, ExitReason, replica};
-use tiebeam_core::placement::keeper::Order;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_core::raft::group::{self, ClaimEvent, RequestOptions, WitnessCall, WitnessReply};
 use tiebeam_core::{Answer, CallId, Event};
 

@@ -1,13 +1,13 @@
 //! The slot reconciler: claims a node's slots, starts their work, hands them off and releases them.
 //!
-//! A driver on each node feeds timestamped events to a [`Keeper`] and performs its actions. The
+//! A driver on each node feeds timestamped events to a [`Reconciler`] and performs its actions. The
 //! driver makes no decisions, so rings, pools and singletons behave the same on BEAM and Rust
 //! nodes. For each slot, the driver starts a *runner*, which executes user code.
 //!
 //! # The driver's contract
 //!
 //! 1. A single owner steps the reconciler. `now` is monotonic, and actions are performed in order.
-//! 2. Send [`Event::Woke`] once at startup, and at each [`Keeper::deadline`].
+//! 2. Send [`Event::Woke`] once at startup, and at each [`Reconciler::deadline`].
 //! 3. Send [`Event::Changed`] when a table changes. The reconciler decides when to read the tables.
 //! 4. Reply to [`Action::Look`] and [`Action::Publish`] before sending any other event. Each
 //!    [`Action::Claim`] results in [`Event::Granted`] or [`Event::Refused`], each
@@ -19,7 +19,7 @@
 //!
 //! A slot runs only under a claim, which is released only after the runner has exited. If the claim
 //! is lost, the runner must exit within [`Limits::lost`], before another node can acquire it. A
-//! driver that retains its claims suspends the work instead: see [`Keeper::suspend`].
+//! driver that retains its claims suspends the work instead: see [`Reconciler::suspend`].
 
 mod action;
 mod admin_request;
@@ -92,7 +92,7 @@ const PARTITION_TIMEOUTS: u64 = 4;
 /// driver contract.
 #[derive(Debug)]
 #[doc(alias = "SlotReconciler")]
-pub struct Keeper {
+pub struct Reconciler {
     settings: Settings,
     /// This node's current and last published properties.
     participant: Participant,
@@ -116,7 +116,7 @@ pub struct Keeper {
     members_since: Instant,
     /// Whether free slots are claimed while holders still change.
     is_eager: bool,
-    /// See [`Keeper::supervising`].
+    /// See [`Reconciler::supervising`].
     is_supervising: bool,
     last_poll: Instant,
     next_poll: Instant,
@@ -152,7 +152,7 @@ pub struct Keeper {
     warned_denied: bool,
 }
 
-impl Keeper {
+impl Reconciler {
     /// Creates the reconciler for a new participant.
     pub fn new(settings: Settings) -> Self {
         let settings = Settings {

@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 
 use super::slot::{Slot, SlotState};
-use super::{Action, Keeper, RELEASE_TIMEOUT, Reason};
+use super::{Action, RELEASE_TIMEOUT, Reason, Reconciler};
 use crate::time::{Duration, Instant};
 
 /// A timer that fires this late indicates that the node stalled.
 const STALL: Duration = Duration::from_millis(100);
 
-impl Keeper {
+impl Reconciler {
     /// Reports that the lease on a retained claim ran out, and the driver suspended its runner.
     ///
     /// Until [`resume`](Self::resume), this node does not rebalance, and the slot's runner is not

@@ -6,7 +6,7 @@ use super::admin_request::Refusal;
 use crate::placement::Participant;
 use crate::time::Duration;
 
-/// An action for the driver of a [`Keeper`](super::Keeper).
+/// An action for the driver of a [`Reconciler`](super::Reconciler).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Read the tables, and reply with [`Event::Seen`](super::Event::Seen).
@@ -40,7 +40,7 @@ pub enum Action {
         token: Option<u64>,
     },
     /// Request that a slot's runner stop. May be emitted a second time, with [`Reason::Lost`] or
-    /// after [`Keeper::decline`](super::Keeper::decline).
+    /// after [`Reconciler::decline`](super::Reconciler::decline).
     Release {
         /// The slot.
         slot: usize,

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Action, Keeper, Reason, Sharing};
+use super::{Action, Reason, Reconciler, Sharing};
 use crate::placement::{Labels, MAX_PINS, Participant};
 use crate::time::Instant;
 
@@ -96,7 +96,7 @@ impl Order {
     }
 }
 
-impl Keeper {
+impl Reconciler {
     pub(super) fn on_admin_request(
         &mut self,
         now: Instant,

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::slice;
 
 use super::{
-    Action, Event, Keeper, Limits, MAX_PENDING_CLAIMS, Order, Reason, Refusal, Refused, Seen,
+    Action, Event, Limits, MAX_PENDING_CLAIMS, Order, Reason, Reconciler, Refusal, Refused, Seen,
     Settings, Sharing, Warning,
 };
 use crate::identity::NodeName;
@@ -32,7 +32,7 @@ fn settings(slots: usize) -> Settings {
 
 /// A driver that replies to [`Action::Look`] and [`Action::Publish`] automatically.
 struct Driver {
-    reconciler: Keeper,
+    reconciler: Reconciler,
     now: Instant,
     seen: Seen,
     /// Whether the cluster server is running.
@@ -50,7 +50,7 @@ impl Driver {
             alike: true,
         };
         Self {
-            reconciler: Keeper::new(settings),
+            reconciler: Reconciler::new(settings),
             now: Instant::ZERO,
             seen,
             served: true,
@@ -76,7 +76,10 @@ impl Driver {
         self.call(|reconciler, now, actions| reconciler.step(now, event, actions))
     }
 
-    fn call(&mut self, step: impl FnOnce(&mut Keeper, Instant, &mut Vec<Action>)) -> Vec<Action> {
+    fn call(
+        &mut self,
+        step: impl FnOnce(&mut Reconciler, Instant, &mut Vec<Action>),
+    ) -> Vec<Action> {
         let (mut events, mut actions, mut emitted) = (VecDeque::new(), Vec::new(), Vec::new());
         step(&mut self.reconciler, self.now, &mut actions);
         loop {

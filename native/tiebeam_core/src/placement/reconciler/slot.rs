@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::mutation::Mutation;
 use super::{
-    Action, CLAIM, DEBOUNCE, Keeper, MAX_PENDING_CLAIMS, RELEASE_TIMEOUT, RETRY_DELAY, Reason,
+    Action, CLAIM, DEBOUNCE, MAX_PENDING_CLAIMS, RELEASE_TIMEOUT, RETRY_DELAY, Reason, Reconciler,
     Refused, STANDBY_TIMEOUT, Sharing, Warning,
 };
 use crate::time::Instant;
@@ -75,7 +75,7 @@ impl Slot {
     }
 }
 
-impl Keeper {
+impl Reconciler {
     /// Moves a slot to another lifecycle phase.
     pub(super) fn enter(&mut self, slot: usize, state: SlotState, until: Option<Instant>) {
         if let Some(held) = self.slots.get_mut(&slot) {

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Action, Keeper, Reason, Seen};
+use super::{Action, Reason, Reconciler, Seen};
 use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ pub(super) struct Backoff {
     streak: u32,
 }
 
-impl Keeper {
+impl Reconciler {
     /// Releases a slot whose work fails on this node, and takes no new slots for a while: ten
     /// seconds at first, and twice as long each time that this repeats.
     ///

@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::slot::SlotState;
-use super::{Action, Keeper};
+use super::{Action, Reconciler};
 use crate::placement::MAX_PINS;
 use crate::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ impl Declined {
     }
 }
 
-impl Keeper {
+impl Reconciler {
     /// Whether the slot is being released only for balance, so that its runner may
     /// [`decline`](Self::decline).
     pub fn is_optional(&self, slot: usize) -> bool {

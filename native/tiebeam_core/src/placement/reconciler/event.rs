@@ -7,10 +7,10 @@ use super::admin_request::Order;
 use crate::identity::NodeName;
 use crate::placement::Participant;
 
-/// An event for a [`Keeper`](super::Keeper).
+/// An event for a [`Reconciler`](super::Reconciler).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// [`Keeper::deadline`](super::Keeper::deadline) was reached.
+    /// [`Reconciler::deadline`](super::Reconciler::deadline) was reached.
     Woke,
     /// The tables of participants, claims or the leader have changed.
     Changed,

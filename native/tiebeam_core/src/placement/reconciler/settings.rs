@@ -8,7 +8,7 @@ use crate::identity::NodeName;
 use crate::placement::{Participant, Policy, Task, View};
 use crate::time::Duration;
 
-/// The settings of a [`Keeper`](super::Keeper).
+/// The settings of a [`Reconciler`](super::Reconciler).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// This node.
