@@ -77,7 +77,7 @@ defmodule Tiebeam.Pool do
   alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
-  alias Tiebeam.Registry.{Listing, WorkerCache}
+  alias Tiebeam.Registry.{Listing, RouteCache}
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -315,7 +315,7 @@ defmodule Tiebeam.Pool do
   # declared down, and a call to a disconnected node waits for a dial. If no worker's node is
   # connected, dialling is the only option.
   defp choose({cluster, name}, route) do
-    workers = WorkerCache.fetch(cluster, :pool, name, fn -> weighted_workers(cluster, name) end)
+    workers = RouteCache.fetch(cluster, :pool, name, fn -> weighted_workers(cluster, name) end)
     chosen = select(workers, route, cluster)
 
     if chosen == nil or (alive?(chosen) and connected?(chosen)) do

@@ -142,7 +142,7 @@ defmodule Tiebeam.Ring do
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, View}
-  alias Tiebeam.Registry.{Name, WorkerCache}
+  alias Tiebeam.Registry.{Name, RouteCache}
   alias Tiebeam.Ring.{Config, Follower, Partition, Report}
 
   @typedoc "A ring: the cluster's local name and the ring name."
@@ -547,7 +547,7 @@ defmodule Tiebeam.Ring do
   end
 
   defp count({cluster, name} = ring) do
-    case WorkerCache.fetch(cluster, :ring, name, fn -> distinct_counts(ring) end) do
+    case RouteCache.fetch(cluster, :ring, name, fn -> distinct_counts(ring) end) do
       [] -> nil
       [{_pid, count}] -> count
       counts -> count_by_owners(ring, counts, 1)

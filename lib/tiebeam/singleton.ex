@@ -117,7 +117,7 @@ defmodule Tiebeam.Singleton do
   alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Eventual, Gate, Manager, Strong, Worker}
-  alias Tiebeam.Registry.{Listing, WorkerCache}
+  alias Tiebeam.Registry.{Listing, RouteCache}
 
   @defaults [
     cluster: nil,
@@ -311,7 +311,7 @@ defmodule Tiebeam.Singleton do
 
   defp child({cluster, name}) do
     read = fn -> Group.lookup(cluster, children(name)) end
-    cached = WorkerCache.fetch(cluster, :singleton, name, read)
+    cached = RouteCache.fetch(cluster, :singleton, name, read)
 
     case Enum.reject(cached, fn {pid, _metadata} -> Listing.exited?(pid) end) do
       [] ->

@@ -14,7 +14,7 @@ defmodule Tiebeam.Table do
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher`, `:services` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
-  # | | `{{:workers, _, _}, mark, value}` | `Registry.WorkerCache` |
+  # | | `{{:workers, _, _}, mark, value}` | `Registry.RouteCache` |
   # | | `:token_floor` | `Table.Raft` |
   # | | `:key_events_queued` | `Raft.Fanout` |
   # | | `:readiness` | `Table.Readiness` |

@@ -25,7 +25,7 @@ defmodule Tiebeam.Placement.Manager do
 
   alias Tiebeam.{Group, Native, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Participant, Policy, Strong, View}
-  alias Tiebeam.Placement.Manager.{NodeKind, Notices, Server}
+  alias Tiebeam.Placement.Manager.{Exclusion, Notices, Server}
 
   @enforce_keys [:cluster, :kind, :name, :slots, :settle, :lost_timeout]
   defstruct @enforce_keys ++
@@ -193,7 +193,7 @@ defmodule Tiebeam.Placement.Manager do
   def group(kind, name), do: {:tiebeam, kind, name}
 
   @doc "Returns the process group of a pool's workers, or of a singleton's child."
-  defdelegate workers(kind, name), to: Registry.WorkerCache
+  defdelegate workers(kind, name), to: Registry.RouteCache
 
   @doc "Returns the key by which nodes are ranked for the slots."
   @spec ranking_key(kind, Registry.name()) :: Registry.name()
@@ -256,7 +256,7 @@ defmodule Tiebeam.Placement.Manager do
       cluster
       |> all(kind, name)
       |> View.participants()
-      |> NodeKind.only(cluster, :beam)
+      |> Exclusion.only(cluster, :beam)
       |> Map.drop([node() | excluded_nodes(cluster, policy)])
 
     if others == %{},

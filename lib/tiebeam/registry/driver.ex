@@ -19,7 +19,7 @@ defmodule Tiebeam.Registry.Driver do
   # | the API | `options`, `reason`, `via`, `using`, `backoff`, `hints`, `ambiguity`, `remote_request` |
   # | writes | `eventual`, `request`, `name`, `claim`, `backpressure`, `scopes`, `key` |
   # | exits and departures | `holders`, `watcher`, `purge` |
-  # | reads | `lookup` (one name), `selection` (a match specification), `scan` (all scopes), `worker_cache` |
+  # | reads | `lookup` (one name), `selection` (a match specification), `scan` (all scopes), `route_cache` |
   # | hiding exited processes | `listing` (local), `liveness` (remote) |
   # | conflicts | `policies`, `resolvers`, `loser`, `supervised_child` |
   # | subscribers | `notifier`, `subscriptions`, `unsent_events`, `waiters` |
@@ -30,7 +30,6 @@ defmodule Tiebeam.Registry.Driver do
   import Tiebeam.Registry.Request, only: :macros
 
   alias Tiebeam.{Codec, Native, Table}
-  alias Tiebeam.Table.Counts
 
   alias Tiebeam.Registry.{
     Claim,
@@ -45,13 +44,14 @@ defmodule Tiebeam.Registry.Driver do
     Purge,
     Request,
     Resolvers,
+    RouteCache,
     Scopes,
     View,
-    Views,
-    WorkerCache
+    Views
   }
 
   alias Tiebeam.Server.{Calls, Reporter}
+  alias Tiebeam.Table.Counts
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
   # names per scope, and `dirty_scopes` lists the scopes whose count row is stale.
@@ -85,7 +85,7 @@ defmodule Tiebeam.Registry.Driver do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
     :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
-    :code.ensure_modules_loaded([Listing, Policies, Tiebeam.Registry.UnsentEvents, WorkerCache])
+    :code.ensure_modules_loaded([Listing, Policies, Tiebeam.Registry.UnsentEvents, RouteCache])
 
     %__MODULE__{
       cluster: cluster,
@@ -103,7 +103,7 @@ defmodule Tiebeam.Registry.Driver do
   visible. Returns the registrations to replay, each as a call and its command.
   """
   def restart(%{cluster: cluster, groups: groups, members: members} = state) do
-    WorkerCache.clear(cluster)
+    RouteCache.clear(cluster)
     Notifier.send_prepared(state.notifier)
     state = members |> Policies.begin_replay() |> Enum.reduce(state, &keep_standby/2)
     claims = state.claims |> Claim.close() |> Claim.flush()
@@ -617,7 +617,7 @@ defmodule Tiebeam.Registry.Driver do
         replaying? = is_map_key(state.replaying, {scope, group, pid})
         unless replaying?, do: Notifier.prepare(state.notifier, event)
         :ets.insert(state.groups, {{scope, Key.from_name(group), pid}, meta, node})
-        WorkerCache.invalidate(state.cluster, group)
+        RouteCache.invalidate(state.cluster, group)
 
         if replaying?,
           do: confirm(state, {scope, group, pid}, event),
@@ -723,7 +723,7 @@ defmodule Tiebeam.Registry.Driver do
     do: state |> count(scope, name, -1) |> mark_placement(name) |> publish(event)
 
   defp removed({:left, _scope, group, _pid, _reason} = event, state) do
-    WorkerCache.invalidate(state.cluster, group)
+    RouteCache.invalidate(state.cluster, group)
     state |> mark_placement(group) |> publish(event)
   end
 

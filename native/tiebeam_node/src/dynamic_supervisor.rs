@@ -2,11 +2,11 @@
 
 mod calls;
 mod child;
+mod child_locks;
 mod exclusion;
 mod failing;
 mod instance;
 mod listing;
-mod node_kind;
 mod owner;
 mod partition;
 mod partitions;

@@ -5,7 +5,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
 
   alias Tiebeam.{Group, Native, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Strong, View}
-  alias Tiebeam.Placement.Manager.{NodeKind, State}
+  alias Tiebeam.Placement.Manager.{Exclusion, State}
   alias Tiebeam.Registry.Request
 
   # How long a manager waits for the server, in milliseconds. The minimum applies once the lease has
@@ -98,7 +98,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
       members
       |> View.participants()
       |> Map.drop(Manager.excluded_nodes(cluster, policy))
-      |> NodeKind.sharing(state)
+      |> Exclusion.sharing(state)
 
     suspects = for {node, _} <- participants, Table.Members.suspect?(cluster, node), do: node
 

@@ -10,9 +10,25 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   alias Tiebeam.{Native, OTP, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
-  alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
-  alias Tiebeam.Placement.Manager.{Casts, NodeKind, Partitions, Restores, Settings, Tree, Workers}
-  alias Tiebeam.Placement.Manager.CrashLoops
+
+  alias Tiebeam.Placement.Manager.{
+    Admin,
+    Casts,
+    CrashLoops,
+    Exclusion,
+    Groups,
+    ImportWatch,
+    Notices,
+    Partitions,
+    Requests,
+    Restores,
+    Runners,
+    Settings,
+    State,
+    Tree,
+    Workers
+  }
+
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -384,7 +400,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Performs an action, and returns the resulting events.
   defp perform(:look, state) do
-    state = state |> Settings.check() |> NodeKind.check() |> Restores.look()
+    state = state |> Settings.check() |> Exclusion.check() |> Restores.look()
     {Groups.snapshot(state), state}
   end
 

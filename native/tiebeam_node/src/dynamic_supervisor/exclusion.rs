@@ -1,47 +1,57 @@
-//! Keeps two copies of a child from running on one node. A killed process that blocks its thread
-//! runs on until its next `await`, even after its partition or supervisor has exited.
+//! Keeps this node out of a supervisor that runs on BEAM nodes.
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use tiebeam_core::dynamic_supervisor::partition::ChildId;
-use tokio::sync::Notify;
+use tiebeam_core::placement::{Presence, Side};
 
-use crate::term::name::Name;
-use crate::util::sync::Mutex;
+use super::child::Child;
+use super::prefix;
+use crate::placement::task::Task;
+use crate::util::log::warn;
 
-/// A supervisor and one of its children.
-type Key = (Name, ChildId);
+/// Number of stored children that are read, as on the BEAM. They normally all have the same kind.
+const SAMPLE: usize = 16;
 
-/// The children whose code may be running on this node.
 #[derive(Default)]
 pub(super) struct Exclusion {
-    running: Mutex<HashSet<Key>>,
-    released: Notify,
-}
-
-/// Excludes other copies of a child until it is dropped.
-pub(super) struct Guard {
-    exclusion: Arc<Exclusion>,
-    key: Key,
+    was_excluded: AtomicBool,
 }
 
 impl Exclusion {
-    pub(super) async fn acquire(self: Arc<Self>, key: Key) -> Guard {
-        loop {
-            let released = self.released.notified();
-            if self.running.lock().insert(key.clone()) {
-                let exclusion = Arc::clone(&self);
-                return Guard { exclusion, key };
-            }
-            released.await;
+    /// Reads the local tables, and logs when this node becomes excluded.
+    pub(super) fn is_excluded(&self, task: &Task) -> bool {
+        let [rust, beam] = presences(task);
+        let is_excluded = Side::Rust.yields(rust, beam);
+        if !self.was_excluded.swap(is_excluded, Ordering::Relaxed) && is_excluded {
+            warn!(
+                "this node gets no partitions of the supervisor {}, which belongs to BEAM nodes; \
+                 give the Rust supervisor another name",
+                task.name
+            );
         }
+        is_excluded
     }
 }
 
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.exclusion.running.lock().remove(&self.key);
-        self.exclusion.released.notify_waiters();
+/// Returns the presence of Rust nodes, and that of BEAM nodes.
+fn presences(task: &Task) -> [Presence; 2] {
+    let mut presences = [Presence::default(); 2];
+    for node in task.eligible() {
+        presences[usize::from(task.is_beam(&node))].is_eligible = true;
     }
+    for node in task.holders().iter().flatten() {
+        presences[usize::from(task.is_beam(node))].partitions += 1;
+    }
+    let [rust, beam] = presences;
+    // An unopposed incumbent need not decode children.
+    if rust.partitions == 0 || beam != Presence::default() {
+        let rows = task
+            .cluster
+            .kv()
+            .first_local(&prefix("child", &task.name, None), SAMPLE);
+        for (_format, child) in rows.iter().flat_map(|row| row.value::<(u32, Child)>()) {
+            presences[usize::from(child.factory().is_none())].has_children = true;
+        }
+    }
+    presences
 }

@@ -134,8 +134,8 @@ impl Instance {
             Gate::default()
         });
         let links = LinkWatch::new(node, process.pid().clone());
-        let exclusion = Arc::clone(&context.partitions.exclusion);
-        let exclusive = exclusion.acquire((settings.name.clone(), id.clone()));
+        let child_locks = Arc::clone(&context.partitions.child_locks);
+        let exclusive = child_locks.acquire((settings.name.clone(), id.clone()));
         // The lease is checked after this, so every later owner's token is higher.
         let floor = context.lease.token_floor();
         process.entry().leases.set_token_floor(floor);

@@ -12,8 +12,8 @@ use tiebeam_wire::Term;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::child_locks::ChildLocks;
 use super::exclusion::Exclusion;
-use super::node_kind::KindCheck;
 use super::partition::Driver;
 use super::warnings::Warnings;
 use super::{Factory, RETRY_DELAY, SCOPE};
@@ -96,12 +96,12 @@ pub(super) struct Partitions {
     pub(super) warnings: Arc<Warnings>,
     /// Notified when an import may have changed the stored children.
     pub(super) imports: watch::Sender<()>,
-    pub(super) exclusion: Arc<Exclusion>,
+    pub(super) child_locks: Arc<ChildLocks>,
     /// The factories with a handoff of which no child has started yet.
     pub(super) unchecked: Mutex<BTreeSet<String>>,
     /// By factory.
     tallies: Mutex<BTreeMap<String, Tally>>,
-    kind_check: KindCheck,
+    exclusion: Exclusion,
     me: NodeName,
 }
 
@@ -110,10 +110,10 @@ impl Partitions {
         Self {
             warnings: Warnings::new(settings.node(), settings.name.clone()),
             imports: watch::Sender::new(()),
-            exclusion: settings.node().extension(),
+            child_locks: settings.node().extension(),
             unchecked: Mutex::new(settings.handoff.clone()),
             tallies: Mutex::default(),
-            kind_check: KindCheck::default(),
+            exclusion: Exclusion::default(),
             settings,
             me,
         }
@@ -177,7 +177,7 @@ impl Work for Partitions {
     }
 
     fn is_excluded(&self) -> bool {
-        self.kind_check.is_excluded(&self.settings.task)
+        self.exclusion.is_excluded(&self.settings.task)
     }
 
     fn stopped(&self) {

@@ -1,4 +1,4 @@
-defmodule Tiebeam.Registry.WorkerCache do
+defmodule Tiebeam.Registry.RouteCache do
   @moduledoc false
   # Caches the workers of each pool, the child of each singleton and the partition counts of each
   # ring, until one of their groups changes. Callers fill it, so a change costs the server one

@@ -1,9 +1,9 @@
-defmodule Tiebeam.Registry.WorkerCacheTest do
+defmodule Tiebeam.Registry.RouteCacheTest do
   use Support.NodeCase
 
   alias Tiebeam.{Group, Pool, Registry, Ring, Singleton}
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.WorkerCache
+  alias Tiebeam.Registry.RouteCache
 
   @cluster __MODULE__.Cluster
   @target {@cluster, "p"}
@@ -23,7 +23,7 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
     :ok = Group.join(@cluster, Manager.group(:ring, "p"), pid)
   end
 
-  defp fetch(kind, value), do: WorkerCache.fetch(@cluster, kind, "p", fn -> value end)
+  defp fetch(kind, value), do: RouteCache.fetch(@cluster, kind, "p", fn -> value end)
 
   defp change(changes),
     do: :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.change(&1.names, changes)})
@@ -58,7 +58,7 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
   test "a value that was read before a change is not served after it" do
     start_workers()
 
-    WorkerCache.fetch(@cluster, :pool, "p", fn ->
+    RouteCache.fetch(@cluster, :pool, "p", fn ->
       :ok = Group.join(@cluster, Manager.workers(:pool, "p"), self())
       assert fetch(:pool, [:new]) == [:new]
       [:old]
@@ -125,7 +125,7 @@ defmodule Tiebeam.Registry.WorkerCacheTest do
 
   test "an unknown pool or singleton reads no group and leaves no row" do
     for kind <- [:pool, :singleton],
-        do: assert(WorkerCache.fetch(@cluster, kind, "p", &flunk/0) == [])
+        do: assert(RouteCache.fetch(@cluster, kind, "p", &flunk/0) == [])
 
     assert Pool.cast(@target, :request) == {:error, :no_worker}
     assert :ets.lookup(@cluster, {:workers, :pool, "p"}) == []

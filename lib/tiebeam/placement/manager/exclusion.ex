@@ -1,4 +1,4 @@
-defmodule Tiebeam.Placement.Manager.NodeKind do
+defmodule Tiebeam.Placement.Manager.Exclusion do
   @moduledoc false
   # Keeps BEAM and Rust nodes from sharing a dynamic supervisor: neither can start the other's
   # children. Nor can nodes with another `:consistency`, which store them elsewhere.
