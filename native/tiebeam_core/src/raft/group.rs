@@ -82,6 +82,7 @@ mod orphan;
 mod ownership;
 mod peers;
 mod phase;
+mod phases;
 mod policy;
 mod position;
 mod quorum;
@@ -123,7 +124,6 @@ use client::{Client, Inherited, JobId};
 use context::Context;
 use disk_monitor::DiskMonitor;
 use last_reported::LastReported;
-use life_cycle::Flow;
 use machine_copy::MachineCopy;
 use member::MemberStep;
 use message::{AdminRequest, Message, Tokens};
@@ -131,7 +131,7 @@ use peers::{Peer, Peers};
 use position::LogIndex;
 use recovery::Recovery;
 use snapshots::Logged;
-use state::State;
+use state::{Flow, State};
 use voters::VoterManager;
 use witness::Witness;
 use writes::{Purpose, Writes};
@@ -144,8 +144,7 @@ pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, S
 pub use phase::Phase;
 pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
 pub use quorum::Quorum;
-pub use readiness::Readiness;
-pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
+pub use report::{Condition, Disk, Led, Lost, Missing, Readiness, Report, Row, Stopped};
 pub use watchdog::{ClaimLease, Expiry, LeaseUpdate};
 pub use witness::{
     DEFAULT_WITNESS_TIMEOUT, WitnessCall, WitnessReply, WitnessState, WitnessStatus, WitnessSwap,

@@ -5,13 +5,15 @@ use alloc::collections::BTreeSet;
 
 use super::bootstrap::{self, Announced, Hold, Outside, Stage};
 use super::config::{BootstrapRecord, Voters};
-use super::life_cycle::Departure;
+use super::context::Context;
 use super::member::{Member, MemberStep};
-use super::message::{Activity, Announce, Details, LEAVING, Message, NAMED, RELEASE, WAITING};
+use super::message::{
+    Activity, Announce, Details, LEAVING, Message, NAMED, RELEASE, Reply, WAITING,
+};
 use super::peers::Peer;
 use super::report::Report;
-use super::state::State;
-use super::{Context, Group, Timer};
+use super::state::{Departure, State};
+use super::{Group, Timer};
 use crate::identity::NodeName;
 use crate::time::Duration;
 
@@ -21,14 +23,6 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which a node outside the Raft group announces itself, and an initiator retries its
 /// promise requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// When the receiver of an announcement replies with its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reply {
-    /// Unless it has announced itself on this connection.
-    IfUnknown,
-    Always,
-}
 
 impl Context {
     /// What a node without a running engine announces.

@@ -11,8 +11,8 @@ mod succession;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
-use super::Context;
 use super::config::{BootstrapRecord, Stored};
+use super::context::Context;
 use super::state::State;
 use crate::call_id::CallId;
 use crate::identity::NodeName;
@@ -29,7 +29,7 @@ pub(super) use force::LogEnd;
 pub(super) use forced_start::force_start;
 pub(crate) use hold::{Announced, Evidence, Hold, Patience};
 pub(super) use hold::{announced, hold_until_review, patience};
-pub(super) use succession::{revives, succeeds};
+pub(super) use succession::{revival, revives, succeeds};
 
 /// A node that is in no Raft group.
 #[derive(Debug)]

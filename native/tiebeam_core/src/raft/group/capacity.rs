@@ -1,6 +1,6 @@
 //! Warns before the key-value store is full.
 
-use super::Context;
+use super::context::Context;
 use crate::diagnostic::Diagnostic;
 
 /// The usage that is logged, in percent.

@@ -20,9 +20,11 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::Timer;
+use super::context::Context;
 use super::member::Member;
+use super::ownership::ClaimEvent;
 use super::position::Revision;
-use super::{ClaimEvent, Context, Timer};
 use crate::time::Duration;
 use bulk::BulkQueue;
 use claims::{ClaimKey, Claims};

@@ -53,13 +53,12 @@ use alloc::vec::Vec;
 use super::PREFIX;
 use super::config::BootstrapRecord;
 use super::message::{
-    Activity, AdminRequest, Announce, Details, Envelope, LastEntry, Message, Outcome, Rank,
-    RejectReason, Tokens,
+    Activity, AdminRequest, Announce, Binding, Details, Envelope, LastEntry, LeaseOffer, Message,
+    Outcome, Rank, RejectReason, Stamp, Tokens,
 };
 use super::phase::Phase;
 use super::policy::MAX_ZONE_BYTES;
 use super::position::Revision;
-use super::witness::{Binding, LeaseOffer, Stamp};
 use crate::bytes::{DecodeError, ErrorKind, Reader, Writer};
 use crate::identity::NodeName;
 use crate::raft::engine::codec::MAX_MESSAGE_BYTES;

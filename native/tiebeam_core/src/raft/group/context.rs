@@ -1,6 +1,7 @@
 //! The state and effects that all parts of a [`Group`](super::Group) share.
 
 use alloc::string::String;
+use core::ops::RangeInclusive;
 
 use super::bootstrap::Hold;
 use super::client::JobId;
@@ -164,5 +165,21 @@ impl Context {
     pub(super) fn next_job_id(&mut self) -> JobId {
         self.last_job.0 += 1;
         self.last_job
+    }
+}
+
+impl Context {
+    /// The number of voters at bootstrap, up to the number that the leader maintains.
+    pub(super) fn voter_range(&self) -> RangeInclusive<usize> {
+        match &self.voters {
+            Voters::Named(names) => names.len()..=names.len(),
+            Voters::Expect(count) => *count..=self.policy.max_voters.unwrap_or(*count),
+        }
+    }
+
+    /// The lower end of the voter range, if a range is configured.
+    pub(super) fn range_start(&self) -> Option<u8> {
+        let start = *self.voter_range().start();
+        self.policy.max_voters.map(|_| start as u8)
     }
 }

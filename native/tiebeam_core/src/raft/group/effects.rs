@@ -1,11 +1,12 @@
 //! Performs the Raft engine's effects.
 
-use super::life_cycle::{Departure, Flow};
+use super::history;
 use super::member::MemberStep;
+use super::message::Message;
 use super::position::LogIndex;
 use super::report::{Disk, Led, Report, Stopped};
+use super::state::{Departure, Flow};
 use super::writes::Purpose;
-use super::{Message, history};
 use crate::raft::engine::consensus::{Consensus, Effect};
 use crate::raft::engine::entry::{Index, Payload};
 use crate::raft::fsm::{ADVANCE, Command as Instruction, Reply};

@@ -17,14 +17,14 @@
 use alloc::sync::Arc;
 
 use super::config::Voters;
-use super::life_cycle::{Departure, Flow};
+use super::context::Context;
 use super::member::{Member, MemberStep};
 use super::message::{Activity, AdminRequest};
 use super::peers::Peer;
 use super::report::Stopped;
-use super::state::State;
+use super::state::{Departure, Flow, State};
 use super::voters::has_lingered;
-use super::{Context, Group, Timer};
+use super::{Group, Timer};
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::raft::engine::configuration::Configuration;

@@ -11,9 +11,9 @@
 
 use alloc::vec::Vec;
 
-use super::Context;
 use super::Timer;
 use super::client::{Client, holder_node, is_singleton};
+use super::context::Context;
 use super::machine_copy::MachineCopy;
 use super::position::{LogIndex, Revision};
 use super::report::Report;

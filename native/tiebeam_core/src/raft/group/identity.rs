@@ -8,12 +8,12 @@
 use alloc::collections::BTreeSet;
 use alloc::format;
 
-use super::announcement::Reply;
+use super::Group;
 use super::config::Voters;
+use super::context::Context;
 use super::member::Member;
-use super::message::Announce;
+use super::message::{Announce, Reply};
 use super::report::{COPIED, Stopped};
-use super::{Context, Group};
 use crate::identity::NodeName;
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::MemberId;

@@ -2,8 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::readiness::Readiness;
-use super::report::{Condition, Led, Report};
+use super::report::{Condition, Led, Readiness, Report};
 use crate::identity::NodeName;
 use crate::raft::engine::entry::{MemberId, RaftTerm};
 use crate::time::{Duration, Instant};

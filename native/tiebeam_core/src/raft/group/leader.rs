@@ -1,8 +1,9 @@
 //! Leader duties: its lease, timestamping commands, and advancing the state machine's clock.
 
+use super::context::Context;
 use super::member::{Member, MemberStep};
 use super::message::Message;
-use super::{Context, Group, Timer};
+use super::{Group, Timer};
 use crate::identity::NodeName;
 use crate::raft::engine::consensus::{Consensus, RequestId};
 use crate::raft::engine::entry::RaftTerm;

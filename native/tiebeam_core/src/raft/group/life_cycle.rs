@@ -3,17 +3,14 @@
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use core::ops::ControlFlow;
 
 use super::bootstrap::{self, Bootstrapped, Origin, Outside, Stage};
 use super::command::Answer;
 use super::config::{BootstrapRecord, Stored, Timing};
 use super::member::{Member, MemberStep};
 use super::report::{Report, Stopped};
-use super::state::State;
+use super::state::{Departure, Flow, State};
 use super::voters::VoterManager;
-use super::witness::SignOff;
-use super::yielded::Yielded;
 use super::{Group, Timer};
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::MemberId;
@@ -21,27 +18,6 @@ use crate::raft::engine::mutation::Mutation;
 use crate::raft::engine::replica::Replica;
 use crate::raft::engine::settings::Settings;
 use crate::time::Instant;
-
-/// Whether a node is still a member after some work. With `?`, a departure skips the rest of it.
-pub(super) type Flow = ControlFlow<Departure>;
-
-/// Why a node leaves its Raft group.
-#[derive(Debug)]
-pub(super) enum Departure {
-    /// A forced group continues it. The session and all requests carry over, as after a leader
-    /// change.
-    Superseded(BootstrapRecord),
-    /// This node has forced that group itself.
-    Forced(Box<Bootstrapped>),
-    /// No copy of its log is left.
-    Ended,
-    /// It has lost to another group.
-    Yielded(Yielded),
-    /// A graceful leave has ended, and the witness must learn of it.
-    SigningOff(SignOff),
-    /// The node takes no further part.
-    Stopped(Stopped),
-}
 
 impl Group {
     /// Runs `work` if this node is a member, and then performs the departure that it returns.

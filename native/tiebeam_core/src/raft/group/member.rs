@@ -1,9 +1,9 @@
 //! A member of a Raft group. [`Group`](super::Group) matches on its state where an event arrives,
 //! and the code below that gets a [`Member`].
 
-use super::Context;
 use super::client::Client;
 use super::config::BootstrapRecord;
+use super::context::Context;
 use super::graceful_leave::GracefulLeave;
 use super::leader::LeaderClock;
 use super::merge::Conflict;

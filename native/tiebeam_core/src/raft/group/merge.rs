@@ -23,13 +23,14 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
+use super::Group;
 use super::bootstrap::succeeds;
-use super::life_cycle::Flow;
+use super::context::Context;
 use super::member::Member;
 use super::message::{Activity, Details, Rank, Tokens};
 use super::peers::Peer;
 use super::position::Revision;
-use super::{Context, Group};
+use super::state::Flow;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::raft::backup::{is_application_key, is_child_key};

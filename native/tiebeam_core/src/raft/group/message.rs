@@ -8,11 +8,10 @@ use alloc::vec::Vec;
 use super::config::BootstrapRecord;
 use super::phase::Phase;
 use super::position::Revision;
-use super::witness::LeaseOffer;
 use crate::identity::NodeName;
 use crate::raft::engine::entry::{Index, MemberId, RaftTerm};
 use crate::raft::fsm::SessionId;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 
 /// A message and its destination cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,4 +265,47 @@ impl RejectReason {
             Self::DeclinesVote => "the node is configured not to vote",
         }
     }
+}
+
+/// When the receiver of an announcement replies with its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reply {
+    /// Unless it has announced itself on this connection.
+    IfUnknown,
+    Always,
+}
+
+/// Whether a Raft group depends on the witness. The discriminants are used on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Binding {
+    /// It may, so it needs a lease.
+    #[default]
+    Unknown = 0,
+    /// It has run without a witness, and is not known to have adopted one.
+    Exempt = 1,
+    /// It has had the record.
+    Bound = 2,
+}
+
+impl Binding {
+    pub(crate) const ALL: [Self; 3] = [Self::Unknown, Self::Exempt, Self::Bound];
+}
+
+/// A time on the clock of one core.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Stamp {
+    pub(crate) instance: u64,
+    pub(crate) at: Instant,
+}
+
+/// The part of an announcement that passes the lease on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct LeaseOffer {
+    pub(crate) binding: Binding,
+    /// When the announcement was sent.
+    pub(crate) sent: Stamp,
+    /// The same from the receiver's latest announcement.
+    pub(crate) echo: Option<Stamp>,
+    /// What is left of the sender's lease.
+    pub(crate) remaining: Duration,
 }

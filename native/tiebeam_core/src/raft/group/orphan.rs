@@ -5,9 +5,10 @@
 //! starts over. A broken link looks the same, so it bootstraps no other group until those members
 //! are known to be gone: see `cluster::bootstrap`.
 
-use super::life_cycle::{Departure, Flow};
+use super::Group;
+use super::context::Context;
 use super::member::Member;
-use super::{Context, Group};
+use super::state::{Departure, Flow};
 use crate::diagnostic::Diagnostic;
 use crate::raft::engine::mutation::Mutation;
 use crate::time::{Duration, Instant};

@@ -3,7 +3,6 @@
 use alloc::string::String;
 use core::ops::RangeInclusive;
 
-use super::Context;
 use super::config::Voters;
 use crate::raft::engine::configuration::MAX_VOTERS;
 use crate::time::Duration;
@@ -96,21 +95,5 @@ impl Policy {
             }
             _ => Ok(()),
         }
-    }
-}
-
-impl Context {
-    /// The number of voters at bootstrap, up to the number that the leader maintains.
-    pub(super) fn voter_range(&self) -> RangeInclusive<usize> {
-        match &self.voters {
-            Voters::Named(names) => names.len()..=names.len(),
-            Voters::Expect(count) => *count..=self.policy.max_voters.unwrap_or(*count),
-        }
-    }
-
-    /// The lower end of the voter range, if a range is configured.
-    pub(super) fn range_start(&self) -> Option<u8> {
-        let start = *self.voter_range().start();
-        self.policy.max_voters.map(|_| start as u8)
     }
 }

@@ -7,9 +7,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::Group;
+use super::context::Context;
 use super::member::Member;
 use super::report::{Condition, list};
-use super::{Context, Group};
 use crate::activity::{FORCE_ADVICE, SURVIVORS_WARNING};
 use crate::identity::NodeName;
 use crate::raft::engine::entry::MemberId;

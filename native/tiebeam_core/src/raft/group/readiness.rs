@@ -16,14 +16,16 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
+use super::bootstrap::Hold;
 use super::client::Client;
 use super::config::Voters;
+use super::context::Context;
 use super::member::Member;
 use super::position::LogIndex;
-use super::report::{Condition, Report};
+use super::report::{Condition, Readiness, Report};
 use super::state::State;
 use super::voters::{VoterManager, is_replying};
-use super::{Context, Group, Hold, Timer};
+use super::{Group, Timer};
 use crate::identity::NodeName;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
@@ -41,24 +43,6 @@ const DIAL_FAILURE_TTL: Duration = Duration::from_secs(120);
 /// How long a voter waits for its connections to the other voters. Outlasts a DNS cache, but a
 /// broken link must not keep the node from traffic forever.
 const VOTER_LINK_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Whether a node may take work, and whether the next one may be restarted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Readiness {
-    /// The Raft group is not bootstrapped yet, or this node has not found it.
-    #[default]
-    Founding,
-    /// With [`Policy::ready_when_alone`](super::Policy::ready_when_alone): this node waited for a
-    /// Raft group, and found no sign of one. It may count as ready, so that its address is
-    /// published. The host does not count it as ready while a discovery is incomplete.
-    Alone,
-    /// This node is still catching up on the log, or is waiting for its vote or for a connection to
-    /// another voter. Also the state of a node whose Raft group is outranked by another, or whose
-    /// disk has stalled.
-    Joining,
-    /// This node has fully joined the Raft group.
-    Ready,
-}
 
 impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::config::BootstrapRecord;
-use super::readiness::Readiness;
 use crate::identity::NodeName;
 use crate::raft::engine::entry::{Index, RaftTerm};
 use crate::raft::engine::replica::Fault;
@@ -269,4 +268,22 @@ impl fmt::Display for Stopped {
             Self::Left => f.write_str("the node left"),
         }
     }
+}
+
+/// Whether a node may take work, and whether the next one may be restarted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Readiness {
+    /// The Raft group is not bootstrapped yet, or this node has not found it.
+    #[default]
+    Founding,
+    /// With [`Policy::ready_when_alone`](super::Policy::ready_when_alone): this node waited for a
+    /// Raft group, and found no sign of one. It may count as ready, so that its address is
+    /// published. The host does not count it as ready while a discovery is incomplete.
+    Alone,
+    /// This node is still catching up on the log, or is waiting for its vote or for a connection to
+    /// another voter. Also the state of a node whose Raft group is outranked by another, or whose
+    /// disk has stalled.
+    Joining,
+    /// This node has fully joined the Raft group.
+    Ready,
 }

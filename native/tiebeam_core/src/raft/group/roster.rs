@@ -3,9 +3,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::Context;
 use super::command::Standing;
 use super::config::Voters;
+use super::context::Context;
 use super::member::Member;
 use super::report::Report;
 use crate::identity::NodeName;

@@ -1,13 +1,14 @@
 //! Takes snapshots of the state machine, and installs those from the leader.
 
+use super::Group;
 use super::bootstrap::Stage;
 use super::client::Client;
+use super::context::Context;
 use super::history::prepare_foreign_snapshot;
-use super::life_cycle::{Departure, Flow};
 use super::member::MemberStep;
 use super::position::LogIndex;
 use super::report::Stopped;
-use super::{Context, Group};
+use super::state::{Departure, Flow};
 use crate::raft::engine::entry::{Entry, Index, Payload};
 use crate::raft::engine::replica::{Fault, Replica};
 use crate::raft::engine::snapshot::Snapshot;

@@ -11,8 +11,9 @@
 //! Any state leads to `Stopped` on a fault or a leave. `life_cycle` has all transitions.
 
 use alloc::boxed::Box;
+use core::ops::ControlFlow;
 
-use super::bootstrap::{Outside, Stage};
+use super::bootstrap::{Bootstrapped, Outside, Stage};
 use super::config::BootstrapRecord;
 use super::member::Member;
 use super::report::Stopped;
@@ -105,4 +106,25 @@ impl State {
     pub(super) const fn is_stopped(&self) -> bool {
         matches!(self, Self::Stopped(_))
     }
+}
+
+/// Whether a node is still a member after some work. With `?`, a departure skips the rest of it.
+pub(super) type Flow = ControlFlow<Departure>;
+
+/// Why a node leaves its Raft group.
+#[derive(Debug)]
+pub(super) enum Departure {
+    /// A forced group continues it. The session and all requests carry over, as after a leader
+    /// change.
+    Superseded(BootstrapRecord),
+    /// This node has forced that group itself.
+    Forced(Box<Bootstrapped>),
+    /// No copy of its log is left.
+    Ended,
+    /// It has lost to another group.
+    Yielded(Yielded),
+    /// A graceful leave has ended, and the witness must learn of it.
+    SigningOff(SignOff),
+    /// The node takes no further part.
+    Stopped(Stopped),
 }

@@ -27,8 +27,8 @@
 //! It rises when the node applies an advance, installs a snapshot that covers one, or learns of
 //! former tokens that need none.
 
-use super::Context;
 use super::client::{Client, is_singleton};
+use super::context::Context;
 use super::member::Member;
 use super::message::{Details, Tokens};
 use super::position::{LogIndex, Revision};

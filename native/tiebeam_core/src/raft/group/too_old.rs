@@ -10,9 +10,10 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::announcement::Reply;
+use super::Group;
+use super::context::Context;
+use super::message::Reply;
 use super::peers::Peer;
-use super::{Context, Group};
 use crate::identity::NodeName;
 
 const ADVICE: &str = "runs a release of Tiebeam before e005deb; upgrade its cluster to e005deb \

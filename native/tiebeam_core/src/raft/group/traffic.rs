@@ -14,11 +14,13 @@
 //! A node whose own group has no leader also waits while another group works beside it. The other
 //! group's nodes can serve all requests, and this node cannot.
 
+use super::Group;
+use super::bootstrap::Hold;
+use super::context::Context;
 use super::member::Member;
 use super::message::{Activity, Details};
 use super::peers::Peer;
 use super::state::State;
-use super::{Context, Group, Hold};
 use crate::identity::NodeName;
 
 impl Group {

@@ -12,7 +12,7 @@ mod unreached;
 pub(super) use full_stop::{has_lingered, must_leave_vote_with};
 pub(super) use slots::is_replying;
 
-use super::Context;
+use super::context::Context;
 use crate::time::Instant;
 use admin_requests::AdminRequests;
 use reconfiguration::Reconfiguration;

@@ -40,7 +40,6 @@ use status::Obstacle;
 
 pub use calls::{WitnessCall, WitnessReply, WitnessSwap};
 pub(super) use fork::Branch;
-pub(super) use lease::{Binding, LeaseOffer, Stamp};
 pub(super) use sign_off::SignOff;
 pub use status::{WitnessState, WitnessStatus};
 

@@ -11,17 +11,18 @@
 
 use alloc::vec::Vec;
 
-use super::bootstrap::{self, LogEnd, revives};
+use super::bootstrap::{self, LogEnd, revival, revives};
 use super::config::BootstrapRecord;
-use super::life_cycle::{Departure, Flow};
+use super::context::Context;
 use super::member::Member;
 use super::merge::{foreign_peers, is_working, rivals};
 use super::message::{Activity, Rank};
 use super::peers::Peer;
 use super::report::Disk;
-use super::state::State;
+use super::state::{Departure, Flow, State};
 use super::writes::Purpose;
-use super::{Context, Group, history};
+use super::{Group, history};
+use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::raft::engine::consensus::Consensus;
@@ -174,5 +175,12 @@ impl Member {
         let is_latest = self.engine.last_term() < self.engine.status().term;
         let vote = self.engine.vote().filter(|_| is_latest)?;
         vote.0.checked_sub(YIELDED)
+    }
+}
+
+impl Yielded {
+    pub(super) fn force(&self, cx: &mut Context, call: CallId) -> Option<Departure> {
+        let group = revival(self.record.group, cx.random.bits());
+        self.log.force(cx, call, group)
     }
 }

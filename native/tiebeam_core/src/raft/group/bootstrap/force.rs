@@ -4,18 +4,18 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::succession::{revival, successor};
+use super::succession::successor;
 use super::{Bootstrapped, Origin, origin};
 use crate::call_id::CallId;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::{Entry, Payload, RaftTerm};
 use crate::raft::group::config::BootstrapRecord;
-use crate::raft::group::life_cycle::Departure;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::LastEntry;
-use crate::raft::group::yielded::Yielded;
-use crate::raft::group::{Context, tokens};
+use crate::raft::group::state::Departure;
+use crate::raft::group::tokens;
 
 /// What a forced group needs of a log, besides the replica.
 #[derive(Debug)]
@@ -41,16 +41,9 @@ impl Member {
     }
 }
 
-impl Yielded {
-    pub(crate) fn force(&self, cx: &mut Context, call: CallId) -> Option<Departure> {
-        let group = revival(self.record.group, cx.random.bits());
-        self.log.force(cx, call, group)
-    }
-}
-
 impl LogEnd {
     /// Bootstraps the Raft group `group`, whose log starts with a snapshot of this node's state.
-    fn force(&self, cx: &mut Context, call: CallId, group: u64) -> Option<Departure> {
+    pub(crate) fn force(&self, cx: &mut Context, call: CallId, group: u64) -> Option<Departure> {
         // The lost quorum may have committed the unapplied entries. Callers see their changes when
         // the new Raft group starts.
         let mut machine = cx.copy.machine.clone();

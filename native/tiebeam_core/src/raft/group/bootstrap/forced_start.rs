@@ -8,10 +8,11 @@ use super::agreement::{agree, promise, withdraw, withdraw_because};
 use super::{Outside, Stage, origin};
 use crate::call_id::CallId;
 use crate::raft::engine::configuration::Configuration;
+use crate::raft::group::Group;
 use crate::raft::group::command::Answer;
 use crate::raft::group::config::BootstrapRecord;
+use crate::raft::group::context::Context;
 use crate::raft::group::message::Details;
-use crate::raft::group::{Context, Group};
 use crate::time::{Duration, Instant};
 
 /// How long the proposal is announced. Exceeds a round trip.

@@ -4,10 +4,11 @@ use super::Stage;
 use super::agreement::{initiator, is_in_progress_elsewhere};
 use crate::identity::NodeName;
 use crate::raft::engine::mutation::Mutation;
+use crate::raft::group::Group;
 use crate::raft::group::config::{BootstrapRecord, Voters};
+use crate::raft::group::context::Context;
 use crate::raft::group::message::{Activity, WAITING};
 use crate::raft::group::state::State;
-use crate::raft::group::{Context, Group};
 use crate::time::Duration;
 
 /// How long a silent node delays the bootstrap if the previous Raft group is known to have ended.

@@ -11,9 +11,10 @@ use crate::raft::engine::restored::Restored;
 use crate::raft::engine::snapshot::{Snapshot, Write};
 use crate::raft::fsm::{MAX_TOKEN, Machine};
 use crate::raft::group::config::BootstrapRecord;
+use crate::raft::group::context::Context;
 use crate::raft::group::report::Disk;
+use crate::raft::group::tokens;
 use crate::raft::group::writes::Purpose;
-use crate::raft::group::{Context, tokens};
 
 /// Number of random bits that follow the time in a group ID.
 const RANDOM_BITS: u32 = MAX_TOKEN.leading_zeros();

@@ -8,7 +8,7 @@
 use crate::hash::siphash;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
-use crate::raft::group::Context;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 
 /// Mask of the random bits in a group ID, so that repeated forced bootstraps get different IDs.
@@ -30,7 +30,7 @@ pub(crate) fn succeeds(newer: u64, older: u64) -> bool {
 
 /// Derives the ID of a group that is forced from `group` after that has yielded. A node that has
 /// yielded follows only such a group: an earlier successor may be the one that it has yielded to.
-pub(super) fn revival(group: u64, chance: u64) -> u64 {
+pub(crate) fn revival(group: u64, chance: u64) -> u64 {
     successor(!group, chance)
 }
 

@@ -5,8 +5,9 @@ use alloc::vec::Vec;
 
 use super::jobs::JobId;
 use crate::raft::fsm::Store;
+use crate::raft::group::Timer;
+use crate::raft::group::context::Context;
 use crate::raft::group::position::LogIndex;
-use crate::raft::group::{Context, Timer};
 use crate::time::{Duration, Instant};
 
 /// Maximum size of the bulk writes in flight, in bytes. A heartbeat waits behind no more than this.

@@ -15,9 +15,11 @@ use super::session::minus_drift;
 use crate::raft::engine::entry::Index;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Change, Kind, MAX_TTL, MIN_TTL, Operation};
+use crate::raft::group::Timer;
 use crate::raft::group::command::Answer;
+use crate::raft::group::context::Context;
+use crate::raft::group::ownership::Retention;
 use crate::raft::group::report::{Lost, Report};
-use crate::raft::group::{Context, Retention, Timer};
 use crate::time::{Duration, Instant};
 
 /// The start of a partition's claim name, `{ring, Name, Slot}`, in the external term format.

@@ -14,7 +14,7 @@ use super::claims::ClaimKey;
 use crate::bytes::Reader;
 use crate::identity::NodeName;
 use crate::raft::fsm::{Claim, Kind};
-use crate::raft::group::Context;
+use crate::raft::group::context::Context;
 use crate::raft::group::message::Message;
 use crate::raft::group::peers::MAX_NODES;
 

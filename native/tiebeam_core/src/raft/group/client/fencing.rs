@@ -8,7 +8,9 @@ use super::Client;
 use super::claims::{ClaimKey, State};
 use super::jobs::{JobId, JobState};
 use crate::raft::engine::entry::Index;
-use crate::raft::group::{Answer, Context, Fence};
+use crate::raft::group::command::Answer;
+use crate::raft::group::context::Context;
+use crate::raft::group::ownership::Fence;
 
 impl Client {
     /// Returns the token of the fence, or the reply if no write may use it.

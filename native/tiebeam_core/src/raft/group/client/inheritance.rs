@@ -11,9 +11,11 @@ use super::claims::{ClaimKey, Held, State};
 use super::deadlines::Deadlines;
 use crate::raft::engine::entry::Index;
 use crate::raft::fsm::Kind;
+use crate::raft::group::Timer;
+use crate::raft::group::context::Context;
 use crate::raft::group::machine_copy::MachineCopy;
 use crate::raft::group::position::{LogIndex, Revision};
-use crate::raft::group::{Context, Lost, Timer};
+use crate::raft::group::report::Lost;
 use crate::time::{Duration, Instant};
 
 /// How far the previous core had followed which Raft group.

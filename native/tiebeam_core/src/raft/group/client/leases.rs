@@ -4,7 +4,9 @@ use alloc::vec::Vec;
 
 use super::Client;
 use super::claims::{ClaimKey, Held, State};
-use crate::raft::group::{ClaimLease, Context, Expiry, LeaseUpdate, Retention};
+use crate::raft::group::context::Context;
+use crate::raft::group::ownership::Retention;
+use crate::raft::group::watchdog::{ClaimLease, Expiry, LeaseUpdate};
 
 impl Held {
     fn lease(&self) -> Option<ClaimLease> {

@@ -17,10 +17,12 @@ use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::RaftTerm;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Command as Instruction, CommandError, Limit, Operation, Reply, SessionId};
+use crate::raft::group::Timer;
 use crate::raft::group::command::{Answer, Command};
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::Message;
-use crate::raft::group::{Context, RequestOptions, Timer};
+use crate::raft::group::ownership::RequestOptions;
 use crate::time::{Duration, Instant};
 
 impl Client {

@@ -15,8 +15,10 @@ use crate::diagnostic::Diagnostic;
 use crate::raft::engine::entry::Index;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Change, Claim, Kind, Operation, SessionId};
+use crate::raft::group::Timer;
+use crate::raft::group::context::Context;
+use crate::raft::group::ownership::{ClaimEvent, ClaimStatus, Retention, SessionLease};
 use crate::raft::group::report::Report;
-use crate::raft::group::{ClaimEvent, ClaimStatus, Context, Retention, SessionLease, Timer};
 use crate::time::Duration;
 
 /// Maximum time that a lock stays suspended. Other claims have no limit: giving one up would cost

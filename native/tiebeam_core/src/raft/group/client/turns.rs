@@ -16,7 +16,8 @@ use super::claims::ClaimKey;
 use crate::raft::MAX_MEMBERS;
 use crate::raft::engine::entry::Index;
 use crate::raft::fsm::{Claim, Command as Instruction, Kind, SessionId};
-use crate::raft::group::{Context, Timer};
+use crate::raft::group::Timer;
+use crate::raft::group::context::Context;
 use crate::time::{Duration, Instant};
 
 /// The fraction of a heartbeat interval within which a waiter normally takes a free lock.

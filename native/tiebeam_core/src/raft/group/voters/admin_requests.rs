@@ -9,11 +9,12 @@ use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::raft::engine::consensus::{Consensus, Refusal};
 use crate::raft::engine::entry::{MemberId, RaftTerm};
+use crate::raft::group::Timer;
 use crate::raft::group::client::{JobId, MAX_WAITING};
 use crate::raft::group::command::Answer;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::{AdminRequest, Message, Outcome, RejectReason};
-use crate::raft::group::{Context, Timer};
 use crate::time::Instant;
 
 /// An admin request that has not completed yet.

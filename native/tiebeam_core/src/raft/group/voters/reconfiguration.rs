@@ -14,11 +14,12 @@ use crate::identity::NodeName;
 use crate::raft::engine::configuration::{Configuration, MAX_VOTERS};
 use crate::raft::engine::consensus::{Consensus, RequestId};
 use crate::raft::engine::entry::MemberId;
+use crate::raft::group::Timer;
 use crate::raft::group::client::{JobId, MAX_WAITING};
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::{AdminRequest, Message, Outcome, RejectReason, WAITING};
 use crate::raft::group::roster::Present;
-use crate::raft::group::{Context, Timer};
 use crate::time::{Duration, Instant};
 
 /// How long a disconnected learner remains a member. Longer than a restart, so that its log need

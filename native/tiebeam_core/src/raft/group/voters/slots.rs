@@ -28,11 +28,12 @@ use crate::raft::engine::configuration::{Configuration, MAX_VOTERS};
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
+use crate::raft::group::Timer;
 use crate::raft::group::config::{Stored, Voters};
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::AdminRequest;
 use crate::raft::group::roster::Present;
-use crate::raft::group::{Context, Timer};
 use crate::time::{Duration, Instant};
 
 /// How long a node waits for its promotion before requesting it again.

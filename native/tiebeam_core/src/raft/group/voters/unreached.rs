@@ -11,9 +11,10 @@ use crate::identity::NodeName;
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
+use crate::raft::group::Group;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::message::Activity;
-use crate::raft::group::{Context, Group};
 
 impl Member {
     /// Updates a leader's list, and announces it if it has changed.

@@ -24,11 +24,10 @@ use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::RaftTerm;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Change, MAX_TOKEN};
-use crate::raft::group::Context;
-use crate::raft::group::announcement::Reply;
-use crate::raft::group::life_cycle::Flow;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
-use crate::raft::group::message::Rank;
+use crate::raft::group::message::{Rank, Reply};
+use crate::raft::group::state::Flow;
 use crate::time::{Duration, Instant};
 
 /// How long after a contest the next one belongs to the same fork.

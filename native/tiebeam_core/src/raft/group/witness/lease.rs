@@ -9,51 +9,16 @@ use super::{Seen, Witness, minus};
 use crate::identity::NodeName;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::engine::replica::Replica;
-use crate::raft::group::Context;
 use crate::raft::group::bootstrap::succeeds;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
-use crate::raft::group::message::Announce;
+use crate::raft::group::message::{Announce, Binding, LeaseOffer, Stamp};
 use crate::raft::group::peers::Peer;
 use crate::time::{Duration, Instant};
 
 /// By how much the timeout is divided for a group of one member. Its crash ends the group, so the
 /// wait for the record matters more.
 const ALONE_DIVISOR: u64 = 6;
-
-/// Whether a Raft group depends on the witness. The discriminants are used on the wire.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Binding {
-    /// It may, so it needs a lease.
-    #[default]
-    Unknown = 0,
-    /// It has run without a witness, and is not known to have adopted one.
-    Exempt = 1,
-    /// It has had the record.
-    Bound = 2,
-}
-
-impl Binding {
-    pub(crate) const ALL: [Self; 3] = [Self::Unknown, Self::Exempt, Self::Bound];
-}
-
-/// A time on the clock of one core.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Stamp {
-    pub(crate) instance: u64,
-    pub(crate) at: Instant,
-}
-
-/// The part of an announcement that passes the lease on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct LeaseOffer {
-    pub(crate) binding: Binding,
-    /// When the announcement was sent.
-    pub(crate) sent: Stamp,
-    /// The same from the receiver's latest announcement.
-    pub(crate) echo: Option<Stamp>,
-    /// What is left of the sender's lease.
-    pub(crate) remaining: Duration,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {

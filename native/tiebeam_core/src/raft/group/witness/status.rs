@@ -7,9 +7,10 @@ use super::Witness;
 use super::rules::ABANDONED_AGE;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
+use crate::raft::group::Group;
+use crate::raft::group::context::Context;
 use crate::raft::group::member::Member;
 use crate::raft::group::state::State;
-use crate::raft::group::{Context, Group};
 use crate::time::Duration;
 
 /// The witness, as one node sees it.
