@@ -36,7 +36,7 @@ defmodule ConstantsTest do
 
   # A longer margin would let suspended work overlap with its successor.
   test "the suspension deadline uses the core's session TTLs and margin" do
-    config = File.read!("native/tiebeam_core/src/raft/group/config.rs")
+    config = File.read!("native/tiebeam_core/src/raft/group/api/config.rs")
 
     for {profile, attribute} <- [{"LAN", :lan_session_ttl}, {"WAN", :wan_session_ttl}] do
       pattern = ~r/const #{profile}: .*?session: Duration::from_secs\((\d+)\)/s

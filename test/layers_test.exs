@@ -47,6 +47,25 @@ defmodule LayersTest do
     assert check(root, files) == {"", 0}
   end
 
+  test "the Raft group's modules import only later ones", %{tmp_dir: root} do
+    files = %{
+      "raft/group/client/jobs.rs" => """
+      use crate::raft::group::voters::VoterManager;
+      use crate::raft::group::Answer;
+      use crate::raft::group::{Timer, api::command::Read, state::context::Context};
+      """,
+      "raft/group/state.rs" => "use super::witness::{Witness, minus};",
+      "raft/group/stray.rs" => ""
+    }
+
+    assert {output, 1} = check(root, files, "core")
+    assert [upward, through_root, function, stray] = String.split(output, "\n", trim: true)
+    assert upward =~ "`voters` comes before `client`"
+    assert through_root =~ "Answer: goes through group.rs"
+    assert function =~ "minus: `witness` comes before `state`"
+    assert stray =~ "`stray` has no place"
+  end
+
   test "upward references in lib/ are reported", %{tmp_dir: root} do
     graph = Path.join(root, "graph.dot")
 
@@ -71,13 +90,13 @@ defmodule LayersTest do
     assert output =~ "stray.ex is in no layer"
   end
 
-  defp check(root, files) do
+  defp check(root, files, crate \\ "node") do
     for {name, source} <- files do
       path = Path.join(root, name)
       File.mkdir_p!(Path.dirname(path))
       File.write!(path, source)
     end
 
-    System.cmd(@check, [root], stderr_to_stdout: true)
+    System.cmd(@check, [crate, root], stderr_to_stdout: true)
   end
 end

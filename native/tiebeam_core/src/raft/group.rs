@@ -6,29 +6,26 @@
 //! to the leader through [`Group`], which locates the leader, retries lost messages, and replies to
 //! each call exactly once.
 //!
+//! # Reading order
+//!
+//! `life_cycle`, `health`, `announcement`, `witness`, `merge`, `history`, `bootstrap`, `voters`,
+//! `client`, `state`, `storage`, `protocol`, `api`. Each of these modules imports only later ones,
+//! which `bin/test.d/layers` checks. The exception is `state`, whose fields have their types.
+//!
 //! # The path of a write
 //!
-//! [`Group::submit`] passes a `command` to the `client`. There `client/requests` makes it a job
-//! (`client/jobs`), numbers it in this node's session (`client/session`), and sends it to the leader
-//! that `roster` names, as a `message` in the format of `codec`. On that node, `leader` timestamps
-//! the command and appends it to the engine's log. `effects` performs what the engine then asks for:
-//! packets to the `peers`, and disk writes, which `writes` tracks and `disk_monitor` times.
+//! [`Group::submit`] passes an `api/command` to the `client`. There `requests` makes it one of the
+//! `jobs`, numbers it in this node's `session`, and sends it to the leader that `state/roster`
+//! names, as a `protocol/message`. On that node, `life_cycle/leader` timestamps the command and
+//! appends it to the engine's log. `life_cycle/effects` performs what the engine then asks for:
+//! packets to the peers, and disk writes, which `storage` tracks and times.
 //!
-//! Once the entry is committed, `effects` on every node applies it to `machine_copy`, whose changes
-//! reach the driver as a `report`, and `snapshots` compacts the log. The first node finds its own
-//! number in the entry, and replies to the call. A read takes `client/reads` instead of the log. A
-//! claim stays in `client/claims`, under the leases of `ownership` and `watchdog`. Its next
-//! holder comes from `client/waiters`, unless `client/turns` leaves it to another node.
-//!
-//! The other files decide which Raft group that is, and who votes in it. All share `context`.
-//!
-//! | stage | files |
-//! |---|---|
-//! | finding a group | `config`, `policy`, `announcement`, `too_old`, `identity`, `bootstrap`, `orphan` |
-//! | joining it | `member`, `voters`, `phase`, `readiness`, `traffic` |
-//! | watching it | `quorum`, `capacity`, `last_reported` |
-//! | replacing it | `merge`, `yielded`, `recovery`, `witness`, `history`, `tokens`, `position` |
-//! | leaving it | `graceful_leave` |
+//! Once the entry is committed, every node applies it to `storage/machine_copy`, whose changes
+//! reach the driver as an `api/report`, and `history/snapshots` compacts the log. The first node
+//! finds its own number in the entry, and replies to the call. A read takes `client/reads` instead
+//! of the log. A claim stays in `client/claims`, under the leases of `api/ownership` and
+//! `api/watchdog`. Its next holder comes from `client/waiters`, unless `client/turns` leaves it to
+//! another node.
 //!
 //! # Sessions
 //!
@@ -59,49 +56,20 @@
 //! them yields. With a [witness](Policy::witness_timeout), a bootstrap must also win its record.
 
 mod announcement;
+mod api;
 mod bootstrap;
-mod capacity;
 mod client;
-mod codec;
-mod command;
-mod config;
-mod context;
-mod disk_monitor;
-mod effects;
-mod graceful_leave;
+mod health;
 mod history;
-mod identity;
-mod last_reported;
-mod leader;
 mod life_cycle;
-mod machine_copy;
-mod member;
 mod merge;
-mod message;
-mod orphan;
-mod ownership;
-mod peers;
-mod phase;
-mod phases;
-mod policy;
-mod position;
-mod quorum;
-mod readiness;
-mod recovery;
-mod report;
-mod roster;
-mod snapshots;
+mod protocol;
 mod state;
+mod storage;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod too_old;
-mod traffic;
 mod voters;
-mod watchdog;
 mod witness;
-mod writes;
-mod yielded;
 
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
@@ -118,34 +86,35 @@ use crate::random::Random;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
+use api::position::LogIndex;
 use bootstrap::{Outside, Stage};
-use capacity::CapacityMonitor;
 use client::{Client, Inherited, JobId};
-use context::Context;
-use disk_monitor::DiskMonitor;
-use last_reported::LastReported;
-use machine_copy::MachineCopy;
-use member::MemberStep;
-use message::{AdminRequest, Message, Tokens};
-use peers::{Peer, Peers};
-use position::LogIndex;
-use recovery::Recovery;
-use snapshots::Logged;
+use health::capacity::CapacityMonitor;
+use history::snapshots::Logged;
+use merge::recovery::Recovery;
+use protocol::codec;
+use protocol::message::{AdminRequest, Message, Tokens};
+use protocol::peers::{Peer, Peers};
+use state::context::Context;
+use state::last_reported::LastReported;
+use state::member::MemberStep;
 use state::{Flow, State};
+use storage::disk_monitor::DiskMonitor;
+use storage::machine_copy::MachineCopy;
+use storage::writes::{Purpose, Writes};
 use voters::VoterManager;
 use witness::Witness;
-use writes::{Purpose, Writes};
 
+pub use api::command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
+pub use api::config::{BootstrapRecord, Config, ConfigError, Maintenance, Stored, Timing, Voters};
+pub use api::ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, SessionLease};
+pub use api::phase::Phase;
+pub use api::policy::{MAX_ZONE_BYTES, Policy, PolicyError};
+pub use api::report::{Condition, Disk, Led, Lost, Missing, Readiness, Report, Row, Stopped};
+pub use api::watchdog::{ClaimLease, Expiry, LeaseUpdate};
 pub(crate) use bootstrap::{Announced, Evidence, Hold, Patience};
 pub(crate) use client::holder_node;
-pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
-pub use config::{BootstrapRecord, Config, ConfigError, Maintenance, Stored, Timing, Voters};
-pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, SessionLease};
-pub use phase::Phase;
-pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
-pub use quorum::Quorum;
-pub use report::{Condition, Disk, Led, Lost, Missing, Readiness, Report, Row, Stopped};
-pub use watchdog::{ClaimLease, Expiry, LeaseUpdate};
+pub use health::quorum::Quorum;
 pub use witness::{
     DEFAULT_WITNESS_TIMEOUT, WitnessCall, WitnessReply, WitnessState, WitnessStatus, WitnessSwap,
 };
@@ -155,7 +124,7 @@ pub(crate) const PREFIX: [u8; 2] = [1, 32];
 
 /// Timer events.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
+pub(crate) enum Timer {
     /// Announce this node to the others.
     Announce,
     /// Time out a call.
@@ -755,7 +724,7 @@ impl Group {
         leader.filter(|_| !self.is_stopped())
     }
 
-    /// See [`member::Member::hears_leader`].
+    /// See [`state::member::Member::hears_leader`].
     pub(crate) fn hears_leader(&self) -> bool {
         matches!(&self.state, State::Member(me) if me.hears_leader(&self.cx))
     }

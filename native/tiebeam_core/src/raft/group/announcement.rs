@@ -1,17 +1,20 @@
 //! Announcements, in which each node advertises the Raft group that it belongs to or is waiting
 //! for.
 
+pub(super) mod identity;
+pub(super) mod too_old;
+
 use alloc::collections::BTreeSet;
 
+use super::api::config::{BootstrapRecord, Voters};
+use super::api::report::Report;
 use super::bootstrap::{self, Announced, Hold, Outside, Stage};
-use super::config::{BootstrapRecord, Voters};
-use super::context::Context;
-use super::member::{Member, MemberStep};
-use super::message::{
+use super::protocol::message::{
     Activity, Announce, Details, LEAVING, Message, NAMED, RELEASE, Reply, WAITING,
 };
-use super::peers::Peer;
-use super::report::Report;
+use super::protocol::peers::Peer;
+use super::state::context::Context;
+use super::state::member::{Member, MemberStep};
 use super::state::{Departure, State};
 use super::{Group, Timer};
 use crate::identity::NodeName;
@@ -83,7 +86,7 @@ impl Context {
 }
 
 impl Member {
-    pub(super) fn announce(&self, cx: &mut Context, to: &NodeName, reply: Reply) {
+    pub(crate) fn announce(&self, cx: &mut Context, to: &NodeName, reply: Reply) {
         let (group, other) = (self.group(), cx.peers.get(to).and_then(Peer::group));
         let mut details = cx.details(to, Some(&self.record), Some(group));
         details.resigning = self.is_resigning();
@@ -114,7 +117,7 @@ impl Member {
         }
     }
 
-    pub(super) fn announce_to_all(&self, cx: &mut Context) {
+    pub(crate) fn announce_to_all(&self, cx: &mut Context) {
         let current = self.configuration();
         for node in cx.receivers(current.members().filter_map(|member| current.node(member))) {
             self.announce(cx, &node, Reply::IfUnknown);
@@ -132,7 +135,7 @@ impl Member {
 
 impl State {
     /// Announces this node to another one.
-    pub(super) fn announce(&self, cx: &mut Context, to: &NodeName, reply: Reply) {
+    pub(crate) fn announce(&self, cx: &mut Context, to: &NodeName, reply: Reply) {
         if let Self::Member(me) = self {
             return me.announce(cx, to, reply);
         }
@@ -154,7 +157,7 @@ impl State {
     }
 
     /// Announces this node to all connected peers, and to disconnected members or named voters.
-    pub(super) fn announce_to_all(&self, cx: &mut Context) {
+    pub(crate) fn announce_to_all(&self, cx: &mut Context) {
         let named = match self {
             Self::Member(me) => return me.announce_to_all(cx),
             Self::Stopped(_) => return,
@@ -169,7 +172,7 @@ impl State {
 
 impl Group {
     /// Announces this node to a newly connected peer.
-    pub(super) fn on_connected(&mut self, node: &NodeName) {
+    pub(crate) fn on_connected(&mut self, node: &NodeName) {
         if let Some(peer) = self.cx.peers.get_mut(node).filter(|peer| !peer.up) {
             (peer.up, peer.disconnected_at) = (true, None);
             peer.short_announcements = 0;
@@ -210,7 +213,7 @@ impl Group {
         }
     }
 
-    pub(super) fn on_announce(&mut self, from: &NodeName, announce: Announce) {
+    pub(crate) fn on_announce(&mut self, from: &NodeName, announce: Announce) {
         if !self.verify_identity(from, &announce) {
             return;
         }

@@ -7,13 +7,14 @@ mod forced_start;
 mod hold;
 mod origin;
 mod succession;
+pub(super) mod tokens;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
-use super::config::{BootstrapRecord, Stored};
-use super::context::Context;
+use super::api::config::{BootstrapRecord, Stored};
 use super::state::State;
+use super::state::context::Context;
 use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::raft::engine::entry::MemberId;
@@ -21,29 +22,30 @@ use crate::raft::engine::restored::Restored;
 use crate::time::Instant;
 use forced_start::ForcedStart;
 
-pub(super) use agreement::{
+pub(crate) use agreement::{
     advance, agree, check, missing, on_existing_group, on_prepare, on_promise,
     on_promised_elsewhere, on_withdraw, persist_entry, proposal, saved,
 };
-pub(super) use force::LogEnd;
-pub(super) use forced_start::force_start;
-pub(crate) use hold::{Announced, Evidence, Hold, Patience};
-pub(super) use hold::{announced, hold_until_review, patience};
-pub(super) use succession::{revival, revives, succeeds};
+pub(crate) use force::LogEnd;
+pub(crate) use forced_start::force_start;
+pub(crate) use hold::{
+    Announced, Evidence, Hold, Patience, announced, hold_until_review, patience,
+};
+pub(crate) use succession::{revival, revives, succeeds};
 
 /// A node that is in no Raft group.
 #[derive(Debug)]
-pub(super) struct Outside {
-    pub(super) stage: Stage,
+pub(crate) struct Outside {
+    pub(crate) stage: Stage,
     /// When this node started waiting for a Raft group.
-    pub(super) since: Instant,
+    pub(crate) since: Instant,
     /// Whether this node's member ID may have been used in another Raft group.
     has_history: bool,
 }
 
 /// This node's progress towards a persisted bootstrap record. `agreement` has the diagram.
 #[derive(Debug)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// No Raft group is known.
     Searching,
     /// This node promised not to take part in any other bootstrap.
@@ -68,15 +70,15 @@ pub(super) enum Stage {
 
 /// A Raft group whose engine can start once this is on disk.
 #[derive(Debug)]
-pub(super) struct Bootstrapped {
-    pub(super) record: BootstrapRecord,
-    pub(super) restored: Restored,
-    pub(super) origin: Origin,
+pub(crate) struct Bootstrapped {
+    pub(crate) record: BootstrapRecord,
+    pub(crate) restored: Restored,
+    pub(crate) origin: Origin,
 }
 
 /// How a node came by its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     /// It bootstrapped or joined it.
     Agreed,
     /// This call forced it.
@@ -87,7 +89,7 @@ pub(super) enum Origin {
 
 impl Outside {
     /// Continues from the persisted state. See [`Stage::Resuming`] for `former_name`.
-    pub(super) fn new(stored: Stored, former_name: Option<NodeName>) -> Self {
+    pub(crate) fn new(stored: Stored, former_name: Option<NodeName>) -> Self {
         let Stored {
             bootstrap,
             restored,
@@ -116,7 +118,7 @@ impl Outside {
     }
 
     /// A node that leaves its Raft group. That group's data stays on disk until it enters another.
-    pub(super) fn after(now: Instant) -> Self {
+    pub(crate) fn after(now: Instant) -> Self {
         Self {
             stage: Stage::Searching,
             since: now,
@@ -127,7 +129,7 @@ impl Outside {
 
 impl Stage {
     /// The bootstrap record, once it is on disk. It must not be announced before.
-    pub(super) const fn persisted_record(&self) -> Option<&BootstrapRecord> {
+    pub(crate) const fn persisted_record(&self) -> Option<&BootstrapRecord> {
         match self {
             Self::Searching | Self::Promised { saved: false, .. } | Self::Agreed(_) => None,
             Self::Promised { record, .. } => Some(record),
@@ -136,14 +138,14 @@ impl Stage {
     }
 
     /// Whether this node has entered a bootstrap that it cannot announce until it is on disk.
-    pub(super) const fn is_persisting(&self) -> bool {
+    pub(crate) const fn is_persisting(&self) -> bool {
         matches!(self, Self::Promised { saved: false, .. } | Self::Agreed(_))
     }
 }
 
 /// Returns the stored Raft group once nothing delays it. A sole voter needs nobody's consent, so
 /// under a new name it first asks the other nodes: its directory may be a copy.
-pub(super) fn resume(cx: &Context, state: &mut State) -> Option<Bootstrapped> {
+pub(crate) fn resume(cx: &Context, state: &mut State) -> Option<Bootstrapped> {
     if let State::Outside(Outside { stage, .. }) = state
         && matches!(stage, Stage::Resuming { .. })
         && stage.hold(cx) == Hold::None
@@ -155,7 +157,7 @@ pub(super) fn resume(cx: &Context, state: &mut State) -> Option<Bootstrapped> {
 }
 
 /// Forgets this node's identity in the Raft group that it has left, and which peers were foreign.
-pub(super) fn start_over(cx: &mut Context) {
+pub(crate) fn start_over(cx: &mut Context) {
     cx.member = cx.original_member;
     cx.peers.accept_all();
 }

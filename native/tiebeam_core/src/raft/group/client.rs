@@ -21,10 +21,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Timer;
-use super::context::Context;
-use super::member::Member;
-use super::ownership::ClaimEvent;
-use super::position::Revision;
+use super::api::ownership::ClaimEvent;
+use super::api::position::Revision;
+use super::state::context::Context;
+use super::state::member::Member;
 use crate::time::Duration;
 use bulk::BulkQueue;
 use claims::{ClaimKey, Claims};
@@ -35,14 +35,14 @@ use session::Session;
 use turns::Turns;
 use waiters::Waiters;
 
-pub(super) use claims::is_singleton;
+pub(crate) use claims::is_singleton;
 pub(crate) use expiry::holder_node;
-pub(super) use inheritance::Inherited;
-pub(super) use jobs::{JobId, MAX_WAITING};
+pub(crate) use inheritance::Inherited;
+pub(crate) use jobs::{JobId, MAX_WAITING};
 
 /// Sends requests to the leader, retries them, and replies to each call exactly once.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     session: Session,
     jobs: Jobs,
     claims: Claims,
@@ -64,7 +64,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(session_ttl: Duration) -> Self {
+    pub(crate) fn new(session_ttl: Duration) -> Self {
         Self {
             session: Session::new(session_ttl),
             jobs: Jobs::default(),
@@ -82,23 +82,23 @@ impl Client {
         }
     }
 
-    pub(super) fn has_session(&self) -> bool {
+    pub(crate) fn has_session(&self) -> bool {
         self.session.id().is_some()
     }
 
     /// Lets the children that start from now on have at least this token, which must be committed.
-    pub(super) fn raise_token_floor(&mut self, floor: Revision) {
+    pub(crate) fn raise_token_floor(&mut self, floor: Revision) {
         self.session.raise_token_floor(floor.0);
     }
 
     /// Whether a request may need to be resent.
-    pub(super) fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.jobs.is_empty() || self.reads_wait()
     }
 
     /// Returns how long local holders get to stop their work before a leaving node releases their
     /// claims.
-    pub(super) fn start_leave(&mut self) -> Duration {
+    pub(crate) fn start_leave(&mut self) -> Duration {
         self.stopping = self.claims.name_holders();
         match self.claims.holds_any() {
             true => self.session.grace_period(),
@@ -108,12 +108,12 @@ impl Client {
 
     /// Whether a leaving node need not wait any longer. The work of a name is its process, whereas
     /// that of another claim may run elsewhere.
-    pub(super) fn have_holders_exited(&self) -> bool {
+    pub(crate) fn have_holders_exited(&self) -> bool {
         self.stopping.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     /// Resends all requests after a leader change.
-    pub(super) fn resend_all(&mut self, cx: &mut Context, me: &mut Member) {
+    pub(crate) fn resend_all(&mut self, cx: &mut Context, me: &mut Member) {
         self.jobs.needs_resend = true;
         if self.claims.holds_any() {
             cx.timers.set_if_earlier(Timer::KeepAlive, cx.now);

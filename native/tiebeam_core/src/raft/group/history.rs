@@ -9,20 +9,22 @@
 //! that it lacks. A watch cannot report their reversal, because its revisions only rise. Nor
 //! does a dynamic supervisor reload its children while it holds their partitions.
 
+pub(super) mod snapshots;
+
 use alloc::vec::Vec;
 
 use super::Timer;
+use super::api::position::{LogIndex, Revision};
+use super::api::report::Report;
 use super::client::{Client, holder_node, is_singleton};
-use super::context::Context;
-use super::machine_copy::MachineCopy;
-use super::position::{LogIndex, Revision};
-use super::report::Report;
-use super::snapshots::install;
+use super::state::context::Context;
+use super::storage::machine_copy::MachineCopy;
 use crate::raft::backup::{is_child_key, reset_key};
 use crate::raft::fsm::{Kind, Machine};
+use snapshots::install;
 
 /// Empties the replica and ends its watches, before it follows an unrelated log from the start.
-pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {
+pub(crate) fn clear_replica(cx: &mut Context, client: &mut Client) {
     cx.logged.clear();
     cx.copy.watches.end_if(|_prefix| true);
     cx.copy.applied = LogIndex(0);
@@ -33,7 +35,7 @@ pub(super) fn clear_replica(cx: &mut Context, client: &mut Client) {
 
 /// Prepares the session and the watches for `next`, which is another Raft group's snapshot at
 /// `index`.
-pub(super) fn prepare_foreign_snapshot(
+pub(crate) fn prepare_foreign_snapshot(
     cx: &mut Context,
     client: &mut Client,
     next: &Machine,

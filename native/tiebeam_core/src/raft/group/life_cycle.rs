@@ -1,14 +1,18 @@
 //! All transitions between a node's states. `state` has the diagram.
 
+pub(super) mod effects;
+pub(super) mod graceful_leave;
+pub(super) mod leader;
+
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use super::api::command::Answer;
+use super::api::config::{BootstrapRecord, Stored, Timing};
+use super::api::report::{Report, Stopped};
 use super::bootstrap::{self, Bootstrapped, Origin, Outside, Stage};
-use super::command::Answer;
-use super::config::{BootstrapRecord, Stored, Timing};
-use super::member::{Member, MemberStep};
-use super::report::{Report, Stopped};
+use super::state::member::{Member, MemberStep};
 use super::state::{Departure, Flow, State};
 use super::voters::VoterManager;
 use super::{Group, Timer};
@@ -21,7 +25,7 @@ use crate::time::Instant;
 
 impl Group {
     /// Runs `work` if this node is a member, and then performs the departure that it returns.
-    pub(super) fn as_member(&mut self, work: impl FnOnce(&mut MemberStep<'_>) -> Flow) {
+    pub(crate) fn as_member(&mut self, work: impl FnOnce(&mut MemberStep<'_>) -> Flow) {
         if let State::Member(me) = &mut self.state
             && let Flow::Break(departure) = work(&mut MemberStep {
                 me,
@@ -35,7 +39,7 @@ impl Group {
     }
 
     /// Starts the engine, once the bootstrap record is persisted.
-    pub(super) fn enter_group(&mut self, bootstrapped: Bootstrapped) {
+    pub(crate) fn enter_group(&mut self, bootstrapped: Bootstrapped) {
         let Bootstrapped {
             record,
             restored,
@@ -101,7 +105,7 @@ impl Group {
     }
 
     /// Ends the engine, and whatever depends on it and cannot carry over.
-    pub(super) fn leave_group(&mut self, departure: Departure) {
+    pub(crate) fn leave_group(&mut self, departure: Departure) {
         match departure {
             Departure::Stopped(reason) => self.stop(reason),
             Departure::SigningOff(sign_off) => self.state = State::SigningOff(sign_off),
@@ -130,7 +134,7 @@ impl Group {
     }
 
     /// Moves from a Raft group that was superseded or has yielded to the one of `record`.
-    pub(super) fn join(&mut self, record: BootstrapRecord) {
+    pub(crate) fn join(&mut self, record: BootstrapRecord) {
         let mut outside = Outside::after(self.cx.now);
         bootstrap::agree(&mut self.cx, &mut outside, record);
         self.state = State::Outside(outside);
@@ -149,7 +153,7 @@ impl Group {
     }
 
     /// Stops participating in the Raft group. Valid in any state.
-    pub(super) fn stop(&mut self, reason: Stopped) {
+    pub(crate) fn stop(&mut self, reason: Stopped) {
         if self.state.is_stopped() {
             return;
         }
@@ -170,7 +174,7 @@ impl Group {
     }
 
     /// Fails all pending calls, and reports all claims as lost.
-    pub(super) fn abandon_all(&mut self) {
+    pub(crate) fn abandon_all(&mut self) {
         self.client.fail_all(&mut self.cx);
         self.voters.fail_all(&mut self.cx);
         self.recovery.fail_all(&mut self.cx);
@@ -178,7 +182,7 @@ impl Group {
     }
 }
 
-pub(super) fn settings(me: MemberId, group: u64, seed: u64, timing: Timing) -> Settings {
+pub(crate) fn settings(me: MemberId, group: u64, seed: u64, timing: Timing) -> Settings {
     Settings {
         heartbeat: timing.heartbeat,
         election: timing.election,

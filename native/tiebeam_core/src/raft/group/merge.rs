@@ -19,18 +19,22 @@
 //!
 //! `yielded` describes what the nodes of the losing group do.
 
+pub(super) mod orphan;
+pub(super) mod recovery;
+pub(super) mod yielded;
+
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
 use super::Group;
+use super::api::position::Revision;
 use super::bootstrap::succeeds;
-use super::context::Context;
-use super::member::Member;
-use super::message::{Activity, Details, Rank, Tokens};
-use super::peers::Peer;
-use super::position::Revision;
+use super::protocol::message::{Activity, Details, Rank, Tokens};
+use super::protocol::peers::Peer;
 use super::state::Flow;
+use super::state::context::Context;
+use super::state::member::Member;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::raft::backup::{is_application_key, is_child_key};
@@ -56,19 +60,19 @@ const MAX_LISTED_GROUPS: usize = 16;
 
 /// A member's part in a meeting with other Raft groups.
 #[derive(Debug, Default)]
-pub(super) struct Conflict {
+pub(crate) struct Conflict {
     /// This group's rank, while a node of another is connected.
-    pub(super) rank: Rank,
+    pub(crate) rank: Rank,
     /// Whether it stored children when it was ranked.
-    pub(super) has_children: bool,
+    pub(crate) has_children: bool,
     /// How many voters it had then.
-    pub(super) voters: u8,
+    pub(crate) voters: u8,
     /// The connected groups that this node, as a leader, has told to yield.
     defeated: BTreeSet<u64>,
     /// When it last withdrew such a decision from a group that was still connected.
     withdrawn_at: Option<Instant>,
     /// Whether a connected node of another group outranks this one.
-    pub(super) is_outranked: bool,
+    pub(crate) is_outranked: bool,
     /// Since when this node has had no leader while another group has one.
     leaderless_since: Option<Instant>,
     /// Whether that has lasted for [`LEADERLESS_TIMEOUT`], and this node has kept its data.
@@ -78,10 +82,10 @@ pub(super) struct Conflict {
     /// Whether that has lasted for [`MERGE_TIMEOUT`].
     is_split: bool,
     /// The term in which this leader last advanced the revisions, and to what.
-    pub(super) advanced: (RaftTerm, Revision),
+    pub(crate) advanced: (RaftTerm, Revision),
     /// The highest tokens that peers have announced for the groups that they left. An operator may
     /// reset those nodes before this group has advanced its own.
-    pub(super) former_tokens: Tokens,
+    pub(crate) former_tokens: Tokens,
 }
 
 impl Conflict {
@@ -156,7 +160,7 @@ impl Conflict {
             && working.all(|other| self.compare(with_leader, other).is_ge())
     }
 
-    pub(super) fn has_defeated(&self, group: Option<u64>) -> bool {
+    pub(crate) fn has_defeated(&self, group: Option<u64>) -> bool {
         group.is_some_and(|group| self.defeated.contains(&group))
     }
 }
@@ -178,7 +182,7 @@ impl Group {
 
 impl Member {
     /// Acts on the announcements of the nodes that are in other Raft groups.
-    pub(super) fn resolve_conflict(&mut self, cx: &mut Context) -> Flow {
+    pub(crate) fn resolve_conflict(&mut self, cx: &mut Context) -> Flow {
         self.conflict.check_split(cx);
         if !cx.peers.any_foreign() || cx.mutations.contains(Mutation::NeverYields) {
             self.conflict.end_meeting();
@@ -248,7 +252,7 @@ impl Member {
     }
 
     /// Explains why this node stays out of the working Raft group beside it, if it does.
-    pub(super) fn stranded(&self, cx: &Context) -> Option<Diagnostic> {
+    pub(crate) fn stranded(&self, cx: &Context) -> Option<Diagnostic> {
         if !self.conflict.is_stranded {
             return None;
         }
@@ -334,7 +338,7 @@ impl Member {
     }
 
     /// Whether this node has a key that is not Tiebeam's own.
-    pub(super) fn holds_application_keys(&self, cx: &Context) -> bool {
+    pub(crate) fn holds_application_keys(&self, cx: &Context) -> bool {
         self.holds_key(cx, is_application_key)
     }
 
@@ -356,7 +360,7 @@ impl Member {
 impl Context {
     /// Whether discovery or the settings list a node, or another node of its Raft group. This
     /// node's `own` group counts as listed.
-    pub(super) fn is_listed_with_group(&self, node: &NodeName, own: Option<u64>) -> bool {
+    pub(crate) fn is_listed_with_group(&self, node: &NodeName, own: Option<u64>) -> bool {
         let is_listed = |node: &NodeName| {
             self.is_named(node) || (self.peers.listed.as_ref()).is_some_and(|it| it.contains(node))
         };
@@ -372,7 +376,7 @@ impl Context {
     }
 
     /// See [`Details::listed_groups`].
-    pub(super) fn listed_groups(&self) -> Option<Vec<u64>> {
+    pub(crate) fn listed_groups(&self) -> Option<Vec<u64>> {
         let mut groups = BTreeSet::new();
         if self.peers.any_foreign() {
             let listed =
@@ -383,12 +387,12 @@ impl Context {
     }
 }
 
-pub(super) fn foreign_peers(cx: &Context) -> impl Iterator<Item = (&NodeName, &Peer)> {
+pub(crate) fn foreign_peers(cx: &Context) -> impl Iterator<Item = (&NodeName, &Peer)> {
     cx.peers.announcements().filter(|(_, peer)| peer.foreign)
 }
 
 /// The nodes of other groups to which this one may yield.
-pub(super) fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> {
+pub(crate) fn rivals(cx: &Context, group: u64) -> impl Iterator<Item = (&NodeName, &Peer)> {
     foreign_peers(cx).filter(move |(node, peer)| is_rival(cx, group, node, peer))
 }
 
@@ -431,7 +435,7 @@ fn is_ranked_leader(peer: &Peer) -> bool {
     (peer.details()).is_some_and(|it| it.activity == Activity::Leading && it.rank.has_leader)
 }
 
-pub(super) fn is_working(peer: &Peer) -> bool {
+pub(crate) fn is_working(peer: &Peer) -> bool {
     peer.activity().is_some_and(Activity::has_leader)
 }
 

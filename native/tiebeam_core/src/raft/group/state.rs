@@ -10,19 +10,25 @@
 //!
 //! Any state leads to `Stopped` on a fault or a leave. `life_cycle` has all transitions.
 
+pub(super) mod context;
+pub(super) mod last_reported;
+pub(super) mod member;
+pub(super) mod phases;
+pub(super) mod roster;
+
 use alloc::boxed::Box;
 use core::ops::ControlFlow;
 
+use super::api::config::BootstrapRecord;
+use super::api::report::Stopped;
 use super::bootstrap::{Bootstrapped, Outside, Stage};
-use super::config::BootstrapRecord;
-use super::member::Member;
-use super::report::Stopped;
+use super::merge::yielded::Yielded;
 use super::witness::SignOff;
-use super::yielded::Yielded;
 use crate::time::Instant;
+use member::Member;
 
 #[derive(Debug)]
-pub(super) enum State {
+pub(crate) enum State {
     /// The node looks for a Raft group, bootstraps one, or persists its entry into one.
     Outside(Outside),
     /// The Raft engine runs, as a voter or as a learner.
@@ -37,14 +43,14 @@ pub(super) enum State {
 }
 
 impl State {
-    pub(super) fn member(&self) -> Option<&Member> {
+    pub(crate) fn member(&self) -> Option<&Member> {
         match self {
             Self::Member(member) => Some(member),
             _ => None,
         }
     }
 
-    pub(super) fn member_mut(&mut self) -> Option<&mut Member> {
+    pub(crate) fn member_mut(&mut self) -> Option<&mut Member> {
         match self {
             Self::Member(member) => Some(member),
             _ => None,
@@ -52,7 +58,7 @@ impl State {
     }
 
     /// The progress of a node that is outside any Raft group.
-    pub(super) const fn stage(&self) -> Option<&Stage> {
+    pub(crate) const fn stage(&self) -> Option<&Stage> {
         match self {
             Self::Outside(outside) => Some(&outside.stage),
             _ => None,
@@ -60,7 +66,7 @@ impl State {
     }
 
     /// The ID of the Raft group for which this node acts.
-    pub(super) fn group(&self) -> Option<u64> {
+    pub(crate) fn group(&self) -> Option<u64> {
         match self {
             Self::Member(member) => Some(member.group()),
             Self::SigningOff(sign_off) => Some(sign_off.record.group),
@@ -69,7 +75,7 @@ impl State {
     }
 
     /// The bootstrap record that this node may announce.
-    pub(super) fn record(&self) -> Option<&BootstrapRecord> {
+    pub(crate) fn record(&self) -> Option<&BootstrapRecord> {
         match self {
             Self::Outside(outside) => outside.stage.persisted_record(),
             Self::Member(member) => Some(&member.record),
@@ -81,7 +87,7 @@ impl State {
     }
 
     /// When this node began to wait for a Raft group, or entered one.
-    pub(super) fn since(&self) -> Instant {
+    pub(crate) fn since(&self) -> Instant {
         match self {
             Self::Outside(outside) => outside.since,
             Self::Member(member) => member.since,
@@ -90,12 +96,12 @@ impl State {
     }
 
     /// See [`Member::full`].
-    pub(super) fn full(&self) -> Option<usize> {
+    pub(crate) fn full(&self) -> Option<usize> {
         self.member()?.full
     }
 
     /// Whether this node is leaving or has left, and so starts no new work.
-    pub(super) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         match self {
             Self::Member(member) => member.is_leaving(),
             Self::SigningOff(_) | Self::Stopped(Stopped::Left) => true,
@@ -103,17 +109,17 @@ impl State {
         }
     }
 
-    pub(super) const fn is_stopped(&self) -> bool {
+    pub(crate) const fn is_stopped(&self) -> bool {
         matches!(self, Self::Stopped(_))
     }
 }
 
 /// Whether a node is still a member after some work. With `?`, a departure skips the rest of it.
-pub(super) type Flow = ControlFlow<Departure>;
+pub(crate) type Flow = ControlFlow<Departure>;
 
 /// Why a node leaves its Raft group.
 #[derive(Debug)]
-pub(super) enum Departure {
+pub(crate) enum Departure {
     /// A forced group continues it. The session and all requests carry over, as after a leader
     /// change.
     Superseded(BootstrapRecord),

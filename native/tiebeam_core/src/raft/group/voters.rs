@@ -9,29 +9,29 @@ mod slots;
 mod slow_stop;
 mod unreached;
 
-pub(super) use full_stop::{has_lingered, must_leave_vote_with};
-pub(super) use slots::is_replying;
+pub(crate) use full_stop::{has_lingered, must_leave_vote_with};
+pub(crate) use slots::is_replying;
 
-use super::context::Context;
+use super::state::context::Context;
 use crate::time::Instant;
 use admin_requests::AdminRequests;
 use reconfiguration::Reconfiguration;
 
 /// Keeps the Raft configuration in line with the connected nodes and the admin requests.
 #[derive(Debug, Default)]
-pub(super) struct VoterManager {
+pub(crate) struct VoterManager {
     changes: Reconfiguration,
     admin_requests: AdminRequests,
     /// Whether this node should request the vote that it gave up on leaving or lost with its
     /// in-memory state.
-    pub(super) wants_vote: bool,
+    pub(crate) wants_vote: bool,
     /// When the voter count dropped below the expected number.
     vacant: Option<Instant>,
 }
 
 impl VoterManager {
     /// Whether a pending admin request promotes or demotes this node.
-    pub(super) fn is_changing_own_vote(&self, cx: &Context) -> bool {
+    pub(crate) fn is_changing_own_vote(&self, cx: &Context) -> bool {
         self.admin_requests.change_vote_of(&cx.node)
     }
 }

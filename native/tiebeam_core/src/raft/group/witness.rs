@@ -39,8 +39,8 @@ use record::Record;
 use status::Obstacle;
 
 pub use calls::{WitnessCall, WitnessReply, WitnessSwap};
-pub(super) use fork::Branch;
-pub(super) use sign_off::SignOff;
+pub(crate) use fork::Branch;
+pub(crate) use sign_off::SignOff;
 pub use status::{WitnessState, WitnessStatus};
 
 /// The default of [`Policy::witness_timeout`](super::Policy::witness_timeout). It outlasts the
@@ -49,7 +49,7 @@ pub const DEFAULT_WITNESS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One node's state regarding the witness.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(crate) struct Witness {
     /// See [`Policy::witness_timeout`](super::Policy::witness_timeout).
     timeout: Duration,
     /// Distinguishes this core from the node's earlier ones, whose clocks differ.
@@ -79,7 +79,7 @@ struct Seen {
 }
 
 impl Witness {
-    pub(super) fn new(timeout: Duration, instance: u64, session_ttl: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration, instance: u64, session_ttl: Duration) -> Self {
         Self {
             timeout,
             instance,

@@ -27,13 +27,13 @@ use crate::raft::engine::configuration::MAX_VOTERS;
 use crate::raft::engine::entry::{Index, MemberId};
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::engine::restored::Restored;
-use crate::raft::group::command::Answer;
-use crate::raft::group::config::{BootstrapRecord, Voters};
-use crate::raft::group::context::Context;
-use crate::raft::group::message::{Message, Reply};
-use crate::raft::group::peers::Peer;
-use crate::raft::group::report::{Missing, list};
+use crate::raft::group::api::command::Answer;
+use crate::raft::group::api::config::{BootstrapRecord, Voters};
+use crate::raft::group::api::report::{Missing, list};
+use crate::raft::group::protocol::message::{Message, Reply};
+use crate::raft::group::protocol::peers::Peer;
 use crate::raft::group::state::State;
+use crate::raft::group::state::context::Context;
 use crate::time::Instant;
 
 /// Returns the voter with the lowest node name.

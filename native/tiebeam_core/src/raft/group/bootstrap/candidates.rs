@@ -6,8 +6,8 @@ use super::agreement::{initiator, is_obsolete};
 use crate::identity::NodeName;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::entry::MemberId;
-use crate::raft::group::config::Voters;
-use crate::raft::group::context::Context;
+use crate::raft::group::api::config::Voters;
+use crate::raft::group::state::context::Context;
 
 /// The connected nodes that expect the same number or range of voters as this one.
 pub(super) fn waiting_peers(cx: &Context) -> impl Iterator<Item = &NodeName> {

@@ -10,12 +10,12 @@ use crate::call_id::CallId;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::{Entry, Payload, RaftTerm};
-use crate::raft::group::config::BootstrapRecord;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::LastEntry;
+use crate::raft::group::api::config::BootstrapRecord;
+use crate::raft::group::bootstrap::tokens;
+use crate::raft::group::protocol::message::LastEntry;
 use crate::raft::group::state::Departure;
-use crate::raft::group::tokens;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 
 /// What a forced group needs of a log, besides the replica.
 #[derive(Debug)]

@@ -9,10 +9,10 @@ use super::{Outside, Stage, origin};
 use crate::call_id::CallId;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::group::Group;
-use crate::raft::group::command::Answer;
-use crate::raft::group::config::BootstrapRecord;
-use crate::raft::group::context::Context;
-use crate::raft::group::message::Details;
+use crate::raft::group::api::command::Answer;
+use crate::raft::group::api::config::BootstrapRecord;
+use crate::raft::group::protocol::message::Details;
+use crate::raft::group::state::context::Context;
 use crate::time::{Duration, Instant};
 
 /// How long the proposal is announced. Exceeds a round trip.

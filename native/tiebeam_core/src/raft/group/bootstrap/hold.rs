@@ -5,10 +5,10 @@ use super::agreement::{initiator, is_in_progress_elsewhere};
 use crate::identity::NodeName;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::group::Group;
-use crate::raft::group::config::{BootstrapRecord, Voters};
-use crate::raft::group::context::Context;
-use crate::raft::group::message::{Activity, WAITING};
+use crate::raft::group::api::config::{BootstrapRecord, Voters};
+use crate::raft::group::protocol::message::{Activity, WAITING};
 use crate::raft::group::state::State;
+use crate::raft::group::state::context::Context;
 use crate::time::Duration;
 
 /// How long a silent node delays the bootstrap if the previous Raft group is known to have ended.

@@ -10,11 +10,11 @@ use crate::raft::engine::mutation::Mutation;
 use crate::raft::engine::restored::Restored;
 use crate::raft::engine::snapshot::{Snapshot, Write};
 use crate::raft::fsm::{MAX_TOKEN, Machine};
-use crate::raft::group::config::BootstrapRecord;
-use crate::raft::group::context::Context;
-use crate::raft::group::report::Disk;
-use crate::raft::group::tokens;
-use crate::raft::group::writes::Purpose;
+use crate::raft::group::api::config::BootstrapRecord;
+use crate::raft::group::api::report::Disk;
+use crate::raft::group::bootstrap::tokens;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::storage::writes::Purpose;
 
 /// Number of random bits that follow the time in a group ID.
 const RANDOM_BITS: u32 = MAX_TOKEN.leading_zeros();

@@ -8,8 +8,8 @@
 use crate::hash::siphash;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 
 /// Mask of the random bits in a group ID, so that repeated forced bootstraps get different IDs.
 const RANDOM_MASK: u64 = 0xffff;

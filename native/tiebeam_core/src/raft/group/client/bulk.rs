@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use super::jobs::JobId;
 use crate::raft::fsm::Store;
 use crate::raft::group::Timer;
-use crate::raft::group::context::Context;
-use crate::raft::group::position::LogIndex;
+use crate::raft::group::api::position::LogIndex;
+use crate::raft::group::state::context::Context;
 use crate::time::{Duration, Instant};
 
 /// Maximum size of the bulk writes in flight, in bytes. A heartbeat waits behind no more than this.

@@ -16,10 +16,10 @@ use crate::raft::engine::entry::Index;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Change, Kind, MAX_TTL, MIN_TTL, Operation};
 use crate::raft::group::Timer;
-use crate::raft::group::command::Answer;
-use crate::raft::group::context::Context;
-use crate::raft::group::ownership::Retention;
-use crate::raft::group::report::{Lost, Report};
+use crate::raft::group::api::command::Answer;
+use crate::raft::group::api::ownership::Retention;
+use crate::raft::group::api::report::{Lost, Report};
+use crate::raft::group::state::context::Context;
 use crate::time::{Duration, Instant};
 
 /// The start of a partition's claim name, `{ring, Name, Slot}`, in the external term format.

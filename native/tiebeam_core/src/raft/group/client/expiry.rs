@@ -14,9 +14,9 @@ use super::claims::ClaimKey;
 use crate::bytes::Reader;
 use crate::identity::NodeName;
 use crate::raft::fsm::{Claim, Kind};
-use crate::raft::group::context::Context;
-use crate::raft::group::message::Message;
-use crate::raft::group::peers::MAX_NODES;
+use crate::raft::group::protocol::message::Message;
+use crate::raft::group::protocol::peers::MAX_NODES;
+use crate::raft::group::state::context::Context;
 
 /// The version, `SMALL_TUPLE_EXT` of arity 2, and `NEW_PID_EXT`.
 const HOLDER_PREFIX: &[u8] = &[131, 104, 2, 88];

@@ -8,9 +8,9 @@ use super::Client;
 use super::claims::{ClaimKey, State};
 use super::jobs::{JobId, JobState};
 use crate::raft::engine::entry::Index;
-use crate::raft::group::command::Answer;
-use crate::raft::group::context::Context;
-use crate::raft::group::ownership::Fence;
+use crate::raft::group::api::command::Answer;
+use crate::raft::group::api::ownership::Fence;
+use crate::raft::group::state::context::Context;
 
 impl Client {
     /// Returns the token of the fence, or the reply if no write may use it.

@@ -12,15 +12,15 @@ use super::deadlines::Deadlines;
 use crate::raft::engine::entry::Index;
 use crate::raft::fsm::Kind;
 use crate::raft::group::Timer;
-use crate::raft::group::context::Context;
-use crate::raft::group::machine_copy::MachineCopy;
-use crate::raft::group::position::{LogIndex, Revision};
-use crate::raft::group::report::Lost;
+use crate::raft::group::api::position::{LogIndex, Revision};
+use crate::raft::group::api::report::Lost;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::storage::machine_copy::MachineCopy;
 use crate::time::{Duration, Instant};
 
 /// How far the previous core had followed which Raft group.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::raft::group) struct Inherited {
+pub(crate) struct Inherited {
     group: u64,
     /// Where the replay ends.
     applied: LogIndex,
@@ -29,7 +29,7 @@ pub(in crate::raft::group) struct Inherited {
 }
 
 impl Inherited {
-    pub(in crate::raft::group) fn new(group: u64, copy: &MachineCopy) -> Self {
+    pub(crate) fn new(group: u64, copy: &MachineCopy) -> Self {
         Self {
             group,
             applied: copy.applied,

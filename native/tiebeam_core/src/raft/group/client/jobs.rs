@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::call_id::CallId;
 use crate::raft::engine::entry::{Index, RaftTerm};
 use crate::raft::fsm::{MAX_CLAIMS, MAX_OUTSTANDING, Operation};
-use crate::raft::group::ownership::Retention;
+use crate::raft::group::api::ownership::Retention;
 use crate::time::{Duration, Instant};
 
 /// Maximum number of jobs in flight: half of the replies that the state machine caches per session,

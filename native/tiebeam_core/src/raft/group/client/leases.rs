@@ -4,9 +4,9 @@ use alloc::vec::Vec;
 
 use super::Client;
 use super::claims::{ClaimKey, Held, State};
-use crate::raft::group::context::Context;
-use crate::raft::group::ownership::Retention;
-use crate::raft::group::watchdog::{ClaimLease, Expiry, LeaseUpdate};
+use crate::raft::group::api::ownership::Retention;
+use crate::raft::group::api::watchdog::{ClaimLease, Expiry, LeaseUpdate};
+use crate::raft::group::state::context::Context;
 
 impl Held {
     fn lease(&self) -> Option<ClaimLease> {

@@ -23,11 +23,11 @@ use crate::raft::engine::consensus::{Consensus, RequestId};
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::MAX_KEY_BYTES;
 use crate::raft::group::Timer;
-use crate::raft::group::command::{Answer, Command, Read};
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::Message;
-use crate::raft::group::position::Revision;
+use crate::raft::group::api::command::{Answer, Command, Read};
+use crate::raft::group::api::position::Revision;
+use crate::raft::group::protocol::message::Message;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 use due::{DueReads, Lane};
 

@@ -18,11 +18,11 @@ use crate::raft::engine::entry::RaftTerm;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Command as Instruction, CommandError, Limit, Operation, Reply, SessionId};
 use crate::raft::group::Timer;
-use crate::raft::group::command::{Answer, Command};
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::Message;
-use crate::raft::group::ownership::RequestOptions;
+use crate::raft::group::api::command::{Answer, Command};
+use crate::raft::group::api::ownership::RequestOptions;
+use crate::raft::group::protocol::message::Message;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 
 impl Client {

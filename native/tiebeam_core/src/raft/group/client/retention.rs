@@ -16,9 +16,9 @@ use crate::raft::engine::entry::Index;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Change, Claim, Kind, Operation, SessionId};
 use crate::raft::group::Timer;
-use crate::raft::group::context::Context;
-use crate::raft::group::ownership::{ClaimEvent, ClaimStatus, Retention, SessionLease};
-use crate::raft::group::report::Report;
+use crate::raft::group::api::ownership::{ClaimEvent, ClaimStatus, Retention, SessionLease};
+use crate::raft::group::api::report::Report;
+use crate::raft::group::state::context::Context;
 use crate::time::Duration;
 
 /// Maximum time that a lock stays suspended. Other claims have no limit: giving one up would cost

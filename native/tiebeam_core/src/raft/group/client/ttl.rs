@@ -2,7 +2,7 @@
 
 use super::session::{minus_drift, with_margin};
 use crate::raft::fsm::{MAX_TTL, MIN_TTL, Operation};
-use crate::raft::group::command::Answer;
+use crate::raft::group::api::command::Answer;
 
 /// Turns the TTL that a holder requests into that for the state machine, which must outlast it.
 /// Refuses a TTL that the state machine could not guarantee.

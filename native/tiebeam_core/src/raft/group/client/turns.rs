@@ -17,7 +17,7 @@ use crate::raft::MAX_MEMBERS;
 use crate::raft::engine::entry::Index;
 use crate::raft::fsm::{Claim, Command as Instruction, Kind, SessionId};
 use crate::raft::group::Timer;
-use crate::raft::group::context::Context;
+use crate::raft::group::state::context::Context;
 use crate::time::{Duration, Instant};
 
 /// The fraction of a heartbeat interval within which a waiter normally takes a free lock.

@@ -7,9 +7,9 @@ use super::claims::ClaimKey;
 use super::jobs::{Job, JobId, JobState};
 use crate::raft::engine::entry::Index;
 use crate::raft::fsm::Kind;
-use crate::raft::group::command::Answer;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
+use crate::raft::group::api::command::Answer;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 
 /// The queues that are not empty.

@@ -3,10 +3,10 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use super::super::message::{Activity, Details, Message};
 use super::net::{Net, Recorded, get, named_voters, node, put, text};
 use super::stray::{announce, send, stray};
 use crate::notice::Notice;
+use crate::raft::group::protocol::message::{Activity, Details, Message};
 use crate::raft::group::state::Departure;
 use crate::raft::group::{Answer, Command, Condition, Missing, Read, Report, Voters};
 use crate::time::Duration;

@@ -1,11 +1,12 @@
 //! Every new Raft group starts its tokens from the clock.
 
-use super::super::message::{Details, Message};
-use super::super::{Report, Voters, codec};
+use super::super::{Report, Voters};
 use super::net::{Net, Recorded, acquire, done, followers, named_voters, node, put};
 use super::stray::announcement;
 use crate::raft::engine::consensus::{Consensus, RequestId};
 use crate::raft::fsm::Command as Instruction;
+use crate::raft::group::protocol::codec;
+use crate::raft::group::protocol::message::{Details, Message};
 
 const EPOCH: u64 = 1 << 50;
 

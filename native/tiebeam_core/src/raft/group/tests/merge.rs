@@ -1,12 +1,12 @@
 //! The rows of the table on `Member::must_yield`. The other Raft group exists only as the
 //! announcement of its node `x`.
 
-use super::super::message::{Activity, Details, Rank};
 use super::super::{BootstrapRecord, Phase, Voters};
 use super::net::{Net, Recorded, done, followers, node, put};
 use super::stray::{announce, announcement, stray};
 use crate::diagnostic::Diagnostic;
 use crate::raft::engine::entry::MemberId;
+use crate::raft::group::protocol::message::{Activity, Details, Rank};
 
 use Data::{Children, Keys, Nothing};
 use Outcome::{Prevails, Stays, Stranded, Yields};

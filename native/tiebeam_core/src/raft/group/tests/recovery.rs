@@ -4,11 +4,11 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::super::message::Details;
 use super::super::{Answer, Command, Read, Report};
 use super::net::{Net, Recorded, acquire, done, followers, get, named_voters, node, put, text};
 use super::stray::{announce, announcement};
 use crate::identity::NodeName;
+use crate::raft::group::protocol::message::Details;
 
 #[track_caller]
 fn refusal(net: &mut Net, name: char) -> String {

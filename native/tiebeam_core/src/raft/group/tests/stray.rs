@@ -1,12 +1,14 @@
 //! Announcements of nodes that the simulated network does not run, such as the stray node `x`.
 
-use super::super::codec::encode;
-use super::super::message::{Activity, Announce, Details, Envelope, Message, Tokens};
-use super::super::position::Revision;
 use super::super::{BootstrapRecord, number_of};
 use super::net::{Net, node};
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::entry::MemberId;
+use crate::raft::group::api::position::Revision;
+use crate::raft::group::protocol::codec::encode;
+use crate::raft::group::protocol::message::{
+    Activity, Announce, Details, Envelope, Message, Tokens,
+};
 
 /// The announcement of `x`, which has bootstrapped `group` alone.
 pub(super) fn stray(group: u64, details: Details) -> Announce {

@@ -2,11 +2,11 @@
 
 use alloc::string::ToString;
 
-use super::super::message::{Details, Message};
 use super::super::{BootstrapRecord, Readiness, Voters};
 use super::net::{Net, Recorded, named_voters, node};
 use super::stray::{announce, send, stray};
 use crate::notice::Notice;
+use crate::raft::group::protocol::message::{Details, Message};
 use crate::raft::{Configuration, MemberId};
 
 fn warnings(net: &Net, name: char) -> usize {

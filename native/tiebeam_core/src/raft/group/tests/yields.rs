@@ -2,12 +2,12 @@
 
 use alloc::vec::Vec;
 
-use super::super::message::{Activity, Details};
 use super::super::state::State;
 use super::super::{Answer, Command, Read, Voters};
 use super::net::{Net, acquire, done, get, node, put, text};
 use super::stray::{announce, stray};
 use crate::raft::engine::entry::{Entry, Payload};
+use crate::raft::group::protocol::message::{Activity, Details};
 
 /// Starts these nodes, writes `key`, and makes their group yield to `x`, which stays connected.
 fn yielded(names: &str, key: &str) -> Net {

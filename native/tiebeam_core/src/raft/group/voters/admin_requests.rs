@@ -10,11 +10,11 @@ use crate::identity::NodeName;
 use crate::raft::engine::consensus::{Consensus, Refusal};
 use crate::raft::engine::entry::{MemberId, RaftTerm};
 use crate::raft::group::Timer;
+use crate::raft::group::api::command::Answer;
 use crate::raft::group::client::{JobId, MAX_WAITING};
-use crate::raft::group::command::Answer;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::{AdminRequest, Message, Outcome, RejectReason};
+use crate::raft::group::protocol::message::{AdminRequest, Message, Outcome, RejectReason};
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::Instant;
 
 /// An admin request that has not completed yet.

@@ -18,9 +18,9 @@ use crate::identity::NodeName;
 use crate::raft::engine::configuration::Configuration;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::phase::Phase;
+use crate::raft::group::api::phase::Phase;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::Duration;
 
 /// How long a voter that has stopped keeps its vote, unless all nodes are shutting down.

@@ -10,9 +10,9 @@ use alloc::collections::BTreeSet;
 
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::phase::Phase;
+use crate::raft::group::api::phase::Phase;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::Duration;
 
 /// How long a node must have been up to become one of at most two voters. Equals Consul's server

@@ -16,10 +16,12 @@ use crate::raft::engine::consensus::{Consensus, RequestId};
 use crate::raft::engine::entry::MemberId;
 use crate::raft::group::Timer;
 use crate::raft::group::client::{JobId, MAX_WAITING};
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::{AdminRequest, Message, Outcome, RejectReason, WAITING};
-use crate::raft::group::roster::Present;
+use crate::raft::group::protocol::message::{
+    AdminRequest, Message, Outcome, RejectReason, WAITING,
+};
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
+use crate::raft::group::state::roster::Present;
 use crate::time::{Duration, Instant};
 
 /// How long a disconnected learner remains a member. Longer than a restart, so that its log need

@@ -29,11 +29,11 @@ use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::group::Timer;
-use crate::raft::group::config::{Stored, Voters};
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::AdminRequest;
-use crate::raft::group::roster::Present;
+use crate::raft::group::api::config::{Stored, Voters};
+use crate::raft::group::protocol::message::AdminRequest;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
+use crate::raft::group::state::roster::Present;
 use crate::time::{Duration, Instant};
 
 /// How long a node waits for its promotion before requesting it again.

@@ -12,9 +12,9 @@ use super::probation;
 use super::slots::{can_elect, can_restart, is_up, with_living_quorum};
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::phase::Phase;
+use crate::raft::group::api::phase::Phase;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::Duration;
 
 /// How long a voter's application may stop before the voter gives way. The news of a full stop has

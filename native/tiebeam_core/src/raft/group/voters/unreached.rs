@@ -12,9 +12,9 @@ use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::group::Group;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::Activity;
+use crate::raft::group::protocol::message::Activity;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 
 impl Member {
     /// Updates a leader's list, and announces it if it has changed.
@@ -42,7 +42,7 @@ impl Member {
 
 impl Group {
     /// Adopts the list of this node's leader.
-    pub(in crate::raft::group) fn adopt_unreached(&mut self) {
+    pub(crate) fn adopt_unreached(&mut self) {
         let cx = &mut self.cx;
         if let Some(leader) = cx.last_reported.current_leader()
             && let Some(details) = cx.peers.details(leader)

@@ -154,7 +154,7 @@ impl Calls {
 }
 
 impl Group {
-    pub(in crate::raft::group) fn take_witness_call(&mut self) -> Option<WitnessCall> {
+    pub(crate) fn take_witness_call(&mut self) -> Option<WitnessCall> {
         self.cx.witness.as_mut()?.calls.outbox.take()
     }
 

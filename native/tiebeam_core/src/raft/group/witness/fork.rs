@@ -24,10 +24,10 @@ use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::RaftTerm;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::{Change, MAX_TOKEN};
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::{Rank, Reply};
+use crate::raft::group::protocol::message::{Rank, Reply};
 use crate::raft::group::state::Flow;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 
 /// How long after a contest the next one belongs to the same fork.

@@ -6,8 +6,8 @@ use crate::identity::NodeName;
 use crate::raft::engine::entry::Index;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::group::Group;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 
 impl Context {
     /// The lowest token that the record lets a new Raft group issue.

@@ -10,10 +10,10 @@ use crate::identity::NodeName;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::engine::replica::Replica;
 use crate::raft::group::bootstrap::succeeds;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::message::{Announce, Binding, LeaseOffer, Stamp};
-use crate::raft::group::peers::Peer;
+use crate::raft::group::protocol::message::{Announce, Binding, LeaseOffer, Stamp};
+use crate::raft::group::protocol::peers::Peer;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 
 /// By how much the timeout is divided for a group of one member. Its crash ends the group, so the

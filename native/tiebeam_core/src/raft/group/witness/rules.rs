@@ -10,15 +10,15 @@ use crate::raft::engine::consensus::Consensus;
 use crate::raft::engine::entry::{Index, MemberId};
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::MAX_TOKEN;
-use crate::raft::group::bootstrap::{self, succeeds};
+use crate::raft::group::Group;
+use crate::raft::group::api::position::Revision;
+use crate::raft::group::bootstrap::{self, succeeds, tokens};
 use crate::raft::group::client::Client;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::{Member, MemberStep};
-use crate::raft::group::message::{Binding, Reply, Tokens};
-use crate::raft::group::position::Revision;
+use crate::raft::group::protocol::message::{Binding, Reply, Tokens};
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::{Member, MemberStep};
 use crate::raft::group::state::{Flow, State};
 use crate::raft::group::voters::must_leave_vote_with;
-use crate::raft::group::{Group, tokens};
 use crate::time::{Duration, Instant};
 
 /// How long after a failed call an expired record still counts as held. After an outage of the

@@ -11,11 +11,11 @@ use crate::raft::engine::entry::{Index, MemberId};
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::fsm::MAX_TOKEN;
 use crate::raft::group::Group;
-use crate::raft::group::config::BootstrapRecord;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
-use crate::raft::group::report::Stopped;
+use crate::raft::group::api::config::BootstrapRecord;
+use crate::raft::group::api::report::Stopped;
 use crate::raft::group::state::State;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 
 /// How long a stopping node tries to sign off.

@@ -8,9 +8,9 @@ use super::rules::ABANDONED_AGE;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::raft::group::Group;
-use crate::raft::group::context::Context;
-use crate::raft::group::member::Member;
 use crate::raft::group::state::State;
+use crate::raft::group::state::context::Context;
+use crate::raft::group::state::member::Member;
 use crate::time::Duration;
 
 /// The witness, as one node sees it.

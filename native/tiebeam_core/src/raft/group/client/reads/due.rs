@@ -6,8 +6,8 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::raft::group::command::{Answer, Command};
-use crate::raft::group::position::Revision;
+use crate::raft::group::api::command::{Answer, Command};
+use crate::raft::group::api::position::Revision;
 use crate::time::{Duration, Instant};
 
 /// Maximum cost of the replies in one slice, in bytes, exceeded by at most one reply. Copying them
