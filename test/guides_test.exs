@@ -92,22 +92,25 @@ defmodule GuidesTest do
         "const MAX_TOMBSTONES: usize = "}
      ]},
     {"reason shown for failing work", [{"lib/tiebeam/placement/failing.ex", "@max_reason "}]},
-    {"arguments of a call", [{"lib/tiebeam/rust_service/call.ex", "@max_bytes "}]},
+    {"arguments of a call", [{"lib/tiebeam/rust_service/client/call.ex", "@max_bytes "}]},
     {"running and queued calls per method",
      [
-       {"native/tiebeam_node/src/service/environment.rs", "const MAX_CALLS: usize = "},
-       {"lib/tiebeam/rust_service/admission.ex", "@max_calls "}
+       {"native/tiebeam_node/src/service/lifecycle/environment.rs", "const MAX_CALLS: usize = "},
+       {"lib/tiebeam/rust_service/channel/admission.ex", "@max_calls "}
      ]},
     {"iterators of a method that block at a time",
-     [{"native/tiebeam_node/src/service/blocking.rs", "const BLOCKED_ITERATORS: usize = "}]},
+     [
+       {"native/tiebeam_node/src/service/dispatcher/blocking.rs",
+        "const BLOCKED_ITERATORS: usize = "}
+     ]},
     {"open handles per instance",
-     [{"native/tiebeam_node/src/service/environment.rs", "const MAX_HANDLES: usize = "}]},
+     [{"native/tiebeam_node/src/service/lifecycle/environment.rs", "const MAX_HANDLES: usize = "}]},
     {"items of a stream called by RPC",
-     [{"native/tiebeam_node/src/service/rpc.rs", "const MAX_ITEMS: usize = "}]},
+     [{"native/tiebeam_node/src/service/remote/rpc.rs", "const MAX_ITEMS: usize = "}]},
     {"requests that a local method has received but not started",
-     [{"lib/tiebeam/rust_service/admission.ex", "@max_unstarted "}]},
+     [{"lib/tiebeam/rust_service/channel/admission.ex", "@max_unstarted "}]},
     {"unconsumed batches per stream",
-     [{"native/tiebeam_node/src/service/streaming.rs", "const MAX_BATCHES: usize = "}]},
+     [{"native/tiebeam_node/src/service/responder/streaming.rs", "const MAX_BATCHES: usize = "}]},
     {"messages in a `Tiebeam.Outbox`",
      [{"native/tiebeam_core/src/delivery/outbox.rs", "const MAX_KEPT: u64 = "}]},
     {"total size of an outbox's messages",

@@ -8,7 +8,7 @@ defmodule VectorsTest do
   alias Tiebeam.Placement.{Eventual, Manager, Strong}
   alias Tiebeam.Raft.Leases
   alias Tiebeam.Registry.{Key, SupervisedChild}
-  alias Tiebeam.RustService.BusyPoll
+  alias Tiebeam.RustService.Channel.BusyPoll
   alias Tiebeam.StateMachine.Callbacks
 
   test "the check of a restored state matches the shared vectors" do

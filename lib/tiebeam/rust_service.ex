@@ -159,7 +159,8 @@ defmodule Tiebeam.RustService do
   """
 
   alias Mix.Tiebeam.ServiceModule
-  alias Tiebeam.RustService.{Client, Contract, Definition, Handle, OnDemand, Server}
+  alias Tiebeam.RustService.{Client, Contract, Definition, Handle, Server}
+  alias Tiebeam.RustService.Router.OnDemand
 
   @typedoc "A [call option](#module-call-options)."
   @type call_option ::

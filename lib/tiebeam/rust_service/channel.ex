@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Channel do
   # The socket of a local instance, and the calls on it. Requests that arrive together are written
   # as one packet. Callers encode and decode their own terms, so the owner only routes bytes.
 
-  alias Tiebeam.RustService.{Admission, Frame, Uploads}
+  alias Tiebeam.RustService.Channel.{Admission, Frame, Uploads}
 
   require Uploads
 

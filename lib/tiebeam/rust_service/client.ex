@@ -12,7 +12,7 @@ defmodule Tiebeam.RustService.Client do
   #     Call ─► Rows ─► Frame ─────► Loop ─► Channel ─► Admission ─► Uploads ─► service
   #     Structs ◄─ Rows ◄─ Call ◄─── Channel ◄─ Frame ◄─ Loop ◄────────────────────┘
   #
-  # The caller encodes the request, with the `Rows` that `RowCompiler` generates code for. The
+  # The caller encodes the request, with the `Rows` that `Compiler` generates code for. The
   # `Channel` writes it once `Admission` allows, and a large one in parts (`Uploads`). `Loop` waits
   # for the reply (`BusyPoll`), which the caller decodes and checks (`Structs`). New handles go to
   # the `Collector`, or are closed when their `Owners` exit. A failure is raised as an `Error`. A
@@ -21,10 +21,12 @@ defmodule Tiebeam.RustService.Client do
   # The other files run the service. The `Server` restarts each `Instance`, which starts the
   # `Executable` with the `Environment` of its `Definition`, and accepts its connection
   # (`Listener`). `Distribution` names the VM if necessary, and `Memory` enforces the limit.
-  # `Output` goes to the `Log` (`LogPacer`), and its `Tail` explains an `Exit`.
+  # `Output` goes to the `Log` (`Pacer`), and its `Tail` explains an `Exit`.
 
-  alias Tiebeam.RustService.{Call, Definition, Handle, Request, Route, Router, Server}
   alias Tiebeam.Telemetry
+  alias Tiebeam.RustService.{Definition, Handle, Router, Server}
+  alias Tiebeam.RustService.Client.{Call, Request}
+  alias Tiebeam.RustService.Router.Route
 
   # Most calls have neither options nor handles, and succeed at the local instance. They need no
   # `Request`, and no `Router`.

@@ -3,8 +3,10 @@ defmodule Tiebeam.RustService.Contract do
   # Reads the contract from a service's executable, and generates functions from it. The format is
   # defined in `tiebeam_node/src/service/contract.rs`.
 
-  alias Tiebeam.RustService.{Client, Definition, Executable, Handle, Keywords, Output}
-  alias Tiebeam.RustService.{RowCompiler, Streaming}
+  alias Tiebeam.RustService.{Client, Definition, Executable, Handle}
+  alias Tiebeam.RustService.Client.{Keywords, Streaming}
+  alias Tiebeam.RustService.Log.Output
+  alias Tiebeam.RustService.Rows.Compiler
 
   @version 2
 
@@ -123,7 +125,7 @@ defmodule Tiebeam.RustService.Contract do
   @doc "Returns the definitions of the functions. They call `__service__/0` for the definition."
   @spec functions(t) :: [Macro.t()]
   def functions(%{functions: functions}),
-    do: Enum.map(functions, &function/1) ++ RowCompiler.definitions(functions)
+    do: Enum.map(functions, &function/1) ++ Compiler.definitions(functions)
 
   defp function(%{name: name, arguments: arguments} = function) do
     # Each variable has its own context, so names cannot collide.

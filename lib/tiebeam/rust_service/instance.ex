@@ -10,22 +10,11 @@ defmodule Tiebeam.RustService.Instance do
   # It is a special process of OTP, so that calls pass through `Loop` alone.
 
   alias Tiebeam.Command
-  alias Tiebeam.RustService.{Channel, Contract, Definition, Environment, Executable, Exit}
-
-  alias Tiebeam.RustService.{
-    BusyPoll,
-    Listener,
-    Log,
-    Loop,
-    Memory,
-    Owners,
-    Proxy,
-    Route,
-    Rows,
-    Router
-  }
-
-  alias Tiebeam.RustService.Uploads
+  alias Tiebeam.RustService.{Channel, Contract, Definition, Executable, Exit, Log, Router, Rows}
+  alias Tiebeam.RustService.Channel.{BusyPoll, Listener, Uploads}
+  alias Tiebeam.RustService.Handle.Owners
+  alias Tiebeam.RustService.Instance.{Environment, Loop, Memory, Proxy}
+  alias Tiebeam.RustService.Router.Route
   alias Tiebeam.Telemetry.Emitter
 
   # The version of the protocol on the channel. An executable of a lower version is refused.

@@ -9,7 +9,7 @@ defmodule Tiebeam.RustService.Log do
   use GenServer
 
   alias Tiebeam.Command.Level
-  alias Tiebeam.RustService.{LogPacer, Output, Tail}
+  alias Tiebeam.RustService.Log.{Output, Pacer, Tail}
 
   @type t :: %{
           pid: pid,
@@ -116,7 +116,7 @@ defmodule Tiebeam.RustService.Log do
   def init({service, counters}) do
     Process.flag(:trap_exit, true)
     state = %{service: service, counters: counters, window?: false, lines: 0, joined: ""}
-    {:ok, state |> Map.put(:pacers, LogPacer.all()) |> refill()}
+    {:ok, state |> Map.put(:pacers, Pacer.all()) |> refill()}
   end
 
   @impl true
@@ -142,11 +142,11 @@ defmodule Tiebeam.RustService.Log do
     # The most severe entries come first, in case the time runs out.
     entries =
       pacers
-      |> Enum.flat_map(fn {_class, pacer} -> LogPacer.delayed(pacer) end)
+      |> Enum.flat_map(fn {_class, pacer} -> Pacer.delayed(pacer) end)
       |> Enum.sort_by(&elem(&1, 0), &(Logger.compare_levels(&1, &2) != :lt))
 
     entries = if length(entries) > pacer.total, do: join(entries, state.service), else: entries
-    late = pacer |> LogPacer.put_delayed(entries) |> drain(@final_windows)
+    late = pacer |> Pacer.put_delayed(entries) |> drain(@final_windows)
     dropped = :atomics.get(state.counters, @dropped) + Enum.sum(Enum.map(late, &count_lines/1))
 
     if dropped > 0 do
@@ -157,13 +157,13 @@ defmodule Tiebeam.RustService.Log do
 
   # Returns the entries that are still delayed after this many further windows.
   defp drain(pacer, windows) do
-    pacer = LogPacer.refill(pacer)
+    pacer = Pacer.refill(pacer)
 
     if pacer.size > 0 and windows > 0 do
-      Process.sleep(LogPacer.window())
+      Process.sleep(Pacer.window())
       drain(pacer, windows - 1)
     else
-      LogPacer.delayed(pacer)
+      Pacer.delayed(pacer)
     end
   end
 
@@ -178,7 +178,7 @@ defmodule Tiebeam.RustService.Log do
   defp delayed?(state), do: Enum.any?(state.pacers, fn {_class, pacer} -> pacer.size > 0 end)
 
   defp refill(state) do
-    refill = fn {class, pacer} -> {class, LogPacer.refill(pacer)} end
+    refill = fn {class, pacer} -> {class, Pacer.refill(pacer)} end
     %{state | pacers: Map.new(state.pacers, refill)}
   end
 
@@ -206,7 +206,7 @@ defmodule Tiebeam.RustService.Log do
   defp write_joined(state), do: state
 
   defp start_window(state) do
-    unless state.window?, do: Process.send_after(self(), :window, LogPacer.window())
+    unless state.window?, do: Process.send_after(self(), :window, Pacer.window())
     %{state | window?: true}
   end
 
@@ -237,7 +237,7 @@ defmodule Tiebeam.RustService.Log do
   end
 
   defp log(state, class, entry) do
-    case LogPacer.log(state.pacers[class], entry) do
+    case Pacer.log(state.pacers[class], entry) do
       :full ->
         :atomics.add(state.counters, @dropped, count_lines(entry))
         state

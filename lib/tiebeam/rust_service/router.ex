@@ -4,8 +4,10 @@ defmodule Tiebeam.RustService.Router do
   # otherwise any live one in the cluster, otherwise one that it starts. A request is sent again
   # only if it has not started.
 
-  alias Tiebeam.RustService.{Definition, Handle, HandleRouter, OnDemand, Request, Route, Server}
   alias Tiebeam.Services
+  alias Tiebeam.RustService.{Definition, Handle, Server}
+  alias Tiebeam.RustService.Client.Request
+  alias Tiebeam.RustService.Router.{HandleRouter, OnDemand, Route}
 
   # How often to look for an instance while there is none, in milliseconds.
   @poll_interval 10

@@ -1,7 +1,7 @@
 defmodule Tiebeam.RustService.Rows do
   @moduledoc false
   # Converts structs to rows, which are tuples of their values, and back. The VM would otherwise
-  # encode and look up each key of each struct. `RowCompiler` generates the code for a service's
+  # encode and look up each key of each struct. `Compiler` generates the code for a service's
   # types, and `tiebeam_wire/src/value/row_{reader,writer}.rs` are the other side.
   #
   # Local calls have rows. Streams, calls between nodes and structs inside maps have none.
@@ -14,7 +14,7 @@ defmodule Tiebeam.RustService.Rows do
   #   that the error describes the caller's terms. The method runs at most once.
   # - A reply ends with the keys of its rows, so it does not depend on the contract.
 
-  alias Tiebeam.RustService.Route
+  alias Tiebeam.RustService.Router.Route
 
   @typedoc "The module of a struct if it has one, its keys, and the indexes of fields with rows."
   @type shape :: {[module], [atom], [non_neg_integer]}

@@ -9,7 +9,9 @@ defmodule Tiebeam.RustService.Server do
   require Logger
 
   alias Tiebeam.{Command, Secret}
-  alias Tiebeam.RustService.{Definition, Distribution, Executable, Exit, Instance, Log, Route}
+  alias Tiebeam.RustService.{Definition, Executable, Exit, Instance, Log}
+  alias Tiebeam.RustService.Instance.Distribution
+  alias Tiebeam.RustService.Router.Route
   alias Tiebeam.Telemetry.Emitter
 
   # The first restart is immediate, and then the delay doubles, in milliseconds. After a crash, it

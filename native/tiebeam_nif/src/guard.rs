@@ -1,4 +1,4 @@
-//! The destructor of garbage-collected handles. See `Tiebeam.RustService.Collector`.
+//! The destructor of garbage-collected handles. See `Tiebeam.RustService.Handle.Collector`.
 
 use rustler::{Env, LocalPid, Resource, ResourceArc};
 

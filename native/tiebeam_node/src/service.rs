@@ -23,55 +23,26 @@
 //! `mix tiebeam.gen.service billing` generates such a crate and its Elixir module. The
 //! [guide](crate::guide::services) covers both sides.
 
-mod arguments;
-mod backlog;
-mod barrier;
-mod batch;
-mod blocking;
 mod channel;
-mod context;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod contract;
 mod dispatcher;
-mod environment;
-mod frame;
 mod handle;
-mod health;
-mod init_arg;
-mod input;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod invocation;
-mod lazy_node;
 mod lifecycle;
-mod local;
 mod log;
-mod memory;
-mod parent;
-mod parts;
-mod probe;
-mod readers;
 mod remote;
-#[allow(missing_docs, reason = "public only for generated code")]
-mod reply;
-mod request;
 mod responder;
-mod rpc;
-mod secrets;
-#[cfg(unix)]
-mod signals;
-#[allow(missing_docs, reason = "public only for generated code")]
-mod specialization;
-mod streaming;
-mod timing;
 
-pub use context::{Context, NoCluster, NoNode};
+pub use dispatcher::request::Request;
 #[doc(no_inline)]
 pub use futures_core::Stream;
 pub use handle::Handle;
-pub use init_arg::InitArgError;
+pub use lifecycle::context::{Context, NoCluster, NoNode};
+pub use lifecycle::init_arg::InitArgError;
 pub use lifecycle::{InitError, run};
 pub use log::logger_layer;
-pub use request::Request;
 
 /// A type whose methods Elixir can call. Implemented by [`#[service]`](macro@crate::service).
 #[diagnostic::on_unimplemented(
@@ -86,8 +57,8 @@ pub trait Interface: Send + Sync + Sized + 'static {
 /// Used by generated code. Not a public API.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::service::contract::specialization::{Fallible, Of, traits};
     pub use crate::service::contract::{Definition, Method, Type};
     pub use crate::service::invocation::{Failure, Invocation, blocking, encoded, unit};
-    pub use crate::service::specialization::{Fallible, Of, traits};
     pub use crate::term::Binary;
 }

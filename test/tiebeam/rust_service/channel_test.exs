@@ -1,7 +1,8 @@
 defmodule Tiebeam.RustService.ChannelTest do
   use ExUnit.Case, async: true
 
-  alias Tiebeam.RustService.{Admission, Channel, Frame, Listener, Uploads}
+  alias Tiebeam.RustService.Channel
+  alias Tiebeam.RustService.Channel.{Admission, Frame, Listener, Uploads}
 
   setup do
     {:ok, %{path: path}} = Listener.open()

@@ -4,10 +4,10 @@ defmodule Tiebeam.RustService.CollectorTest do
 
   import Support.Eventually
 
-  alias __MODULE__.Service
   alias Support.{Beam, BeamMember, Net}
   alias Tiebeam.RustService
-  alias Tiebeam.RustService.{Collector, Error, Handle}
+  alias Tiebeam.RustService.{Error, Handle}
+  alias Tiebeam.RustService.Handle.Collector
 
   @moduletag :extended
 

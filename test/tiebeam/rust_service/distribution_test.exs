@@ -5,7 +5,7 @@ defmodule Tiebeam.RustService.DistributionTest do
 
   # Prints the results of concurrent starts, and the variable that they must restore.
   @script """
-  start = fn _ -> Tiebeam.RustService.Distribution.ensure_started(%{start_distribution: true}) end
+  start = fn _ -> Tiebeam.RustService.Instance.Distribution.ensure_started(%{start_distribution: true}) end
   results = 1..4 |> Task.async_stream(start, max_concurrency: 4, timeout: :infinity) |> Enum.uniq()
   IO.inspect({results, Node.alive?(), System.get_env("XDG_CONFIG_HOME")}, width: :infinity)
   """

@@ -4,10 +4,10 @@ defmodule Tiebeam.RustService.LocalTest do
 
   import Support.Eventually
 
-  alias __MODULE__.Service
   alias Support.{OsProcess, Scratch}
   alias Tiebeam.RustService
-  alias Tiebeam.RustService.{BusyPoll, Error, Server}
+  alias Tiebeam.RustService.{Error, Server}
+  alias Tiebeam.RustService.Channel.BusyPoll
 
   Support.RustService.define(Service, timeout: 30_000)
 

@@ -20,7 +20,7 @@ defmodule Tiebeam.RustService.OnDemandTest do
       def reductions_of_check(processes) do
         for _ <- 1..processes, do: spawn(Process, :sleep, [:infinity])
         {:reductions, before} = Process.info(self(), :reductions)
-        false = Tiebeam.RustService.OnDemand.unstarted?(:on_demand, :infinity)
+        false = Tiebeam.RustService.Router.OnDemand.unstarted?(:on_demand, :infinity)
         elem(Process.info(self(), :reductions), 1) - before
       end
 

@@ -4,10 +4,10 @@ defmodule Tiebeam.RustService.RecoveryTest do
   import Support.Eventually
   import Support.RustService, only: [running?: 1]
 
-  alias __MODULE__.Service
   alias Support.{OsProcess, Scratch}
   alias Tiebeam.RustService
-  alias Tiebeam.RustService.{Error, Frame}
+  alias Tiebeam.RustService.Error
+  alias Tiebeam.RustService.Channel.Frame
 
   @moduletag :extended
 

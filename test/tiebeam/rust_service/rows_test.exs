@@ -3,19 +3,11 @@ defmodule Tiebeam.RustService.RowsTest do
 
   import Support.Eventually
 
-  alias __MODULE__.Service
-
-  alias Tiebeam.RustService.{
-    Call,
-    Contract,
-    Frame,
-    Handle,
-    Request,
-    Route,
-    RowCompiler,
-    Rows,
-    Server
-  }
+  alias Tiebeam.RustService.{Contract, Handle, Rows, Server}
+  alias Tiebeam.RustService.Channel.Frame
+  alias Tiebeam.RustService.Client.{Call, Request}
+  alias Tiebeam.RustService.Router.Route
+  alias Tiebeam.RustService.Rows.Compiler
 
   @executable Path.join(Path.dirname(Support.RustService.executable()), "test_structs")
   Support.RustService.define(Service, executable: @executable, threads: 1, timeout: 30_000)
@@ -172,7 +164,7 @@ defmodule Tiebeam.RustService.RowsTest do
       plan = {1, [Shop.Point], Enum.map(keys, &{&1, nil})}
       functions = [%{points | plans: [plan], shapes: [{[Shop.Point], keys}]} | others]
       module = Module.concat(__MODULE__, Enum.join(keys))
-      Module.create(module, RowCompiler.definitions(functions), Macro.Env.location(__ENV__))
+      Module.create(module, Compiler.definitions(functions), Macro.Env.location(__ENV__))
       route = %{route | service: module}
 
       assert same(route, :points, [[@point]]) == {:ok, [@point]}

@@ -1,7 +1,7 @@
 defmodule Tiebeam.RustService.StructsTest do
   use ExUnit.Case, async: true
 
-  alias Tiebeam.RustService.Structs
+  alias Tiebeam.RustService.Rows.Structs
 
   test "check/1 reports missing fields at any depth" do
     broken = Map.drop(~D[2024-02-29], [:day, :calendar])

@@ -166,9 +166,9 @@ defmodule Tiebeam.RustService.SupervisionTest do
   end
 
   test "the channel is private, and the node starts on first use" do
-    {:ok, listener} = RustService.Listener.open()
+    {:ok, listener} = RustService.Channel.Listener.open()
     assert Bitwise.band(File.stat!(Path.dirname(listener.path)).mode, 0o777) == 0o700
-    RustService.Listener.close(listener)
+    RustService.Channel.Listener.close(listener)
 
     start_supervised!(Service)
     %{"TIEBEAM_CHANNEL" => path, "TIEBEAM_NAME" => name} = Service.environment()

@@ -5,7 +5,8 @@ defmodule Tiebeam.RustService.TooOldTest do
 
   alias Mix.Tiebeam.ContractFile
   alias Support.{RustService, Scratch}
-  alias Tiebeam.RustService.{Contract, Frame}
+  alias Tiebeam.RustService.Contract
+  alias Tiebeam.RustService.Channel.Frame
 
   defp script(body) do
     path = Scratch.path()

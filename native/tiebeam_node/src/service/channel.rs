@@ -6,9 +6,9 @@
 //! | the init argument | | comes first, if `TIEBEAM_INIT_ARG_FOLLOWS` is set |
 //! | | `{:version, 7, cpus}` | precedes `:ready`; the VM refuses a lower version |
 //! | `{:version, 7, max_memory \| nil}` | | the reply to it |
-//! | `:busy_poll` | | lets the service poll for [input](super::input) |
-//! | | `{:started, id}` | the method of a large or marked request runs; see `Tiebeam.RustService.Admission` |
-//! | | `:watching_memory`, `:memory_exceeded` | see [`memory`](super::memory) |
+//! | `:busy_poll` | | lets the service poll for [input](input) |
+//! | | `{:started, id}` | the method of a large or marked request runs; see `Tiebeam.RustService.Channel.Admission` |
+//! | | `:watching_memory`, `:memory_exceeded` | see [`memory`](super::lifecycle::memory) |
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
 //! | `{:down, id}` | `{:monitor, [{id, pid \| nil}]}` | monitors the owners of handles; `nil` demonitors |
@@ -21,24 +21,31 @@
 //! Writes block, so nothing queues up here and a log record survives an abort that follows it. The
 //! VM never stops reading.
 
+pub(super) mod barrier;
+pub(super) mod frame;
+pub(super) mod input;
+pub(super) mod local;
+pub(super) mod parts;
+pub(super) mod readers;
+
 use std::cell::Cell;
 use std::io::{self, BufReader, Write};
 // Only remote services run on other platforms, and they open no channel.
 #[cfg(not(unix))]
-pub(super) use std::net::TcpStream as Socket;
+pub(crate) use std::net::TcpStream as Socket;
 #[cfg(unix)]
-pub(super) use std::os::unix::net::UnixStream as Socket;
+pub(crate) use std::os::unix::net::UnixStream as Socket;
 use std::sync::OnceLock;
 
 use socket2::SockRef;
 
-use super::barrier::Barrier;
-use super::frame::{Kind, Packet, part_header};
-use super::input::Input;
-use super::parts::MAX_PART;
-use super::{backlog, readers};
+use super::dispatcher::backlog;
 use crate::term::Term;
 use crate::util::sync::Mutex;
+use barrier::Barrier;
+use frame::{Kind, Packet, part_header};
+use input::Input;
+use parts::MAX_PART;
 
 /// Size in bytes at which a batch is written although more frames may follow.
 const MAX_BATCH: usize = 64 << 10;
@@ -52,10 +59,10 @@ thread_local! {
     static IS_BATCHING: Cell<bool> = const { Cell::new(false) };
 }
 
-pub(super) struct Channel {
+pub(crate) struct Channel {
     socket: Socket,
-    pub(super) input: Mutex<BufReader<Input>>,
-    pub(super) barrier: Barrier,
+    pub(crate) input: Mutex<BufReader<Input>>,
+    pub(crate) barrier: Barrier,
     /// Collects frames while another packet is being written.
     next: Mutex<Packet>,
     writing: Mutex<Packet>,
@@ -64,7 +71,7 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub(super) fn open(path: &str) -> io::Result<()> {
+    pub(crate) fn open(path: &str) -> io::Result<()> {
         let socket = Socket::connect(path)?;
         // A smaller buffer only costs throughput.
         let _ = SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER);
@@ -81,18 +88,18 @@ impl Channel {
     }
 
     /// The channel of this process, if it is supervised.
-    pub(super) fn get() -> Option<&'static Self> {
+    pub(crate) fn get() -> Option<&'static Self> {
         CHANNEL.get()
     }
 
     /// Sends a frame. Fails if the term cannot be encoded.
-    pub(super) fn send(&self, kind: Kind, call: i64, term: &Term) -> Result<(), String> {
+    pub(crate) fn send(&self, kind: Kind, call: i64, term: &Term) -> Result<(), String> {
         self.enqueue(kind, |next| next.push(kind, call, term))
     }
 
     /// Sends a frame that is already encoded, and lets other frames pass a large one. If this is
     /// cancelled, the call must be too.
-    pub(super) async fn reply(&self, kind: Kind, call: i64, reply: Packet) {
+    pub(crate) async fn reply(&self, kind: Kind, call: i64, reply: Packet) {
         match reply.frames().len() > MAX_PART {
             true => Box::pin(self.send_parts(call, reply)).await,
             false => self.enqueue(kind, |next| next.append(reply)),
@@ -132,13 +139,13 @@ impl Channel {
     }
 
     /// Sends a control message or a log record, which can always be encoded.
-    pub(super) fn report(&self, kind: Kind, term: &Term) {
+    pub(crate) fn report(&self, kind: Kind, term: &Term) {
         let _ = self.send(kind, 0, term);
     }
 
     /// Writes the replies that this thread sends during `work` as one packet. Also returns whether
     /// there were any.
-    pub(super) fn batch<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
+    pub(crate) fn batch<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
         IS_BATCHING.set(true);
         let result = work();
         IS_BATCHING.set(false);
@@ -147,13 +154,13 @@ impl Channel {
 
     /// Like [`Channel::flush`], but waits for another writer only if frames are queued, and returns
     /// whether they were.
-    pub(super) fn flush_batch(&self) -> bool {
+    pub(crate) fn flush_batch(&self) -> bool {
         let has_frames = !self.next.lock().bytes().is_empty();
         has_frames.then(|| self.flush()).is_some()
     }
 
     /// Returns when all frames sent so far are written.
-    pub(super) fn flush(&self) {
+    pub(crate) fn flush(&self) {
         let mut packet = self.writing.lock();
         std::mem::swap(&mut *packet, &mut *self.next.lock());
         self.write(packet.bytes());

@@ -1,6 +1,10 @@
 //! The contract of a service: the functions and types from which `Tiebeam.RustService.Contract`
 //! generates the Elixir module.
 
+pub(super) mod probe;
+#[allow(missing_docs, reason = "public only for generated code")]
+pub(super) mod specialization;
+
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -10,10 +14,10 @@ use super::invocation::{Invocation, Outcome};
 use crate::term::{Atom, Term};
 
 /// Version of the contract.
-pub(super) const VERSION: i64 = 2;
+pub(crate) const VERSION: i64 = 2;
 
 /// Decodes the arguments of a call, runs the method and encodes the result.
-pub(super) type Handler<S> =
+pub(crate) type Handler<S> =
     fn(Arc<S>, Invocation) -> Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// The exported `impl` block.
@@ -38,7 +42,7 @@ pub struct Method<S> {
 }
 
 impl<S> Definition<S> {
-    pub(super) fn to_term(&self) -> Term {
+    pub(crate) fn to_term(&self) -> Term {
         let functions = self.methods.iter().map(Method::to_term).collect();
         map([
             ("version", VERSION.into()),
@@ -78,12 +82,12 @@ impl<S> Method<S> {
 }
 
 /// Returns `{:plans, [{function, plans}]}`. The VM sends rows only if its contract has the same.
-pub(super) fn plans<'a, S: 'a>(methods: impl Iterator<Item = &'a Method<S>>) -> Term {
+pub(crate) fn plans<'a, S: 'a>(methods: impl Iterator<Item = &'a Method<S>>) -> Term {
     let plans = methods.filter_map(|it| Some(Term::tuple([Term::atom(it.name), it.plans()?])));
     Term::tuple([Term::atom("plans"), Term::List(plans.collect())])
 }
 
-/// Returns a plan as `Tiebeam.RustService.RowCompiler` reads it.
+/// Returns a plan as `Tiebeam.RustService.Rows.Compiler` reads it.
 fn plan_term(plan: Option<&RowPlan>) -> Term {
     plan.map_or(Term::atom("nil"), |plan| {
         let fields = plan.fields.iter();
@@ -106,11 +110,11 @@ fn module(name: &'static str) -> Option<Term> {
 /// An Elixir type.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Type {
-    pub(super) term: Term,
+    pub(crate) term: Term,
     /// Whether a value may contain a handle, for which callers must then search it.
-    pub(super) may_hold_handle: bool,
+    pub(crate) may_hold_handle: bool,
     /// Where an argument may have rows.
-    pub(super) plan: Option<RowPlan>,
+    pub(crate) plan: Option<RowPlan>,
     /// The structs that a reply is likely to have, as `{[module] | [], keys}`.
     shapes: Vec<Term>,
 }
@@ -121,12 +125,12 @@ impl Type {
     }
 
     /// `term()`, for a type that does not implement `Deserialize`.
-    pub(super) fn unknown(name: String) -> Self {
+    pub(crate) fn unknown(name: String) -> Self {
         Self::tagged("unknown", name.into(), true)
     }
 
     /// A built-in type without parameters, or `string`.
-    pub(super) fn basic(name: &'static str) -> Self {
+    pub(crate) fn basic(name: &'static str) -> Self {
         Self::new(Term::atom(name), matches!(name, "term" | "map" | "keyword"))
     }
 
@@ -165,7 +169,7 @@ impl Type {
         Self::union([variant("ok", value), variant("error", error)])
     }
 
-    pub(super) fn union(members: impl IntoIterator<Item = Self>) -> Self {
+    pub(crate) fn union(members: impl IntoIterator<Item = Self>) -> Self {
         Self::nested("union", members)
     }
 
@@ -174,7 +178,7 @@ impl Type {
     }
 
     /// An Elixir struct if the serde name is a module, and otherwise a map with atoms as keys.
-    pub(super) fn structure(
+    pub(crate) fn structure(
         name: &'static str,
         keys: &[&'static str],
         field: impl Fn(usize) -> Self,

@@ -2,34 +2,29 @@
 //!
 //! # The path of a call
 //!
-//! The modules named here are in `service/`.
+//! Each step names a module of `service/`, and then the files in its folder.
 //!
 //! 1. `lifecycle` starts the service, with the methods that `contract` lists.
 //! 2. A local call arrives on the `channel`. One of the `readers` runs the loop in `local`: it
 //!    waits for `input`, joins the `parts` of a large request, and decodes the `frame`. A call from
-//!    another node arrives in `remote` or `rpc` instead.
-//! 3. This module admits the call within its method's limits, and creates its `request` and its
-//!    `responder`.
-//! 4. `dispatcher/execution` picks a thread, by the method's `timing`: the reader itself, a
-//!    scheduler, or the pool in `blocking`. A call that finds no free thread waits in the `backlog`.
-//! 5. The generated handler gets an `invocation`, decodes its `arguments`, and runs the method. A
-//!    `handle` among them resolves to its value.
-//! 6. `reply` encodes the result, or `streaming` sends each `batch` of items. The `responder` writes
-//!    them, once the `barrier` has let the method's earlier messages pass.
-//!
-//! No call passes through the other modules. `environment`, `init_arg`, `context`, `lazy_node`,
-//! `secrets` and `signals` serve the start, `log` and `parent` the output, and `health` and `memory`
-//! the restarts. `probe` and `specialization` describe a method's types.
+//!    another node arrives in `remote` instead.
+//! 3. This module admits the call within its method's limits, and creates its `request`.
+//!    `execution` picks a thread, by the method's `timing`: the reader itself, a scheduler, or the
+//!    pool in `blocking`. A call that finds no free thread waits in the `backlog`.
+//! 4. The generated handler gets an `invocation`, decodes its `arguments`, and runs the method. A
+//!    handle among them resolves to its value.
+//! 5. The `responder` writes the result that `reply` encodes, or each `batch` that `streaming`
+//!    sends, once the channel's barrier has let the method's earlier messages pass.
 //!
 //! # Messages
 //!
-//! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on the
+//! `Tiebeam.RustService.Client.Call` is the other side of this protocol. `id` is an integer on the
 //! channel, and otherwise the alias that gets the replies.
 //!
 //! | to the service | |
 //! |---|---|
 //! | `{:call \| :batches, id, caller, function, arguments, metadata}` | starts a call or a stream from another node |
-//! | `{function, caller, metadata, argument...}` | starts a call, in a [`Kind::Request`](super::frame::Kind::Request) frame, or a stream in a `Stream` frame |
+//! | `{function, caller, metadata, argument...}` | starts a call, in a [`Kind::Request`](super::channel::frame::Kind::Request) frame, or a stream in a `Stream` frame |
 //! | `{:demand, id, count}` | asks for more items, and acknowledges a batch |
 //! | `{:cancel, id}` | the caller no longer waits, and has received no handle |
 //! | `{:cancel, id, count}` | the same, but it keeps the handles in the first `count` items |
@@ -43,7 +38,11 @@
 //! | `{id, :ok, value, [{module, fields}] \| nil, shapes}` | the same, if it has [`Rows`] |
 //! | `{id, :failed, reason}` | a [`Failure`] |
 
+pub(super) mod backlog;
+pub(super) mod blocking;
 mod execution;
+pub(super) mod request;
+pub(super) mod timing;
 
 use std::future::poll_fn;
 use std::io;
@@ -61,27 +60,27 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 use tokio::time::sleep;
 use tracing::Instrument;
 
-pub(super) use self::execution::Admitted;
+pub(crate) use self::execution::Admitted;
 use super::Interface;
-use super::arguments::Arguments;
-use super::backlog::{self, Waiter};
-use super::blocking::Threads;
+use super::channel::frame::{Frame, Kind, Rows};
 use super::contract::{Definition, Method};
-use super::frame::{Frame, Kind, Rows};
 use super::handle::methods;
 use super::handle::scope::{Scope, open_deferred};
 use super::handle::table::Table;
-use super::health::Health;
+use super::invocation::arguments::Arguments;
 use super::invocation::{Failure, Invocation, catch_panic};
-use super::reply::Format;
-use super::request::{CURRENT, Request};
+use super::lifecycle::health::Health;
+use super::responder::reply::Format;
+use super::responder::streaming::Sender;
 use super::responder::{CallId, Responder};
-use super::streaming::Sender;
-use super::timing::Timing;
 use crate::node::runtime::{Schedulers, Work};
 use crate::term::{Atom, Map, Pid, Term};
 use crate::util::log::warn;
 use crate::util::sync::Mutex;
+use backlog::Waiter;
+use blocking::Threads;
+use request::{CURRENT, Request};
+use timing::Timing;
 
 /// Minimum limit of concurrent calls of a built-in method, so that a low `:max_calls` does not keep
 /// callers from closing handles.
@@ -92,20 +91,20 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The limits of calls are per method, so that a slow one cannot starve the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     /// Maximum number of calls that are running or queued. Further calls are refused.
-    pub(super) calls: usize,
+    pub(crate) calls: usize,
     /// Maximum number of open handles of the whole service.
-    pub(super) handles: usize,
+    pub(crate) handles: usize,
     /// Maximum number of concurrent calls to a blocking method.
-    pub(super) threads: usize,
+    pub(crate) threads: usize,
     /// Maximum time for which abandoned calls may hold all threads.
-    pub(super) stuck_timeout: Duration,
+    pub(crate) stuck_timeout: Duration,
 }
 
 /// What the calls of one method share.
-pub(super) struct Capacity {
-    pub(super) name: &'static str,
+pub(crate) struct Capacity {
+    pub(crate) name: &'static str,
     slots: Arc<Semaphore>,
     threads: Arc<Threads>,
     /// How long a call runs before it first waits, and so would occupy a reader.
@@ -116,7 +115,7 @@ pub(super) struct Capacity {
 
 impl Capacity {
     /// Refuses queued and new calls, so that they go to another instance.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.slots.close();
         self.threads.close();
     }
@@ -137,11 +136,11 @@ struct Call {
     slot: Weak<OwnedSemaphorePermit>,
 }
 
-pub(super) struct Dispatcher<S> {
+pub(crate) struct Dispatcher<S> {
     /// The threads for the tasks of the channel's calls.
-    pub(super) schedulers: Schedulers,
-    pub(super) health: Health,
-    pub(super) handles: Arc<Table>,
+    pub(crate) schedulers: Schedulers,
+    pub(crate) health: Health,
+    pub(crate) handles: Arc<Table>,
     service: Weak<S>,
     routes: HashMap<&'static str, Route<S>>,
     /// Whether new calls are refused. Each running call holds a receiver.
@@ -152,7 +151,7 @@ pub(super) struct Dispatcher<S> {
 
 impl<S: Interface> Dispatcher<S> {
     /// Creates a dispatcher. It does not keep the service alive.
-    pub(super) fn new(
+    pub(crate) fn new(
         service: &Arc<S>,
         definition: Definition<S>,
         limits: Limits,
@@ -184,12 +183,12 @@ impl<S: Interface> Dispatcher<S> {
         }))
     }
 
-    pub(super) fn methods(&self) -> impl Iterator<Item = &Method<S>> {
+    pub(crate) fn methods(&self) -> impl Iterator<Item = &Method<S>> {
         self.routes.values().map(|route| &route.method)
     }
 
     /// Handles a message without running user code. Returns the call that it starts, if any.
-    pub(super) fn handle(
+    pub(crate) fn handle(
         self: &Arc<Self>,
         message: Term,
         responder: Responder,
@@ -231,7 +230,7 @@ impl<S: Interface> Dispatcher<S> {
     }
 
     /// Like [`Dispatcher::handle`], for a request whose arguments stay encoded.
-    pub(super) fn request(
+    pub(crate) fn request(
         self: &Arc<Self>,
         frame: Frame,
         responder: Responder,
@@ -247,7 +246,7 @@ impl<S: Interface> Dispatcher<S> {
     }
 
     /// Admits a call, or reports its refusal to the caller.
-    pub(super) fn start(
+    pub(crate) fn start(
         self: &Arc<Self>,
         kind: &str,
         function: &str,
@@ -276,7 +275,7 @@ impl<S: Interface> Dispatcher<S> {
             .ok()
     }
 
-    pub(super) fn demand(&self, id: &CallId, count: i64) {
+    pub(crate) fn demand(&self, id: &CallId, count: i64) {
         if let Some(call) = self.calls.lock().get(id)
             && let Some((stream, _)) = &call.stream
         {
@@ -284,7 +283,7 @@ impl<S: Interface> Dispatcher<S> {
         }
     }
 
-    pub(super) fn cancel(&self, id: &CallId) {
+    pub(crate) fn cancel(&self, id: &CallId) {
         let call = self.calls.lock().remove(id);
         if let Some(call) = call {
             call.request.cancel();
@@ -297,12 +296,12 @@ impl<S: Interface> Dispatcher<S> {
 
     /// Cancels a call, which may have finished, and closes the handles that its caller has not
     /// received.
-    pub(super) fn abandon(&self, id: &CallId, received: u64) {
+    pub(crate) fn abandon(&self, id: &CallId, received: u64) {
         self.cancel(id);
         self.handles.close_unreceived(id, received);
     }
 
-    pub(super) fn remote_callers(&self) -> HashMap<CallId, Pid> {
+    pub(crate) fn remote_callers(&self) -> HashMap<CallId, Pid> {
         let calls = self.calls.lock();
         let remote = calls
             .iter()
@@ -312,24 +311,24 @@ impl<S: Interface> Dispatcher<S> {
             .collect()
     }
 
-    pub(super) fn refuse_calls(&self) {
+    pub(crate) fn refuse_calls(&self) {
         self.draining.send_replace(true);
     }
 
     /// Waits until nothing runs, including streams and abandoned calls.
-    pub(super) async fn idle(&self) {
+    pub(crate) async fn idle(&self) {
         self.draining.closed().await;
     }
 
     /// Waits until no caller waits for a call or a stream.
-    pub(super) async fn callers_finished(&self) {
+    pub(crate) async fn callers_finished(&self) {
         while !self.calls.lock().is_empty() {
             sleep(DRAIN_INTERVAL).await;
         }
     }
 
     /// Waits for the current calls, except for streams and abandoned calls.
-    pub(super) async fn replied(&self) {
+    pub(crate) async fn replied(&self) {
         let id = |(id, call): (&CallId, &Call)| call.stream.is_none().then(|| id.clone());
         let ids: Vec<_> = self.calls.lock().iter().filter_map(id).collect();
         for id in ids {
@@ -340,7 +339,7 @@ impl<S: Interface> Dispatcher<S> {
     }
 
     /// Fails the open streams.
-    pub(super) fn interrupt_streams(&self) {
+    pub(crate) fn interrupt_streams(&self) {
         let stream = |call: &Call| call.stream.clone();
         let streams: Vec<_> = self.calls.lock().values().filter_map(stream).collect();
         for (_, responder) in streams {
@@ -460,6 +459,6 @@ fn parse_request(bytes: Bytes, rows: Rows) -> Result<(Atom, (Pid, Map), Argument
     Ok((function, (caller, metadata), arguments))
 }
 
-pub(super) fn ignored() {
+pub(crate) fn ignored() {
     warn!("ignored an unexpected message; call the service through its Elixir module");
 }

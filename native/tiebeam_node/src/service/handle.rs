@@ -1,9 +1,9 @@
 //! Handles: references to Rust values that callers hold between calls.
 
-pub(super) mod dropper;
-pub(super) mod methods;
-pub(super) mod scope;
-pub(super) mod table;
+pub(crate) mod dropper;
+pub(crate) mod methods;
+pub(crate) mod scope;
+pub(crate) mod table;
 
 use std::any::type_name;
 use std::fmt;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use self::dropper::Value;
-use super::request::CURRENT;
+use super::dispatcher::request::CURRENT;
 use crate::term::{Pid, Term};
 
 /// A shared pointer to a value that stays in the service. The caller gets an opaque
@@ -151,7 +151,7 @@ struct Key {
 
 /// Why a handle was refused.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum HandleError {
+pub(crate) enum HandleError {
     Closed,
     OtherInstance,
     WrongType {
@@ -177,7 +177,7 @@ impl From<HandleError> for Term {
 }
 
 /// Removes the module paths from a type name.
-pub(super) fn short_name(name: &str) -> String {
+pub(crate) fn short_name(name: &str) -> String {
     let paths = name.split_inclusive(|c: char| !(c.is_alphanumeric() || "_:".contains(c)));
     paths.filter_map(|path| path.rsplit(':').next()).collect()
 }

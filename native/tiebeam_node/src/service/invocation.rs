@@ -1,5 +1,7 @@
 //! Runs one call: decodes its arguments and executes it.
 
+pub(super) mod arguments;
+
 use std::any::Any;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,18 +16,18 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::block_in_place;
 use tracing::Span;
 
-use super::arguments::Arguments;
-use super::backlog;
-use super::blocking::{Threads, Ticket};
-use super::reply::Reply;
-use super::request::{CURRENT, Request};
+use super::dispatcher::backlog;
+use super::dispatcher::blocking::{Threads, Ticket};
+use super::dispatcher::request::{CURRENT, Request};
 use super::responder::Local;
-use super::streaming::Sender;
+use super::responder::reply::Reply;
+use super::responder::streaming::Sender;
 use crate::node::runtime::may_block;
 use crate::term::Term;
+use arguments::Arguments;
 
 /// The reply to a call. A stream replies `nil` after its last item.
-pub(super) type Outcome = Result<Reply, Failure>;
+pub(crate) type Outcome = Result<Reply, Failure>;
 
 /// The outcome of a method that returns nothing.
 pub fn unit() -> Outcome {
@@ -77,7 +79,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub(super) fn undecodable(error: &DecodeError) -> Self {
+    pub(crate) fn undecodable(error: &DecodeError) -> Self {
         Self::SystemLimit(format!("failed to decode the arguments: {error}"))
     }
 }
@@ -114,17 +116,17 @@ impl From<Failure> for Term {
 
 /// The arguments and state that a handler needs to run a call.
 pub struct Invocation {
-    pub(super) arguments: Arguments,
-    pub(super) request: Request,
-    pub(super) local: Option<Local>,
-    pub(super) threads: Arc<Threads>,
+    pub(crate) arguments: Arguments,
+    pub(crate) request: Request,
+    pub(crate) local: Option<Local>,
+    pub(crate) threads: Arc<Threads>,
     /// `None` unless the method is blocking.
-    pub(super) ticket: Option<Ticket>,
-    pub(super) stream: Option<Arc<Sender>>,
+    pub(crate) ticket: Option<Ticket>,
+    pub(crate) stream: Option<Arc<Sender>>,
     /// Counts the call towards its method's limit.
-    pub(super) slot: Arc<OwnedSemaphorePermit>,
+    pub(crate) slot: Arc<OwnedSemaphorePermit>,
     /// Makes a graceful shutdown wait for the call.
-    pub(super) running: watch::Receiver<bool>,
+    pub(crate) running: watch::Receiver<bool>,
 }
 
 impl Invocation {
@@ -213,7 +215,7 @@ impl Invocation {
 }
 
 /// Runs a handler, and turns a panic into the failure of its call. The panic hook has logged it.
-pub(super) async fn catch_panic<T>(
+pub(crate) async fn catch_panic<T>(
     handler: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let mut handler = pin!(handler);

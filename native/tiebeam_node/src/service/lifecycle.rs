@@ -1,5 +1,15 @@
 //! Startup and graceful shutdown of a service.
 
+pub(super) mod context;
+pub(super) mod environment;
+pub(super) mod health;
+pub(super) mod init_arg;
+pub(super) mod lazy_node;
+pub(super) mod memory;
+pub(super) mod secrets;
+#[cfg(unix)]
+pub(super) mod signals;
+
 use std::error::Error;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -9,14 +19,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::channel::Channel;
-use super::context::Context;
+use super::channel::frame::Kind;
+use super::channel::local::{self, Stop};
 use super::dispatcher::Dispatcher;
-use super::environment::{Settings, Variables};
-use super::frame::Kind;
 use super::invocation::{Failure, catch_panic};
-use super::lazy_node::LazyNode;
-use super::local::{self, Stop};
-use super::{Interface, log, parent, remote, rpc, secrets};
+use super::log::parent;
+use super::remote::rpc;
+use super::{Interface, log, remote};
 use crate::application::shutdown::leave_and_stop;
 use crate::application::shutdown_signal;
 use crate::cluster::membership::ClusterHandle;
@@ -26,6 +35,9 @@ use crate::node::Node;
 use crate::term::{Pid, Term};
 use crate::util::causes::with_causes;
 use crate::util::log::{error, info, warn};
+use context::Context;
+use environment::{Settings, Variables};
+use lazy_node::LazyNode;
 
 /// A service initialization error. `?` converts other errors into it.
 pub type InitError = Box<dyn Error + Send + Sync>;
@@ -70,7 +82,7 @@ pub async fn run<S: Interface>(
         return ExitCode::SUCCESS;
     }
     #[cfg(unix)]
-    super::signals::reset_for_subprocesses();
+    signals::reset_for_subprocesses();
     let variables = Variables::from_process();
     secrets::remove_from_environment();
     if let Some(Err(error)) = variables.text("CHANNEL").map(Channel::open) {

@@ -1,5 +1,7 @@
 //! Service logging: to `Logger` under a supervisor, and to stderr otherwise.
 
+pub(super) mod parent;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::io::IsTerminal;
@@ -13,10 +15,9 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::channel::Channel;
-use super::environment::Variables;
-use super::frame::Kind;
-use super::parent;
-use super::request::Request;
+use super::channel::frame::Kind;
+use super::dispatcher::request::Request;
+use super::lifecycle::environment::Variables;
 use crate::term::{Map, Term};
 use crate::util::log::{error, warn};
 use crate::util::log_filter::log_filter;
@@ -52,7 +53,7 @@ where
 }
 
 /// Installs the default subscriber, unless there is one, and logs panics through it.
-pub(super) fn start(variables: &Variables) {
+pub(crate) fn start(variables: &Variables) {
     let filter = log_filter()
         .as_deref()
         .unwrap_or(DEFAULT_FILTER)
@@ -91,7 +92,7 @@ pub(super) fn start(variables: &Variables) {
 }
 
 /// Turns the records of the `log` crate into events, unless that crate has a logger.
-pub(super) fn forward_log_crate() {
+pub(crate) fn forward_log_crate() {
     let _ = LogTracer::init_with_filter(LevelFilter::current().as_log());
 }
 

@@ -3,6 +3,8 @@
 //! Each side monitors the other only during long calls, so a short call is one request and one
 //! reply. This process also monitors the owners of the handles that such calls open.
 
+pub(super) mod rpc;
+
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +33,7 @@ struct Receiver<S> {
     owners: HashMap<Reference, u64>,
 }
 
-pub(super) fn start<S: Interface>(
+pub(crate) fn start<S: Interface>(
     node: &Node,
     dispatcher: Arc<Dispatcher<S>>,
 ) -> Result<Pid, SpawnError> {

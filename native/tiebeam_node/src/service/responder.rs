@@ -1,19 +1,24 @@
 //! Sends the replies to a call over the transport that it arrived on.
 
+pub(super) mod batch;
+#[allow(missing_docs, reason = "public only for generated code")]
+pub(super) mod reply;
+pub(super) mod streaming;
+
 use std::sync::Arc;
 
-use super::batch::Batch;
 use super::channel::Channel;
-use super::frame::{Kind, Packet};
+use super::channel::frame::{Kind, Packet};
 use super::invocation::{Failure, Outcome};
-use super::reply::{Body, Reply};
-use super::rpc::Collector;
+use super::remote::rpc::Collector;
 use crate::node::Node;
 use crate::term::{Pid, Reference, Term};
 use crate::util::log::warn;
+use batch::Batch;
+use reply::{Body, Reply};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum CallId {
+pub(crate) enum CallId {
     Local(i64),
     Remote(Reference),
     Rpc(Pid),
@@ -21,16 +26,16 @@ pub(super) enum CallId {
 
 /// A call on the channel.
 #[derive(Clone, Copy)]
-pub(super) struct Local {
-    pub(super) channel: &'static Channel,
-    pub(super) call: i64,
+pub(crate) struct Local {
+    pub(crate) channel: &'static Channel,
+    pub(crate) call: i64,
     /// Whether the VM waits for [`Local::report_start`].
-    pub(super) reports_start: bool,
+    pub(crate) reports_start: bool,
 }
 
 impl Local {
     /// Lets the VM send the method's next requests.
-    pub(super) fn report_start(self) {
+    pub(crate) fn report_start(self) {
         if self.reports_start {
             let message = Term::tuple([Term::atom("started"), self.call.into()]);
             self.channel.report(Kind::Control, &message);
@@ -39,14 +44,14 @@ impl Local {
 }
 
 #[derive(Clone)]
-pub(super) enum Responder {
+pub(crate) enum Responder {
     Local(Local),
     Remote(Node, Reference),
     Rpc(Arc<Collector>),
 }
 
 impl Responder {
-    pub(super) fn id(&self) -> CallId {
+    pub(crate) fn id(&self) -> CallId {
         match self {
             Self::Local(local) => CallId::Local(local.call),
             Self::Remote(_, alias) => CallId::Remote(alias.clone()),
@@ -54,7 +59,7 @@ impl Responder {
         }
     }
 
-    pub(super) fn local(&self) -> Option<Local> {
+    pub(crate) fn local(&self) -> Option<Local> {
         match self {
             Self::Local(local) => Some(*local),
             _ => None,
@@ -62,7 +67,7 @@ impl Responder {
     }
 
     /// Reports a failure without waiting for the connection.
-    pub(super) fn fail(&self, failure: Failure) {
+    pub(crate) fn fail(&self, failure: Failure) {
         let sent = match self {
             Self::Local(Local { channel, call, .. }) => {
                 channel.send(Kind::Call, *call, &message(*call, "failed", failure.into()))
@@ -78,7 +83,7 @@ impl Responder {
     }
 
     /// Sends the final reply. `before_send` runs once the transport is ready for it.
-    pub(super) async fn finish(&self, outcome: Outcome, before_send: impl FnOnce()) {
+    pub(crate) async fn finish(&self, outcome: Outcome, before_send: impl FnOnce()) {
         let (tag, value) = match (self, outcome) {
             (Self::Rpc(collector), outcome) => {
                 before_send();
@@ -100,11 +105,11 @@ impl Responder {
     }
 
     /// Sends one item of a stream.
-    pub(super) async fn send_item(&self, item: Term) -> Result<(), String> {
+    pub(crate) async fn send_item(&self, item: Term) -> Result<(), String> {
         self.send(Kind::Items, "item", item, || ()).await
     }
 
-    pub(super) async fn send_batch(&self, batch: Batch) -> Result<(), String> {
+    pub(crate) async fn send_batch(&self, batch: Batch) -> Result<(), String> {
         match self {
             Self::Local(Local { channel, call, .. }) if batch.is_encoded() => {
                 let items = batch

@@ -13,16 +13,17 @@ use tokio::runtime::Handle;
 
 use super::{Capacity, Dispatcher, Route};
 use crate::node::runtime::Schedulers;
-use crate::service::arguments::Arguments;
-use crate::service::backlog::{self, Job, Waiter};
-use crate::service::blocking::Ticket;
-use crate::service::frame::Rows;
+use crate::service::Interface;
+use crate::service::channel::frame::Rows;
+use crate::service::channel::readers;
+use crate::service::dispatcher::backlog::{self, Job, Waiter};
+use crate::service::dispatcher::blocking::Ticket;
 use crate::service::invocation::Invocation;
+use crate::service::invocation::arguments::Arguments;
 use crate::service::responder::CallId;
-use crate::service::{Interface, readers};
 
 /// A call for [`Dispatcher::run`] or [`Dispatcher::spawn`].
-pub(in crate::service) struct Admitted {
+pub(crate) struct Admitted {
     pub(super) id: CallId,
     pub(super) future: Pin<Box<dyn Future<Output = ()> + Send>>,
     pub(super) start: Start,
@@ -95,7 +96,7 @@ impl<S: Interface> Dispatcher<S> {
     }
 
     /// Starts a call that this thread has read from the channel.
-    pub(in crate::service) fn run(self: &Arc<Self>, call: Admitted) {
+    pub(crate) fn run(self: &Arc<Self>, call: Admitted) {
         let job = |call| Box::new((Arc::clone(self), call));
         match &call.start {
             Start::Async(occupancy) if occupancy.is_first => {
@@ -133,7 +134,7 @@ impl<S: Interface> Dispatcher<S> {
         }
     }
 
-    pub(in crate::service) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {
+    pub(crate) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {
         // The lock keeps the task from removing its entry before the entry is complete.
         let mut calls = self.calls.lock();
         let entry = calls.get_mut(&call.id);

@@ -10,7 +10,7 @@ use foldhash::HashMap;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 
-use crate::service::blocking;
+use crate::service::dispatcher::blocking;
 use crate::util::sync::Mutex;
 
 /// Maximum number of concurrent drops per queue.

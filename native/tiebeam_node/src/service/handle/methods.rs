@@ -5,9 +5,9 @@ use crate::service::invocation::{Invocation, Outcome, unit};
 use crate::term::Term;
 
 /// Starts the name of a built-in method, which thus cannot collide with a Rust identifier.
-pub(in crate::service) const PREFIX: char = '$';
+pub(crate) const PREFIX: char = '$';
 
-pub(in crate::service) fn all<S>() -> [Method<S>; 3] {
+pub(crate) fn all<S>() -> [Method<S>; 3] {
     let method = |name, arity, handler: Handler<S>| Method {
         name,
         docs: &[],

@@ -11,10 +11,10 @@ use std::{fmt, mem};
 use super::dropper::Value;
 use super::table::{Owner, Table, Transport};
 use super::{Encoded, HandleError, Key};
+use crate::service::dispatcher::request::{CURRENT, Request};
 use crate::service::invocation::{Failure, Outcome};
-use crate::service::reply::Format;
-use crate::service::request::{CURRENT, Request};
 use crate::service::responder::CallId;
+use crate::service::responder::reply::Format;
 use crate::term::Pid;
 use crate::util::sync::Mutex;
 
@@ -24,7 +24,7 @@ const UNWIND_TIME: Duration = Duration::from_millis(100);
 /// Maximum number of used values that a call remembers. The oldest ones are forgotten.
 const MAX_USED: usize = 32;
 
-pub(in crate::service) struct Scope {
+pub(crate) struct Scope {
     pub(super) table: Arc<Table>,
     call: CallId,
     /// The address of the last used value, so that a loop over one handle takes no lock.
@@ -49,7 +49,7 @@ struct State {
 
 /// Encodes a reply or an item of the current call, and opens the handles in it. It may be sent
 /// only after [`open_deferred`].
-pub(in crate::service) fn encode_reply(encode: impl FnOnce(Format) -> Outcome) -> Outcome {
+pub(crate) fn encode_reply(encode: impl FnOnce(Format) -> Outcome) -> Outcome {
     CURRENT.with(|request| {
         let scope = request.handles();
         scope.state.lock().new = Some(Vec::new());
@@ -71,7 +71,7 @@ pub(in crate::service) fn encode_reply(encode: impl FnOnce(Format) -> Outcome) -
 
 /// Opens the handles of the last reply or item that exceeded the limit, if a garbage collection
 /// makes room for them.
-pub(in crate::service) async fn open_deferred() -> Result<(), Failure> {
+pub(crate) async fn open_deferred() -> Result<(), Failure> {
     let new = CURRENT.with(|request| mem::take(&mut request.handles().state.lock().deferred));
     if new.is_empty() {
         return Ok(());
@@ -87,7 +87,7 @@ pub(in crate::service) async fn open_deferred() -> Result<(), Failure> {
 }
 
 impl Scope {
-    pub(in crate::service) fn new(table: &Arc<Table>, call: CallId) -> Self {
+    pub(crate) fn new(table: &Arc<Table>, call: CallId) -> Self {
         Self {
             table: Arc::clone(table),
             call,
@@ -97,12 +97,12 @@ impl Scope {
     }
 
     /// Returns why a handle in the last argument was refused.
-    pub(in crate::service) fn take_error(&self) -> Option<HandleError> {
+    pub(crate) fn take_error(&self) -> Option<HandleError> {
         mem::take(&mut self.state.lock().error)
     }
 
     /// Records that the call panicked, and may have poisoned a lock in one of its handles.
-    pub(in crate::service) fn mark_panicked(&self) {
+    pub(crate) fn mark_panicked(&self) {
         for value in self.used() {
             value.has_panicked.store(true, Ordering::Relaxed);
         }
@@ -110,7 +110,7 @@ impl Scope {
 
     /// Closes the handles that may hold the poisoned lock that the call has met. Returns `false`
     /// if there are none, so that the lock belongs to the service.
-    pub(in crate::service) async fn close_poisoned(&self) -> bool {
+    pub(crate) async fn close_poisoned(&self) -> bool {
         let arguments = mem::take(&mut self.state.lock().arguments);
         if arguments.is_empty() {
             return false;

@@ -25,7 +25,7 @@ const CLOSE_BATCH: usize = 64;
 
 /// How an owner is monitored: over the transport of the call that made it one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::service) enum Transport {
+pub(crate) enum Transport {
     Channel,
     Node,
 }
@@ -33,7 +33,7 @@ pub(in crate::service) enum Transport {
 pub(super) type Owner = (Transport, Pid);
 
 /// The monitors to create (`Some`) and to remove (`None`), by owner ID.
-pub(in crate::service) type MonitorChanges = BTreeMap<u64, Option<Pid>>;
+pub(crate) type MonitorChanges = BTreeMap<u64, Option<Pid>>;
 
 struct Entry {
     value: Arc<Value>,
@@ -57,16 +57,16 @@ struct State {
     collectors: Collectors,
 }
 
-pub(in crate::service) struct Table {
+pub(crate) struct Table {
     service: &'static str,
     /// Random, so that a handle never matches a value of another OS process.
     instance: u64,
     limit: usize,
     /// The processes through which callers reach this instance.
-    pub(in crate::service) channel: Mutex<Option<Pid>>,
-    pub(in crate::service) dispatcher: OnceLock<Pid>,
+    pub(crate) channel: Mutex<Option<Pid>>,
+    pub(crate) dispatcher: OnceLock<Pid>,
     /// The tags that say which Elixir modules this instance serves.
-    pub(in crate::service) tags: OnceLock<Vec<String>>,
+    pub(crate) tags: OnceLock<Vec<String>>,
     next_id: AtomicU64,
     hasher: RandomState,
     state: Mutex<State>,
@@ -79,7 +79,7 @@ pub(in crate::service) struct Table {
 }
 
 impl Table {
-    pub(in crate::service) fn new(service: &'static str, limit: usize) -> Arc<Self> {
+    pub(crate) fn new(service: &'static str, limit: usize) -> Arc<Self> {
         Arc::new(Self {
             service,
             // 59 bits fit into a small integer of the BEAM.
@@ -100,20 +100,20 @@ impl Table {
     }
 
     /// The number of open handles.
-    pub(in crate::service) fn count(&self) -> watch::Receiver<usize> {
+    pub(crate) fn count(&self) -> watch::Receiver<usize> {
         self.count.subscribe()
     }
 
     /// Waits until the monitors of a transport must change, or it has
     /// [`collection_requests`](Self::collection_requests). Cancel safe.
-    pub(in crate::service) async fn monitor_changes(&self, transport: Transport) -> MonitorChanges {
+    pub(crate) async fn monitor_changes(&self, transport: Transport) -> MonitorChanges {
         self.changed[transport as usize].notified().await;
         std::mem::take(&mut self.state.lock().changes[transport as usize])
     }
 
     /// Invalidates the handles of an owner. If there are many, another thread removes them, so
     /// that the transport can go on reading calls.
-    pub(in crate::service) fn owner_exited(self: &Arc<Self>, owner: u64) {
+    pub(crate) fn owner_exited(self: &Arc<Self>, owner: u64) {
         self.remove_owner(&mut self.state.lock(), owner);
         let table = Arc::clone(self);
         let close_batch = move || {
@@ -126,7 +126,7 @@ impl Table {
         }
     }
 
-    pub(in crate::service) fn node_disconnected(self: &Arc<Self>, node: &Atom) {
+    pub(crate) fn node_disconnected(self: &Arc<Self>, node: &Atom) {
         let on_node = |(id, (transport, pid)): (&u64, &Owner)| {
             (*transport == Transport::Node && pid.node == *node).then_some(*id)
         };
@@ -143,7 +143,7 @@ impl Table {
     }
 
     /// Closes the handles that a call opened, except for those in its first `received` items.
-    pub(in crate::service) fn close_unreceived(&self, call: &CallId, received: u64) {
+    pub(crate) fn close_unreceived(&self, call: &CallId, received: u64) {
         let call = self.hasher.hash_one(call);
         self.close_many(|state| {
             let mut opened: Vec<_> = ids(&state.by_call, call).collect();
@@ -161,7 +161,7 @@ impl Table {
     }
 
     /// Closes all handles, and waits until their values are dropped.
-    pub(in crate::service) async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.close_many(|state| state.entries.keys().copied().collect());
         self.dropper.stop().await;
     }

@@ -1,6 +1,6 @@
 //! Garbage-collected handles. The caller passes each one to a collector, a process on its VM that
-//! owns the handle until the last reference is gone. `Tiebeam.RustService.Collector` is the other
-//! side of these messages, which travel over the transport of the call:
+//! owns the handle until the last reference is gone. `Tiebeam.RustService.Handle.Collector` is the
+//! other side of these messages, which travel over the transport of the call:
 //!
 //! | to the service | to the collector | |
 //! |---|---|---|
@@ -83,7 +83,7 @@ impl Collectors {
 
 impl Table {
     /// Handles a message of this protocol. Returns `false` for any other.
-    pub(in crate::service) fn handle(&self, transport: Transport, message: &Term) -> bool {
+    pub(crate) fn handle(&self, transport: Transport, message: &Term) -> bool {
         use Term::Integer;
 
         let Some([Term::Atom(tag), rest @ ..]) = message.as_tuple() else {
@@ -116,10 +116,7 @@ impl Table {
     }
 
     /// Takes the messages that a transport must send, each with its recipient's owner ID and pid.
-    pub(in crate::service) fn collection_requests(
-        &self,
-        transport: Transport,
-    ) -> Vec<(u64, Pid, Term)> {
+    pub(crate) fn collection_requests(&self, transport: Transport) -> Vec<(u64, Pid, Term)> {
         let state = &mut *self.state.lock();
         let changes = &state.changes[transport as usize];
         // The transport must first learn of a new owner, and is woken again for that.
@@ -167,7 +164,7 @@ impl Table {
 
     /// Drops unreferenced values until `fits` holds, and returns whether it does. Meanwhile new
     /// handles wait, or busy callers would make garbage faster than it is collected.
-    pub(in crate::service) async fn reclaim(&self, fits: impl Fn() -> bool) -> bool {
+    pub(crate) async fn reclaim(&self, fits: impl Fn() -> bool) -> bool {
         let _turn = self.collecting.lock().await;
         self.state.lock().collectors.is_reclaiming = true;
         let mut collections = 0;
