@@ -9,7 +9,7 @@ defmodule ConstantsTest do
     {"registry/name.ex", :max_name_depth, "core/src/registry", "MAX_NAME_DEPTH"},
     {"registry/name.ex", :max_meta_bytes, "core/src/registry", "MAX_META_BYTES"},
     {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
-    {"registry/resolvers.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
+    {"registry/conflicts/resolvers.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
     {"server.ex", :batch_delay, "core/src/raft", "MAX_BATCH_DELAY"},
     {"options.ex", :session_ttl, "core/src/raft", {"MIN_TTL", "MAX_TTL"}},
     {"placement.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},

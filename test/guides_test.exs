@@ -41,7 +41,7 @@ defmodule GuidesTest do
     {"scopes per node",
      [{"native/tiebeam_core/src/registry/command.rs", "const MAX_SCOPES: usize = "}]},
     {"remote processes registered through a BEAM member",
-     [{"lib/tiebeam/registry/holders.ex", "@max_remote_holders "}]},
+     [{"lib/tiebeam/registry/exits/holders.ex", "@max_remote_holders "}]},
     {"name metadata",
      [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
     {"deleted metadata keys remembered per `Tiebeam.GlobalRegistry`",

@@ -7,7 +7,8 @@ defmodule VectorsTest do
   alias Tiebeam.Discovery.ErlangHosts
   alias Tiebeam.Placement.{Eventual, Manager, Strong}
   alias Tiebeam.Raft.Leases
-  alias Tiebeam.Registry.{Key, SupervisedChild}
+  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.Conflicts.SupervisedChild
   alias Tiebeam.RustService.Channel.BusyPoll
   alias Tiebeam.StateMachine.Callbacks
 

@@ -771,7 +771,10 @@ defmodule Tiebeam.DynamicSupervisor do
 
   defp processes({cluster, name}) do
     children = Replica.all(cluster, name) || Store.all(cluster, name)
-    entries = Registry.Lookup.entries(cluster, Names.scope(), Enum.map(children, &{name, &1.id}))
+
+    entries =
+      Registry.Reads.Lookup.entries(cluster, Names.scope(), Enum.map(children, &{name, &1.id}))
+
     pids = Map.new(entries, fn {{_name, id}, pid, _metadata} -> {id, pid} end)
     for child <- children, do: {child, Map.get(pids, child.id, :restarting)}
   end

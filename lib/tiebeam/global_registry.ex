@@ -80,9 +80,11 @@ defmodule Tiebeam.GlobalRegistry do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.GlobalRegistry.{Match, Meta, Owner, Write}
-  alias Tiebeam.Registry.{Listing, Liveness, Lookup, Mutex, Name, Options, Reason, View}
   alias Tiebeam.Arguments
+  alias Tiebeam.GlobalRegistry.{Match, Meta, Owner, Write}
+  alias Tiebeam.Registry.{Mutex, Name, View}
+  alias Tiebeam.Registry.API.{Options, Reason}
+  alias Tiebeam.Registry.Reads.{Listing, Liveness, Lookup}
 
   @typedoc "The name of a registry."
   @type registry :: atom

@@ -29,11 +29,14 @@ defmodule Tiebeam.Group do
   [Listings](Tiebeam.Registry.html#module-listings).
   """
 
-  import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
+  import Tiebeam.Registry.API.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Registry, Table}
   alias Tiebeam.Descendants.{FencedCall, Scanner}
-  alias Tiebeam.Registry.{Ambiguity, Key, Listing, Lookup, Request}
+  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.API.Ambiguity
+  alias Tiebeam.Registry.Reads.{Listing, Lookup}
+  alias Tiebeam.Registry.Writes.Request
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
   # arrive together. The limit is divided among nodes in proportion to their members.

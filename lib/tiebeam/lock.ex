@@ -27,7 +27,8 @@ defmodule Tiebeam.Lock do
   alias Tiebeam.{Arguments, Codec, Leader, OptionType, Raft, Registry, Table, Telemetry}
   alias Tiebeam.Lock.Transaction
   alias Tiebeam.Raft.{Guard, Leases}
-  alias Tiebeam.Registry.{Key, Listing, Name}
+  alias Tiebeam.Registry.{Key, Name}
+  alias Tiebeam.Registry.Reads.Listing
 
   @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
   @type name :: Registry.name()

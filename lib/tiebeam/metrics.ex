@@ -34,7 +34,7 @@ defmodule Tiebeam.Metrics do
   """
 
   alias Tiebeam.{Group, Registry, Table}
-  alias Tiebeam.Registry.Scan
+  alias Tiebeam.Registry.Reads.Scan
 
   @statuses [:alive, :suspect, :dead, :left]
 

@@ -77,7 +77,7 @@ defmodule Tiebeam.Pool do
   alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
-  alias Tiebeam.Registry.{Listing, RouteCache}
+  alias Tiebeam.Registry.Reads.{Listing, RouteCache}
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}

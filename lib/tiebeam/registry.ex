@@ -218,27 +218,14 @@ defmodule Tiebeam.Registry do
   A process that loses or regains its name is notified without subscribing: see `register/5`.
   """
 
-  import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
+  import Tiebeam.Registry.API.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Table}
-
-  alias Tiebeam.Registry.{
-    Ambiguity,
-    Backoff,
-    Backpressure,
-    Eventual,
-    Hints,
-    Lookup,
-    Name,
-    Options,
-    Reason,
-    Request,
-    Selection,
-    Strong,
-    Subscriptions,
-    Using,
-    Via
-  }
+  alias Tiebeam.Registry.{Name, Strong}
+  alias Tiebeam.Registry.API.{Ambiguity, Backoff, Hints, Options, Reason, Using, Via}
+  alias Tiebeam.Registry.Events.Subscriptions
+  alias Tiebeam.Registry.Reads.{Lookup, Selection}
+  alias Tiebeam.Registry.Writes.{Backpressure, Eventual, Request}
 
   # How long a strong registration waits for a quorum, in milliseconds: the default call timeout.
   @strong_timeout 5_000

@@ -142,7 +142,8 @@ defmodule Tiebeam.Ring do
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, View}
-  alias Tiebeam.Registry.{Name, RouteCache}
+  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.Reads.RouteCache
   alias Tiebeam.Ring.{Config, Follower, Partition, Report}
 
   @typedoc "A ring: the cluster's local name and the ring name."

@@ -16,13 +16,13 @@ defmodule Tiebeam.Server do
   # |---|---|---|---|---|
   # | key events | `Raft.Fanout` | `:send_key_events` | 4 to 40 ms | to watchers, and to the writers of queued changes |
   # | service changes | `Services.Watches` | `:continue_services` | about 10 ms | to watchers |
-  # | waiters for a name | `Registry.Waiters` | `{:continue_waiters, _}` | 256 waiters | to the remaining waiters |
+  # | waiters for a name | `Registry.Events.Waiters` | `{:continue_waiters, _}` | 256 waiters | to the remaining waiters |
   # | indexing a view | `Registry.Views` | `{:continue_view, _}` | 512 entries | to the view's owner |
-  # | purges | `Registry.Purge` | the core's `:wake` timer | 1,024 keys, listed by the core | member events, in `Server.HeldEvents` |
+  # | purges | `Registry.Exits.Purge` | the core's `:wake` timer | 1,024 keys, listed by the core | member events, in `Server.HeldEvents` |
   # | exports | this one | `:export` | one backup for all callers | to those callers |
   #
   # The `continue` messages pass through `Tiebeam.Registry.Driver.event/3` to
-  # `Tiebeam.Registry.Notifier.continue/2`. The others have clauses in `handle_info/2`.
+  # `Tiebeam.Registry.Events.Notifier.continue/2`. The others have clauses in `handle_info/2`.
   #
   # State that grows with the application's processes is kept in ETS, because the VM collects a
   # heap of more than 1 MB on a dirty CPU scheduler. The heap passes that size only during a
@@ -34,13 +34,17 @@ defmodule Tiebeam.Server do
   use GenServer, shutdown: 23_000
 
   import Tiebeam.OTP, only: :macros
-  import Tiebeam.Registry.Request, only: :macros
+  import Tiebeam.Registry.Writes.Request, only: :macros
 
   alias Tiebeam.{Codec, Error, Member, Native, Options, Raft, Standalone, Table, Witness}
   alias Tiebeam.KV.Listing
   alias Tiebeam.Net.Connection
   alias Tiebeam.Raft.{Fanout, Subscribers, Watchdog, Watches}
-  alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers, Waiters}
+  alias Tiebeam.Registry.Driver
+  alias Tiebeam.Registry.Conflicts.Resolvers
+  alias Tiebeam.Registry.Events.{Notifier, Waiters}
+  alias Tiebeam.Registry.Exits.Holders
+  alias Tiebeam.Registry.Writes.{Backpressure, Claim}
 
   alias Tiebeam.Server.{
     Calls,

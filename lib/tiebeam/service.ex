@@ -33,7 +33,7 @@ defmodule Tiebeam.Service do
   @spec from_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) ::
           t | nil
   def from_row(cluster, {_name, pid, _metadata, owner} = row),
-    do: if(Registry.Listing.exists?(pid), do: new(row, status(cluster, pid, owner)))
+    do: if(Registry.Reads.Listing.exists?(pid), do: new(row, status(cluster, pid, owner)))
 
   @doc false
   # Like `from_row/2` for each row, but checks no process, and reads each node's status once.

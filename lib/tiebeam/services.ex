@@ -59,7 +59,8 @@ defmodule Tiebeam.Services do
   """
 
   alias Tiebeam.{Arguments, Group, Registry, Service, Table}
-  alias Tiebeam.Registry.{Listing, Name}
+  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.Reads.Listing
   alias Tiebeam.Services.{Filter, Watches}
 
   # Shutdown timeout for a child that failed to register and specifies no `:shutdown`, in

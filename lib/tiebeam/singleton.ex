@@ -117,7 +117,7 @@ defmodule Tiebeam.Singleton do
   alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Eventual, Gate, Manager, Strong, Worker}
-  alias Tiebeam.Registry.{Listing, RouteCache}
+  alias Tiebeam.Registry.Reads.{Listing, RouteCache}
 
   @defaults [
     cluster: nil,

@@ -12,7 +12,9 @@ defmodule Tiebeam.Supervisor do
   alias Tiebeam.Discovery.Connector
   alias Tiebeam.Net.DeadPeers
   alias Tiebeam.Raft.{Store, Watchdog}
-  alias Tiebeam.Registry.{Backpressure, Liveness, Mutex}
+  alias Tiebeam.Registry.Mutex
+  alias Tiebeam.Registry.Reads.Liveness
+  alias Tiebeam.Registry.Writes.Backpressure
   alias Tiebeam.Server.{Publisher, Reporter}
 
   @spec start_link(Options.t()) :: Supervisor.on_start()

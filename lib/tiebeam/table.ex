@@ -7,22 +7,22 @@ defmodule Tiebeam.Table do
   #
   # | table | row | module |
   # |---|---|---|
-  # | names (named after the cluster) | `{{scope, name}, pid, meta, owner}` | `Registry.Driver`, `Registry.Claim` |
+  # | names (named after the cluster) | `{{scope, name}, pid, meta, owner}` | `Registry.Driver`, `Registry.Writes.Claim` |
   # | | `{{scope}, count, table}`, `:scope_tables` | `Registry.Scopes` |
-  # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Claim`, `Registry.Backpressure` |
+  # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Writes.Claim`, `Registry.Writes.Backpressure` |
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher`, `:services` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
-  # | | `{{:workers, _, _}, mark, value}` | `Registry.RouteCache` |
+  # | | `{{:workers, _, _}, mark, value}` | `Registry.Reads.RouteCache` |
   # | | `:token_floor` | `Table.Raft` |
   # | | `:key_events_queued` | `Raft.Fanout` |
   # | | `:readiness` | `Table.Readiness` |
   # | | `:observed`, `:status_due`, `:name_mismatch` | `Table.Status` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
-  # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
+  # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.View.Index` |
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
-  # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
+  # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Strong.Guard` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Raft.Driver` |
   # | | `{:keys_version, version}` | `KV.Listing` |
   # | | `{{:unlisted, _}, token, pid, meta}` | `Table.Raft` |
@@ -38,10 +38,10 @@ defmodule Tiebeam.Table do
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
   # | | `{:held_event, _}` | `Server.HeldEvents` |
-  # | | `{:scope, _}` | `Registry.Ambiguity` |
+  # | | `{:scope, _}` | `Registry.API.Ambiguity` |
   # | | `{:view, _, _}` | `Registry.Views` |
-  # | | `{:choice, _, _, _}`, `{:standby, _, _}` | `Registry.Policies` |
-  # | | `{:unsent_event, _, _, _, _}` | `Registry.UnsentEvents` |
+  # | | `{:choice, _, _, _}`, `{:standby, _, _}` | `Registry.Conflicts.Policies` |
+  # | | `{:unsent_event, _, _, _, _}` | `Registry.Events.UnsentEvents` |
   # | | `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:leader_subscriber, _}` | `Raft.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Raft.Watchers` |

@@ -52,7 +52,7 @@ defmodule Tiebeam.RetryTest do
     policy = Retry.new(attempts: 4_294_967_295, delay: 0)
     call = fn error -> fn -> if Process.put(error, true), do: :ok, else: {:error, error} end end
     assert Retry.run(policy, call.(:busy)) == :ok
-    assert Tiebeam.Registry.Backoff.with_policy(call.({:taken, self()}), policy) == :ok
+    assert Tiebeam.Registry.API.Backoff.with_policy(call.({:taken, self()}), policy) == :ok
   end
 
   test "every jitter stays within its bounds" do

@@ -1,7 +1,8 @@
 defmodule Tiebeam.Descendants.Suspension do
   @moduledoc false
   # Suspends a child and its descendants for one lease. This is a value in the lease's holder,
-  # the child's `Tiebeam.Placement.Runner` or `Tiebeam.Registry.Guard`, whose messages advance it.
+  # the child's `Tiebeam.Placement.Runner` or `Tiebeam.Registry.Strong.Guard`, whose messages
+  # advance it.
   #
   # A process has settled when it is suspended between messages, as in release handling, or waits
   # in a `Tiebeam.Descendants.FencedCall`. A process that handles no system messages, such as a

@@ -33,14 +33,18 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
   def sync({cluster, name}, id) do
     Table.if_running(:ok, fn ->
       if Registry.registered?(cluster, {name, id}, scope: @scope),
-        do: Registry.Backpressure.call(cluster, :settle)
+        do: Registry.Writes.Backpressure.call(cluster, :settle)
     end)
   end
 
   @doc "Returns whether a child of any supervisor fails because its node lacks its code."
   @spec missing_code?(Tiebeam.name()) :: boolean
   def missing_code?(cluster),
-    do: Enum.any?(Registry.Scan.failing(cluster), &match?({_, _, _, %{missing_code: true}}, &1))
+    do:
+      Enum.any?(
+        Registry.Reads.Scan.failing(cluster),
+        &match?({_, _, _, %{missing_code: true}}, &1)
+      )
 
   @spec list(Tiebeam.DynamicSupervisor.t()) :: [Tiebeam.DynamicSupervisor.failing_child()]
   def list({cluster, name}) do

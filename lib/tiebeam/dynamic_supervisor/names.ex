@@ -7,7 +7,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   alias Tiebeam.{Registry, Ring, Table}
   alias Tiebeam.DynamicSupervisor.Config
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Registry.{Listing, Liveness}
+  alias Tiebeam.Registry.Reads.{Listing, Liveness}
 
   @retry_delay 20
 
@@ -66,7 +66,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @doc "Returns the number of a supervisor's registered children."
   @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer
   def count(cluster, name) do
-    Registry.Claim.sync(cluster)
+    Registry.Writes.Claim.sync(cluster)
     Table.Counts.names(cluster, name)
   end
 
@@ -110,7 +110,11 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec register(Config.t(), Registry.name(), child :: pid, runner :: pid) :: :ok | pid
   def register(%{cluster: cluster, name: name} = config, id, pid, runner) do
     metadata = metadata(pid, runner)
-    claim = fn -> Registry.Eventual.try_register(cluster, {name, id}, pid, metadata, @options) end
+
+    claim = fn ->
+      Registry.Writes.Eventual.try_register(cluster, {name, id}, pid, metadata, @options)
+    end
+
     attempt = fn -> attempt(config, id, pid, metadata, @options) end
 
     if node(pid) != node() or Table.if_running(:ask, claim) == :ok,

@@ -3,7 +3,8 @@ defmodule Tiebeam.GlobalRegistry.Match do
   # Runs match specifications against the entries of a `Tiebeam.GlobalRegistry`. As in Elixir's
   # `Registry`, `:"$_"` is `{key, {pid, value}}`.
 
-  alias Tiebeam.Registry.{Selection, View}
+  alias Tiebeam.Registry.View
+  alias Tiebeam.Registry.Reads.Selection
 
   # `{key, {pid, value}}`, built from the `{key, pid, value}` of `Tiebeam.Registry.select/3`.
   @entry {{{:element, 1, :"$_"}, {{{:element, 2, :"$_"}, {:element, 3, :"$_"}}}}}

@@ -10,8 +10,9 @@ defmodule Tiebeam.GlobalRegistry.Meta do
   # latest ones, and publishes them again for a node that returns with the deleted value. It also
   # remembers those of the keys that an absent node had, however many others are deleted.
 
-  alias Tiebeam.Registry.{Name, Request, View}
   alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.Registry.{Name, View}
+  alias Tiebeam.Registry.Writes.Request
 
   @scope :tiebeam_meta
 

@@ -5,9 +5,11 @@ defmodule Tiebeam.GlobalRegistry.Owner do
 
   use GenServer
 
-  alias Tiebeam.GlobalRegistry.{Meta, Supervised}
-  alias Tiebeam.Registry.{Backpressure, Mutex, Offline, Restore, View}
   alias Tiebeam.{Registry, Table}
+  alias Tiebeam.GlobalRegistry.{Meta, Supervised}
+  alias Tiebeam.Registry.{Mutex, View}
+  alias Tiebeam.Registry.View.{Offline, Restore}
+  alias Tiebeam.Registry.Writes.Backpressure
 
   # Polling interval while the cluster is stopped, in milliseconds.
   @attach_interval 50

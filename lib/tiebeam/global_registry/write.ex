@@ -4,9 +4,11 @@ defmodule Tiebeam.GlobalRegistry.Write do
   # cluster, or through the owner while the cluster is stopped. The functions raise if the view is
   # stale, so they run in `Owner.with_view/2`.
 
-  alias Tiebeam.GlobalRegistry.Owner
   alias Tiebeam.Registry
-  alias Tiebeam.Registry.{Backpressure, Eventual, Name, Request, Via, View}
+  alias Tiebeam.GlobalRegistry.Owner
+  alias Tiebeam.Registry.{Name, View}
+  alias Tiebeam.Registry.API.Via
+  alias Tiebeam.Registry.Writes.{Backpressure, Eventual, Request}
 
   @type result :: :ok | {:error, Registry.error()}
 

@@ -6,7 +6,8 @@ defmodule Tiebeam.Lock.Transaction do
   alias Tiebeam.{Codec, Lock, Raft, Standalone, Telemetry}
   alias Tiebeam.Lock.Guard
   alias Tiebeam.Raft.Leases
-  alias Tiebeam.Registry.{Name, Reason}
+  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.API.Reason
 
   # Maximum timeout of one request, in milliseconds. The caller loses its place in the node's queue
   # with each.

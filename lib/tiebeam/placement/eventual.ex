@@ -43,7 +43,8 @@ defmodule Tiebeam.Placement.Eventual do
   def holders(cluster, kind, name, slots) do
     by_key = Map.new(0..(slots - 1)//1, &{key(kind, name, &1), &1})
 
-    for {key, pid, _metadata} <- Registry.Lookup.entries(cluster, :default, Map.keys(by_key)),
+    for {key, pid, _metadata} <-
+          Registry.Reads.Lookup.entries(cluster, :default, Map.keys(by_key)),
         into: %{},
         do: {Map.fetch!(by_key, key), pid}
   end

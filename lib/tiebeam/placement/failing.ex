@@ -34,7 +34,7 @@ defmodule Tiebeam.Placement.Failing do
   @spec delete(Tiebeam.name(), Registry.name()) :: term
   def delete(cluster, name) do
     Table.if_running(:ok, fn ->
-      Registry.Eventual.unregister_async(Table.process(cluster), @scope, name, self())
+      Registry.Writes.Eventual.unregister_async(Table.process(cluster), @scope, name, self())
     end)
   end
 

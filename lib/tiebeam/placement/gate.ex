@@ -29,7 +29,7 @@ defmodule Tiebeam.Placement.Gate do
   alias Tiebeam.{OTP, Table}
   alias Tiebeam.Descendants.{PollTimer, Scanner}
   alias Tiebeam.Placement.Lease
-  alias Tiebeam.Registry.Listing
+  alias Tiebeam.Registry.Reads.Listing
   alias Tiebeam.Server.Reporter
 
   # Maximum number of held requests. Further callers time out, or retry when the gate exits.

@@ -193,7 +193,7 @@ defmodule Tiebeam.Placement.Manager do
   def group(kind, name), do: {:tiebeam, kind, name}
 
   @doc "Returns the process group of a pool's workers, or of a singleton's child."
-  defdelegate workers(kind, name), to: Registry.RouteCache
+  defdelegate workers(kind, name), to: Registry.Reads.RouteCache
 
   @doc "Returns the key by which nodes are ranked for the slots."
   @spec ranking_key(kind, Registry.name()) :: Registry.name()

@@ -47,7 +47,7 @@ defmodule Tiebeam.Placement.Runner do
   alias Tiebeam.{Descendants, OTP}
   alias Tiebeam.Descendants.{FencedCall, Suspender, Suspension}
   alias Tiebeam.Placement.{Gate, Lease, Links}
-  alias Tiebeam.Registry.Listing
+  alias Tiebeam.Registry.Reads.Listing
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000

@@ -66,7 +66,7 @@ defmodule Tiebeam.Plug.Health do
 
   alias Tiebeam.{Arguments, Metrics, Native, Table}
   alias Tiebeam.DynamicSupervisor.Failing
-  alias Tiebeam.Registry.Scan
+  alias Tiebeam.Registry.Reads.Scan
 
   @paths [:serving, :health, :ready, :metrics]
 

@@ -8,7 +8,8 @@ defmodule Tiebeam.Raft.Driver do
 
   alias Tiebeam.{Codec, Error, Native, Options, Server, Table}
   alias Tiebeam.Raft.{Leases, RemoteRequest, StaleNames, Store, Subscribers, Watchdog, Watches}
-  alias Tiebeam.Registry.{Key, UnsentEvents}
+  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.Events.UnsentEvents
   alias Tiebeam.Server.Reporter
   alias Tiebeam.Table.Counts
 
@@ -193,7 +194,7 @@ defmodule Tiebeam.Raft.Driver do
     with {:ok, name} <- Codec.decode(name),
          [{_key, _token, pid, _meta}] when is_pid(pid) <-
            :ets.lookup(state.raft_table, {kind, Key.from_name(name)}),
-         true <- Tiebeam.Registry.Listing.exited?(pid) do
+         true <- Tiebeam.Registry.Reads.Listing.exited?(pid) do
       [{:exited, Codec.encode(pid)}]
     else
       _ -> []

@@ -13,7 +13,8 @@ defmodule Tiebeam.Raft.Leases do
 
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Registry.{Guard, Key}
+  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.Strong.Guard
 
   @enforce_keys [:cluster, :table, :watchdog]
   defstruct @enforce_keys

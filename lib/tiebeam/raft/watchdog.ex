@@ -25,9 +25,9 @@ defmodule Tiebeam.Raft.Watchdog do
     Tiebeam.Lock.Pauser,
     Tiebeam.Net.Forwarder,
     Tiebeam.OTP,
-    Tiebeam.Registry.Guard,
+    Tiebeam.Registry.Strong.Guard,
     Tiebeam.Registry.Key,
-    Tiebeam.Registry.SupervisedChild
+    Tiebeam.Registry.Conflicts.SupervisedChild
   ]
 
   @spec start_link(Tiebeam.name()) :: GenServer.on_start()

@@ -8,48 +8,23 @@ defmodule Tiebeam.Registry.Driver do
   #
   # ## The path of a registration
   #
-  # In the caller, `eventual` builds a `request`, whose parts `name` validates and encodes. If the
-  # name is free, `claim` inserts the row into its table in `scopes`, and notifies the server.
-  # Otherwise the caller asks the server, through `backpressure`. There this module adds the process
-  # to the `holders`, and passes the command to the core. On every node, `change/2` then writes the
-  # rows that the core reports, and the `notifier` sends their events.
-  #
-  # | subject | files |
-  # |---|---|
-  # | the API | `options`, `reason`, `via`, `using`, `backoff`, `hints`, `ambiguity`, `remote_request` |
-  # | writes | `eventual`, `request`, `name`, `claim`, `backpressure`, `scopes`, `key` |
-  # | exits and departures | `holders`, `watcher`, `purge` |
-  # | reads | `lookup` (one name), `selection` (a match specification), `scan` (all scopes), `route_cache` |
-  # | hiding exited processes | `listing` (local), `liveness` (remote) |
-  # | conflicts | `policies`, `resolvers`, `loser`, `supervised_child` |
-  # | subscribers | `notifier`, `subscriptions`, `unsent_events`, `waiters` |
-  # | strong names | `strong`, `guard` |
-  # | behind `Tiebeam.GlobalRegistry` | `view`, `views`, `view_scan`, `index`, `offline`, `restore` |
-  # | locks without voters | `mutex` |
+  # In the caller, `writes/eventual` builds a `writes/request`, whose parts `name` validates and
+  # encodes. If the name is free, `writes/claim` inserts the row into its table in `scopes`, and
+  # notifies the server. Otherwise the caller asks the server, through `writes/backpressure`. There
+  # this module adds the process to `exits/holders`, and passes the command to the core. On every
+  # node, `change/2` then writes the rows that the core reports, and `events/notifier` sends their
+  # events.
 
-  import Tiebeam.Registry.Request, only: :macros
+  import Tiebeam.Registry.Writes.Request, only: :macros
 
   alias Tiebeam.{Codec, Native, Table}
-
-  alias Tiebeam.Registry.{
-    Claim,
-    Holders,
-    Index,
-    Key,
-    Listing,
-    Loser,
-    Name,
-    Notifier,
-    Policies,
-    Purge,
-    Request,
-    Resolvers,
-    RouteCache,
-    Scopes,
-    View,
-    Views
-  }
-
+  alias Tiebeam.Registry.{Key, Name, Scopes, View, Views}
+  alias Tiebeam.Registry.Conflicts.{Loser, Policies, Resolvers}
+  alias Tiebeam.Registry.Events.Notifier
+  alias Tiebeam.Registry.Exits.{Holders, Purge}
+  alias Tiebeam.Registry.Reads.{Listing, RouteCache}
+  alias Tiebeam.Registry.View.Index
+  alias Tiebeam.Registry.Writes.{Claim, Request}
   alias Tiebeam.Server.{Calls, Reporter}
   alias Tiebeam.Table.Counts
 
@@ -85,7 +60,13 @@ defmodule Tiebeam.Registry.Driver do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
     :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
-    :code.ensure_modules_loaded([Listing, Policies, Tiebeam.Registry.UnsentEvents, RouteCache])
+
+    :code.ensure_modules_loaded([
+      Listing,
+      Policies,
+      Tiebeam.Registry.Events.UnsentEvents,
+      RouteCache
+    ])
 
     %__MODULE__{
       cluster: cluster,

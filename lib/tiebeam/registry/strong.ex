@@ -3,7 +3,9 @@ defmodule Tiebeam.Registry.Strong do
   # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
   alias Tiebeam.{Codec, Raft, Table}
-  alias Tiebeam.Registry.{Guard, Key, Listing, Liveness, Mutex, Name}
+  alias Tiebeam.Registry.{Key, Mutex, Name}
+  alias Tiebeam.Registry.Reads.{Listing, Liveness}
+  alias Tiebeam.Registry.Strong.Guard
 
   # Maximum attempts to register a name that is held, but free a moment later. Each failed attempt
   # saw a different holder.

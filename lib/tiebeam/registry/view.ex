@@ -2,13 +2,16 @@ defmodule Tiebeam.Registry.View do
   @moduledoc false
   # A `Tiebeam.GlobalRegistry` on this node: a view of the names (`:unique`) or of the groups
   # (`:duplicate`) of one scope. While the cluster is stopped, `offline` is the
-  # `Tiebeam.Registry.Index` that holds the local entries instead. `instance` identifies the
+  # `Tiebeam.Registry.View.Index` that holds the local entries instead. `instance` identifies the
   # instance of the cluster that has, or last had, the entries. Reads raise instead of missing
   # an entry because another instance is running. In the server's copy, `restoring` is the offline
   # table while its entries are registered again.
 
-  alias Tiebeam.Registry.{Claim, Index, Listing, Liveness, Lookup, Scopes}
   alias Tiebeam.Table
+  alias Tiebeam.Registry.Scopes
+  alias Tiebeam.Registry.Reads.{Listing, Liveness, Lookup}
+  alias Tiebeam.Registry.View.Index
+  alias Tiebeam.Registry.Writes.Claim
 
   @enforce_keys [:name, :cluster, :scope, :kind, :owner, :listeners, :conflict]
   defstruct @enforce_keys ++ [partitions: 1, offline: nil, restoring: nil, instance: nil]

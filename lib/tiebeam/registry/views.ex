@@ -3,9 +3,10 @@ defmodule Tiebeam.Registry.Views do
   # The server's part of each `Tiebeam.Registry.View`: it indexes the keys by process, counts the
   # entries, and notifies listeners. Scopes without a view pay nothing for this.
 
-  alias Tiebeam.Registry.{Index, Scopes, View, ViewScan}
-  alias Tiebeam.Server.Calls
   alias Tiebeam.{Group, Table}
+  alias Tiebeam.Registry.{Scopes, View}
+  alias Tiebeam.Registry.View.{Index, Scan}
+  alias Tiebeam.Server.Calls
 
   # `views` holds each view and its owner's monitor, by scope and kind. `scans` has the scan and
   # the waiting caller of each view that is still being indexed.
@@ -58,7 +59,7 @@ defmodule Tiebeam.Registry.Views do
 
         Index.clear(state.index, view)
         Index.init(state.index, view)
-        scans = Map.put(state.scans, {scope, kind}, {ViewScan.start(view), from})
+        scans = Map.put(state.scans, {scope, kind}, {Scan.start(view), from})
         continue(watch(%{state | scans: scans}, view), {scope, kind})
 
       {%{owner: ^owner}, _monitor} ->
@@ -76,10 +77,10 @@ defmodule Tiebeam.Registry.Views do
   def continue(state, {scope, kind} = id) when is_map_key(state.scans, id) do
     {view, _monitor} = state.views[id]
     {scan, from} = state.scans[id]
-    {entries, scan} = ViewScan.next(scan)
+    {entries, scan} = Scan.next(scan)
     for {key, pid, values} <- entries, do: put(state, view, key, pid, values)
 
-    if ViewScan.done?(scan) do
+    if Scan.done?(scan) do
       :ets.insert(state.members, {{:view, scope, kind}, view})
       state |> stop_scan(id) |> reply(from, :ok)
     else
@@ -92,7 +93,7 @@ defmodule Tiebeam.Registry.Views do
 
   defp stop_scan(state, id) do
     {stopped, scans} = Map.pop(state.scans, id)
-    with {scan, _from} <- stopped, do: ViewScan.stop(scan)
+    with {scan, _from} <- stopped, do: Scan.stop(scan)
     %{state | scans: scans}
   end
 

@@ -2,16 +2,16 @@ defmodule Tiebeam.Server.Calls do
   @moduledoc false
   # Tracks pending calls to the core, and converts its results to replies.
 
-  import Tiebeam.Registry.Request, only: :macros
+  import Tiebeam.Registry.Writes.Request, only: :macros
 
   alias Tiebeam.{Codec, Native}
-  alias Tiebeam.Registry.Request
+  alias Tiebeam.Registry.Writes.Request
 
   # `row` is the table row that a registration requests; `nil` for other registry requests.
   #
   # - `{from, command}`: a caller, or `nil` if no reply is expected
   # - `{from, request}`: a caller that changes a name or group, with its
-  #   `Tiebeam.Registry.Request`
+  #   `Tiebeam.Registry.Writes.Request`
   # - `{:replay, lost, row}`: a registration replayed from a previous core; `lost` is the name
   #   that the process loses if the core rejects it, or `:standby`
   @type entry ::

@@ -4,12 +4,13 @@ defmodule Tiebeam.Server.Carryover do
   # the cluster's child. `Tiebeam.Table.Owner` copies their rows from the old tables to the new ones,
   # so the first server finds what a crashed one would have left, and replays it.
   #
-  # Tiebeam's own processes and the registries of `Tiebeam.Registry.Offline` register again by
+  # Tiebeam's own processes and the registries of `Tiebeam.Registry.View.Offline` register again by
   # themselves. Their entries and those of other nodes become events for the subscribers.
 
   alias Tiebeam.{Event, Table}
   alias Tiebeam.Raft.StaleNames
-  alias Tiebeam.Registry.{Key, Scopes, Subscriptions, UnsentEvents, Views}
+  alias Tiebeam.Registry.{Key, Scopes, Views}
+  alias Tiebeam.Registry.Events.{Subscriptions, UnsentEvents}
   alias Tiebeam.Server.{HeldEvents, Publisher}
   alias Tiebeam.Server.Carryover.Holder
   alias Tiebeam.Services.Cache

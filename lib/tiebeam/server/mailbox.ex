@@ -4,7 +4,7 @@ defmodule Tiebeam.Server.Mailbox do
   # messages stay queued.
 
   import Tiebeam.OTP, only: :macros
-  import Tiebeam.Registry.Request, only: :macros
+  import Tiebeam.Registry.Writes.Request, only: :macros
 
   # Maximum number of messages per batch. Keeps a turn to a few hundred microseconds in a 100-node
   # cluster.

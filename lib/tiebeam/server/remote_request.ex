@@ -32,7 +32,7 @@ defmodule Tiebeam.Server.RemoteRequest do
   @spec handle(term, GenServer.from(), Tiebeam.name(), Raft.RemoteRequest.counter()) ::
           {:reply, term} | :later | {:ask, tuple}
   def handle(request, from, cluster, in_flight) do
-    with {:change, operation, scope, name, pid, meta} <- Registry.RemoteRequest.parse(request),
+    with {:change, operation, scope, name, pid, meta} <- Registry.API.RemoteRequest.parse(request),
          {:ok, pid} <- authorize(cluster, operation, {scope, name}, pid, from),
          {:ok, request} <-
            Registry.request(operation, scope, name, pid, meta, Registry.conflict(cluster)) do

@@ -3,7 +3,7 @@ defmodule Tiebeam.Services.Filter do
   # A service filter. It is validated in the caller, and applied there and in the server.
 
   alias Tiebeam.{Arguments, Registry, Service}
-  alias Tiebeam.Registry.Selection
+  alias Tiebeam.Registry.Reads.Selection
 
   @defaults [name: nil, tag: [], meta: %{}, status: :alive, scope: :services]
 

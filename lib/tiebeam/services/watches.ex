@@ -11,10 +11,11 @@ defmodule Tiebeam.Services.Watches do
 
   import Tiebeam.Services.Topics, only: [is_scanning: 1, is_watched: 2]
 
-  alias Tiebeam.Registry.{Key, Listing}
+  alias Tiebeam.{Service, Table}
+  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.Reads.Listing
   alias Tiebeam.Server.{Calls, RevocableCall}
   alias Tiebeam.Services.{Cache, Filter, Topics, WatchTable}
-  alias Tiebeam.{Service, Table}
 
   # Maximum number of watches, because a change may concern all of them.
   @max_watches 4096

@@ -4,7 +4,7 @@ defmodule Tiebeam.Status.Inventory do
   # this node's state machines and outbox.
 
   alias Tiebeam.{Codec, Table}
-  alias Tiebeam.Registry.Scan
+  alias Tiebeam.Registry.Reads.Scan
   alias Tiebeam.Status.{JSON, Names, Search}
 
   # Maximum number of rows per list. The rest are only counted.

@@ -4,7 +4,7 @@ defmodule Tiebeam.Status.Search do
   # matches, in `native/tiebeam_core/src/search.rs`.
 
   alias Tiebeam.Native
-  alias Tiebeam.Registry.Scan
+  alias Tiebeam.Registry.Reads.Scan
   alias Tiebeam.Status.{JSON, Names}
 
   @page_size 25

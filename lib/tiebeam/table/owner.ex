@@ -10,7 +10,7 @@ defmodule Tiebeam.Table.Owner do
 
   alias Tiebeam.{Options, Table}
   alias Tiebeam.Raft.{Store, Watchdog}
-  alias Tiebeam.Registry.Offline
+  alias Tiebeam.Registry.View.Offline
   alias Tiebeam.Server.{Carryover, Core, Publisher, Reporter}
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.

@@ -231,8 +231,8 @@ pub(crate) fn purge_batch<'a>(env: Env<'a>, batch: &PurgeBatch) -> NifResult<Ter
     Ok((atoms::purge_batch(), node, keys, batch.is_last).encode(env))
 }
 
-/// Packs keys for `Tiebeam.Registry.Purge`: the scope, the name and the member's pid, which is empty
-/// for a name, each after its size in 32 bits.
+/// Packs keys for `Tiebeam.Registry.Exits.Purge`: the scope, the name and the member's pid, which
+/// is empty for a name, each after its size in 32 bits.
 fn pack(keys: &[Key]) -> Vec<u8> {
     let mut packed = Vec::new();
     for key in keys {

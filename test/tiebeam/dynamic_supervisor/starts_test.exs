@@ -162,7 +162,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
       test "a name conflict restarts the child with its state", %{supervisor: supervisor} do
         {:ok, pid} = start(supervisor, 1, restart: :transient)
         assert call(supervisor, 1, :up) == {:ok, 1}
-        Tiebeam.Registry.Loser.run(@cluster, pid, "name", nil)
+        Tiebeam.Registry.Conflicts.Loser.run(@cluster, pid, "name", nil)
         refute Process.alive?(pid)
         assert call(supervisor, 1, :get) == {:ok, 1}
       end

@@ -5,7 +5,8 @@ defmodule Tiebeam.Registry.BusyListingsTest do
   import Support.Eventually
 
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry, Ring, Services}
-  alias Tiebeam.Registry.{Listing, RemoteRequest, Scan}
+  alias Tiebeam.Registry.API.RemoteRequest
+  alias Tiebeam.Registry.Reads.{Listing, Scan}
 
   @moduletag :extended
 

@@ -182,7 +182,8 @@ defmodule Tiebeam.Registry.CarryoverTest do
         members = Test.call(b, Tiebeam.Table, :members_of, [@cluster])
 
         eventually(fn ->
-          Test.call(b, Registry.Policies, :replaying_standby, [members, {:default, :db}]) == nil
+          Test.call(b, Registry.Conflicts.Policies, :replaying_standby, [members, {:default, :db}]) ==
+            nil
         end)
 
         assert on(a, :whereis, [:db]) == hd(holders)

@@ -19,7 +19,7 @@ defmodule Tiebeam.Registry.ClaimTest do
   defp idle, do: spawn_link(fn -> Process.sleep(:infinity) end)
 
   defp in_flight do
-    {_process, counter, _open} = Registry.Claim.gate(@cluster)
+    {_process, counter, _open} = Registry.Writes.Claim.gate(@cluster)
     :atomics.get(counter, 1)
   end
 
@@ -94,7 +94,7 @@ defmodule Tiebeam.Registry.ClaimTest do
   end
 
   test "an orphaned claim is swept or replaced on demand" do
-    {_process, counter, _open} = Registry.Claim.gate(@cluster)
+    {_process, counter, _open} = Registry.Writes.Claim.gate(@cluster)
     {dead, monitor} = spawn_monitor(fn -> :ok end)
     assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}, 5_000
 
@@ -112,18 +112,18 @@ defmodule Tiebeam.Registry.ClaimTest do
 
   test "a sweep does not write off a claim that is about to arrive" do
     server = Table.process(@cluster)
-    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
+    eventually(fn -> elem(Registry.Writes.Claim.gate(@cluster), 2) end)
     :sys.suspend(server)
     %{names: %{claims: idle}, core: %{cluster: core}} = :sys.get_state(server)
     :ok = Registry.register(@cluster, :late, self())
 
     for claims <- [idle, %{idle | taken: 1, stuck: 1}] do
-      Registry.Claim.refresh(claims, core)
+      Registry.Writes.Claim.refresh(claims, core)
       assert in_flight() == 1
     end
 
     # The second sweep takes it for an orphan, and its arrival corrects the counter.
-    idle |> Registry.Claim.refresh(core) |> Registry.Claim.refresh(core)
+    idle |> Registry.Writes.Claim.refresh(core) |> Registry.Writes.Claim.refresh(core)
     assert in_flight() == 0
     :sys.resume(server)
     eventually(fn -> Registry.count(@cluster) == 1 end)
@@ -135,7 +135,7 @@ defmodule Tiebeam.Registry.ClaimTest do
   test "pending claims survive a server crash" do
     pid = idle()
     server = Process.whereis(Table.process(@cluster))
-    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
+    eventually(fn -> elem(Registry.Writes.Claim.gate(@cluster), 2) end)
     :erlang.suspend_process(server)
     names = for n <- 1..100, do: {:kept, n}
     for name <- names, do: assert(:ok = Registry.register(@cluster, name, pid))

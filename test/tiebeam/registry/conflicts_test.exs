@@ -66,7 +66,7 @@ defmodule Tiebeam.Registry.ConflictsTest do
 
     pids =
       for peer <- members do
-        eventually(fn -> elem(on(peer, Tiebeam.Registry.Claim, :gate, []), 2) end)
+        eventually(fn -> elem(on(peer, Tiebeam.Registry.Writes.Claim, :gate, []), 2) end)
         :ok = Beam.on(peer, :sys, :suspend, [:tiebeam])
         [pid] = on(peer, Contenders, :start, [[{:plain, 1}]])
         crash_server(peer)

@@ -8,7 +8,7 @@ defmodule Tiebeam.Registry.GuardTest do
   alias Support.{Account, SingleVoter}
   alias Tiebeam.{Registry, Table}
   alias Tiebeam.Placement.Worker
-  alias Tiebeam.Registry.Guard
+  alias Tiebeam.Registry.Strong.Guard
 
   @moduletag :extended
 

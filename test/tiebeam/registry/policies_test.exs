@@ -90,7 +90,7 @@ defmodule Tiebeam.Registry.PoliciesTest do
     [name, loser, winner] = Enum.map([:db, pid, self()], &Codec.encode/1)
     lost = {:lost, {:default, name}, loser, winner, :standby}
     :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.perform(lost, &1.names)})
-    assert Registry.Policies.standby(Table.members_of(@cluster), {:default, :db}) == nil
+    assert Registry.Conflicts.Policies.standby(Table.members_of(@cluster), {:default, :db}) == nil
   end
 
   test "the loser of a conflict keeps no policy" do

@@ -118,7 +118,7 @@ defmodule Tiebeam.Registry.RestartTest do
 
   test "listeners are notified once of a key that the server never saw", %{top: top} do
     [cluster] = for {{Tiebeam, _name}, pid, _, _} <- Supervisor.which_children(top), do: pid
-    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
+    eventually(fn -> elem(Registry.Writes.Claim.gate(@cluster), 2) end)
     server = Process.whereis(:tiebeam)
     for pid <- [cluster, server], do: :sys.suspend(pid)
     {:ok, agent} = Agent.start_link(Map, :new, [])

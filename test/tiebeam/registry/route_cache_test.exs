@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.RouteCacheTest do
 
   alias Tiebeam.{Group, Pool, Registry, Ring, Singleton}
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.RouteCache
+  alias Tiebeam.Registry.Reads.RouteCache
 
   @cluster __MODULE__.Cluster
   @target {@cluster, "p"}

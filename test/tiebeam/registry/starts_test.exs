@@ -91,7 +91,7 @@ defmodule Tiebeam.Registry.StartsTest do
     a = BeamMember.start(Net.name("a"))
     hung = BeamMember.start_node(Net.name("p"))
     exited = Beam.on(a, :erpc, :call, [hung.node, :erlang, :self, []])
-    check = fn -> Beam.on(a, Registry.Liveness, :check, [@cluster, exited]) end
+    check = fn -> Beam.on(a, Registry.Reads.Liveness, :check, [@cluster, exited]) end
     eventually(fn -> check.() == :exited end)
 
     os_process = %{os_pid: Beam.os_pid(hung)}
@@ -107,11 +107,11 @@ defmodule Tiebeam.Registry.StartsTest do
     a = BeamMember.start(Net.name("a"))
     hung = BeamMember.start_node(Net.name("p"))
     exited = Beam.on(a, :erpc, :call, [hung.node, :erlang, :self, []])
-    eventually(fn -> Beam.on(a, Registry.Liveness, :remote_exited?, [@cluster, exited]) end)
+    eventually(fn -> Beam.on(a, Registry.Reads.Liveness, :remote_exited?, [@cluster, exited]) end)
 
     os_process = %{os_pid: Beam.os_pid(hung)}
     Support.Cluster.freeze(os_process)
-    checks = for _ <- 1..2, do: Beam.on(a, Registry.Liveness, :check, [@cluster, exited])
+    checks = for _ <- 1..2, do: Beam.on(a, Registry.Reads.Liveness, :check, [@cluster, exited])
     Support.Cluster.thaw(os_process)
     assert checks == [:exited, :exited]
   end
@@ -121,7 +121,7 @@ defmodule Tiebeam.Registry.StartsTest do
     rust = RustMember.start(Net.name("r"), join: [a.node])
     eventually(fn -> rust.node in BeamMember.alive(a) end)
     alive = Beam.on(a, :erpc, :call, [rust.node, :erlang, :whereis, [:tiebeam]])
-    probe = &catch_exit(Beam.on(a, Registry.Liveness, :probe, [&1]))
+    probe = &catch_exit(Beam.on(a, Registry.Reads.Liveness, :probe, [&1]))
     assert probe.(alive) == {:shutdown, :alive}
     exited = Beam.on(a, :erlang, :spawn, [rust.node, :erlang, :node, []])
     eventually(fn -> probe.(exited) == {:shutdown, :exited} end)

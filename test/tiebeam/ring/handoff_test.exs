@@ -24,7 +24,7 @@ defmodule Tiebeam.Ring.HandoffTest do
   defp call(key \\ :key, request), do: Ring.call(@ring, key, request, 60_000)
   defp get(key), do: call(key, fn _from, counts -> {:reply, counts[key], counts} end)
   defp partition, do: elem(call(fn _from, state -> {:reply, self(), state} end), 1)
-  defp failing, do: Enum.map(Tiebeam.Registry.Scan.failing_work(@cluster), &elem(&1, 1))
+  defp failing, do: Enum.map(Tiebeam.Registry.Reads.Scan.failing_work(@cluster), &elem(&1, 1))
   defp stored, do: elem(KV.list(@cluster, "tiebeam/handoff/"), 1)
 
   defp keeps_state_of(bytes) do

@@ -54,7 +54,14 @@ defmodule Tiebeam.Server.CrashTest do
     end
   end
 
-  for id <- [Table.Owner, Reporter, Publisher, Watchdog, Registry.Backpressure, Registry.Mutex] do
+  for id <- [
+        Table.Owner,
+        Reporter,
+        Publisher,
+        Watchdog,
+        Registry.Writes.Backpressure,
+        Registry.Mutex
+      ] do
     test "work continues after two crashes of #{inspect(id)}" do
       start_supervised!({DynamicSupervisor, cluster: @cluster, name: "games"})
       start_supervised!({Singleton, cluster: @cluster, name: "one", child: game(0)})

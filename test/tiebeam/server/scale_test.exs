@@ -7,7 +7,7 @@ defmodule Tiebeam.Server.ScaleTest do
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, Group, KV, Leader, Lock, Pool, Registry, Services, Singleton}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Registry.Backpressure
+  alias Tiebeam.Registry.Writes.Backpressure
 
   @moduletag :extended
 

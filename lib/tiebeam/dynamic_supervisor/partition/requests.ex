@@ -128,7 +128,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   # The caller may have seen the child's exit before its runner has reported it.
   defp already_started(pid),
     do:
-      if(Tiebeam.Registry.Listing.exited?(pid),
+      if(Tiebeam.Registry.Reads.Listing.exited?(pid),
         do: :retry,
         else: {:error, {:already_started, pid}}
       )

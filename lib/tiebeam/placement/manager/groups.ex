@@ -6,7 +6,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
   alias Tiebeam.{Group, Native, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Strong, View}
   alias Tiebeam.Placement.Manager.{Exclusion, State}
-  alias Tiebeam.Registry.Request
+  alias Tiebeam.Registry.Writes.Request
 
   # How long a manager waits for the server, in milliseconds. The minimum applies once the lease has
   # ended, and is a small part of the time that the manager has to stop its work.

@@ -1,0 +1,115 @@
+defmodule Tiebeam.Registry.Events.Subscriptions do
+  @moduledoc false
+  # The topics of `Tiebeam.Registry.subscribe/2`, whose subscribers `Tiebeam.Server.Publisher`
+  # has. The cost of an event depends on the number of its recipients, not on the number of
+  # subscribers.
+
+  alias Tiebeam.Registry.{Key, Name}
+  alias Tiebeam.Server.Publisher
+
+  # Maximum number of topics per process. Beyond that, a prefix or the whole scope is cheaper.
+  @max_topics 65_536
+
+  @type topic :: :all | {:scope, atom} | {:name, atom, term} | {:prefix, atom, binary | tuple}
+
+  # `used?` is whether there has been any subscriber. `prefix_sizes` holds every prefix size seen so
+  # far, and is bounded by the maximum name size.
+  @enforce_keys [:cluster, :publisher]
+  defstruct @enforce_keys ++ [used?: false, prefix_sizes: []]
+
+  @doc "Returns the topic for the options of `Tiebeam.Registry.subscribe/2`."
+  @spec topic!(keyword) :: topic
+  def topic!(options) do
+    scope = options[:scope] || :default
+
+    case Keyword.delete(options, :scope) do
+      [] ->
+        if options[:scope], do: {:scope, scope}, else: :all
+
+      [name: name] ->
+        {:name, scope, name!(name)}
+
+      [prefix: prefix] when is_binary(prefix) or is_tuple(prefix) ->
+        {:prefix, scope, name!(prefix)}
+
+      other ->
+        raise ArgumentError,
+              "expected either :name, or a binary or tuple as :prefix, got: #{inspect(other)}"
+    end
+  end
+
+  defp name!(name) do
+    case Name.encode(name) do
+      {:ok, _bytes} -> Name.normalize(name)
+      {:error, reason} -> raise ArgumentError, Tiebeam.Registry.API.Reason.describe(reason)
+    end
+  end
+
+  @doc "Restores the subscriptions that the table kept across a restart of the server."
+  @spec new(Tiebeam.name()) :: struct
+  def new(cluster) do
+    state = %__MODULE__{cluster: cluster, publisher: Publisher.new(cluster)}
+
+    for {:names, key} <- Publisher.topics(state.publisher, :_, {:names, :_}),
+        reduce: state,
+        do: (state -> put(state, Key.to_name(key)))
+  end
+
+  @spec subscribe(struct, pid, topic) :: {:ok | {:error, term}, struct}
+  def subscribe(%{publisher: publisher} = state, pid, topic) do
+    if Publisher.count_others(publisher, pid, key(topic)) >= @max_topics,
+      do: {{:error, {:too_many_subscriptions, @max_topics}}, state},
+      else: {Publisher.subscribe(publisher, pid, key(topic)), put(state, topic)}
+  end
+
+  defp key(topic), do: {:names, Key.from_name(topic)}
+
+  defp put(state, topic),
+    do: %{state | used?: true, prefix_sizes: put_size(state.prefix_sizes, topic)}
+
+  defp put_size(sizes, {:prefix, _scope, prefix}) when is_tuple(prefix),
+    do: :ordsets.add_element(tuple_size(prefix), sizes)
+
+  defp put_size(sizes, {:prefix, _scope, prefix}),
+    do: :ordsets.add_element(byte_size(prefix), sizes)
+
+  defp put_size(sizes, _topic), do: sizes
+
+  @doc "Removes one subscription of a process, or all of them with `:all`."
+  @spec unsubscribe(struct, pid, topic) :: :ok
+  def unsubscribe(%{publisher: publisher}, pid, topic) do
+    keys =
+      if topic == :all, do: Publisher.topics(publisher, pid, {:names, :_}), else: [key(topic)]
+
+    Enum.each(keys, &Publisher.unsubscribe(publisher, pid, &1))
+  end
+
+  @doc "Returns whether a name or group has a subscriber."
+  @spec subscribed?(struct, scope :: atom, name :: term) :: boolean
+  def subscribed?(state, scope, name),
+    do: state.used? and Publisher.subscribed?(state.publisher, keys(state, scope, name))
+
+  @doc "Sends an event to the subscribers of its name or group."
+  @spec publish(struct, event :: tuple) :: :ok
+  def publish(%{used?: false}, _event), do: :ok
+
+  def publish(state, event) do
+    keys = keys(state, elem(event, 1), elem(event, 2))
+    Publisher.publish(state.publisher, keys, {:tiebeam, state.cluster, event})
+  end
+
+  defp keys(state, scope, name) do
+    prefixes =
+      for size <- state.prefix_sizes, prefix = prefix(name, size), do: {:prefix, scope, prefix}
+
+    Enum.map([:all, {:scope, scope}, {:name, scope, name} | prefixes], &key/1)
+  end
+
+  defp prefix(name, size) when is_binary(name) and byte_size(name) >= size,
+    do: binary_part(name, 0, size)
+
+  defp prefix(name, size) when is_tuple(name) and tuple_size(name) >= size,
+    do: name |> Tuple.to_list() |> Enum.take(size) |> List.to_tuple()
+
+  defp prefix(_name, _size), do: nil
+end
