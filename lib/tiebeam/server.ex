@@ -69,17 +69,17 @@ defmodule Tiebeam.Server do
   # All other values are written when they change.
   @refresh_interval 1_000_000
 
-  # For key writes, in milliseconds, as in the core.
+  # For reads and writes of keys, in milliseconds, as in the core.
   @batch_delay 5
 
-  # Maximum number of batched key writes.
+  # Maximum number of batched reads and writes.
   @max_batched 256
 
   # Without an old generation, garbage never adds up to a heap that needs a dirty scheduler.
   @spawn_options [message_queue_data: :off_heap, fullsweep_after: 0, min_heap_size: 16_384]
 
   # `membership`, `names` and `group` are the states of the three driver modules. `follow_ups`
-  # holds the events produced by the core's effects, and `batched` the key writes batched for the
+  # holds the events produced by the core's effects, and `batched` the requests batched for the
   # next turn, newest first. `exports` are the callers that wait for the next backup.
   @enforce_keys [:options, :phase, :membership, :names, :group, :calls]
   defstruct @enforce_keys ++
@@ -199,9 +199,11 @@ defmodule Tiebeam.Server do
        when node(caller) == node() do
     message = gen_call(from, request)
 
-    # A turn costs as much as many writes, so batch them until the next one, which the store's
-    # reply or any other message triggers.
-    if Raft.Driver.batch?(state.group, command) and length(state.batched) < @max_batched do
+    # A turn costs as much as many requests, so batch them until the next one, which the reply of
+    # the store or of a peer triggers, or any other message.
+    batch? = Raft.Driver.batch?(state.group, command) or Calls.batch_read?(state.calls, command)
+
+    if batch? and length(state.batched) < @max_batched do
       if state.batched == [], do: Process.send_after(self(), :flush_batch, @batch_delay)
       {:noreply, %{state | batched: [message | state.batched]}}
     else

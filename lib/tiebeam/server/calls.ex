@@ -19,26 +19,45 @@ defmodule Tiebeam.Server.Calls do
           | {GenServer.from(), Request.t()}
           | {:replay, lost :: tuple | :standby | nil, row :: tuple | nil}
 
-  @enforce_keys [:pending]
+  # `reads` counts the pending linearizable reads of a key.
+  @enforce_keys [:pending, :reads]
   defstruct @enforce_keys ++ [next: 0]
 
   @spec new :: struct
-  def new, do: %__MODULE__{pending: :ets.new(__MODULE__, [])}
+  def new, do: %__MODULE__{pending: :ets.new(__MODULE__, []), reads: :counters.new(1, [])}
 
   @doc "Adds a call. Returns its id, which the core echoes in the reply."
   @spec add(struct, entry) :: {non_neg_integer, struct}
   def add(%{next: call} = calls, entry) do
     :ets.insert(calls.pending, {call, entry})
+    count_read(calls, entry, 1)
     {call, %{calls | next: call + 1}}
   end
 
   @spec pop(struct, non_neg_integer) :: entry | nil
   def pop(calls, call) do
     case :ets.take(calls.pending, call) do
-      [{_call, entry}] -> entry
-      [] -> nil
+      [{_call, entry}] ->
+        count_read(calls, entry, -1)
+        entry
+
+      [] ->
+        nil
     end
   end
+
+  defp count_read(calls, {_from, {:leadership, {:get, _key, :linear}, _timeout}}, change),
+    do: :counters.add(calls.reads, 1, change)
+
+  defp count_read(_calls, _entry, _change), do: :ok
+
+  @doc """
+  Returns whether a command is a read that can be batched into the next step, because two others
+  already wait for the leader. The reads of one step share a request.
+  """
+  @spec batch_read?(struct, command :: term) :: boolean
+  def batch_read?(calls, {:get, _key, :linear}), do: :counters.get(calls.reads, 1) >= 2
+  def batch_read?(_calls, _command), do: false
 
   @doc """
   Removes all calls, for a new core. Returns those with a command or request, oldest first. The
@@ -48,6 +67,7 @@ defmodule Tiebeam.Server.Calls do
   def take(calls) do
     pending = Enum.sort(:ets.tab2list(calls.pending))
     :ets.delete_all_objects(calls.pending)
+    :counters.put(calls.reads, 1, 0)
     for {_call, {_from, _command} = entry} <- pending, do: entry
   end
 
