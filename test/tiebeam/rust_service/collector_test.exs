@@ -4,6 +4,7 @@ defmodule Tiebeam.RustService.CollectorTest do
 
   import Support.Eventually
 
+  alias __MODULE__.Service
   alias Support.{Beam, BeamMember, Net}
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Error, Handle}

@@ -4,6 +4,7 @@ defmodule Tiebeam.RustService.LocalTest do
 
   import Support.Eventually
 
+  alias __MODULE__.Service
   alias Support.{OsProcess, Scratch}
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Error, Server}

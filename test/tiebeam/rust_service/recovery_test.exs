@@ -4,6 +4,7 @@ defmodule Tiebeam.RustService.RecoveryTest do
   import Support.Eventually
   import Support.RustService, only: [running?: 1]
 
+  alias __MODULE__.Service
   alias Support.{OsProcess, Scratch}
   alias Tiebeam.RustService
   alias Tiebeam.RustService.Error

@@ -3,6 +3,7 @@ defmodule Tiebeam.RustService.RowsTest do
 
   import Support.Eventually
 
+  alias __MODULE__.Service
   alias Tiebeam.RustService.{Contract, Handle, Rows, Server}
   alias Tiebeam.RustService.Channel.Frame
   alias Tiebeam.RustService.Client.{Call, Request}
