@@ -65,9 +65,9 @@ defmodule Tiebeam.DynamicSupervisor.OptionsTest do
 
   test "failing children are published without waiting for the cluster server" do
     config = %{cluster: @cluster, name: "s"}
-    for id <- [1, 2], do: Failing.put(config, id, {:crashed, :first}, false)
+    for id <- [1, 2], do: Failing.put(config, id, {:crashed, :first}, 3, false)
     :sys.suspend(:tiebeam)
-    Failing.put(config, 1, {:crashed, :second}, false)
+    Failing.put(config, 1, {:crashed, :second}, 3, false)
     Failing.delete(config, 2)
     :sys.resume(:tiebeam)
     for _change <- 1..4, do: assert_receive({_reference, :ok})
