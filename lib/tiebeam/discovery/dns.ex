@@ -6,8 +6,8 @@ defmodule Tiebeam.Discovery.DNS do
       {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.DNS, query: "app.internal"}]}
 
   The name servers are asked in order, and the next one only if a server fails or does not respond.
-  If the system's servers yield no address, its resolver is asked, which also knows `/etc/hosts`.
-  This machine's own name is exempt from that, because a container finds only itself there.
+  If the system's servers deny the name, its resolver is asked, which also knows `/etc/hosts`. That
+  result is ignored if it lists only this machine, as it does in a container named like its service.
 
   ## Options
 

@@ -8,7 +8,8 @@ defmodule Tiebeam.Discovery.Resolver do
   #
   # The system's resolver hides a failed search domain, so its list can look complete when it is
   # not. It also prefers `/etc/hosts`, where a container that is named like its service finds only
-  # itself. So it serves the names that DNS does not resolve.
+  # itself. So it serves the names that DNS denies, and only if it lists another machine: a node
+  # that finds itself alone may bootstrap.
 
   alias Tiebeam.Discovery.Name
   alias Tiebeam.Discovery.Resolver.TCP
@@ -24,9 +25,12 @@ defmodule Tiebeam.Discovery.Resolver do
   # Number of times that a query is sent to each server.
   @rounds 2
 
-  # How long a lookup continues without a response, across all servers and search domains, in
-  # milliseconds.
+  # How long the queries for one candidate may take, across all servers, in milliseconds.
   @silence_timeout 15_000
+
+  # How long a candidate may take before the rest of the search list is queried too, in
+  # milliseconds. A silent server then costs its timeout once, and still comes first for each.
+  @head_start 500
 
   # Timeout for the system's resolver, in milliseconds. Its other sources are local, and DNS has had
   # its turn.
@@ -54,14 +58,30 @@ defmodule Tiebeam.Discovery.Resolver do
   @spec addresses(String.t(), servers, trust) :: result(:inet.ip_address())
   def addresses(name, servers, trust \\ :every) do
     {status, found} = result = lookup(name, [:a, :aaaa], servers, trust)
+    literal? = literal?(name)
 
     with true <- servers == nil and (status == :error or found == []),
-         false <- own_host?(name),
-         [_ | _] = addresses <- system_addresses(name) do
+         true <- literal? or (status == :ok and not own_host?(name)),
+         [_ | _] = addresses <- system_addresses(name),
+         true <- literal? or Enum.any?(addresses, &remote?/1) do
       {if(status == :ok, do: :ok, else: :some), addresses}
     else
       _no_other_source -> result
     end
+  end
+
+  defp literal?(name) do
+    :string.equal(name, "localhost", true) or
+      match?({:ok, _address}, :inet.parse_strict_address(to_charlist(name)))
+  end
+
+  # Whether an address is known to be another machine's.
+  defp remote?({127, _, _, _}), do: false
+  defp remote?({0, 0, 0, 0, 0, 0, 0, 1}), do: false
+
+  defp remote?(address) do
+    bound = with {:ok, socket} <- :gen_udp.open(0, ip: address), do: :gen_udp.close(socket)
+    bound == {:error, :eaddrnotavail}
   end
 
   defp own_host?(name) do
@@ -99,12 +119,12 @@ defmodule Tiebeam.Discovery.Resolver do
     servers = if Tiebeam.OTP.nameservers() == [], do: [nameservers: [@local_server]], else: []
     # An inetrc file overrides resolv.conf.
     timing = for {key, value} <- timing(1_000 * seconds), do: {key, settings[key] || value}
-    search(names, types, servers ++ timing, deadline(), trust)
+    search(names, types, servers ++ timing, trust)
   end
 
   defp lookup(name, types, servers, trust) do
     options = [nameservers: servers] ++ timing(@query_timeout)
-    search([String.trim_trailing(name, ".")], types, options, deadline(), trust)
+    search([String.trim_trailing(name, ".")], types, options, trust)
   end
 
   # In its first round, inet gives each server `timeout / retry`.
@@ -130,16 +150,23 @@ defmodule Tiebeam.Discovery.Resolver do
   # may have records too, so the result is `:some`. If no candidate has records, returns the
   # failure, unless `trust` is `:known`: `:first` becomes `:known` once the first candidate gets a
   # response.
-  defp search(names, types, options, deadline, trust, failure \\ nil)
-  defp search([], _types, _options, _deadline, _trust, nil), do: {:ok, []}
-  defp search([], _types, _options, _deadline, :known, _failure), do: {:some, []}
-  defp search([], _types, _options, _deadline, _trust, failure), do: {:error, failure}
+  defp search(names, types, options, trust, failure \\ nil)
+  defp search([], _types, _options, _trust, nil), do: {:ok, []}
+  defp search([], _types, _options, :known, _failure), do: {:some, []}
+  defp search([], _types, _options, _trust, failure), do: {:error, failure}
 
-  defp search([name | names], types, options, deadline, trust, failure) do
-    results =
-      types
-      |> Enum.map(&Task.async(fn -> {&1, query(name, &1, options, deadline)} end))
-      |> Task.await_many(:infinity)
+  defp search([name | names], types, options, trust, failure) do
+    task = start(name, types, options)
+
+    {results, names} =
+      case Task.yield(task, @head_start) do
+        {:ok, results} ->
+          {results, names}
+
+        nil ->
+          names = Enum.map(names, &start(&1, types, options))
+          {Task.await(task, :infinity), names}
+      end
 
     failed =
       for {type, {status, reason}} when status != :ok <- results,
@@ -153,16 +180,25 @@ defmodule Tiebeam.Discovery.Resolver do
       [] ->
         failure = failure || List.first(failed)
         trust = if trust == :first and failure == nil, do: :known, else: trust
-        # A dead first server delays the response for every candidate.
-        deadline = if length(failed) < length(types), do: deadline(), else: deadline
-        search(names, types, options, deadline, trust, failure)
-
-      records when failed == [] and failure == nil ->
-        {:ok, records}
+        search(names, types, options, trust, failure)
 
       records ->
-        {:some, records}
+        for %Task{} = unneeded <- names, do: Task.shutdown(unneeded, :brutal_kill)
+        {if(failed == [] and failure == nil, do: :ok, else: :some), records}
     end
+  end
+
+  # Starts the queries for a candidate, unless they are running.
+  defp start(%Task{} = running, _types, _options), do: running
+
+  defp start(name, types, options) do
+    deadline = deadline()
+
+    Task.async(fn ->
+      types
+      |> Enum.map(&Task.async(fn -> {&1, query(name, &1, options, deadline)} end))
+      |> Task.await_many(:infinity)
+    end)
   end
 
   # Returns `{:ok, []}` if the servers reply that there are no records.

@@ -17,9 +17,11 @@ defmodule Tiebeam.Discovery.ResolverTest do
   in_domain = [zone: %{"app.shop_net" => @records}]
   pod = "search a b c shop_net\noptions ndots:5 timeout:1"
   hosts = "10.0.0.5 app.internal"
+  alone = "10.0.0.7 app.internal app\n127.0.1.1 app.internal"
   own = to_string(elem(:inet.gethostname(), 1))
 
   # A row with `:conf` or `:hosts` is about those files. The default `:name` is "app.internal".
+  # `:within` limits the time of the lookups, in milliseconds.
   @table [
     {"an underscore", {:ok, :found},
      name: "tasks.shop_web", servers: [[zone: %{"tasks.shop_web" => @records}]]},
@@ -38,6 +40,12 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"search domains", {:ok, :found}, name: "app", conf: pod, servers: [in_domain]},
     {"search domains behind a silent server", {:ok, :found},
      name: "app", conf: pod, servers: [silent, in_domain]},
+    {"search domains wait once for a silent server", {:ok, :found},
+     name: "app", conf: "search a b c d e shop_net", servers: [silent, in_domain], within: 15_000},
+    {"a server that is silent for one domain stays first", {:ok, :found},
+     name: "app",
+     conf: pod,
+     servers: [[zone: %{"app.a" => :silent, "app.shop_net" => @records}], denies]},
     {"search domains behind a closed server", {:ok, :found},
      name: "app", conf: "search a b c shop_net", servers: [:closed, in_domain]},
     {"a search domain fails", {:some, :found},
@@ -45,7 +53,10 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"resolv.conf names no server", {:ok, :found},
      name: "app", conf: pod, servers: [[unlisted: true] ++ in_domain]},
     {"only the hosts file has the name", {:ok, :found}, hosts: hosts, servers: [denies]},
-    {"the hosts file serves while DNS fails", {:some, :found}, hosts: hosts, servers: [broken]},
+    {"the hosts file hides no failure", :error, hosts: hosts, servers: [broken]},
+    {"the hosts file lists only this machine", {:ok, :none}, hosts: alone, servers: [denies]},
+    {"the hosts file lists only this machine while DNS fails", :error,
+     hosts: alone, servers: [broken]},
     {"the hosts file hides no record", {:ok, :found},
      hosts: "10.0.0.6 app.internal", servers: [knows]},
     {"the machine's own name lists no peers", {:ok, :none},
@@ -115,6 +126,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
     script = """
     set -e
     ip link set lo up
+    ip address add 10.0.0.7/32 dev lo
     mount --bind "#{conf}" /etc/resolv.conf
     mount --bind "#{hosts}" /etc/hosts
     "#{RustPeer.program()}" node #{node} > "#{log}" 2>&1 &
@@ -157,7 +169,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
           do: {{language, kind}, node, Task.async(fn -> apply(run, call) end)}
 
     for {lookup, node, task} <- lookups do
-      result = Task.await(task, :infinity)
+      result = Task.await(task, row[:within] || :infinity)
       assert {lookup, outcome(elem(result, 0), elem(result, 1), node)} == {lookup, expected}
     end
   end

@@ -3,25 +3,31 @@
 //! Discovery queries the name servers itself. `getaddrinfo` hides a failed search domain or address
 //! family, so its list can look complete when it is not. It also prefers `/etc/hosts`, where a
 //! container that is named like its service finds only itself. So it serves the names that DNS
-//! does not resolve.
+//! denies, and only if it lists another machine: a node that finds itself alone may bootstrap.
 
 mod name_servers;
 
-use std::net::{IpAddr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesOrdered, StreamExt};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tiebeam_core::Setting;
 use tiebeam_core::discovery::full_names;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use self::name_servers::NameServers;
 use super::DiscoveryError;
 use crate::node::Node;
 use crate::util::host::is_own_host;
 
-/// How long a lookup continues without a response, across all servers and search domains.
+/// How long the queries for one name may take, across all servers.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a name may take before the rest of the search list is queried too. A silent server then
+/// costs its timeout once, and still comes first for every name.
+const HEAD_START: Duration = Duration::from_millis(500);
 
 /// Timeout for the system's resolver. Its other sources are local, and DNS has had its turn.
 const SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,8 +36,8 @@ const SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
 /// respond. Nothing is cached, because the records are expected to change.
 ///
 /// Defaults to the system's: on Unix, `/etc/resolv.conf` with its search domains, `ndots` and
-/// `timeout`, reread on every lookup. If they yield no address, the system's resolver is asked,
-/// which also knows `/etc/hosts`. This machine's own name is exempt from that.
+/// `timeout`, reread on every lookup. If they deny the name, the system's resolver is asked, which
+/// also knows `/etc/hosts`. Its result is ignored if it lists only this machine.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver {
     name_servers: Vec<SocketAddr>,
@@ -103,16 +109,24 @@ impl Resolver {
     ) -> Result<Answer<IpAddr>, DiscoveryError> {
         let answer = self.dns_addresses(name, trust).await;
         let is_found = matches!(&answer, Ok(answer) if !answer.records.is_empty());
-        if is_found || !self.name_servers.is_empty() || is_own_host(name) {
+        let is_denied = matches!(&answer, Ok(answer) if answer.complete);
+        let is_literal = name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok();
+        let may_fall_back = is_literal || (is_denied && !is_own_host(name));
+        if is_found || !self.name_servers.is_empty() || !may_fall_back {
             return answer;
         }
-        match timeout(SYSTEM_TIMEOUT, tokio::net::lookup_host((name, 0))).await {
-            Ok(Ok(found)) => Ok(Answer {
-                records: found.map(|address| address.ip()).collect(),
-                complete: answer.is_ok_and(|answer| answer.complete),
-            }),
-            _ => answer,
+        let Ok(Ok(found)) = timeout(SYSTEM_TIMEOUT, tokio::net::lookup_host((name, 0))).await
+        else {
+            return answer;
+        };
+        let records: Vec<_> = found.map(|address| address.ip()).collect();
+        if !is_literal && !records.iter().copied().any(is_remote) {
+            return answer;
         }
+        Ok(Answer {
+            records,
+            complete: is_denied,
+        })
     }
 
     async fn dns_addresses(
@@ -174,6 +188,12 @@ impl Resolver {
     }
 }
 
+/// Whether an address is known to be another machine's.
+fn is_remote(address: IpAddr) -> bool {
+    !address.is_loopback()
+        && UdpSocket::bind((address, 0)).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable)
+}
+
 /// Parses a name. Unlike a host name, it may contain underscores.
 fn fqdn(name: &str) -> Result<Name, DiscoveryError> {
     let mut name = Name::from_str_relaxed(name)?;
@@ -203,25 +223,30 @@ async fn search<T, A>(
 where
     A: Future<Output = Vec<Result<Vec<T>, DiscoveryError>>>,
 {
-    let mut deadline = Instant::now() + SILENCE_TIMEOUT;
+    let ask = |at: usize| timeout(SILENCE_TIMEOUT, request(names[at].clone()));
+    let mut waiting = 0..names.len();
+    let mut running = FuturesOrdered::new();
     // The first failure, with the index of its name.
     let mut failure = None;
     for (at, name) in names.iter().enumerate() {
         let mut records = Vec::new();
-        let answers = timeout_at(deadline, request(name.clone())).await;
-        let timed_out = |_| {
+        running.extend(waiting.next().map(&ask));
+        let answers = match timeout(HEAD_START, running.next()).await {
+            Ok(answers) => answers,
+            Err(_slow) => {
+                running.extend(waiting.by_ref().map(&ask));
+                running.next().await
+            }
+        };
+        let timed_out = || {
             vec![Err(format!(
                 "DNS lookup of {name} timed out after {SILENCE_TIMEOUT:?}"
             )
             .into())]
         };
-        for answer in answers.unwrap_or_else(timed_out) {
+        for answer in answers.and_then(Result::ok).unwrap_or_else(timed_out) {
             match answer {
-                Ok(found) => {
-                    // A dead first server delays the response for every name.
-                    deadline = Instant::now() + SILENCE_TIMEOUT;
-                    records.extend(found);
-                }
+                Ok(found) => records.extend(found),
                 Err(error) => failure = failure.or(Some((at, error))),
             }
         }
