@@ -169,21 +169,28 @@ defmodule Tiebeam.CircuitBreaker do
   end
 
   defp run(breaker, permit, fun, outage?) do
-    result = fun.()
-
-    case result do
-      {:error, reason} ->
-        record_outcome(breaker, permit, if(outage?.(reason), do: :failed, else: :succeeded))
-
-      _ ->
-        record_outcome(breaker, permit, :succeeded)
-    end
-
-    result
+    fun.()
   catch
     kind, reason ->
       record_outcome(breaker, permit, outcome(kind, reason, outage?))
       :erlang.raise(kind, reason, __STACKTRACE__)
+  else
+    {:error, reason} = result ->
+      record_error(breaker, permit, reason, outage?)
+      result
+
+    result ->
+      record_outcome(breaker, permit, :succeeded)
+      result
+  end
+
+  defp record_error(breaker, permit, reason, outage?) do
+    record_outcome(breaker, permit, if(outage?.(reason), do: :failed, else: :succeeded))
+  catch
+    # The predicate has failed. A trial must still end.
+    kind, error ->
+      record_outcome(breaker, permit, :abandoned)
+      :erlang.raise(kind, error, __STACKTRACE__)
   end
 
   defp outcome(:exit, {reason, {_module, _function, _arguments}}, _outage?),

@@ -114,8 +114,9 @@ defmodule Tiebeam.Retry do
   no effect are retried, such as `:no_quorum` and `:unavailable`. After others, such as a timeout,
   the call may have taken effect, and only the caller knows whether a retry is safe.
 
-  An outage that is raised, as by a Rust service, is retried by its reason too, and raised again
-  after the last attempt. Other exceptions, exits and throws propagate immediately.
+  An outage that is raised, as by a Rust service, is retried only if it certainly had no effect and
+  `retryable?` returns true for its reason. It is raised again after the last attempt. Other
+  exceptions, exits and throws propagate immediately.
 
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end)
       {:error, :timeout}
@@ -148,7 +149,7 @@ defmodule Tiebeam.Retry do
     fun.()
   catch
     :error, error ->
-      if Outage.raised?(error, retryable?),
+      if Outage.raised?(error, &(Outage.retryable?(&1) and retryable?.(&1))),
         do: :retry,
         else: :erlang.raise(:error, error, __STACKTRACE__)
   else

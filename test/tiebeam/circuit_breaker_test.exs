@@ -31,6 +31,22 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :closed
   end
 
+  test "a predicate that fails ends the trial, and does not hide a raised error" do
+    breaker = start(failures: 1, cooldown: 1)
+    fail(breaker)
+    eventually(fn -> CircuitBreaker.state(breaker) == :half_open end)
+    error = {:erpc, :noconnection}
+    call = &CircuitBreaker.call(breaker, &1, outage?: &2)
+
+    for outage? <- [fn :timeout -> true end, &exit/1, &throw/1] do
+      assert catch_error(call.(fn -> :erlang.error(error) end, outage?)) == error
+    end
+
+    assert catch_exit(call.(fn -> {:error, :declined} end, &exit/1)) == :declined
+    assert CircuitBreaker.call(breaker, fn -> :ok end) == :ok
+    assert CircuitBreaker.state(breaker) == :closed
+  end
+
   test "nil options use the defaults" do
     missing = Application.get_env(:my_app, :missing)
     breaker = start(failures: missing, cooldown: missing, trials: missing)

@@ -47,6 +47,30 @@ defmodule Tiebeam.RetryTest do
     end
   end
 
+  test "a raised outage is retried only if it had no effect and the predicate agrees" do
+    refusal = {:exception, {:draining, "retry on another node"}, []}
+    always = fn _reason -> true end
+
+    for {error, retryable?, attempts} <- [
+          {{:erpc, :timeout}, always, 1},
+          {{:erpc, :noconnection}, always, 1},
+          {%Tiebeam.RustService.Error{reason: :timeout}, always, 1},
+          {refusal, always, 3},
+          {refusal, fn _reason -> false end, 1},
+          {refusal, fn :timeout -> true end, 1}
+        ] do
+      count = :counters.new(1, [])
+
+      call = fn ->
+        :counters.add(count, 1, 1)
+        :erlang.error(error)
+      end
+
+      assert catch_error(Retry.run(Retry.new(delay: 0), call, retryable?)) == error
+      assert :counters.get(count, 1) == attempts
+    end
+  end
+
   test "delays are computed on demand" do
     Process.flag(:max_heap_size, 1_000_000)
     policy = Retry.new(attempts: 4_294_967_295, delay: 0)

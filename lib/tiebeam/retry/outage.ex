@@ -30,11 +30,16 @@ defmodule Tiebeam.Retry.Outage do
   def rejection?({tag, text}) when tag in [:bad_request, :bad_reply], do: is_binary(text)
   def rejection?(reason), do: match?({:"$tiebeam_version", _expected, _got}, reason)
 
-  @doc "Returns whether a raised error reports an outage whose reason satisfies the predicate."
+  @doc """
+  Returns whether a raised error reports an outage whose reason satisfies the predicate. Returns
+  false if the predicate fails, so that the caller raises the original error.
+  """
   @spec raised?(term, (term -> boolean)) :: boolean
   def raised?(error, predicate) do
     reason = reason(error)
     outage?(reason) and predicate.(reason)
+  catch
+    _kind, _reason -> false
   end
 
   defp reason(%Tiebeam.Error{reason: reason}), do: reason
