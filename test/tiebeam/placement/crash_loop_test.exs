@@ -20,7 +20,7 @@ defmodule Tiebeam.Placement.CrashLoopTest do
       case Agent.get(mode, & &1) do
         :refuse -> {:stop, :secret}
         :crash -> {:ok, Process.send_after(self(), :secret, 20)}
-        :finish -> {:ok, Process.send_after(self(), :normal, 0)}
+        {:finish, reason} -> {:ok, Process.send_after(self(), reason, 20)}
         :run -> {:ok, nil}
       end
     end
@@ -39,7 +39,8 @@ defmodule Tiebeam.Placement.CrashLoopTest do
     def handle_call(_partition, _key, request, state), do: {:reply, request, state}
 
     @impl true
-    def handle_info(_partition, reason, _state), do: exit(reason)
+    def handle_info(_partition, :secret, _state), do: exit(:secret)
+    def handle_info(_partition, reason, state), do: {:stop, reason, state}
   end
 
   setup do: Support.SingleVoter.start(@cluster)
@@ -118,12 +119,48 @@ defmodule Tiebeam.Placement.CrashLoopTest do
     assert_cleared()
   end
 
-  test "a singleton that finishes is not failing" do
+  for reason <- [:normal, :shutdown, {:shutdown, :done}], {work, kind} <- @kinds do
+    # Pools and rings back off between their starts.
+    if kind != :singleton, do: @tag(:extended)
+
+    test "#{work} work that stops with #{inspect(reason)} is not failing" do
+      test = self()
+      mode = start_mode({:finish, unquote(reason)})
+      {module, options} = spec(unquote(work), mode)
+      options = if module == Singleton, do: options, else: [max_restarts: 1_000] ++ options
+      :ok = :sys.install(mode, {fn _, event, _ -> send(test, elem(event, 0)) end, nil})
+      start_supervised!({module, options})
+      for _start <- 1..5, do: assert_receive(:in)
+      assert failing() == []
+    end
+  end
+
+  defp start_singleton(child) do
     test = self()
-    {Singleton, options} = spec(:strong, start_mode(:finish))
+    options = [cluster: @cluster, name: :job, child: child, cooldown: 10]
     start_supervised!({Singleton, [on_passive: &send(test, &1)] ++ options})
-    for _run <- 1..5, do: assert_receive({:exit, :normal})
+  end
+
+  test "a command with status 0 is not failing" do
+    start_singleton({Tiebeam.Command, run: "exit 0"})
+    for _run <- 1..5, do: assert_receive({:exit, {:shutdown, {:exited, 0}}})
     assert failing() == []
+  end
+
+  test "a command with another status is failing" do
+    start_singleton({Tiebeam.Command, run: "exit 3"})
+    eventually(fn -> failing() != [] end)
+  end
+
+  test "a supervisor that gives up is failing" do
+    arguments = [[{Flaky, start_mode(:crash)}], [strategy: :one_for_one, max_restarts: 0]]
+    start_singleton(%{id: :tree, start: {Supervisor, :start_link, arguments}, type: :supervisor})
+    eventually(fn -> match?([%{reason: "shutdown"}], failing()) end)
+  end
+
+  test "a start that fails with a clean reason is failing" do
+    start_singleton(%{id: :job, start: {Function, :identity, [{:error, {:shutdown, :done}}]}})
+    eventually(fn -> failing() != [] end)
   end
 
   test "a child's count includes the crashes before it is listed" do

@@ -12,6 +12,14 @@ defmodule Tiebeam.Placement.Manager.CrashLoops do
 
   @new %{loop: nil, reason: nil, timer: nil, since: nil}
 
+  @facts %{
+    phase: :run,
+    interrupted: false,
+    displaced: false,
+    missing_code: false,
+    link_warned: false
+  }
+
   # The longest delay of a timer, in milliseconds.
   @max_delay 0xFFFFFFFF
 
@@ -19,16 +27,30 @@ defmodule Tiebeam.Placement.Manager.CrashLoops do
   @spec exited(State.t(), Native.slot(), reason :: term) :: State.t()
   def exited(state, _slot, _reason) when is_dynamic_supervisor(state.manager), do: state
 
-  def exited(state, slot, {:shutdown, {step, :normal}}) when step in [:exited, :stopped],
-    do: record(state, slot, :finished)
+  def exited(state, slot, {:shutdown, {step, reason}}) when step in [:exited, :stopped] do
+    if finished?(state, slot, reason),
+      do: record(state, slot, :finished),
+      else: failed(state, slot, reason)
+  end
 
-  def exited(state, slot, reason) do
-    reason =
-      case reason do
-        {:shutdown, {step, cause}} when step in [:exited, :stopped, :child_not_started] -> cause
-        reason -> reason
-      end
+  def exited(state, slot, {:shutdown, {:child_not_started, reason}}),
+    do: failed(state, slot, reason)
 
+  def exited(state, slot, reason), do: failed(state, slot, reason)
+
+  defp finished?(state, slot, reason) do
+    {runner, _status} = state.slots[slot]
+
+    case state.listed[runner] do
+      # A supervisor exits like this when it exceeds its restart limit.
+      {_id, _pid, :supervisor, _modules} when reason == :shutdown -> false
+      _child -> Native.classify_exit(reason, @facts) in [:normal, :shutdown]
+    end
+  end
+
+  @doc "Records a crash or a failed start."
+  @spec failed(State.t(), Native.slot(), reason :: term) :: State.t()
+  def failed(state, slot, reason) do
     entry = Map.get(state.crash_loops, slot, @new)
     step(state, slot, %{entry | reason: Failing.format(reason)}, :failed)
   end

@@ -59,7 +59,7 @@ defmodule Tiebeam.Placement.Manager.Workers do
 
   def handle_info(state, {:retrying, runner, reason}) when is_map_key(state.runners, runner) do
     slot = state.runners[runner]
-    state |> CrashLoops.exited(slot, reason) |> CrashLoops.record(slot, :starting)
+    state |> CrashLoops.failed(slot, reason) |> CrashLoops.record(slot, :starting)
   end
 
   def handle_info(%{slots: %{0 => {runner, :open}}} = state, {:interrupted, runner}) do

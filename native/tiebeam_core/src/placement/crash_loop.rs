@@ -33,7 +33,7 @@ pub enum Event {
     Exceeded,
     /// Its next start is delayed by this time.
     Postponed(Duration),
-    /// It has exited with `normal`.
+    /// It has exited on purpose, with `normal`, `shutdown` or `{shutdown, _}`.
     Finished,
     /// It was released or interrupted.
     Stopped,

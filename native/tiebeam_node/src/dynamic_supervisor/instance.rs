@@ -23,6 +23,7 @@ use crate::cluster::registry::{OnConflict, RegisterOptions};
 use crate::node::gen_server::{Started, Startup};
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::Work;
+use crate::placement::failing::reason_shape;
 use crate::placement::gate::{self, Gate, ServerProcess, system_request};
 use crate::placement::lease::{Lease, WithGrace};
 use crate::placement::links::{self, LinkWatch};
@@ -517,23 +518,6 @@ async fn exit_reason(parent: &mut Process) -> Term {
             Some(_) => {}
             None => return gate::killed(),
         }
-    }
-}
-
-fn reason_shape(reason: &Term) -> ExitReason<'_> {
-    match (reason, reason.as_tuple()) {
-        (Term::Atom(atom), _) => ExitReason::Atom(atom.as_str()),
-        (_, Some([Term::Atom(tag), detail])) => {
-            let first = detail
-                .as_tuple()
-                .and_then(<[Term]>::first)
-                .unwrap_or(detail);
-            ExitReason::Tagged(
-                tag.as_str(),
-                first.as_atom().map_or("", |name| name.as_str()),
-            )
-        }
-        _ => ExitReason::Other,
     }
 }
 

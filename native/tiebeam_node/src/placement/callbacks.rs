@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tiebeam_core::dynamic_supervisor::Phase;
 use tiebeam_core::placement::crash_loop::Event;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
@@ -74,20 +75,20 @@ pub(crate) async fn run<W: Callbacks>(
     task: &Task,
 ) -> Result<(), Term> {
     let (mut killed, mut calls) = (slot.control.clone(), task.node().runtime().jobs());
-    let mut releasing = false;
+    let (mut phase, mut releasing) = (Phase::Start, false);
     let _run = slot.crash_loops.starting(slot.number());
     let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
         () = work.expired() => Some(Ok(())),
-        outcome = run_slot(work, &mut slot, &mut calls, task, &mut releasing) => {
+        outcome = run_slot(work, &mut slot, &mut calls, task, &mut phase, &mut releasing) => {
             Some(outcome)
         }
     };
     if let Some(Err(reason)) = &outcome
         && killed.borrow().release.is_none()
     {
-        slot.crash_loops.exited(slot.number(), reason);
+        slot.crash_loops.exited(slot.number(), phase, reason);
     }
     cancel_calls(&mut slot.requests, &mut calls).await;
     if outcome.is_none() && !releasing {
@@ -105,6 +106,7 @@ async fn run_slot<W: Callbacks>(
     runner: &mut Slot,
     calls: &mut Jobs<()>,
     task: &Task,
+    phase: &mut Phase,
     releasing: &mut bool,
 ) -> Result<(), Term> {
     let (slot, release_timeout) = (runner.number(), task.release_timeout);
@@ -126,6 +128,7 @@ async fn run_slot<W: Callbacks>(
         () = wait_for(control, lost) => {}
         owned = caught(work.on_acquire(slot, lease)) => {
             owned.flatten()?;
+            *phase = Phase::Run;
             crash_loops.record(slot, Event::Started);
         }
     }

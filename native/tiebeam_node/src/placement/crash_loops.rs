@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tiebeam_core::dynamic_supervisor::{Exit, ExitFacts, Phase};
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
 use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_wire::Term;
 use tokio::time::{Instant, sleep};
 
-use super::failing::{FailingEntry, reason_text};
+use super::failing::{FailingEntry, reason_shape, reason_text};
 use super::task::Task;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
@@ -68,9 +69,10 @@ impl CrashLoops {
         Run { crash_loops, slot }
     }
 
-    /// Records an exit that no release has caused.
-    pub(crate) fn exited(&self, slot: u32, reason: &Term) {
-        if reason.is_atom("normal") {
+    /// Records an exit that no release has caused, or a failed start.
+    pub(crate) fn exited(&self, slot: u32, phase: Phase, reason: &Term) {
+        let exit = ExitFacts::new(reason_shape(reason), phase).classify();
+        if matches!(exit, Exit::Normal | Exit::Shutdown) {
             return self.record(slot, Event::Finished);
         }
         let reason = reason_text(reason);

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use tiebeam_core::dynamic_supervisor::ExitReason;
 use tiebeam_wire::Term;
 use tokio::sync::watch;
 
@@ -100,4 +101,22 @@ async fn publish(
     registry
         .register_with_retry(name, holder.pid(), options, REGISTER_TIMEOUT)
         .await
+}
+
+/// Returns what the core needs of an exit reason to classify it.
+pub(crate) fn reason_shape(reason: &Term) -> ExitReason<'_> {
+    match (reason, reason.as_tuple()) {
+        (Term::Atom(atom), _) => ExitReason::Atom(atom.as_str()),
+        (_, Some([Term::Atom(tag), detail])) => {
+            let first = detail
+                .as_tuple()
+                .and_then(<[Term]>::first)
+                .unwrap_or(detail);
+            ExitReason::Tagged(
+                tag.as_str(),
+                first.as_atom().map_or("", |name| name.as_str()),
+            )
+        }
+        _ => ExitReason::Other,
+    }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tiebeam_core::dynamic_supervisor::Phase as ExitPhase;
 use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
 use tiebeam_core::placement::crash_loop::Event;
 use tiebeam_core::placement::ring::{HandoffPlan, StartVerdict};
@@ -188,7 +189,8 @@ impl<H: RingHandler> Owner<H> {
             };
             let (ring, partition) = (&self.task.name, self.number);
             warn!("the ring {ring} failed to restore the state of partition {partition}: {reason}");
-            self.crash_loops.exited(partition, &reason);
+            self.crash_loops
+                .exited(partition, ExitPhase::Start, &reason);
             self.crash_loops.record(partition, Event::Starting);
             attempts = attempts.saturating_add(1);
             let restores = &self.ring.restores;

@@ -120,3 +120,26 @@ async fn crashes_are_reported_until_the_work_runs_or_is_stopped() {
     assert_cleared(&fixture).await;
     fixture.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deliberate_exits_are_not_failures() {
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.clusters[0];
+    let shutdown = Term::atom("shutdown");
+    let done = Term::tuple([shutdown.clone(), Term::atom("done")]);
+    for reason in [Term::atom("normal"), shutdown, done] {
+        let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
+        let work = move |_| {
+            let _ = sender.send(());
+            std::future::ready(Err::<(), _>(reason.clone()))
+        };
+        let singleton = cluster.singleton("job").cooldown(COOLDOWN);
+        let standby = singleton.start(work, |_| async {}).unwrap();
+        for _ in 0..5 {
+            with_deadline("a run", runs.recv()).await.unwrap();
+        }
+        assert_eq!(cluster.check_health(), Ok(()));
+        with_deadline("the stop", standby.stop()).await;
+    }
+    fixture.stop().await;
+}
