@@ -311,7 +311,11 @@ defmodule Tiebeam.OTP do
 
   @doc "Reloads the system's resolver configuration if it has changed."
   @spec refresh_resolver :: term
-  defdelegate refresh_resolver, to: :inet_db, as: :res_update_conf
+  def refresh_resolver do
+    :inet_db.res_update_conf()
+    # inet_db marks the file as fresh before it reads it, so wait for another caller's refresh.
+    :sys.get_state(:inet_db, :infinity)
+  end
 
   @spec nameservers :: [{:inet.ip_address(), :inet.port_number()}]
   def nameservers, do: :inet_db.res_option(:nameservers) ++ :inet_db.res_option(:alt_nameservers)
