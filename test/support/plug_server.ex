@@ -3,7 +3,8 @@ defmodule Support.PlugServer do
 
   @doc "Starts a server that lasts as long as its node, and returns its port."
   def start(options) do
-    listen = [:binary, ip: {127, 0, 0, 1}, packet: :http_bin, active: false]
+    # The buffer limits the length of a request line.
+    listen = [:binary, ip: {127, 0, 0, 1}, packet: :http_bin, active: false, buffer: 65_536]
     {:ok, listener} = :gen_tcp.listen(0, listen)
     :ok = :gen_tcp.controlling_process(listener, spawn(fn -> Process.sleep(:infinity) end))
     spawn(fn -> accept(listener, options) end)
