@@ -32,13 +32,17 @@ fn collect(dir: &Path, texts: &mut Vec<PathBuf>) {
     }
 }
 
-/// Splits a command into words like a shell, stopping at the end of the command or at a comment.
+/// Splits a command into words like a shell, stopping at its end, a redirection or a comment.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut quote) = (vec![String::new()], None);
     for character in text.chars() {
         match (quote, character) {
             (None, '\'' | '"') => quote = Some(character),
             (Some(open), _) if open == character => quote = None,
+            (None, ' ') if words.last().is_some_and(|word| word == "<") => {
+                words.pop();
+                break;
+            }
             (None, ' ') => words.push(String::new()),
             (None, '#') if words.last().is_some_and(String::is_empty) => break,
             (None, '|' | '>' | ';' | '&' | '`' | ')') => break,
@@ -121,6 +125,7 @@ fn documented_options_exist() {
                 "--from",
                 "--no-nif",
                 "--no-default-features",
+                "--target-dir",
                 "--contract",
             ];
             if others.iter().any(|other| option.starts_with(other)) {
