@@ -100,7 +100,7 @@ defmodule Tiebeam.Status.Names do
 
   defp bytes(bits) do
     size = bit_size(bits)
-    <<value::size(size)>> = bits
+    <<value>> = <<0::size(8 - size), bits::bitstring>>
     "#{value}::size(#{size})"
   end
 
@@ -137,17 +137,17 @@ defmodule Tiebeam.Status.Names do
   defp quoted(text), do: [?", escape(text), ?"]
 
   defp escape(text) do
-    size = verbatim_size(text, 0)
+    {verbatim, tail} = :erlang.split_binary(text, verbatim_size(text, 0))
 
-    case text do
-      <<verbatim::binary-size(size), "\#{", rest::binary>> ->
+    case tail do
+      <<"\#{", rest::binary>> ->
         [verbatim, "\\\#{", escape(rest)]
 
-      <<verbatim::binary-size(size), char::utf8, rest::binary>> ->
+      <<char::utf8, rest::binary>> ->
         [verbatim, escape_char(char), escape(rest)]
 
-      verbatim ->
-        verbatim
+      _end ->
+        text
     end
   end
 
