@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
+use tiebeam_core::placement::casts::FETCH_TIMEOUT;
 use tiebeam_core::placement::crash_loop;
 use tiebeam_core::placement::reconciler::{
     Action, Event, Order, Reason, Reconciler, Refused, Warning,
@@ -285,6 +286,16 @@ impl<W: Work> Driver<W> {
 
     /// Feeds an event to the slot reconciler and executes its actions.
     async fn step(&mut self, event: Event, own: &Pid) {
+        // A stopped reconciler leaves a late grant to the process's exit. That exit waits for the
+        // slot's next owner to fetch its casts, and the claim would keep that owner out.
+        if let Event::Granted { slot, token } = event
+            && !self.final_actions.is_empty()
+            && !self.runners.has_detached()
+        {
+            let wait = FETCH_TIMEOUT;
+            self.execute(Action::GiveBack { slot, token, wait }, own)
+                .await;
+        }
         let is_stop = matches!(
             event,
             Event::Stop
