@@ -187,7 +187,7 @@ async fn drain_or_opt_out_frees_a_failed_pool_for_good() {
             with_deadline("the drain", member.drain()).await;
         }
         with_deadline("the drop of the factory", freed.closed()).await;
-        assert_eq!(down(&cluster), None);
+        recovered(&cluster).await;
         node.stop().await;
     }
 }
