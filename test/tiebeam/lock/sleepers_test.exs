@@ -5,21 +5,27 @@ defmodule Tiebeam.Lock.SleepersTest do
 
   alias Tiebeam.Lock.Sleepers
 
-  defp start(function) do
-    pid = start_supervised!({Task, function}, id: make_ref())
-    eventually(fn -> Process.info(pid, :status) == {:status, :waiting} end)
-    pid
+  defp start(function), do: start_supervised!({Task, function}, id: make_ref())
+
+  defp await_sleep(pid) do
+    asleep = {:current_function, {Process, :sleep, 1}}
+    eventually(fn -> Process.info(pid, :current_function) == asleep end)
   end
 
-  test "only a process that has stayed in a sleep is found" do
+  # A code purge, or any other inspection of all processes, adds to a sleeper's reductions.
+  test "a process that has stayed in a sleep is found" do
     sleeper = start(fn -> Process.sleep(:infinity) end)
     receiver = start(fn -> receive do: (:never -> :ok) end)
+
+    eventually(fn -> Sleepers.still_asleep(Sleepers.sample([sleeper, receiver])) == [sleeper] end)
+  end
+
+  test "a process that began to sleep after the sample is not found" do
     latecomer = start(fn -> receive do: (:sleep -> Process.sleep(:infinity)) end)
-    sample = Sleepers.sample([sleeper, receiver, latecomer])
+    sample = eventually(fn -> with [] <- Sleepers.sample([latecomer]), do: nil end)
 
     send(latecomer, :sleep)
-    asleep = {:current_function, {Process, :sleep, 1}}
-    eventually(fn -> Process.info(latecomer, :current_function) == asleep end)
-    assert Sleepers.still_asleep(sample) == [sleeper]
+    await_sleep(latecomer)
+    assert Sleepers.still_asleep(sample) == []
   end
 end
