@@ -242,6 +242,41 @@ defmodule Parity.SharingTest do
       refute warned?(c, [old, new], "dropped")
       leave(c, [new], c.name)
     end
+
+    test "a #{from} ring that stops before its claims are granted passes its casts to #{to}", c do
+      [old, _] = of_kind(c, unquote(from))
+      [_, new] = of_kind(c, unquote(to))
+      # A node without a session requests no claims.
+      other = %{c | name: "other#{c.name}"}
+      join(c, [old], :ring, other.name, %{})
+      await_partitions(other, [old])
+
+      stopping =
+        with_suspended_voter(c, fn server ->
+          [pid] = join(c, [old], :ring, c.name, %{})
+          await_claim_requests(c, server)
+          join(c, [new], :ring, c.name, %{})
+          members = [{:tiebeam, old.node}, {:members, :default, {:tiebeam, :ring, c.name}}]
+          await(fn -> assert [_, _] = on(c.voter, GenServer, :call, members) end)
+
+          for key <- @keys do
+            cast = {:ring_cast, Tiebeam.Placement.partition(key, 8), key, {:put, key, key}}
+            on(c.voter, GenServer, :cast, [pid, cast])
+          end
+
+          stopping = Task.async(fn -> leave(c, [old], c.name) end)
+          [_, observer] = of_kind(c, :beam)
+          lookup = [Parity, {:tiebeam, :ring, c.name}]
+          await(fn -> refute on(observer, Group, :lookup, lookup) |> open?(pid) end)
+          stopping
+        end)
+
+      Task.await(stopping, :infinity)
+      refute warned?(c, [old, new], "dropped")
+      assert_found(c, :ring, [new])
+      leave(c, [new], c.name)
+      leave(c, [old], other.name)
+    end
   end
 
   test "Rust's processes answer system messages, or refuse them", c do
@@ -286,6 +321,32 @@ defmodule Parity.SharingTest do
 
   defp participants(c, kind, name),
     do: for({_, meta} <- on(c.voter, Group, :lookup, [Parity, {:tiebeam, kind, name}]), do: meta)
+
+  defp open?(participants, pid),
+    do: Enum.any?(participants, fn {other, meta} -> other == pid and meta[:draining] != true end)
+
+  defp with_suspended_voter(c, fun) do
+    server = on(c.voter, Tiebeam.Table, :process, [Parity])
+    on(c.voter, :sys, :suspend, [server])
+
+    try do
+      fun.(on(c.voter, Process, :whereis, [server]))
+    after
+      on(c.voter, :sys, :resume, [server])
+    end
+  end
+
+  # Waits until the suspended server's mailbox has a request for each partition of the ring.
+  defp await_claim_requests(c, server) do
+    await(fn ->
+      mailbox = :erlang.term_to_binary(on(c.voter, Process, :info, [server, :messages]))
+
+      for partition <- 0..7 do
+        {:ok, claim} = Tiebeam.Registry.Name.encode({:ring, c.name, partition})
+        assert mailbox =~ claim
+      end
+    end)
+  end
 
   defp start_stores(c, kind) do
     start = %{beam: {Sharing.Server, :start_link, [nil]}, rust: {:factory, "store", nil}}

@@ -370,16 +370,16 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp sharing(_manager), do: :spread
 
   # `cause` is the event's cause, for the actions that need it.
-  defp dispatch(state, event, cause \\ nil)
-  defp dispatch(%{stopped?: true} = state, _event, _cause), do: state
-
-  defp dispatch(state, event, cause) do
+  defp dispatch(state, event, cause \\ nil) do
     cond do
       Reconciler.current?(state.reconciler) ->
         {actions, reconciler} = Reconciler.step(state.reconciler, event)
         state = %{state | reconciler: reconciler, cause: cause}
         {events, state} = Enum.flat_map_reduce(actions, state, &perform/2)
         dispatch_all(events, state)
+
+      state.stopped? ->
+        state
 
       # All other events concern the previous reconciler's slots and claims.
       event == :stop or match?({:ordered, _request, _call}, event) ->

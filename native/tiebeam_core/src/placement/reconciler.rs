@@ -13,7 +13,8 @@
 //!    [`Action::Claim`] results in [`Event::Granted`] or [`Event::Refused`], each
 //!    [`Action::GiveBack`] in [`Event::GivenBack`], and each [`Action::Start`] eventually in
 //!    [`Event::Ended`].
-//! 5. When the driver's process exits, all remaining claims are released.
+//! 5. A driver that stays after [`Action::End`] keeps reporting grants, and performs the resulting
+//!    actions. When its process exits, all remaining claims are released.
 //!
 //! # Mutual exclusion
 //!
@@ -243,6 +244,9 @@ impl Reconciler {
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         if self.stopped {
+            if let Event::Granted { slot, token } = event {
+                self.granted_after_stop(slot, token, actions);
+            }
             return;
         }
         match event {
@@ -659,7 +663,7 @@ impl Reconciler {
     fn finish_pending(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let (draining, exiting) = (self.participant.draining, self.is_exiting());
         let overdue = self.stop.is_some_and(|stop| now >= stop);
-        // On shutdown, the process exit releases any claim that is granted late.
+        // A shutdown must not wait for a quorum, or for a standby's turn.
         let awaits_claims = draining && !exiting && !self.pending_claims.is_empty();
         if !overdue && (awaits_claims || !self.slots.is_empty()) {
             return;

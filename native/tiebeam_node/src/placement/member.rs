@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::casts::FETCH_TIMEOUT;
 use tiebeam_core::placement::crash_loop;
 use tiebeam_core::placement::reconciler::{
     Action, Event, Order, Reason, Reconciler, Refused, Warning,
@@ -286,16 +285,6 @@ impl<W: Work> Driver<W> {
 
     /// Feeds an event to the slot reconciler and executes its actions.
     async fn step(&mut self, event: Event, own: &Pid) {
-        // A stopped reconciler leaves a late grant to the process's exit. That exit waits for the
-        // slot's next owner to fetch its casts, and the claim would keep that owner out.
-        if let Event::Granted { slot, token } = event
-            && !self.final_actions.is_empty()
-            && !self.runners.has_detached()
-        {
-            let wait = FETCH_TIMEOUT;
-            self.execute(Action::GiveBack { slot, token, wait }, own)
-                .await;
-        }
         let is_stop = matches!(
             event,
             Event::Stop
@@ -328,7 +317,13 @@ impl<W: Work> Driver<W> {
                 if matches!(action, Action::Withdraw) && self.runners.has_detached() {
                     self.runners.release_all(ReleaseReason::Drain);
                 }
-                if matches!(action, Action::Withdraw) || !self.final_actions.is_empty() {
+                let is_final = match action {
+                    Action::Withdraw => true,
+                    // The handover waits for the slot's next owner.
+                    Action::GiveBack { .. } => false,
+                    _ => !self.final_actions.is_empty(),
+                };
+                if is_final {
                     self.final_actions.push(action);
                 } else {
                     events.extend(self.execute(action, own).await);

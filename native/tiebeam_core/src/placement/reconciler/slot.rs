@@ -162,6 +162,19 @@ impl Reconciler {
         }
     }
 
+    /// Releases a claim without awaiting the reply. The driver may stay until the slot's next owner
+    /// has fetched its [casts](crate::placement::casts), and the claim would keep that owner out.
+    pub(super) fn granted_after_stop(
+        &mut self,
+        slot: usize,
+        token: u64,
+        actions: &mut Vec<Action>,
+    ) {
+        if let Some(request) = self.pending_claims.remove(&slot) {
+            self.release_claim(slot, token.max(request.token), actions);
+        }
+    }
+
     pub(super) fn refused(
         &mut self,
         now: Instant,

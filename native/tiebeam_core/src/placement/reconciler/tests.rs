@@ -387,6 +387,26 @@ fn drained_node_claims_no_slots() {
 }
 
 #[test]
+fn grant_after_shutdown_is_released() {
+    let mut driver = Driver::new(settings(2));
+    assert_eq!(claimed(&driver.wait(SETTLE)).len(), 2);
+    assert_eq!(driver.handle(Event::Stop), [Action::Withdraw, Action::End]);
+
+    let emitted = driver.grant(1, 5);
+    assert!(matches!(
+        emitted[..],
+        [Action::GiveBack {
+            slot: 1,
+            token: 5,
+            ..
+        }]
+    ));
+    // It has no request for this one.
+    assert_eq!(driver.grant(1, 6), []);
+    assert_eq!(driver.reconciler.deadline(), None);
+}
+
+#[test]
 fn shutdown_times_out() {
     let mut driver = Driver::with_slots(settings(1));
     assert_eq!(driver.handle(Event::Stop), [release(0, Reason::Shutdown)]);
