@@ -33,7 +33,7 @@ defmodule Tiebeam.Metrics do
       ]
   """
 
-  alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.{Group, Table}
   alias Tiebeam.Registry.Reads.Scan
 
   @statuses [:alive, :suspect, :dead, :left]
@@ -69,7 +69,6 @@ defmodule Tiebeam.Metrics do
     members = Tiebeam.members(cluster)
     health = Tiebeam.health(cluster)
     metrics = Tiebeam.metrics(cluster)
-    failing_work = length(Scan.failing_work(cluster))
     {leader, term} = Table.Raft.leader(cluster)
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
@@ -93,12 +92,12 @@ defmodule Tiebeam.Metrics do
       gauge(
         "failing_children",
         "Number of supervised children in the cluster that keep failing",
-        max(Registry.count(cluster, scope: :tiebeam_failing) - failing_work, 0)
+        Enum.count(Scan.failing(cluster))
       ),
       gauge(
         "failing_work",
         "Number of singletons, pool workers and ring partitions in the cluster that keep failing",
-        failing_work
+        length(Scan.failing_work(cluster))
       ),
       gauge(
         "unowned_work",
