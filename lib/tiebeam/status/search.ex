@@ -83,6 +83,10 @@ defmodule Tiebeam.Status.Search do
 
   defp internal(:tiebeam_children, {supervisor, id}, node), do: {{:child, supervisor, node}, id}
   defp internal(:tiebeam_failing, {supervisor, id}, node), do: {{:failing, supervisor, node}, id}
+
+  defp internal(:tiebeam_failing, {:singleton, name, _slot, _node}, node),
+    do: {{:failing, :singleton, node}, name}
+
   defp internal(:default, {:tiebeam, :singleton, name}, node), do: {{:singleton, nil, node}, name}
   defp internal(_scope, _name, _node), do: nil
 

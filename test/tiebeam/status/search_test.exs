@@ -113,7 +113,11 @@ if :rust in Support.Target.kinds() do
       child = [{@cluster, "games"}, CounterChild.spec("acme 1")]
       {:ok, _} = Beam.on(beam, DynamicSupervisor, :start_child, child)
 
-      for {name, scope} <- [{{"games", "acme 2"}, :tiebeam_failing}, {"acme", :strong}] do
+      for {name, scope} <- [
+            {{"games", "acme 2"}, :tiebeam_failing},
+            {{:singleton, "acme gateway", 0, node(pid)}, :tiebeam_failing},
+            {"acme", :strong}
+          ] do
         arguments = [@cluster, name, pid, "secret", [scope: scope]]
         :ok = Beam.on(beam, Registry, :register, arguments)
       end
@@ -124,13 +128,14 @@ if :rust in Support.Target.kinds() do
           do: {_pid, {:ok, _}} = Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, lock]])
 
       await_count(hosts, [kind: "lock"], 202)
-      await_count(hosts, [search: "ACME"], 6)
+      await_count(hosts, [search: "ACME"], 7)
 
       assert rows(hosts, search: "ACME") == [
                {"singleton", nil, ~s("acme mailer")},
                {"singleton", nil, ":acme_cron"},
                {"lock", nil, "{:acme, 1}"},
                {"failing", ~s("games"), ~s("acme 2")},
+               {"failing", ":singleton", ~s("acme gateway")},
                {"child", ~s("games"), ~s("acme 1")},
                {"name", ":strong", ~s("acme")}
              ]

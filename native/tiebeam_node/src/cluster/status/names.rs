@@ -34,7 +34,7 @@ pub enum RowKind {
     Singleton,
     /// A held lock.
     Lock,
-    /// A dynamic supervisor's failing child.
+    /// A failing singleton, or a dynamic supervisor's failing child.
     Failing,
     /// A dynamic supervisor's running child.
     Child,
@@ -148,6 +148,9 @@ impl Search {
                 (RowKind::Name, _) => self.add(kind, Some(atom(key.scope())), &name, pid.node),
                 (RowKind::Child | RowKind::Failing, [supervisor, id]) => {
                     self.add(kind, Some(supervisor.clone()), id, pid.node);
+                }
+                (RowKind::Failing, [tag, name, _, _]) if tag.is_atom("singleton") => {
+                    self.add(kind, Some(tag.clone()), name, pid.node);
                 }
                 (RowKind::Singleton, [_, tag, name]) if tag.is_atom("singleton") => {
                     self.add(kind, None, name, pid.node);
