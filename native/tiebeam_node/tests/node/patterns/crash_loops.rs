@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use serde::Deserialize;
-use tiebeam_node::{Answer, GenServer, HealthError, Process, ReleaseReason, ReplyTo, RingHandler};
+use tiebeam_node::{
+    Answer, Flow, GenServer, HealthError, Process, ReleaseReason, ReplyTo, RingHandler, Signal,
+};
 
 use super::*;
 
@@ -117,6 +119,37 @@ async fn crashes_are_reported_until_the_work_runs_or_is_stopped() {
     with_deadline("the stop", strong.stop()).await;
     await_count(&fixture.clusters[1], 1).await;
     flaky.0.store(true, SeqCst);
+    assert_cleared(&fixture).await;
+    fixture.stop().await;
+}
+
+/// Crashes right after each start.
+struct Crashing;
+
+impl GenServer for Crashing {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        process
+            .send(process.pid().clone(), Term::atom("connect"))
+            .unwrap();
+        Ok(())
+    }
+
+    async fn handle_info(&mut self, _: Signal, _: &Process) -> Flow {
+        Flow::Stop("secret".into())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crashing_worker_is_reported_until_its_pool_is_stopped() {
+    let fixture = Fixture::start().await;
+    let pool = fixture.clusters[0].pool("pool");
+    let member = pool.start(|_| Crashing).unwrap();
+    assert_reported(&fixture, 1).await;
+    with_deadline("the stop", member.drain()).await;
     assert_cleared(&fixture).await;
     fixture.stop().await;
 }
