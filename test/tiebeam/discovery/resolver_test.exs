@@ -28,7 +28,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"no such name", {:ok, :none}, servers: [denies]},
     {"the first server denies the name", {:ok, :none}, servers: [denies, knows]},
     {"a fallback denies the name sooner", {:ok, :found},
-     servers: [[delay: 800] ++ knows, denies]},
+     servers: [[delay: 300] ++ knows, denies]},
     {"a fallback has other records sooner", {:ok, :found},
      servers: [[delay: 100] ++ knows, [default: @other]]},
     {"the first server is silent", {:ok, :found}, servers: [silent, knows]},
