@@ -115,7 +115,7 @@ fn encode_request(env: Env<'_>, request: Request) -> NifResult<RequestTerm<'_>> 
     let condition = |expect| match expect {
         Expect::Anything => Ok(None),
         Expect::Revision(revision) => Ok(Some(revision)),
-        _ => unsupported(),
+        Expect::Value(_) => unsupported(),
     };
     Ok(match request {
         Request::Watch { prefix } => RequestTerm::Watch(binary(env, &prefix)),

@@ -1,4 +1,4 @@
-//! Classifies the error reasons that other nodes send as terms, as `Tiebeam.Outage` does.
+//! Classifies the error reasons that other nodes send as terms, as `Tiebeam.Retry.Outage` does.
 
 use tiebeam_wire::Term;
 

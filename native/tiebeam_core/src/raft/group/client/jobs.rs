@@ -108,7 +108,7 @@ impl Job {
     }
 
     /// Whether the job releases or renews a claim. Its waiters must not crowd that out.
-    fn is_upkeep(&self) -> bool {
+    fn is_maintenance(&self) -> bool {
         matches!(
             self.operation,
             Operation::Renew { .. } | Operation::Release { .. }
@@ -138,7 +138,7 @@ pub(super) struct Jobs {
     blocked: BTreeSet<(Index, JobId)>,
     bytes: usize,
     /// Number of releases and renewals.
-    upkeep: usize,
+    maintenance: usize,
     next_attempt: u64,
     /// Whether to resend all jobs, because the leader may have changed.
     pub(super) needs_resend: bool,
@@ -204,8 +204,8 @@ impl Jobs {
     /// Whether there is room for another call. Bulk writes leave half of it to the others.
     /// Releases and renewals have their own limit, which allows one for every claim.
     pub(super) fn has_capacity_for(&self, job: &Job) -> bool {
-        if job.is_upkeep() {
-            return self.upkeep < MAX_CLAIMS;
+        if job.is_maintenance() {
+            return self.maintenance < MAX_CLAIMS;
         }
         let share = if job.bulk { 2 } else { 1 };
         self.all.len() < MAX_WAITING / share + WINDOW as usize
@@ -215,7 +215,7 @@ impl Jobs {
     /// Adds a job without enqueuing it.
     pub(super) fn add(&mut self, id: JobId, job: Job) {
         self.bytes += weight(&job.operation);
-        self.upkeep += usize::from(job.is_upkeep());
+        self.maintenance += usize::from(job.is_maintenance());
         self.fenced.extend(job.fence.map(|token| (token, id)));
         self.all.insert(id, job);
     }
@@ -223,7 +223,7 @@ impl Jobs {
     pub(super) fn remove(&mut self, id: JobId) -> Option<Job> {
         let job = self.all.remove(&id)?;
         self.bytes -= weight(&job.operation);
-        self.upkeep -= usize::from(job.is_upkeep());
+        self.maintenance -= usize::from(job.is_maintenance());
         match job.state {
             JobState::Sent(number) => {
                 self.sent.remove(&number);
