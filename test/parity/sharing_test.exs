@@ -242,38 +242,35 @@ defmodule Parity.SharingTest do
       refute warned?(c, [old, new], "dropped")
       leave(c, [new], c.name)
     end
+  end
 
-    test "a #{from} ring that stops before its claims are granted passes its casts to #{to}", c do
+  for {from, to} <- [beam: :rust, rust: :beam], phase <- [:running, :draining, :left] do
+    test "a #{from} ring with pending claims passes on the casts that it gets when #{phase}", c do
       [old, _] = of_kind(c, unquote(from))
-      [_, new] = of_kind(c, unquote(to))
+      [new, _] = of_kind(c, unquote(to))
       # A node without a session requests no claims.
       other = %{c | name: "other#{c.name}"}
       join(c, [old], :ring, other.name, %{})
       await_partitions(other, [old])
 
-      stopping =
+      {received?, stopping} =
         with_suspended_voter(c, fn server ->
           [pid] = join(c, [old], :ring, c.name, %{})
           await_claim_requests(c, server)
           join(c, [new], :ring, c.name, %{})
-          members = [{:tiebeam, old.node}, {:members, :default, {:tiebeam, :ring, c.name}}]
-          await(fn -> assert [_, _] = on(c.voter, GenServer, :call, members) end)
 
-          for key <- @keys do
-            cast = {:ring_cast, Tiebeam.Placement.partition(key, 8), key, {:put, key, key}}
-            on(c.voter, GenServer, :cast, [pid, cast])
+          for %{node: node} <- c.nodes do
+            members = [{:tiebeam, node}, {:members, :default, {:tiebeam, :ring, c.name}}]
+            await(fn -> assert [_, _] = on(c.voter, GenServer, :call, members) end)
           end
 
-          stopping = Task.async(fn -> leave(c, [old], c.name) end)
-          [_, observer] = of_kind(c, :beam)
-          lookup = [Parity, {:tiebeam, :ring, c.name}]
-          await(fn -> refute on(observer, Group, :lookup, lookup) |> open?(pid) end)
-          stopping
+          stop_with_casts(c, old, pid, unquote(phase))
         end)
 
       Task.await(stopping, :infinity)
       refute warned?(c, [old, new], "dropped")
-      assert_found(c, :ring, [new])
+      # On a loaded machine, the participant may exit before the casts are sent.
+      if received?, do: await(fn -> assert_found(c, :ring, [new]) end)
       leave(c, [new], c.name)
       leave(c, [old], other.name)
     end
@@ -322,8 +319,21 @@ defmodule Parity.SharingTest do
   defp participants(c, kind, name),
     do: for({_, meta} <- on(c.voter, Group, :lookup, [Parity, {:tiebeam, kind, name}]), do: meta)
 
-  defp open?(participants, pid),
-    do: Enum.any?(participants, fn {other, meta} -> other == pid and meta[:draining] != true end)
+  # Begins to stop a ring, and casts a value for each key to its participant in this phase.
+  defp stop_with_casts(c, owner, pid, phase) do
+    [_, sender] = of_kind(c, :beam)
+
+    casts =
+      for key <- @keys,
+          do: {:ring_cast, Tiebeam.Placement.partition(key, 8), key, {:put, key, key}}
+
+    {early, late} = if phase == :running, do: {casts, []}, else: {[], casts}
+    for cast <- early, do: on(c.voter, GenServer, :cast, [pid, cast])
+    arguments = [c.name, pid, if(phase == :left, do: :left, else: :draining), late]
+    sending = Task.async(fn -> on(sender, Sharing, :cast_when, arguments) end)
+    stopping = Task.async(fn -> leave(c, [owner], c.name) end)
+    {Task.await(sending, :infinity) or late == [], stopping}
+  end
 
   defp with_suspended_voter(c, fun) do
     server = on(c.voter, Tiebeam.Table, :process, [Parity])

@@ -222,9 +222,12 @@ defmodule Tiebeam.Placement.Manager do
   name of such a singleton.
   """
   @spec eligible_peer?(Tiebeam.name(), :ring | :singleton, Registry.name()) :: boolean
-  def eligible_peer?(cluster, kind, name) do
-    policy = policy(cluster, kind, name)
+  def eligible_peer?(cluster, kind, name),
+    do: eligible_peer?(cluster, kind, name, policy(cluster, kind, name))
 
+  @doc "Like `eligible_peer?/3`, for a manager that may no longer be listed."
+  @spec eligible_peer?(Tiebeam.name(), :ring | :singleton, Registry.name(), Policy.t()) :: boolean
+  def eligible_peer?(cluster, kind, name, policy) do
     others =
       for {node, attributes} <- View.participants(all(cluster, kind, name)),
           node != node(),

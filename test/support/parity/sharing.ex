@@ -162,6 +162,25 @@ defmodule Support.Parity.Sharing do
     end
   end
 
+  @doc """
+  Waits until a ring's participant is `:draining` or has `:left` its group, and then sends it the
+  casts. Returns whether it has received them. Not exported by a Rust node.
+  """
+  def cast_when(name, pid, phase, casts) do
+    listed = List.keyfind(Tiebeam.Group.lookup(Parity, {:tiebeam, :ring, name}), pid, 0)
+
+    if listed == nil or (phase == :draining and elem(listed, 1)[:draining] == true) do
+      Enum.each(casts, &GenServer.cast(pid, &1))
+      GenServer.call(pid, {:ring_call, 0, 0, {:get, 0}}, @timeout)
+      true
+    else
+      Process.sleep(1)
+      cast_when(name, pid, phase, casts)
+    end
+  catch
+    :exit, _reason -> false
+  end
+
   def children(name),
     do: {:ok, for({id, _pid} <- DynamicSupervisor.children({Parity, name}), do: id)}
 

@@ -369,10 +369,19 @@ defmodule Tiebeam.Placement.Manager.Casts do
     end
   end
 
-  defp successor?(%{manager: %{cluster: cluster, name: name}}),
-    do: Table.if_running(false, fn -> Manager.eligible_peer?(cluster, :ring, name) end)
+  defp successor?(%{manager: %{cluster: cluster, name: name, policy: policy}}),
+    do: Table.if_running(false, fn -> Manager.eligible_peer?(cluster, :ring, name, policy) end)
 
   # ---- stopping
+
+  @doc "Expects casts if a claim is pending, because senders will see its grant."
+  @spec stopping(State.t()) :: State.t()
+  def stopping(%{casts: nil} = state), do: state
+
+  def stopping(state) do
+    pending? = Enum.any?(state.pending, &match?({_reference, {:claim, _slot}}, &1))
+    if pending?, do: with_table(state), else: state
+  end
 
   @doc """
   Returns how long a manager that released its last slot `waited` milliseconds ago should wait for

@@ -262,9 +262,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   def terminate(reason, state) do
     state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
     state = state |> dispatch(:stop) |> await_runners()
-    state = await_handover(state, System.monotonic_time(:millisecond))
+    began = System.monotonic_time(:millisecond)
+    state = state |> Casts.stopping() |> await_handover(began)
     Groups.leave(state)
-    state = state |> linger(System.monotonic_time(:microsecond), {0, nil}) |> Casts.close()
+    state = state |> await_late_requests(began) |> Casts.close()
     Notices.flush(state.notices, state.manager.report)
 
     if reason in [:normal, :shutdown],
@@ -284,6 +285,15 @@ defmodule Tiebeam.Placement.Manager.Server do
       nil -> state
       delay -> state |> handle_next(delay) |> await_handover(began)
     end
+  end
+
+  # A cast that arrives during the linger may have no next owner yet.
+  defp await_late_requests(state, began) do
+    state = linger(state, System.monotonic_time(:microsecond), {0, nil})
+
+    if Casts.exit_delay(state, System.monotonic_time(:millisecond) - began),
+      do: state |> await_handover(began) |> await_late_requests(began),
+      else: state
   end
 
   defp handle_next(state, timeout) do

@@ -264,18 +264,29 @@ impl<W: Work> Driver<W> {
                     let _ = caller.reply_term(Term::atom("ok"));
                 }
             }
+            if self.stopped {
+                self.await_late_requests(&mut process).await;
+            }
         }
-        self.work.stopped();
-        self.runners.clear();
-        let node = self.task.node().clone();
-        let is_ring = self.task.kind.has_partitions();
-        let has_peers = || !node.router().connections().is_empty();
-        linger(&mut process, is_ring, has_peers, |it| _ = self.receive(it)).await;
         self.handover.close();
         self.runners.dropped_casts.flush();
         deferred_log::flush().await;
         let failed = self.failed.take().filter(|_| !self.is_drained);
         failed.map_or(Ok(()), Err)
+    }
+
+    /// Lingers, and postpones the exit if a cast has arrived that has no next owner yet.
+    async fn await_late_requests(&mut self, process: &mut Process) {
+        self.work.stopped();
+        self.runners.clear();
+        let node = self.task.node().clone();
+        let is_ring = self.task.kind.has_partitions();
+        let has_peers = || !node.router().connections().is_empty();
+        linger(process, is_ring, has_peers, |it| _ = self.receive(it)).await;
+        if !self.handover.may_exit() {
+            self.stopped = false;
+            self.final_actions.push(Action::End);
+        }
     }
 
     /// Whether the participant has failed, and another instance will follow.
@@ -313,12 +324,11 @@ impl<W: Work> Driver<W> {
         call(&mut self.reconciler, now, &mut actions);
         loop {
             for action in actions.drain(..) {
-                // A participant that gives up must not wait for work that has stayed behind.
-                if matches!(action, Action::Withdraw) && self.runners.has_detached() {
-                    self.runners.release_all(ReleaseReason::Drain);
-                }
                 let is_final = match action {
-                    Action::Withdraw => true,
+                    Action::Withdraw => {
+                        self.prepare_exit();
+                        true
+                    }
                     // The handover waits for the slot's next owner.
                     Action::GiveBack { .. } => false,
                     _ => !self.final_actions.is_empty(),
@@ -337,6 +347,17 @@ impl<W: Work> Driver<W> {
         let moving = self.reconciler.is_moving() || self.runners.has_unsettled();
         self.moving
             .send_if_modified(|was| std::mem::replace(was, moving) != moving);
+    }
+
+    fn prepare_exit(&mut self) {
+        // A participant that gives up must not wait for work that has stayed behind.
+        if self.runners.has_detached() {
+            self.runners.release_all(ReleaseReason::Drain);
+        }
+        // Senders will see the grant of a pending claim.
+        if self.task.kind == TaskKind::Ring && self.reconciler.is_moving() {
+            self.handover.expect_casts();
+        }
     }
 
     fn now(&self) -> tiebeam_core::Instant {

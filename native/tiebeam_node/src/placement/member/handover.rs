@@ -63,7 +63,8 @@ pub(super) struct Handover {
     claimed: BTreeMap<u32, Option<Instant>>,
     /// The slots whose claim was lost. Their casts could arrive long after newer ones.
     lost: BTreeSet<u32>,
-    has_seen_casts: bool,
+    /// Otherwise a stop does not wait for the next owners.
+    expects_casts: bool,
     stopping_since: Option<Instant>,
     last_poll: Instant,
 }
@@ -78,7 +79,7 @@ impl Handover {
             fetches: BTreeMap::new(),
             claimed: BTreeMap::new(),
             lost: BTreeSet::new(),
-            has_seen_casts: false,
+            expects_casts: false,
             stopping_since: None,
             last_poll: Instant::now(),
         }
@@ -127,7 +128,7 @@ impl Handover {
     }
 
     pub(super) fn accept(&mut self, slot: u32, cast: Cast, runners: &Runners) {
-        self.has_seen_casts = true;
+        self.expects_casts = true;
         if let Some(runner) = runners
             .get(slot as usize)
             .filter(|_| !self.is_fetching(slot))
@@ -182,7 +183,7 @@ impl Handover {
         {
             self.advance_fetch(slot, peer, !batch.is_empty(), more.is_atom("true"));
             for cast in batch.into_iter().filter_map(Cast::from_pair) {
-                self.has_seen_casts = true;
+                self.expects_casts = true;
                 match self.is_fetching(slot) {
                     true => self.hold(slot, cast, true),
                     false => self.accept(slot, cast, runners),
@@ -363,6 +364,10 @@ impl Handover {
         }
     }
 
+    pub(super) fn expect_casts(&mut self) {
+        self.expects_casts = true;
+    }
+
     /// Whether a participant that has released all slots has no reason to stay.
     pub(super) fn may_exit(&mut self) -> bool {
         let waited = self
@@ -370,7 +375,7 @@ impl Handover {
             .get_or_insert_with(Instant::now)
             .elapsed();
         let timeout = match self.held.is_empty() {
-            true if !self.has_seen_casts || self.claimed.is_empty() => return true,
+            true if !self.expects_casts || self.claimed.is_empty() => return true,
             true => IDLE_EXIT_TIMEOUT,
             false => EXIT_TIMEOUT,
         };
