@@ -546,7 +546,7 @@ defmodule Tiebeam.Test do
 
   defp stop_or_kill(%Node{kind: :beam, process: peer} = node, timeout) do
     monitor = Process.monitor(peer)
-    :peer.cast(peer, __MODULE__, :shut_down, [])
+    spawn(fn -> shut_down(peer) end)
 
     receive do
       {:DOWN, ^monitor, :process, ^peer, _reason} -> :ok
@@ -558,12 +558,14 @@ defmodule Tiebeam.Test do
     end
   end
 
-  # Runs on the node.
-  @doc false
-  def shut_down do
-    Supervisor.stop(__MODULE__.Supervisor, :normal, :infinity)
+  # Calls nothing of Tiebeam, because a test of an upgrade runs another version on the node.
+  defp shut_down(peer) do
+    :peer.call(peer, Supervisor, :stop, [__MODULE__.Supervisor, :normal, :infinity], :infinity)
+  catch
+    # The supervisor or the node has already exited.
+    :exit, _reason -> :ok
   after
-    :init.stop()
+    :peer.cast(peer, :init, :stop, [])
   end
 
   @doc """
