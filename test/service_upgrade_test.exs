@@ -115,6 +115,6 @@ defmodule ServiceUpgradeTest do
     new = [{"TIEBEAM_NIF", Application.app_dir(:tiebeam, @nif)} | env]
     output = UserShell.run!("mix test test/my_app/billing_test.exs", project, env: new)
     assert output =~ "tiebeam_node v#{Mix.Project.config()[:version]}"
-    assert output =~ ~r/1 test, 0 failures|Result: 1 passed/
+    assert output =~ ~r/3 tests, 0 failures|Result: 3 passed/
   end
 end
