@@ -482,16 +482,20 @@ where
             true => cluster.groups().join_term(group, pid, &meta).await,
             false => cluster.offers().add(group, pid, meta, !local).await,
         };
-        joined.map_err(|error| reason(&error))?;
+        // A worker that has already exited did start, and `hold` returns its reason.
+        if worker.server.is_alive() {
+            joined.map_err(|error| reason(&error))?;
+        }
         self.running().insert(slot, worker);
         Ok(())
     }
 
     async fn hold(&self, slot: u32, _lease: &Arc<Lease>) -> Term {
-        if let Some(pid) = self.worker(slot) {
-            return self.task.node().wait_for_exit(&pid).await;
+        let exit = self.running().get(&slot).map(|it| it.server.exited());
+        match exit {
+            Some(exit) => exit.await,
+            None => Term::atom("noproc"),
         }
-        Term::atom("noproc")
     }
 
     fn worker(&self, slot: u32) -> Option<Pid> {

@@ -45,6 +45,15 @@ impl ServerProcess {
         self.entry.is_alive()
     }
 
+    /// Waits for the server's exit. Unlike a monitor, returns the reason of an earlier exit too.
+    pub(crate) fn exited(&self) -> impl Future<Output = Term> + use<> {
+        let (node, entry) = (self.node.clone(), Arc::clone(&self.entry));
+        async move {
+            let reason = node.wait_for_exit(&entry.pid).await;
+            entry.state().exited.clone().unwrap_or(reason)
+        }
+    }
+
     /// Whether a local process other than `parent` is linked to the server, and has no lease that
     /// would suspend it.
     pub(crate) fn has_unleased_links(&self, parent: &Pid) -> bool {

@@ -123,10 +123,10 @@ async fn crashes_are_reported_until_the_work_runs_or_is_stopped() {
     fixture.stop().await;
 }
 
-/// Crashes right after each start.
-struct Crashing;
+/// Exits with this reason right after each start, usually before it has joined its group.
+struct Exiting(Term);
 
-impl GenServer for Crashing {
+impl GenServer for Exiting {
     type Call = ();
     type Cast = ();
     type Reply = ();
@@ -139,18 +139,49 @@ impl GenServer for Crashing {
     }
 
     async fn handle_info(&mut self, _: Signal, _: &Process) -> Flow {
-        Flow::Stop("secret".into())
+        Flow::Stop(self.0.clone())
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn crashing_worker_is_reported_until_its_pool_is_stopped() {
+async fn servers_that_crash_at_once_are_reported_with_their_reason() {
     let fixture = Fixture::start().await;
-    let pool = fixture.clusters[0].pool("pool");
-    let member = pool.start(|_| Crashing).unwrap();
-    assert_reported(&fixture, 1).await;
-    with_deadline("the stop", member.drain()).await;
+    let cluster = &fixture.clusters[0];
+    let crashing = || Exiting("secret".into());
+    let members = [cluster.pool("all"), cluster.pool("one").replicas(1)]
+        .map(|pool| pool.start(move |_| crashing()).unwrap());
+    let singletons = [cluster.singleton("a"), cluster.singleton("b").eventual()];
+    let standbys = singletons.map(|singleton| {
+        let singleton = singleton.cooldown(COOLDOWN);
+        singleton.start_server(move |_| crashing()).unwrap()
+    });
+    assert_reported(&fixture, 4).await;
+    for member in members {
+        with_deadline("the drain", member.drain()).await;
+    }
+    for standby in standbys {
+        with_deadline("the stop", standby.stop()).await;
+    }
     assert_cleared(&fixture).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_that_finishes_at_once_is_not_failing() {
+    let fixture = Fixture::start().await;
+    let cluster = &fixture.clusters[0];
+    let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
+    let server = move |_| {
+        let _ = sender.send(());
+        Exiting(Term::atom("normal"))
+    };
+    let singleton = cluster.singleton("job").cooldown(COOLDOWN);
+    let standby = singleton.start_server(server).unwrap();
+    for _ in 0..10 {
+        with_deadline("a run", runs.recv()).await.unwrap();
+        assert_eq!(cluster.check_health(), Ok(()));
+    }
+    with_deadline("the stop", standby.stop()).await;
     fixture.stop().await;
 }
 
