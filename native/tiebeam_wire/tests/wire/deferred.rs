@@ -183,8 +183,8 @@ fn malformed_request_is_the_same_protocol_error() {
     let many: Vec<u8> = (0..40).flat_map(|key| [97, key % 39, 106]).collect();
     let requests: [&[u8]; 10] = [
         b"\x74\0\0\0\x02\x77\x01a\x6a\x77\x01a\x6a",
-        // The header's reference to `server`, which is the third atom, and its text.
-        b"\x74\0\0\0\x02\x52\x02\x6a\x77\x06server\x6a",
+        // The header's first reference and its text. A later atom may lose its slot in the cache.
+        b"\x74\0\0\0\x02\x52\0\x6a\x77\x03a@h\x6a",
         b"\x74\0\0\0\x02\x61\x01\x6a\x6e\x01\0\x01\x6a",
         &[b"\x74\0\0\0\x28", &many[..]].concat(),
         b"\x77\x01\xff",
