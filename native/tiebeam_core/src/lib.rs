@@ -104,6 +104,7 @@ mod ready;
 pub mod registry;
 pub mod search;
 mod setting;
+pub mod shutdown;
 pub mod state_machine;
 mod time;
 mod timers;

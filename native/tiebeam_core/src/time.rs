@@ -80,6 +80,16 @@ impl Duration {
         Self(self.0.saturating_add(other.0))
     }
 
+    /// Saturating subtraction.
+    pub const fn minus(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
+
+    /// Division, rounded down.
+    pub(crate) const fn divided(self, divisor: u64) -> Self {
+        Self(self.0 / divisor)
+    }
+
     /// Saturating multiplication.
     pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
