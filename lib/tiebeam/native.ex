@@ -692,6 +692,64 @@ defmodule Tiebeam.Native do
   @spec state_join([binary]) :: binary | nil
   def state_join(_parts), do: :erlang.nif_error(missing())
 
+  @typedoc "A snapshot of a node's stop, in milliseconds. See `tiebeam_core::shutdown`."
+  @type stop_plan :: %{
+          grace_period: non_neg_integer,
+          elapsed: non_neg_integer,
+          stalled: non_neg_integer
+        }
+
+  @type stop_step :: :backlog | :requests | :state | :exit | :leave
+
+  @doc "Returns how long a step that begins now may take in all, and how long without progress."
+  @spec stop_limits(stop_plan, stop_step) :: {non_neg_integer, non_neg_integer}
+  def stop_limits(_plan, _step), do: :erlang.nif_error(missing())
+
+  @typedoc "See `tiebeam_core::placement::release`. Times are in milliseconds."
+  @opaque release :: reference
+
+  @typedoc "`timeout` is `nil` unless the user has set it. A `nil` exit timeout is infinite."
+  @type release_settings :: %{
+          has_state: boolean,
+          timeout: non_neg_integer | nil,
+          exit_timeout: non_neg_integer | nil
+        }
+
+  @type release_mode :: :optional | :drain | {:stop, stop_plan}
+
+  @type release_event ::
+          :woke
+          | :progress
+          | :waiting
+          | :finished
+          | :taken
+          | :stored
+          | :failed
+          | {:escalated, release_mode}
+
+  @type release_action ::
+          :hold
+          | :admit
+          | :pass_on
+          | :shed
+          | :abandon
+          | :take_state
+          | :store
+          | :stop
+          | :kill
+          | :resume
+          | :give_up
+          | {:stalled, non_neg_integer}
+
+  @doc "Begins a release, whose clock starts at 0."
+  @spec release_new(release_settings, release_mode) ::
+          {release, {[release_action], deadline :: non_neg_integer | nil}}
+  def release_new(_settings, _mode), do: :erlang.nif_error(missing())
+
+  @spec release_step(release, now :: non_neg_integer, release_event) ::
+          {[release_action], deadline :: non_neg_integer | nil}
+  def release_step(_release, _now, _event), do: :erlang.nif_error(missing())
+
   @doc "Creates a slot reconciler."
   @spec reconciler_new(reconciler_settings) :: reconciler
   def reconciler_new(_settings), do: :erlang.nif_error(missing())

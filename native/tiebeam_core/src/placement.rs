@@ -53,6 +53,7 @@ mod partition_counts;
 mod policy;
 mod presence;
 pub mod reconciler;
+pub mod release;
 pub mod ring;
 mod route;
 mod share;

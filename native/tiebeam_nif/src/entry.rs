@@ -23,6 +23,7 @@ use crate::dynamic_supervisor::partition::PartitionResource;
 use crate::dynamic_supervisor::replica::ReplicaResource;
 use crate::guard::Guard;
 use crate::listing::Listing;
+use crate::placement::release::Releasing;
 use crate::raft::{Loaded, Pending};
 use crate::reconciler::Slots;
 use crate::search::Search;
@@ -96,7 +97,7 @@ unsafe extern "C" fn upgrade(
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 16]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 17]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -115,6 +116,7 @@ fn open_types(env: Env<'_>) -> bool {
             "listing",
             "machine",
             "search",
+            "release",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -135,6 +137,7 @@ fn open_types(env: Env<'_>) -> bool {
         listing,
         machine,
         search,
+        release,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -152,6 +155,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Listing>(env, listing)
         && open_type::<MachineResource>(env, machine)
         && open_type::<Search>(env, search)
+        && open_type::<Releasing>(env, release)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

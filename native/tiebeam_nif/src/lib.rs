@@ -33,6 +33,7 @@ mod requested;
 mod search;
 mod setting;
 mod shared_binary;
+mod shutdown;
 mod state_machine;
 mod status;
 mod store;

@@ -2,6 +2,7 @@
 //! encoding.
 
 mod crash_loop;
+pub(crate) mod release;
 mod ring;
 
 use std::collections::BTreeMap;
