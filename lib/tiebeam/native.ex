@@ -654,6 +654,36 @@ defmodule Tiebeam.Native do
   @spec cast_limits(release_timeout :: non_neg_integer) :: %{atom => non_neg_integer}
   def cast_limits(_release_timeout), do: :erlang.nif_error(missing())
 
+  @doc """
+  See `tiebeam_core::placement::casts`, also for the next five functions. Times are in
+  milliseconds.
+  """
+  @spec cast_constants() :: %{atom => non_neg_integer}
+  def cast_constants, do: :erlang.nif_error(missing())
+
+  @spec cast_route(:serving | :draining | :pending | :down, successor? :: boolean) ::
+          :send | :wait | :refuse
+  def cast_route(_owner, _successor?), do: :erlang.nif_error(missing())
+
+  @spec cast_fetch(:asked | :empty | :last | :more, non_neg_integer, non_neg_integer, boolean) ::
+          :ask | :wait | :done
+  def cast_fetch(_exchange, _age, _total, _responsive?), do: :erlang.nif_error(missing())
+
+  @spec cast_must_forward(age :: non_neg_integer, responsive? :: boolean) :: boolean
+  def cast_must_forward(_age, _responsive?), do: :erlang.nif_error(missing())
+
+  @spec casts_ceased(idle :: non_neg_integer, waited :: non_neg_integer) :: boolean
+  def casts_ceased(_idle, _waited), do: :erlang.nif_error(missing())
+
+  @spec cast_exit(%{
+          leftover: :nothing | :expected | :owned | :ownerless,
+          has_successor: boolean,
+          has_reclaimed: boolean,
+          waited: non_neg_integer,
+          is_overdue: boolean
+        }) :: :wait | :reclaim | :leave
+  def cast_exit(_stopping), do: :erlang.nif_error(missing())
+
   @typedoc "What has happened to a slot's work."
   @type crash_loop_event ::
           :starting | :started | :failed | :exceeded | :finished | :stopped | :woke

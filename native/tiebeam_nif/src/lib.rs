@@ -15,6 +15,7 @@ mod allocator;
 mod atom;
 mod backlog;
 mod backup;
+mod casts;
 mod contacts;
 mod delivery;
 mod discovery;
