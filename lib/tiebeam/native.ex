@@ -415,6 +415,10 @@ defmodule Tiebeam.Native do
   @spec set_phase(cluster, now :: non_neg_integer, :starting | :running | :stopping) :: :ok
   def set_phase(_cluster, _now, _phase), do: :erlang.nif_error(missing())
 
+  @doc "Reports the plan of the node's stop, and whether a step is under way. A step must follow."
+  @spec set_stop(cluster, now :: non_neg_integer, stop_plan, saving? :: boolean) :: :ok
+  def set_stop(_cluster, _now, _plan, _saving?), do: :erlang.nif_error(missing())
+
   @doc "Makes the node accept traffic before it is ready."
   @spec accept_traffic(cluster) :: :ok
   def accept_traffic(_cluster), do: :erlang.nif_error(missing())
@@ -735,6 +739,18 @@ defmodule Tiebeam.Native do
   @spec stop_limits(stop_plan, stop_step) :: {non_neg_integer, non_neg_integer}
   def stop_limits(_plan, _step), do: :erlang.nif_error(missing())
 
+  @opaque stop_record :: reference
+
+  @type stop_event :: :read | :begin | :enter | :exit | {:stalled, non_neg_integer}
+
+  @spec stop_record_new() :: stop_record
+  def stop_record_new, do: :erlang.nif_error(missing())
+
+  @doc "Passes an event to the core's `StopRecord`. Times are in milliseconds."
+  @spec stop_record_step(stop_record, now :: non_neg_integer, pos_integer, stop_event) ::
+          {stop_plan, saving? :: boolean}
+  def stop_record_step(_record, _now, _grace_period, _event), do: :erlang.nif_error(missing())
+
   @typedoc "See `tiebeam_core::placement::release`. Times are in milliseconds."
   @opaque release :: reference
 
@@ -811,7 +827,7 @@ defmodule Tiebeam.Native do
           :woke
           | {:found, target :: binary, receivers :: [binary]}
           | {:answered | :declined | :failed, copy :: non_neg_integer}
-          | :stop
+          | {:stop, stop_plan}
           | {:peers, nodes :: [String.t()]}
           | {:taken, offer :: non_neg_integer, count :: non_neg_integer | nil}
 
@@ -830,6 +846,7 @@ defmodule Tiebeam.Native do
           | {:forget, message :: non_neg_integer, loss :: String.t() | nil}
           | {:overdue, message :: non_neg_integer, seconds :: non_neg_integer}
           | :find_peers
+          | {:stalled, milliseconds :: non_neg_integer}
           | {:offer, offer :: non_neg_integer, peer :: String.t(), continued? :: boolean,
              [{message :: non_neg_integer, outbox_parcel}]}
           | :stopped

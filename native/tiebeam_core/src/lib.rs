@@ -106,6 +106,7 @@ pub mod search;
 mod setting;
 pub mod shutdown;
 pub mod state_machine;
+mod stop_record;
 mod time;
 mod timers;
 
@@ -130,4 +131,5 @@ pub use notice::{Contest, Notice, Why};
 pub use random::Random;
 pub use ready::{Question, Ready, Task};
 pub use setting::{Setting, SettingError};
+pub use stop_record::StopRecord;
 pub use time::{Duration, Instant};

@@ -29,6 +29,7 @@ use crate::reconciler::Slots;
 use crate::search::Search;
 use crate::shared_binary::SharedBytes;
 use crate::state_machine::MachineResource;
+use crate::stop_record::SharedRecord;
 use crate::store::Disk;
 
 /// Identifies the sources of this library. `Tiebeam.Native` searches the file for this text before
@@ -97,7 +98,7 @@ unsafe extern "C" fn upgrade(
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 17]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 18]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -117,6 +118,7 @@ fn open_types(env: Env<'_>) -> bool {
             "machine",
             "search",
             "release",
+            "stop",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -138,6 +140,7 @@ fn open_types(env: Env<'_>) -> bool {
         machine,
         search,
         release,
+        stop,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -156,6 +159,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<MachineResource>(env, machine)
         && open_type::<Search>(env, search)
         && open_type::<Releasing>(env, release)
+        && open_type::<SharedRecord>(env, stop)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

@@ -37,6 +37,7 @@ mod shared_binary;
 mod shutdown;
 mod state_machine;
 mod status;
+mod stop_record;
 mod store;
 mod terms;
 mod watchdog;
