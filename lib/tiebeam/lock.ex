@@ -262,22 +262,13 @@ defmodule Tiebeam.Lock do
   It waits without limit for the lock and for a quorum. Calls for one name can be nested. If the
   function raises, throws or exits, the lock is released and the caller sees the same failure.
 
-  The function never runs beside the lock's next holder. While this node has no lease, it is paused,
-  together with the tasks that it awaits and the linked processes that it has started. It goes on
-  if the lease returns within a minute, and no other process has held the lock meanwhile.
-  Otherwise, or if the cluster stops, the lock is lost: the caller exits with `{:lock_lost, name}`,
-  or is killed if it traps exits, and no `after` block runs. Use `with/4` to survive the loss.
+  The function never runs beside the lock's next holder. If this node's lease ends or the cluster
+  stops, the lock is lost: the caller exits with `{:lock_lost, name}`, or is killed if it traps
+  exits, and no `after` block runs. The tasks that it awaits and the linked processes that the
+  function has started are killed with it. Use `with/4` to survive the loss.
 
-  A request that is already sent, an OS process and a NIF call cannot be paused, so check the token
+  A request that is already sent, an OS process and a NIF call cannot be stopped, so check the token
   in a resource that must reject a late write.
-
-  The function is paused with `:erlang.suspend_process/2`. OTP 28 loses a timeout that is due in the
-  millisecond of the pause. Tiebeam pauses a process just after it wakes, but cannot wait for that
-  after a stall of the VM or under heavy load. Waits of a few milliseconds are then likely to be
-  hit, so use `with/4` for a function that polls. From OTP 28:
-
-  - A sleep that goes on for 30 s after a pause ends the function, as a lost lock does.
-  - A `receive` that is hit waits for its message without a timeout, and keeps the lock.
 
   Raises if the name is invalid, or if this node is not in a Raft group.
 

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Lock.Guard do
   @moduledoc false
-  # Holds the lock of one `Tiebeam.Lock.trans/4` on behalf of its caller. It pauses the caller's
-  # work while the lease is unconfirmed, and kills that work if the lock is lost.
+  # Holds the lock of one `Tiebeam.Lock.trans/4` on behalf of its caller. It kills the caller's
+  # work when the lease ends or the lock is lost.
   #
   # The work is the caller, and the processes that it has started since the grant and is linked to
   # or awaits, recursively. Earlier ones may be anything, even the cluster's own supervisor.
@@ -10,15 +10,6 @@ defmodule Tiebeam.Lock.Guard do
 
   alias Tiebeam.{Descendants, Table}
   alias Tiebeam.Descendants.Scanner
-  alias Tiebeam.Lock.{Pauser, Sleepers}
-
-  # How often a pause checks the lease if no notification is due, in milliseconds.
-  @poll_interval 25
-
-  # A sleep that lasts this long after a pause is taken to have lost its timeout, and would keep the
-  # lock forever. The sample is delayed, because resuming a process adds to its reductions.
-  @max_sleep 30_000
-  @sample_delay 100
 
   # `earlier` has the caller's links and monitors at the grant. `suspended?` is what the cluster
   # last reported about the lock.
@@ -62,7 +53,7 @@ defmodule Tiebeam.Lock.Guard do
       {:enter, token, related} ->
         earlier = related[:links] ++ Keyword.get_values(related[:monitors], :process)
         guard = %{guard | token: token, earlier: earlier}
-        if monitor_tables(guard), do: run(guard), else: kill(guard, pause(guard))
+        if monitor_tables(guard), do: run(guard), else: kill(guard)
 
       {:DOWN, _monitor, :process, ^caller, _reason} ->
         :ok
@@ -77,57 +68,25 @@ defmodule Tiebeam.Lock.Guard do
     receive do
       {:tiebeam, _cluster, {status, :lock, _name, current}} when current >= token ->
         if status == :lost,
-          do: kill(guard, pause(guard)),
+          do: kill(guard),
           else: run(%{guard | token: current, suspended?: status == :suspended})
 
-      # After a pause of the VM, the function may have finished ahead of the notification.
-      {:leave, from} = message ->
+      # After a stall of the VM, the function may have finished ahead of the notification.
+      {:leave, from} ->
         if remaining(guard) > 0 do
           send(from, {from, :ok})
           receive do: ({:DOWN, _monitor, :process, ^caller, _reason} -> :ok)
         else
-          send(self(), message)
-          paused(guard, pause(guard))
-        end
-
-      {:sample, work} ->
-        Process.send_after(self(), {:check_sleepers, Sleepers.sample(work)}, @max_sleep)
-        run(guard)
-
-      {:check_sleepers, sample} ->
-        case Sleepers.still_asleep(sample) do
-          [] -> run(guard)
-          [pid | _] -> kill(guard, pause(guard), sleep_advice(pid))
+          kill(guard)
         end
 
       {:DOWN, _monitor, :process, ^caller, _reason} ->
         :ok
 
       {:DOWN, _monitor, :process, _table_owner, _reason} ->
-        if monitor_tables(guard), do: run(guard), else: kill(guard, pause(guard))
+        if monitor_tables(guard), do: run(guard), else: kill(guard)
     after
-      if(guard.suspended?, do: div(remaining(guard), 3), else: :infinity) ->
-        paused(guard, pause_in_time(guard))
-    end
-  end
-
-  defp paused(%{caller: caller, token: token} = guard, work) do
-    receive do
-      {:tiebeam, _cluster, {status, :lock, _name, current}} when current >= token ->
-        case status do
-          :lost -> kill(guard, work)
-          :suspended -> paused(%{guard | suspended?: true}, work)
-          :resumed -> resume(%{guard | token: current, suspended?: false}, work)
-        end
-
-      {:DOWN, _monitor, :process, ^caller, _reason} ->
-        kill_all(work, :kill)
-
-      {:DOWN, _monitor, :process, _table_owner, _reason} ->
-        if monitor_tables(guard), do: paused(guard, work), else: kill(guard, work)
-    after
-      if(guard.suspended?, do: :infinity, else: @poll_interval) ->
-        if remaining(guard) > 0, do: resume(guard, work), else: paused(guard, work)
+      if(guard.suspended?, do: div(remaining(guard), 3), else: :infinity) -> kill(guard)
     end
   end
 
@@ -138,26 +97,13 @@ defmodule Tiebeam.Lock.Guard do
   defp monitor_tables(guard),
     do: Table.if_running(nil, fn -> Table.monitor(Table.leases_of(guard.cluster)) end)
 
-  defp pause_in_time(guard) do
-    deadline = now() + remaining(guard)
-    work = walk(guard, fn _generation -> :ok end)
-    Pauser.pause_at_wakeup(work, fn -> now() < deadline and remaining(guard) > 0 end)
-    Enum.uniq(pause(guard) ++ work)
-  end
-
-  # A process is paused before it is inspected, so it cannot start another one unnoticed.
-  defp pause(guard), do: walk(guard, &Pauser.pause/1)
-
   # Returns the work, the caller first.
-  defp walk(guard, visit), do: walk([guard.caller], [], guard, visit)
+  defp walk([], work, _guard), do: work
 
-  defp walk([], work, _guard, _visit), do: work
-
-  defp walk(generation, work, guard, visit) do
-    visit.(generation)
+  defp walk(generation, work, guard) do
     work = work ++ generation
     found = Descendants.inspect_each(generation, &children(&1, guard.caller))
-    walk((Enum.uniq(found) -- work) -- guard.earlier, work, guard, visit)
+    walk((Enum.uniq(found) -- work) -- guard.earlier, work, guard)
   end
 
   # A stream of tasks awaits them in a helper process, which is not among their callers.
@@ -171,32 +117,16 @@ defmodule Tiebeam.Lock.Guard do
     Enum.filter(Descendants.owned_links(pid), &is_pid/1) ++ tasks
   end
 
-  defp resume(guard, work) do
-    Pauser.resume()
-    if Pauser.may_lose_timeouts?(), do: Process.send_after(self(), {:sample, work}, @sample_delay)
-    run(guard)
-  end
-
-  defp sleep_advice(pid) do
-    ", because #{inspect(pid)} has not woken since a pause; OTP may have lost its timeout. " <>
-      "Use Tiebeam.Lock.with/4 for a function that sleeps"
-  end
-
-  defp kill(%{name: name} = guard, work, advice \\ "") do
-    kill_all(work, {:lock_lost, name})
+  defp kill(%{name: name} = guard) do
+    work = walk([guard.caller], [], guard)
+    Descendants.kill_together(work, {:lock_lost, name})
+    # This waits for the signals, because the guard's exit releases a lock that is still held.
+    Enum.each(work, &Process.alive?/1)
     Process.flag(:priority, :normal)
 
     Logger.warning(
       "#{inspect(guard.cluster)}: stopped #{inspect(guard.caller)}: it lost the lock " <>
-        "#{inspect(name)} inside Tiebeam.Lock.trans/4#{advice}"
+        "#{inspect(name)} inside Tiebeam.Lock.trans/4"
     )
   end
-
-  # This waits for the signals, because the guard's exit resumes what it has paused.
-  defp kill_all(work, reason) do
-    Descendants.kill_together(work, reason)
-    Enum.each(work, &Process.alive?/1)
-  end
-
-  defp now, do: System.monotonic_time(:millisecond)
 end

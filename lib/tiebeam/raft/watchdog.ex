@@ -22,7 +22,6 @@ defmodule Tiebeam.Raft.Watchdog do
     Descendants.SharedServer,
     Descendants.Suspender,
     Descendants.Suspension,
-    Tiebeam.Lock.Pauser,
     Tiebeam.Net.Forwarder,
     Tiebeam.OTP,
     Tiebeam.Registry.Strong.Guard,

@@ -9,8 +9,11 @@ defmodule Tiebeam.Lock.OutageTest do
 
   @cluster BeamMember.cluster()
 
-  # Each process counts its steps in the table `:steps`, until that has the row `:finish`. The
-  # function takes a second lock, and works in the caller and in three kinds of other processes.
+  # Either lock's guard may act first.
+  @lost [{:lock_lost, :account}, {:lock_lost, :inner}]
+
+  # Each process counts its steps in the table `:steps`. The function takes a second lock, and
+  # works in the caller and in three kinds of other processes.
   @work ~S"""
   defmodule Work do
     def start(cluster) do
@@ -24,7 +27,7 @@ defmodule Tiebeam.Lock.OutageTest do
     end
 
     defp run(cluster, tasks) do
-      spawn_link(fn -> step(:earlier) end)
+      spawn(fn -> step(:unrelated) end)
 
       Tiebeam.Lock.trans(cluster, :account, fn ->
         Tiebeam.Lock.trans(cluster, :inner, fn ->
@@ -41,7 +44,7 @@ defmodule Tiebeam.Lock.OutageTest do
       :ets.update_counter(:steps, name, 1, {name, 0})
       Process.send_after(self(), :step, 5)
       receive do: (:step -> :ok)
-      if :ets.member(:steps, :finish), do: :saved, else: step(name)
+      step(name)
     end
 
     def steps, do: if(:ets.whereis(:steps) == :undefined, do: %{}, else: Map.new(:ets.tab2list(:steps)))
@@ -59,56 +62,27 @@ defmodule Tiebeam.Lock.OutageTest do
   end
 
   defp steps(holder), do: Beam.on(holder, Work, :steps, [])
-  defp work_steps(holder), do: Map.delete(steps(holder), :earlier)
+  defp work_steps(holder), do: Map.delete(steps(holder), :unrelated)
   defp exit_reason(holder), do: Beam.on(holder, :persistent_term, :get, [:exit, nil])
 
-  # Returns whether the work has stood still while the caller's earlier process took 20 steps.
-  defp paused?(holder) do
-    {earlier, work} = Map.pop!(steps(holder), :earlier)
-    eventually(fn -> steps(holder).earlier >= earlier + 20 end)
+  # Returns whether the work has stood still while an unrelated process took 20 steps.
+  defp stopped?(holder) do
+    {unrelated, work} = Map.pop!(steps(holder), :unrelated)
+    eventually(fn -> steps(holder).unrelated >= unrelated + 20 end)
     work_steps(holder) == work
   end
 
-  test "the work pauses without a lease, and then finishes", %{holder: holder, others: others} do
+  test "the caller exits when the lease ends, and frees its locks", context do
+    %{holder: holder, others: others} = context
     Netsplit.cut([holder], others)
-    eventually(fn -> paused?(holder) end)
-    paused = work_steps(holder)
+    assert eventually(fn -> exit_reason(holder) end) in @lost
+    assert stopped?(holder)
 
-    # The session expires, so the locks are acquired again.
-    eventually(fn -> Beam.on(hd(others), Lock, :list, [@cluster]) == [] end)
-    assert work_steps(holder) == paused
     Netsplit.heal([holder], others)
 
-    eventually(fn ->
-      Enum.all?(work_steps(holder), fn {name, count} -> count > paused[name] end)
-    end)
-
-    Beam.on(holder, :ets, :insert, [:steps, {:finish, 0}])
-    assert eventually(fn -> exit_reason(holder) end) == {:returned, :saved}
-    eventually(fn -> Beam.on(hd(others), Lock, :list, [@cluster]) == [] end)
-  end
-
-  if Lock.Pauser.may_lose_timeouts?() do
-    @sleeper ~S"""
-    spawn(fn ->
-      sleep = fn -> :ets.insert(:steps, {:asleep, 0}) && Process.sleep(:infinity) end
-      {_caller, monitor} = spawn_monitor(fn -> Tiebeam.Lock.trans(cluster, :sleeper, sleep) end)
-      receive do: ({:DOWN, ^monitor, _, _, reason} -> :persistent_term.put(:sleeper, reason))
-    end)
-    """
-
-    @tag :full
-    test "a sleep that outlasts a pause frees its lock", %{holder: holder, others: others} do
-      Beam.on(holder, Code, :eval_string, [@sleeper, [cluster: @cluster]])
-      eventually(fn -> steps(holder)[:asleep] end)
-      Netsplit.cut([holder], others)
-      eventually(fn -> Beam.on(hd(others), Lock, :list, [@cluster]) == [] end)
-      Netsplit.heal([holder], others)
-
-      reason = eventually(fn -> Beam.on(holder, :persistent_term, :get, [:sleeper, nil]) end)
-      assert reason == {:lock_lost, :sleeper}
-      assert exit_reason(holder) == nil
-    end
+    for name <- [:account, :inner],
+        do:
+          assert({:ok, _} = Beam.on(holder, Lock, :acquire, [@cluster, name, [timeout: 60_000]]))
   end
 
   test "the work takes no step after the next holder's grant", %{holder: holder, others: others} do
@@ -120,7 +94,7 @@ defmodule Tiebeam.Lock.OutageTest do
     at_grant = work_steps(holder)
 
     Netsplit.heal([holder], others)
-    assert eventually(fn -> exit_reason(holder) end) == {:lock_lost, :account}
+    assert eventually(fn -> exit_reason(holder) end) in @lost
     assert work_steps(holder) == at_grant
     assert {:ok, _token} = Beam.on(holder, Lock, :acquire, [@cluster, :inner, [timeout: 60_000]])
     assert work_steps(holder) == at_grant
