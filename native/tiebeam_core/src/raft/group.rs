@@ -94,7 +94,7 @@ use history::snapshots::Logged;
 use merge::recovery::Recovery;
 use protocol::codec;
 use protocol::message::{AdminRequest, Message, Tokens};
-use protocol::peers::{Peer, Peers};
+use protocol::peers::Peers;
 use state::context::Context;
 use state::last_reported::LastReported;
 use state::member::MemberStep;
@@ -805,7 +805,7 @@ impl Group {
         match message {
             Message::Announce(announce) => self.on_announce(from, announce),
             Message::ShortAnnounce => self.on_short_announce(from),
-            _ if cx.peers.get(from).is_some_and(Peer::is_too_old) => {}
+            _ if cx.peers.get(from).is_some_and(|peer| peer.is_too_old) => {}
             Message::Prepare(record) => bootstrap::on_prepare(cx, state, from, record),
             Message::Promise { group } => {
                 if let State::Outside(outside) = state {

@@ -174,8 +174,7 @@ pub(crate) const ADVANCE: SessionId = SessionId(u64::MAX);
 pub(crate) const MAX_TOKEN: Index = (1 << 52) - 1;
 
 impl Command {
-    /// A tick after which all revisions and tokens are above `revision`. Versions up to 0.2.0-a
-    /// read it as a plain tick.
+    /// A tick after which all revisions and tokens are above `revision`.
     pub(crate) fn advance(revision: Index) -> Self {
         Self {
             session: ADVANCE,

@@ -102,13 +102,6 @@ impl Member {
         details.voters = self.conflict.voters;
         details.unreached_voters = self.unreached_voters(cx).collect();
         details.knows_name = self.has_predecessor_of(cx, to);
-        let may_skip_advance = |peer: &Peer| {
-            peer.record().is_some_and(|record| record.group == group)
-                && peer.details().is_some_and(|details| details.release == 0)
-        };
-        if cx.peers.get(to).is_some_and(may_skip_advance) {
-            details.former_tokens = details.former_tokens.max(self.skipped_tokens(cx));
-        }
         let status = self.is_leaving().then_some(LEAVING);
         cx.send_announcement(to, Some(&self.record), status, details, reply);
         if self.is_full_for(cx, to) {
@@ -175,7 +168,7 @@ impl Group {
     pub(crate) fn on_connected(&mut self, node: &NodeName) {
         if let Some(peer) = self.cx.peers.get_mut(node).filter(|peer| !peer.up) {
             (peer.up, peer.disconnected_at) = (true, None);
-            peer.short_announcements = 0;
+            peer.is_too_old = false;
             self.state.announce(&mut self.cx, node, Reply::IfUnknown);
         }
     }

@@ -19,8 +19,8 @@ use crate::raft::group::storage::writes::Purpose;
 /// Number of random bits that follow the time in a group ID.
 const RANDOM_BITS: u32 = MAX_TOKEN.leading_zeros();
 
-/// How far the time in a proposal may be from this node's clock, in microseconds. Release `e005deb`
-/// proposes a random ID unless the log starts with a snapshot.
+/// How far the time in a proposal may be from this node's clock, in microseconds. A stored bootstrap
+/// record of a build before 0.2.0 can have a random ID.
 const MAX_PROPOSAL_SKEW: u64 = 60_000_000;
 
 pub(super) fn new_group_id(cx: &mut Context) -> u64 {

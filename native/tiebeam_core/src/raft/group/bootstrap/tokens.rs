@@ -16,7 +16,7 @@
 //! of any later group.
 //!
 //! With a voter range or a witness, the log starts with a snapshot at the first token. Otherwise it
-//! starts empty, because the initial voters of release `e005deb` do so, and all must agree. Each
+//! starts empty, because the initial voters of release 0.2.0 do so, and all must agree. Each
 //! initial voter then takes its first term from the clock, and the leader advances the revisions
 //! before the first command.
 //!
@@ -108,20 +108,6 @@ impl Member {
         is_first.then(|| Instruction::advance(lowest_next(cx, None).max(self.engine.status().term)))
     }
 
-    /// The tokens that this group must still exceed, if its terms have started from the clock and
-    /// its revisions have not. A leader of release `e005deb` skips the first advance, but makes up
-    /// for it if these are announced as former tokens.
-    pub(crate) fn skipped_tokens(&self, cx: &Context) -> Tokens {
-        let term = self.engine.status().term;
-        let is_skipped = term >= MIN_TIMED_INDEX
-            && cx.copy.revision().0 < MIN_TIMED_INDEX
-            && !self.is_catching_up;
-        Tokens {
-            revision: Revision(if is_skipped { term } else { 0 }),
-            term: 0,
-        }
-    }
-
     /// Remembers the tokens of the Raft groups that a peer has left.
     pub(crate) fn record_former_tokens(&mut self, peer: Option<&Details>) {
         let announced = peer.map(|details| details.former_tokens);
@@ -155,10 +141,7 @@ impl Member {
         for (_, peer) in cx.peers.announcements() {
             self.record_former_tokens(peer.details());
         }
-        let mut former = cx.former_tokens.max(self.conflict.former_tokens);
-        if cx.copy.machine.applied() > 0 {
-            former = former.max(self.skipped_tokens(cx));
-        }
+        let former = cx.former_tokens.max(self.conflict.former_tokens);
         let revision = former.revision.min(Revision(MAX_TOKEN - ADVANCE_MARGIN));
         let has_lower_token = || {
             let mut claims = cx.copy.machine.claims().iter();

@@ -54,8 +54,6 @@ enum Obstacle {
     LaterLog(NodeName),
     /// This peer has a log, and this node has none.
     OnlyLog(NodeName),
-    /// This peer runs release `e005deb`, which does not announce the end of its log.
-    UnknownLog(NodeName),
 }
 
 impl Obstacle {
@@ -66,7 +64,7 @@ impl Obstacle {
             Self::Leader(_) => waited < cx.timing.election.times(3).plus(POLL_INTERVAL),
             // It replies, or failure detection declares it dead.
             Self::Silent(_) => true,
-            Self::LaterLog(_) | Self::OnlyLog(_) | Self::UnknownLog(_) => false,
+            Self::LaterLog(_) | Self::OnlyLog(_) => false,
         }
     }
 }
@@ -93,11 +91,6 @@ impl fmt::Display for Obstacle {
             Self::OnlyLog(node) => write!(
                 f,
                 "this node has no copy of the Raft log, but {node} has; {FORCE_THERE}"
-            ),
-            Self::UnknownLog(node) => write!(
-                f,
-                "{node} runs release e005deb, and may have a later Raft log; export the keys of \
-                 both nodes, then stop that node or {FORCE_THERE}"
             ),
         }
     }
@@ -248,15 +241,12 @@ impl Member {
     }
 
     /// The node with the latest log, among this one and its connected peers. `None` if none has a
-    /// log, or if their logs cannot be compared.
+    /// log.
     pub(crate) fn latest_log<'a>(&self, cx: &'a Context) -> Option<&'a NodeName> {
         let peers = log_holders(cx, self.group(), false);
-        let peers = peers.map(|(node, it)| ((it.release > 0).then_some(it.last_entry), node));
-        let own = (self.holds_log(cx)).then(|| (Some(self.last_entry()), &cx.node));
-        let logs: Vec<_> = peers.chain(own).collect();
-        let is_comparable = logs.len() == 1 || logs.iter().all(|(last, _)| last.is_some());
-        let (_, latest) = logs.into_iter().max().filter(|_| is_comparable)?;
-        Some(latest)
+        let peers = peers.map(|(node, it)| (it.last_entry, node));
+        let own = (self.holds_log(cx)).then(|| (self.last_entry(), &cx.node));
+        peers.chain(own).max().map(|(_, latest)| latest)
     }
 
     /// The reply to [`Command::LatestLog`](crate::raft::group::Command::LatestLog).
@@ -294,7 +284,7 @@ fn obstacle(
 ) -> Option<Obstacle> {
     let is_silent = |(node, peer): &(&NodeName, &Peer)| match peer.has_announced {
         true => peer.is_polled && peer.group() == Some(group),
-        false => peer.is_too_old() || is_member(node),
+        false => peer.is_too_old || is_member(node),
     };
     if let Some((node, _)) = cx.peers.present().find(is_silent) {
         return Some(Obstacle::Silent(node.clone()));
@@ -307,7 +297,6 @@ fn obstacle(
     match own {
         None => Some(Obstacle::OnlyLog(latest.clone())),
         Some(own) if details.last_entry > own => Some(Obstacle::LaterLog(latest.clone())),
-        Some(_) => (holders().find(|(_, it)| it.release == 0))
-            .map(|(node, _)| Obstacle::UnknownLog(node.clone())),
+        Some(_) => None,
     }
 }

@@ -6,8 +6,7 @@
 //! its own beyond them.
 //!
 //! The yield is persisted as a vote, in the next term, for a reserved member ID. That is a valid
-//! Raft state, so release `e005deb` opens it after a rollback. It then resumes the group, and its
-//! next term or entry voids the vote.
+//! Raft state, so the store needs no format for it. A later term or entry voids the vote.
 
 use alloc::vec::Vec;
 

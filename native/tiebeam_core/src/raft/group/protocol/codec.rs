@@ -37,8 +37,7 @@
 //!             voters:8  release:8  last_term:64  last_index:64
 //!             (0:8 | 1:8 count:8  listed_group:64*)
 //!             the rest is ignored, and reserved for later releases
-//!             release e005deb ends after `voters`, or before it on a node that is no member
-//!             details that end before `has_children` make a ShortAnnounce
+//!             details that end early make a ShortAnnounce
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
 //!             only from a node with a witness
 //! stamp     = instance:64  at:64
@@ -398,7 +397,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         let bytes = input.short("bytes in a zone", MAX_ZONE_BYTES)?.to_vec();
         String::from_utf8(bytes).map_err(|_| input.invalid("zone is not UTF-8"))
     };
-    let details = Details {
+    Ok(Details {
         election: Duration::from_micros(input.u64()?),
         started_at: input.u64()?,
         zone: input.option("zone", read_zone)?,
@@ -428,13 +427,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         unreached_voters: (0..input.u8()?)
             .map(|_| input.u64().map(MemberId))
             .collect::<Result<_, _>>()?,
-        voters: if input.is_empty() { 0 } else { input.u8()? },
-        ..Details::default()
-    };
-    if input.is_empty() {
-        return Ok(details);
-    }
-    Ok(Details {
+        voters: input.u8()?,
         release: input.u8()?,
         last_entry: LastEntry {
             term: input.u64()?,
@@ -443,7 +436,6 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         listed_groups: input.option("listed groups", |input| {
             (0..input.u8()?).map(|_| input.u64()).collect()
         })?,
-        ..details
     })
 }
 
@@ -651,17 +643,11 @@ mod tests {
         let read = |bytes: &[u8]| decode(bytes).unwrap().message;
         assert_eq!(read(&[&bytes[..], &[9, 9]].concat()), announce(details()));
 
-        let member_end = bytes.len() - 27;
-        let mut previous = details();
-        (previous.release, previous.last_entry) = Default::default();
-        previous.listed_groups = None;
-        assert_eq!(read(&bytes[..member_end]), announce(previous.clone()));
-        previous.voters = 0;
-        assert_eq!(read(&bytes[..member_end - 1]), announce(previous));
-
-        // The details once ended after `term`, `offer`, `branch` and `knows_name`.
-        for missing in [25, 24, 13, 11] {
-            assert_eq!(read(&bytes[..member_end - missing]), Message::ShortAnnounce);
+        // The details once ended after `term`, `offer`, `branch`, `knows_name`, the unreached voters
+        // and `voters`.
+        let voters_end = bytes.len() - 27;
+        for missing in [25, 24, 13, 11, 1, 0] {
+            assert_eq!(read(&bytes[..voters_end - missing]), Message::ShortAnnounce);
         }
         let plain = [&bytes_of(Message::ShortAnnounce)[..], &[0; 11]].concat();
         assert_eq!(read(&plain), Message::ShortAnnounce);
@@ -687,7 +673,6 @@ mod tests {
             let bytes = bytes_of(message);
             for end in 0..bytes.len() - if open { 2 } else { 0 } {
                 let is_rejected = match decode(&bytes[..end]).map(|it| it.message) {
-                    Ok(Message::Announce(announce)) => announce.details.release == 0,
                     Ok(message) => is_extensible && message == Message::ShortAnnounce,
                     Err(_) => true,
                 };

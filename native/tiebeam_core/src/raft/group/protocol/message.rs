@@ -77,7 +77,7 @@ pub(crate) enum Message {
 
 /// This build's value of [`Details::release`]. Raise it in a release whose peers must tell it from
 /// the one before.
-pub(crate) const RELEASE: u8 = 1;
+pub(crate) const RELEASE: u8 = 2;
 
 /// Value of [`Announce::expects`] for a node that is about to leave.
 pub(crate) const LEAVING: u8 = u8::MAX;
@@ -146,12 +146,12 @@ pub(crate) struct Details {
     /// The number of voters in the sender's Raft group, as of its [`Rank`]. 0 from a node that is
     /// no member.
     pub(crate) voters: u8,
-    /// The sender's [`RELEASE`]. 0 from release `e005deb`.
+    /// The sender's [`RELEASE`]. 1 from release 0.2.0, which refuses a forced recovery beside a 0.
     pub(crate) release: u8,
-    /// The last entry of its log. The default from release `e005deb`.
+    /// The last entry of its log.
     pub(crate) last_entry: LastEntry,
     /// The other connected Raft groups that its node list or discovery names. `None` if it has
-    /// neither, and from release `e005deb`.
+    /// neither.
     pub(crate) listed_groups: Option<Vec<u64>>,
 }
 

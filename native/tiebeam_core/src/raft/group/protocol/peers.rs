@@ -23,9 +23,9 @@ pub(crate) struct Peer {
     pub(crate) announcement: Option<Announce>,
     /// Whether the node has announced itself since it connected.
     pub(crate) has_announced: bool,
-    /// How many announcements it has sent on its latest connection, if all were short. See
+    /// Whether it has sent only short announcements on its latest connection. See
     /// [`too_old`](crate::raft::group::announcement::too_old).
-    pub(crate) short_announcements: u8,
+    pub(crate) is_too_old: bool,
     /// Whether it was asked for a current announcement, and has sent none since.
     pub(crate) is_polled: bool,
     /// Whether the node was reported as belonging to another Raft group.
@@ -147,7 +147,7 @@ impl Peers {
         let Some(peer) = self.nodes.get_mut(node) else {
             return;
         };
-        (peer.has_announced, peer.short_announcements) = (true, 0);
+        (peer.has_announced, peer.is_too_old) = (true, false);
         peer.is_polled = false;
         peer.awaited_traffic |= announce.details.awaits_traffic;
         peer.knew_name |= announce.details.knows_name;
@@ -319,7 +319,7 @@ impl Peers {
     pub(crate) fn lost_log_holders(&self) -> impl Iterator<Item = &NodeName> {
         let lost = self.nodes.iter().filter(|(_, peer)| !peer.up);
         lost.filter(|(node, peer)| {
-            peer.is_too_old() || peer.carries_group() && !self.is_leaving(node)
+            peer.is_too_old || peer.carries_group() && !self.is_leaving(node)
         })
         .map(|(node, _)| node)
     }

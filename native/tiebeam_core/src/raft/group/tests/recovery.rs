@@ -6,9 +6,7 @@ use alloc::vec::Vec;
 
 use super::super::{Answer, Command, Read, Report};
 use super::net::{Net, Recorded, acquire, done, followers, get, named_voters, node, put, text};
-use super::stray::{announce, announcement};
 use crate::identity::NodeName;
-use crate::raft::group::protocol::message::Details;
 
 #[track_caller]
 fn refusal(net: &mut Net, name: char) -> String {
@@ -100,37 +98,20 @@ fn leader_that_has_just_lost_its_quorum_is_forced() {
 }
 
 #[test]
-fn peer_whose_log_is_unknown_must_be_stopped_first() {
-    for is_old in [false, true] {
-        let (mut net, leader) = Net::with_leader("abc");
-        let [survivor, peer] = followers(leader);
-        net.pass(1_000);
-        net.pause(peer);
-        net.crash(leader);
-        let call = net.request(survivor, Command::ForceNewGroup);
-        if is_old {
-            let record = net.group(peer).state.record().unwrap().clone();
-            let details = Details {
-                has_log: true,
-                ..Details::default()
-            };
-            let old = announcement(net.group(peer).cx.member, record, details);
-            announce(&mut net, peer, survivor, old);
-            assert_eq!(latest_log(&mut net, survivor), []);
-        }
-        let reply = net.until("it is refused", |net| net.reply_to(call));
-        let cause = if is_old {
-            "runs release"
-        } else {
-            "is connected"
-        };
-        assert!(
-            format!("{reply}").starts_with(&format!("{peer}@h {cause}")),
-            "{reply}"
-        );
-        net.crash(peer);
-        done(net.call(survivor, Command::ForceNewGroup));
-    }
+fn silent_peer_must_be_stopped_first() {
+    let (mut net, leader) = Net::with_leader("abc");
+    let [survivor, peer] = followers(leader);
+    net.pass(1_000);
+    net.pause(peer);
+    net.crash(leader);
+    let call = net.request(survivor, Command::ForceNewGroup);
+    let reply = net.until("it is refused", |net| net.reply_to(call));
+    assert!(
+        format!("{reply}").starts_with(&format!("{peer}@h is connected")),
+        "{reply}"
+    );
+    net.crash(peer);
+    done(net.call(survivor, Command::ForceNewGroup));
 }
 
 #[test]

@@ -1,19 +1,17 @@
-//! A node of a release before `e005deb` is refused, and no Raft group starts beside it.
+//! A node of a build before release 0.2.0 is refused, and no Raft group starts beside it.
 
 use alloc::string::ToString;
 
 use super::super::{BootstrapRecord, Readiness, Voters};
 use super::net::{Net, Recorded, named_voters, node};
-use super::stray::{announce, send, stray};
+use super::stray::send;
 use crate::notice::Notice;
-use crate::raft::group::protocol::message::{Details, Message};
+use crate::raft::group::protocol::message::Message;
 use crate::raft::{Configuration, MemberId};
 
 fn warnings(net: &Net, name: char) -> usize {
     let is_warning = |output: &&Recorded| match output {
-        Recorded::Notice(Notice::Ignored { why, .. }) => {
-            why.to_string().contains("to e005deb first")
-        }
+        Recorded::Notice(Notice::Ignored { why, .. }) => why.to_string().contains("to 0.2.0 first"),
         _ => false,
     };
     net.outputs(name).filter(is_warning).count()
@@ -35,7 +33,7 @@ fn no_group_is_bootstrapped_while_such_a_node_is_connected() {
             }
             assert_eq!(warnings(&net, beside), 1);
             let reason = net.group(beside).unavailable_reason().unwrap();
-            assert!(reason.starts_with("x@h runs a release"), "{reason}");
+            assert!(reason.starts_with("x@h runs a build"), "{reason}");
 
             net.with_group(beside, |group, now| group.down(now, &node('x')));
             assert!(net.group(beside).lost_log_holders().eq([&node('x')]));
@@ -57,25 +55,10 @@ fn messages_of_such_a_node_are_ignored() {
         configuration: configuration.on_nodes(members.map(|it| (it.0, node(it.1)))),
         agreed: true,
     };
-    // An agreed record is no valid request, which a node that reads it reports.
     send(&mut net, 'a', 'b', Message::ShortAnnounce);
+    assert_eq!(warnings(&net, 'b'), 1);
+    net.seen.clear();
+    // An agreed record is no valid request, which a node that reads it reports.
     send(&mut net, 'a', 'b', Message::Prepare(record));
     assert!(!(net.outputs('b')).any(|output| matches!(output, Recorded::Notice(_))));
-}
-
-#[test]
-fn short_announcement_beside_a_complete_one_is_ignored() {
-    for is_first_lost in [false, true] {
-        let mut net = Net::new(1);
-        net.start('a', Voters::Expect(2));
-        if is_first_lost {
-            send(&mut net, 'x', 'a', Message::ShortAnnounce);
-        }
-        for _ in 0..3 {
-            announce(&mut net, 'x', 'a', stray(7, Details::default()));
-            send(&mut net, 'x', 'a', Message::ShortAnnounce);
-        }
-        assert_eq!(net.group('a').cx.too_old_peer(), None);
-        assert_eq!(warnings(&net, 'a'), 0);
-    }
 }
