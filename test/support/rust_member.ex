@@ -17,8 +17,7 @@ defmodule Support.RustMember do
     program = opts[:program] || RustPeer.program()
     [command | args] = (opts[:wrapper] || []) ++ [program | args]
 
-    # The last release would take this value for a path.
-    env = if program == RustPeer.program(), do: %{"TIEBEAM_DATA_DIR" => ":memory:"}
+    env = %{"TIEBEAM_DATA_DIR" => ":memory:"}
     command = {command, args, label: "tiebeam #{node}", env: env}
     process = ExUnit.Callbacks.start_supervised!({OsProcess, command})
 

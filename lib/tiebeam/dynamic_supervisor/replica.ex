@@ -124,7 +124,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end
   end
 
-  @doc "Returns whether the local replica has a child. Nodes of 0.2.0-e call this too."
+  @doc "Returns whether the local replica has a child."
   @spec member?(Store.partition_id(), Store.id()) :: boolean
   def member?({cluster, name, partition}, id),
     do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil

@@ -77,9 +77,6 @@ defmodule Tiebeam.RustService.Error do
   defp explain(%{reason: {:down, :restart}}), do: "failed: the service was restarted"
   defp explain(%{reason: {:system_limit, message}}), do: "failed: " <> message
 
-  defp explain(%{reason: :unavailable, node: node}) when node != nil,
-    do: "failed: the service on #{node} was built with an older Tiebeam; rebuild it"
-
   defp explain(%{reason: :unavailable, application: app, service: service}) when app != nil do
     "failed: the application #{inspect(app)} is not started; call " <>
       "Application.ensure_all_started(#{inspect(app)}), or add #{inspect(service)} to a supervisor"

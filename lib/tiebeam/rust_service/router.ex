@@ -62,16 +62,6 @@ defmodule Tiebeam.RustService.Router do
   defp library_tags(%{library?: true, otp_app: app}), do: ["library:#{app}"]
   defp library_tags(_definition), do: []
 
-  @doc "Returns the node of an instance that calls skip because it is too old, if there is one."
-  @spec too_old(Request.t()) :: node | nil
-  def too_old(%{cluster: nil}), do: nil
-
-  def too_old(%{cluster: cluster, definition: definition}) do
-    cluster
-    |> Services.list(name: definition.name, tag: "rust_service", status: :any)
-    |> Enum.find_value(&(@version_tag not in &1.tags and &1.node))
-  end
-
   @spec deadline(timeout) :: deadline
   def deadline(:infinity), do: :infinity
   def deadline(timeout), do: now() + timeout

@@ -4,8 +4,7 @@ defmodule Tiebeam.StateMachine.Call do
   #
   # In an outage, only the replica knows whether a command was applied, and it may reply after the
   # timeout. The caller therefore waits longer, if its own node's replica has no leader, or else
-  # while the replica answers pings. A ping is a system message, which the Elixir replicas of
-  # version 0.2.0-g and older understand too.
+  # while the replica answers pings. A ping is a system message.
 
   alias Tiebeam.Table
   alias Tiebeam.Raft.TimedCall

@@ -4,7 +4,7 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
 
   alias Tiebeam.{DynamicSupervisor, Placement, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Config, Locator, Names, Replica, Store}
-  alias Tiebeam.DynamicSupervisor.Replica.{Mirror, Reservation, Wire}
+  alias Tiebeam.DynamicSupervisor.Replica.{Reservation, Wire}
 
   @moduletag :capture_log
 
@@ -45,13 +45,6 @@ defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
     replica = process(:replica)
     send(replica, {:digests, 2, self(), {:check, :malformed}})
     assert_receive {^replica, {:priority, :normal}}
-  end
-
-  test "the first sync of 0.2.0-e gets its answers" do
-    {:ok, _pid} = start(1)
-    {:ok, id} = Tiebeam.Registry.Name.encode(1)
-    assert Mirror.count(Mirror.fetch!(@cluster, "s")) == {1, 0}
-    assert Replica.member?({@cluster, "s", Placement.partition(1, 256)}, id)
   end
 
   test "a start on demand returns the child, so that its caller needs no retry" do

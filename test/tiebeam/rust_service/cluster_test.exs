@@ -80,22 +80,6 @@ defmodule Tiebeam.RustService.ClusterTest do
     OsProcess.signal(remote.process, :KILL)
   end
 
-  test "calls skip an instance that is too old, and name it" do
-    peer = start_member(node = Net.name("b"), [])
-    old = Beam.on(peer, Process, :whereis, [:init])
-    options = [pid: old, tags: ["rust_service"]]
-    :ok = Beam.on(peer, Tiebeam.Services, :register, [@cluster, "test_service", options])
-
-    code = "try do: s.node(), rescue: (error -> error)"
-    {error, _binding} = Beam.on(peer, Code, :eval_string, [code, [s: Service]])
-    assert error.reason == :unavailable
-    assert Exception.message(error) =~ "#{node} was built with an older Tiebeam; rebuild it"
-
-    remote = RustService.start_standalone(node)
-    await_instances(peer, 2)
-    assert Enum.uniq(for _ <- 1..20, do: called(peer)) == [remote.node]
-  end
-
   test "a remote service leaks neither secrets nor metadata, and loses no item" do
     node = Net.name("b")
     peer = start_member(node, voters: [node])

@@ -2,8 +2,6 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   @moduledoc false
   # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, and
   # a restart of the cluster.
-  #
-  # Nodes of 0.2.0-e call `fetch!/2` and `count/1` during their first sync.
 
   alias Tiebeam.Table.Counts
   alias Tiebeam.DynamicSupervisor.Replica.Core

@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Client.Request do
   # An in-flight call: its options, metadata and errors.
 
   alias Tiebeam.Arguments
-  alias Tiebeam.RustService.{Definition, Error, Exit, Router, Server}
+  alias Tiebeam.RustService.{Definition, Error, Exit, Server}
   alias Tiebeam.RustService.Router.{OnDemand, Route}
 
   @enforce_keys [:definition, :function, :arguments, :metadata, :cluster, :timeout, :max_demand]
@@ -96,17 +96,12 @@ defmodule Tiebeam.RustService.Client.Request do
       service: request.definition.module,
       function: request.function,
       arity: length(request.arguments),
-      node: instance_node(request, route, reason),
+      node: route && node(route.dispatcher || route.channel),
       detail: exit && Exit.describe(exit),
       application: application,
       reason: reason
     }
   end
-
-  defp instance_node(request, nil, :unavailable), do: Router.too_old(request)
-
-  defp instance_node(_request, route, _reason),
-    do: route && node(route.dispatcher || route.channel)
 
   # An instance stops accepting calls before its server learns why.
   defp last_exit(service),

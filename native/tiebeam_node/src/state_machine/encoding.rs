@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(encode_state(&old), encode_state(&new));
     }
 
-    /// Replicas of 0.2.0-i may agree on this order, and compare their digests with ours.
+    /// Stored snapshots and digests depend on this order.
     #[test]
     fn set_with_a_fixed_hasher_keeps_its_order() {
         let set: HashSet<u64, Fixed> = (0..300).collect();

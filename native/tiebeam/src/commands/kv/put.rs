@@ -66,10 +66,6 @@ async fn compare_and_swap(
             Some([error, reason]) if error.is_atom("error") => reason,
             _ => return Ok(reply),
         };
-        // A member of the last release has no conditional write.
-        if reason.is_atom("unknown_request") {
-            return call(request("put", std::slice::from_ref(string))).await;
-        }
         if !matches!(reason.as_tuple(), Some([tag, _]) if tag.is_atom("differs")) {
             return Ok(reply);
         }
@@ -130,11 +126,5 @@ mod tests {
         let (absent, cas) = ((GET, "not_found"), "{kv,cas,k,0,new}");
         let unknown = "{error,unknown}";
         assert_eq!(put(600, &[absent, (cas, unknown)]).await, unknown);
-        let old = [
-            absent,
-            (cas, "{error,unknown_request}"),
-            ("{kv,put,k,new}", "{ok,1}"),
-        ];
-        assert_eq!(put(600, &old).await, "{ok,1}");
     }
 }

@@ -1,7 +1,4 @@
 // Keeps the status page up to date. Data from the cluster is inserted as text, never as markup.
-//
-// Behind a load balancer, a reply may come from a node of `e005deb`. The fields that it lacks have
-// defaults here.
 "use strict";
 
 // Times are in milliseconds.
@@ -263,7 +260,7 @@ function troublesOf(status) {
   const all = [
     raftTrouble(cluster),
     ...failingTroubles(cluster.failing),
-    unownedTrouble(cluster.unowned ?? NO_ROWS),
+    unownedTrouble(cluster.unowned),
     ...checkTroubles(status),
     singletonTrouble(cluster.singletons),
     ...voterTroubles(cluster),
@@ -407,7 +404,7 @@ let kinds = new Map();
 
 // A supervisor is a ring, and only the nodes that run it say that it is more. Without a quorum, the
 // claims on its partitions outlast those nodes.
-function resolveKinds({ placement, unowned = NO_ROWS }) {
+function resolveKinds({ placement, unowned }) {
   const resolve = ({ kind, name, nodes }) => {
     if (kind !== "ring" || nodes.some(({ state }) => state !== "absent")) return kind;
     const isSupervisor = nodes.some(({ processes }) => processes > 0)
@@ -447,12 +444,12 @@ function showCluster(status, previous) {
   showTraffic(status, previous);
   showTile("names", number(cluster.names.count), noun(cluster.names.count, "name"));
   showTile("groups", number(cluster.groups), noun(cluster.groups, "group"));
-  showList("unowned", cluster.unowned ?? NO_ROWS, unownedRow);
+  showList("unowned", cluster.unowned, unownedRow);
   showList("failing", cluster.failing, failingRow);
   showList("placement", resolveKinds(cluster), placementRows, "None");
   showList("singletons", cluster.singletons, singletonRow, "No active singletons");
   showList("locks", cluster.locks, lockRow, "No locks held");
-  showList("machines", cluster.state_machines ?? NO_ROWS, machineRow);
+  showList("machines", cluster.state_machines, machineRow);
 }
 
 // ---- Requests
