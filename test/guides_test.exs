@@ -347,8 +347,7 @@ defmodule GuidesTest do
 
   test "the upgrading page names the release that the tests upgrade" do
     page = File.read!(Path.join(@root, "docs/upgrading.md"))
-    assert [commit] = Support.ReleasedBuilds.all()
-    assert page =~ "The last release is commit `#{commit}`."
+    assert page =~ "which is commit `#{Support.ReleasedBuild.commit()}`."
   end
 
   test "the limits page matches the code" do

@@ -2,8 +2,8 @@
 defmodule ReleasedDataTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, Ledger, RustMember, Scratch}
-  alias Tiebeam.{DynamicSupervisor, KV}
+  alias Support.{Beam, BeamMember, Ledger, RingCounter, RustMember, Scratch}
+  alias Tiebeam.{DynamicSupervisor, KV, Ring}
 
   @moduletag :extended
 
@@ -11,7 +11,11 @@ defmodule ReleasedDataTest do
   @voter :"keep@127.0.0.1"
   @wait [timeout: 60_000]
   @releases ~w(44e6c1f 82f0277 77c38e8 a29e387 a5d079c 7ef2e78 a4d6042 6f8c8b7 4f43c36) ++
-              ~w(b9a3cb9 191a89a 0d8b5fa e005deb)
+              ~w(b9a3cb9 191a89a 0d8b5fa e005deb 7969ad6)
+
+  # The releases that have `moving/` and `yielded/`.
+  @recent Enum.drop_while(@releases, &(&1 != "7969ad6"))
+  @large :binary.copy("state", 60_000)
 
   @users for number <- 1..60, number != 7, into: %{}, do: {"user:#{number}", "value #{number}"}
   @rust_keys Map.put(@users, "ключ", "значение 日本")
@@ -22,7 +26,7 @@ defmodule ReleasedDataTest do
   }
 
   test "the last release is among the fixtures" do
-    assert Support.ReleasedBuilds.all() -- @releases == []
+    assert Support.ReleasedBuild.commit() in @releases
   end
 
   for commit <- @releases do
@@ -64,6 +68,67 @@ defmodule ReleasedDataTest do
       with_cluster(beam, Scratch.dir(), fn ->
         assert Beam.on(beam, KV, :import, [@cluster, backup, @wait]) == {:ok, 60}
         assert {commit, list(beam)} == {commit, @rust_keys}
+      end)
+    end
+  end
+
+  for commit <- @recent do
+    @tag commit: commit
+    test "children and partitions start with the states of #{commit}", %{commit: commit} do
+      beam = BeamMember.start_node(@voter)
+      named = &[cluster: @cluster, name: &1, settle: 0]
+
+      with_cluster(beam, Path.join(unpack(commit), "moving"), fn ->
+        with_child(beam, {DynamicSupervisor, named.("counters")}, fn ->
+          get =
+            &Beam.on(beam, DynamicSupervisor, :call, [{@cluster, "counters"}, &1, :get, @wait])
+
+          assert get.("small") == {:ok, 7}
+          assert get.("large") == {:ok, @large}
+        end)
+
+        ring = {Ring, [partitions: 4, handler: RingCounter.Handoff] ++ named.("counts")}
+
+        with_child(beam, ring, fn ->
+          call = &Beam.on(beam, Ring, :call, [{@cluster, "counts"}, &1, &2, 60_000])
+          for key <- 1..20, do: assert(call.(key, 0) == {:ok, key})
+
+          {read, _binding} =
+            Code.eval_string(~S|fn _from, all -> {:reply, all["large"], all} end|)
+
+          assert call.("large", read) == {:ok, @large}
+        end)
+      end)
+    end
+
+    @tag commit: commit
+    test "a restore that #{commit} has interrupted can be repeated", %{commit: commit} do
+      beam = BeamMember.start_node(@voter)
+      directory = unpack(commit)
+
+      with_cluster(beam, Path.join(directory, "moving"), fn ->
+        with_child(beam, {Ledger, cluster: @cluster, name: "bank"}, fn ->
+          balances = fn -> Beam.on(beam, Ledger, :query, [:all, @wait]) end
+          assert balances.() == {:error, :restoring}
+          backup = File.read!(Path.join(directory, "moving.backup"))
+          assert {:ok, _restored} = Beam.on(beam, KV, :restore, [@cluster, backup, @wait])
+          assert balances.() == {:ok, %{"alice" => 25}}
+        end)
+      end)
+    end
+
+    @tag commit: commit
+    test "a Raft group that has yielded under #{commit} stays out", %{commit: commit} do
+      beam = BeamMember.start_node(@voter)
+
+      with_cluster(beam, Path.join(unpack(commit), "yielded"), fn ->
+        eventually(fn ->
+          inspect(Beam.on(beam, Tiebeam, :health, [@cluster])) =~ "yielded"
+        end)
+
+        assert {:error, _reason} = Beam.on(beam, KV, :put, [@cluster, "new", 1, [timeout: 500]])
+        assert {:ok, backup} = Beam.on(beam, KV, :export, [@cluster, [consistency: :local]])
+        assert IO.iodata_to_binary(backup) =~ "kept for export"
       end)
     end
   end

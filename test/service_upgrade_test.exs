@@ -7,7 +7,7 @@ defmodule ServiceUpgradeTest do
   @moduletag :upgrade
   @moduletag timeout: 900_000
 
-  @released Path.expand("_build/upgrade/e005deb")
+  @released Support.ReleasedBuild.path()
   @nif "priv/native/tiebeam_nif.so"
 
   @cluster BeamMember.cluster()

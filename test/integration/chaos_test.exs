@@ -66,13 +66,11 @@ defmodule Integration.ChaosTest do
     end
   end
 
-  for commit <- Support.ReleasedBuilds.all() do
-    @tag :upgrade
-    test "a rolling upgrade from #{commit} preserves child state" do
-      ebin = Path.expand("_build/upgrade/#{unquote(commit)}/_build/dev/lib/tiebeam/ebin")
-      assert File.dir?(ebin)
-      run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
-    end
+  @tag :upgrade
+  test "a rolling upgrade from the last release preserves child state" do
+    ebin = Support.ReleasedBuild.ebin()
+    assert File.dir?(ebin)
+    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
   end
 
   defp run_lives(seed, plan) do

@@ -4,7 +4,7 @@ defmodule Integration.UpgradeTest do
 
   import Support.Eventually
 
-  alias Support.{Net, OsProcess, ReleasedBuilds, RustMember, RustPeer}
+  alias Support.{Net, OsProcess, ReleasedBuild, RustMember, RustPeer}
 
   @moduletag :upgrade
   @moduletag :tmp_dir
@@ -20,8 +20,7 @@ defmodule Integration.UpgradeTest do
     Map.put(node, :page, page)
   end
 
-  # As in the guide, the next node is stopped once this one is ready. Nodes on the first release
-  # report ready before they become voters.
+  # As in the guide, the next node is stopped once this one is ready.
   defp await_ready(node) do
     address = to_charlist("http://127.0.0.1:#{node.page}/ready")
     eventually(fn -> match?({:ok, {{_, 200, _}, _, _}}, :httpc.request(address)) end, @deadline)
@@ -40,11 +39,10 @@ defmodule Integration.UpgradeTest do
         @deadline
       )
 
-  for commit <- ReleasedBuilds.all(),
-      {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
+  for {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
-    test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
-      old = Path.expand("_build/upgrade/#{unquote(commit)}/tiebeam")
+    test "three released voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
+      old = ReleasedBuild.path("tiebeam")
       names = for _ <- 1..3, do: Net.name("r")
 
       args = fn name ->
@@ -54,10 +52,8 @@ defmodule Integration.UpgradeTest do
       nodes = for name <- names, into: %{}, do: {name, start(name, old, names, args.(name))}
       put(nodes[hd(names)], "first")
 
-      # The steps cover every mix of versions, with leaders of both. Without disks, one node then
-      # rolls back to the old version, which may not read the new on-disk format.
-      rollback = if @disks, do: [], else: [{hd(names), old}]
-      steps = for(name <- names, do: {name, RustPeer.program()}) ++ rollback
+      # The steps cover every mix of versions, with leaders of both. One node then rolls back.
+      steps = for(name <- names, do: {name, RustPeer.program()}) ++ [{hd(names), old}]
 
       nodes =
         for {name, program} <- steps, reduce: nodes do
@@ -88,12 +84,12 @@ defmodule Integration.UpgradeTest do
     end
   end
 
-  for commit <- ReleasedBuilds.all(), size <- 1..3 do
-    test "#{size} #{commit} node(s) with a voter range hand over to new ones" do
+  for size <- 1..3 do
+    test "#{size} released node(s) with a voter range hand over to new ones" do
       count = 1..unquote(size)
       {old, new} = {for(_ <- count, do: Net.name("r")), for(_ <- count, do: Net.name("n"))}
       start = fn name, program -> start_with(name, program, old ++ new, ["--expect", "1..3"]) end
-      released = Path.expand("_build/upgrade/#{unquote(commit)}/tiebeam")
+      released = ReleasedBuild.path("tiebeam")
       nodes = for name <- old, do: start.(name, released)
       Enum.each(nodes, &await_ready/1)
       put(hd(nodes), "first")

@@ -57,7 +57,7 @@ defmodule Tiebeam.DynamicSupervisor.MixedTest do
     end
 
     @tag :upgrade
-    test "children move between e005deb and current Rust nodes" do
+    test "children move between released and current Rust nodes" do
       Support.FailureLog.enter(__MODULE__)
       [beam_node, old, new] = [Net.name("b"), Net.name("r"), Net.name("r")]
       beam = BeamMember.start(beam_node, join: [], voters: [beam_node], profile: :fast)
@@ -86,7 +86,7 @@ defmodule Tiebeam.DynamicSupervisor.MixedTest do
       {:ok, _revision} =
         Beam.on(beam, Tiebeam.KV, :put, [@cluster, key, {1, Map.put(child, :failed_on, [new])}])
 
-      second = run.(old, Path.expand("_build/upgrade/e005deb/tiebeam"))
+      second = run.(old, Support.ReleasedBuild.path("tiebeam"))
       stop(first)
       assert hosts.(timeout: 30_000) == [ok: {old, :hello}]
       assert on.(:call, [21, :hello, options]) == {:ok, {old, :hello}}

@@ -70,12 +70,12 @@ defmodule Tiebeam.StateMachine.DeployTest do
     assert reloads > 0
   end
 
-  # The new replicas skip checkpoints of the larger state.
-  for commit <- Support.ReleasedBuilds.all(), size <- [0, 200_000] do
+  # Replicas skip checkpoints of the larger state.
+  for size <- [0, 200_000] do
     @tag :upgrade
     @tag timeout: 300_000
-    test "a replica of #{commit} shares a state of #{size} bytes" do
-      ebin = Path.expand("_build/upgrade/#{unquote(commit)}/_build/dev/lib/tiebeam/ebin")
+    test "a replica of the last release shares a state of #{size} bytes" do
+      ebin = Support.ReleasedBuild.ebin()
 
       [_new, {old, _replica} | _] =
         replicas = start([[], [args: ["-pa", ebin]], []], unquote(size))
