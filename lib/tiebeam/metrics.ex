@@ -33,7 +33,7 @@ defmodule Tiebeam.Metrics do
       ]
   """
 
-  alias Tiebeam.{Group, Table}
+  alias Tiebeam.{Group, Loss, Table}
   alias Tiebeam.Registry.Reads.Scan
 
   @statuses [:alive, :suspect, :dead, :left]
@@ -118,6 +118,8 @@ defmodule Tiebeam.Metrics do
       witness(health[:witness]),
       machines(Table.Machines.list(cluster)),
       outbox(Table.Outbox.get(cluster)),
+      counter("lost_states", "States that placed work has lost", Loss.total(cluster, :states)),
+      counter("lost_casts", "Casts that placed work has lost", Loss.total(cluster, :casts)),
       counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
       "# EOF\n"

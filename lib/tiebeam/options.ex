@@ -3,7 +3,7 @@ defmodule Tiebeam.Options do
   # The options of `Tiebeam.start_link/1`: one schema validates them and renders their
   # documentation.
 
-  alias Tiebeam.{Arguments, Discovery, Native, OptionType, Registry, Setting, Witness}
+  alias Tiebeam.{Arguments, Discovery, Native, OptionType, Registry, Setting, Shutdown, Witness}
   alias Tiebeam.Net.Naming
 
   @profiles [:lan, :fast, :wan]
@@ -167,6 +167,12 @@ defmodule Tiebeam.Options do
        "How long work continues while the witness is unavailable; a sixth of that on a node " <>
          "that is alone. After all nodes have crashed, new ones wait a little longer than " <>
          "this. From 6 s to one day."},
+    shutdown_grace_period:
+      {:milliseconds, Shutdown.default_grace_period(),
+       "The maximum duration of this node's stop, for all its supervisors, rings, pools, " <>
+         "singletons and outboxes together. Backlogs give way first, so that states are stored " <>
+         "and the vote is given up in time. A stop that makes no progress ends within 25 s. " <>
+         "Keep it below the time after which your platform kills the node."},
     on_conflict:
       {:on_conflict,
        {:profile,
@@ -208,6 +214,7 @@ defmodule Tiebeam.Options do
           storage_chosen?: boolean,
           witness: Witness.Caller.t() | nil,
           witness_timeout: pos_integer,
+          shutdown_grace_period: pos_integer,
           session_ttl: pos_integer | nil
         }
 

@@ -36,7 +36,19 @@ defmodule Tiebeam.Server do
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Registry.Writes.Request, only: :macros
 
-  alias Tiebeam.{Codec, Error, Member, Native, Options, Raft, Standalone, Table, Witness}
+  alias Tiebeam.{
+    Codec,
+    Error,
+    Member,
+    Native,
+    Options,
+    Raft,
+    Shutdown,
+    Standalone,
+    Table,
+    Witness
+  }
+
   alias Tiebeam.KV.Listing
   alias Tiebeam.Net.Connection
   alias Tiebeam.Raft.{Fanout, Subscribers, Watchdog, Watches}
@@ -114,6 +126,7 @@ defmodule Tiebeam.Server do
     Process.flag(:priority, :high)
 
     Table.Config.put_server(options.name)
+    Shutdown.init(options.name, options.shutdown_grace_period)
 
     # Only a Raft group needs to know of a stop in advance.
     phase = Phase.watch(if Options.leadership?(options), do: :stopping, else: :running)

@@ -13,6 +13,8 @@ defmodule Tiebeam.Table do
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
   # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher`, `:services` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
+  # | | `:lost_states`, `:lost_casts` | `Loss` |
+  # | | `:shutdown` | `Shutdown` |
   # | | `:leader`, `:lease`, `:session_lease`, `:suspension`, `:lagging`, `:raft_members` | `Table.Raft` |
   # | | `{{:workers, _, _}, mark, value}` | `Registry.Reads.RouteCache` |
   # | | `:token_floor` | `Table.Raft` |

@@ -36,6 +36,10 @@ defmodule Tiebeam.Telemetry do
      "a child's state was dropped: " <>
        "`:handoff_failed`, `:not_stored`, `:start_failed`, `:conflict`, `:interrupted` or `:lost`",
      [:count], [:supervisor, :id, :reason]},
+    {[:lost],
+     "a ring, pool, singleton or supervisor lost `:states` or accepted `:casts` (`:what`); " <>
+       "`:cause` is `:shutdown`, `:crash`, `:lease_lost`, `:conflict`, `:no_owner`, " <>
+       "`:overflow` or `:handoff_failed`", [:count], [:kind, :name, :what, :cause]},
     {[:rust_service, :restart],
      "a `Tiebeam.RustService` restarts in `:backoff` milliseconds; `:cluster` may be `nil`",
      [:count, :backoff], [:service, :reason]},

@@ -52,13 +52,13 @@ defmodule Tiebeam.OptionsTest do
          ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :down_node_timeout, :ready_when_alone, " <>
          ":replace_after, :data_dir, " <>
-         ":session_ttl, :witness, :witness_timeout, :on_conflict, :resolve"},
+         ":session_ttl, :witness, :witness_timeout, :shutdown_grace_period, :on_conflict, :resolve"},
       {[name: A, name: B],
        "unknown or repeated option :name; the options are " <>
          ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :down_node_timeout, :ready_when_alone, " <>
          ":replace_after, :data_dir, " <>
-         ":session_ttl, :witness, :witness_timeout, :on_conflict, :resolve"},
+         ":session_ttl, :witness, :witness_timeout, :shutdown_grace_period, :on_conflict, :resolve"},
       {[name: A, profile: :slow],
        "expected the option :profile to be :lan, :fast or :wan, got: :slow"},
       {[name: A, metadata: :x], "expected the option :metadata to be a binary, got: :x"},

@@ -207,12 +207,15 @@ pub(crate) struct NodeArguments {
     /// with --profile wan).
     #[arg(long, value_name = "SECONDS")]
     session_ttl: Option<String>,
+    /// Maximum duration of this node's stop (default: 100).
+    #[arg(long, value_name = "SECONDS")]
+    shutdown_grace_period: Option<String>,
     /// Directory for this node's Raft state; must not be shared. Required if the node may vote.
     /// With :memory:, all data is lost when all nodes stop.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.
-    #[arg(long, conflicts_with_all = ["cluster_id", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "down_node_timeout", "ready_when_alone", "replace_after", "session_ttl", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["cluster_id", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "down_node_timeout", "ready_when_alone", "replace_after", "session_ttl", "shutdown_grace_period", "data_dir"])]
     no_cluster: bool,
     /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]

@@ -72,6 +72,7 @@ mod clock;
 mod codec;
 pub mod delivery;
 mod driver;
+pub(crate) mod loss;
 pub mod membership;
 pub mod raft;
 pub mod registry;
@@ -275,6 +276,7 @@ impl Node {
             data_dir,
             leadership: pace,
             replace_after,
+            shutdown_grace_period,
             mut policy,
             witness,
             allows_memory: _,
@@ -333,6 +335,7 @@ impl Node {
             ..Config::new(own, self.creation(), Kind::Rust)
         })
         .map_err(ClusterError::Config)?;
+        self.set_grace_period(core_duration(shutdown_grace_period));
         Ok(OpenedCore {
             core: core.with_policy(policy).map_err(ClusterError::Policy)?,
             is_participant,

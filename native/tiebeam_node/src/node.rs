@@ -19,6 +19,7 @@ pub(crate) mod router;
 pub(crate) mod runtime;
 mod shutdown;
 mod startup;
+mod stop_record;
 #[cfg(test)]
 mod tests;
 

@@ -164,6 +164,8 @@ impl Variables {
         self.set(&mut config.process, "PROCESS", str::parse)?;
         self.set(&mut config.evict, "EVICT", flag)?;
         self.set(&mut config.replace_after, "REPLACE_AFTER", seconds)?;
+        let grace_period = &mut config.shutdown_grace_period;
+        self.set(grace_period, "SHUTDOWN_GRACE_PERIOD", seconds)?;
         config = config.metadata(self.text("METADATA").unwrap_or_default());
         // The cluster trims the directory and the zone.
         #[cfg(feature = "store")]
@@ -281,13 +283,16 @@ mod tests {
             ("HIDDEN", "Yes"),
             ("EXPECT", "3"),
             ("DRAIN_TIMEOUT", "0.5"),
+            ("SHUTDOWN_GRACE_PERIOD", "25"),
         ])
         .unwrap();
         assert_eq!(settings.join, ["app@127.0.0.1", "billing@127.0.0.1"]);
         let node = settings.node;
         assert_eq!(node.common_port, Some(9100));
         assert_eq!((node.port, node.hidden), (0, true));
-        assert_eq!(settings.cluster.unwrap().voters, Voters::Expect(3));
+        let cluster = settings.cluster.unwrap();
+        assert_eq!(cluster.voters, Voters::Expect(3));
+        assert_eq!(cluster.shutdown_grace_period, Duration::from_secs(25));
         assert_eq!(settings.drain_timeout, Duration::from_millis(500));
     }
 

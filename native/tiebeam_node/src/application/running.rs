@@ -113,6 +113,7 @@ impl Application {
     /// # Cancel safety
     /// Dropping the future skips the steps that have not begun.
     pub async fn shutdown_with<T>(mut self, cleanup: impl Future<Output = T>) -> T {
+        let _stop = self.node.begin_stop();
         drain(&self.node, self.drain_timeout).await;
         let output = cleanup.await;
         leave_and_stop(&self.node, self.cluster.as_ref()).await;

@@ -20,6 +20,7 @@ impl ClusterHandle {
     /// # Cancel safety
     /// Dropping the future skips the steps that have not begun.
     pub async fn shutdown(&self) {
+        let _stop = self.node().begin_stop();
         drain(self.node(), DRAIN_TIMEOUT).await;
         leave_and_stop(self.node(), Some(self)).await;
     }
@@ -36,6 +37,7 @@ pub(super) async fn drain(node: &Node, timeout: Duration) {
 }
 
 pub(crate) async fn leave_and_stop(node: &Node, cluster: Option<&ClusterHandle>) {
+    let _step = node.begin_stop_step();
     // The workers may need the cluster, and the work that the leave stops may still cast to them.
     let deadline = deadline_in(FLUSH_TIMEOUT);
     node.flush_worker_pools(deadline).await;

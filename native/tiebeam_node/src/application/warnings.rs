@@ -8,7 +8,7 @@ use super::variables::Variables;
 use crate::util::log::warn;
 use crate::util::time::milliseconds_warning;
 
-const DURATIONS: [&str; 9] = [
+const DURATIONS: [&str; 10] = [
     "BOOTSTRAP_TIMEOUT",
     "DOWN_NODE_TIMEOUT",
     "DRAIN_TIMEOUT",
@@ -16,6 +16,7 @@ const DURATIONS: [&str; 9] = [
     "NET_TICKTIME",
     "REPLACE_AFTER",
     "SESSION_TTL",
+    "SHUTDOWN_GRACE_PERIOD",
     "STUCK_TIMEOUT",
     "TIMEOUT",
 ];

@@ -128,7 +128,7 @@ impl Node {
 
     /// The phase of the application.
     pub(crate) fn phase(&self) -> Phase {
-        if self.is_draining() {
+        if self.is_draining() || self.stop_record().has_begun() {
             Phase::Stopping
         } else if self.router().gate().is_starting.load(SeqCst) {
             Phase::Starting

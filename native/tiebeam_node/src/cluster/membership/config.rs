@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tiebeam_core::raft::group;
 use tiebeam_core::registry::Limits;
+use tiebeam_core::shutdown::DEFAULT_GRACE_PERIOD;
 use tiebeam_core::{ConfigError, NodeNameError, SettingError, Timing};
 #[cfg(feature = "store")]
 use tiebeam_store::StoreError;
@@ -16,7 +17,7 @@ use tiebeam_store::StoreError;
 use crate::cluster::raft::witness::{AnyWitness, Witness};
 use crate::node::error::SpawnError;
 use crate::util::list;
-use crate::util::time::core_duration;
+use crate::util::time::{core_duration, std_duration};
 
 /// The settings of a cluster member. Start from a profile: [`ClusterConfig::lan`],
 /// [`ClusterConfig::fast`] or [`ClusterConfig::wan`]. All members of a cluster should have the same
@@ -58,6 +59,9 @@ pub struct ClusterConfig {
     /// With [`Voters::Expect`], how long a voter must be unreachable before it is replaced. Must
     /// exceed the duration of a restart, and be the same on all nodes. Defaults to one minute.
     pub replace_after: Duration,
+    /// Maximum duration of this node's stop, for all its supervisors, rings, pools, singletons and
+    /// outboxes together. Defaults to 100 seconds.
+    pub shutdown_grace_period: Duration,
     /// The upper end of a voter range, this node's zone, whether it votes, and the timeouts of the
     /// bootstrap and the witness.
     pub policy: group::Policy,
@@ -103,6 +107,7 @@ impl ClusterConfig {
             data_dir: None,
             leadership,
             replace_after: Duration::from_secs(60),
+            shutdown_grace_period: std_duration(DEFAULT_GRACE_PERIOD),
             policy: group::Policy::default(),
             witness: None,
             allows_memory: false,
@@ -276,6 +281,16 @@ impl ClusterConfig {
     /// [`ClusterConfig::replace_after`].
     pub fn replace_after(mut self, time: Duration) -> Self {
         self.replace_after = time;
+        self
+    }
+
+    /// Sets the maximum duration of this node's stop. Defaults to 100 seconds. Keep it below the
+    /// time after which your platform kills the node.
+    ///
+    /// Backlogs give way first, so that states are stored and the vote is given up in time. A stop
+    /// that makes no progress ends within 25 seconds.
+    pub fn shutdown_grace_period(mut self, time: Duration) -> Self {
+        self.shutdown_grace_period = time;
         self
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::health::Observation;
 use tiebeam_core::raft::fsm;
 use tiebeam_core::raft::group::{Condition, Quorum, Readiness, RequestOptions, WitnessStatus};
+use tiebeam_core::shutdown::StopPlan;
 use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics, NodeName, Status};
 use tiebeam_wire::Atom;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -357,6 +358,21 @@ impl ClusterHandle {
         &self.leadership.node
     }
 
+    /// See [`Node::stop_plan`].
+    pub(crate) fn stop_plan(&self) -> StopPlan {
+        self.node().stop_plan()
+    }
+
+    /// See [`Node::own_stop_plan`].
+    pub(crate) fn own_stop_plan(&self) -> StopPlan {
+        self.node().own_stop_plan()
+    }
+
+    /// See [`Node::stop_stalled`].
+    pub(crate) fn stop_stalled(&self, total: tiebeam_core::Duration) {
+        self.node().stop_stalled(total);
+    }
+
     /// Returns the process groups of the cluster, in the scope `"default"`.
     pub fn groups(&self) -> Groups {
         Groups::new(self.registry.clone())
@@ -416,6 +432,7 @@ impl ClusterHandle {
     }
 
     async fn leave_gracefully(&self) {
+        let _step = self.node().begin_stop_step();
         self.leaving.send_replace(true);
         self.leaving.closed().await;
         self.flush_outboxes().await;

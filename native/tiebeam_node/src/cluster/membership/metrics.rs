@@ -140,7 +140,18 @@ impl Exposition {
         self.describe("outbox_dropped", "counter", help);
         self.row("outbox_dropped_total", outbox.dropped);
         let metrics = cluster.metrics();
+        let losses = cluster.node().losses();
         for (name, help, value) in [
+            (
+                "lost_states",
+                "States that placed work has lost",
+                losses.states(),
+            ),
+            (
+                "lost_casts",
+                "Casts that placed work has lost",
+                losses.casts(),
+            ),
             ("stalls", "Stalls detected on this node", health.stalls),
             ("messages_sent", "Membership messages sent", metrics.sent),
             (
