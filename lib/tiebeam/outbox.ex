@@ -33,8 +33,9 @@ defmodule Tiebeam.Outbox do
   ## Shutdown
 
   A stopping outbox waits up to five seconds for its receivers. It then hands the remaining messages
-  to the outbox of another BEAM or Rust node, so start one on every node. This takes at most 15 s in
-  all. Put the outbox before the children that use it, so that it stops after them.
+  to the outbox of another BEAM or Rust node, so start one on every node. Without such a node, it
+  goes on while its receivers make progress, within the cluster's `:shutdown_grace_period`. Put the
+  outbox before the children that use it, so that it stops after them.
 
   Messages are held in memory, and *are lost if the node crashes*, or stops while no other outbox
   has room for them. If a message must survive that, write it to `Tiebeam.KV` or a database first.
@@ -57,7 +58,7 @@ defmodule Tiebeam.Outbox do
 
   require Logger
 
-  alias Tiebeam.{Arguments, Group, Native, Registry, Table}
+  alias Tiebeam.{Arguments, Group, Native, Registry, Shutdown, Table}
   alias Tiebeam.Net.Relay
   alias Tiebeam.Outbox.{Intake, Wire}
 
@@ -69,9 +70,6 @@ defmodule Tiebeam.Outbox do
 
   @typedoc "How long a message is kept, in milliseconds."
   @type option :: {:retention, pos_integer}
-
-  # The core's limit for a stop, in milliseconds. The supervisor waits slightly longer.
-  @stop_timeout 15_000
 
   # Minimum interval between warnings about retries, in microseconds.
   @warning_interval 600_000_000
@@ -106,7 +104,8 @@ defmodule Tiebeam.Outbox do
     %{
       id: {__MODULE__, options[:cluster]},
       start: {__MODULE__, :start_link, [options]},
-      shutdown: @stop_timeout + 1_000
+      # The plan of the stop is the limit.
+      shutdown: :infinity
     }
   end
 
@@ -279,14 +278,16 @@ defmodule Tiebeam.Outbox do
   end
 
   @impl true
-  def terminate(_reason, state) do
-    lost = map_size(drain(step(state, :stop)).messages)
+  def terminate(_reason, %{cluster: cluster} = state) do
+    state = Shutdown.run(cluster, fn -> drain(step(state, {:stop, Shutdown.plan(cluster)})) end)
+    lost = map_size(state.messages)
     Table.Outbox.put_messages(state.counters, 0)
     Table.Outbox.add_dropped(state.counters, lost)
 
     if lost > 0 do
       text =
-        "outbox stopped, #{lost} undelivered messages are lost; keep a node with an outbox running"
+        "outbox stopped, #{lost} undelivered messages are lost; keep a node with an outbox " <>
+          "running, and raise :shutdown_grace_period if receivers are only slow"
 
       log(state, :error, text)
     end
@@ -386,6 +387,11 @@ defmodule Tiebeam.Outbox do
         send(forwarder, {:call, {:offer, offer}, {name, node}, Wire.offer(continued?, messages)})
     end
 
+    state
+  end
+
+  defp perform({:stalled, total}, state) do
+    Shutdown.stalled(state.cluster, total)
     state
   end
 

@@ -49,6 +49,4 @@ mod sequencer;
 mod tests;
 
 pub use inbox::{Inbox, MAX_HANDLED, MAX_SENDERS};
-pub use outbox::{
-    Action, Event, Full, Id, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox, Parcel, STOP_TIMEOUT,
-};
+pub use outbox::{Action, Event, Full, Id, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox, Parcel};

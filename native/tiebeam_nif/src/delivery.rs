@@ -7,6 +7,7 @@ use rustler::{Atom, Binary, Env, NifResult, NifTaggedEnum, ResourceArc};
 use tiebeam_core::delivery::{Action, Event, Id, Inbox, Outbox, Parcel};
 use tiebeam_core::{Duration, Instant, NodeName};
 
+use crate::shutdown::PlanTerm;
 use crate::terms::binary;
 
 mod atoms {
@@ -43,7 +44,7 @@ enum EventTerm<'a> {
     Answered(u64),
     Declined(u64),
     Failed(u64),
-    Stop,
+    Stop(PlanTerm),
     Peers(Vec<String>),
     /// `{taken, offer, count | nil}`
     Taken(u64, Option<usize>),
@@ -60,6 +61,8 @@ enum ActionTerm<'a> {
     /// `{overdue, message, seconds}`
     Overdue(u64, u64),
     FindPeers,
+    /// `{stalled, milliseconds}`
+    Stalled(u64),
     /// `{offer, offer, peer, continued?, [{message, parcel}]}`
     Offer(u64, String, bool, Vec<(u64, ParcelTerm<'a>)>),
     Stopped,
@@ -196,7 +199,7 @@ fn outbox_step<'a>(
         EventTerm::Answered(copy) => Event::Answered(copy),
         EventTerm::Declined(copy) => Event::Declined(copy),
         EventTerm::Failed(copy) => Event::Failed(copy),
-        EventTerm::Stop => Event::Stop,
+        EventTerm::Stop(plan) => Event::Stop(plan.into()),
         EventTerm::Peers(peers) => {
             Event::Peers(peers.iter().flat_map(|it| NodeName::parse(it)).collect())
         }
@@ -237,6 +240,7 @@ fn action_term(env: Env<'_>, action: Action<Bytes, Bytes>) -> ActionTerm<'_> {
             let parcels = parcels.map(|(message, parcel)| (*message, parcel_term(env, parcel)));
             ActionTerm::Offer(offer, peer.to_string(), is_continued, parcels.collect())
         }
+        Action::Stalled(total) => ActionTerm::Stalled(total.as_micros() / 1000),
         Action::Stopped => ActionTerm::Stopped,
     }
 }

@@ -8,12 +8,13 @@ use alloc::vec::Vec;
 
 use super::sequencer::Sequencer;
 use crate::NodeName;
+use crate::shutdown::StopPlan;
 use crate::time::{Duration, Instant};
 use numbers::Numbers;
 use shutdown::Shutdown;
 
 pub use numbers::Id;
-pub use shutdown::{Parcel, STOP_TIMEOUT};
+pub use shutdown::Parcel;
 
 /// Maximum number of retained copies, and maximum span of their sequence numbers within a series.
 /// Also bounds a receiver's state per sender.
@@ -63,8 +64,8 @@ pub enum Event<T, R> {
     /// The outcome of the call with this copy is unknown: the receiver, its node or the connection
     /// is gone, or the reply has no meaning.
     Failed(u64),
-    /// Begins a graceful stop, which ends with [`Action::Stopped`] within [`STOP_TIMEOUT`].
-    Stop,
+    /// Begins a graceful stop, which ends with [`Action::Stopped`] within the plan.
+    Stop(StopPlan),
     /// The reply to [`Action::FindPeers`].
     Peers(Vec<NodeName>),
     /// The result of an [`Action::Offer`].
@@ -124,6 +125,8 @@ pub enum Action<T, R> {
         /// The messages.
         parcels: Vec<(u64, Parcel<R>)>,
     },
+    /// The time that the node's stop has wasted in all, for its later steps.
+    Stalled(Duration),
     /// The stop has ended. Any remaining messages are delivered for as long as the outbox runs.
     Stopped,
 }
@@ -402,7 +405,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             Event::Answered(copy) => self.on_ack(now, copy, actions),
             Event::Declined(copy) => self.declined(now, copy),
             Event::Failed(copy) => _ = self.failed(now, copy),
-            Event::Stop => _ = self.shutdown.get_or_insert_with(|| Shutdown::new(now)),
+            Event::Stop(plan) => _ = self.shutdown.get_or_insert(Shutdown::new(now, plan)),
             Event::Peers(peers) => self.on_peers(now, peers, actions),
             Event::Taken { offer, count } => self.on_taken(now, offer, count, actions),
         }
@@ -627,7 +630,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             self.forget(now, key, None, actions);
         }
         if let Some(shutdown) = &mut self.shutdown {
-            shutdown.progress_at = now;
+            shutdown.on_ack(now);
         }
     }
 

@@ -7,13 +7,11 @@ use alloc::vec::Vec;
 
 use super::{Action, DeliveryState, Full, Id, MAX_STEP, Outbox};
 use crate::NodeName;
+use crate::shutdown::{Progress, Step, StopPlan};
 use crate::time::{Duration, Instant};
 
-/// Maximum duration of a stop, whatever the backlog.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How long a stop waits for receivers before it turns to the peers. If none has an outbox, it ends
-/// once no receiver has acknowledged a message for this long.
+/// How long a stop waits for receivers before it turns to the peers, and for absent receivers at
+/// all. It is shorter if the plan leaves little time.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a peer has to reply to an offer, before the next peer gets it.
@@ -41,11 +39,12 @@ pub struct Parcel<R> {
 
 #[derive(Debug)]
 pub(super) struct Shutdown {
-    limit: Instant,
+    progress: Progress,
     /// When the next round begins, or the current offer times out.
     due: Instant,
     /// When a copy was last acknowledged.
-    pub(super) progress_at: Instant,
+    acked_at: Instant,
+    has_tried_peers: bool,
     round: Option<Round>,
 }
 
@@ -62,17 +61,24 @@ struct Round {
 }
 
 impl Shutdown {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant, plan: StopPlan) -> Self {
+        let progress = plan.watch(now, Step::Backlog, None);
         Self {
-            limit: now + STOP_TIMEOUT,
-            due: now + DRAIN_TIMEOUT,
-            progress_at: now,
+            progress,
+            due: now + DRAIN_TIMEOUT.min(progress.deadline().since(now).divided(2)),
+            acked_at: now,
+            has_tried_peers: false,
             round: None,
         }
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        self.due.min(self.limit)
+        self.due.min(self.progress.deadline())
+    }
+
+    pub(super) fn on_ack(&mut self, now: Instant) {
+        self.acked_at = now;
+        self.progress.record(now);
     }
 }
 
@@ -120,12 +126,15 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         let Some(shutdown) = self.shutdown.as_mut().filter(|it| it.deadline() <= now) else {
             return;
         };
-        if shutdown.limit <= now {
-            self.end_shutdown(actions);
+        if shutdown.progress.deadline() <= now {
+            self.give_up(now, actions);
         } else if let Some(round) = &mut shutdown.round {
             round.is_repeated = true;
             self.try_next_peer(now, actions);
         } else {
+            if !core::mem::replace(&mut shutdown.has_tried_peers, true) {
+                actions.push(Action::Stalled(shutdown.progress.stalled(now)));
+            }
             shutdown.round = Some(Round::default());
             actions.push(Action::FindPeers);
         }
@@ -158,6 +167,9 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         let is_whole = count == Some(offered.len());
         round.is_continued = is_whole;
         round.is_repeated |= count.is_some() && !is_whole;
+        if let Some(shutdown) = self.shutdown.as_mut().filter(|_| count > Some(0)) {
+            shutdown.progress.record(now);
+        }
         for message in offered.into_iter().take(count.unwrap_or(0)) {
             self.forget(now, message, None, actions);
         }
@@ -186,17 +198,20 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             return;
         };
         let Some(peer) = round.peers.last().cloned() else {
-            if round.is_repeated || now < shutdown.progress_at + DRAIN_TIMEOUT {
+            let mut copies = self.copies.values();
+            let has_receiver = copies.any(|copy| matches!(copy.state, DeliveryState::Sent(_)));
+            if round.is_repeated || has_receiver || now < shutdown.acked_at + DRAIN_TIMEOUT {
                 shutdown.round = None;
                 shutdown.due = now + ROUND_DELAY;
             } else {
-                self.end_shutdown(actions);
+                self.give_up(now, actions);
             }
             return;
         };
         let is_continued = round.is_continued;
         round.offered.clone_from(&offered);
-        shutdown.due = now + OFFER_TIMEOUT;
+        // A silent peer must leave time for the next.
+        shutdown.due = now + OFFER_TIMEOUT.min(shutdown.progress.stall_timeout().divided(2));
         self.offers += 1;
         let parcels = offered.into_iter();
         let parcels = parcels.filter_map(|message| Some((message, self.parcel(now, message)?)));
@@ -245,6 +260,13 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             served: served.cloned().collect(),
             copies,
         })
+    }
+
+    fn give_up(&mut self, now: Instant, actions: &mut Vec<Action<T, R>>) {
+        if let Some(shutdown) = &mut self.shutdown {
+            actions.push(Action::Stalled(shutdown.progress.stalled(now)));
+        }
+        self.end_shutdown(actions);
     }
 
     pub(super) fn end_shutdown(&mut self, actions: &mut Vec<Action<T, R>>) {

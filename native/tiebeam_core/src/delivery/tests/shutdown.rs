@@ -2,7 +2,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::format;
 use std::vec::Vec;
 
-use super::super::{Action, Event, Id, Inbox, MAX_KEPT_BYTES, Outbox, STOP_TIMEOUT};
+use super::super::{Action, Event, Id, Inbox, MAX_KEPT_BYTES, Outbox};
+use crate::shutdown::StopPlan;
 use crate::{Duration, Instant, NodeName, Random};
 
 /// An outbox and its messages' payloads.
@@ -12,6 +13,7 @@ struct Node {
     /// Whether its replies to offers are lost.
     is_silent: bool,
     stopped_at: Option<Instant>,
+    stalled: Duration,
 }
 
 /// Nodes with outboxes, and receivers that share one inbox and read their mailboxes on demand.
@@ -38,6 +40,7 @@ impl World {
             payloads: BTreeMap::new(),
             is_silent: false,
             stopped_at: None,
+            stalled: Duration::ZERO,
         };
         Self {
             nodes: (0..nodes).map(node).collect(),
@@ -109,6 +112,7 @@ impl World {
                 }
             }
             Action::Stopped => self.nodes[node].stopped_at = Some(self.now),
+            Action::Stalled(total) => self.nodes[node].stalled = total,
             Action::Forget { loss, .. } => assert_eq!(loss, None),
             Action::Cancel(_) | Action::Overdue { .. } => {}
         }
@@ -159,7 +163,7 @@ fn rolling_stops_keep_each_message_once_and_in_order() {
             if random.below(2) == 0 {
                 world.receivers = Vec::from([7]);
             }
-            world.step(node, Event::Stop);
+            world.step(node, Event::Stop(StopPlan::default()));
             world.run(16, random.below(3) as usize * 10);
             assert!(world.nodes[node].stopped_at.is_some(), "seed {seed}");
             assert!(world.nodes[node].outbox.is_empty(), "seed {seed}");
@@ -177,8 +181,8 @@ fn stopping_or_full_peers_are_skipped() {
     world.send(0, 0, 1);
     world.send(1, 1, 1);
     world.send(2, 2, MAX_KEPT_BYTES);
-    world.step(0, Event::Stop);
-    world.step(1, Event::Stop);
+    world.step(0, Event::Stop(StopPlan::default()));
+    world.step(1, Event::Stop(StopPlan::default()));
     world.run(6, 0);
     let lengths = world.nodes.iter().map(|node| node.outbox.len());
     assert_eq!(Vec::from_iter(lengths), [0, 0, 1, 2]);
@@ -186,16 +190,32 @@ fn stopping_or_full_peers_are_skipped() {
 
 #[test]
 fn stop_without_a_peer_lasts_while_it_progresses_up_to_the_limit() {
-    for (rate, duration) in [(0, Duration::from_secs(5)), (1, STOP_TIMEOUT)] {
+    // An absent receiver, a hung one, and a slow one.
+    for (receivers, rate, seconds, stalled) in [(0, 0, 5, 5), (1, 0, 18, 18), (1, 1, 70, 2)] {
         let mut world = World::new(1);
-        world.receivers = Vec::from([7]);
+        world.receivers = Vec::from_iter(0..receivers);
         for payload in 0..100 {
             world.send(0, payload, 1);
         }
-        world.step(0, Event::Stop);
-        world.run(60, rate);
-        assert_eq!(world.nodes[0].stopped_at, Some(Instant::ZERO + duration));
+        world.step(0, Event::Stop(StopPlan::default()));
+        world.run(120, rate);
+        let end = Instant::ZERO + Duration::from_secs(seconds);
+        assert_eq!(world.nodes[0].stopped_at, Some(end));
+        assert_eq!(world.nodes[0].stalled, Duration::from_secs(stalled));
     }
+}
+
+#[test]
+fn late_stop_still_reaches_a_peer() {
+    let mut world = World::new(2);
+    world.send(0, 0, 1);
+    let plan = StopPlan {
+        stalled: Duration::from_secs(18),
+        ..StopPlan::default()
+    };
+    world.step(0, Event::Stop(plan));
+    world.run(3, 0);
+    assert_eq!(world.nodes[1].outbox.len(), 1);
 }
 
 /// The peer has room for the first message only, and sends it after the second was handled.
@@ -210,7 +230,7 @@ fn split_backlog_is_not_mistaken_for_duplicates() {
     world.nodes[1].payloads.insert(0, 9);
     world.send(0, 0, 1);
     world.send(0, 1, 1);
-    world.step(0, Event::Stop);
+    world.step(0, Event::Stop(StopPlan::default()));
     world.run(9, 0);
     assert_eq!(world.nodes[0].outbox.len(), 1);
     world.receivers = Vec::from([7]);
@@ -231,7 +251,7 @@ fn group_members_get_one_copy_each() {
     world.nodes[0].payloads.insert(message.unwrap(), 0);
     world.run(1, 1);
     world.in_flight.pop_front();
-    world.step(0, Event::Stop);
+    world.step(0, Event::Stop(StopPlan::default()));
     world.run(5, 0);
     world.receivers = Vec::from([7, 9]);
     world.run(5, 0);

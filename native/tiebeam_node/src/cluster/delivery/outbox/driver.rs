@@ -148,7 +148,7 @@ impl Driver {
         self.cluster = leave.cluster;
         self.is_closed = self.outboxes.is_closing.load(Ordering::Relaxed);
         self.leaves.push(leave.done);
-        self.step(Event::Stop);
+        self.step(Event::Stop(self.cluster.stop_plan()));
     }
 
     fn adopt(&mut self, call: Call) {
@@ -276,6 +276,7 @@ impl Driver {
             } => {
                 self.offer(offer, &peer, is_continued, parcels);
             }
+            Action::Stalled(total) => self.cluster.stop_stalled(total),
             Action::Stopped => {
                 if self.is_closed {
                     self.report_loss();
@@ -384,7 +385,8 @@ impl Driver {
             error!(
                 node = %self.cluster.node().name(),
                 "outbox stopped, {lost} undelivered messages are lost; keep a node with an outbox \
-                 running, and stop this one gracefully"
+                 running, stop this one gracefully, and raise shutdown_grace_period if receivers \
+                 are only slow"
             );
         }
     }
