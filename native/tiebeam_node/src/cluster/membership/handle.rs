@@ -343,6 +343,11 @@ impl ClusterHandle {
             .ok_or(LeadershipError::Left)
     }
 
+    /// Like [`Self::leaving`], but also delays a leave that has begun.
+    pub(crate) fn delay_leave(&self) -> watch::Receiver<bool> {
+        self.leaving.subscribe()
+    }
+
     /// Returns the claims that singletons, rings and pools use.
     pub(crate) fn claims(&self) -> Claims {
         Claims::new(self.leadership.clone(), fsm::Kind::Singleton)
