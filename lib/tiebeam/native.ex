@@ -553,7 +553,7 @@ defmodule Tiebeam.Native do
 
   @type participant ::
           {node, weight :: pos_integer, [label], draining :: boolean, cordoned :: boolean,
-           pinned :: [non_neg_integer]}
+           pinned :: [non_neg_integer], keeps_states :: boolean}
 
   @type label :: {key :: binary, value :: binary}
 
@@ -607,6 +607,8 @@ defmodule Tiebeam.Native do
           | {:lost | :suspend | :resume, slot, token :: pos_integer}
           | :server_gone
           | {:started | :ended | :hand_on | :decline | :movable | :prolong, slot}
+          | {:saving | :reclaim, slot}
+          | {:stop_by, stop_plan}
           | :follower_ended
           | {:ordered, admin_request, call :: non_neg_integer}
           | :stop
@@ -814,7 +816,7 @@ defmodule Tiebeam.Native do
   def reconciler_step_long(_reconciler, _now, _event), do: :erlang.nif_error(missing())
 
   @doc "Returns why the node accepts no new slots, if it does not."
-  @spec reconciler_cordon_reason(reconciler) :: :operator | :unable | :failing | nil
+  @spec reconciler_cordon_reason(reconciler) :: :operator | :unable | :failing | :no_handoff | nil
   def reconciler_cordon_reason(_reconciler), do: :erlang.nif_error(missing())
 
   @typedoc """

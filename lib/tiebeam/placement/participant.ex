@@ -70,7 +70,7 @@ defmodule Tiebeam.Placement.Participant do
     %{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned} =
       participant
 
-    {node, weight, Map.to_list(labels), draining, cordoned, pinned}
+    {node, weight, Map.to_list(labels), draining, cordoned, pinned, false}
   end
 
   @doc "Converts the attributes that the core asks this node to publish."

@@ -119,7 +119,7 @@ defmodule Tiebeam.Status.Inventory do
 
   defp describe(share, metadata) do
     has? = fn key, value -> match?(%{^key => ^value}, metadata) end
-    reason = Enum.find([:operator, :unable, :failing], &has?.(:cordon_reason, &1))
+    reason = Enum.find([:operator, :unable, :failing, :no_handoff], &has?.(:cordon_reason, &1))
     %{share | state: state(metadata), reason: reason, supervisor?: has?.(:reservations, true)}
   end
 

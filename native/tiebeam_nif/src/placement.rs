@@ -101,8 +101,16 @@ fn differing_settings(env: Env<'_>, own: Binary<'_>, other: Binary<'_>) -> NifRe
         .collect()
 }
 
-/// `{node, weight, labels, draining, cordoned, pinned}`
-pub(crate) type ParticipantTerm<'a> = (Term<'a>, u32, Vec<LabelTerm<'a>>, bool, bool, Vec<usize>);
+/// `{node, weight, labels, draining, cordoned, pinned, keeps_states}`
+pub(crate) type ParticipantTerm<'a> = (
+    Term<'a>,
+    u32,
+    Vec<LabelTerm<'a>>,
+    bool,
+    bool,
+    Vec<usize>,
+    bool,
+);
 pub(crate) type LabelTerm<'a> = (Binary<'a>, Binary<'a>);
 
 /// `{on | nil, label, avoid, prefer, {threshold, max_concurrent, cooldown}}`
@@ -209,13 +217,14 @@ pub(crate) fn policy(term: PolicyTerm<'_>) -> NifResult<Policy> {
 }
 
 pub(crate) fn participant(term: ParticipantTerm<'_>) -> NifResult<(NodeName, Participant)> {
-    let (node, weight, labelled, draining, cordoned, pinned) = term;
+    let (node, weight, labelled, draining, cordoned, pinned, keeps_states) = term;
     let participant = Participant {
         weight,
         labels: labels(labelled).into_iter().collect(),
         draining,
         cordoned,
         pinned: pinned.into_iter().collect(),
+        keeps_states,
     };
     Ok((node_name(node)?, participant))
 }

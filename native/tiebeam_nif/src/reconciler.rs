@@ -13,6 +13,7 @@ use tiebeam_core::placement::{MAX_SLOTS, Participant};
 use tiebeam_core::{Duration, Instant};
 
 use crate::placement::{LabelTerm, ParticipantTerm, PolicyTerm, labels, participant, policy};
+use crate::shutdown::PlanTerm;
 use crate::terms::{binary, node_name};
 
 pub(crate) struct Slots(Mutex<Reconciler>);
@@ -79,7 +80,10 @@ enum EventTerm<'a> {
     Decline(usize),
     Movable(usize),
     Prolong(usize),
+    Saving(usize),
+    Reclaim(usize),
     Stop,
+    StopBy(PlanTerm),
 }
 
 #[derive(NifUnitEnum)]
@@ -233,6 +237,9 @@ fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifR
         EventTerm::Decline(slot) => reconciler.decline(now, slot, &mut actions),
         EventTerm::Movable(slot) => reconciler.movable(now, slot, &mut actions),
         EventTerm::Prolong(slot) => reconciler.prolong(now, slot),
+        EventTerm::Saving(slot) => reconciler.saving(now, slot),
+        EventTerm::Reclaim(slot) => reconciler.reclaim(now, slot, &mut actions),
+        EventTerm::StopBy(plan) => reconciler.stop(now, plan.into(), &mut actions),
         event => reconciler.step(now, event_of(event)?, &mut actions),
     }
     let actions = actions
@@ -303,6 +310,9 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
         | EventTerm::Resume(..)
         | EventTerm::Decline(_)
         | EventTerm::Prolong(_)
+        | EventTerm::Saving(_)
+        | EventTerm::Reclaim(_)
+        | EventTerm::StopBy(_)
         | EventTerm::Movable(_) => return Err(Error::BadArg),
     })
 }
@@ -321,6 +331,7 @@ fn action_term<'a>(
             draining,
             cordoned,
             pinned,
+            ..
         }) => {
             let labels = labels.iter();
             let labels = labels.map(|(key, value)| (binary(env, key), binary(env, value)));

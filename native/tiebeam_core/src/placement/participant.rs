@@ -37,6 +37,9 @@ pub struct Participant {
     /// Slots assigned to this node while it participates, regardless of its share: at most
     /// [`MAX_PINS`]. If two nodes pin a slot, its current holder keeps it.
     pub pinned: BTreeSet<usize>,
+    /// Whether the node can start a slot with a handed-off state. One that cannot gets no slots
+    /// while such a node is eligible.
+    pub keeps_states: bool,
 }
 
 impl Default for Participant {
@@ -47,11 +50,18 @@ impl Default for Participant {
             draining: false,
             cordoned: false,
             pinned: BTreeSet::new(),
+            keeps_states: false,
         }
     }
 }
 
 impl Participant {
+    /// Whether the two are equal, apart from their pins.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let flags = |it: &Self| (it.weight, it.draining, it.cordoned, it.keeps_states);
+        flags(self) == flags(other) && self.labels == other.labels
+    }
+
     /// Whether the labels are within the limits. A driver rejects invalid local labels, and treats
     /// invalid remote ones as empty.
     pub fn are_labels(labels: &Labels) -> bool {

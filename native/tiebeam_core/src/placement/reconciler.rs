@@ -21,6 +21,12 @@
 //! A slot runs only under a claim, which is released only after the runner has exited. If the claim
 //! is lost, the runner must exit within [`Limits::lost`], before another node can acquire it. A
 //! driver that retains its claims suspends the work instead: see [`Reconciler::suspend`].
+//!
+//! # Graceful releases
+//!
+//! A runner that still has its claim follows the [release protocol](super::release), and takes as
+//! long as that allows. The reconciler kills it only at the last deadline of a
+//! [stop](Reconciler::stop).
 
 mod action;
 mod admin_request;
@@ -33,6 +39,7 @@ mod slot;
 mod suspension;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub use action::{Action, Reason, Warning};
 pub use admin_request::{Order, Refusal};
@@ -48,10 +55,12 @@ use alloc::vec::Vec;
 
 use super::{MAX_SLOTS, Moves, Participant};
 use crate::identity::NodeName;
+use crate::shutdown::{Step, StopPlan};
 use crate::time::{Duration, Instant};
 use backoff::Backoff;
 use decline::Declined;
 use slot::{ClaimRequest, Slot};
+use window::Window;
 
 /// Debounce delay between a change and reading the tables. A leaving node causes one change per
 /// slot.
@@ -86,7 +95,7 @@ const MAX_SLOTS_PER_STEP: usize = 1000;
 /// Timeout of a release request. Shutdown also waits this long after the last runner.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A partition that has not exited after this many release timeouts is killed.
+/// A partition that has lost its claim is killed after this many release timeouts.
 const PARTITION_TIMEOUTS: u64 = 4;
 
 /// The slot reconciler for one ring, pool or singleton on this node. See the [module](self) for the
@@ -137,6 +146,7 @@ pub struct Reconciler {
     queue: VecDeque<usize>,
     pending_claims: BTreeMap<usize, ClaimRequest>,
     declined: Declined,
+    window: Window,
     /// The time of the previous step, which bounds the length of a stall.
     last_step: Instant,
     /// The times at which runners failed.
@@ -188,6 +198,7 @@ impl Reconciler {
             queue: VecDeque::new(),
             pending_claims: BTreeMap::new(),
             declined: Declined::default(),
+            window: Window::default(),
             last_step: Instant::ZERO,
             failures: VecDeque::new(),
             followed: false,
@@ -213,8 +224,8 @@ impl Reconciler {
     ///
     /// - One that fails is restarted under a new claim. Under the same token, its successor could
     ///   load the children before its last write is applied.
-    /// - They time their own release, excluding stalls, and report the states that they drop. A
-    ///   kill would preempt that, so it comes only after several release timeouts.
+    /// - One that has lost its claim reports the states that it drops. A kill would preempt that,
+    ///   so it comes only after several release timeouts.
     #[must_use]
     pub fn supervising(mut self) -> Self {
         let limits = &mut self.settings.limits;
@@ -272,11 +283,11 @@ impl Reconciler {
             Event::GivenBack { slot, token, done } => self.on_released(now, slot, token, done),
             Event::Lost { slot, token } => self.lost(now, slot, token, actions),
             Event::ServerGone => self.on_server_down(now, actions),
-            Event::Started(slot) => self.started(slot),
+            Event::Started(slot) => self.started(now, slot, actions),
             Event::Ended(slot) => self.on_runner_exit(now, slot, actions),
             Event::FollowerEnded => self.on_follower_exit(now, actions),
             Event::Ordered { order, call } => self.on_admin_request(now, order, call, actions),
-            Event::Stop => self.stop(now, actions),
+            Event::Stop => self.begin_stop(now, StopPlan::default(), actions),
         }
         self.advance(now, actions);
     }
@@ -296,6 +307,7 @@ impl Reconciler {
             poll_at,
             queue_at,
             self.declined.retry_at,
+            self.window.deadline(),
             self.stop,
         ]
         .into_iter()
@@ -319,9 +331,13 @@ impl Reconciler {
 
     /// Whether all work from earlier turns has completed.
     fn is_idle(&self) -> bool {
-        self.pending_claims.is_empty()
-            && self.queue.is_empty()
+        !self.is_claiming()
+            && self.window.waiting.is_empty()
             && !self.slots.values().any(Slot::is_released)
+    }
+
+    fn is_claiming(&self) -> bool {
+        !(self.pending_claims.is_empty() && self.queue.is_empty())
     }
 
     fn is_published(&self) -> bool {
@@ -351,6 +367,7 @@ impl Reconciler {
                 self.expired(now, slot, actions);
             }
         }
+        self.release_next(now, actions);
         self.kill_overdue(now, actions);
         self.last_step = now;
         self.retry_declined(now);
@@ -406,10 +423,19 @@ impl Reconciler {
             Some(CordonReason::Operator)
         } else if is_unable {
             Some(CordonReason::Unable)
+        } else if self.drops_states() {
+            Some(CordonReason::NoHandoff)
         } else {
             self.backs_off(now).then_some(CordonReason::Failing)
         };
         self.participant.cordoned = self.cordon_reason.is_some();
+    }
+
+    /// Whether this node would drop states that another one keeps. It says so, because nodes of
+    /// release 0.2.0 would assign it slots.
+    fn drops_states(&self) -> bool {
+        let view = self.seen.as_ref().map(|seen| self.settings.view(seen));
+        view.is_some_and(|view| view.would_drop_states(&self.participant))
     }
 
     /// Whether an inherited cordon must let this node claim slots. A cordoned node keeps its work,
@@ -478,14 +504,26 @@ impl Reconciler {
             actions.push(Action::Warn(Warning::Unlike));
         }
         self.warned_mismatch = !seen.alike;
+        if self
+            .settings
+            .has_mutation(mutation::Mutation::StatesGoAnywhere)
+        {
+            let participants = seen.participants.values_mut();
+            participants.for_each(|it| it.keeps_states = false);
+        }
         // Callers wait for the slots of a node that drains or leaves, so that restarts no delay.
+        // Neither do pins, which change with each move that is declined.
         let has_same_members = |last: &Seen| {
             let mut staying = seen.participants.iter().filter(|(_, at)| !at.draining);
-            staying.all(|(node, at)| last.participants.get(node) == Some(at))
+            staying.all(|(node, at)| last.participants.get(node).is_some_and(|it| it.is_like(at)))
                 && (last.led, last.able, last.alike) == (seen.led, seen.able, seen.alike)
         };
         if !self.seen.as_ref().is_some_and(has_same_members) {
             self.members_since = now;
+        }
+        let staying = |seen: &Seen| self.settings.view(seen).eligible().count();
+        if self.members_since == now || self.seen.as_ref().map(staying) != Some(staying(&seen)) {
+            self.cancel_optional_releases();
         }
         if self.seen.as_ref() != Some(&seen) {
             self.seen = Some(seen);
@@ -540,10 +578,12 @@ impl Reconciler {
         let eager = self
             .eager_claim_at()
             .is_some_and(|eager_at| now >= eager_at);
+        // A release may take any time, so the callers of a free slot must not wait for it.
+        let quiet = quiet && self.is_idle();
         if !due
             || !(quiet || eager)
             || self.in_backoff(now)
-            || !self.is_idle()
+            || self.is_claiming()
             || self.has_suspended()
         {
             return;
@@ -566,13 +606,10 @@ impl Reconciler {
         (self.moves, self.replan_at) = (turn.moves, turn.again);
         (self.planned, self.backoff_until) = (true, None);
         // Release first, because other nodes are waiting. The slots to claim have no holder.
+        let optional = BTreeSet::from_iter(optional);
         for slot in turn.release {
-            self.release(now, slot, Reason::Rebalance, actions);
-        }
-        for slot in optional {
-            if let Some(held) = self.slots.get_mut(&slot) {
-                held.required = None;
-            }
+            let reason = (!optional.contains(&slot)).then_some(Reason::Rebalance);
+            self.release(now, slot, reason, actions);
         }
         self.queue.extend(turn.acquire);
     }
@@ -583,7 +620,7 @@ impl Reconciler {
         let is_overdue = now.since(self.since) >= self.settings.settle.plus(LEFTOVER_DELAY);
         if self.is_eager
             && is_overdue
-            && self.is_idle()
+            && !self.is_claiming()
             && !self.in_backoff(now)
             && !self.has_suspended()
             && !self.settings.has_mutation(mutation::Mutation::AskedOnce)
@@ -634,22 +671,50 @@ impl Reconciler {
         }
         let slots: Vec<usize> = self.slots.keys().copied().collect();
         for slot in slots {
-            self.release(now, slot, reason, actions);
+            self.release(now, slot, Some(reason), actions);
         }
     }
 
-    fn stop(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        if self.stop.is_none() {
-            self.stop = Some(now + self.settings.limits.release + RELEASE_TIMEOUT);
-            self.restart_suspended_timers(now);
-            self.leave(now, Reason::Shutdown, actions);
+    /// Shuts down this participant. [`Action::End`] follows once everything is released. Runners
+    /// that outlast the plan are killed.
+    pub fn stop(&mut self, now: Instant, plan: StopPlan, actions: &mut Vec<Action>) {
+        if !self.stopped {
+            self.begin_stop(now, plan, actions);
+            self.advance(now, actions);
         }
+    }
+
+    fn begin_stop(&mut self, now: Instant, plan: StopPlan, actions: &mut Vec<Action>) {
+        let progress = plan.watch(now, Step::Exit, None);
+        if let Some(stop) = &mut self.stop {
+            *stop = progress.limit().min(*stop);
+            return;
+        }
+        self.stop = Some(progress.limit());
+        let last_turn = progress.limit_of(now, Step::Backlog);
+        self.window.finish_by(now, last_turn, self.slots.len());
+        self.leave(now, Reason::Shutdown, actions);
+    }
+
+    /// Claims a slot although this participant exits, to handle [casts](super::casts) that no other
+    /// node would fetch. Its runner is released as soon as it has started, and [`Action::End`]
+    /// follows again.
+    pub fn reclaim(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        if !self.is_exiting() || slot >= self.settings.slots || self.slots.contains_key(&slot) {
+            return;
+        }
+        self.stopped = false;
+        match self.pending_claims.get_mut(&slot) {
+            Some(request) => request.is_reclaim = true,
+            None => self.claim(slot, true, actions),
+        }
+        self.advance(now, actions);
     }
 
     fn give_up(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.stop.is_none() {
             actions.push(Action::GiveUp);
-            self.stop(now, actions);
+            self.begin_stop(now, StopPlan::default(), actions);
         }
     }
 
@@ -664,7 +729,8 @@ impl Reconciler {
         let (draining, exiting) = (self.participant.draining, self.is_exiting());
         let overdue = self.stop.is_some_and(|stop| now >= stop);
         // A shutdown must not wait for a quorum, or for a standby's turn.
-        let awaits_claims = draining && !exiting && !self.pending_claims.is_empty();
+        let mut pending = self.pending_claims.values();
+        let awaits_claims = draining && pending.any(|request| request.is_reclaim || !exiting);
         if !overdue && (awaits_claims || !self.slots.is_empty()) {
             return;
         }

@@ -84,7 +84,8 @@ impl<'a> View<'a> {
     ///   releases all its slots immediately.
     /// - A slot pinned to an eligible node is assigned to it, displacing its unpinned slots if it
     ///   has any.
-    /// - A cordoned node keeps its slots and claims no others, even if they are pinned to it.
+    /// - A cordoned node keeps its slots and claims no others, even if they are pinned to it. So
+    ///   does a node that would drop states which another one [keeps](Participant::keeps_states).
     /// - Free slots are claimed immediately. Held slots move according to
     ///   [`Rebalance`](super::Rebalance). A manual rebalance (`manual`) ignores the threshold and
     ///   cooldown, and also moves slots to preferred nodes.
@@ -245,7 +246,7 @@ impl<'a> View<'a> {
                     .filter(|(holder, pin)| pin.is_none() && holder.as_ref() == Some(node))
                     .count();
                 let retained = pinned + unpinned;
-                let (min, max) = if participant.cordoned {
+                let (min, max) = if self.is_closed(node) {
                     (retained, retained)
                 } else {
                     (pinned, self.max_per_node())
@@ -266,7 +267,7 @@ impl<'a> View<'a> {
         let unit = divide(&mut shares, self.holders.len(), manual);
         let surplus = |share: &Share<'_>| share.retained as i64 * unit - share.fair;
         // A cordoned node neither releases nor claims, so exclude its share.
-        let open = || shares.iter().filter(|share| !self.cordoned(share.node));
+        let open = || shares.iter().filter(|share| !self.is_closed(share.node));
         let difference = match (open().map(surplus).max(), open().map(surplus).min()) {
             (Some(max), Some(min)) => max - min,
             _ => 0,
@@ -279,8 +280,15 @@ impl<'a> View<'a> {
         }
     }
 
-    fn cordoned(self, node: &NodeName) -> bool {
-        self.participants.get(node).is_some_and(|at| at.cordoned)
+    /// Whether a participant takes no new slots.
+    pub fn is_closed(self, node: &NodeName) -> bool {
+        let participant = self.participants.get(node);
+        participant.is_some_and(|at| at.cordoned || self.would_drop_states(at))
+    }
+
+    /// A node that keeps states counts even if it is cordoned: the states wait for it.
+    pub(super) fn would_drop_states(self, participant: &Participant) -> bool {
+        !participant.keeps_states && self.eligible_participants().any(|(_, at)| at.keeps_states)
     }
 
     /// The node to which each slot is pinned. If several nodes pin one slot, its holder wins, then
@@ -289,12 +297,13 @@ impl<'a> View<'a> {
         let mut pins: Vec<Option<&'a NodeName>> = vec![None; self.holders.len()];
         for (node, participant) in self.eligible_participants() {
             let mut capacity = self.max_per_node();
+            let is_closed = self.is_closed(node);
             for &slot in &participant.pinned {
                 let Some(holder) = self.holders.get(slot).map(Option::as_ref) else {
                     break;
                 };
                 let is_holder = holder == Some(node);
-                if capacity == 0 || (participant.cordoned && !is_holder) {
+                if capacity == 0 || (is_closed && !is_holder) {
                     continue;
                 }
                 let preference = |at: &NodeName| (holder == Some(at), self.task.score(slot, at));

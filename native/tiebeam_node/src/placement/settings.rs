@@ -170,6 +170,7 @@ pub(crate) fn participant(meta: &Map) -> Participant {
         draining: is_true("draining"),
         cordoned: is_true("cordoned"),
         pinned: pinned.unwrap_or_default(),
+        keeps_states: false,
     }
 }
 
@@ -181,6 +182,7 @@ pub(crate) fn describe(participant: &Participant, meta: &mut Map) {
         draining,
         cordoned,
         pinned,
+        ..
     } = participant;
     let mut put = |key, value: Term| drop(meta.insert(Term::atom(key), value));
     if *draining {
@@ -589,6 +591,7 @@ mod tests {
             draining: true,
             cordoned: true,
             pinned: BTreeSet::from([0, 7]),
+            keeps_states: false,
         };
         let mut meta = Map::new();
         describe(&expected, &mut meta);

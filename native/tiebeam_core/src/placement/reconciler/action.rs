@@ -39,8 +39,8 @@ pub enum Action {
         /// The claim's fencing token, or `None` if the task needs no claims.
         token: Option<u64>,
     },
-    /// Request that a slot's runner stop. May be emitted a second time, with [`Reason::Lost`] or
-    /// after [`Reconciler::decline`](super::Reconciler::decline).
+    /// Request that a slot's runner stop. Emitted again if the reason becomes more urgent, or
+    /// after a futile [`Reconciler::decline`](super::Reconciler::decline).
     Release {
         /// The slot.
         slot: usize,
@@ -74,8 +74,8 @@ pub enum Action {
     End,
 }
 
-/// Why a slot is released.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Why a slot is released, in the order of urgency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// The slot moves to another node.
     Rebalance,

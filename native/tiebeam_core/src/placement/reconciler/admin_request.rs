@@ -115,7 +115,7 @@ impl Reconciler {
             }
             Order::StepDown(token) if self.holds(0, token) => {
                 self.callers.push(call);
-                return self.release(now, 0, Reason::StepDown, actions);
+                return self.release(now, 0, Some(Reason::StepDown), actions);
             }
             Order::StepDown(_) => Err(Refusal::Passive),
             Order::Rebalance => {

@@ -24,6 +24,8 @@ pub enum CordonReason {
     Unable,
     /// It is in a backoff, because a slot's work failed on it.
     Failing,
+    /// It has no handoff, so it would drop the states that other nodes keep.
+    NoHandoff,
 }
 
 impl CordonReason {
@@ -33,6 +35,7 @@ impl CordonReason {
             Self::Operator => "operator",
             Self::Unable => "unable",
             Self::Failing => "failing",
+            Self::NoHandoff => "no_handoff",
         }
     }
 }
@@ -63,7 +66,7 @@ impl Reconciler {
         self.participant.cordoned = true;
         self.cordon_reason.get_or_insert(CordonReason::Failing);
         self.publish(now, actions);
-        self.release(now, slot, Reason::Rebalance, actions);
+        self.release(now, slot, Some(Reason::Rebalance), actions);
         self.advance(now, actions);
     }
 
@@ -80,7 +83,7 @@ impl Reconciler {
         if yields || (is_unable && self.has_successor()) {
             let held = self.slots.iter().filter(|(_, held)| !held.is_released());
             for slot in held.map(|(slot, _)| *slot).collect::<Vec<_>>() {
-                self.release(now, slot, Reason::Rebalance, actions);
+                self.release(now, slot, Some(Reason::Rebalance), actions);
             }
         }
     }
@@ -107,8 +110,8 @@ impl Reconciler {
 
     /// The other nodes that are eligible and not cordoned.
     pub(super) fn open_peers<'a>(&'a self, seen: &'a Seen) -> impl Iterator<Item = &'a NodeName> {
-        let is_open = |node: &NodeName| seen.participants.get(node).is_some_and(|at| !at.cordoned);
-        let eligible = self.settings.view(seen).eligible();
-        eligible.filter(move |node| **node != self.settings.me && is_open(node))
+        let view = self.settings.view(seen);
+        let eligible = view.eligible();
+        eligible.filter(move |node| **node != self.settings.me && !view.is_closed(node))
     }
 }

@@ -66,9 +66,10 @@ impl Reconciler {
             return;
         }
         let required = held.required;
+        self.window.remove(now, slot);
         self.enter(slot, SlotState::Running, None);
-        if let Some(reason) = required {
-            self.release(now, slot, reason, actions);
+        if required.is_some() {
+            self.release(now, slot, required, actions);
         } else {
             self.declined.slots.insert(slot);
             self.moves.under_way.remove(&slot);

@@ -33,11 +33,24 @@ pub enum Mutation {
     DrainTakesGrants,
     /// A node that cannot hold claims is still assigned a share of the slots.
     UnableKeepsShare,
+    /// A node without a handoff takes slots beside nodes that have one.
+    StatesGoAnywhere,
+    /// A runner is killed if its graceful release is slow.
+    KillsSlowRelease,
+    /// All slots are released at the same time.
+    ReleasesAllAtOnce,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutation {
-    /// All mutations.
+    /// The mutations that only harm rings.
+    pub const OF_RINGS: [Self; 3] = [
+        Self::StatesGoAnywhere,
+        Self::KillsSlowRelease,
+        Self::ReleasesAllAtOnce,
+    ];
+
+    /// All other mutations.
     pub const ALL: [Self; 11] = [
         Self::RunsUnclaimed,
         Self::GiveBackBeforeEnd,

@@ -68,7 +68,7 @@ pub enum Sharing {
 pub struct Limits {
     /// Startup timeout, or `None` for no limit.
     pub start: Option<Duration>,
-    /// Graceful shutdown timeout.
+    /// Shutdown timeout after losing a claim while suspended.
     pub release: Duration,
     /// Shutdown timeout after losing the claim. Must be under an eighth of the session TTL: this
     /// node learns of the loss a quarter of a TTL before another can acquire the claim, and half of

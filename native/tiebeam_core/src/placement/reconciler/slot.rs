@@ -13,6 +13,9 @@ use crate::time::Instant;
 /// higher restart limit anyway.
 const MAX_FAILURES: usize = 65_536;
 
+/// The deadline of a runner that may take any time.
+const NEVER: Instant = Instant::from_micros(u64::MAX);
+
 /// A slot that this node holds.
 #[derive(Debug)]
 pub(super) struct Slot {
@@ -53,6 +56,8 @@ pub(super) struct ClaimRequest {
     /// The last token that was reported suspended or resumed, or 0.
     pub token: u64,
     pub is_suspended: bool,
+    /// See [`Reconciler::reclaim`].
+    pub is_reclaim: bool,
 }
 
 impl Slot {
@@ -67,6 +72,12 @@ impl Slot {
             required: None,
             failed: None,
         }
+    }
+
+    /// Whether its runner was asked to stop, and has neither lost its claim nor been killed.
+    pub(super) fn is_leaving_gracefully(&self) -> bool {
+        let is_lost = self.required == Some(Reason::Lost);
+        self.state == SlotState::Stopping && !is_lost && self.until.is_some()
     }
 
     /// Whether the slot is being released.
@@ -86,7 +97,7 @@ impl Reconciler {
             if let Some(was) = was {
                 self.timers.remove(&(was, slot));
             }
-            if !held.is_suspended || self.stop.is_some() {
+            if !held.is_suspended {
                 self.timers.extend(until.map(|until| (until, slot)));
             }
         }
@@ -97,6 +108,7 @@ impl Reconciler {
             return;
         };
         self.declined.remove(slot);
+        self.window.remove(now, slot);
         if let Some(until) = held.until {
             self.timers.remove(&(until, slot));
         }
@@ -115,15 +127,23 @@ impl Reconciler {
         while self.pending_claims.len() < MAX_PENDING_CLAIMS
             && let Some(slot) = self.queue.pop_front()
         {
-            self.pending_claims.insert(slot, ClaimRequest::default());
-            let in_line = self.settings.has_claim_queue();
-            let wait = if in_line { STANDBY_TIMEOUT } else { CLAIM };
-            actions.push(Action::Claim {
-                slot,
-                wait,
-                in_line,
-            });
+            self.claim(slot, false, actions);
         }
+    }
+
+    pub(super) fn claim(&mut self, slot: usize, is_reclaim: bool, actions: &mut Vec<Action>) {
+        let request = ClaimRequest {
+            is_reclaim,
+            ..ClaimRequest::default()
+        };
+        self.pending_claims.insert(slot, request);
+        let in_line = self.settings.has_claim_queue();
+        let wait = if in_line { STANDBY_TIMEOUT } else { CLAIM };
+        actions.push(Action::Claim {
+            slot,
+            wait,
+            in_line,
+        });
     }
 
     pub(super) fn granted(
@@ -154,11 +174,18 @@ impl Reconciler {
                 ..Slot::new(Some(token))
             };
             self.slots.insert(slot, held);
+        } else if request.is_reclaim {
+            let held = Slot {
+                required: Some(Reason::Shutdown),
+                ..Slot::new(Some(token))
+            };
+            self.slots.insert(slot, held);
+            return self.start(now, slot, actions);
         } else {
             self.hold(now, slot, Some(token), actions);
         }
         if self.participant.draining && !self.settings.has_mutation(Mutation::DrainTakesGrants) {
-            self.release(now, slot, Reason::Drain, actions);
+            self.release(now, slot, Some(Reason::Drain), actions);
         }
     }
 
@@ -265,6 +292,7 @@ impl Reconciler {
             SlotState::Stopping => held.until.map(|until| until.min(grace)),
             SlotState::Backoff | SlotState::Returning => return self.forget(now, slot),
         };
+        self.window.remove(now, slot);
         self.enter(slot, SlotState::Stopping, until);
         let reason = Reason::Lost;
         actions.push(Action::Release { slot, reason });
@@ -321,47 +349,97 @@ impl Reconciler {
         actions.push(Action::Start { slot, token });
     }
 
-    pub(super) fn started(&mut self, slot: usize) {
-        let state = self.slots.get(&slot).map(|held| held.state);
-        if state == Some(SlotState::Starting) {
-            self.enter(slot, SlotState::Running, None);
+    pub(super) fn started(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        let Some(held) = self.slots.get(&slot) else {
+            return;
+        };
+        match (held.state, held.required) {
+            (SlotState::Starting, required) => {
+                self.enter(slot, SlotState::Running, None);
+                if required.is_some() {
+                    self.release(now, slot, required, actions);
+                }
+            }
+            // Its startup timeout no longer applies.
+            (SlotState::Stopping, _) if held.is_leaving_gracefully() => {
+                self.enter(slot, SlotState::Stopping, Some(self.release_deadline(now)));
+            }
+            _ => {}
         }
     }
 
-    /// Releases a slot gracefully.
+    /// Releases a slot gracefully. Without a reason, its runner may decline.
     pub(super) fn release(
         &mut self,
         now: Instant,
         slot: usize,
-        reason: Reason,
+        reason: Option<Reason>,
         actions: &mut Vec<Action>,
     ) {
-        if let Some(held) = self.slots.get_mut(&slot) {
-            held.required = Some(reason);
-        }
-        match self.slots.get(&slot).map(|held| (held.state, held.claim)) {
-            Some((SlotState::Starting | SlotState::Running, claim)) => {
-                let until = now + self.settings.limits.release;
-                self.enter(slot, SlotState::Stopping, Some(until));
-                actions.push(Action::Release { slot, reason });
-                if let Some(token) = claim
-                    && self.settings.has_mutation(Mutation::GiveBackBeforeEnd)
-                {
-                    self.release_claim(slot, token, actions);
-                }
+        let is_paced = self.is_paced();
+        // An untracked claim belongs to an earlier local process, and is released automatically.
+        let Some(held) = self.slots.get_mut(&slot) else {
+            return;
+        };
+        let is_escalated = reason > held.required;
+        held.required = held.required.max(reason);
+        match held.state {
+            SlotState::Running if is_paced => drop(self.window.waiting.insert(slot)),
+            SlotState::Starting | SlotState::Running => {
+                self.release_runner(now, slot, actions);
             }
-            Some((SlotState::Backoff, Some(token))) => self.release_claim(slot, token, actions),
-            Some((SlotState::Backoff, None)) => self.forget(now, slot),
-            // An untracked claim belongs to an earlier local process, and is released
-            // automatically.
-            Some((SlotState::Stopping | SlotState::Returning, _)) | None => {}
+            SlotState::Stopping if is_escalated && held.until.is_some() => {
+                actions.extend(reason.map(|reason| Action::Release { slot, reason }));
+            }
+            SlotState::Backoff => self.vacate(now, slot, actions),
+            SlotState::Stopping | SlotState::Returning => {}
+        }
+    }
+
+    /// Asks a runner to stop. One that is still starting keeps its startup timeout.
+    pub(super) fn release_runner(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        let held = &self.slots[&slot];
+        let (claim, reason) = (held.claim, held.required.unwrap_or(Reason::Rebalance));
+        let until = held.until.unwrap_or(NEVER).min(self.release_deadline(now));
+        self.enter(slot, SlotState::Stopping, Some(until));
+        actions.push(Action::Release { slot, reason });
+        if let Some(token) = claim
+            && self.settings.has_mutation(Mutation::GiveBackBeforeEnd)
+        {
+            self.release_claim(slot, token, actions);
+        }
+    }
+
+    fn release_deadline(&self, now: Instant) -> Instant {
+        match self.settings.has_mutation(Mutation::KillsSlowRelease) {
+            true => now + self.settings.limits.release,
+            false => NEVER,
+        }
+    }
+
+    /// Gives up a slot that has no runner. An exit does not await the reply without a quorum.
+    fn vacate(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        let held = &self.slots[&slot];
+        let is_awaited = held.claim.is_some() && !(held.is_suspended && self.is_exiting());
+        if let Some(token) = held.claim {
+            self.release_claim(slot, token, actions);
+        }
+        if !is_awaited {
+            self.forget(now, slot);
         }
     }
 
     pub(super) fn on_runner_exit(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        self.window.remove(now, slot);
+        let is_required = self
+            .slots
+            .get(&slot)
+            .is_some_and(|it| it.required.is_some());
         match self.slots.get(&slot).map(|held| (held.state, held.claim)) {
-            Some((SlotState::Stopping, Some(token))) => self.release_claim(slot, token, actions),
-            Some((SlotState::Stopping, None)) => self.forget(now, slot),
+            Some((SlotState::Stopping, _)) => self.vacate(now, slot, actions),
+            Some((SlotState::Starting | SlotState::Running, _)) if is_required => {
+                self.vacate(now, slot, actions);
+            }
             // Let another node try to run the singleton.
             Some((SlotState::Starting | SlotState::Running, Some(token)))
                 if self.settings.cooldown().is_some() =>
@@ -417,15 +495,18 @@ impl Reconciler {
         self.failures.len() <= max_restarts as usize
     }
 
-    /// At the shutdown deadline, kills the runners that have a later one, such as after a lost
-    /// claim. Otherwise a drain would complete while they run.
+    /// Kills the runners that remain at the last deadline of a stop.
     pub(super) fn kill_overdue(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.stop.is_none_or(|stop| now < stop) {
             return;
         }
-        let is_running = |held: &Slot| held.state == SlotState::Stopping && held.until.is_some();
+        let is_running = |held: &Slot| match held.state {
+            SlotState::Stopping => held.until.is_some(),
+            state => state == SlotState::Starting && held.required.is_some(),
+        };
         let running = self.slots.iter().filter(|(_, held)| is_running(held));
         for slot in running.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+            self.enter(slot, SlotState::Stopping, None);
             self.expired(now, slot, actions);
         }
     }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::slot::{Slot, SlotState};
-use super::{Action, RELEASE_TIMEOUT, Reason, Reconciler};
+use super::{Action, Reconciler};
 use crate::time::{Duration, Instant};
 
 /// A timer that fires this late indicates that the node stalled.
@@ -13,7 +13,7 @@ impl Reconciler {
     /// Reports that the lease on a retained claim ran out, and the driver suspended its runner.
     ///
     /// Until [`resume`](Self::resume), this node does not rebalance, and the slot's runner is not
-    /// started. It does not time out either, except during shutdown. If the claim is lost, the
+    /// started. It does not time out either, until the last deadline of a stop. If the claim is lost, the
     /// runner gets [`Limits::release`](super::Limits::release) to exit, since nothing runs.
     pub fn suspend(&mut self, now: Instant, slot: usize, token: u64, actions: &mut Vec<Action>) {
         if self.stopped {
@@ -34,7 +34,7 @@ impl Reconciler {
     }
 
     /// Reports that a suspended claim is confirmed under `token`, which may be new. The runner's
-    /// start or release timeout begins again.
+    /// startup timeout begins again.
     pub fn resume(&mut self, now: Instant, slot: usize, token: u64, actions: &mut Vec<Action>) {
         if self.stopped {
             return;
@@ -48,7 +48,7 @@ impl Reconciler {
             && held.state != SlotState::Returning
         {
             held.claim = Some(token);
-            if core::mem::take(&mut held.is_suspended) && self.stop.is_none() {
+            if core::mem::take(&mut held.is_suspended) {
                 self.restart_timer(now, slot);
             }
             // Members may still be hidden after the same fault, so the view must settle again.
@@ -58,31 +58,13 @@ impl Reconciler {
         self.advance(now, actions);
     }
 
-    /// Reports that a released runner is making progress with its backlog, and restarts its release
-    /// timeout. The driver ends such reports as its [plan](crate::placement::casts::BacklogPlan)
-    /// says. The timeout after a lost claim is never restarted.
+    /// Same as [`saving`](Self::saving).
     pub fn prolong(&mut self, now: Instant, slot: usize) {
-        if let Some(held) = self.slots.get(&slot)
-            && held.state == SlotState::Stopping
-            && held.required != Some(Reason::Lost)
-            && held.until.is_some()
-        {
-            let until = now + self.settings.limits.release;
-            self.stop = self.stop.map(|stop| stop.max(until + RELEASE_TIMEOUT));
-            self.enter(slot, SlotState::Stopping, Some(until));
-        }
+        self.saving(now, slot);
     }
 
     pub(super) fn has_suspended(&self) -> bool {
         self.slots.values().any(|held| held.is_suspended)
-    }
-
-    /// Starts the timers of suspended slots, because shutdown cannot wait for a quorum.
-    pub(super) fn restart_suspended_timers(&mut self, now: Instant) {
-        let suspended = self.slots.iter().filter(|(_, held)| held.is_suspended);
-        for slot in suspended.map(|(slot, _)| *slot).collect::<Vec<_>>() {
-            self.restart_timer(now, slot);
-        }
     }
 
     fn restart_timer(&mut self, now: Instant, slot: usize) {
@@ -94,33 +76,27 @@ impl Reconciler {
         }
     }
 
-    /// Extends a runner's timeout that expired while this node stalled, at most once per phase.
-    /// Returns whether it did. The timeout after a lost claim is never extended.
+    /// Extends a runner's startup timeout that expired while this node stalled, at most once.
+    /// Returns whether it did.
     pub(super) fn extend_after_stall(&mut self, now: Instant, slot: usize) -> bool {
         let timeout = self.slots.get(&slot).and_then(|held| self.timeout(held));
         let (Some(held), Some(timeout)) = (self.slots.get_mut(&slot), timeout) else {
             return false;
         };
         let is_late = held.until.is_some_and(|until| now.since(until) > STALL);
-        // Only handoff states are worth delaying a shutdown.
-        let is_urgent = held.claim.is_none() || (self.stop.is_some() && !self.is_supervising);
-        if !is_late || held.is_extended || is_urgent {
+        if !is_late || held.is_extended || held.claim.is_none() {
             return false;
         }
         held.is_extended = true;
         let (part, stall) = (held.state, now.since(self.last_step));
         let until = now + stall.min(timeout);
-        self.stop = self.stop.map(|stop| stop.max(until + RELEASE_TIMEOUT));
         self.enter(slot, part, Some(until));
         true
     }
 
-    /// The runner's timeout in the slot's current phase.
+    /// The startup timeout, if the slot's runner is starting.
     fn timeout(&self, held: &Slot) -> Option<Duration> {
-        match held.state {
-            SlotState::Starting => self.settings.limits.start,
-            SlotState::Stopping => Some(self.settings.limits.release),
-            SlotState::Running | SlotState::Backoff | SlotState::Returning => None,
-        }
+        let start = self.settings.limits.start;
+        start.filter(|_| held.state == SlotState::Starting)
     }
 }

@@ -1,8 +1,10 @@
 //! Unit tests of the slot reconciler. `tiebeam_sim` tests whole clusters.
 
 mod decline;
+mod handoff;
 mod suspension;
 mod uncordon;
+mod window;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
@@ -15,6 +17,7 @@ use super::{
 };
 use crate::identity::NodeName;
 use crate::placement::{Moves, Participant};
+use crate::shutdown::StopPlan;
 use crate::time::{Duration, Instant};
 
 const SETTLE: Duration = Duration::from_millis(300);
@@ -117,6 +120,10 @@ impl Driver {
 
     fn grant(&mut self, slot: usize, token: u64) -> Vec<Action> {
         self.handle(Event::Granted { slot, token })
+    }
+
+    fn stop(&mut self) -> Vec<Action> {
+        self.call(|reconciler, now, actions| reconciler.stop(now, StopPlan::default(), actions))
     }
 
     fn admin_request(&mut self, order: Order) -> Vec<Action> {
@@ -233,7 +240,7 @@ fn slot_is_released_after_runner_exits() {
 }
 
 #[test]
-fn slow_runner_is_killed() {
+fn slow_start_is_killed() {
     let mut settings = settings(1);
     settings.limits = Limits {
         start: Some(Duration::from_secs(30)),
@@ -250,7 +257,7 @@ fn slow_runner_is_killed() {
         driver.admin_request(Order::Drain),
         [release(0, Reason::Drain)]
     );
-    assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
+    assert_eq!(driver.wait(Duration::from_millis(29_999)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), [kill(0, true)]);
     assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
 }
@@ -383,14 +390,14 @@ fn drained_node_claims_no_slots() {
     driver.admin_request(Order::Rebalance);
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(60)), []);
-    assert_eq!(driver.handle(Event::Stop), [Action::Withdraw, Action::End]);
+    assert_eq!(driver.stop(), [Action::Withdraw, Action::End]);
 }
 
 #[test]
 fn grant_after_shutdown_is_released() {
     let mut driver = Driver::new(settings(2));
     assert_eq!(claimed(&driver.wait(SETTLE)).len(), 2);
-    assert_eq!(driver.handle(Event::Stop), [Action::Withdraw, Action::End]);
+    assert_eq!(driver.stop(), [Action::Withdraw, Action::End]);
 
     let emitted = driver.grant(1, 5);
     assert!(matches!(
@@ -409,8 +416,9 @@ fn grant_after_shutdown_is_released() {
 #[test]
 fn shutdown_times_out() {
     let mut driver = Driver::with_slots(settings(1));
-    assert_eq!(driver.handle(Event::Stop), [release(0, Reason::Shutdown)]);
-    assert_eq!(driver.wait(Duration::from_secs(5)), [kill(0, true)]);
+    assert_eq!(driver.stop(), [release(0, Reason::Shutdown)]);
+    assert_eq!(driver.wait(Duration::from_secs(95)), []);
+    assert_eq!(driver.wait(Duration::from_secs(1)), [kill(0, true)]);
     let end = [Action::Withdraw, Action::End];
     assert_eq!(driver.wait(Duration::from_secs(2)), end);
 }
@@ -422,8 +430,8 @@ fn drain_awaits_runner_that_outlasts_shutdown() {
     let mut driver = Driver::with_slots(settings);
     driver.handle(Event::Lost { slot: 0, token: 1 });
     driver.admin_request(Order::Drain);
-    driver.handle(Event::Stop);
-    assert_eq!(driver.wait(Duration::from_secs(7)), [kill(0, true)]);
+    driver.stop();
+    assert_eq!(driver.wait(Duration::from_secs(96)), [kill(0, true)]);
     let end = [Action::Withdraw, reply(Ok(())), Action::End];
     assert_eq!(driver.handle(Event::Ended(0)), end);
 }
@@ -634,7 +642,7 @@ fn standby_queues_for_claim_and_yields() {
     driver.grant(0, 5);
     driver.handle(Event::Lost { slot: 0, token: 5 });
     assert_eq!(driver.handle(Event::Ended(0)), standby_claim);
-    assert_eq!(driver.handle(Event::Stop), [Action::End]);
+    assert_eq!(driver.stop(), [Action::End]);
 }
 
 #[test]
@@ -744,7 +752,7 @@ fn eventual_successor_follows_from_tables() {
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(10)), claim);
     let end = [Action::Withdraw, Action::End];
-    assert_eq!(driver.handle(Event::Stop), end);
+    assert_eq!(driver.stop(), end);
 }
 
 /// Creates a node that runs the only slot, and a peer with these properties.
@@ -872,13 +880,56 @@ fn failed_partition_restarts_under_new_claim() {
 }
 
 #[test]
-fn stopping_partition_is_killed_after_several_timeouts() {
-    let timeout = settings(1).limits.release;
-    let mut driver = Driver::with_slots(settings(1));
-    driver.reconciler = driver.reconciler.supervising();
-    driver.handle(Event::Stop);
-    assert_eq!(driver.wait(timeout.times(3)), []);
-    assert!(matches!(driver.wait(timeout)[..], [Action::Kill { .. }]));
+fn graceful_release_escalates_and_is_never_killed() {
+    let mut driver = Driver::with_slots(settings(2));
+    let slot = driver.join(Participant::default())[0];
+    assert_eq!(driver.wait(Duration::from_secs(3600)), []);
+    let drained = driver.admin_request(Order::Drain);
+    assert!(drained.contains(&release(slot, Reason::Drain)));
+    assert_eq!(driver.wait(Duration::from_secs(3600)), []);
+    let stopped = [0, 1].map(|slot| release(slot, Reason::Shutdown));
+    assert_eq!(driver.stop(), stopped);
+    assert_eq!(driver.admin_request(Order::Drain), []);
+}
+
+#[test]
+fn free_slots_wait_for_neither_a_release_nor_changing_pins() {
+    let mut driver = Driver::with_slots(settings(4));
+    driver.reconciler = driver.reconciler.eager();
+    let (gone, slow) = match driver.join(Participant::default())[..] {
+        [gone, slow] => (gone, slow),
+        ref other => panic!("released {other:?}"),
+    };
+    let (token, done) = (gone as u64 + 1, true);
+    driver.handle(Event::Ended(gone));
+    let slot = gone;
+    driver.handle(Event::GivenBack { slot, token, done });
+    // The peer takes no slots after all, and keeps changing its pins.
+    let mut claims = Vec::new();
+    for round in 0..10 {
+        let peer = driver.seen.participants.get_mut(&node("b@h")).unwrap();
+        (peer.cordoned, peer.pinned) = (true, BTreeSet::from([round]));
+        driver.handle(Event::Changed);
+        claims.extend(claimed(&driver.wait(Duration::from_millis(100))));
+    }
+    assert_eq!(claims, [gone]);
+    assert!(driver.reconciler.is_optional(slow));
+}
+
+#[test]
+fn reclaimed_slot_starts_and_is_released_again() {
+    let mut driver = Driver::new(settings(2));
+    let end = [Action::Withdraw, Action::End];
+    assert_eq!(driver.stop(), end);
+    let claims = driver.call(|reconciler, now, actions| reconciler.reclaim(now, 1, actions));
+    assert_eq!((claimed(&claims), claims.len()), (vec![1], 1));
+    let (slot, token) = (1, Some(5));
+    assert_eq!(driver.grant(slot, 5), [Action::Start { slot, token }]);
+    let released = driver.handle(Event::Started(slot));
+    assert_eq!(released, [release(slot, Reason::Shutdown)]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(slot))), [slot]);
+    let (token, done) = (5, true);
+    assert_eq!(driver.handle(Event::GivenBack { slot, token, done }), end);
 }
 
 #[test]

@@ -213,7 +213,7 @@ impl Share {
         };
         let mut states = ["draining", "cordoned"].into_iter();
         self.state = states.find(|key| has(key, "true")).unwrap_or("open");
-        let mut reasons = ["operator", "unable", "failing"].into_iter();
+        let mut reasons = ["operator", "unable", "failing", "no_handoff"].into_iter();
         self.reason = reasons.find(|reason| has("cordon_reason", reason));
         self.is_supervisor = has("reservations", "true");
     }

@@ -390,6 +390,7 @@ function bar(fraction) {
 
 const CORDON_REASONS = {
   operator: "cordoned by an operator",
+  no_handoff: "avoided: it has no handoff, so it would drop the states of other nodes",
   unable: "avoided: it is catching up, its disk has stalled or failed, or it is not in the Raft group",
   failing: "avoided for now: children failed on it",
 };

@@ -39,23 +39,33 @@ fn members_hidden_during_suspension_keep_slots() {
 }
 
 #[test]
-fn release_timeout_restarts_at_resumption_loss_or_shutdown() {
-    for event in [
-        None,
-        Some(Event::Lost { slot: 0, token: 1 }),
-        Some(Event::Stop),
-    ] {
+fn suspended_runner_is_killed_only_after_a_loss_or_in_a_stop() {
+    let draining = || {
         let mut driver = Driver::with_slots(settings(1));
         driver.admin_request(Order::Drain);
         driver.suspend(0, 1);
-        assert_eq!(driver.wait(SECOND.times(30)), []);
-        match event {
-            Some(event) => driver.handle(event),
-            None => driver.resume(0, 9),
-        };
-        assert_eq!(driver.wait(SECOND.times(4)), []);
+        assert_eq!(driver.wait(SECOND.times(300)), []);
+        driver
+    };
+    let (mut resumed, mut lost, mut stopped) = (draining(), draining(), draining());
+    resumed.resume(0, 9);
+    assert_eq!(resumed.wait(SECOND.times(300)), []);
+    lost.handle(Event::Lost { slot: 0, token: 1 });
+    stopped.stop();
+    for (mut driver, seconds) in [(lost, 5), (stopped, 96)] {
+        assert_eq!(driver.wait(SECOND.times(seconds - 1)), []);
         assert_eq!(driver.wait(SECOND), [kill(0, true)]);
     }
+}
+
+#[test]
+fn stop_without_a_quorum_does_not_await_the_claim() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.suspend(0, 1);
+    driver.stop();
+    let actions = driver.handle(Event::Ended(0));
+    assert_eq!(released_claims(&actions), [0]);
+    assert_eq!(actions.last(), Some(&Action::End));
 }
 
 #[test]
@@ -96,28 +106,22 @@ fn stall_extends_timeout_once_unless_lost() {
         driver.now = driver.now + SECOND.times(10);
         driver.handle(Event::Woke)
     };
-    let mut driver = Driver::with_slots(settings(2));
-    driver.admin_request(Order::Drain);
+    let mut settings = settings(2);
+    settings.limits.start = Some(SECOND);
+    let mut driver = Driver::new(settings);
+    driver.wait(SETTLE);
+    driver.grant(0, 1);
+    driver.grant(1, 2);
     driver.handle(Event::Lost { slot: 0, token: 1 });
     assert_eq!(stall(&mut driver), [kill(0, true)]);
-    assert_eq!(stall(&mut driver), [kill(1, true)]);
-}
-
-#[test]
-fn stall_extends_shutdown_of_supervisor() {
-    let mut driver = Driver::with_slots(settings(1));
-    driver.reconciler = driver.reconciler.supervising();
-    driver.handle(Event::Stop);
-    driver.now = driver.now + SECOND.times(600);
-    assert_eq!(driver.handle(Event::Woke), []);
-    assert!(driver.wait(SECOND.times(600)).contains(&Action::End));
+    assert_eq!(stall(&mut driver), [kill(1, false)]);
 }
 
 #[test]
 fn drain_awaits_killed_runner_after_stall_in_shutdown() {
     let mut driver = Driver::with_slots(settings(1));
     driver.admin_request(Order::Drain);
-    driver.handle(Event::Stop);
+    driver.stop();
     driver.now = driver.now + SECOND.times(600);
     assert_eq!(driver.handle(Event::Woke), [kill(0, true)]);
     assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
@@ -126,22 +130,10 @@ fn drain_awaits_killed_runner_after_stall_in_shutdown() {
 }
 
 #[test]
-fn progress_restarts_the_release_timeout_of_a_stop() {
-    let mut driver = Driver::with_slots(settings(1));
-    driver.handle(Event::Stop);
-    for _ in 0..5 {
-        assert_eq!(driver.wait(SECOND.times(4)), []);
-        driver.call(|reconciler, now, _| reconciler.prolong(now, 0));
-    }
-    assert_eq!(driver.wait(SECOND.times(4)), []);
-    assert_eq!(driver.wait(SECOND), [kill(0, true)]);
-}
-
-#[test]
 fn progress_does_not_delay_the_kill_after_a_loss() {
     let mut driver = Driver::with_slots(settings(1));
     driver.admin_request(Order::Drain);
     driver.handle(Event::Lost { slot: 0, token: 1 });
-    driver.call(|reconciler, now, _| reconciler.prolong(now, 0));
+    driver.call(|reconciler, now, _| reconciler.saving(now, 0));
     assert_eq!(driver.wait(Duration::from_millis(50)), [kill(0, true)]);
 }
