@@ -1,6 +1,6 @@
 defmodule Tiebeam.Loss do
   @moduledoc false
-  # Logs and counts the states and the accepted casts that placed work loses. `cluster::loss` in
+  # Logs and counts the states and the accepted casts that placed work loses. `node::loss` in
   # Rust has the same causes and texts.
 
   alias Tiebeam.{Table, Telemetry}

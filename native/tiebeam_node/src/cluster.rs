@@ -72,13 +72,14 @@ mod clock;
 mod codec;
 pub mod delivery;
 mod driver;
-pub(crate) mod loss;
 pub mod membership;
 pub mod raft;
 pub mod registry;
 mod similar_name;
 pub mod status;
 mod term;
+
+pub(crate) use crate::node::loss;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,6 +12,7 @@ mod extensions;
 pub(crate) mod function;
 pub(crate) mod gen_server;
 mod hub;
+pub(crate) mod loss;
 mod pending;
 pub(crate) mod process;
 pub(crate) mod request;
