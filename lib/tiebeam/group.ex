@@ -200,7 +200,7 @@ defmodule Tiebeam.Group do
 
     case members(cluster, group, Map.to_list(options)) do
       [] -> []
-      members -> FencedCall.run(timeout, fn -> call_members(members, request, timeout) end)
+      members -> FencedCall.run(fn -> call_members(members, request, timeout) end)
     end
   end
 

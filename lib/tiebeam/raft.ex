@@ -37,7 +37,7 @@ defmodule Tiebeam.Raft do
   defp call(cluster, command, timeout, pid) do
     request = {:leadership, command, timeout, pid}
 
-    FencedCall.run(timeout, fn ->
+    FencedCall.run(fn ->
       reply = call_server(Table.process(cluster), request)
       Fanout.await(cluster)
       reply

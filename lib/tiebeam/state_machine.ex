@@ -355,6 +355,6 @@ defmodule Tiebeam.StateMachine do
 
   defp call(server, request, timeout) do
     with :ok <- Tiebeam.Standalone.check_shared(),
-         do: FencedCall.run(timeout, fn -> Call.run(server, request, timeout) end)
+         do: FencedCall.run(fn -> Call.run(server, request, timeout) end)
   end
 end

@@ -10,7 +10,7 @@ defmodule Support.Runner do
 
   @doc "Waits until the child and all its descendants have settled, or are resumed."
   def await_settled(runner) do
-    settled? = &(&1.cause != nil or &1.phase == :running or &1.suspension.phase == :suspended)
+    settled? = &(&1.cause != nil or &1.suspension == nil or &1.suspension.phase == :suspended)
     state = eventually(fn -> Enum.find([:sys.get_state(runner, 30_000)], settled?) end)
     assert state.cause == nil
   end
@@ -18,7 +18,7 @@ defmodule Support.Runner do
   @doc "Makes the runner count the messages of its suspended child now."
   def check_mailboxes(runner) do
     await_settled(runner)
-    send(runner, {:timeout, :sys.get_state(runner, 30_000).timer, :phase})
+    send(runner, {:suspension, :sys.get_state(runner, 30_000).suspension.deadline, :mailboxes})
   end
 
   @doc "Returns whether a server is `:running` or `:suspended`."

@@ -8,8 +8,7 @@ defmodule Tiebeam.Descendants.FencedCall do
   # seen therefore cannot return unnoticed.
   #
   # Early in the margin a call still returns, because a process between messages outlasts any
-  # outage. So does one that has timed out, until the deadline: its caller would otherwise be
-  # stopped.
+  # outage. One that times out later returns its error when the lease is back.
 
   alias Tiebeam.Descendants
   alias Tiebeam.Descendants.Suspender
@@ -17,18 +16,12 @@ defmodule Tiebeam.Descendants.FencedCall do
   # How often a held caller checks its holds, in milliseconds.
   @poll_interval 25
 
-  # Maximum delay of a VM timer, in milliseconds.
-  @max_timeout 0xFFFFFFFF
-
-  @doc "Runs `call`, which must run no user code. A nested call keeps the outer timeout."
-  @spec run(timeout, (-> result)) :: result when result: term
-  def run(timeout, call) do
-    if Process.get(__MODULE__) do
+  @doc "Runs `call`, which must run no user code."
+  @spec run((-> result)) :: result when result: term
+  def run(call) do
+    if Process.put(__MODULE__, true) do
       tap(call.(), fn _result -> await_lease() end)
     else
-      # Any number is less than an atom.
-      Process.put(__MODULE__, now() + min(timeout, @max_timeout))
-
       try do
         call.()
       after
@@ -37,10 +30,16 @@ defmodule Tiebeam.Descendants.FencedCall do
     end
   end
 
+  @doc false
+  def run(_timeout, call), do: run(call)
+
+  @doc false
+  def expiry(pid), do: if(inside?(pid), do: :infinity)
+
   @doc "Waits until the running call may continue. It must do so before it sends a request again."
   @spec await_lease :: :ok
   def await_lease do
-    if status(Process.get(__MODULE__)) == :held do
+    if status() == :held do
       Process.sleep(@poll_interval)
       await_lease()
     else
@@ -48,39 +47,31 @@ defmodule Tiebeam.Descendants.FencedCall do
     end
   end
 
-  @doc """
-  Returns when the call that a local process is in times out, in monotonic milliseconds, or `nil`.
-  """
-  @spec expiry(pid) :: integer | nil
-  def expiry(pid), do: Descendants.dictionary_value(pid, __MODULE__)
+  @doc "Returns whether a local process is in such a call."
+  @spec inside?(pid) :: boolean
+  def inside?(pid), do: Descendants.dictionary_value(pid, __MODULE__) != nil
 
   defp finish do
-    expiry = Process.delete(__MODULE__)
+    Process.delete(__MODULE__)
 
-    case status(expiry) do
+    case status() do
       :free ->
         :ok
 
       :settling ->
-        Suspender.report(self(), :woken)
+        Suspender.report_woken(self())
 
       :held ->
-        Process.put(__MODULE__, expiry)
-        # A holder may have checked the timeout while the mark was missing.
-        Suspender.report(self(), :timeout)
+        Process.put(__MODULE__, true)
         await_lease()
         finish()
     end
   end
 
-  defp status(expiry) do
+  defp status do
     case Suspender.times(self()) do
-      nil ->
-        :free
-
-      {settle_until, deadline} ->
-        now = now()
-        if now < settle_until or (now >= expiry and now < deadline), do: :settling, else: :held
+      nil -> :free
+      {settle_until, _deadline} -> if now() < settle_until, do: :settling, else: :held
     end
   end
 

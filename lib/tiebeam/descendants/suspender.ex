@@ -52,11 +52,11 @@ defmodule Tiebeam.Descendants.Suspender do
   def serve(pid, caller),
     do: :erlang.send({__MODULE__, node(pid)}, {:serve, pid, caller}, [:noconnect, :nosuspend])
 
-  @doc "Tells the holders of a process that it runs again, or that its call may have timed out."
-  @spec report(pid, :woken | :timeout) :: :ok
-  def report(pid, event) do
+  @doc "Tells the holders of a process that it runs again."
+  @spec report_woken(pid) :: :ok
+  def report_woken(pid) do
     for {_pid, holder, {_settle_until, deadline}} <- holds(pid),
-        do: send(holder, {:suspension, deadline, {event, pid}})
+        do: send(holder, {:suspension, deadline, {:woken, pid}})
 
     :ok
   end
@@ -166,7 +166,7 @@ defmodule Tiebeam.Descendants.Suspender do
       true ->
         # It must not keep running until a holder has read the report.
         OTP.request_suspend(pid, {self(), :suspended})
-        report(pid, :woken)
+        report_woken(pid)
         put_status(table, pid, :suspended)
     end
 

@@ -1,8 +1,16 @@
 defmodule Tiebeam.Descendants.Suspension do
   @moduledoc false
   # Suspends a child and its descendants for one lease. This is a value in the lease's holder,
-  # the child's `Tiebeam.Placement.Runner` or `Tiebeam.Registry.Strong.Guard`, whose messages
-  # advance it.
+  # whose messages advance it: a `Tiebeam.Placement.Runner`, a `Tiebeam.Ring.Suspension` or a
+  # `Tiebeam.Registry.Strong.Guard`. The holder supplies only how to take the state and how to stop.
+  #
+  # | status | the child | ends |
+  # |---|---|---|
+  # | `:held` | finishes its callbacks, and waits for the lease | by `resume/1`, or with `:interrupt` or `:kill` if it cannot stay suspended |
+  # | `:interrupted` | hands off its state, and may stop gracefully in the rest of the margin | with `:kill`, unless only its handoff is left |
+  # | `:isolated` | hands off its state; its ports are closed, and no descendant can act | with `:kill`, if that hangs |
+  #
+  # Thousands of handoffs do not fit into the margin, hence the last status.
   #
   # A process has settled when it is suspended between messages, as in release handling, or waits
   # in a `Tiebeam.Descendants.FencedCall`. A process that handles no system messages, such as a
@@ -38,9 +46,21 @@ defmodule Tiebeam.Descendants.Suspension do
   # only the steps that exclusion needs are taken.
   @few 50
 
-  @enforce_keys [:settle_until, :deadline, :monitor]
+  # How long after the deadline a child may still act, in milliseconds.
+  # `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
+  @interrupt_timeout 50
+
+  # An outage may last any time, so a child is interrupted if a mailbox exceeds this many messages.
+  @max_messages 10_000
+
+  # How often the mailboxes are counted, and how long an isolated child's handoff may take, in
+  # milliseconds.
+  @patience 30_000
+
+  @enforce_keys [:child, :settle_until, :deadline, :monitor]
   defstruct @enforce_keys ++
-              [:timer, :overtaken, phase: :suspended, processes: %{}, pending: %{}, ports: []]
+              [:timer, :overtaken, :spared, :graceful_until, :state?, :early?, :only_name?] ++
+              [status: :held, phase: :suspended, processes: %{}, pending: %{}, ports: []]
 
   @typedoc """
   - `processes` - those found so far, and whether each handles system messages.
@@ -48,24 +68,41 @@ defmodule Tiebeam.Descendants.Suspension do
   - `ports` - their ports and sockets, which can only be closed.
   - `monitor` - that of the `Tiebeam.Descendants.Suspender`.
   - `overtaken` - the server that may be suspended ahead of its backlog: see `overtake/2`.
+  - `spared` - which processes are certainly suspended for good, and so may outlast the margin.
   """
   @type t :: %__MODULE__{
+          child: pid | nil,
+          status: :held | :interrupted | :isolated,
           phase: {:settling, poll :: reference} | {:scanning, monitor :: reference} | :suspended,
           settle_until: integer,
           deadline: integer,
+          graceful_until: integer | nil,
           timer: reference | nil,
           monitor: reference,
           overtaken: pid | nil,
+          spared: :all | :child | nil,
+          state?: boolean | nil,
+          early?: boolean | nil,
+          only_name?: boolean | nil,
           processes: %{pid => boolean},
           pending: %{reference => {pid, :server | :active_server | :plain}},
           ports: [port | :socket.socket()]
         }
 
   @typedoc """
-  `:busy` means that at the deadline something still ran, or owned a port or a socket. `:expired`
-  means that the work must be given up after the deadline, so none of it may run again.
+  - `:state?` - the child has a state to take.
+  - `:early?` - interrupt it as soon as it is between messages, because it must be told of a loss.
+  - `:only_name?` - the lease is that of a name. The child is never interrupted, and is killed only
+    after the runner that it may also have has had its time.
   """
-  @type outcome :: :ok | :busy | :expired
+  @type option :: {:state? | :early? | :only_name?, boolean}
+
+  @typedoc """
+  With `:interrupt`, which comes at most once, the holder takes the state. It then stops the child
+  if `graceful?/1`, and calls `kill/2`. It goes on passing messages to `handle/2` meanwhile. With
+  `:kill`, it calls `kill/2` immediately.
+  """
+  @type outcome :: :ok | :interrupt | :kill
 
   @doc "Whether a message is for `handle/2`."
   defguard is_message(message)
@@ -73,17 +110,24 @@ defmodule Tiebeam.Descendants.Suspension do
                   (is_tuple(elem(message, 0)) and elem(elem(message, 0), 0) == :suspension)
 
   @doc "Begins to suspend `child` and all descendants. `deadline` is in monotonic milliseconds."
-  @spec start(child :: pid | nil, server? :: boolean, deadline :: integer) :: t
-  def start(child, server?, deadline) do
+  @spec start(child :: pid | nil, server? :: boolean, deadline :: integer, [option]) :: t
+  def start(child, server?, deadline, options \\ []) do
+    deadline = if options[:only_name?], do: deadline + @interrupt_timeout, else: deadline
+
+    unless options[:only_name?],
+      do: Process.send_after(self(), {:suspension, deadline, :mailboxes}, @patience)
+
     first = for pid <- List.wrap(child), into: %{}, do: {pid, server? or OTP.suspendable?(pid)}
 
     suspension = %__MODULE__{
+      child: child,
       # What runs again needs the rest of the margin to finish its callback.
       settle_until: deadline - div(max(deadline - now(), 0), 4),
       deadline: deadline,
       monitor: :erlang.monitor(:process, Suspender.server(), tag: :suspension)
     }
 
+    suspension = struct!(suspension, options)
     if child, do: hold(suspension, first), else: advance(suspension)
   end
 
@@ -114,6 +158,13 @@ defmodule Tiebeam.Descendants.Suspension do
 
   @doc "Handles a message about the suspension, and ignores one about an earlier suspension."
   @spec handle(t, message :: tuple) :: {outcome, t}
+  def handle(%{status: status} = suspension, message) when status != :held,
+    do: wind_down(suspension, message)
+
+  def handle(%{early?: true, child: child} = suspension, {{:suspension, monitor}, :ok})
+      when elem(:erlang.map_get(monitor, suspension.pending), 0) == child,
+      do: give_up(%{suspension | pending: Map.delete(suspension.pending, monitor)}, :busy)
+
   def handle(suspension, {{:suspension, monitor}, :ok})
       when is_map_key(suspension.pending, monitor),
       do: {:ok, settle(suspension, [monitor])}
@@ -130,7 +181,7 @@ defmodule Tiebeam.Descendants.Suspension do
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:overdue, monitor}}) do
     if suspension.ports != [] or is_map_key(suspension.pending, monitor),
-      do: {:busy, suspension},
+      do: give_up(suspension, :busy),
       else: {:ok, check(suspension)}
   end
 
@@ -161,57 +212,146 @@ defmodule Tiebeam.Descendants.Suspension do
     {:ok, suspension}
   end
 
-  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
-    expiry = FencedCall.expiry(pid)
-    {if(expiry != nil and expiry <= now(), do: :expired, else: :ok), suspension}
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, :mailboxes} = message) do
+    if settled?(suspension) and Enum.any?(pids(suspension), &overflowing?/1) do
+      give_up(suspension, :overflow)
+    else
+      Process.send_after(self(), message, @patience)
+      {:ok, suspension}
+    end
   end
+
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, :hung}),
+    do: {:kill, suspension}
 
   # Nothing holds the calls back any more.
   def handle(%{monitor: monitor} = suspension, {:suspension, monitor, :process, _pid, _reason}),
-    do: {:expired, suspension}
+    do: give_up(suspension, :unfenced)
 
   def handle(suspension, _message), do: {:ok, suspension}
 
   @doc """
-  Returns when the verdict is due. That precedes the deadline by a millisecond for each descendant,
-  within the last quarter of the margin, because killing them takes time on a busy node.
+  Ends the suspension, because the lease is lost. A child that must be told of that has a last moment.
   """
-  @spec due(t) :: integer
-  def due(suspension) do
-    descendants = max(map_size(suspension.processes) - 1, 0)
-    max(suspension.deadline - descendants, suspension.settle_until)
+  @spec cut_short(t) :: {outcome, t}
+  def cut_short(%{early?: true} = suspension) do
+    Process.send_after(self(), {:suspension, suspension.deadline, :hung}, @interrupt_timeout)
+    {:ok, suspension}
   end
 
-  @doc "Returns whether there are too many processes for a graceful stop within the margin."
-  @spec large?(t) :: boolean
-  def large?(suspension), do: map_size(suspension.processes) > @few
+  def cut_short(suspension), do: {:kill, suspension}
+
+  @doc "Returns whether the child may still run its own code to stop."
+  @spec graceful?(t) :: boolean
+  def graceful?(%{graceful_until: time}), do: time != nil and now() < time
+
+  @doc """
+  Sets whether an interrupted child may be running more than its handoff, and so must be killed at
+  the end of the margin.
+  """
+  @spec put_acting(t, boolean) :: t
+  def put_acting(suspension, acting?), do: %{suspension | state?: not acting?}
+
+  @doc "Kills the child and all descendants. `reason` is as in `Tiebeam.Descendants.kill_all/2`."
+  @spec kill(t, reason :: term) :: :ok
+  def kill(suspension, reason \\ :kill),
+    do: Descendants.kill_all(List.wrap(suspension.child) ++ pids(suspension), reason)
 
   @doc "Returns whether none of the processes found so far can act."
   @spec settled?(t) :: boolean
   def settled?(suspension), do: suspension.pending == %{} and suspension.ports == []
 
-  @doc "Returns whether one of `pids/1` has settled."
+  @doc "Returns whether one of the processes has settled."
   @spec settled?(t, pid | nil) :: boolean
   def settled?(suspension, pid), do: not List.keymember?(Map.values(suspension.pending), pid, 0)
 
-  @doc "Returns whether only ports or sockets keep the processes from having settled."
-  @spec only_ports?(t) :: boolean
-  def only_ports?(suspension),
-    do: suspension.ports != [] and Enum.all?(Map.values(suspension.pending), &suspends_next?/1)
+  # ---- giving up
 
-  @doc "Closes the ports and sockets, and kills any descendants that have not been found."
-  @spec close_ports(t) :: t
-  def close_ports(suspension) do
+  defp give_up(%{only_name?: true} = suspension, _cause), do: {:kill, suspension}
+
+  defp give_up(%{child: child} = suspension, cause) do
+    kill_at = due(suspension) + @interrupt_timeout
+    # A graceful stop of many processes does not fit into the margin.
+    graceful? = cause == :busy and now() < kill_at and map_size(suspension.processes) <= @few
+    takes? = suspension.state? == true and not FencedCall.inside?(child)
+    idle? = cause == :overflow or (cause == :busy and only_ports?(suspension))
+    suspension = %{suspension | spared: if(takes? and idle?, do: :all)}
+
+    cond do
+      graceful? ->
+        # They are killed with the child, even if they lose their links to it.
+        suspension = add(suspension, Descendants.linked(self()))
+        interrupt(%{suspension | graceful_until: kill_at}, kill_at)
+
+      takes? and idle? ->
+        with {:ok, suspension} <- isolate(suspension), do: {:interrupt, suspension}
+
+      takes? and settled?(suspension, child) ->
+        interrupt(suspension, now() + @interrupt_timeout)
+
+      true ->
+        {:kill, suspension}
+    end
+  end
+
+  defp interrupt(%{child: child, deadline: deadline} = suspension, time) do
+    if suspension.state? do
+      Suspender.pin(child)
+      if suspension.spared == nil, do: request_unlink(child, pids(suspension), deadline)
+    end
+
+    Process.send_after(self(), {:suspension, deadline, :isolate}, max(time, now()), abs: true)
+    {:interrupt, %{suspension | status: :interrupted}}
+  end
+
+  # The reply shows that the child is suspended, and will survive its descendants.
+  defp request_unlink(child, known, deadline) do
+    holder = self()
+
+    OTP.request_replace_state(child, fn state ->
+      related = Descendants.owned_links(self()) ++ Descendants.awaited_tasks(self())
+      descendants = Enum.filter(related, &is_pid/1)
+      Enum.each(descendants ++ known, &Process.unlink/1)
+      send(holder, {:suspension, deadline, {:unlinked, descendants}})
+      state
+    end)
+  end
+
+  defp wind_down(%{deadline: deadline} = suspension, {:suspension, deadline, event}) do
+    case event do
+      {:unlinked, pids} -> {:ok, add(%{suspension | spared: :child}, pids)}
+      :isolate when suspension.state? and suspension.spared != nil -> isolate(suspension)
+      overdue when overdue in [:isolate, :hung] -> {:kill, suspension}
+      _settling -> {:ok, suspension}
+    end
+  end
+
+  defp wind_down(suspension, _message), do: {:ok, suspension}
+
+  defp isolate(%{child: child} = suspension) do
+    Suspender.pin(child)
     Enum.each(suspension.ports, &close/1)
 
+    if suspension.spared == :child do
+      Descendants.kill_all(Enum.reject(pids(suspension) -- [child], &Scanner.exempt?/1))
+      for port when is_port(port) <- Descendants.owned_links(child), do: close(port)
+    end
+
     # Without the scan, only linked processes and ports are known.
-    if suspension.phase != :suspended do
+    if suspension.phase != :suspended or suspension.spared == :child do
       Scanner.kill_descendants(pids(suspension))
       for pid <- pids(suspension), socket <- :socket.which_sockets(pid), do: close(socket)
     end
 
-    %{suspension | ports: []}
+    Process.send_after(self(), {:suspension, suspension.deadline, :hung}, @patience)
+    {:ok, %{suspension | status: :isolated, graceful_until: nil, ports: []}}
   end
+
+  defp only_ports?(suspension),
+    do: suspension.ports != [] and Enum.all?(Map.values(suspension.pending), &suspends_next?/1)
+
+  defp overflowing?(pid),
+    do: match?({_key, count} when count > @max_messages, Process.info(pid, :message_queue_len))
 
   defp close(port) when is_port(port) do
     Port.close(port)
@@ -221,14 +361,19 @@ defmodule Tiebeam.Descendants.Suspension do
 
   defp close(socket), do: :socket.close(socket)
 
-  @doc "Returns the processes found so far."
-  @spec pids(t | nil) :: [pid]
-  def pids(nil), do: []
-  def pids(suspension), do: Map.keys(suspension.processes)
+  # ---- suspending
 
-  @doc "Adds processes to `pids/1`, without suspending them."
-  @spec add(t, [pid]) :: t
-  def add(suspension, pids),
+  # The verdict precedes the deadline by a millisecond for each descendant, within the last quarter
+  # of the margin, because killing them takes time on a busy node.
+  defp due(suspension) do
+    descendants = max(map_size(suspension.processes) - 1, 0)
+    max(suspension.deadline - descendants, suspension.settle_until)
+  end
+
+  defp pids(suspension), do: Map.keys(suspension.processes)
+
+  # Adds processes without suspending them.
+  defp add(suspension, pids),
     do: update_in(suspension.processes, &Map.merge(Map.from_keys(pids, false), &1))
 
   @doc "Resumes the processes that no other lease keeps suspended."
@@ -360,7 +505,7 @@ defmodule Tiebeam.Descendants.Suspension do
           now() < suspension.settle_until,
           reduce: [] do
         settled ->
-          if fenced?(process, suspension.deadline) do
+          if fenced?(process) do
             [monitor | settled]
           else
             serve_callees(pid, @max_depth)
@@ -386,13 +531,13 @@ defmodule Tiebeam.Descendants.Suspension do
   #
   # To advance is to look for further descendants. `settle/2` does so when nothing is left
   # pending, but idle servers stay pending until they reply, hence `only_idle?`. Advancing may
-  # replace or cancel the next check. `handle/2` turns `:overdue` into `:busy` if a port remains
+  # replace or cancel the next check. `handle/2` gives up at `:overdue` if a port remains
   # or the running process is still pending, and otherwise checks again.
   defp judge(%{deadline: deadline} = suspension) do
     {settled, running} =
       Enum.reduce_while(suspension.pending, {[], nil}, fn {monitor, process}, {settled, nil} ->
         cond do
-          fenced?(process, deadline) -> {:cont, {[monitor | settled], nil}}
+          fenced?(process) -> {:cont, {[monitor | settled], nil}}
           suspends_next?(process) -> {:cont, {settled, nil}}
           true -> {:halt, {settled, monitor}}
         end
@@ -410,18 +555,9 @@ defmodule Tiebeam.Descendants.Suspension do
     if only_idle?, do: advance(suspension), else: suspension
   end
 
-  defp fenced?({pid, kind}, deadline) do
-    expiry = FencedCall.expiry(pid)
-
-    if expiry != nil and expiry > now() do
-      message = {:suspension, deadline, {:timeout, pid}}
-      Process.send_after(self(), message, max(expiry, deadline), abs: true)
-      true
-    else
-      # The scan may have found a helper before its first instruction.
-      kind == :plain and Scanner.exempt?(pid)
-    end
-  end
+  # The scan may have found a helper before its first instruction.
+  defp fenced?({pid, kind}),
+    do: FencedCall.inside?(pid) or (kind == :plain and Scanner.exempt?(pid))
 
   defp serve_callees(_pid, 0), do: :ok
 

@@ -56,7 +56,7 @@ defmodule Tiebeam.Net.Forwarder do
   @spec call_one(pid, request :: term, timeout :: non_neg_integer, (-> boolean) | nil) ::
           {:ok, reply :: term} | {:error, error}
   def call_one(pid, request, timeout, replaced? \\ nil),
-    do: FencedCall.run(timeout, fn -> deliver(pid, request, timeout, replaced?) end)
+    do: FencedCall.run(fn -> deliver(pid, request, timeout, replaced?) end)
 
   defp deliver(pid, request, timeout, _replaced?) when node(pid) == node() do
     case if(stale?(pid), do: exit({:noproc, pid}), else: GenServer.call(pid, request, timeout)) do
@@ -117,7 +117,7 @@ defmodule Tiebeam.Net.Forwarder do
           [{process, {:ok, reply :: term} | {:error, error}}]
         when process: pid | {name :: atom, node}
   def call_each(calls, timeout),
-    do: FencedCall.run(timeout, fn -> deliver_each(calls, timeout) end)
+    do: FencedCall.run(fn -> deliver_each(calls, timeout) end)
 
   defp deliver_each(calls, timeout) do
     deadline = now() + timeout

@@ -22,47 +22,21 @@ defmodule Tiebeam.Placement.Runner do
   # A runner reads no messages while its child starts, so its owner must then kill it instead. It
   # has a high priority from the child's start to its exit, and runs no user code in that time.
   #
-  # Beside the `status` of a drain or stop, it is in one `phase` of its lease:
-  #
-  # | phase | the child | at the phase's timeout |
-  # |---|---|---|
-  # | `:running` | may act | |
-  # | `:suspending` | may finish its callbacks | the `Tiebeam.Descendants.Suspension` reports it as busy |
-  # | `:suspended` | waits for the lease | its mailboxes are checked |
-  # | `:interrupted` | was busy, and hands off and stops in the rest of the margin | it is killed |
-  # | `:given_up` | hands off, but must not run `terminate/2`: it may have a successor | it is killed |
-  #
-  # Thousands of handoffs do not fit into the margin. An idle child that is stopped only for its ports
-  # is therefore not killed at that timeout: they are closed, and it is given up with more time.
-  #
   # A suspension wakes all runners of a node at once, so each hibernates after every step of it.
   # Their heaps would otherwise grow together. It does so after a timeout of 0, because with a
   # message waiting, `:hibernate` only sends it to the back of the run queue with a full heap.
 
   use GenServer
 
-  require Logger
   require Tiebeam.Descendants.Suspension
 
   alias Tiebeam.{Descendants, OTP}
-  alias Tiebeam.Descendants.{FencedCall, Suspender, Suspension}
+  alias Tiebeam.Descendants.{Scanner, Suspender, Suspension}
   alias Tiebeam.Placement.{Gate, Lease, Links}
   alias Tiebeam.Registry.Reads.Listing
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
-
-  # How long after the deadline a busy child has to hand off its state and exit, in milliseconds.
-  # `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
-  @interrupt_timeout 50
-
-  # An outage may last any time, so suspended work is given up if a mailbox exceeds this many
-  # messages. They are counted at this interval, in milliseconds.
-  @max_suspended_messages 10_000
-  @mailbox_interval 60_000
-
-  # How long work that is given up has to hand off its state, in milliseconds. It stays suspended.
-  @give_up_timeout 5_000
 
   # When a stop is reported as slow, in milliseconds. Some platforms kill a node after 5 s.
   @slow_stop 4_000
@@ -78,14 +52,11 @@ defmodule Tiebeam.Placement.Runner do
   # How often a drain reports the length of the mailbox, in milliseconds.
   @backlog_interval 250
 
-  # The phases that a confirmed lease ends.
-  @resumable [:suspending, :suspended]
-
   @enforce_keys [:owner, :module]
   defstruct @enforce_keys ++
               [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspension] ++
-              [:timer, :trial, :warned_until, phase: :running, status: :serving] ++
-              [callers: [], warn_links?: false, only_ports?: false]
+              [:trial, :warned_until, status: :serving] ++
+              [callers: [], warn_links?: false]
 
   @typedoc """
   `c:start/2` sets:
@@ -109,13 +80,10 @@ defmodule Tiebeam.Placement.Runner do
           read_state: {module, atom, [term]} | nil,
           context: term,
           cause: {:release | :interrupt, reason :: term} | :lease_expired | nil,
-          phase: :running | :suspending | :suspended | :interrupted | :given_up,
-          timer: reference | nil,
           suspension: Suspension.t() | nil,
           trial: %{timer: reference, held: [{term, GenServer.from()}], flushed?: boolean} | nil,
           warned_until: integer | nil,
           warn_links?: boolean,
-          only_ports?: boolean,
           callers: [GenServer.from()],
           status: :serving | :draining | :drained | :stopping | {:reading | :warning, task :: pid}
         }
@@ -247,7 +215,7 @@ defmodule Tiebeam.Placement.Runner do
     # Another node may be about to start the child, and a graceful stop would run its code.
     lost? = reason == :lost and runner.gate != nil and runner.gate.lease != nil
 
-    if lost? or runner.phase != :running,
+    if lost? or runner.suspension != nil,
       do: kill_and_exit(%{runner | cause: cause}),
       else: drain_and_stop(runner, cause, runner.timeouts)
   end
@@ -256,30 +224,32 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info({:suspend, _deadline} = message, %{trial: %{flushed?: flushed?}} = runner),
     do: handle_info(message, if(flushed?, do: commit(runner), else: keep(runner, nil)))
 
-  def handle_info({:suspend, deadline}, %{phase: :running, gate: gate} = runner) do
+  def handle_info({:suspend, deadline}, %{suspension: nil, gate: gate} = runner) do
     server? = gate != nil and gate.observable?
     backlog? = server? and OTP.backlog?(runner.pid)
     runner = if backlog?, do: cancel_read(runner), else: runner
     active? = runner.status in [:serving, :draining]
     if runner.read_state && not active?, do: Suspender.pin(runner.pid)
-    suspension = Suspension.start(runner.pid, server?, deadline)
+    suspension = Suspension.start(runner.pid, server?, deadline, state?: runner.read_state != nil)
 
     if backlog? and active?,
-      do: settle({:ok, Suspension.overtake(suspension, runner.pid)}, runner),
-      else: settle({:ok, suspension}, runner)
+      do: {:noreply, %{runner | suspension: Suspension.overtake(suspension, runner.pid)}, 0},
+      else: {:noreply, %{runner | suspension: suspension}, 0}
   end
 
   def handle_info(message, runner) when Suspension.is_message(message) do
-    if runner.phase in @resumable,
-      do: runner.suspension |> Suspension.handle(message) |> settle(runner),
-      else: {:noreply, runner, 0}
-  end
+    case runner.suspension && Suspension.handle(runner.suspension, message) do
+      nil ->
+        {:noreply, runner, 0}
 
-  def handle_info({:timeout, timer, :phase}, %{timer: timer} = runner) do
-    case runner do
-      %{phase: :suspended} -> check_mailboxes(runner)
-      %{only_ports?: true, status: {:reading, _task}} -> close_ports(runner)
-      _out_of_time -> kill_and_exit(runner)
+      {:ok, suspension} ->
+        {:noreply, %{runner | suspension: suspension}, 0}
+
+      {:interrupt, suspension} ->
+        drain(%{runner | suspension: suspension, cause: :lease_expired}, 0)
+
+      {:kill, suspension} ->
+        kill_and_exit(%{runner | suspension: suspension, cause: :lease_expired})
     end
   end
 
@@ -288,7 +258,7 @@ defmodule Tiebeam.Placement.Runner do
     {:noreply, resume(runner), 0}
   end
 
-  def handle_info({:try_drain, timeout}, %{phase: :running, status: :serving} = runner) do
+  def handle_info({:try_drain, timeout}, %{suspension: nil, status: :serving} = runner) do
     if runner.gate.held != nil or Links.may_reach_child?(runner.pid) do
       send(runner.owner, {:drained, self(), {:kept, nil}})
       {:noreply, runner}
@@ -338,93 +308,9 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info(message, runner),
     do: advance(%{runner | gate: runner.gate && Gate.handle_info(runner.gate, message)})
 
-  # ---- phases
+  # ---- suspension
 
-  defp enter(runner, phase, timeout) do
-    if runner.timer, do: Process.cancel_timer(runner.timer, async: true, info: false)
-    timer = if timeout != :infinity, do: :erlang.start_timer(timeout, self(), :phase)
-    %{runner | phase: phase, timer: timer}
-  end
-
-  defp settle({:ok, suspension}, runner) do
-    runner = %{runner | suspension: suspension}
-
-    cond do
-      not Suspension.settled?(suspension) -> {:noreply, enter(runner, :suspending, :infinity), 0}
-      runner.phase == :suspended -> {:noreply, runner, 0}
-      true -> {:noreply, enter(runner, :suspended, @mailbox_interval), 0}
-    end
-  end
-
-  defp settle({verdict, suspension}, runner) do
-    only_ports? =
-      verdict == :busy and runner.read_state != nil and Suspension.only_ports?(suspension) and
-        FencedCall.expiry(runner.pid) == nil
-
-    runner = %{runner | suspension: suspension, only_ports?: only_ports?}
-    kill_at = Suspension.due(suspension) + @interrupt_timeout
-
-    if suspension.overtaken && OTP.backlog?(runner.pid),
-      do:
-        warn_dropped(
-          runner.pid,
-          "it had a backlog when the lease ran out, and cannot stay suspended"
-        )
-
-    cond do
-      verdict == :busy and now() < kill_at and not Suspension.large?(suspension) ->
-        # They are killed with the child, even if they lose their links to it.
-        runner = %{runner | suspension: Suspension.add(suspension, Descendants.linked(self()))}
-        interrupt(runner, :interrupted, max(kill_at - now(), 0))
-
-      only_ports? ->
-        close_ports(runner)
-
-      Suspension.settled?(suspension, runner.pid) ->
-        interrupt(runner, :given_up, @interrupt_timeout)
-
-      true ->
-        kill_and_exit(%{runner | cause: :lease_expired})
-    end
-  end
-
-  defp close_ports(runner) do
-    suspension = Suspension.close_ports(runner.suspension)
-    interrupt(%{runner | suspension: suspension, only_ports?: false}, :given_up, @give_up_timeout)
-  end
-
-  defp check_mailboxes(%{pid: child} = runner) do
-    case Enum.find(Suspension.pids(runner.suspension), &overflowing?/1) do
-      nil ->
-        {:noreply, enter(runner, :suspended, @mailbox_interval), 0}
-
-      pid ->
-        reason = "#{inspect(pid)} has more than #{@max_suspended_messages} waiting for a quorum"
-        warn_dropped(child, reason)
-        interrupt(runner, :given_up, @give_up_timeout)
-    end
-  end
-
-  # Log handlers are user code, and may block.
-  defp warn_dropped(child, reason) do
-    spawn(fn ->
-      Logger.warning(
-        "stopping the suspended child #{inspect(child)}, and dropping its messages: #{reason}"
-      )
-    end)
-  end
-
-  defp overflowing?(pid),
-    do:
-      match?(
-        {_key, count} when count > @max_suspended_messages,
-        Process.info(pid, :message_queue_len)
-      )
-
-  defp interrupt(runner, phase, timeout),
-    do: drain(enter(%{runner | cause: :lease_expired}, phase, timeout), 0)
-
-  defp resume(runner) when runner.phase in @resumable do
+  defp resume(runner) when runner.suspension.status == :held do
     Suspension.resume(runner.suspension)
 
     if runner.suspension.overtaken && runner.status == :draining do
@@ -432,14 +318,16 @@ defmodule Tiebeam.Placement.Runner do
       Process.send_after(self(), :drain_timeout, replies)
     end
 
-    enter(%{runner | suspension: nil}, :running, :infinity)
+    %{runner | suspension: nil}
   end
 
   defp resume(runner), do: runner
 
-  # Chooses between stopping and killing. Only a phase that ends in time may run `terminate/2`.
-  defp shutdown(runner) when runner.phase in [:running, :interrupted], do: runner.spec.shutdown
-  defp shutdown(_runner), do: :brutal_kill
+  defp shutdown(%{suspension: suspension} = runner) do
+    if suspension == nil or Suspension.graceful?(suspension),
+      do: runner.spec.shutdown,
+      else: :brutal_kill
+  end
 
   # ---- draining and stopping
 
@@ -467,8 +355,9 @@ defmodule Tiebeam.Placement.Runner do
   defp advance(runner), do: {:noreply, runner}
 
   # A suspended child would answer ahead of its backlog, so the drain continues when it resumes.
-  defp read_state(runner) when runner.phase in @resumable and runner.suspension.overtaken != nil,
-    do: {:noreply, runner}
+  defp read_state(runner)
+       when runner.suspension.status == :held and runner.suspension.overtaken != nil,
+       do: {:noreply, runner}
 
   defp read_state(%{trial: %{flushed?: false}, pid: pid} = runner),
     do: start_task(runner, fn -> flush(pid) end)
@@ -502,7 +391,12 @@ defmodule Tiebeam.Placement.Runner do
 
   @dialyzer {:no_return, start_task: 2}
   defp start_task(runner, read) do
-    task = spawn_link(fn -> exit({:shutdown, {:read, read.()}}) end)
+    task =
+      spawn_link(fn ->
+        Scanner.exempt()
+        exit({:shutdown, {:read, read.()}})
+      end)
+
     {:noreply, %{runner | status: {:reading, task}}}
   end
 
@@ -564,11 +458,12 @@ defmodule Tiebeam.Placement.Runner do
   defp signal(runner) do
     shutdown = shutdown(runner)
     # Suspended descendants would run `terminate/2` on their parent's exit.
-    if runner.phase != :running and shutdown == :brutal_kill, do: kill(runner)
+    if runner.suspension != nil and shutdown == :brutal_kill, do: kill(runner)
     Process.exit(runner.pid, if(shutdown == :brutal_kill, do: :kill, else: :shutdown))
     if is_integer(shutdown), do: Process.send_after(self(), {:kill, runner.pid}, shutdown)
     if shutdown > 5_000, do: Process.send_after(self(), :slow_stop, @slow_stop)
-    {:noreply, %{runner | status: :stopping}}
+    suspension = runner.suspension && Suspension.put_acting(runner.suspension, true)
+    {:noreply, %{runner | status: :stopping, suspension: suspension}}
   end
 
   defp kill_and_exit(runner) do
@@ -577,7 +472,10 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp kill(runner) do
-    Descendants.kill_all(List.wrap(runner.pid) ++ Suspension.pids(runner.suspension))
+    if runner.suspension,
+      do: Suspension.kill(runner.suspension),
+      else: Descendants.kill_all(List.wrap(runner.pid))
+
     Descendants.kill_and_wait(runner.pid)
   end
 
@@ -589,7 +487,7 @@ defmodule Tiebeam.Placement.Runner do
   @impl true
   def terminate(reason, runner) do
     # The child is still running only if the owner has exited. Nothing may stay suspended.
-    if runner.phase != :running or not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
+    if runner.suspension != nil or not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
     with {_step, task} <- runner.status, do: Descendants.kill(task)
     for from <- runner.callers, do: GenServer.reply(from, :ok)
     runner = %{runner | gate: runner.gate && Gate.close(runner.gate)}

@@ -5,7 +5,6 @@ defmodule Tiebeam.Placement.SuspendedCallsTest do
   import Support.Eventually
   import Support.Runner
 
-  alias Support.Account
   alias Support.CounterChild, as: Counter
   alias Tiebeam.Descendants.{FencedCall, Suspender}
   alias Tiebeam.Net.Forwarder
@@ -151,16 +150,20 @@ defmodule Tiebeam.Placement.SuspendedCallsTest do
     assert_receive {:interrupted, ^runner}
   end
 
-  test "a timeout kills the caller, and its helpers run no code" do
+  test "a call that times out returns its error when the lease is confirmed" do
     {runner, child} = start()
-    start = {:apply, GenServer, :start_link, [Account, self()]}
-    {:ok, helper} = GenServer.call(child, start)
-    call_test(child, 1_000)
+    call_test(child, 500)
     suspend(runner, 0)
-    assert_receive {:interrupted, ^runner}
-    refute Process.alive?(child) or Process.alive?(helper)
+
+    eventually(fn ->
+      match?({_, {Process, :sleep, 1}}, Process.info(child, :current_function))
+    end)
+
+    await_settled(runner)
     refute_received {:returned, _result}
-    refute_received {:terminate, _helper}
+    send(runner, {:resume, nil})
+    assert_receive {:returned, [{_test, {:error, :timeout}}]}
+    assert GenServer.call(child, :up) == 1
   end
 
   test "a caller is killed with its runner" do
@@ -176,9 +179,9 @@ defmodule Tiebeam.Placement.SuspendedCallsTest do
   end
 
   test "a call leaves no mark, even if it fails" do
-    assert catch_exit(FencedCall.run(10, fn -> FencedCall.run(10, fn -> exit(:no) end) end)) ==
+    assert catch_exit(FencedCall.run(fn -> FencedCall.run(fn -> exit(:no) end) end)) ==
              :no
 
-    assert FencedCall.expiry(self()) == nil
+    refute FencedCall.inside?(self())
   end
 end

@@ -243,6 +243,27 @@ defmodule Tiebeam.Placement.SuspensionTest do
     end
   end
 
+  for kind <- [:async, :start_child, :spawn], margin <- [-1_000, 100] do
+    test "work from #{kind} is killed before a slow handoff ends (margin #{margin})", context do
+      %{runner: runner, child: child} = context
+      test = self()
+
+      read = fn ->
+        send(test, {:reading, self()})
+        receive do: (:go -> {:state, Tiebeam.OTP.take_state(child)})
+      end
+
+      :sys.replace_state(runner, &%{&1 | read_state: {:erlang, :apply, [read, []]}})
+      monitor = monitor_alive(run(child, fn -> start_work(unquote(kind), context.tasks) end))
+      suspend(runner, unquote(margin))
+      assert_receive {:DOWN, ^monitor, :process, _pid, :killed}
+      assert_receive {:reading, reader}
+      send(reader, :go)
+      assert_receive {:drained, ^runner, {:state, {1, 0}}}
+      assert_receive {:EXIT, ^runner, {:shutdown, {:exited, :killed}}}
+    end
+  end
+
   defp open_monitored(:port, child) do
     {:ok, port} = run(child, fn -> :gen_udp.open(0, ip: :loopback) end)
     Port.monitor(port)

@@ -96,7 +96,7 @@ defmodule Tiebeam.Placement.Gate.Caller do
   end
 
   defp run(locator, message, timeout),
-    do: FencedCall.run(timeout, fn -> attempt(locator, message, now() + timeout, 0) end)
+    do: FencedCall.run(fn -> attempt(locator, message, now() + timeout, 0) end)
 
   defp attempt({cluster, find, lookup} = locator, message, deadline, number) do
     result =

@@ -16,10 +16,6 @@ defmodule Tiebeam.Registry.Strong.Guard do
   alias Tiebeam.Registry.Conflicts.SupervisedChild
   alias Tiebeam.Registry.Reads.Listing
 
-  # Added to the deadline for a suspension, in milliseconds. If the holder is placed work, its
-  # runner uses this time to save its state.
-  @interrupt_timeout 50
-
   # How long stops are counted for one log entry, in milliseconds.
   @log_window 1_000
 
@@ -98,7 +94,7 @@ defmodule Tiebeam.Registry.Strong.Guard do
   def handle_info(:granted, state), do: watch_tables(%{state | granted?: true})
 
   def handle_info({:suspend, deadline}, %{suspended: nil} = state) do
-    suspension = Suspension.start(state.pid, false, deadline + @interrupt_timeout)
+    suspension = Suspension.start(state.pid, false, deadline, only_name?: true)
     {:noreply, %{state | suspended: suspension}, 0}
   end
 
@@ -106,7 +102,7 @@ defmodule Tiebeam.Registry.Strong.Guard do
       when Suspension.is_message(message) and state.suspended != nil do
     case Suspension.handle(state.suspended, message) do
       {:ok, suspension} -> {:noreply, %{state | suspended: suspension}, 0}
-      {_busy_or_expired, suspension} -> stop(%{state | suspended: suspension}, :busy)
+      {:kill, suspension} -> stop(%{state | suspended: suspension}, :busy)
     end
   end
 
@@ -153,7 +149,10 @@ defmodule Tiebeam.Registry.Strong.Guard do
 
     child =
       SupervisedChild.kill(pid, fn ->
-        Descendants.kill_all([pid | Suspension.pids(state.suspended)], reason)
+        if state.suspended,
+          do: Suspension.kill(state.suspended, reason),
+          else: Descendants.kill_all([pid], reason)
+
         delete_row(state)
         Process.flag(:priority, :normal)
         if alive?, do: log(state, cause)
@@ -179,9 +178,7 @@ defmodule Tiebeam.Registry.Strong.Guard do
 
     reason =
       if cause == :busy,
-        do:
-          "the lease ran out while they were in a callback, or had a task, a port or a socket, " <>
-            "or a call that timed out",
+        do: "the lease ran out while they were in a callback, or had a task, a port or a socket",
         else: "they lost their names"
 
     Logger.warning(
