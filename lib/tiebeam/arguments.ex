@@ -115,17 +115,18 @@ defmodule Tiebeam.Arguments do
   def refuse_options!(_value, _argument, _default), do: :ok
 
   @doc """
-  Expands a `:child` that has an `:env` option to its child specification, in which commands and
-  Rust services seal the values. Supervisors and crash reports would otherwise print them.
+  Expands a `:child` that has an `:env` or `:init_arg` option to its child specification, in which
+  commands and Rust services seal the values. Reports would otherwise print them.
   """
   @spec seal_child(keyword) :: keyword
   def seal_child(options) do
     Keyword.replace_lazy(keyword!(options), :child, fn child ->
       with {_module, arguments} <- child,
-           true <- Keyword.keyword?(arguments) and is_map(arguments[:env]) do
+           true <- Keyword.keyword?(arguments),
+           true <- is_map(arguments[:env]) or arguments[:init_arg] != nil do
         Supervisor.child_spec(child, [])
       else
-        _no_env -> child
+        _no_secret -> child
       end
     end)
   end

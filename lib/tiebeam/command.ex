@@ -56,7 +56,8 @@ defmodule Tiebeam.Command do
     `nil` value unsets a variable. Values are passed as UTF-8 in any locale, and never appear in
     reports or on a command line. Names that a shell drops or resets, such as `discovery.type` and
     `IFS`, need a command that is a list, and `env -S` (GNU, FreeBSD, macOS). Otherwise a warning
-    names them.
+    names them. `Tiebeam.DynamicSupervisor` stores its children's options, so it refuses a map:
+    pass `&Module.function/0`.
   - `:cd` - the working directory of the commands.
   - `:grace` - the grace period between TERM and KILL, in milliseconds. Default: 10,000.
   - `:start_timeout` - the combined timeout for `:start` and `:ready`, in milliseconds, after
@@ -243,6 +244,8 @@ defmodule Tiebeam.Command do
     |> Arguments.check!(:name, "an atom", &is_atom/1)
     |> Arguments.check!(:cd, "a directory", &(&1 == nil or text?(&1)))
     |> Map.update!(:env, &Env.seal!/1)
+    # From OTP 28, a compiled pattern is valid only on the VM that compiled it.
+    |> Map.update!(:ready, &(&1 && Regex.compile!(Regex.source(&1), Regex.opts(&1))))
   end
 
   defp log?(log), do: log in [false, :auto | @levels] or is_function(log, 1)

@@ -13,6 +13,9 @@ defmodule Tiebeam.Command.Env do
   @spec seal!(term) :: Secret.t()
   def seal!(env) when is_function(env, 0), do: env
 
+  # Unlike a closure, this can be stored in a child specification.
+  def seal!(env) when env == %{}, do: &Map.new/0
+
   def seal!(env) when is_map(env) and not is_struct(env) do
     Enum.each(env, &check!/1)
     Secret.seal(env)

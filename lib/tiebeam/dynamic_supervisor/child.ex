@@ -2,7 +2,9 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   @moduledoc false
   # The stored form of a `Tiebeam.DynamicSupervisor` child specification.
 
-  alias Tiebeam.{Codec, Registry}
+  alias Tiebeam.{Codec, Registry, Secret}
+
+  @sealed_options [:env, :init_arg, :secret, :witness]
 
   @enforce_keys [:id, :start]
   defstruct @enforce_keys ++
@@ -39,7 +41,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
           | :start_failed
           | :missing_code
 
-  @doc "Returns the child for a specification. Raises `ArgumentError` if it is invalid."
+  @doc "Returns the child for a specification. Raises `ArgumentError` if it is invalid, or has a secret."
   @spec new!(Tiebeam.DynamicSupervisor.child()) :: t
   def new!(child) do
     spec =
@@ -49,13 +51,29 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
     case spec |> with_defaults() |> parse() do
       {:ok, child} ->
-        child
+        refuse_secrets!(child)
 
       :error ->
         raise ArgumentError,
               "expected a child specification as for Supervisor.child_spec/2, " <>
                 "got: #{inspect(spec)}"
     end
+  end
+
+  # Tiebeam's own specifications seal the options that may be secret.
+  defp refuse_secrets!(%{start: {_module, _function, arguments}} = child) do
+    for {option, function} <- functions(arguments, nil, []),
+        Function.info(function, :module) == {:module, Secret} do
+      function = "&Module.function/0"
+      value = if option == :witness, do: "{module, #{function}}", else: function
+
+      raise ArgumentError,
+            "failed to store the child #{inspect(child.id)}: its option #{inspect(option)} may " <>
+              "hold a secret. Pass a named function that returns the value on the child's node, " <>
+              "as in #{option}: #{value}"
+    end
+
+    child
   end
 
   defp with_defaults(%{type: :supervisor} = spec),
@@ -165,14 +183,25 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   @doc "Returns the anonymous functions in the arguments of a child."
   @spec anonymous_functions(t) :: [function]
-  def anonymous_functions(%{start: {_module, _function, arguments}}), do: functions(arguments, [])
+  def anonymous_functions(%{start: {_module, _function, arguments}}),
+    do: for({_option, function} <- functions(arguments, nil, []), do: function)
 
-  defp functions([head | tail], found), do: functions(tail, functions(head, found))
-  defp functions(term, found) when is_tuple(term), do: functions(Tuple.to_list(term), found)
-  defp functions(term, found) when is_map(term), do: functions(Map.to_list(term), found)
+  # Returns each with the sealed option that holds it, or `nil`.
+  defp functions([{key, value} | tail], option, found) when key in @sealed_options,
+    do: functions(tail, option, functions(value, key, found))
 
-  defp functions(term, found) when is_function(term),
-    do: if(Function.info(term, :type) == {:type, :local}, do: [term | found], else: found)
+  defp functions([head | tail], option, found),
+    do: functions(tail, option, functions(head, option, found))
 
-  defp functions(_term, found), do: found
+  defp functions(term, option, found) when is_tuple(term),
+    do: functions(Tuple.to_list(term), option, found)
+
+  defp functions(term, option, found) when is_map(term),
+    do: functions(Map.to_list(term), option, found)
+
+  defp functions(term, option, found) when is_function(term) do
+    if Function.info(term, :type) == {:type, :local}, do: [{option, term} | found], else: found
+  end
+
+  defp functions(_term, _option, found), do: found
 end
