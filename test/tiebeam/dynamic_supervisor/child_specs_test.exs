@@ -44,7 +44,9 @@ defmodule Tiebeam.DynamicSupervisor.ChildSpecsTest do
       Tiebeam.Outbox => [{Tiebeam.Outbox, cluster: @cluster}],
       Tiebeam.Pool => [{Tiebeam.Pool, [child: {Command, @sleep}] ++ @work}],
       Tiebeam.Registry => [Names],
-      Tiebeam.Ring => [{Tiebeam.Ring, [handler: {Support.RingRecorder, self()}] ++ @work}],
+      Tiebeam.Ring => [
+        {Tiebeam.Ring, [partitions: 1, handler: {Support.RingRecorder, self()}] ++ @work}
+      ],
       Tiebeam.RustService => [Service, {Service, env: %{}}],
       Tiebeam.Services => [{Tiebeam.Services, [child: @counter] ++ @work}],
       Tiebeam.Singleton => [{Tiebeam.Singleton, [child: @counter] ++ @work}],
