@@ -197,9 +197,7 @@ impl Client {
                 let ring = cluster.ring("ring", PARTITIONS);
                 ring.call::<_, Term>(key, add, TIMEOUT).await.is_ok()
             }
-            (Feature::Ring, Verb::Cast) => {
-                cluster.ring("ring", PARTITIONS).cast(key, add) == Ok(true)
-            }
+            (Feature::Ring, Verb::Cast) => cluster.ring("ring", PARTITIONS).cast(key, add).is_ok(),
             (Feature::Pool, Verb::Call) => {
                 let pool = cluster.pool("pool");
                 pool.call::<_, Term>(Route::Any, add, TIMEOUT).await.is_ok()

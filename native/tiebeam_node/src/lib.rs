@@ -164,11 +164,11 @@ pub use self::{
         PgError, PgEvent, PgEvents, Resolver, RpcError, SpawnOptions,
     },
     placement::{
-        ClusterChild, ClusterChildError, ClusterPool, ClusterPoolMember, DynamicSupervisor,
-        FailingChild, MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, Operator,
-        OperatorError, Participant, Participation, PassiveReason, Placement, Rebalance,
-        ReleaseReason, Ring, RingError, RingHandler, RingMember, Route, RouteError, Singleton,
-        SingletonError, SingletonHolder, SlotHolder, Standby, StateMachine, TaskMember,
+        ClusterChild, ClusterChildError, ClusterPool, ClusterPoolMember, DiscardError,
+        DynamicSupervisor, FailingChild, MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle,
+        MachineInfo, Operator, OperatorError, Participant, Participation, PassiveReason, Placement,
+        Rebalance, ReleaseReason, Ring, RingError, RingHandler, RingMember, Route, RouteError,
+        Singleton, SingletonError, SingletonHolder, SlotHolder, Standby, StateMachine, TaskMember,
     },
     registry::{
         Conflict, Departure, Groups, Keep, MAX_META_BYTES, MAX_NAME_BYTES, MAX_NAME_DEPTH,

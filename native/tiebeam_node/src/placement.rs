@@ -7,25 +7,26 @@
 // The modules named here are in `placement/`. `ring`, `pool` and `singleton` are the patterns, and
 // `../dynamic_supervisor/` builds on a ring. Each describes itself as a `task`, with `settings`,
 // and starts a `member`: the process that claims slots as the core's slot reconciler decides. Every
-// slot that it holds gets a `runner`, which acts only under its `lease`. `callbacks` is the usual
-// runner: acquire, serve, release.
+// slot that it holds gets a `runner`, which acts only under its `lease`. That of a ring is
+// `ring/owner`. `callbacks` is that of the others: acquire, run, release.
 //
 // The path of a cast to a ring:
 //
 // 1. `ring/routing` hashes the key, and `ring` sends the cast to the member with its partition.
+//    While that has no owner, the cast waits in `outgoing`.
 // 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`. While
 //    the partition moves, `member/handover` keeps it for the next owner.
-// 3. `dispatch`, which the runner calls, moves it to the `schedule`, behind its key's other casts.
+// 3. `ring/dispatch` moves it to `ring/schedule`, behind its key's other requests.
 // 4. A worker takes it from there. `ring` decodes it and runs the handler. A panic on a poisoned
-//    lock goes to `poison`. After a release, `backlog` decides for how long this goes on.
+//    lock goes to `ring/poison`.
 //
 // The path of a call:
 //
 // 1. `ring/attempts` sends it within a `call_span`, and retries while the partition moves.
 //    `failover` ends it if the owner freezes and is replaced.
-// 2. It reaches the `schedule` like a cast, and waits there for the earlier casts of its key.
-// 3. If such a cast calls a ring itself, `reentry` lets calls overtake it, so that none deadlocks.
-// 4. `dispatch` spawns a job for it. `ring` runs the handler, and replies through the `request`.
+// 2. It reaches `ring/schedule` like a cast, and waits there for the earlier requests of its key.
+// 3. If one of those calls a ring itself, `ring/reentry` lets it overtake, so that none deadlocks.
+// 4. `ring/dispatch` spawns a job for it. `ring` runs the handler, and replies through the `request`.
 //
 // Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
@@ -36,7 +37,6 @@ mod backlog;
 mod call_span;
 mod callbacks;
 mod crash_loops;
-mod dispatch;
 mod eventual;
 pub(crate) mod failing;
 pub(crate) mod failover;
@@ -45,15 +45,14 @@ pub(crate) mod lease;
 pub(crate) mod links;
 pub(crate) mod member;
 mod mismatch;
-mod poison;
+mod outgoing;
 mod pool;
 mod queue;
-mod reentry;
+pub(crate) mod release;
 pub(crate) mod request;
 pub(crate) mod restart;
 pub(crate) mod ring;
 pub(crate) mod runner;
-mod schedule;
 pub(crate) mod settings;
 mod singleton;
 pub(crate) mod task;
@@ -66,7 +65,7 @@ pub use crate::state_machine::{
 };
 pub use member::TaskMember;
 pub use pool::{ClusterPool, ClusterPoolMember, Route, RouteError};
-pub use ring::{Ring, RingError, RingHandler, RingMember};
+pub use ring::{DiscardError, Ring, RingError, RingHandler, RingMember};
 pub use runner::ReleaseReason;
 pub use settings::{Operator, OperatorError, Participation, Placement, Rebalance};
 pub use singleton::{PassiveReason, Singleton, SingletonError, SingletonHolder, Standby};

@@ -306,7 +306,7 @@ pub(crate) async fn start(app: &Application) -> Result<(), Box<dyn Error>> {
         3,
         |it, (name, key, value): (String, u32, u32)| async move {
             let ring = it.ring(&name, &it.lookup(&name).0);
-            Ok(ring.cast(key, &Request::Put(key, value))?)
+            Ok(ring.cast(key, &Request::Put(key, value)).is_ok())
         },
     );
     export(sharing, "children", 1, |it, name: String| async move {

@@ -50,6 +50,7 @@ pub use resolvers::Conflict;
 pub use services::{
     Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
 };
+pub(crate) use table::RingParticipants;
 pub use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError};
 pub use tiebeam_core::registry::{
     Departure, Gone as RemovalReason, Keep, Limits as RegistryLimits, MAX_META_BYTES,

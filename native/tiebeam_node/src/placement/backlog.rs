@@ -6,36 +6,19 @@ use tiebeam_core::placement::casts::BacklogPlan;
 use tiebeam_wire::Pid;
 use tokio::time::{Instant, sleep};
 
-use super::queue::Backlog;
 use super::task::Task;
 use crate::util::log::warn;
 use crate::util::time::{core_duration, std_duration};
 
-/// Cuts a partition's backlog off when its time is up. Returns when its running requests must be
-/// cancelled. `prolong` restarts the slot reconciler's timeout.
-pub(crate) async fn limit_partition(backlog: &Backlog, task: &Task, prolong: impl Fn()) {
-    let mut finished = backlog.finished();
-    let has_progressed = |plan: &BacklogPlan, elapsed| {
-        if backlog.is_cut_off() {
-            return false;
-        }
-        if elapsed >= plan.limit || (elapsed >= plan.pass_on && task.has_successor()) {
-            backlog.cut_off();
-        }
-        std::mem::replace(&mut finished, backlog.finished()) != finished
-    };
-    stalled(task.release_timeout, has_progressed, prolong).await;
-}
-
 /// Returns when the release of a slot must be cancelled, which kills its worker if it has one.
-pub(crate) async fn limit_worker(worker: Option<Pid>, task: &Task, prolong: impl Fn()) {
+pub(crate) async fn limit_worker(worker: Option<Pid>, task: &Task) {
     let queued = || task.node().mailbox_len(worker.as_ref()?);
     let mut last = queued();
     let has_progressed = |plan: &BacklogPlan, elapsed| {
         let before = std::mem::replace(&mut last, queued());
         !task.limits_shutdown && elapsed < plan.limit && last.is_some() && last < before
     };
-    stalled(task.release_timeout, has_progressed, prolong).await;
+    stalled(task.release_timeout, has_progressed).await;
     // The last message is the request to stop.
     if let Some(count @ 2..) = queued() {
         warn!(
@@ -51,7 +34,6 @@ pub(crate) async fn limit_worker(worker: Option<Pid>, task: &Task, prolong: impl
 async fn stalled(
     timeout: Duration,
     mut has_progressed: impl FnMut(&BacklogPlan, tiebeam_core::Duration) -> bool,
-    prolong: impl Fn(),
 ) {
     let plan = BacklogPlan::new(core_duration(timeout));
     let began = Instant::now();
@@ -62,7 +44,6 @@ async fn stalled(
         sleep(left.min(std_duration(plan.poll))).await;
         if has_progressed(&plan, core_duration(began.elapsed())) {
             progressed = Instant::now();
-            prolong();
         }
     }
 }

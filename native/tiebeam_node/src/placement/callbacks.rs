@@ -1,7 +1,6 @@
-//! The runner of a ring, pool or singleton: acquire, serve requests, release.
+//! The runner of a pool or singleton: acquire, run, release.
 
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +10,10 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::backlog::{limit_partition, limit_worker};
-use super::dispatch::serve;
+use super::backlog::limit_worker;
 use super::lease::Lease;
-use super::queue;
-use super::request::SlotRequest;
-use super::runner::{ReleaseReason, Report, RunnerControl, Slot};
+use super::runner::{ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
-use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
 /// The steps of a slot's work.
@@ -34,22 +29,6 @@ pub(crate) trait Callbacks: Send + Sync + 'static {
     fn hold(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Term> + Send {
         let _ = (slot, lease);
         std::future::pending()
-    }
-
-    /// Returns when the runner must end without [`Self::release`], because its lease ran out.
-    fn expired(&self) -> impl Future<Output = ()> + Send {
-        std::future::pending()
-    }
-
-    /// Handles a call or a cast for the slot.
-    fn request(
-        &self,
-        slot: u32,
-        lease: &Lease,
-        request: SlotRequest,
-    ) -> impl Future<Output = ()> + Send {
-        let _ = (slot, lease, request);
-        async {}
     }
 
     /// Called when the work fails, before it is retried here or elsewhere.
@@ -74,14 +53,14 @@ pub(crate) async fn run<W: Callbacks>(
     mut slot: Slot,
     task: &Task,
 ) -> Result<(), Term> {
-    let (mut killed, mut calls) = (slot.control.clone(), task.node().runtime().jobs());
+    let mut killed = slot.control.clone();
     let (mut phase, mut releasing) = (Phase::Start, false);
     let _run = slot.crash_loops.starting(slot.number());
+    slot.requests.discard();
     let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
-        () = work.expired() => Some(Ok(())),
-        outcome = run_slot(work, &mut slot, &mut calls, task, &mut phase, &mut releasing) => {
+        outcome = run_slot(work, &mut slot, task, &mut phase, &mut releasing) => {
             Some(outcome)
         }
     };
@@ -90,7 +69,6 @@ pub(crate) async fn run<W: Callbacks>(
     {
         slot.crash_loops.exited(slot.number(), phase, reason);
     }
-    cancel_calls(&mut slot.requests, &mut calls).await;
     if outcome.is_none() && !releasing {
         // Only the work can stop what it started. No time is left, so poll it just once.
         let reason = killed.borrow().release.unwrap_or(ReleaseReason::Lost);
@@ -104,23 +82,17 @@ pub(crate) async fn run<W: Callbacks>(
 async fn run_slot<W: Callbacks>(
     work: &Arc<W>,
     runner: &mut Slot,
-    calls: &mut Jobs<()>,
     task: &Task,
     phase: &mut Phase,
     releasing: &mut bool,
 ) -> Result<(), Term> {
     let (slot, release_timeout) = (runner.number(), task.release_timeout);
     let Slot {
-        id,
         lease,
         control,
-        requests,
-        reports,
         crash_loops,
+        ..
     } = runner;
-    // If the channel is full, the next report will do.
-    let prolong = || _ = reports.try_send((*id, Report::Prolong));
-    let backlog = Arc::clone(&requests.backlog);
     let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
     // A graceful release lets `on_acquire` finish.
     tokio::select! {
@@ -132,47 +104,24 @@ async fn run_slot<W: Callbacks>(
             crash_loops.record(slot, Event::Started);
         }
     }
-    let failed = 'served: {
-        let mut observer = control.clone();
-        let released = wait_for(&mut observer, |control| control.release.is_some());
-        let queue = (&mut *requests, released);
-        let mut serving = pin!(serve(work, (slot, lease), queue, calls, task));
-        let failed = tokio::select! {
-            biased;
-            () = wait_for(control, |control| control.release.is_some()) => None,
-            reason = caught(work.hold(slot, lease)) => Some(reason.unwrap_or_else(|panic| panic)),
-            () = &mut serving => break 'served None,
-        };
-        if failed.is_none() {
-            tokio::select! {
-                biased;
-                () = wait_for(control, lost) => {}
-                () = serving => {}
-                () = limit_partition(&backlog, task, prolong) => {}
-            }
-        }
-        failed
+    let failed = tokio::select! {
+        biased;
+        () = wait_for(control, |control| control.release.is_some()) => None,
+        reason = caught(work.hold(slot, lease)) => Some(reason.unwrap_or_else(|panic| panic)),
     };
     if let Some(reason) = failed {
         let _ = timeout(release_timeout, caught(work.failed(slot, &reason))).await;
         return Err(reason);
     }
-    cancel_calls(requests, calls).await;
     let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
     *releasing = true;
     let worker = work.worker(slot);
     tokio::select! {
         biased;
         _ = caught(work.release(slot, reason)) => {}
-        () = limit_worker(worker, task, prolong) => {}
+        () = limit_worker(worker, task) => {}
     }
     Ok(())
-}
-
-/// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.
-async fn cancel_calls(requests: &mut queue::Receiver, calls: &mut Jobs<()>) {
-    requests.discard();
-    calls.shutdown().await;
 }
 
 /// Waits for a control signal that satisfies `is`.

@@ -31,6 +31,7 @@ pub(crate) struct CrashLoops {
 struct Entry {
     state: CrashLoop,
     reason: String,
+    has_stored_state: bool,
     report: Option<Report>,
     timer: Option<Work<()>>,
 }
@@ -75,16 +76,30 @@ impl CrashLoops {
         if matches!(exit, Exit::Normal | Exit::Shutdown) {
             return self.record(slot, Event::Finished);
         }
+        self.failed(slot, reason, false);
+    }
+
+    /// Records a failed start with a state, which the runner retries by itself.
+    pub(crate) fn failed_with_state(&self, slot: u32, reason: &Term) {
+        self.failed(slot, reason, true);
+        self.record(slot, Event::Starting);
+    }
+
+    fn failed(&self, slot: u32, reason: &Term, has_stored_state: bool) {
         let reason = reason_text(reason);
         let mut slots = self.slots.lock();
         let entry = slots.entry(slot).or_default();
-        entry.reason = reason;
+        (entry.reason, entry.has_stored_state) = (reason, has_stored_state);
         self.step(slot, entry, Event::Failed);
     }
 
     pub(crate) fn record(&self, slot: u32, event: Event) {
         let mut slots = self.slots.lock();
         if let Some(entry) = slots.get_mut(&slot) {
+            // Nothing is left to discard.
+            if event == Event::Started && std::mem::take(&mut entry.has_stored_state) {
+                entry.report = None;
+            }
             self.step(slot, entry, event);
             if entry.state.failures == 0 {
                 slots.remove(&slot);
@@ -112,6 +127,7 @@ impl CrashLoops {
         } else if event == Event::Failed || entry.report.is_none() {
             let report = entry.report.get_or_insert_with(|| self.report(slot));
             let reason = entry.reason.clone();
+            report.listing.set_stored_state(entry.has_stored_state);
             report.listing.record(reason, entry.state.failures, false);
         }
         entry.timer = entry.state.deadline.map(|deadline| {

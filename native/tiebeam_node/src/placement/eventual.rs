@@ -20,10 +20,6 @@ use crate::util::time::core_duration;
 /// Placeholder token for applications. Without consensus, a token cannot fence anything.
 pub(crate) const NO_TOKEN: Token = Token(0);
 
-/// Metadata key of Rust participants. A peer of `e005deb` ranks as [`Task::ranking_key`] does only
-/// if all of them have it.
-pub(crate) const RANKS_BY_NAME: &str = "ranks_by_name";
-
 impl Task {
     /// Whether the claim is a registry name rather than a Raft claim.
     pub(crate) fn is_eventual(&self) -> bool {

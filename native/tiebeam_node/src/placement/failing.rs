@@ -29,6 +29,9 @@ pub(crate) struct Metadata {
     failures: u64,
     /// Whether a child's node lacks the factory, or cannot decode the stored argument or states.
     missing_code: bool,
+    /// Whether its last start failed with a stored state, which stays until it is discarded.
+    #[serde(default)]
+    stored_state: bool,
 }
 
 /// Lists work as failing until this is dropped.
@@ -68,6 +71,14 @@ impl FailingEntry {
 
     pub(crate) fn fails_health(&self) -> bool {
         self.metadata.borrow().missing_code
+    }
+
+    /// Sets whether the next [`record`](Self::record) is of a start with a stored state.
+    pub(crate) fn set_stored_state(&self, stored_state: bool) {
+        self.metadata.send_if_modified(|metadata| {
+            metadata.stored_state = stored_state;
+            false
+        });
     }
 
     /// `reason` is a [`reason_text`].

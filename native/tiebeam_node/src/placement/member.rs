@@ -4,6 +4,7 @@
 mod handle;
 mod handover;
 mod linger;
+mod releases;
 mod requests;
 mod runners;
 mod stand_in;
@@ -14,9 +15,7 @@ use std::time::Duration;
 
 use tiebeam_core::NodeName;
 use tiebeam_core::placement::crash_loop;
-use tiebeam_core::placement::reconciler::{
-    Action, Event, Order, Reason, Reconciler, Refused, Warning,
-};
+use tiebeam_core::placement::reconciler::{Action, Event, Order, Reconciler, Refused, Warning};
 use tiebeam_core::raft::group::{ClaimStatus, RequestOptions, Retention};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -27,7 +26,7 @@ use super::eventual::NO_TOKEN;
 use super::lease::Lease;
 use super::mismatch::Mismatches;
 use super::restart::is_orderly;
-use super::runner::{self, ReleaseReason, Report, RunnerId, Work};
+use super::runner::{self, Report, RunnerControl, RunnerId, Work};
 use super::task::{Task, TaskKind};
 use crate::cluster::raft::{ClaimRequest, LeadershipError, Token, claim_status, lost_claim};
 use crate::cluster::registry::RegistryError;
@@ -38,7 +37,6 @@ use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use handover::Handover;
-use linger::linger;
 use runners::Runners;
 use stand_in::StandIn;
 
@@ -83,6 +81,9 @@ struct Driver<W: Work> {
     jobs: Jobs<JobResult>,
     /// The process that owns the claims and is notified of their loss.
     claimant: Process,
+    /// The releases that wait for further casts.
+    postponed: BTreeMap<usize, RunnerControl>,
+    stop_began: Option<Instant>,
     /// The reconciler's last actions, which wait for the detached runners and the handover.
     final_actions: Vec<Action>,
     /// Callers awaiting a reply from the reconciler, by call id.
@@ -149,6 +150,8 @@ impl<W: Work> Driver<W> {
             claimant: node.spawn_anonymous()?,
             runners,
             handover: Handover::new(Arc::clone(&task), pid.clone(), dropped),
+            postponed: BTreeMap::new(),
+            stop_began: None,
             final_actions: Vec::new(),
             callers: BTreeMap::new(),
             calls: 0,
@@ -195,7 +198,7 @@ impl<W: Work> Driver<W> {
         while !self.stopped {
             let deadline = self.reconciler.deadline();
             let due = deadline.map(|at| self.origin + Duration::from_micros(at.as_micros()));
-            let poll_at = self.handover.deadline();
+            let needs_polls = self.handover.needs_polls() || !self.postponed.is_empty();
             let event = tokio::select! {
                 biased;
                 signal = self.claimant.recv() => match signal {
@@ -208,14 +211,16 @@ impl<W: Work> Driver<W> {
                     served = false;
                     self.failed = Some(LeadershipError::Ended.reason());
                     if self.task.needs_claims() {
-                        self.runners.release_all(ReleaseReason::Lost);
+                        self.runners.lose_all();
                     }
                     self.step(Event::ServerGone, &own).await;
-                    Some(Event::Stop)
+                    self.stop(&own).await;
+                    None
                 }
                 Ok(()) = self.leaving.changed() => {
                     self.receive_queued(&mut process, &own).await;
-                    Some(Event::Stop)
+                    self.stop(&own).await;
+                    None
                 }
                 // Timers take priority, so that a flood of requests cannot keep a lost slot
                 // running.
@@ -229,14 +234,22 @@ impl<W: Work> Driver<W> {
                 },
                 Some((request, caller)) = commands.recv() => {
                     self.receive_queued(&mut process, &own).await;
-                    Some(self.submit_admin_request(request, caller.map(Caller::Handle)))
+                    let is_stop = request == Order::Drain;
+                    let event = self.submit_admin_request(request, caller.map(Caller::Handle));
+                    self.step(event, &own).await;
+                    if is_stop {
+                        self.stop(&own).await;
+                    }
+                    None
                 }
                 Some((id, report)) = self.runners.reports.recv() => {
                     self.runner_reported(id, report, &own).await;
                     None
                 }
-                () = sleep_until(poll_at.unwrap_or_else(Instant::now)), if poll_at.is_some() => {
+                () = sleep_until(self.handover.next_poll()), if needs_polls => {
+                    self.receive_queued(&mut process, &own).await;
                     self.handover.poll(&self.runners);
+                    self.release_postponed();
                     None
                 }
                 never = &mut background => match never {},
@@ -255,17 +268,13 @@ impl<W: Work> Driver<W> {
                 self.step(event, &own).await;
             }
             if !self.runners.has_detached() {
-                if !self.final_actions.is_empty() && self.handover.may_exit() {
-                    for action in std::mem::take(&mut self.final_actions) {
-                        self.execute(action, &own).await;
-                    }
-                }
+                self.exit_if_done(&own).await;
                 for caller in self.drains.drain(..) {
                     let _ = caller.reply_term(Term::atom("ok"));
                 }
             }
             if self.stopped {
-                self.await_late_requests(&mut process).await;
+                self.await_late_requests(&mut process, &own).await;
             }
         }
         self.handover.close();
@@ -275,20 +284,6 @@ impl<W: Work> Driver<W> {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Lingers, and postpones the exit if a cast has arrived that has no next owner yet.
-    async fn await_late_requests(&mut self, process: &mut Process) {
-        self.work.stopped();
-        self.runners.clear();
-        let node = self.task.node().clone();
-        let is_ring = self.task.kind.has_partitions();
-        let has_peers = || !node.router().connections().is_empty();
-        linger(process, is_ring, has_peers, |it| _ = self.receive(it)).await;
-        if !self.handover.may_exit() {
-            self.stopped = false;
-            self.final_actions.push(Action::End);
-        }
-    }
-
     /// Whether the participant has failed, and another instance will follow.
     fn will_rejoin(&self) -> bool {
         self.failed.is_some() && !self.is_drained && !self.task.ends_drained()
@@ -296,21 +291,13 @@ impl<W: Work> Driver<W> {
 
     /// Feeds an event to the slot reconciler and executes its actions.
     async fn step(&mut self, event: Event, own: &Pid) {
-        let is_stop = matches!(
-            event,
-            Event::Stop
-                | Event::Ordered {
-                    order: Order::Drain,
-                    ..
-                }
-        );
+        let is_drain = matches!(&event, Event::Ordered { order, .. } if *order == Order::Drain);
         self.reconcile(own, |reconciler, now, actions| {
             reconciler.step(now, event, actions)
         })
         .await;
-        // A release that is already under way must no longer wait for a quorum.
-        if is_stop && self.task.retains_claims {
-            self.runners.release_all(ReleaseReason::Drain);
+        if is_drain {
+            self.runners.release_detached(self.stop_began);
         }
     }
 
@@ -329,9 +316,9 @@ impl<W: Work> Driver<W> {
                         self.prepare_exit();
                         true
                     }
-                    // The handover waits for the slot's next owner.
-                    Action::GiveBack { .. } => false,
-                    _ => !self.final_actions.is_empty(),
+                    Action::End => true,
+                    Action::Answer { .. } => !self.final_actions.is_empty(),
+                    _ => false,
                 };
                 if is_final {
                     self.final_actions.push(action);
@@ -347,17 +334,6 @@ impl<W: Work> Driver<W> {
         let moving = self.reconciler.is_moving() || self.runners.has_unsettled();
         self.moving
             .send_if_modified(|was| std::mem::replace(was, moving) != moving);
-    }
-
-    fn prepare_exit(&mut self) {
-        // A participant that gives up must not wait for work that has stayed behind.
-        if self.runners.has_detached() {
-            self.runners.release_all(ReleaseReason::Drain);
-        }
-        // Senders will see the grant of a pending claim.
-        if self.task.kind == TaskKind::Ring && self.reconciler.is_moving() {
-            self.handover.expect_casts();
-        }
     }
 
     fn now(&self) -> tiebeam_core::Instant {
@@ -378,7 +354,6 @@ impl<W: Work> Driver<W> {
                     self.reconciler.rank_by(key.bytes());
                 }
                 self.mismatches.check(&self.task);
-                self.work.look(&self.task);
                 return Some(Event::Seen(seen));
             }
             Action::Publish(participant) => {
@@ -387,7 +362,9 @@ impl<W: Work> Driver<W> {
                     meta.insert(Term::atom("cordon_reason"), Term::atom(reason.as_str()));
                 }
                 let meta = Term::from(meta);
-                return Some(Event::Published(self.publish(own, &meta).await));
+                let is_published = self.publish(own, &meta).await;
+                self.handover.set_draining(participant.draining);
+                return Some(Event::Published(is_published));
             }
             Action::Claim {
                 slot,
@@ -407,19 +384,13 @@ impl<W: Work> Driver<W> {
                     JobResult::Event(Event::GivenBack { slot, token, done })
                 });
             }
-            Action::Start { slot, .. } if self.task.is_eventual() => self.start(slot, NO_TOKEN),
-            Action::Start { slot, token } => self.start(slot, Token(token.unwrap_or_default())),
-            Action::Release { slot, reason } => {
-                let reason = match reason {
-                    Reason::Lost => ReleaseReason::Lost,
-                    Reason::Rebalance | Reason::StepDown => ReleaseReason::Rebalance,
-                    Reason::Drain | Reason::Shutdown => ReleaseReason::Drain,
-                };
-                self.work.closed(slot as u32);
-                if let Some(runner) = self.runners.get(slot) {
-                    runner.release(reason, self.reconciler.is_optional(slot));
-                }
+            Action::Start { slot, token } => {
+                let token = token.filter(|_| !self.task.is_eventual());
+                self.start(slot, token.map_or(NO_TOKEN, Token));
+                // A release waits for the work's start by itself.
+                return Some(Event::Started(slot));
             }
+            Action::Release { slot, reason } => self.release(slot, reason),
             Action::Kill { slot, .. } => {
                 let task = self.task.group();
                 warn!(%task, slot, "slot did not stop in time, killing it");
@@ -610,7 +581,7 @@ impl<W: Work> Driver<W> {
             Report::Relocate => reconciler.hand_on(now, id.slot, actions),
             Report::Decline => reconciler.decline(now, id.slot, actions),
             Report::Movable => reconciler.movable(now, id.slot, actions),
-            Report::Prolong => reconciler.prolong(now, id.slot),
+            Report::Saving => reconciler.saving(now, id.slot),
             Report::Settled(_) => {}
             Report::Detach => reconciler.step(now, Event::Ended(id.slot), actions),
         })
@@ -646,14 +617,9 @@ impl<W: Work> Driver<W> {
                 let Some(runner) = self.runners.remove(id) else {
                     return Some(Event::Woke);
                 };
-                let (token, control) = (runner.lease.token(), runner.control());
+                self.postponed.remove(&slot);
                 self.handover.exited(slot as u32, runner);
-                if !self.work.continues(slot as u32) {
-                    return Some(Event::Ended(slot));
-                }
-                self.start(slot, token);
-                self.runners.get(slot)?.inherit(control);
-                None
+                Some(Event::Ended(slot))
             }
             JobResult::Unfollowed => None,
         }

@@ -1,23 +1,23 @@
-//! The request queue of a slot, and the log of the casts that it delays or drops.
+//! The request queue of a slot, and the log of the casts that it drops.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use tiebeam_wire::Term;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
 use super::request::SlotRequest;
 use super::runner::MAX_CALLS;
 use crate::node::connection::held;
+use crate::node::loss::{self, Loss, Losses};
 use crate::setup::Limits;
 use crate::term::name::Name;
 use crate::util::deferred_log;
 use crate::util::log::warn;
-use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 
 /// How long drops are counted before they are logged, so that a burst causes one warning.
@@ -27,6 +27,7 @@ const LOG_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
     Full,
+    HandoverFull,
     Misrouted,
     Lost,
     Cancelled,
@@ -39,22 +40,23 @@ pub(crate) struct DroppedCasts {
     ring: Name,
     counts: Mutex<BTreeMap<Cause, usize>>,
     added: Notify,
-    warnings: Mutex<LogThrottle>,
+    losses: Arc<Losses>,
 }
 
 impl DroppedCasts {
-    pub(crate) fn new(ring: Name) -> Arc<Self> {
+    pub(crate) fn new(ring: Name, losses: Arc<Losses>) -> Arc<Self> {
         Arc::new(Self {
             ring,
             counts: Mutex::default(),
             added: Notify::new(),
-            warnings: Mutex::default(),
+            losses,
         })
     }
 
     pub(crate) fn add(&self, cause: Cause, count: usize) {
         if count > 0 {
             *self.counts.lock().entry(cause).or_default() += count;
+            self.losses.count(Loss::Casts(count));
             self.added.notify_one();
         }
     }
@@ -78,13 +80,17 @@ impl DroppedCasts {
                 Cause::Misrouted => {
                     "their key belongs to another partition; use the same `partitions` on all nodes"
                 }
-                Cause::Lost => "this node lost their partition; a call would wait for it",
+                Cause::HandoverFull => {
+                    "too many wait for their partition's next owner; use calls for backpressure"
+                }
+                Cause::Lost => &loss::Cause::LeaseLost.to_string(),
                 Cause::Cancelled => {
-                    "their partition stopped while it handled them; raise Ring::release_timeout"
+                    "their partition stopped while it handled them, because its lease was lost or \
+                     a stop gave up; see shutdown_grace_period"
                 }
                 Cause::NoOwner => {
-                    "no other node took over their partition; raise Ring::release_timeout, or use \
-                     calls for backpressure"
+                    "no other node took over their partition before this one had to stop; raise \
+                     shutdown_grace_period, or use calls for backpressure"
                 }
                 Cause::Unreachable => "the connection to their partition's next owner is busy",
             };
@@ -144,39 +150,39 @@ pub(crate) struct Backlog {
     calls: AtomicUsize,
     casts: AtomicUsize,
     cast_bytes: AtomicUsize,
-    /// The numbers of casts that have been accepted and finished.
+    /// The number of casts that have been accepted.
     accepted: AtomicU64,
-    finished: AtomicU64,
-    /// The casts that the runner will not start, with their numbers.
+    /// The casts that the runner has put back, with their order of arrival.
     returned: Mutex<Vec<(u64, Cast)>>,
-    is_cut_off: watch::Sender<bool>,
+    is_abandoned: AtomicBool,
     dropped: Arc<DroppedCasts>,
 }
 
 impl Backlog {
-    pub(crate) fn finished(&self) -> u64 {
-        self.finished.load(Relaxed)
-    }
-
-    /// Tells the runner to start no further cast.
-    pub(crate) fn cut_off(&self) {
-        self.is_cut_off.send_replace(true);
-    }
-
-    pub(crate) fn is_cut_off(&self) -> bool {
-        *self.is_cut_off.borrow()
-    }
-
-    pub(crate) async fn wait_for_cut_off(&self) {
-        // The sender is in `self`.
-        let _ = self.is_cut_off.subscribe().wait_for(|it| *it).await;
-    }
-
     /// Takes the casts that a runner has left, in their order.
-    pub(crate) fn take_returned(&self) -> Vec<Cast> {
+    pub(crate) fn take_returned(&self) -> impl Iterator<Item = Cast> + use<> {
+        self.take_ordered().into_iter().map(|(_, cast)| cast)
+    }
+
+    /// Whether the runner has run out of time for its casts, so that a restart would not help.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Relaxed)
+    }
+
+    fn take_ordered(&self) -> Vec<(u64, Cast)> {
         let mut returned = std::mem::take(&mut *self.returned.lock());
-        returned.sort_unstable_by_key(|(number, _)| *number);
-        returned.into_iter().map(|(_, cast)| cast).collect()
+        returned.sort_unstable_by_key(|(order, _)| *order);
+        returned
+    }
+
+    fn queued(self: &Arc<Self>, request: SlotRequest, share: Share) -> Queued {
+        Queued {
+            request,
+            arrival: Instant::now(),
+            number: 0,
+            backlog: Arc::clone(self),
+            share: Some(share),
+        }
     }
 }
 
@@ -195,9 +201,8 @@ pub(crate) fn channel(limits: &Limits, dropped: &Arc<DroppedCasts>) -> (Sender, 
         casts: AtomicUsize::new(0),
         cast_bytes: AtomicUsize::new(0),
         accepted: AtomicU64::new(0),
-        finished: AtomicU64::new(0),
         returned: Mutex::default(),
-        is_cut_off: watch::Sender::new(false),
+        is_abandoned: AtomicBool::new(false),
         dropped: Arc::clone(dropped),
     });
     let sender = Sender {
@@ -221,31 +226,35 @@ impl Sender {
     /// closed, a caller retries, and a cast is [returned](Backlog::take_returned).
     pub(crate) fn send(&self, request: SlotRequest) {
         let backlog = &self.backlog;
-        let share = if request.from.is_some() {
-            if backlog.calls.load(Relaxed) >= MAX_CALLS {
-                return;
+        if request.from.is_some() {
+            if backlog.calls.load(Relaxed) < MAX_CALLS {
+                backlog.calls.fetch_add(1, Relaxed);
+                let _ = self.sender.send(backlog.queued(request, Share::Call));
             }
-            backlog.calls.fetch_add(1, Relaxed);
-            Share::Call
-        } else {
-            let bytes = held(&request.key) + held(&request.request);
-            // An empty queue accepts a cast of any size.
-            let queued = backlog.cast_bytes.load(Relaxed);
-            let exceeds_bytes = queued > 0 && queued + bytes > self.max_bytes;
-            if exceeds_bytes || backlog.casts.load(Relaxed) >= self.max_casts {
-                return backlog.dropped.add(Cause::Full, 1);
-            }
-            backlog.casts.fetch_add(1, Relaxed);
-            backlog.cast_bytes.fetch_add(bytes, Relaxed);
-            let number = backlog.accepted.fetch_add(1, Relaxed);
-            Share::Cast { number, bytes }
-        };
-        let _ = self.sender.send(Queued {
-            request,
-            arrival: Instant::now(),
-            backlog: Arc::clone(backlog),
-            share: Some(share),
-        });
+            return;
+        }
+        let bytes = held(&request.key) + held(&request.request);
+        // An empty queue accepts a cast of any size.
+        let queued = backlog.cast_bytes.load(Relaxed);
+        let exceeds_bytes = queued > 0 && queued + bytes > self.max_bytes;
+        if exceeds_bytes || backlog.casts.load(Relaxed) >= self.max_casts {
+            return backlog.dropped.add(Cause::Full, 1);
+        }
+        self.push_cast(request, bytes);
+    }
+
+    /// Enqueues a cast even if the queue is full, because it comes from another limited queue.
+    pub(crate) fn take_over(&self, cast: Cast) {
+        let bytes = cast.bytes();
+        self.push_cast(cast.into(), bytes);
+    }
+
+    fn push_cast(&self, cast: SlotRequest, bytes: usize) {
+        let backlog = &self.backlog;
+        backlog.casts.fetch_add(1, Relaxed);
+        backlog.cast_bytes.fetch_add(bytes, Relaxed);
+        let order = backlog.accepted.fetch_add(1, Relaxed);
+        let _ = (self.sender).send(backlog.queued(cast, Share::Cast { order, bytes }));
     }
 }
 
@@ -254,6 +263,8 @@ impl Sender {
 pub(crate) struct Queued {
     pub(crate) request: SlotRequest,
     pub(crate) arrival: Instant,
+    /// Assigned by the schedule of a ring's partition.
+    pub(crate) number: u64,
     backlog: Arc<Backlog>,
     share: Option<Share>,
 }
@@ -261,10 +272,14 @@ pub(crate) struct Queued {
 /// What a request adds to its [`Backlog`].
 enum Share {
     Call,
-    Cast { number: u64, bytes: usize },
+    Cast { order: u64, bytes: usize },
 }
 
 impl Queued {
+    pub(crate) fn is_call(&self) -> bool {
+        self.request.from.is_some()
+    }
+
     /// Stops counting this request toward the queue's limits.
     pub(crate) fn leave_queue(&mut self) {
         match self.share.take() {
@@ -292,12 +307,12 @@ impl Queued {
 
 impl Drop for Queued {
     fn drop(&mut self) {
-        let Some(Share::Cast { number, .. }) = self.share else {
+        let Some(Share::Cast { order, .. }) = self.share else {
             return self.leave_queue();
         };
         let SlotRequest { key, request, .. } = self.take_request();
         let cast = Cast { key, request };
-        self.backlog.returned.lock().push((number, cast));
+        self.backlog.returned.lock().push((order, cast));
     }
 }
 
@@ -306,9 +321,7 @@ pub(crate) struct Unhandled(Option<Arc<Backlog>>);
 
 impl Unhandled {
     pub(crate) fn disarm(mut self) {
-        if let Some(backlog) = self.0.take() {
-            backlog.finished.fetch_add(1, Relaxed);
-        }
+        self.0 = None;
     }
 }
 
@@ -322,7 +335,7 @@ impl Drop for Unhandled {
 
 pub(crate) struct Receiver {
     receiver: mpsc::UnboundedReceiver<Queued>,
-    pub(crate) backlog: Arc<Backlog>,
+    backlog: Arc<Backlog>,
 }
 
 impl Receiver {
@@ -334,45 +347,38 @@ impl Receiver {
         self.receiver.recv().await
     }
 
-    /// Warns, at a limited rate for the whole ring, that a key's casts are falling behind.
-    pub(crate) fn warn_of_backlog(&self, partition: u32) {
-        let ring = &self.backlog.dropped.ring;
-        if self.backlog.dropped.warnings.lock().is_due("backlog") {
-            deferred_log::sync_scope(|| {
-                warn!(
-                    partition,
-                    "the ring {ring} has a backlog: casts arrive faster than they are handled, so \
-                     calls for their keys wait; use calls for backpressure, set \
-                     Ring::concurrent_casts for a busy key, or raise Ring::max_running_casts for \
-                     many slow ones"
-                );
-            });
-        }
-    }
-
-    /// Warns, at a limited rate for the whole ring, that a call may have missed its caller's casts.
-    pub(crate) fn warn_of_overtaking(&self, partition: u32, callee: &Name) {
-        let ring = &self.backlog.dropped.ring;
-        if self.backlog.dropped.warnings.lock().is_due("overtaking") {
-            deferred_log::sync_scope(|| {
-                warn!(
-                    partition,
-                    "calls to the ring {ring} overtake the casts of their key, because a cast \
-                     waits for the ring {callee}, and may be deadlocked; see \
-                     RingHandler::handle_cast"
-                );
-            });
-        }
-    }
-
-    /// Refuses further requests.
-    pub(crate) fn close(&mut self) {
-        self.receiver.close();
+    /// Takes the requests that are in the queue now.
+    pub(crate) fn take_arrived(&mut self) -> impl Iterator<Item = Queued> {
+        (0..self.receiver.len()).map_while(|_| self.receiver.try_recv().ok())
     }
 
     /// Closes the queue, and drops its requests.
     pub(crate) fn discard(&mut self) {
-        self.close();
-        while self.receiver.try_recv().is_ok() {}
+        self.receiver.close();
+        self.take_arrived().for_each(drop);
+    }
+
+    pub(crate) fn has_casts(&self) -> bool {
+        self.backlog.casts.load(Relaxed) > 0
+    }
+
+    /// See [`Backlog::is_abandoned`].
+    pub(crate) fn abandon(&self) {
+        self.backlog.is_abandoned.store(true, Relaxed);
+    }
+
+    /// Whether the runner has put back a cast for this key.
+    pub(crate) fn has_returned(&self, key: &Term) -> bool {
+        let returned = self.backlog.returned.lock();
+        returned.iter().any(|(_, cast)| cast.key == *key)
+    }
+
+    /// Takes the casts that the runner has put back, in their order.
+    pub(crate) fn take_returned(&self) -> impl Iterator<Item = Queued> {
+        let returned = self.backlog.take_ordered().into_iter();
+        returned.map(|(order, cast)| {
+            let bytes = cast.bytes();
+            (self.backlog).queued(cast.into(), Share::Cast { order, bytes })
+        })
     }
 }

@@ -6,11 +6,18 @@ use tiebeam_wire::Term;
 use crate::node::process::ReplyTo;
 use crate::term::typed;
 
-/// The mark of a call that a cast waits for, and the metadata key of a participant that sets it.
+/// The mark of a call that holds up other requests of a ring, and the metadata key of a participant
+/// that sets it. Beside one without that key, release 0.2.0 lets any call overtake a waiting cast.
 pub(crate) const CAST_WAITS: &str = "cast_waits";
+
+/// The mark of a handler's call to its own key. It never leaves the node.
+pub(crate) const OWN_LANE: &str = "own_lane";
 
 /// The metadata key of a participant that fetches and passes on casts when a partition moves.
 pub(crate) const PASSES_CASTS: &str = "passes_casts";
+
+/// The metadata key of a participant that hands off and restores its partitions' states.
+pub(crate) const HANDOFF: &str = "handoff";
 
 /// A call or a cast.
 pub(crate) struct SlotRequest {
@@ -22,10 +29,14 @@ pub(crate) struct SlotRequest {
 }
 
 impl SlotRequest {
-    /// Whether this is a call that a cast waits for, directly or through other calls.
-    pub(crate) fn is_marked(&self) -> bool {
+    pub(crate) fn has_mark(&self, mark: &str) -> bool {
         let from = self.from.as_ref().and_then(|caller| caller.from.as_ref());
-        from.is_some_and(|from| from.has_mark(CAST_WAITS))
+        from.is_some_and(|from| from.has_mark(mark))
+    }
+
+    /// Whether this is a call that holds up other requests, directly or through other calls.
+    pub(crate) fn is_marked(&self) -> bool {
+        self.has_mark(CAST_WAITS) || self.has_mark(OWN_LANE)
     }
 }
 

@@ -1,9 +1,14 @@
 //! Rings: keys are hashed to numbered partitions, which are distributed across nodes.
 
 mod attempts;
+mod discard;
+mod dispatch;
+mod lifecycle;
 mod owner;
-mod restores;
+mod poison;
+mod reentry;
 mod routing;
+mod schedule;
 mod store;
 
 use std::fmt;
@@ -13,6 +18,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_core::NodeName;
+use tiebeam_core::placement::reconciler::Order;
 use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
@@ -22,11 +28,12 @@ use tokio::time::Instant;
 use super::call_span::CallSpan;
 use super::lease::Lease;
 use super::member::TaskMember;
-use super::poison::Poisoned;
-use super::reentry;
-use super::request::{CAST_WAITS, PASSES_CASTS, SlotRequest, failed, tagged_error};
+use super::outgoing::Outgoing;
+use super::request::{CAST_WAITS, HANDOFF, PASSES_CASTS, SlotRequest, failed, tagged_error};
 use super::runner::{ReleaseReason, Slot, Work};
-use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
+use super::settings::{
+    AdminRequestTerm, Operator, Placement, Rebalance, clamp_count, task_settings,
+};
 use super::task::{SlotHolder, Task, TaskKind};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::{LeadershipError, Token};
@@ -43,26 +50,49 @@ use crate::util::panic::{caught, is_poisoned};
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
 pub(crate) use attempts::Attempts;
-use owner::Owner;
-use restores::Restores;
+pub use discard::DiscardError;
+use discard::Starts;
+pub(crate) use discard::serve_discard;
+use poison::Poisoned;
+use schedule::Ordering;
 
 /// The metadata key of a participant's partition count.
 const PARTITIONS: &str = "partitions";
 
-/// The metadata key of a participant that hands off and restores its partitions' states.
-const HANDOFF: &str = "handoff";
+/// Leaves a quarter of the usual limit of open files, if each cast opens one.
+const DEFAULT_RUNNING_CASTS: usize = 768;
 
 /// Callbacks that serve the ring partitions owned by this node.
 ///
-/// For each partition, `on_own` runs first, then calls and casts, then `on_release`. Calls run
-/// concurrently, and so do the casts of different keys. With [`Ring::handoff`], `restore` follows
-/// `on_own`, and `state` precedes `on_release`.
+/// For each partition, `on_own` runs first, then calls and casts, then `on_release`. With
+/// [`Ring::handoff`], `restore` follows `on_own`, and `state` precedes `on_release`.
+///
+/// # Order
+///
+/// A key's calls and casts run one at a time, in order, unless you set [`Ring::concurrent_calls`]
+/// or [`Ring::concurrent_casts`]. Other keys do not wait for them. The node logs a warning if a
+/// request has waited for two seconds.
+///
+/// # Calling a ring
+///
+/// A handler's call to its own key runs immediately. Handlers that call each other's keys would
+/// deadlock. So if a handler has waited for a ring for this long, calls from other handlers, in
+/// either language, may overtake it, one at a time:
+///
+/// | the handler calls | it can be overtaken after |
+/// |---|---|
+/// | its own ring | 250 ms |
+/// | another ring | 2 s |
+///
+/// Once one has overtaken, others do so immediately for as long as the key stays busy. Casts never
+/// overtake. Neither do the calls of a spawned task or another server, so a cycle through one lasts
+/// until a call times out.
 ///
 /// # State
 ///
-/// Keep each partition's state in a [`tokio::sync::Mutex`], and hold it across the awaits between a
-/// check and its update. See [the guide](crate::guide::porting#the-state-of-a-ring). A handler must
-/// release that lock before it calls a ring, or two handlers can deadlock.
+/// Keep what a partition's keys share in a [`tokio::sync::Mutex`], and hold it across the awaits
+/// between a check and its update. See [the guide](crate::guide::porting#the-state-of-a-ring). A
+/// handler must release that lock before it calls a ring, or two handlers can deadlock.
 ///
 /// A panic fails one request, and the handler lives on, so it poisons a [`std::sync::Mutex`] that
 /// it holds. Once a callback panics on a poisoned lock, the node logs an error, and
@@ -97,7 +127,8 @@ pub trait RingHandler: Send + Sync + 'static {
     /// [`state`](Self::state), or the argument that an Elixir handler's `handoff/1` has returned.
     ///
     /// After an error or panic, `on_release` is called with [`ReleaseReason::Lost`], and the start is
-    /// retried each second. The cluster keeps the state meanwhile.
+    /// retried each second. The cluster keeps the state until it is restored or
+    /// [discarded](Ring::discard_state). For a state that may be lost, ignore it and return `Ok`.
     fn restore(
         &self,
         partition: u32,
@@ -117,27 +148,7 @@ pub trait RingHandler: Send + Sync + 'static {
 
     /// Handles a cast for a key in the partition. The default drops it, and logs a warning.
     ///
-    /// A key's casts run one at a time, in order, and a call waits for the earlier casts of its
-    /// key. The casts of different keys run concurrently, up to [`Ring::max_running_casts`]. The
-    /// node logs a warning if a cast has waited for two seconds.
-    ///
-    /// # Calling a ring
-    ///
-    /// Casts that call each other's keys would deadlock. So if a cast waits for a ring, it and the
-    /// casts behind it can be overtaken by the calls that another cast, or an Elixir partition,
-    /// waits for. The casts themselves stay in order.
-    ///
-    /// | the cast calls | such a call overtakes |
-    /// |---|---|
-    /// | its own key | immediately |
-    /// | another key of its ring | after 250 ms |
-    /// | another ring | after 2 s |
-    ///
-    /// Once one has overtaken, others do so immediately for as long as the key stays busy.
-    ///
-    /// A cast waits for its own calls, and for those that their [`handle_call`](Self::handle_call)
-    /// makes. The calls of a spawned task or another server never overtake, so a cycle through one
-    /// lasts until a call times out.
+    /// The casts of different keys run concurrently, up to [`Ring::max_running_casts`].
     fn handle_cast(
         &self,
         partition: u32,
@@ -218,8 +229,10 @@ pub trait RingHandler: Send + Sync + 'static {
 /// Each partition has at most one owner, with the same guarantee as a
 /// [`Singleton`](crate::Singleton). An owner releases a partition before another node acquires it.
 /// An owner that cannot reach a quorum gets `on_release` before another node can acquire the
-/// partition, unless it is [`suspendable`](Self::suspendable). Ownership changes require a quorum. All nodes must use the same partition count.
-/// While the counts differ, nothing moves, and requests are routed by the count of the owners.
+/// partition, unless it is [`suspendable`](Self::suspendable), or that would cost a
+/// [`handoff`](Self::handoff) its state. Ownership changes require a quorum. All nodes must use the
+/// same partition count. While the counts differ, nothing moves, and requests are routed by the
+/// count of the owners.
 ///
 /// `on_own`, calls and casts are polled, and replies are sent, only while the owner's lease is
 /// valid.
@@ -227,8 +240,12 @@ pub trait RingHandler: Send + Sync + 'static {
 pub struct Ring {
     pub(crate) task: Task,
     hands_off: bool,
+    is_suspendable: bool,
+    ordering: Ordering,
+    max_running_casts: usize,
     /// The group of the participants, which every request reads.
     group: Name,
+    outgoing: Arc<Outgoing<Self>>,
 }
 
 impl ClusterHandle {
@@ -243,15 +260,23 @@ impl ClusterHandle {
             meta: vec![(PARTITIONS, Term::from(partitions))],
             ..Task::new(self, TaskKind::Ring, name.into())
         };
-        Ring {
-            group: task.group(),
-            task,
-            hands_off: false,
-        }
+        Ring::new(task)
     }
 }
 
 impl Ring {
+    fn new(task: Task) -> Self {
+        Self {
+            group: task.group(),
+            outgoing: Outgoing::of(&task),
+            task,
+            hands_off: false,
+            is_suspendable: false,
+            ordering: Ordering::default(),
+            max_running_casts: DEFAULT_RUNNING_CASTS,
+        }
+    }
+
     task_settings!();
 
     /// Enables state handoff during graceful moves, such as a deploy. The next owner, in either
@@ -264,11 +289,11 @@ impl Ring {
     ///
     /// | if | then |
     /// |---|---|
-    /// | the handoff fails, or another participant has none | the partition is not moved for balance. If it must move, its state is dropped with a warning |
-    /// | the state is not stored within three [release timeouts](Self::release_timeout) | it is dropped with a warning |
-    /// | `restore` keeps failing | the partition stays down, other nodes try it, and [`check_health`](ClusterHandle::check_health) fails. The state waits for a rollback |
-    /// | it has failed for 30 s, and the node restores more than twice as many other states as it cannot | that state is dropped with a warning |
-    /// | the lease runs out | running requests are cancelled, and `state` and `on_release` get 50 ms each. The partition restarts from that state if no other node has owned it meanwhile |
+    /// | the handoff fails or is slow | a move for balance is declined, and a drain tries again. A stop drops the state with a warning once it [gives up](Self::release_timeout) |
+    /// | a participant has no handoff | it gets no partitions while one with a handoff can take them. Otherwise it drops their states with a warning |
+    /// | `restore` fails, or the states were stored with another partition count | the partition stays down, other nodes try it, and [`check_health`](ClusterHandle::check_health) fails. The state waits for a rollback, or for [`discard_state`](Self::discard_state) |
+    /// | the lease runs out | `state` and `on_release` get 50 ms each. The partition restarts from that state if no other node has owned it meanwhile |
+    /// | the lease runs out during a request, or `state` is slower | the partition is [suspended](Self::suspendable) instead |
     #[must_use]
     pub fn handoff(mut self) -> Self {
         self.hands_off = true;
@@ -283,7 +308,7 @@ impl Ring {
     /// once the node learns of the loss, long after a successor may have started.
     #[must_use]
     pub fn suspendable(mut self) -> Self {
-        self.task.is_suspendable = true;
+        self.is_suspendable = true;
         self.task.retains_claims = true;
         self
     }
@@ -296,12 +321,21 @@ impl Ring {
         self
     }
 
-    /// Sets whether this node handles the casts of one key concurrently, like calls. They then take
-    /// effect in any order, and calls do not wait for them. Use it if a key's casts can arrive
-    /// faster than they are handled. Defaults to false.
+    /// Sets whether this node handles the calls of one key concurrently. They still wait for the
+    /// key's earlier casts, but nothing waits for them. Use it for busy keys and long polls, if the
+    /// handler locks what it changes. Defaults to false.
+    #[must_use]
+    pub fn concurrent_calls(mut self, is_concurrent: bool) -> Self {
+        self.ordering.has_concurrent_calls = is_concurrent;
+        self
+    }
+
+    /// Sets whether this node handles the casts of one key concurrently. They then take effect in
+    /// any order, and calls do not wait for them. Use it if a key's casts can arrive faster than
+    /// they are handled. Defaults to false.
     #[must_use]
     pub fn concurrent_casts(mut self, is_concurrent: bool) -> Self {
-        self.task.has_concurrent_casts = is_concurrent;
+        self.ordering.has_concurrent_casts = is_concurrent;
         self
     }
 
@@ -310,33 +344,31 @@ impl Ring {
     /// take two seconds each need 2,000. Defaults to 768, and is at least 1.
     #[must_use]
     pub fn max_running_casts(mut self, max: usize) -> Self {
-        self.task.cast_permits = Arc::new(Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS)));
+        self.max_running_casts = max.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// Sets whether this node orders casts by partition instead of by key, as an Elixir ring does.
-    /// One busy key then delays the casts and calls of all keys in its partition. It has no effect
-    /// with [`concurrent_casts`](Self::concurrent_casts). Defaults to false.
+    /// Sets whether this node orders requests by partition instead of by key, as an Elixir ring
+    /// does. One busy key then delays all keys in its partition. Defaults to false.
     ///
-    /// All keys of the ring then count as [a cast's own key](RingHandler::handle_cast). Calls never
-    /// overtake a cast that calls another ring, so such casts can deadlock.
+    /// A handler that [calls its own ring](RingHandler#calling-a-ring) can then be overtaken
+    /// immediately. A cast that calls another ring never is, so such casts can deadlock.
     #[must_use]
     pub fn order_by_partition(mut self, by_partition: bool) -> Self {
-        self.task.orders_by_partition = by_partition;
+        self.ordering.is_by_partition = by_partition;
         self
     }
 
-    /// Sets the release timeout, which applies first to a partition's in-flight calls and queued
-    /// casts, and then to [`RingHandler::on_release`]. Defaults to five seconds each.
+    /// Sets how long [`RingHandler::on_release`] may run, by default five seconds. If set, it is
+    /// also how long a stop waits for a partition that makes no progress, instead of 18 s.
     ///
-    /// The casts that have not started by then go to the next owner, and the running ones get the
-    /// timeout once more. If no other node can take over, the partition goes on for as long as its
-    /// casts finish, up to six timeouts. A stop then waits up to 10 s for the next owners to fetch
-    /// their casts, so with the default it takes at most 52 s.
+    /// A released partition finishes its running requests. The casts that have not started after
+    /// two seconds go to the next owner, or are handled here if there is none. A drain has no
+    /// deadline. A stop goes on while it makes progress, within the
+    /// [grace period](crate::ClusterConfig::shutdown_grace_period), and then logs what it has lost.
     ///
-    /// For a [`DynamicSupervisor`](crate::DynamicSupervisor), it is the time that a moving child
-    /// has to reply and hand off its state, by default 10 seconds. If set, it also cuts a longer
-    /// [`shutdown`](crate::ClusterChild::shutdown) short, with a warning.
+    /// For a [`DynamicSupervisor`](crate::DynamicSupervisor), the default is 10 seconds. If set, it
+    /// also cuts a longer [`shutdown`](crate::ClusterChild::shutdown) short, with a warning.
     #[must_use]
     pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
         self.task.release_timeout = release_timeout;
@@ -358,12 +390,17 @@ impl Ring {
         let features = [CAST_WAITS, PASSES_CASTS];
         task.meta
             .extend(features.map(|it| (it, Term::atom("true"))));
-        let hands_off = self.hands_off;
+        let (hands_off, is_suspendable) = (self.hands_off, self.is_suspendable);
         task.meta
             .extend(hands_off.then(|| (HANDOFF, Term::atom("true"))));
+        task.participant.keeps_states = hands_off;
+        let (ordering, max_running_casts) = (self.ordering, self.max_running_casts);
         task.start(move |task| Partitions {
             hands_off,
-            restores: Mutex::default(),
+            is_suspendable,
+            ordering,
+            cast_permits: Arc::new(Semaphore::new(max_running_casts)),
+            starts: Starts::default(),
             handler: Arc::clone(&handler),
             poisoned: Arc::clone(&poisoned),
             name: task.name.clone(),
@@ -477,7 +514,8 @@ impl Ring {
         timeout: Duration,
     ) -> Result<Term, RingError> {
         let _pace = pace();
-        let mut attempts = Attempts::new(self, &key, timeout)?.marked(reentry::mark());
+        let mark = reentry::mark(&self.task, &key);
+        let mut attempts = Attempts::new(self, &key, timeout)?.marked(mark);
         let span = CallSpan::new("ring", &self.task.name);
         let call = async {
             loop {
@@ -498,34 +536,43 @@ impl Ring {
         }
     }
 
-    /// Casts a request to a key's owner without blocking. Returns false if no owner is known.
+    /// Casts a request to a key's owner without blocking. While its partition moves, the cast waits
+    /// on this node for the next owner.
     ///
-    /// The cast is handled once, in the order of its key, even if its partition moves or restarts.
-    /// It is lost if the owner crashes or loses its claim, or stops while no other node can take
-    /// over: see [`Ring::release_timeout`].
+    /// An accepted cast is handled once, in the order of its key, even if its partition moves or
+    /// restarts. It is lost only with a crash, to another owner after a lost lease, or when a stop
+    /// has to [give up](Ring::release_timeout). Each loss is logged and counted.
     ///
     /// A Rust owner queues casts per partition, up to [`Limits::mailbox`](crate::Limits::mailbox)
     /// and [`mailbox_bytes`](crate::Limits::mailbox_bytes). It drops further casts, and logs their
     /// number.
+    ///
+    /// # Errors
+    /// The cast was not sent:
+    /// - [`RingError::NoOwner`]: the owner is down, no node can take over, or earlier casts have
+    ///   waited for five seconds.
+    /// - [`RingError::Name`], or [`RingError::Call`] with [`CallError::Send`].
     pub fn cast<R: Serialize + ?Sized>(
         &self,
         key: impl Into<Name>,
         request: &R,
-    ) -> Result<bool, SendError> {
-        let request =
-            typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
+    ) -> Result<(), RingError> {
+        let request = typed::to_term(request)
+            .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
         let key = key.into();
-        let (partition, Some(owner)) = self.route(&key) else {
-            return Ok(false);
-        };
+        key.check().map_err(RingError::Name)?;
+        let (partition, hop) = self.route_cast(&key);
         let message = Term::tuple([
             Term::atom("ring_cast"),
             Term::from(partition),
             key.to_term(),
             request,
         ]);
-        self.task.node().cast_term(&owner.pid, message)?;
-        Ok(true)
+        match self.outgoing.cast(self, partition, hop, message) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(RingError::NoOwner { partition }),
+            Err(error) => Err(CallError::from(error).into()),
+        }
     }
 }
 
@@ -541,14 +588,14 @@ impl fmt::Debug for Ring {
 /// A handle to the local participant in a ring.
 pub type RingMember = TaskMember;
 
-/// Error returned by a ring call.
+/// Error returned by a call or a cast to a ring.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RingError {
-    /// The partition had no reachable owner within the timeout. The request was not delivered.
+    /// The partition had no reachable owner in time. The request was not delivered.
     #[error(
-        "timed out waiting for an owner of partition {partition}: membership is changing, no \
-         quorum is reachable, or no node participates"
+        "found no owner of partition {partition}: membership is changing, no quorum is reachable, \
+         or no node participates"
     )]
     NoOwner {
         /// The partition.
@@ -579,7 +626,11 @@ impl From<CallError> for RingError {
 struct Partitions<H> {
     handler: Arc<H>,
     hands_off: bool,
-    restores: Mutex<Restores>,
+    is_suspendable: bool,
+    ordering: Ordering,
+    /// Limits the running casts of all partitions.
+    cast_permits: Arc<Semaphore>,
+    starts: Starts,
     poisoned: Arc<Poisoned>,
     name: Name,
     partitions: u32,
@@ -601,6 +652,22 @@ impl<H> Partitions<H> {
         let count = self.partitions;
         let reason = format!("key {key} does not belong to partition {partition} of {count}");
         tagged_error("bad_request", Term::from(reason))
+    }
+
+    /// Warns, at a limited rate for the whole ring, that a key's requests are falling behind.
+    fn warn_of_backlog(&self, partition: u32) {
+        if self.warnings.lock().is_due("backlog") {
+            deferred_log::sync_scope(|| {
+                warn!(
+                    partition,
+                    "the ring {} has a backlog: requests arrive faster than they are handled, so \
+                     calls for their keys wait; set Ring::concurrent_calls or \
+                     Ring::concurrent_casts for a busy key, or raise Ring::max_running_casts for \
+                     many slow ones",
+                    self.name
+                );
+            });
+        }
     }
 
     /// Logs where a handler panicked, and returns the reply for its caller.
@@ -637,17 +704,12 @@ impl<H: RingHandler> Work for Partitions<H> {
     const READS_TYPED_REQUESTS: bool = true;
 
     async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
-        Owner::run(self, slot, task).await
+        owner::run(self, slot, task).await
     }
 
-    fn look(&self, task: &Task) {
-        if self.hands_off {
-            self.restores.lock().look(task);
-        }
-    }
-
-    fn continues(&self, slot: u32) -> bool {
-        self.restores.lock().kept.contains_key(&slot)
+    fn parse_admin_request(&self, request: &Term) -> Option<Result<Order, Term>> {
+        let order = Order::parse(request).map(Ok);
+        order.or_else(|| self.starts.reply(request).map(Err))
     }
 
     async fn follow(&self, slot: u32, follows: bool) {

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::release::Mode;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::crash_loops::CrashLoops;
 use super::lease::Lease;
@@ -50,18 +52,6 @@ pub(crate) trait Work: Send + Sync + 'static {
 
     /// Whether this node must leave all slots to others. Called at each read of the tables.
     fn is_excluded(&self) -> bool {
-        false
-    }
-
-    /// Called at each read of the tables.
-    fn look(&self, task: &Task) {
-        let _ = task;
-    }
-
-    /// Whether the slot's runner, which has just exited, left its work to another one under the same
-    /// claim. The slot reconciler does not learn of that.
-    fn continues(&self, slot: u32) -> bool {
-        let _ = slot;
         false
     }
 
@@ -123,8 +113,8 @@ pub(crate) enum Report {
     Detach,
     /// Whether a detached runner has finished its move, and only keeps work that stays.
     Settled(bool),
-    /// The released runner is making progress, and needs more time.
-    Prolong,
+    /// The released runner takes its state, or has stored a part of it.
+    Saving,
 }
 
 /// Why a node releases a partition or worker.
@@ -146,8 +136,21 @@ pub(crate) struct RunnerControl {
     pub(crate) release: Option<ReleaseReason>,
     /// Whether the runner may decline the release.
     pub(crate) is_optional: bool,
+    /// When the stop began, if the release is part of one.
+    pub(crate) stop_began: Option<Instant>,
     /// Stop immediately.
     pub(crate) kill: bool,
+}
+
+impl RunnerControl {
+    /// How urgent a graceful release is now.
+    pub(crate) fn mode(&self, task: &Task) -> Mode {
+        match self.stop_began {
+            Some(began) => Mode::Stop(task.stop_plan(began)),
+            None if self.is_optional => Mode::Optional,
+            None => Mode::Drain,
+        }
+    }
 }
 
 /// Notifies the work of changes to the followed slots, until the sender is dropped. Calls for one

@@ -13,6 +13,7 @@ use tiebeam_core::placement::{
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{sleep, timeout};
 
+use super::request::HANDOFF;
 use super::task::Task;
 use crate::node::error::CallError;
 use crate::resilience::{Failure, Reason};
@@ -170,7 +171,7 @@ pub(crate) fn participant(meta: &Map) -> Participant {
         draining: is_true("draining"),
         cordoned: is_true("cordoned"),
         pinned: pinned.unwrap_or_default(),
-        keeps_states: false,
+        keeps_states: is_true(HANDOFF),
     }
 }
 

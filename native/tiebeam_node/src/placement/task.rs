@@ -10,17 +10,16 @@
 //! `tests/vectors/task_names.txt` has the shared test vectors.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::placement::reconciler::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::raft::group::{Condition, Stopped};
+use tiebeam_core::shutdown::StopPlan;
 use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
-use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use super::eventual::RANKS_BY_NAME;
 use super::mismatch::SETTINGS;
 use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant, weight_of};
@@ -34,9 +33,6 @@ use crate::util::time::core_duration;
 
 const DEFAULT_SETTLE: Duration = Duration::from_millis(500);
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Leaves a quarter of the usual limit of open files, if each cast opens one.
-const DEFAULT_RUNNING_CASTS: usize = 768;
 
 /// The same defaults as those of Elixir's `Supervisor`.
 const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
@@ -80,8 +76,10 @@ pub(crate) struct Task {
     /// Maximum number of slots per node.
     pub(crate) max_per_node: usize,
     pub(crate) settle: Duration,
+    /// How long cleanup code may run.
     pub(crate) release_timeout: Duration,
-    /// Whether `release_timeout` also applies to a child's own shutdown, or a worker's backlog.
+    /// Whether the application has set `release_timeout`, which then also limits a child's own
+    /// shutdown, and a stop's time without progress.
     pub(crate) limits_shutdown: bool,
     /// Placement constraints and rebalancing policy.
     pub(crate) policy: Policy,
@@ -101,14 +99,6 @@ pub(crate) struct Task {
     pub(crate) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
     pub(crate) retains_claims: bool,
-    /// Whether a ring's partitions are suspended without `on_release`.
-    pub(crate) is_suspendable: bool,
-    /// Whether a slot's casts run concurrently, like its calls.
-    pub(crate) has_concurrent_casts: bool,
-    /// Whether all keys of a slot share one order.
-    pub(crate) orders_by_partition: bool,
-    /// Limits the running casts of all slots.
-    pub(crate) cast_permits: Arc<Semaphore>,
 }
 
 /// The last known owner of a partition or replica.
@@ -143,10 +133,6 @@ impl Task {
             meta: Vec::new(),
             claim: Term::from(Map::new()),
             retains_claims: false,
-            is_suspendable: false,
-            has_concurrent_casts: false,
-            orders_by_partition: false,
-            cast_permits: Arc::new(Semaphore::new(DEFAULT_RUNNING_CASTS)),
         }
     }
 
@@ -288,13 +274,6 @@ impl Task {
         workers.chain(holders.map(|holder| holder.pid)).collect()
     }
 
-    /// Whether every participant advertises this feature in its metadata.
-    pub(crate) fn all_support(&self, feature: &'static str) -> bool {
-        let key = Term::atom(feature);
-        self.participant_metadata()
-            .all(|(_, meta)| meta.get(&key).is_some_and(|value| value.is_atom("true")))
-    }
-
     /// Whether slots are held under Raft claims.
     pub(crate) fn needs_claims(&self) -> bool {
         self.sharing != Sharing::Local && !self.is_eventual()
@@ -364,10 +343,9 @@ impl Task {
             let followers = Term::from(self.followers as u32);
             meta.insert(Term::atom("followers"), followers);
         }
-        match self.is_eventual() {
-            true => meta.insert(Term::atom(RANKS_BY_NAME), Term::atom("true")),
-            false => meta.insert(Term::atom(SETTINGS), Term::binary(self.settings_digest())),
-        };
+        if !self.is_eventual() {
+            meta.insert(Term::atom(SETTINGS), Term::binary(self.settings_digest()));
+        }
         describe(participant, &mut meta);
         meta
     }
@@ -376,7 +354,7 @@ impl Task {
     pub(crate) fn reconciler_settings(&self, me: NodeName, participant: Participant) -> Settings {
         let name = self.task_name().bytes().to_vec();
         let (failures, period) = self.restarts;
-        // One timeout for in-flight calls, and another for the work itself.
+        // A runner bounds its own cleanup code, and must get to report what it has lost.
         let release = core_duration(self.release_timeout).times(2);
         Settings {
             most: self.max_per_node,
@@ -424,11 +402,40 @@ impl Task {
         self.with_view(&nodes, &[], |view| view.eligible().cloned().collect())
     }
 
+    /// Whether this is the local node, or a connected one.
+    pub(crate) fn is_connected(&self, node: &Atom) -> bool {
+        node == self.node().name() || self.node().router().connection(node).is_some()
+    }
+
     /// Whether another node would claim a slot that this one releases. Reads local tables.
     pub(crate) fn has_successor(&self) -> bool {
-        let (mut nodes, _) = self.nodes();
-        nodes.retain(|node, it| !it.cordoned && node.as_str() != self.node().name().as_str());
-        self.with_view(&nodes, &[], |view| view.eligible().next().is_some())
+        self.has_candidate(|node| node != self.node().name())
+    }
+
+    /// Whether a connected node that passes `filter` would claim a free slot. Reads local tables.
+    pub(crate) fn has_candidate(&self, filter: impl Fn(&Atom) -> bool) -> bool {
+        let is_reachable = |node: Atom| filter(&node) && self.is_connected(&node);
+        self.with_view(&self.nodes().0, &[], |view| {
+            let mut open = view.eligible().filter(|node| !view.is_closed(node));
+            open.any(|node| Atom::new(node.as_str()).is_ok_and(is_reachable))
+        })
+    }
+
+    /// The limit on a stop's time without progress, if the application has set one.
+    pub(crate) fn stall_timeout(&self) -> Option<tiebeam_core::Duration> {
+        (self.limits_shutdown).then(|| core_duration(self.release_timeout))
+    }
+
+    /// The plan of a stop that began at `began`, alone or with that of the node.
+    pub(crate) fn stop_plan(&self, began: Instant) -> StopPlan {
+        let mut plan = self.cluster.stop_plan();
+        plan.elapsed = plan.elapsed.max(core_duration(began.elapsed()));
+        plan
+    }
+
+    /// Records the total time that the node's stop has wasted.
+    pub(crate) fn record_stall(&self, total: tiebeam_core::Duration) {
+        self.cluster.stop_stalled(total);
     }
 
     /// Returns a slot's followers, in order of succession. Reads local tables.

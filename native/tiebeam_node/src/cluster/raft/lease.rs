@@ -207,7 +207,7 @@ mod tests {
         ring.start(Pausing(cluster.leadership.clock, sender))
             .unwrap();
         ring.call::<_, ()>("key", &(), TIMEOUT).await.unwrap();
-        assert!(ring.cast("key", &()).unwrap());
+        ring.cast("key", &()).unwrap();
         let first = tokio::time::timeout(TIMEOUT, events.recv()).await;
         assert_eq!(first, Ok(Some("released")));
     }

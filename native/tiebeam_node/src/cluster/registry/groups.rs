@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
-use tiebeam_core::placement::PartitionCounts;
 use tiebeam_core::registry::{Command, What};
 use tiebeam_wire::{Pid, Term};
 use tokio::task::JoinSet;
@@ -14,7 +13,7 @@ use tokio::time::Instant;
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::event::RegistryEvents;
 use crate::cluster::registry::registration::may_have_key;
-use crate::cluster::registry::table::Row;
+use crate::cluster::registry::table::{RingParticipants, Row};
 use crate::cluster::registry::{Registration, RegistryError, Shared, meta_bytes, no_meta};
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
@@ -65,15 +64,15 @@ impl ClusterHandle {
         shared.visible(shared.table.members_where(&shared.scope, group, keep))
     }
 
-    /// Returns the partition counts of a ring's participants, which `count` reads from their
-    /// metadata. They are cached until the group changes.
-    pub(crate) fn partition_counts(
+    /// Returns a ring's participants, whose partition count and draining flag `read` takes from
+    /// their metadata. They are cached until the group changes.
+    pub(crate) fn ring_participants(
         &self,
         group: &Name,
-        count: fn(&Term) -> Option<u32>,
-    ) -> Option<Arc<PartitionCounts<Pid>>> {
-        let count = |row: &Row| count(&Registration::from_row(row.clone()).meta_term().ok()?);
-        self.registry.table.partition_counts(group, count)
+        read: fn(&Term) -> (Option<u32>, bool),
+    ) -> Option<Arc<RingParticipants>> {
+        let read = |row: &Row| read(&Registration::from_row(row.clone()).meta_or_nil());
+        self.registry.table.ring_participants(group, read)
     }
 }
 

@@ -51,12 +51,41 @@ impl Stored {
 pub(in crate::cluster) struct Members {
     rows: HashMap<Pid, Stored>,
     /// For the participants of a ring. Readers fill it, and each change of the rows empties it.
-    counts: OnceLock<Option<Arc<PartitionCounts<Pid>>>>,
+    ring: OnceLock<Arc<RingParticipants>>,
+}
+
+/// What every request to a ring reads about its participants.
+#[derive(Debug, PartialEq)]
+pub(crate) struct RingParticipants {
+    pub(crate) counts: Option<PartitionCounts<Pid>>,
+    draining: Vec<(Pid, bool)>,
+}
+
+impl RingParticipants {
+    fn new<'a>(
+        rows: impl Iterator<Item = &'a Row>,
+        read: impl Fn(&Row) -> (Option<u32>, bool),
+    ) -> Self {
+        let (mut counts, mut draining) = (Vec::new(), Vec::new());
+        for row in rows {
+            let (count, is_draining) = read(row);
+            counts.extend(count.map(|count| (row.pid.clone(), count)));
+            draining.push((row.pid.clone(), is_draining));
+        }
+        let counts = PartitionCounts::new(counts);
+        Self { counts, draining }
+    }
+
+    /// Returns `None` unless the process is a participant.
+    pub(crate) fn is_draining(&self, pid: &Pid) -> Option<bool> {
+        let (_, is_draining) = self.draining.iter().find(|(it, _)| it == pid)?;
+        Some(*is_draining)
+    }
 }
 
 impl Members {
     fn rows_mut(&mut self) -> &mut HashMap<Pid, Stored> {
-        self.counts.take();
+        self.ring.take();
         &mut self.rows
     }
 
@@ -241,18 +270,18 @@ impl Table {
             .unwrap_or_default()
     }
 
-    /// Returns the partition counts of a ring's participants. `count` reads one, and is not called
-    /// again until the group changes. It must not use the table, which is locked meanwhile.
-    pub(super) fn partition_counts(
+    /// Returns a ring's participants. `read` returns one's partition count and whether it drains,
+    /// and is not called again until the group changes. It must not use the table, which is locked
+    /// meanwhile.
+    pub(super) fn ring_participants(
         &self,
         group: &Name,
-        count: impl Fn(&Row) -> Option<u32>,
-    ) -> Option<Arc<PartitionCounts<Pid>>> {
+        read: impl Fn(&Row) -> (Option<u32>, bool),
+    ) -> Option<Arc<RingParticipants>> {
         let lookup_key = (DEFAULT_SCOPE, &**group.bytes());
         let members = self.groups.get(&lookup_key as &dyn LookupKey)?;
-        let published = |row: &Row| Some((row.pid.clone(), count(row)?));
-        let read = || PartitionCounts::new(members.values().filter_map(published)).map(Arc::new);
-        members.counts.get_or_init(read).clone()
+        let read = || Arc::new(RingParticipants::new(members.values(), read));
+        Some(Arc::clone(members.ring.get_or_init(read)))
     }
 
     pub(super) fn member(&self, scope: &str, group: &Name, pid: &Pid) -> Option<Row> {
@@ -611,10 +640,13 @@ mod tests {
     }
 
     #[test]
-    fn cached_partition_counts_follow_every_change() {
+    fn cached_ring_participants_follow_every_change() {
         let table = Arc::new(Table::default());
         let group = Name::from("g");
-        let count = |row: &Row| Some(u32::from(*row.meta.last()?));
+        let read = |row: &Row| {
+            let count = row.meta.last().copied().map(u32::from);
+            (count, count == Some(2))
+        };
         let mut random = Random::from_seed(7);
         for _ in 0..500 {
             let id = random.below(3) as u32;
@@ -644,11 +676,14 @@ mod tests {
             };
             apply(&table, &[change]);
             let rows = table.members(DEFAULT_SCOPE, &group);
-            let published = rows
-                .iter()
-                .map(|row| (row.pid.clone(), count(row).unwrap()));
-            let cached = table.partition_counts(&group, count);
-            assert_eq!(cached.as_deref(), PartitionCounts::new(published).as_ref());
+            let expected = RingParticipants::new(rows.iter(), read);
+            let cached = table.ring_participants(&group, read);
+            let counts = cached.as_ref().and_then(|it| it.counts.as_ref());
+            assert_eq!(counts, expected.counts.as_ref());
+            for pid in (0..3).map(pid) {
+                let is_draining = cached.as_ref().and_then(|it| it.is_draining(&pid));
+                assert_eq!(is_draining, expected.is_draining(&pid));
+            }
         }
     }
 

@@ -137,7 +137,10 @@ impl TaskMember {
     }
 
     /// Stops the participant gracefully and waits for it to exit. Its partitions are released to
-    /// other nodes, and its workers stop after handling their queued messages.
+    /// other nodes, and its workers stop after handling their queued messages. Like a node's stop,
+    /// it goes on while it makes progress, within the
+    /// [grace period](crate::ClusterConfig::shutdown_grace_period). An
+    /// [operator's drain](crate::Operator::drain) has no deadline.
     ///
     /// # Cancel safety
     /// Once polled, the drain proceeds even if the future is dropped.

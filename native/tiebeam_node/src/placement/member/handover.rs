@@ -1,12 +1,13 @@
 //! Keeps the casts that no runner can take, and passes them to their partition's next owner.
-//! [`tiebeam_core::placement::casts`] has the protocol.
+//! [`tiebeam_core::placement::casts`] has the protocol and its rules.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use tiebeam_core::placement::casts::{
-    BATCH_BYTES, EXIT_TIMEOUT, FETCH_TIMEOUT, IDLE_EXIT_TIMEOUT, POLL_INTERVAL, QUIET_PERIOD,
+    self, BATCH_BYTES, CAST_OVERHEAD_BYTES, Exchange, Exit, Leftover, POLL_INTERVAL, Stopping,
 };
+use tiebeam_core::shutdown::{Progress, Step, StopPlan};
 use tiebeam_wire::{Pid, Term};
 use tokio::time::Instant;
 
@@ -14,59 +15,53 @@ use super::runners::{Runner, Runners};
 use crate::cluster::membership::suspects;
 use crate::placement::queue::{Cast, Cause, DroppedCasts};
 use crate::placement::request::PASSES_CASTS;
-use crate::placement::task::Task;
-use crate::util::time::std_duration;
+use crate::placement::task::{Task, TaskKind};
+use crate::util::time::{core_duration, core_instant, std_duration};
 
 /// The casts of one partition. Those that a previous owner had accepted come first.
 #[derive(Default)]
 struct Held {
     fetched: VecDeque<Cast>,
     own: VecDeque<Cast>,
-    bytes: usize,
 }
 
-impl Held {
-    fn len(&self) -> usize {
-        self.fetched.len() + self.own.len()
-    }
-
-    fn pop(&mut self) -> Option<Cast> {
-        let cast = self.fetched.pop_front().or_else(|| self.own.pop_front())?;
-        self.bytes -= cast.bytes();
-        Some(cast)
-    }
-}
-
-/// A new owner's wait for the casts of its peers.
+/// A new owner's wait for the casts of its peers, with the latest exchange and its time.
 struct Fetch {
-    peers: HashMap<Pid, Peer>,
-    /// When it stops waiting for late casts.
-    deadline: Instant,
-}
-
-#[derive(Clone, Copy)]
-enum Peer {
-    /// Its reply is awaited until then.
-    Asked(Instant),
-    /// It is asked again then.
-    Quiet(Instant),
+    peers: HashMap<Pid, (Exchange, Instant)>,
+    began: Instant,
 }
 
 pub(super) struct Handover {
     task: Arc<Task>,
     own: Pid,
     dropped: Arc<DroppedCasts>,
+    /// No entry is empty.
     held: BTreeMap<u32, Held>,
+    held_bytes: usize,
     fetches: BTreeMap<u32, Fetch>,
     /// The slots that this node has claimed, until another owner has fetched their casts. Each has
     /// the time since which that owner is known.
     claimed: BTreeMap<u32, Option<Instant>>,
-    /// The slots whose claim was lost. Their casts could arrive long after newer ones.
+    /// The slots whose claim was lost. Their casts wait for this node, or for an owner that fetches
+    /// them. If they were forwarded, they could arrive long after newer ones.
     lost: BTreeSet<u32>,
     /// Otherwise a stop does not wait for the next owners.
     expects_casts: bool,
-    stopping_since: Option<Instant>,
+    last_cast: Option<Instant>,
+    draining_since: Option<Instant>,
+    /// When the last slot was released, which is the origin of the watcher's clock.
+    exiting: Option<(Instant, Progress)>,
+    /// The slots that a stop does not claim again, because it has done so or has run out of time.
+    spent: BTreeSet<u32>,
     last_poll: Instant,
+}
+
+fn size(cast: &Cast) -> usize {
+    cast.bytes() + CAST_OVERHEAD_BYTES
+}
+
+fn age(since: Instant) -> tiebeam_core::Duration {
+    core_duration(since.elapsed())
 }
 
 impl Handover {
@@ -76,18 +71,24 @@ impl Handover {
             own,
             dropped,
             held: BTreeMap::new(),
+            held_bytes: 0,
             fetches: BTreeMap::new(),
             claimed: BTreeMap::new(),
             lost: BTreeSet::new(),
             expects_casts: false,
-            stopping_since: None,
+            last_cast: None,
+            draining_since: None,
+            exiting: None,
+            spent: BTreeSet::new(),
             last_poll: Instant::now(),
         }
     }
 
     /// Records a claim request. Senders may learn of its grant before this process does.
     pub(super) fn claiming(&mut self, slot: u32) {
-        self.lost.remove(&slot);
+        if !self.held.contains_key(&slot) {
+            self.lost.remove(&slot);
+        }
         self.claimed.insert(slot, None);
     }
 
@@ -96,12 +97,12 @@ impl Handover {
         if !self.task.kind.has_partitions() {
             return;
         }
+        self.lost.remove(&slot);
         self.claiming(slot);
-        let deadline = Instant::now() + std_duration(FETCH_TIMEOUT);
         let ask = |peer: Pid| (peer.clone(), self.ask(slot, &peer));
         let peers = self.peers().into_iter().map(ask).collect();
-        self.fetches.insert(slot, Fetch { peers, deadline });
-        self.open_if_fetched(slot, runners);
+        let began = Instant::now();
+        self.advance_fetch(slot, Fetch { peers, began }, |_| true, runners);
     }
 
     /// Takes back the casts that a runner has not started.
@@ -113,12 +114,11 @@ impl Handover {
         for cast in backlog.take_returned() {
             self.hold(slot, cast, false);
         }
+        self.spent.extend(backlog.is_abandoned().then_some(slot));
         if is_lost {
             self.lost.insert(slot);
             self.claimed.remove(&slot);
             self.fetches.remove(&slot);
-            let count = self.held.remove(&slot).map_or(0, |held| held.len());
-            self.dropped.add(Cause::Lost, count);
         }
     }
 
@@ -127,21 +127,31 @@ impl Handover {
         self.fetches.contains_key(&slot)
     }
 
+    /// Handles a cast from a sender.
     pub(super) fn accept(&mut self, slot: u32, cast: Cast, runners: &Runners) {
-        self.expects_casts = true;
-        if let Some(runner) = runners
-            .get(slot as usize)
-            .filter(|_| !self.is_fetching(slot))
-        {
+        (self.expects_casts, self.last_cast) = (true, Some(Instant::now()));
+        if let Some(runner) = self.serving(slot, runners) {
             runner.requests.send(cast.into());
-        } else if slot >= self.task.slots {
+        } else if casts::has_room(self.held_bytes) {
+            self.pass_on_or_hold(slot, cast);
+        } else {
+            self.dropped.add(Cause::HandoverFull, 1);
+        }
+    }
+
+    fn serving<'a>(&self, slot: u32, runners: &'a Runners) -> Option<&'a Runner> {
+        let runner = runners.get(slot as usize);
+        runner.filter(|_| !self.is_fetching(slot))
+    }
+
+    fn pass_on_or_hold(&mut self, slot: u32, cast: Cast) {
+        if slot >= self.task.slots {
             self.dropped.add(Cause::Misrouted, 1);
-        } else if self.lost.contains(&slot) {
-            self.dropped.add(Cause::Lost, 1);
         } else if !self.claimed.contains_key(&slot)
+            && !self.held.contains_key(&slot)
             && let Some(owner) = self.remote_owner(slot)
         {
-            self.forward(slot, &owner, cast);
+            self.forward(slot, &owner, [cast]);
         } else {
             self.claimed.entry(slot).or_default();
             self.hold(slot, cast, false);
@@ -149,17 +159,27 @@ impl Handover {
     }
 
     fn hold(&mut self, slot: u32, cast: Cast, is_fetched: bool) {
-        let limits = self.task.node().router().limits();
+        self.held_bytes += size(&cast);
         let held = self.held.entry(slot).or_default();
-        let bytes = held.bytes + cast.bytes();
-        if held.len() >= limits.mailbox || (held.bytes > 0 && bytes > limits.mailbox_bytes) {
-            return self.dropped.add(Cause::Full, 1);
-        }
-        held.bytes = bytes;
         match is_fetched {
             true => held.fetched.push_back(cast),
             false => held.own.push_back(cast),
         }
+    }
+
+    /// Takes the oldest cast of a slot.
+    fn pop(&mut self, slot: u32) -> Option<Cast> {
+        let held = self.held.get_mut(&slot)?;
+        let cast = held.fetched.pop_front().or_else(|| held.own.pop_front())?;
+        if held.fetched.is_empty() && held.own.is_empty() {
+            self.held.remove(&slot);
+        }
+        self.held_bytes -= size(&cast);
+        Some(cast)
+    }
+
+    fn take(&mut self, slot: u32) -> Vec<Cast> {
+        std::iter::from_fn(|| self.pop(slot)).collect()
     }
 
     /// Handles a cast from another participant. Returns any other.
@@ -181,15 +201,23 @@ impl Handover {
         } else if let Term::Tuple(elements) = message
             && let Ok([_, _, _, Term::List(batch), more]) = <[Term; 5]>::try_from(elements)
         {
-            self.advance_fetch(slot, peer, !batch.is_empty(), more.is_atom("true"));
+            let exchange = match (more.is_atom("true"), batch.is_empty()) {
+                (true, _) => Exchange::More,
+                (false, false) => Exchange::Last,
+                (false, true) => Exchange::Empty,
+            };
             for cast in batch.into_iter().filter_map(Cast::from_pair) {
                 self.expects_casts = true;
-                match self.is_fetching(slot) {
-                    true => self.hold(slot, cast, true),
-                    false => self.accept(slot, cast, runners),
+                match self.serving(slot, runners) {
+                    Some(runner) => runner.requests.take_over(cast),
+                    None if self.is_fetching(slot) => self.hold(slot, cast, true),
+                    None => self.pass_on_or_hold(slot, cast),
                 }
             }
-            self.open_if_fetched(slot, runners);
+            if let Some(mut fetch) = self.fetches.remove(&slot) {
+                fetch.peers.insert(peer, (exchange, Instant::now()));
+                self.advance_fetch(slot, fetch, |_| true, runners);
+            }
         }
         None
     }
@@ -209,65 +237,35 @@ impl Handover {
         peers.map(|(pid, _)| pid).filter(is_responsive).collect()
     }
 
-    fn ask(&self, slot: u32, peer: &Pid) -> Peer {
+    fn ask(&self, slot: u32, peer: &Pid) -> (Exchange, Instant) {
         let request = Term::tuple([Term::atom("ring_fetch"), slot.into(), (&self.own).into()]);
         // The timeout covers a failure.
         let _ = self.task.node().cast_term(peer, request);
-        Peer::Asked(Instant::now() + std_duration(FETCH_TIMEOUT))
+        (Exchange::Asked, Instant::now())
     }
 
-    fn advance_fetch(&mut self, slot: u32, peer: Pid, has_casts: bool, has_more: bool) {
-        let Some(mut fetch) = self.fetches.remove(&slot) else {
-            return;
-        };
-        let now = Instant::now();
-        if has_more {
-            let state = self.ask(slot, &peer);
-            fetch.peers.insert(peer, state);
-        } else if has_casts && now < fetch.deadline {
-            let state = Peer::Quiet(now + std_duration(QUIET_PERIOD));
-            fetch.peers.insert(peer, state);
-        } else {
-            fetch.peers.remove(&peer);
-        }
-        self.fetches.insert(slot, fetch);
-    }
-
-    fn open_if_fetched(&mut self, slot: u32, runners: &Runners) {
-        if self
-            .fetches
-            .get(&slot)
-            .is_none_or(|it| !it.peers.is_empty())
-        {
-            return;
-        }
-        self.fetches.remove(&slot);
-        if let Some(runner) = runners.get(slot as usize)
-            && let Some(held) = self.held.remove(&slot)
-        {
-            for cast in held.fetched.into_iter().chain(held.own) {
-                runner.requests.send(cast.into());
+    /// Continues a fetch, or else lets the runner serve.
+    fn advance_fetch(
+        &mut self,
+        slot: u32,
+        mut fetch: Fetch,
+        is_responsive: impl Fn(&Pid) -> bool,
+        runners: &Runners,
+    ) {
+        let total = age(fetch.began);
+        fetch.peers.retain(|peer, last| {
+            let next = casts::fetch(last.0, age(last.1), total, is_responsive(peer));
+            if next == casts::Fetch::Ask {
+                *last = self.ask(slot, peer);
             }
-        }
-    }
-
-    fn poll_fetches(&mut self, runners: &Runners) {
-        if self.fetches.is_empty() {
-            return;
-        }
-        let responsive = self.peers();
-        for (slot, mut fetch) in std::mem::take(&mut self.fetches) {
-            fetch.peers.retain(|peer, state| match *state {
-                Peer::Asked(until) => self.last_poll < until && responsive.contains(peer),
-                Peer::Quiet(until) => {
-                    if self.last_poll >= until {
-                        *state = self.ask(slot, peer);
-                    }
-                    true
-                }
-            });
+            next != casts::Fetch::Done
+        });
+        if !fetch.peers.is_empty() {
             self.fetches.insert(slot, fetch);
-            self.open_if_fetched(slot, runners);
+        } else if let Some(runner) = runners.get(slot as usize) {
+            for cast in self.take(slot) {
+                runner.requests.take_over(cast);
+            }
         }
     }
 
@@ -275,17 +273,14 @@ impl Handover {
 
     fn give(&mut self, slot: u32, owner: &Pid, runners: &Runners) {
         let mut batch = Vec::new();
-        let mut has_more = false;
-        if runners.get(slot as usize).is_none() {
-            if let Some(mut held) = self.held.remove(&slot) {
-                let before = held.bytes;
-                while before - held.bytes < BATCH_BYTES
-                    && let Some(cast) = held.pop()
-                {
-                    batch.push(Term::tuple(cast.into_terms()));
-                }
-                has_more = held.len() > 0;
-                self.held.extend(has_more.then_some((slot, held)));
+        let has_runner = runners.get(slot as usize).is_some();
+        if !has_runner {
+            let mut bytes = 0;
+            while bytes < BATCH_BYTES
+                && let Some(cast) = self.pop(slot)
+            {
+                bytes += cast.bytes();
+                batch.push(Term::tuple(cast.into_terms()));
             }
             match batch.is_empty() {
                 true => self.claimed.remove(&slot),
@@ -293,13 +288,15 @@ impl Handover {
             };
         }
         let count = batch.len();
-        let tag = Term::atom("ring_casts");
+        if let Some((since, progress)) = self.exiting.as_mut().filter(|_| count > 0) {
+            progress.record(core_instant(since.elapsed()));
+        }
         let reply = Term::tuple([
-            tag,
+            Term::atom("ring_casts"),
             slot.into(),
             (&self.own).into(),
             batch.into(),
-            has_more.into(),
+            (!has_runner && self.held.contains_key(&slot)).into(),
         ]);
         if self.task.node().cast_term(owner, reply).is_err() {
             self.dropped.add(Cause::Unreachable, count);
@@ -311,38 +308,20 @@ impl Handover {
         (owner.node != *self.task.node().name()).then_some(owner)
     }
 
-    fn forward(&self, slot: u32, owner: &Pid, cast: Cast) {
-        let [key, request] = cast.into_terms();
-        let message = Term::tuple([Term::atom("ring_cast"), slot.into(), key, request]);
-        if self.task.node().cast_term(owner, message).is_err() {
-            self.dropped.add(Cause::Unreachable, 1);
-        }
+    fn connected_owner(&self, slot: u32) -> Option<Pid> {
+        let owner = self.remote_owner(slot);
+        owner.filter(|owner| self.task.is_connected(&owner.node))
     }
 
-    /// Forwards the casts that their owner has not fetched in time, or cannot fetch.
-    fn forward_overdue(&mut self, runners: &Runners) {
-        let fetchers = self.peers();
-        for slot in self.held.keys().copied().collect::<Vec<_>>() {
-            let owner = self.remote_owner(slot);
-            let Some(owner) = owner.filter(|_| runners.get(slot as usize).is_none()) else {
-                continue;
-            };
-            let since = self.claimed.entry(slot).or_default();
-            let waited = self.last_poll - *since.get_or_insert(self.last_poll);
-            let is_due = match fetchers.contains(&owner) {
-                true => waited >= std_duration(FETCH_TIMEOUT),
-                // It may not have read of its own grant yet.
-                false => waited >= std_duration(QUIET_PERIOD),
-            };
-            let is_connected = self.task.node().router().connection(&owner.node).is_some();
-            if is_due
-                && is_connected
-                && let Some(held) = self.held.remove(&slot)
-            {
-                self.claimed.remove(&slot);
-                for cast in held.fetched.into_iter().chain(held.own) {
-                    self.forward(slot, &owner, cast);
-                }
+    fn forward(&self, slot: u32, owner: &Pid, casts: impl IntoIterator<Item = Cast>) {
+        if self.lost.contains(&slot) {
+            return self.dropped.add(Cause::Lost, casts.into_iter().count());
+        }
+        for cast in casts {
+            let [key, request] = cast.into_terms();
+            let message = Term::tuple([Term::atom("ring_cast"), slot.into(), key, request]);
+            if self.task.node().cast_term(owner, message).is_err() {
+                self.dropped.add(Cause::Unreachable, 1);
             }
         }
     }
@@ -350,47 +329,110 @@ impl Handover {
     // ---- timers
 
     /// When [`Self::poll`] is due.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        let is_idle = self.held.is_empty() && self.fetches.is_empty();
-        (!is_idle || self.stopping_since.is_some())
-            .then(|| self.last_poll + std_duration(POLL_INTERVAL))
+    pub(super) fn next_poll(&self) -> Instant {
+        self.last_poll + std_duration(POLL_INTERVAL)
+    }
+
+    pub(super) fn needs_polls(&self) -> bool {
+        !self.held.is_empty() || !self.fetches.is_empty() || self.exiting.is_some()
     }
 
     pub(super) fn poll(&mut self, runners: &Runners) {
         self.last_poll = Instant::now();
-        self.poll_fetches(runners);
-        if !self.held.is_empty() {
-            self.forward_overdue(runners);
+        let peers = self.peers();
+        for (slot, fetch) in std::mem::take(&mut self.fetches) {
+            self.advance_fetch(slot, fetch, |peer| peers.contains(peer), runners);
         }
+        for slot in self.held.keys().copied().collect::<Vec<_>>() {
+            let owner = self.connected_owner(slot);
+            let Some(owner) = owner.filter(|_| runners.get(slot as usize).is_none()) else {
+                continue;
+            };
+            let since = self.claimed.entry(slot).or_default();
+            let waited = age(*since.get_or_insert(self.last_poll));
+            if casts::must_forward(waited, peers.contains(&owner)) {
+                self.claimed.remove(&slot);
+                let casts = self.take(slot);
+                self.forward(slot, &owner, casts);
+            }
+        }
+    }
+
+    // ---- stopping
+
+    /// Records what this participant has published.
+    pub(super) fn set_draining(&mut self, is_draining: bool) {
+        let since = self.draining_since.unwrap_or_else(Instant::now);
+        self.draining_since = is_draining.then_some(since);
+    }
+
+    /// Whether a slot's release must wait for further casts, which no other node would fetch.
+    pub(super) fn awaits_casts(&self, slot: u32) -> bool {
+        let times = self.last_cast.zip(self.draining_since);
+        let have_ceased =
+            times.is_none_or(|(cast, since)| casts::have_ceased(age(cast), age(since)));
+        self.task.kind == TaskKind::Ring
+            && (self.is_fetching(slot) || !have_ceased)
+            && !self.task.has_successor()
     }
 
     pub(super) fn expect_casts(&mut self) {
         self.expects_casts = true;
     }
 
-    /// Whether a participant that has released all slots has no reason to stay.
-    pub(super) fn may_exit(&mut self) -> bool {
-        let waited = self
-            .stopping_since
-            .get_or_insert_with(Instant::now)
-            .elapsed();
-        let timeout = match self.held.is_empty() {
-            true if !self.expects_casts || self.claimed.is_empty() => return true,
-            true => IDLE_EXIT_TIMEOUT,
-            false => EXIT_TIMEOUT,
+    /// Decides what a participant does that has released all slots.
+    pub(super) fn exit(&mut self, plan: StopPlan) -> Exit {
+        let leftover = match self.held.is_empty() {
+            true if self.expects_casts && !self.claimed.is_empty() => Leftover::Expected,
+            true => return Exit::Leave,
+            false if self.ownerless().next().is_some() => Leftover::Ownerless,
+            false => Leftover::Owned,
         };
-        waited >= std_duration(timeout) || !self.task.has_successor()
+        let has_reclaimed = self.reclaimable().next().is_none();
+        let (since, progress) = self.exiting.get_or_insert_with(|| {
+            let progress = plan.watch(tiebeam_core::Instant::ZERO, Step::State, None);
+            (Instant::now(), progress)
+        });
+        let now = core_instant(since.elapsed());
+        let stopping = Stopping {
+            leftover,
+            has_successor: self.task.has_successor(),
+            has_reclaimed,
+            waited: age(*since),
+            is_overdue: now >= progress.deadline(),
+        };
+        if stopping.is_overdue && !self.held.is_empty() {
+            self.task.record_stall(progress.clone().stalled(now));
+        }
+        stopping.exit()
+    }
+
+    fn ownerless(&self) -> impl Iterator<Item = u32> {
+        let slots = self.held.keys().copied();
+        slots.filter(|slot| self.connected_owner(*slot).is_none())
+    }
+
+    /// A supervisor's partition would start its children again.
+    fn reclaimable(&self) -> impl Iterator<Item = u32> {
+        let is_ring = self.task.kind == TaskKind::Ring;
+        (self.ownerless()).filter(move |slot| is_ring && !self.spent.contains(slot))
+    }
+
+    /// Returns the slots to claim after [`Exit::Reclaim`].
+    pub(super) fn reclaim(&mut self) -> Vec<u32> {
+        let slots: Vec<_> = self.reclaimable().collect();
+        self.spent.extend(&slots);
+        self.exiting = None;
+        slots
     }
 
     /// Forwards the remaining casts if they have an owner, and drops the others.
     pub(super) fn close(&mut self) {
-        for (slot, held) in std::mem::take(&mut self.held) {
-            let Some(owner) = self.remote_owner(slot) else {
-                self.dropped.add(Cause::NoOwner, held.len());
-                continue;
-            };
-            for cast in held.fetched.into_iter().chain(held.own) {
-                self.forward(slot, &owner, cast);
+        while let Some(slot) = self.held.keys().next().copied() {
+            let casts = self.take(slot);
+            match self.connected_owner(slot) {
+                Some(owner) => self.forward(slot, &owner, casts),
+                None => self.dropped.add(Cause::NoOwner, casts.len()),
             }
         }
     }
@@ -399,7 +441,8 @@ impl Handover {
 impl Drop for Handover {
     /// A participant that is killed still has casts.
     fn drop(&mut self) {
-        let count = self.held.values().map(Held::len).sum();
+        let counts = self.held.values();
+        let count = counts.map(|held| held.fetched.len() + held.own.len()).sum();
         self.dropped.add(Cause::NoOwner, count);
     }
 }

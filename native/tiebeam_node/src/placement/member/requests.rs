@@ -8,6 +8,7 @@ use crate::node::process::{Process, ReplyTo, Signal};
 use crate::placement::eventual;
 use crate::placement::queue::Cast;
 use crate::placement::request::{self, SlotRequest, not_owner, tagged_error};
+use crate::placement::ring::serve_discard;
 use crate::placement::runner::Work;
 
 impl<W: Work> Driver<W> {
@@ -68,7 +69,10 @@ impl<W: Work> Driver<W> {
                         let _ = from.reply_term(reply);
                         return None;
                     }
-                    None => ("ring_call", request, Some(from)),
+                    None => {
+                        let from = serve_discard(&self.task, &request, from)?;
+                        ("ring_call", request, Some(from))
+                    }
                 }
             }
             Signal::Cast(message) => {

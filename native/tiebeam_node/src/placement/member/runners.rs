@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use crate::placement::crash_loops::CrashLoops;
 use crate::placement::lease::Lease;
@@ -22,13 +23,15 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    pub(super) fn release(&self, reason: ReleaseReason, is_optional: bool) {
-        if reason == ReleaseReason::Lost {
+    /// Takes the reason and the mode from `signal`.
+    pub(super) fn release(&self, signal: RunnerControl) {
+        if signal.release == Some(ReleaseReason::Lost) {
             self.lease.revoke();
         }
         self.control.send_modify(|control| {
             if control.release != Some(ReleaseReason::Lost) {
-                (control.release, control.is_optional) = (Some(reason), is_optional);
+                (control.release, control.is_optional) = (signal.release, signal.is_optional);
+                control.stop_began = control.stop_began.or(signal.stop_began);
             }
         });
     }
@@ -39,20 +42,6 @@ impl Runner {
 
     pub(super) fn backlog(&self) -> Arc<Backlog> {
         Arc::clone(&self.requests.backlog)
-    }
-
-    /// Takes over the signals of a predecessor, except a release that it was free to decline.
-    pub(super) fn inherit(&self, previous: RunnerControl) {
-        if previous.kill {
-            self.kill();
-        }
-        if let Some(reason) = previous.release.filter(|_| !previous.is_optional) {
-            self.release(reason, false);
-        }
-    }
-
-    pub(super) fn control(&self) -> RunnerControl {
-        *self.control.borrow()
     }
 
     pub(super) fn kill(&self) {
@@ -85,7 +74,7 @@ impl Runners {
             attached: BTreeMap::new(),
             detached: BTreeMap::new(),
             started: 0,
-            dropped_casts: DroppedCasts::new(task.name.clone()),
+            dropped_casts: DroppedCasts::new(task.name.clone(), task.node().losses()),
             crash_loops,
             reporter,
             reports,
@@ -162,10 +151,24 @@ impl Runners {
         }
     }
 
-    /// Releases all runners, including those that the slot reconciler has already released.
-    pub(super) fn release_all(&self, reason: ReleaseReason) {
+    /// Reports the loss of all claims, also to the runners that are being released.
+    pub(super) fn lose_all(&self) {
         for runner in self.attached.values().chain(self.detached.values()) {
-            runner.release(reason, false);
+            runner.release(RunnerControl {
+                release: Some(ReleaseReason::Lost),
+                ..RunnerControl::default()
+            });
+        }
+    }
+
+    /// Releases the runners that the slot reconciler no longer knows, in a drain or a stop.
+    pub(super) fn release_detached(&self, stop_began: Option<Instant>) {
+        for runner in self.detached.values() {
+            runner.release(RunnerControl {
+                release: Some(ReleaseReason::Drain),
+                stop_began,
+                ..RunnerControl::default()
+            });
         }
     }
 

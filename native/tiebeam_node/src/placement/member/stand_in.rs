@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use crate::node::process::{Process, Signal};
 use crate::placement::request::{PASSES_CASTS, tagged_error};
+use crate::placement::ring::serve_discard;
 use crate::placement::settings::AdminRequestTerm;
 use crate::placement::task::Task;
 use crate::util::sync::Mutex;
@@ -144,6 +145,9 @@ impl StandIn {
             };
             if let Signal::Call(call) = signal {
                 let (request, from) = call.into_parts();
+                let Some(from) = serve_discard(task, &request, from) else {
+                    continue;
+                };
                 // The caller may be gone.
                 let _ = from.reply_term(match Order::parse(&request) {
                     Some(request) => self.apply(request),

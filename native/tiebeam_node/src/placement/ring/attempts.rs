@@ -5,9 +5,9 @@ use std::time::Duration;
 use tiebeam_wire::{Pid, Term};
 use tokio::time::{Instant, sleep};
 
-use super::{Ring, RingError};
+use super::{Ring, RingError, reentry};
 use crate::node::error::CallError;
-use crate::placement::{failover, reentry};
+use crate::placement::failover;
 use crate::resilience::{Backoff, Delays};
 use crate::term::name::Name;
 use crate::util::time::deadline_in;
@@ -67,7 +67,10 @@ impl<'a> Attempts<'a> {
             if owner.pid.node == *task.node().name() && reentry::blocks(&task.name, partition) {
                 return Err(CallError::CallingSelf.into());
             }
-            return Ok(owner.pid);
+            // The call must not overtake this node's casts.
+            if self.ring.outgoing.flush(self.ring, &partition) {
+                return Ok(owner.pid);
+            }
         }
     }
 

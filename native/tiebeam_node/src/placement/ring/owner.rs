@@ -1,366 +1,493 @@
-//! The runner of one partition: it restores the state, serves requests, and hands the state off.
-//! [`tiebeam_core::placement::ring`] has the order of a move.
+//! The runner of one partition: it restores the state, serves requests, outlasts outages, and
+//! performs the actions of the partition's [release](tiebeam_core::placement::release).
 
 use std::future::pending;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tiebeam_core::dynamic_supervisor::Phase as ExitPhase;
-use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
-use tiebeam_core::placement::crash_loop::Event;
-use tiebeam_core::placement::ring::{HandoffPlan, StartVerdict};
-use tiebeam_wire::{Term, decode, value};
+use tiebeam_core::placement::crash_loop;
+use tiebeam_core::placement::release::{Action, Event, Mode, Settings};
+use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::restores::{Kept, hash};
-use super::store::Store;
-use super::{HANDOFF, Partitions, RingHandler};
-use crate::placement::callbacks::{self, Callbacks, wait_for};
+use super::discard::Start;
+use super::dispatch::Dispatcher;
+use super::lifecycle::{Lifecycle, Phase, StartError};
+use super::schedule::Schedule;
+use super::{Partitions, RingHandler};
+use crate::node::loss::Cause;
 use crate::placement::crash_loops::CrashLoops;
-use crate::placement::lease::Lease;
-use crate::placement::reentry;
-use crate::placement::request::SlotRequest;
+use crate::placement::release::Watcher;
 use crate::placement::runner::{
     LOST_CLAIM_TIMEOUT, ReleaseReason, Report, RunnerControl, RunnerId, Slot,
 };
 use crate::placement::task::Task;
 use crate::util::log::warn;
-use crate::util::panic::caught;
-use crate::util::sync::Mutex;
-use crate::util::time::{core_duration, std_duration};
+use crate::util::time::core_duration;
 
 /// The delay between attempts to restore a state.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How far the handler is with the partition.
+/// What the partition's release asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// It has not been called, or has released the partition.
-    Idle,
-    /// It needs `on_release`, but has no state yet.
-    Starting,
-    Owned,
+enum Step {
+    /// There is no release.
+    Serve,
+    /// Serve, and report when the requests that were open have finished.
+    Admit,
+    /// Finish the backlog and the open requests.
+    Hold,
+    /// The same once the backlog is empty.
+    Wait,
+    Take,
+    Store,
+    Stop,
 }
 
-pub(super) struct Owner<H> {
+impl Step {
+    /// Whether the requests have come so far that the release must be told.
+    fn is_done(self, schedule: &Schedule) -> bool {
+        match self {
+            Self::Admit => !schedule.open().has_early(),
+            Self::Wait => schedule.is_empty(),
+            Self::Hold => !schedule.has_waiting(),
+            _ => false,
+        }
+    }
+}
+
+/// An operation, during which no request starts.
+type Operation = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+enum Outcome {
+    Started(Result<bool, StartError>),
+    Voided,
+    /// The requests satisfy [`Step::is_done`].
+    Served,
+    Taken(Result<Arc<Term>, String>),
+    Stored(Result<(), String>),
+    Stopped,
+}
+
+pub(super) async fn run<H: RingHandler>(
     ring: Arc<Partitions<H>>,
+    slot: Slot,
     task: Arc<Task>,
+) -> Result<(), Term> {
+    let control = slot.control.clone();
+    let mode = || control.borrow().mode(&task);
+    Owner::new(ring, slot, Arc::clone(&task), &mode).run().await
+}
+
+struct Owner<'a, H: RingHandler> {
+    handler: Arc<Lifecycle<H>>,
+    dispatcher: Dispatcher<H>,
     id: RunnerId,
-    number: u32,
-    lease: Arc<Lease>,
     control: watch::Receiver<RunnerControl>,
     reports: mpsc::Sender<(RunnerId, Report)>,
     crash_loops: Arc<CrashLoops>,
-    store: Store,
-    phase: Mutex<Phase>,
-    /// The state of an interrupted runner, until the handler has it again.
-    memory: Mutex<Option<Vec<u8>>>,
+    mode: &'a (dyn Fn() -> Mode + Sync),
+    release: Option<Box<Watcher<'a>>>,
+    step: Step,
+    operation: Option<Operation>,
+    /// Whether the backlog goes to the next owner, as soon as there can be one.
+    passes_on: bool,
+    /// The count of finished requests and stored parts at the last sample.
+    progress: u64,
+    /// The latest state, if no request has run since it was taken.
+    state: Option<Arc<Term>>,
+    /// Whether the store may have a state, which any request would outdate.
+    must_void: bool,
+    /// Whether this runner has the only copy of a state.
+    has_only_copy: bool,
+    /// Whether the latest attempt to take or store the state has failed.
+    has_failed: bool,
+    failed_starts: u32,
+    exit: Option<Result<(), Term>>,
 }
 
-impl<H: RingHandler> Owner<H> {
-    pub(super) async fn run(
+impl<H: RingHandler> Drop for Owner<'_, H> {
+    fn drop(&mut self) {
+        self.lose_state(Cause::Crash);
+        self.handler.ring.starts.remove(self.handler.number);
+    }
+}
+
+impl<'a, H: RingHandler> Owner<'a, H> {
+    fn new(
         ring: Arc<Partitions<H>>,
         slot: Slot,
         task: Arc<Task>,
-    ) -> Result<(), Term> {
-        let number = slot.number();
-        let kept = ring.restores.lock().kept.remove(&number);
-        // The slot reconciler may still wait for a release that it would let the runner decline.
-        if kept.is_some() && slot.control.borrow().release.is_none() {
-            for report in [Report::Decline, Report::Movable] {
-                let _ = slot.reports.send((slot.id, report)).await;
+        mode: &'a (dyn Fn() -> Mode + Sync),
+    ) -> Self {
+        let (number, lease) = (slot.number(), Arc::clone(&slot.lease));
+        Self {
+            dispatcher: Dispatcher::new(Arc::clone(&ring), &task, number, lease, slot.requests),
+            handler: Arc::new(Lifecycle::new(ring, task, number, slot.lease)),
+            id: slot.id,
+            control: slot.control,
+            reports: slot.reports,
+            crash_loops: slot.crash_loops,
+            mode,
+            release: None,
+            step: Step::Serve,
+            operation: None,
+            passes_on: false,
+            progress: 0,
+            state: None,
+            must_void: false,
+            has_only_copy: false,
+            has_failed: false,
+            failed_starts: 0,
+            exit: None,
+        }
+    }
+
+    async fn run(mut self) -> Result<(), Term> {
+        let _run = self.crash_loops.starting(self.handler.number);
+        let lease = Arc::clone(&self.handler.lease);
+        let stops_in_outage = self.handler.ring.hands_off && !self.handler.ring.is_suspendable;
+        let partition = Arc::clone(&self.dispatcher.partition);
+        let mut token = lease.current();
+        while self.exit.is_none() {
+            if self.operation.is_none() {
+                self.operation = self.next_operation();
+            }
+            let step = self.step;
+            let sample = || {
+                let task = &self.handler.task;
+                if self.passes_on && partition.read(Schedule::has_waiting) && task.has_successor() {
+                    partition.pass_on();
+                }
+                // Requests that were admitted during the release do not bring it closer to its end.
+                let finished = partition.read(|it| it.open().finished_early);
+                let progress = finished + self.handler.store.written();
+                let has_progressed = std::mem::replace(&mut self.progress, progress) != progress;
+                if has_progressed && step == Step::Store {
+                    // If the channel is full, the next report will do.
+                    let _ = self.reports.try_send((self.id, Report::Saving));
+                }
+                has_progressed
+            };
+            let action = async {
+                match &mut self.release {
+                    Some(release) => release.next(sample).await,
+                    None => pending().await,
+                }
+            };
+            let work = async {
+                if let Some(operation) = &mut self.operation {
+                    return operation.await;
+                }
+                self.dispatcher.serve_until(|it| step.is_done(it)).await;
+                Outcome::Served
+            };
+            tokio::select! {
+                biased;
+                Ok(()) = self.control.changed() => self.on_control().await,
+                () = lease.changed(token), if stops_in_outage => {
+                    token = lease.current();
+                    if token.is_none() {
+                        self.interrupt().await;
+                    }
+                }
+                action = action => self.perform(action).await,
+                outcome = work => {
+                    self.operation = None;
+                    self.on_outcome(outcome).await;
+                }
             }
         }
-        let (phase, memory) = match kept {
-            Some(Kept::Owned) => (Phase::Owned, None),
-            Some(Kept::Interrupted(state)) => (Phase::Idle, state),
-            None => (Phase::Idle, None),
+        self.operation = None;
+        self.dispatcher.cancel().await;
+        self.exit.take().unwrap_or(Ok(()))
+    }
+
+    /// Returns `None` if the partition should serve.
+    fn next_operation(&mut self) -> Option<Operation> {
+        let (handler, state) = (Arc::clone(&self.handler), self.state.clone());
+        Some(match (self.step, state) {
+            (Step::Stop, _) => {
+                let reason = self.control.borrow().release;
+                Box::pin(async move {
+                    handler.release(reason.unwrap_or(ReleaseReason::Lost)).await;
+                    Outcome::Stopped
+                })
+            }
+            (Step::Store, Some(state)) => {
+                Box::pin(async move { Outcome::Stored(handler.save(&state).await) })
+            }
+            (Step::Take, Some(state)) => Box::pin(async { Outcome::Taken(Ok(state)) }),
+            (Step::Take, None) => Box::pin(async move {
+                let state = pin!(handler.take_state());
+                Outcome::Taken(handler.lease.run(state).await)
+            }),
+            _ if handler.phase() != Phase::Owned => {
+                let delay = match self.step {
+                    Step::Serve | Step::Admit if self.failed_starts > 0 => RETRY_DELAY,
+                    _ => Duration::ZERO,
+                };
+                if handler.ring.starts.is_discarded(handler.number) {
+                    (self.state, self.has_only_copy) = (None, false);
+                }
+                let state = self.state.clone();
+                Box::pin(async move {
+                    if !delay.is_zero() {
+                        sleep(delay).await;
+                    }
+                    Outcome::Started(handler.start(state).await)
+                })
+            }
+            _ if self.must_void => Box::pin(async move {
+                handler.store.void().await;
+                Outcome::Voided
+            }),
+            _ => {
+                self.state = None;
+                return None;
+            }
+        })
+    }
+
+    async fn on_outcome(&mut self, outcome: Outcome) {
+        let event = match outcome {
+            Outcome::Started(Ok(must_void)) => return self.on_start(must_void),
+            Outcome::Started(Err(error)) => return self.on_failed_start(error).await,
+            Outcome::Voided => {
+                return (self.must_void, self.has_only_copy) = (false, self.handler.ring.hands_off);
+            }
+            Outcome::Stopped => return self.exit = Some(Ok(())),
+            Outcome::Served if self.step == Step::Hold => {
+                self.step = Step::Wait;
+                if self.dispatcher.partition.read(Schedule::is_empty) {
+                    return;
+                }
+                Event::Waiting
+            }
+            Outcome::Served => {
+                self.step = Step::Serve;
+                Event::Finished
+            }
+            Outcome::Taken(Ok(state)) => {
+                self.state = Some(state);
+                Event::Taken
+            }
+            Outcome::Stored(Ok(())) => {
+                self.has_only_copy = false;
+                Event::Stored
+            }
+            Outcome::Taken(Err(error)) | Outcome::Stored(Err(error)) => {
+                let (ring, partition) = (&self.handler.task.name, self.handler.number);
+                if self.handler.ring.warnings.lock().is_due("handoff") {
+                    warn!("the ring {ring} failed to hand off partition {partition}: {error}");
+                }
+                Event::Failed
+            }
         };
-        let owner = Arc::new(Self {
-            ring,
-            id: slot.id,
-            number,
-            lease: Arc::clone(&slot.lease),
-            control: slot.control.clone(),
-            reports: slot.reports.clone(),
-            crash_loops: Arc::clone(&slot.crash_loops),
-            store: Store::new(&task, number, Arc::clone(&slot.lease)),
-            task,
-            phase: Mutex::new(phase),
-            memory: Mutex::new(memory),
-        });
-        let result = callbacks::run(&owner, slot, &owner.task).await;
-        if result.is_ok() && owner.ring.hands_off {
-            Box::pin(owner.finish()).await;
-        }
-        if owner.memory.lock().is_some() {
-            owner.warn_dropped("its claim ended during an outage");
-        }
-        result
-    }
-
-    fn phase(&self) -> Phase {
-        *self.phase.lock()
-    }
-
-    fn warn_dropped(&self, cause: &str) {
-        let (ring, partition) = (&self.task.name, self.number);
-        warn!("the ring {ring} dropped the state of partition {partition}: {cause}");
-    }
-
-    /// Whether the partition must be given up without a handoff.
-    fn is_ended(control: RunnerControl) -> bool {
-        control.kill || control.release == Some(ReleaseReason::Lost)
-    }
-
-    async fn ended(&self) {
-        wait_for(&mut self.control.clone(), Self::is_ended).await;
+        self.has_failed = event == Event::Failed;
+        self.advance(event);
     }
 
     // ---- starting
 
-    async fn acquire(&self) -> Result<(), Term> {
-        let (rows, stored) = self.store.load().await;
-        let is_outdated = self.ring.restores.lock().is_outdated(self.number);
-        let memory = self.memory.lock().clone();
-        let state = match (memory, stored) {
-            (Some(state), _) => Ok(state),
-            (None, None) => Err("its previous owner failed while it stored it"),
-            _ if !self.ring.hands_off => {
-                Err("it was handed off, but this node lacks Ring::handoff")
-            }
-            _ if is_outdated => Err("a node without a handoff has owned it since"),
-            (None, Some(state)) => Ok(state),
-        };
-        let restored = match state {
-            Ok(state) => self.restore(&state).await?.then(|| hash(&state)),
-            Err(cause) => {
-                self.start(None).await?;
-                if !rows.is_empty() {
-                    self.warn_dropped(cause);
-                }
-                None
-            }
-        };
-        *self.phase.lock() = Phase::Owned;
-        *self.memory.lock() = None;
-        self.ring.restores.lock().started(self.number, restored);
-        self.store.delete(&rows).await;
-        Ok(())
+    fn on_start(&mut self, must_void: bool) {
+        let number = self.handler.number;
+        self.must_void |= must_void;
+        self.has_only_copy |= self.handler.ring.hands_off && !self.must_void;
+        self.failed_starts = 0;
+        self.handler.ring.starts.set(number, Start::Running);
+        self.crash_loops.record(number, crash_loop::Event::Started);
+        self.requeue();
     }
 
-    async fn start(&self, state: Option<&[u8]>) -> Result<(), Term> {
-        let decode = |state| decode::decode(&Bytes::copy_from_slice(state));
-        let state = state.map(decode).transpose();
-        let state = state.map_err(|error| Term::from(error.to_string()))?;
-        let (handler, number) = (&self.ring.handler, self.number);
-        let on_own = pin!(async {
-            *self.phase.lock() = Phase::Starting;
-            Box::pin(handler.on_own(number, self.lease.token())).await
-        });
-        self.ring.reset(number, self.lease.run(on_own)).await??;
-        let Some(state) = state else { return Ok(()) };
-        let restore = pin!(async { Box::pin(handler.restore(number, state)).await });
-        let result = self
-            .ring
-            .reset(number, self.lease.run(restore))
-            .await
-            .flatten();
-        if result.is_err() {
-            let _ = timeout(
-                self.task.release_timeout,
-                self.on_release(ReleaseReason::Lost),
-            )
-            .await;
+    /// Schedules the casts that an interruption has put back.
+    fn requeue(&mut self) {
+        self.dispatcher.admit();
+        if matches!(self.step, Step::Hold | Step::Wait) {
+            self.step = Step::Hold;
+            self.dispatcher.hold();
         }
-        result
     }
 
-    /// Retries until the handler has started, and returns whether that was with the state. A
-    /// failure here must not count toward the restart limit, which would end all partitions.
-    async fn restore(&self, state: &[u8]) -> Result<bool, Term> {
-        let mut attempts = 0u32;
-        loop {
-            let Err(reason) = self.start(Some(state)).await else {
-                return Ok(true);
-            };
-            let (ring, partition) = (&self.task.name, self.number);
+    /// A failure with a state must not count toward the restart limit, which would end all
+    /// partitions.
+    async fn on_failed_start(&mut self, error: StartError) {
+        let (task, partition) = (&self.handler.task, self.handler.number);
+        let reason = match error {
+            StartError::Failed(reason) => {
+                if self.release.is_none() {
+                    (self.crash_loops).exited(partition, ExitPhase::Start, &reason);
+                }
+                return self.exit = Some(Err(reason));
+            }
+            StartError::Unreadable(reason) => reason,
+        };
+        let ring = &task.name;
+        if self.failed_starts == 0 || self.handler.ring.warnings.lock().is_due("restore") {
             warn!("the ring {ring} failed to restore the state of partition {partition}: {reason}");
-            self.crash_loops
-                .exited(partition, ExitPhase::Start, &reason);
-            self.crash_loops.record(partition, Event::Starting);
-            attempts = attempts.saturating_add(1);
-            let restores = &self.ring.restores;
-            let verdict = restores
-                .lock()
-                .failed(&self.task, partition, hash(state), attempts);
-            if verdict == StartVerdict::DropState && self.start(None).await.is_ok() {
-                self.warn_dropped("restore keeps failing with it, and restores the others");
-                return Ok(false);
+        }
+        self.crash_loops.failed_with_state(partition, &reason);
+        self.handler.ring.starts.set(partition, Start::Failed);
+        self.failed_starts = self.failed_starts.saturating_add(1);
+        match (self.step, &self.state) {
+            (Step::Serve | Step::Admit, None) if self.failed_starts > task.restarts.0 => {
+                self.report(Report::Relocate).await;
             }
-            // A state in memory cannot follow.
-            if verdict == StartVerdict::HandOn && self.memory.lock().is_none() {
-                let _ = self.reports.send((self.id, Report::Relocate)).await;
-            }
-            let mut control = self.control.clone();
-            let released = wait_for(&mut control, |control| control.release.is_some());
-            if timeout(RETRY_DELAY, released).await.is_ok() {
-                return Err(reason);
-            }
+            (Step::Serve | Step::Admit, _) => {}
+            (_, None) => self.exit = Some(Ok(())),
+            (_, Some(_)) => self.advance(Event::Finished),
         }
     }
 
-    // ---- stopping
+    // ---- outages
 
-    /// Follows the last request of a ring with a handoff.
-    async fn finish(&self) {
-        let control = *self.control.borrow();
-        if let Some(reason) = control.release.filter(|_| self.phase() == Phase::Owned) {
-            let is_finished = tokio::select! {
-                biased;
-                () = self.ended() => false,
-                () = self.expired() => false,
-                () = self.hand_off(reason, control.is_optional) => true,
-            };
-            if is_finished {
-                return;
+    /// Releases the partition because its lease has run out, and keeps its state for a restart. If
+    /// that would cost the state, the partition stays suspended instead.
+    async fn interrupt(&mut self) {
+        if self.step == Step::Stop {
+            return self.stop_immediately(LOST_CLAIM_TIMEOUT).await;
+        }
+        if self.handler.phase() == Phase::Idle || !self.dispatcher.freeze() {
+            return;
+        }
+        self.dispatcher.cancel().await;
+        if self.step != Step::Store {
+            self.operation = None;
+        }
+        if self.handler.phase() == Phase::Owned && self.state.is_none() {
+            match timeout(LOST_CLAIM_TIMEOUT, self.handler.take_state()).await {
+                Ok(Ok(state)) => self.state = Some(state),
+                _ if matches!(self.step, Step::Take | Step::Store) => return,
+                _ => return self.requeue(),
             }
         }
-        let mut state = None;
-        if self.phase() == Phase::Owned && !Self::is_ended(*self.control.borrow()) {
-            let taken = self.take_state(LOST_CLAIM_TIMEOUT).await;
-            state = taken.inspect_err(|error| self.warn_dropped(error)).ok();
-        }
-        let _ = timeout(LOST_CLAIM_TIMEOUT, self.on_release(ReleaseReason::Lost)).await;
-        if !Self::is_ended(*self.control.borrow()) {
-            let state = state.or_else(|| self.memory.lock().take());
-            self.keep(Kept::Interrupted(state));
-        }
+        let release = self.handler.release(ReleaseReason::Lost);
+        let _ = timeout(LOST_CLAIM_TIMEOUT, release).await;
     }
 
-    fn keep(&self, kept: Kept) {
-        self.ring.restores.lock().kept.insert(self.number, kept);
-    }
-
-    async fn hand_off(&self, reason: ReleaseReason, is_optional: bool) {
-        let plan = HandoffPlan::new(core_duration(self.task.release_timeout));
-        let limit = std_duration(if is_optional {
-            plan.replies
-        } else {
-            plan.store
-        });
-        let save = async {
-            if is_optional && let Some(node) = self.node_without_handoff() {
-                return Err(format!("the ring has no handoff on {node}"));
+    /// Cancels all requests, and gives `on_release` this long. Only the handler can stop what it has
+    /// started, so that is polled at least once.
+    async fn stop_immediately(&mut self, limit: Duration) {
+        let stopping = self.operation.take().filter(|_| self.step == Step::Stop);
+        self.dispatcher.cancel().await;
+        let reason = self.control.borrow().release;
+        let reason = reason.filter(|_| limit.is_zero());
+        let release = async {
+            match stopping {
+                Some(operation) => drop(operation.await),
+                None => (self.handler.release(reason.unwrap_or(ReleaseReason::Lost))).await,
             }
-            let state = self.take_state(std_duration(plan.replies)).await?;
-            self.store.save(&state, limit).await
         };
-        let prolong = async {
-            let began = Instant::now();
-            while began.elapsed() < limit && self.lease.current().is_some() {
-                self.prolong();
-                sleep(std_duration(plan.prolong)).await;
-            }
-            pending().await
+        tokio::select! {
+            biased;
+            _ = timeout(limit, release) => {}
+            Ok(_) = self.control.wait_for(|control| control.kill) => {}
+        }
+        self.exit = Some(Ok(()));
+    }
+
+    fn lose_state(&mut self, cause: Cause) {
+        if std::mem::take(&mut self.has_only_copy) {
+            self.handler.report_loss(cause);
+        }
+    }
+
+    // ---- the release
+
+    async fn on_control(&mut self) {
+        let control = *self.control.borrow_and_update();
+        if control.release == Some(ReleaseReason::Lost) {
+            self.lose_state(Cause::LeaseLost);
+            let limit = self.handler.task.release_timeout;
+            return self.stop_immediately(limit).await;
+        }
+        if control.kill {
+            self.dispatcher.requests.abandon();
+            self.lose_state(Cause::Shutdown);
+            return self.stop_immediately(Duration::ZERO).await;
+        }
+        if self.release.is_some() {
+            return self.advance(Event::Escalated((self.mode)()));
+        }
+        // The partition has not started, and has nothing to start for.
+        if self.handler.phase() == Phase::Idle
+            && self.state.is_none()
+            && (self.failed_starts > 0 || !self.dispatcher.requests.has_casts())
+        {
+            return self.exit = Some(Ok(()));
+        }
+        let task = &self.handler.task;
+        let settings = Settings {
+            has_state: self.handler.ring.hands_off,
+            timeout: task.stall_timeout(),
+            exit_timeout: core_duration(task.release_timeout),
         };
-        let saved = tokio::select! {
-            saved = save => saved,
-            never = prolong => never,
-        };
-        match saved {
-            Ok(()) => {}
-            Err(error) if is_optional => {
-                if self.ring.warnings.lock().is_due("declined") {
-                    let ring = &self.task.name;
-                    warn!("the ring {ring} declined a move that would cost a state: {error}");
-                }
-                return self.keep(Kept::Owned);
+        self.release = Some(Box::new(Watcher::new(settings, self.mode)));
+    }
+
+    fn advance(&mut self, event: Event) {
+        if let Some(release) = &mut self.release {
+            release.report(event);
+        }
+    }
+
+    async fn perform(&mut self, action: Action) {
+        match action {
+            Action::Hold => {
+                (self.step, self.has_failed) = (Step::Hold, false);
+                self.dispatcher.hold();
             }
-            Err(error) => self.warn_dropped(&error),
-        }
-        self.prolong();
-        let _ = timeout(self.task.release_timeout, self.on_release(reason)).await;
-    }
-
-    fn prolong(&self) {
-        // If the channel is full, the next report will do.
-        let _ = self.reports.try_send((self.id, Report::Prolong));
-    }
-
-    fn node_without_handoff(&self) -> Option<String> {
-        let mut peers = self.task.participant_metadata();
-        let (pid, _) = peers.find(|(_, meta)| {
-            let is_draining = meta
-                .get_atom("draining")
-                .is_some_and(|it| it.is_atom("true"));
-            meta.get_atom(HANDOFF).is_none() && !is_draining
-        })?;
-        Some(pid.node.as_str().to_owned())
-    }
-
-    async fn take_state(&self, limit: Duration) -> Result<Vec<u8>, String> {
-        let state = async { Box::pin(self.ring.handler.state(self.number)).await };
-        let state = caught(reentry::transition_scope(
-            &self.task.name,
-            self.number,
-            state,
-        ));
-        let state = timeout(limit, state).await;
-        let state = state.map_err(|_| format!("RingHandler::state took over {limit:?}"))?;
-        let state = state.map_err(|reason| self.ring.inspect_panic(self.number, &reason))?;
-        let state = value::to_vec(&state).map_err(|error| error.to_string())?;
-        match state.len() {
-            ..=MAX_STATE_BYTES => Ok(state),
-            bytes => Err(format!(
-                "state too large: {bytes} bytes, the limit is {MAX_STATE_BYTES}"
-            )),
+            Action::Admit => self.serve_again(Step::Admit),
+            Action::Resume => {
+                self.release = None;
+                self.serve_again(Step::Serve);
+                self.report(Report::Decline).await;
+                self.report(Report::Movable).await;
+            }
+            Action::PassOn => self.passes_on = true,
+            Action::Shed => {
+                self.dispatcher.requests.abandon();
+                self.dispatcher.partition.pass_on();
+            }
+            // A handler replies by returning, so no reply is deferred.
+            Action::Abandon => {}
+            Action::TakeState => {
+                (self.step, self.operation) = (Step::Take, None);
+                self.report(Report::Saving).await;
+            }
+            Action::Store => {
+                (self.step, self.operation) = (Step::Store, None);
+                self.must_void = true;
+            }
+            Action::GiveUp => {
+                self.dispatcher.requests.abandon();
+                self.lose_state(match self.has_failed {
+                    true => Cause::HandoffFailed,
+                    false => Cause::Shutdown,
+                });
+            }
+            Action::Stalled(total) => self.handler.task.record_stall(total),
+            Action::Stop => {
+                (self.step, self.operation) = (Step::Stop, None);
+                self.dispatcher.cancel().await;
+            }
+            Action::Kill => self.stop_immediately(Duration::ZERO).await,
         }
     }
 
-    async fn on_release(&self, reason: ReleaseReason) {
-        let phase = std::mem::replace(&mut *self.phase.lock(), Phase::Idle);
-        if phase != Phase::Idle {
-            let on_release =
-                async { Box::pin(self.ring.handler.on_release(self.number, reason)).await };
-            // A panic has been logged.
-            let _ = self.ring.reset(self.number, on_release).await;
+    fn serve_again(&mut self, step: Step) {
+        if matches!(self.step, Step::Take | Step::Store) {
+            self.operation = None;
         }
-    }
-}
-
-impl<H: RingHandler> Callbacks for Owner<H> {
-    async fn on_acquire(&self, _: u32, _: &Arc<Lease>) -> Result<(), Term> {
-        match self.phase() {
-            Phase::Owned => Ok(()),
-            _ => Box::pin(self.acquire()).await,
-        }
+        (self.step, self.passes_on) = (step, false);
+        self.dispatcher.admit();
     }
 
-    async fn expired(&self) {
-        if !self.ring.hands_off || self.task.is_suspendable {
-            return pending().await;
-        }
-        // After an interruption, the runner starts without a lease.
-        if self.phase() == Phase::Idle {
-            self.lease.valid().await;
-        }
-        while let Some(token) = self.lease.current() {
-            self.lease.changed(Some(token)).await;
-        }
-    }
-
-    async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {
-        self.ring.request(slot, lease, request).await;
-    }
-
-    async fn release(&self, _: u32, reason: ReleaseReason) {
-        // Otherwise the handoff comes first.
-        if !self.ring.hands_off || Self::is_ended(*self.control.borrow()) {
-            self.on_release(reason).await;
-        }
+    async fn report(&mut self, report: Report) {
+        // Without a participant, this future is about to be dropped.
+        let _ = self.reports.send((self.id, report)).await;
     }
 }

@@ -1,10 +1,16 @@
 //! Finds a key's owner by the partition count of the owners, which a caller's may differ from.
 
+use std::sync::Arc;
+
+use tiebeam_core::Status;
+use tiebeam_core::placement::casts::{self, Owner, Route};
 use tiebeam_core::placement::partition;
 use tiebeam_wire::Term;
 
 use super::{PARTITIONS, Ring};
-use crate::placement::task::SlotHolder;
+use crate::cluster::registry::RingParticipants;
+use crate::placement::outgoing::{Hop, Receivers};
+use crate::placement::task::{SlotHolder, Task};
 use crate::term::name::Name;
 use crate::util::log::warn;
 use crate::util::log_throttle::LogThrottle;
@@ -17,7 +23,15 @@ struct CountWarnings(Mutex<LogThrottle>);
 impl Ring {
     /// Returns a key's partition and its last known owner.
     pub(super) fn route(&self, key: &Name) -> (u32, Option<SlotHolder>) {
-        let count = self.routing_count().unwrap_or(self.task.slots);
+        self.route_among(key, self.participants().as_deref())
+    }
+
+    fn route_among(
+        &self,
+        key: &Name,
+        participants: Option<&RingParticipants>,
+    ) -> (u32, Option<SlotHolder>) {
+        let count = self.count_among(participants).unwrap_or(self.task.slots);
         let partition = partition(key.bytes(), count);
         let owner = self.owner(partition);
         if count != self.task.slots && owner.is_some() {
@@ -26,9 +40,52 @@ impl Ring {
         (partition, owner)
     }
 
-    fn routing_count(&self) -> Option<u32> {
-        let cluster = &self.task.cluster;
-        let counts = cluster.partition_counts(&self.group, published_count)?;
+    /// Returns a key's partition, and where its casts go.
+    pub(super) fn route_cast(&self, key: &Name) -> (u32, Hop) {
+        let participants = self.participants();
+        let (partition, owner) = self.route_among(key, participants.as_deref());
+        (partition, self.hop_to(owner, participants.as_deref()))
+    }
+
+    fn hop_to(&self, holder: Option<SlotHolder>, participants: Option<&RingParticipants>) -> Hop {
+        let pid = holder.map(|holder| holder.pid);
+        let owner = pid.as_ref().map_or(Owner::Pending, |pid| {
+            let is_connected = self.task.is_connected(&pid.node);
+            let is_draining = participants.and_then(|it| it.is_draining(pid));
+            match is_draining.filter(|_| is_connected) {
+                Some(false) => Owner::Serving,
+                Some(true) => Owner::Draining,
+                None => match self
+                    .task
+                    .cluster
+                    .member(pid.node.as_str())
+                    .map(|it| it.status)
+                {
+                    Some(Status::Alive) => Owner::Pending,
+                    status if is_connected && status != Some(Status::Dead) => Owner::Pending,
+                    _ => Owner::Down,
+                },
+            }
+        });
+        let has_successor = owner != Owner::Serving && self.task.has_candidate(|_| true);
+        match (casts::route(owner, has_successor), pid) {
+            (Route::Send, Some(pid)) => Hop::Send(pid),
+            (Route::Refuse, _) => Hop::Refuse,
+            _ => Hop::Wait,
+        }
+    }
+
+    fn participants(&self) -> Option<Arc<RingParticipants>> {
+        self.task.cluster.ring_participants(&self.group, published)
+    }
+
+    /// The count of the owners, if the ring has participants.
+    pub(super) fn routing_count(&self) -> Option<u32> {
+        self.count_among(self.participants().as_deref())
+    }
+
+    fn count_among(&self, participants: Option<&RingParticipants>) -> Option<u32> {
+        let counts = participants?.counts.as_ref()?;
         Some(counts.routing_count(|partition| Some(self.owner(partition)?.pid)))
     }
 
@@ -45,6 +102,24 @@ impl Ring {
     }
 }
 
-fn published_count(meta: &Term) -> Option<u32> {
-    u32::try_from(meta.as_map()?.get_atom(PARTITIONS)?.as_integer()?).ok()
+impl Receivers for Ring {
+    type Lane = u32;
+
+    fn task(&self) -> &Task {
+        &self.task
+    }
+
+    fn hop(&self, partition: &u32) -> Hop {
+        self.hop_to(self.owner(*partition), self.participants().as_deref())
+    }
+}
+
+/// Reads a participant's partition count, and whether it is draining.
+fn published(meta: &Term) -> (Option<u32>, bool) {
+    let field = |key| meta.as_map()?.get_atom(key);
+    let count = field(PARTITIONS).and_then(|count| u32::try_from(count.as_integer()?).ok());
+    (
+        count,
+        field("draining").is_some_and(|it| it.is_atom("true")),
+    )
 }

@@ -103,7 +103,7 @@ async fn call(ring: &Ring, request: Request) -> usize {
 }
 
 fn cast(ring: &Ring, request: Request) {
-    assert!(ring.cast("key", &request).unwrap());
+    ring.cast("key", &request).unwrap();
 }
 
 /// Waits until the warnings about a ring add up to `count` casts.
@@ -169,7 +169,7 @@ async fn busy_key_delays_no_other_key() {
             let ring = ring.clone();
             waiting.spawn(async move { call(&ring, Request::Count).await });
         }
-        assert!(ring.cast("other", &Request::Push(0)).unwrap());
+        ring.cast("other", &Request::Push(0)).unwrap();
         let count: usize = ring.call("other", &Request::Count, DEADLINE).await.unwrap();
         assert_eq!(count, 1);
         list.barrier.close();
@@ -184,7 +184,7 @@ async fn call_waits_only_for_its_key_when_all_workers_are_busy() {
     let ring = cluster.ring("crowded", 1);
     let (_, list) = start_list(&ring).await;
     for key in 0..1100_u32 {
-        assert!(ring.cast(key, &Request::Block).unwrap());
+        ring.cast(key, &Request::Block).unwrap();
     }
     list.await_blocked(768).await;
     cast(&ring, Request::Push(0));
@@ -203,7 +203,7 @@ async fn extended_backlog_is_logged_once() {
     let warnings = || logs::containing(Level::WARN, "behind\">> has a backlog");
     until("the warning", || {
         for key in ["one", "two"] {
-            assert!(ring.cast(key, &Request::Block).unwrap());
+            ring.cast(key, &Request::Block).unwrap();
         }
         !warnings().is_empty()
     })
@@ -228,7 +228,7 @@ async fn burst_over_many_keys_waits_for_the_running_casts() {
             }
         };
         read_all().await;
-        (0..500_u32).for_each(|key| assert!(ring.cast(key, &Request::Block).unwrap()));
+        (0..500_u32).for_each(|key| ring.cast(key, &Request::Block).unwrap());
         list.await_blocked(10).await;
         read_all().await;
         assert_eq!(*list.blocked.borrow(), 10);
@@ -246,7 +246,7 @@ async fn keys_take_turns_when_the_permits_run_out() {
     cast(&ring, Request::Block);
     list.await_blocked(1).await;
     (1..100).for_each(|item| cast(&ring, Request::Push(item)));
-    assert!(ring.cast("other", &Request::Push(0)).unwrap());
+    ring.cast("other", &Request::Push(0)).unwrap();
     // Its reply shows that the partition has received the casts.
     let _: usize = ring.call("idle", &Request::Count, DEADLINE).await.unwrap();
     list.barrier.close();
@@ -261,7 +261,7 @@ async fn casts_can_be_ordered_by_partition() {
     let ring = cluster.ring("whole", 1).order_by_partition(true);
     let (_, list) = start_list(&ring).await;
     for item in 0..2000 {
-        assert!(ring.cast(item as u32, &Request::Push(item)).unwrap());
+        ring.cast(item as u32, &Request::Push(item)).unwrap();
     }
     assert_eq!(call(&ring, Request::Count).await, 2000);
     list.assert_counts_to(2000);
@@ -311,7 +311,7 @@ async fn casts_can_call_their_own_ring() {
         let _: u32 = ring.call(key, &key, DEADLINE).await.unwrap();
     }
     for pair in 0..100_u32 {
-        assert!(ring.cast(pair % 10, &(pair / 10)).unwrap());
+        ring.cast(pair % 10, &(pair / 10)).unwrap();
     }
     until("the replies", || *replies.borrow() == 100).await;
     node.stop().await;
@@ -363,7 +363,7 @@ async fn casts_that_call_each_others_rings_finish_in_order() {
     });
     for ring in &rings {
         let () = ring.call("key", &0, DEADLINE).await.unwrap();
-        (0..500_u32).for_each(|number| assert!(ring.cast("key", &number).unwrap()));
+        (0..500_u32).for_each(|number| ring.cast("key", &number).unwrap());
     }
     for items in histories {
         until("the casts", || items.lock().unwrap().len() == 500).await;

@@ -26,7 +26,7 @@ async fn quota_of_the_guide_holds_for_concurrent_calls() {
     for user in 0..100_u32 {
         assert!(ring.call::<_, bool>(user, &2, DEADLINE).await.unwrap());
     }
-    (0..100_u32).for_each(|user| assert!(ring.cast(user, &2).unwrap()));
+    (0..100_u32).for_each(|user| ring.cast(user, &2).unwrap());
     for user in 0..100_u32 {
         assert!(!ring.call::<_, bool>(user, &2, DEADLINE).await.unwrap());
     }
@@ -94,7 +94,7 @@ async fn any_callback_that_finds_a_poisoned_lock_fails_the_health_check() {
         let ring = poisoned_ring(&cluster, name, false).await;
         match name {
             "poisoned_call" => assert!(divide(&ring, 1).await.is_err()),
-            "poisoned_cast" => assert!(ring.cast("key", &1).unwrap()),
+            "poisoned_cast" => ring.cast("key", &1).unwrap(),
             _ => ring.operator().drain(NAMES[0], DEADLINE).await.unwrap(),
         }
         let names = eventually("the failed check", || poisoned(&cluster)).await;

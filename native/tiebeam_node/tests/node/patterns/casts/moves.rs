@@ -25,7 +25,8 @@ async fn next_owner_handles_the_backlog_and_late_casts_in_order() {
     let mut sent = 5000;
     let send = async {
         loop {
-            sent += usize::from(caller.cast("key", &Request::Push(sent)).unwrap());
+            cast(&caller, Request::Push(sent));
+            sent += 1;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

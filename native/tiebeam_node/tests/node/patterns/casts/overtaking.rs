@@ -83,7 +83,7 @@ async fn read(ring: &Ring) -> usize {
 }
 
 fn cast(ring: &Ring, hops: &[Hop], times: usize) {
-    (0..times).for_each(|_| assert!(ring.cast(0, hops).unwrap()));
+    (0..times).for_each(|_| ring.cast(0, hops).unwrap());
 }
 
 fn warnings(ring: &str) -> Vec<String> {

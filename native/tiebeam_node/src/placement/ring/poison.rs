@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::task::Task;
 use crate::cluster::membership::ClusterHandle;
+use crate::placement::task::Task;
 use crate::term::name::Name;
 use crate::util::deferred_log;
 use crate::util::log::error;
@@ -15,7 +15,7 @@ use crate::util::sync::Mutex;
 
 /// The partitions whose callbacks have found a lock poisoned. Like the handler, it outlasts a
 /// restart of the participant.
-pub(crate) struct Poisoned {
+pub(super) struct Poisoned {
     cluster: ClusterHandle,
     ring: Name,
     /// Each partition holds the same report.
@@ -23,7 +23,7 @@ pub(crate) struct Poisoned {
 }
 
 impl Poisoned {
-    pub(crate) fn new(task: &Task) -> Self {
+    pub(super) fn new(task: &Task) -> Self {
         Self {
             cluster: task.cluster.clone(),
             ring: task.name.clone(),
@@ -31,7 +31,7 @@ impl Poisoned {
         }
     }
 
-    pub(crate) fn insert(&self, partition: u32) {
+    pub(super) fn insert(&self, partition: u32) {
         let mut partitions = self.partitions.lock();
         let report = partitions.values().next().cloned();
         let report = report.unwrap_or_else(|| self.report(partition));
@@ -39,7 +39,7 @@ impl Poisoned {
     }
 
     /// Records that the handler has set up or discarded a partition's state without a panic.
-    pub(crate) fn remove(&self, partition: u32) {
+    pub(super) fn remove(&self, partition: u32) {
         self.partitions.lock().remove(&partition);
     }
 

@@ -1,0 +1,188 @@
+//! Queues a node's casts while their receiver moves, because sending a cast must not block.
+//!
+//! A queued cast has been accepted, so it waits for as long as its node runs. New casts are refused
+//! once the oldest of their lane has waited as long as a call would.
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::Hash;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tiebeam_core::placement::casts::{CAST_OVERHEAD_BYTES, POLL_INTERVAL, has_room};
+use tiebeam_core::shutdown::{Progress, Step};
+use tiebeam_wire::{Pid, Term};
+use tokio::time::{Instant, sleep};
+
+use super::task::Task;
+use crate::node::connection::held;
+use crate::node::error::SendError;
+use crate::node::loss::{Cause, Loss};
+use crate::term::name::Name;
+use crate::util::sync::Mutex;
+use crate::util::time::{core_instant, std_duration};
+
+/// The default timeout of a call in Elixir, after which a cast fails there.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// Where a cast goes.
+pub(crate) enum Hop {
+    Send(Pid),
+    /// The receiver is moving.
+    Wait,
+    /// There is no live receiver.
+    Refuse,
+}
+
+/// A handle to the receivers of casts: a ring or a pool.
+pub(crate) trait Receivers: Clone + Send + Sync + 'static {
+    /// Identifies the casts that stay in order.
+    type Lane: Clone + Eq + Hash + Send + 'static;
+
+    fn task(&self) -> &Task;
+
+    /// Reads local tables.
+    fn hop(&self, lane: &Self::Lane) -> Hop;
+}
+
+/// The waiting casts of one ring or pool, which all its handles on a node share.
+pub(crate) struct Outgoing<R: Receivers> {
+    /// Zero if no cast waits. It changes only under the lock.
+    bytes: AtomicUsize,
+    state: Mutex<State<R::Lane>>,
+}
+
+struct State<L> {
+    lanes: HashMap<L, VecDeque<(Instant, Term)>>,
+    has_forwarder: bool,
+}
+
+struct Registry<R: Receivers>(Mutex<HashMap<Name, std::sync::Weak<Outgoing<R>>>>);
+
+impl<R: Receivers> Default for Registry<R> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<R: Receivers> Outgoing<R> {
+    pub(crate) fn of(task: &Task) -> Arc<Self> {
+        let registry = task.node().extension::<Registry<R>>();
+        let mut queues = registry.0.lock();
+        if let Some(queue) = queues.get(&task.name).and_then(|queue| queue.upgrade()) {
+            return queue;
+        }
+        let queue = Arc::new(Self {
+            bytes: AtomicUsize::new(0),
+            state: Mutex::new(State {
+                lanes: HashMap::new(),
+                has_forwarder: false,
+            }),
+        });
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        queues.insert(task.name.clone(), Arc::downgrade(&queue));
+        queue
+    }
+
+    /// Sends or queues a cast, whose `hop` the caller has just looked up. Returns false if it is
+    /// refused.
+    pub(crate) fn cast(
+        self: &Arc<Self>,
+        receivers: &R,
+        lane: R::Lane,
+        hop: Hop,
+        message: Term,
+    ) -> Result<bool, SendError> {
+        let node = receivers.task().node();
+        match hop {
+            Hop::Refuse => return Ok(false),
+            Hop::Send(pid) if self.flush(receivers, &lane) => {
+                return node.cast_term(&pid, message).map(|()| true);
+            }
+            _ if node.router().is_stopping() => return Err(SendError::Stopping),
+            _ => {}
+        }
+        let mut state = self.state.lock();
+        let oldest = state.lanes.get(&lane).and_then(VecDeque::front);
+        if oldest.is_some_and(|(since, _)| since.elapsed() >= MAX_WAIT)
+            || !has_room(self.bytes.load(Ordering::Acquire))
+        {
+            return Ok(false);
+        }
+        self.bytes.fetch_add(size(&message), Ordering::Release);
+        let casts = state.lanes.entry(lane).or_default();
+        casts.push_back((Instant::now(), message));
+        if !std::mem::replace(&mut state.has_forwarder, true) {
+            let leaving = receivers.task().cluster.delay_leave();
+            let forwarder = Arc::clone(self).forward(receivers.clone(), leaving);
+            node.runtime().services().spawn(forwarder);
+        }
+        Ok(true)
+    }
+
+    /// Sends a lane's casts if it has a receiver. Returns whether none is left, so that a further
+    /// request may follow them.
+    pub(crate) fn flush(&self, receivers: &R, lane: &R::Lane) -> bool {
+        if self.bytes.load(Ordering::Acquire) == 0 {
+            return true;
+        }
+        let mut state = self.state.lock();
+        let Some(casts) = state.lanes.get_mut(lane) else {
+            return true;
+        };
+        let is_flushed = self.send(receivers, lane, casts);
+        if is_flushed {
+            state.lanes.remove(lane);
+        }
+        is_flushed
+    }
+
+    fn send(&self, receivers: &R, lane: &R::Lane, casts: &mut VecDeque<(Instant, Term)>) -> bool {
+        let Hop::Send(pid) = receivers.hop(lane) else {
+            return false;
+        };
+        // A busy connection leaves the rest to the next attempt.
+        while let Some((_, message)) = casts.front()
+            && (receivers.task().node().cast_term(&pid, message.clone())).is_ok()
+        {
+            self.bytes.fetch_sub(size(message), Ordering::Release);
+            casts.pop_front();
+        }
+        casts.is_empty()
+    }
+
+    /// Runs until no cast waits, or the node's stop has to give up.
+    async fn forward(self: Arc<Self>, receivers: R, leaving: tokio::sync::watch::Receiver<bool>) {
+        let (task, origin) = (receivers.task(), Instant::now());
+        let mut stop: Option<Progress> = None;
+        loop {
+            sleep(std_duration(POLL_INTERVAL)).await;
+            let now = core_instant(origin.elapsed());
+            let mut state = self.state.lock();
+            let before = self.bytes.load(Ordering::Acquire);
+            (state.lanes).retain(|lane, casts| !self.send(&receivers, lane, casts));
+            if !state.lanes.is_empty() && *leaving.borrow() {
+                let plan = task.cluster.stop_plan();
+                let stop = stop.get_or_insert_with(|| plan.watch(now, Step::State, None));
+                if self.bytes.load(Ordering::Acquire) < before {
+                    stop.record(now);
+                }
+                if now >= stop.deadline() {
+                    task.cluster.stop_stalled(stop.stalled(now));
+                    let count = state.lanes.drain().map(|(_, casts)| casts.len()).sum();
+                    self.bytes.store(0, Ordering::Release);
+                    let work = format!("the {}", task.label());
+                    (task.node().losses()).report(work, Loss::Casts(count), Cause::NoOwner);
+                }
+            }
+            if state.lanes.is_empty() {
+                state.has_forwarder = false;
+                return;
+            }
+        }
+    }
+}
+
+fn size(message: &Term) -> usize {
+    held(message) + CAST_OVERHEAD_BYTES
+}

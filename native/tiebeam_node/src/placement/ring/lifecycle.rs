@@ -1,0 +1,162 @@
+//! Calls a handler's callbacks that start a partition, take its state, and release it.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
+use tiebeam_wire::{Term, decode, value};
+use tokio::time::timeout;
+
+use super::store::{Store, Stored};
+use super::{Partitions, RingHandler, reentry};
+use crate::node::loss::{Cause, Loss};
+use crate::placement::lease::Lease;
+use crate::placement::runner::ReleaseReason;
+use crate::placement::task::Task;
+use crate::util::log::warn;
+use crate::util::panic::caught;
+use crate::util::sync::Mutex;
+
+/// How far the handler is with the partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// It has not been called, or has released the partition.
+    Idle,
+    /// It needs `on_release`, but has no state yet.
+    Starting,
+    Owned,
+}
+
+/// Why a partition failed to start.
+pub(super) enum StartError {
+    /// It had no state.
+    Failed(Term),
+    /// It had a state, which stays.
+    Unreadable(Term),
+}
+
+pub(super) struct Lifecycle<H> {
+    pub(super) ring: Arc<Partitions<H>>,
+    pub(super) task: Arc<Task>,
+    pub(super) number: u32,
+    pub(super) lease: Arc<Lease>,
+    pub(super) store: Store,
+    phase: Mutex<Phase>,
+}
+
+impl<H: RingHandler> Lifecycle<H> {
+    pub(super) fn new(
+        ring: Arc<Partitions<H>>,
+        task: Arc<Task>,
+        number: u32,
+        lease: Arc<Lease>,
+    ) -> Self {
+        Self {
+            store: Store::new(&task, number, Arc::clone(&lease)),
+            phase: Mutex::new(Phase::Idle),
+            ring,
+            task,
+            number,
+            lease,
+        }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        *self.phase.lock()
+    }
+
+    pub(super) fn report_loss(&self, cause: Cause) {
+        let work = format!("partition {} of the ring {}", self.number, self.task.name);
+        (self.task.node().losses()).report(work, Loss::States(1), cause);
+    }
+
+    /// Starts the handler with the state in memory, or else with the stored one. Returns whether the
+    /// store has a state that must be voided before the first request.
+    pub(super) async fn start(&self, memory: Option<Arc<Term>>) -> Result<bool, StartError> {
+        if let Some(state) = memory {
+            let started = self.own(Some(Term::clone(&state))).await;
+            return started.map(|()| false).map_err(StartError::Unreadable);
+        }
+        let (hands_off, count) = (self.ring.hands_off, self.task.slots);
+        let dropped = match self.store.load(hands_off).await {
+            Stored::Nothing => None,
+            Stored::Incomplete => Some("its previous owner failed while it stored it"),
+            _ if !hands_off => Some("it was handed off, but this node lacks Ring::handoff"),
+            Stored::OtherCount(other) => {
+                return Err(StartError::Unreadable(Term::from(format!(
+                    "the ring's states were stored with {other} partitions, not {count}; restore \
+                     that count, or discard partitions 0 to {}",
+                    other.saturating_sub(1)
+                ))));
+            }
+            Stored::State(state) => {
+                let state = decode::decode(&Bytes::from(state));
+                let state = state.map_err(|it| StartError::Unreadable(it.to_string().into()))?;
+                let started = self.own(Some(state)).await;
+                return started.map(|()| true).map_err(StartError::Unreadable);
+            }
+        };
+        self.own(None).await.map_err(StartError::Failed)?;
+        if let Some(cause) = dropped {
+            let (ring, partition) = (&self.task.name, self.number);
+            warn!("the ring {ring} dropped the state of partition {partition}: {cause}");
+            self.task.node().losses().count(Loss::States(1));
+        }
+        Ok(dropped.is_some())
+    }
+
+    async fn own(&self, state: Option<Term>) -> Result<(), Term> {
+        let (handler, number) = (&self.ring.handler, self.number);
+        let on_own = pin!(async {
+            *self.phase.lock() = Phase::Starting;
+            Box::pin(handler.on_own(number, self.lease.token())).await
+        });
+        let owned = self.ring.reset(number, self.lease.run(on_own)).await;
+        owned
+            .flatten()
+            .inspect_err(|_| *self.phase.lock() = Phase::Idle)?;
+        if let Some(state) = state {
+            let restore = pin!(async { Box::pin(handler.restore(number, state)).await });
+            let restored = self.ring.reset(number, self.lease.run(restore)).await;
+            if let Err(reason) = restored.flatten() {
+                let release = self.release(ReleaseReason::Lost);
+                let _ = timeout(self.task.release_timeout, release).await;
+                return Err(reason);
+            }
+        }
+        *self.phase.lock() = Phase::Owned;
+        Ok(())
+    }
+
+    pub(super) async fn take_state(&self) -> Result<Arc<Term>, String> {
+        let state = async { Box::pin(self.ring.handler.state(self.number)).await };
+        let state = reentry::transition_scope(&self.task.name, self.number, state);
+        match caught(state).await {
+            Ok(state) => Ok(Arc::new(state)),
+            Err(reason) => Err(self.ring.inspect_panic(self.number, &reason)),
+        }
+    }
+
+    pub(super) async fn save(&self, state: &Term) -> Result<(), String> {
+        let state = value::to_vec(state).map_err(|error| error.to_string())?;
+        let bytes = state.len();
+        if bytes > MAX_STATE_BYTES {
+            return Err(format!(
+                "state too large: {bytes} bytes, the limit is {MAX_STATE_BYTES}"
+            ));
+        }
+        self.store.save(&state).await;
+        Ok(())
+    }
+
+    pub(super) async fn release(&self, reason: ReleaseReason) {
+        let phase = std::mem::replace(&mut *self.phase.lock(), Phase::Idle);
+        if phase != Phase::Idle {
+            let on_release =
+                async { Box::pin(self.ring.handler.on_release(self.number, reason)).await };
+            // A panic has been logged.
+            let _ = self.ring.reset(self.number, on_release).await;
+        }
+    }
+}
