@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   use GenServer
 
-  alias Tiebeam.DynamicSupervisor.{Config, Replica, Report, Store, Tally}
+  alias Tiebeam.DynamicSupervisor.{Config, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Effects, Peers, Processes, Requests, State}
   alias Tiebeam.Placement.Lease
 
@@ -28,6 +28,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   @impl true
   def init({config, manager, partition, token}) do
     Process.flag(:trap_exit, true)
+    config = Map.put_new_lazy(config, :writes, fn -> :counters.new(1, []) end)
     store = Store.new({config.cluster, config.name, partition}, token)
     if config.consistency == :eventual, do: Replica.subscribe(store.partition_id)
     # The partition itself must stay until the manager has stopped forwarding requests to it.
@@ -59,6 +60,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   defp continue(%{exited?: true} = state), do: {:stop, :shutdown, state}
   defp continue(state), do: {:noreply, state}
 
+  defp handle(:timer, %{seen_writes: seen} = state) when seen != nil do
+    writes = :counters.get(state.config.writes, 1)
+    state = if writes == seen, do: state, else: step(state, :store_progress)
+    step(%{state | seen_writes: writes}, :timer)
+  end
+
   defp handle(event, state) when event in [:timer, :turn], do: step(state, event)
 
   # ---- runners
@@ -88,18 +95,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     end
   end
 
-  defp handle({:backlog, runner, messages}, %{runners: runners} = state)
+  defp handle({:progress, runner}, %{runners: runners} = state)
        when is_map_key(runners, runner),
-       do: step(state, {:backlog, runners[runner], messages})
+       do: step(state, {:progress, runners[runner]})
 
-  defp handle({:failed, runner, exit, reason, module}, %{runners: runners} = state)
-       when is_map_key(runners, runner) do
-    count = &Tally.get(state.config.tally, module, &1)
+  defp handle({:failed, runner, exit, reason, _module}, state),
+    do: handle({:failed, runner, exit, reason}, state)
 
-    %{state | failed_module: module}
-    |> step({:tally, count.(:good), count.(:unreadable)})
-    |> exited(runner, {exit, reason})
-  end
+  defp handle({:failed, runner, exit, reason}, %{runners: runners} = state)
+       when is_map_key(runners, runner),
+       do: exited(state, runner, {exit, reason})
 
   defp handle({:casts_left, runner, casts, made_progress?}, %{runners: runners} = state)
        when is_map_key(runners, runner) do
@@ -112,7 +117,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
        do: put_in(state.processes[runners[runner]].facts, facts)
 
   defp handle({:stopping, runner, shutdown}, %{runners: runners} = state)
-       when is_map_key(runners, runner) and state.config.honour_shutdown?,
+       when is_map_key(runners, runner),
        do: step(state, {:stopping, runners[runner], shutdown})
 
   defp handle({:EXIT, runner, reason}, %{runners: runners} = state)
@@ -160,15 +165,30 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   defp handle(:read_peers, state) do
     state = put_peers(state)
-    if state.detached? and Peers.evict?(state), do: step(state, release(:drain)), else: state
+    if state.detached? and Peers.evict?(state), do: step(state, {:release, :drain}), else: state
   end
 
   defp handle({:release, :lost}, %{config: %{consistency: :strong}} = state),
     do: step(state, :lost)
 
+  defp handle({:release, :lost}, state), do: state |> put_peers() |> step(:lost)
+
   defp handle({:release, reason}, state) do
-    state = %{state | shutting_down?: state.shutting_down? or reason == :shutdown}
-    state |> put_peers() |> step(release(reason))
+    stop = {:stop, Tiebeam.Shutdown.plan(state.config.cluster)}
+
+    handle(
+      {:release, reason, Map.get(%{balance: :optional, shutdown: stop}, reason, :drain)},
+      state
+    )
+  end
+
+  defp handle({:release, _reason, mode}, state) do
+    state =
+      if match?({:stop, _plan}, mode),
+        do: %{state | shutting_down?: true, seen_writes: :counters.get(state.config.writes, 1)},
+        else: state
+
+    state |> put_peers() |> step({:release, mode})
   end
 
   defp handle({:tiebeam, _cluster, {:lost, :lock, _name, _token}}, state), do: step(state, :lost)
@@ -187,10 +207,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     do: state |> check_lease() |> Effects.poll_lease()
 
   defp handle(_message, state), do: state
-
-  defp release(reason) when reason in [:balance, :shutdown], do: {:release, reason}
-  defp release(:lost), do: :lost
-  defp release(_reason), do: {:release, :move}
 
   # Notifications for the claim and the reservation arrive in any order, so the lease decides.
   defp check_lease(state),
@@ -214,10 +230,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     end
   end
 
-  defp put_peers(state) do
-    {nodes, old?} = Peers.read(state.config)
-    put_in(state.store.old_peers?, old?) |> step({:old_peers, old?}) |> step({:peers, nodes})
-  end
+  defp put_peers(state), do: step(state, {:peers, Peers.read(state.config)})
 
   defp step(state, event, cause \\ nil) do
     {effects, core} = Core.step(state.core, event)

@@ -2,18 +2,18 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @moduledoc false
   # The log messages and telemetry events about a supervisor's children.
 
-  alias Tiebeam.{Registry, Standalone, Table, Telemetry}
+  alias Tiebeam.{Loss, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.DynamicSupervisor.{Child, Config}
   alias Tiebeam.DynamicSupervisor.Partition.Core
   alias Tiebeam.Server.Reporter
 
   @typedoc """
   The details of the event behind a notice or reply: an exit, why a handoff failed, the lost nodes,
-  a number of messages, or a previous owner's answer.
+  or a previous owner's answer.
   """
-  @type cause :: {Child.exit() | :answer, term} | String.t() | [node] | pos_integer | nil
+  @type cause :: {Child.exit() | :answer, term} | String.t() | [node] | nil
 
-  @type notice :: Core.notice() | :slow_stop | :reset | :handoff_failed | :messages_dropped
+  @type notice :: Core.notice() | :slow_stop | :reset | :handoff_failed | :failing | :unreadable
 
   @pause_remedy "to outlast longer pauses without voters, raise :unresponsive_timeout"
 
@@ -32,11 +32,32 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       _other -> :ok
     end
 
+    with {:state_dropped, reason} <- notice, do: count(config, :states, 1, loss(reason, cause))
+
     kind =
       if match?({:failing, {:missing_code, _}}, {notice, cause}), do: :missing_code, else: notice
 
     send(manager, {:notice, kind, {id, cause}})
   end
+
+  @doc "Counts the casts of a `:casts_dropped` notice."
+  @spec count_casts(Config.t(), non_neg_integer, cause) :: :ok
+  def count_casts(config, count, cause),
+    do: count(config, :casts, count, if(cause, do: loss(:interrupted, cause), else: :shutdown))
+
+  defp count(_config, _what, _count, nil), do: :ok
+
+  defp count(config, what, count, cause),
+    do: Loss.count(config.cluster, {:dynamic_supervisor, config.name}, what, count, cause)
+
+  # The application has asked for this one.
+  defp loss(:start_failed, _cause), do: nil
+  defp loss(reason, _cause) when reason in [:busy, :store_full, :not_stored], do: :shutdown
+  defp loss(reason, _cause) when reason in [:handoff_failed, :too_large], do: :handoff_failed
+  defp loss(:conflict, _cause), do: :conflict
+  defp loss(:lost, _cause), do: :lease_lost
+  defp loss(:interrupted, {_exit, :lease_expired}), do: :lease_lost
+  defp loss(:interrupted, _cause), do: :crash
 
   @doc "Reports the states of a partition that has crashed, or whose manager has."
   @spec crashed(Config.t(), [Registry.name()], reason :: term) :: :ok
@@ -44,6 +65,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   def crashed(config, [first | _] = ids, reason) do
     for id <- ids, do: emit(config, :state_dropped, id, :interrupted)
+    count(config, :states, length(ids), :crash)
     log(config, {:state_dropped, :interrupted}, length(ids), [{first, {:interrupted, reason}}])
   end
 
@@ -89,22 +111,14 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp text(:missing_code, children, cause),
     do: "missing code for #{children}, retrying#{details(cause)}"
 
-  defp text(:unreadable, children, cause),
-    do: "failed to start #{children} with the handoff state#{details(cause)}"
-
-  defp text(:awaits_rollback, children, _cause) do
-    "this release cannot read the handoff state of #{children}; keeping it, and failing /health " <>
-      "until a rollback or a fix; terminate_child/3 discards it"
+  defp text(:unreadable, children, cause) do
+    "failed to start #{children} with the handoff state; keeping it, and failing /health until " <>
+      "a rollback, a fix, discard_state/2 or `tiebeam discard NODE NAME ID`#{details(cause)}"
   end
 
   defp text(:handoff_failed, children, text) do
     "failed to hand off #{children}; each stays on this node, and loses its state when that " <>
       "stops: #{text}"
-  end
-
-  defp text(:messages_dropped, children, count) do
-    "stopped #{children} and dropped the messages, about #{count} for the first: the mailbox " <>
-      "did not empty in time; raise :release_timeout"
   end
 
   defp text(:handing_on, children, cause) do
@@ -133,13 +147,13 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   end
 
   defp text(:shutdown_cut_short, children, _cause) do
-    "killed #{children} before the end of the :shutdown: :release_timeout has passed, or this " <>
-      "node lost its Raft session"
+    "killed #{children} before the end of the :shutdown: :release_timeout has passed, a stop " <>
+      "gave up, or this node lost its Raft session"
   end
 
   defp text(:move_postponed, children, _cause) do
-    "failed to move #{children}: the key-value store is full, or an older release cannot " <>
-      "take so large a state; restarting each on this node with its state"
+    "failed to move #{children}: the key-value store is full, or the state exceeds 8 MiB; " <>
+      "restarting each on this node with its state"
   end
 
   defp text(:moved_without_state, children, _cause) do
@@ -165,16 +179,18 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     do: "dropped the handoff state of #{children}: #{drop_reason(reason, cause)}"
 
   defp drop_reason(:handoff_failed, text), do: text
-  defp drop_reason(:busy, _cause), do: "the child was busy for too long; raise :release_timeout"
 
-  defp drop_reason(:too_large, _cause),
-    do: "it exceeds 8 MiB, or 100 KiB while a node runs an older release"
+  defp drop_reason(:busy, _cause),
+    do: "the child was busy for too long: " <> Loss.explain(:shutdown)
 
+  defp drop_reason(:too_large, _cause), do: "it exceeds 8 MiB"
   defp drop_reason(:store_full, _cause), do: "the key-value store is full"
-  defp drop_reason(:not_stored, _cause), do: "failed to store it for the next node: timed out"
+
+  defp drop_reason(:not_stored, _cause),
+    do: "failed to store it for the next node: " <> Loss.explain(:shutdown)
 
   defp drop_reason(:start_failed, cause),
-    do: "no node can start the child with it#{details(cause)}"
+    do: "it is discarded, because the child fails to start with it#{details(cause)}"
 
   defp drop_reason(:conflict, _cause),
     do: "another copy of the child has run longer; " <> @pause_remedy

@@ -28,19 +28,15 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @lock_stride 256
 
   @enforce_keys [:partition_id, :owner, :lease]
-  defstruct @enforce_keys ++ [:reservation, lock: 0, old_peers?: false]
+  defstruct @enforce_keys ++ [:reservation, lock: 0]
 
-  @typedoc """
-  `reservation` is the token of the lock with the index `lock`. A peer of `e005deb` knows only the
-  first lock.
-  """
+  @typedoc "`reservation` is the token of the lock with the index `lock`."
   @type t :: %__MODULE__{
           partition_id: partition_id,
           owner: pid,
           lease: Lease.t() | nil,
           reservation: Leader.token() | nil,
-          lock: non_neg_integer,
-          old_peers?: boolean
+          lock: non_neg_integer
         }
 
   @type partition_id :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
@@ -171,7 +167,6 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
     case List.keyfind(taken, store.owner, 1) do
       {index, _pid, _ids} -> index
-      nil when store.old_peers? -> 0
       nil -> Enum.find(locks(), 0, &(not List.keymember?(taken, &1, 0)))
     end
   end

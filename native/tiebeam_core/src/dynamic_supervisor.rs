@@ -8,8 +8,6 @@
 //! | Has a child finished, failed, or been interrupted? | [`ExitFacts::classify`] |
 //! | Is a child that exited restarted, deleted, or tried on another node? | [`History::decide`] |
 //! | Which of two copies of a child stays? | [`replaces`] |
-//! | How is the time of a release spent? | [`ReleasePlan`] |
-//! | Is a state that a child cannot start with dropped? | [`Tally`] |
 //! | May a failed call be sent again? | [`CallFailure::is_retryable`] |
 
 mod call;
@@ -24,7 +22,7 @@ mod tests;
 
 pub use call::{CallFailure, retry_delay};
 pub use exit::{ExitFacts, ExitReason, Phase};
-pub use handoff::{ReleasePlan, Tally, replaces};
+pub use handoff::{ReleasePlan, replaces};
 pub use restart::{Context, Exit, History, Limits, Ownership, Restart, Verdict};
 
 /// Number of partitions of every supervisor. Must be the same on all nodes and in both languages,

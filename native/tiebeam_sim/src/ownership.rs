@@ -60,6 +60,11 @@ pub fn run_link_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<String>,
     run_worlds(World::with_half_links, " --links", pattern, first, count)
 }
 
+/// Like [`run_seeds`], for [`World::with_releases`].
+pub fn run_release_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::with_releases, " --releases", pattern, first, count)
+}
+
 fn run_worlds(
     world: fn(Pattern, u64) -> World,
     flags: &str,

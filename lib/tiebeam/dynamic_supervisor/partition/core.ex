@@ -27,28 +27,26 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
 
   @type id :: Store.id()
   @type request ::
-          (:terminate | :terminate_process | :locate | :ticket)
+          (:terminate | :terminate_process | :discard_state | :locate | :ticket)
           | {:start, Store.spec()}
           | {:expiring, ticket :: binary, validity :: non_neg_integer, request}
 
   @type event ::
-          (:timer | :suspend | :resume | :lost | :turn)
+          (:timer | :suspend | :resume | :lost | :turn | :store_progress)
           | {:request, non_neg_integer, id, request}
           | {:store, Store.reply() | :rejected}
           | {:complete, boolean}
           | {:changed, [id] | nil}
           | {:peers, [node]}
-          | {:old_peers, boolean}
-          | {:tally, good :: non_neg_integer, unreadable :: non_neg_integer}
           | {:forwarded, non_neg_integer, id, answered? :: boolean}
-          | {:backlog, id, messages :: non_neg_integer}
+          | {:progress, id}
           | {:started, id, hands_off? :: boolean}
           | {:runs_elsewhere, id}
-          | {:drained, id, {:state, binary} | :stateless | :failed | :kept}
+          | {:drained, id, {:state, binary} | :stateless | :failed | :kept | :gave_up}
           | {:stopping, id, timeout :: non_neg_integer}
           | {:casts_left, id, made_progress? :: boolean}
           | {:exited, id, Child.exit()}
-          | {:release, :balance | :move | :shutdown}
+          | {:release, Native.release_mode()}
 
   @type effect ::
           (:suspend | :resume | :hand_on | :decline | :movable | :detach | :end_turn | :exit)
@@ -58,13 +56,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:store, Store.request()}
           | {:start, id, spec :: binary, state :: binary | nil, await_ready? :: boolean}
           | {:register | :warn_links | :stop | :kill, id}
-          | {:drain | :try_drain, id, timeout :: non_neg_integer}
+          | {:drain, id, Native.release_mode()}
+          | {:stalled, total :: non_neg_integer}
           | {:reply, non_neg_integer, id, reply}
           | {:notify, id, notice}
 
   @type reply ::
           (:started | :not_started | :terminated | :running | :restarting | :not_found)
-          | (:rejected | :not_owner | :unknown | :forwarded)
+          | (:rejected | :not_owner | :unknown | :forwarded | :discarded | :in_use)
           | {:already_started | :already_present, spec :: binary}
           | {:ticket, binary}
           | {:busy, limit :: pos_integer}
@@ -73,9 +72,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           (:recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
           | (:shutdown_cut_short | :casts_dropped)
           | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)
-          | :unreadable
-          | {:failing | :awaits_rollback, failures :: non_neg_integer}
-          | {:messages_dropped, pos_integer}
+          | {:failing | :unreadable, failures :: non_neg_integer}
           | {:state_dropped, cause :: atom}
 
   @spec new(Config.t()) :: t
@@ -84,7 +81,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
       node: node(),
       max_restarts: min(config.max_restarts, 0xFFFFFFFF),
       max_seconds: config.max_seconds,
-      release_timeout: config.release_timeout,
+      release_timeout: if(!Map.get(config, :honour_shutdown?), do: config.release_timeout),
       seed: :binary.decode_unsigned(:rand.bytes(8)),
       eventual: config.consistency == :eventual,
       delete_failing: config.on_give_up == :delete,
@@ -114,7 +111,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   end
 
   defp size(_core, {:drained, _id, {:state, state}}), do: div(byte_size(state), @child_bytes)
-  defp size(_core, event) when elem(event, 0) in [:old_peers, :tally, :forwarded, :backlog], do: 1
+  defp size(_core, event) when elem(event, 0) in [:forwarded, :progress], do: 1
 
   defp size(_core, {:store, {:created, _generation}}), do: 1
 

@@ -2,10 +2,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   @moduledoc false
   # Performs the effects of a partition's core.
 
-  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store, Tally}
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
   alias Tiebeam.DynamicSupervisor.Replica.Reservation
   alias Tiebeam.Placement.Lease
+  alias Tiebeam.Shutdown
 
   # How often a suspended partition reads the lease, in milliseconds.
   @lease_interval 100
@@ -33,8 +34,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     state
   end
 
-  def perform(state, {command, id, timeout}, _cause) when command in [:drain, :try_drain] do
-    send(state.processes[id].runner, {command, timeout})
+  def perform(state, {:drain, id, mode}, _cause) do
+    message = if mode == :optional, do: {:try_drain, 2_500}, else: {:drain, 5_000}
+    send(state.processes[id].runner, message)
+    state
+  end
+
+  def perform(state, {:stalled, total}, _cause) do
+    if state.shutting_down?, do: Shutdown.stalled(state.config.cluster, total)
     state
   end
 
@@ -69,21 +76,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   end
 
   def perform(state, {:notify, id, {notice, failures}}, cause)
-      when notice in [:failing, :awaits_rollback] do
-    Failing.put(state.config, Child.decode_id(id), cause, failures, notice == :awaits_rollback)
+      when notice in [:failing, :unreadable] do
+    Failing.put(state.config, Child.decode_id(id), cause, failures, notice == :unreadable)
     if state.failing[id] != notice, do: report(state, id, notice, cause)
     put_in(state.failing[id], notice)
-  end
-
-  def perform(state, {:notify, id, :unreadable}, cause) do
-    Tally.add(state.config.tally, state.failed_module, :unreadable)
-    report(state, id, :unreadable, cause)
-    state
-  end
-
-  def perform(state, {:notify, id, {:messages_dropped, count}}, _cause) do
-    report(state, id, :messages_dropped, count)
-    state
   end
 
   def perform(state, {:notify, id, :recovered}, _cause) do
@@ -92,6 +88,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   end
 
   def perform(state, {:notify, id, :casts_dropped}, cause) do
+    Report.count_casts(state.config, length(Map.get(state.casts, id, [])), cause)
     report(state, id, :casts_dropped, cause)
     %{state | casts: Map.delete(state.casts, id)}
   end
@@ -135,6 +132,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
 
   defp admit(config, store, {:create, id, _spec} = request),
     do: Capacity.create(config, store.partition_id, id, fn -> request(config, store, request) end)
+
+  defp admit(config, store, request) when elem(request, 0) in [:save, :save_part] do
+    reply = request(config, store, request)
+    if reply == :done, do: :counters.add(config.writes, 1, 1)
+    reply
+  end
 
   defp admit(config, store, request), do: request(config, store, request)
 

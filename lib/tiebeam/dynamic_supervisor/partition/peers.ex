@@ -13,25 +13,19 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Peers do
   # In milliseconds. A child may be slow to stop, and the request is sent again afterwards.
   @timeout 60_000
 
-  @doc "Returns the other eligible nodes, and whether any of them runs `e005deb`."
-  @spec read(Config.t()) :: {[node], old? :: boolean}
-  def read(%{cluster: cluster, name: name}) do
-    Table.if_running({[], false}, fn ->
-      nodes = Manager.peers(cluster, :ring, name)
-      old? = fn {pid, metadata} -> node(pid) in nodes and metadata[:keeps_states] != true end
-      {nodes, Enum.any?(Manager.all(cluster, :ring, name), old?)}
-    end)
-  end
+  @doc "Returns the other eligible nodes."
+  @spec read(Config.t()) :: [node]
+  def read(%{cluster: cluster, name: name}),
+    do: Table.if_running([], fn -> Manager.peers(cluster, :ring, name) end)
 
   @doc "Returns whether the children that have stayed behind must leave this node."
   @spec evict?(State.t()) :: boolean
-  def evict?(%{config: %{cluster: cluster, name: name}, store: store}) do
-    (store.old_peers? and store.lock > 0) or
-      Table.if_running(false, fn ->
-        own = cluster |> Manager.all(:ring, name) |> View.participants() |> Map.take([node()])
-        policy = Manager.policy(cluster, :ring, name)
-        own != %{} and not Manager.eligible?(cluster, name, policy, own)
-      end)
+  def evict?(%{config: %{cluster: cluster, name: name}}) do
+    Table.if_running(false, fn ->
+      own = cluster |> Manager.all(:ring, name) |> View.participants() |> Map.take([node()])
+      policy = Manager.policy(cluster, :ring, name)
+      own != %{} and not Manager.eligible?(cluster, name, policy, own)
+    end)
   end
 
   @doc """

@@ -6,6 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   # |---|---|
   # | `{:start_child, description}` | the result of `start_child/3` |
   # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
+  # | `{:discard_state, nil}` | the result of `discard_state/3` |
   # | `{:locate, nil}` | `{:ok, pid, metadata}`, `:restarting` or `{:error, :not_found}` |
   # | `{:ticket, nil}` | `{:ticket, binary}`: see `Tiebeam.DynamicSupervisor.Client` |
   # | `{:expiring, {ticket, milliseconds, request}}` | that of the request, unless it is late |
@@ -37,7 +38,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   defp parse({:expiring, {ticket, validity, request}}, name, process, consistency)
        when is_binary(ticket) and validity in 0..0xFFFFFFFF and
-              elem(request, 0) in [:start_child, :terminate_child] do
+              elem(request, 0) in [:start_child, :terminate_child, :discard_state] do
     with {:ok, kind, child} <- parse(request, name, process, consistency),
          do: {:ok, {:expiring, ticket, validity, kind}, child}
   end
@@ -60,6 +61,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   defp parse({:terminate_child, pid}, _name, %{pid: pid}), do: {:ok, :terminate_process, nil}
   defp parse({:terminate_child, _pid}, _name, nil), do: {:ok, :terminate_process, nil}
   defp parse({:terminate_child, _pid}, _name, _process), do: :not_found
+  defp parse({:discard_state, nil}, _name, _process), do: {:ok, :discard_state, nil}
   defp parse({:locate, _options}, _name, _process), do: {:ok, :locate, nil}
   defp parse({:ticket, nil}, _name, _process), do: {:ok, :ticket, nil}
   defp parse(_request, _name, _process), do: :error
@@ -107,7 +109,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       {:not_started, {:ignored, _reason}} -> :ignore
       {:not_started, {:interrupted, _reason}} -> :retry
       {:not_started, {_exit, reason}} -> {:error, reason}
-      {:terminated, _cause} -> :ok
+      {done, _cause} when done in [:terminated, :discarded] -> :ok
+      {:in_use, _cause} -> {:error, :running}
       {:forwarded, {:answer, answer}} -> answer
       {:running, _cause} -> {:ok, process.pid, Names.metadata(process.pid, process.runner)}
       {:restarting, _cause} -> :restarting

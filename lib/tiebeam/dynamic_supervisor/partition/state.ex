@@ -12,7 +12,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
                 :store_task,
                 :rejection,
                 :suspended,
-                :failed_module,
+                :seen_writes,
                 next_request: 0,
                 forwards: %{}
               ] ++
@@ -45,7 +45,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
   - `casts` - those that wait for a child's next process.
   - `forwards` - the tasks that pass requests to previous owners, by request number.
   - `failing` - how each failing child was last reported.
-  - `failed_module` - the start module of the child whose start has failed last.
+  - `seen_writes` - in a stop, the supervisor's number of writes at the previous timer.
   """
   @type t :: %__MODULE__{
           config: Config.t(),
@@ -63,9 +63,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           runners: %{pid => Core.id()},
           requests: %{Core.id() => %{non_neg_integer => caller}},
           forwards: %{non_neg_integer => pid},
-          failed_module: module | nil,
+          seen_writes: non_neg_integer | nil,
           results: %{Core.id() => tuple},
           casts: %{Core.id() => [Tiebeam.Placement.Gate.cast()]},
-          failing: %{Core.id() => :failing | :awaits_rollback}
+          failing: %{Core.id() => :failing | :unreadable}
         }
 end

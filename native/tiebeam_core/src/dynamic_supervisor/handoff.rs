@@ -1,8 +1,7 @@
 //! The handoff of children's states.
 //!
 //! A state stays in the store until its child has started with it. It is dropped earlier only if
-//! it loses to another copy ([`replaces`]), or if the child starts only without it, and it is an
-//! exception among the states of its kind ([`Tally`]).
+//! it loses to another copy ([`replaces`]), or if the application discards it.
 
 use crate::time::Duration;
 
@@ -54,21 +53,4 @@ impl ReleasePlan {
 /// specification, across handoffs. A state without an age, as Raft stores it, never wins.
 pub fn replaces(offered: Option<Duration>, current: Duration) -> bool {
     offered.is_some_and(|offered| offered > current)
-}
-
-/// A node's experience with the states of one kind of child: a module, or a factory.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// The number of states that the node has written, or started a child with.
-    pub good: u64,
-    /// The number of its [`Notice::Unreadable`](super::partition::Notice::Unreadable).
-    pub unreadable: u64,
-}
-
-impl Tally {
-    /// Whether the unreadable states are exceptions: a single one, or at most a fifth of all.
-    /// Otherwise the release is at fault, and a rollback will read them.
-    pub fn blames_state(self) -> bool {
-        self.good > 0 && self.unreadable <= (self.good / 4).max(1)
-    }
 }

@@ -7,25 +7,25 @@
 //! | file | rules |
 //! |---|---|
 //! | `load` | adopting stored children and states, and waiting for a previous owner |
-//! | `requests` | starting, terminating and locating a child for a caller |
+//! | `requests` | a caller's requests for a child |
 //! | `ticket` | refusing a late request |
 //! | `lifecycle` | a child's next step, and its start |
 //! | `exits` | restarts, backoff and deletion |
 //! | `casts` | restarting a child for the casts that it left unhandled |
-//! | `unreadable` | a state that its child cannot start with |
 //! | `release` | paced handoff, reservations, children that stay, and the partition's exit |
 //! | `queue` | the order, batching and retries of store requests |
 //!
 //! # Invariants
 //!
 //! 1. A start or a termination is acknowledged only after it is stored.
-//! 2. A state stays in the store until its child has started with it, and every state that is
-//!    dropped gets a [`Notice::StateDropped`].
+//! 2. A state stays in the store until its child has started with it, or the application discards
+//!    it. Every state that is dropped gets a [`Notice::StateDropped`].
 //! 3. A suspended partition starts, drains and stops nothing.
 //! 4. After [`Effect::Detach`], the partition touches only the children that it has reserved, and
 //!    the next owner only the others.
 //! 5. A release for balance stops no child that would lose its state, unless
 //!    [`Settings::moves_stateless`] is set.
+//! 6. Only a stop has a deadline.
 
 mod casts;
 mod child;
@@ -43,10 +43,9 @@ mod stored_states;
 #[cfg(test)]
 mod tests;
 mod ticket;
-mod unreadable;
 
 pub use effect::{DropCause, Effect, Notice, Reply};
-pub use event::{Event, Handoff, Release, Request, RequestId};
+pub use event::{Event, Handoff, Request, RequestId};
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub use mutation::Mutation;
@@ -56,7 +55,7 @@ pub use ticket::Ticket;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use super::{Limits, Tally};
+use super::Limits;
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
@@ -77,8 +76,9 @@ pub struct Settings {
     pub me: NodeName,
     /// The restart intensity of each child.
     pub limits: Limits,
-    /// How long a release may take without progress.
-    pub release_timeout: Duration,
+    /// The release timeout, if the user has set one. It limits a stop's time without progress, and
+    /// a child's shutdown in any release.
+    pub release_timeout: Option<Duration>,
     /// Seeds jitter, batch keys and tickets. Must differ between the successive owners of a partition.
     pub seed: u64,
     /// Whether the supervisor runs without voters. Default: `false`.
@@ -98,7 +98,7 @@ pub struct Settings {
 
 impl Settings {
     /// Creates the settings of a partition with voters.
-    pub fn new(me: NodeName, limits: Limits, release_timeout: Duration, seed: u64) -> Self {
+    pub fn new(me: NodeName, limits: Limits, release_timeout: Option<Duration>, seed: u64) -> Self {
         Self {
             me,
             limits,
@@ -140,8 +140,6 @@ pub struct Partition {
     /// The children that the next load must read. `None` stands for all.
     stale: Option<BTreeSet<ChildId>>,
     peers: Vec<NodeName>,
-    has_old_peers: bool,
-    tally: Tally,
     release: Option<Releasing>,
     is_loaded: bool,
     is_complete: bool,
@@ -186,8 +184,6 @@ impl Partition {
             states: StoredStates::default(),
             stale: None,
             peers: Vec::new(),
-            has_old_peers: false,
-            tally: Tally::default(),
             release: None,
             is_loaded: false,
             is_complete: true,
@@ -240,12 +236,11 @@ impl Partition {
             Event::Store(reply) => self.on_store_reply(reply),
             Event::Changed(ids) => self.reload(ids),
             Event::Peers(nodes) => self.peers = nodes,
-            Event::OldPeers(has_old_peers) => self.has_old_peers = has_old_peers,
-            Event::Tally(tally) => self.tally = tally,
             Event::Forwarded(request, id, is_answered) => {
                 self.on_forwarded(request, &id, is_answered)
             }
-            Event::Backlog(id, messages) => self.on_backlog(&id, messages),
+            Event::Progress(_) => self.record_progress(),
+            Event::StoreProgress => self.on_store_progress(),
             Event::Started { id, hands_off } => self.on_started(&id, hands_off),
             Event::RunsElsewhere(id) => self.on_runs_elsewhere(&id),
             Event::Drained(id, handoff) => self.on_drained(&id, handoff),
@@ -255,7 +250,7 @@ impl Partition {
             Event::Suspend => self.suspend(),
             Event::Resume => self.resume(),
             Event::Lost => self.on_lost(),
-            Event::Release(reason) => self.on_release(reason),
+            Event::Release(mode) => self.on_release(mode),
             Event::Turn => self.on_turn(),
             Event::Complete(is_complete) => self.is_complete = is_complete,
         }

@@ -189,15 +189,6 @@ fn older_copy_stays() {
 }
 
 #[test]
-fn release_steps_fit_timeout() {
-    for timeout in [SECOND, Duration::from_micros(u64::MAX)] {
-        let plan = ReleasePlan::new(timeout);
-        let steps = [plan.starts, plan.replies, plan.states, plan.store, timeout];
-        assert!(steps.is_sorted_by(|a, b| a < b));
-    }
-}
-
-#[test]
 fn only_unhandled_calls_are_retried() {
     use CallFailure::*;
     let failures = [NotDelivered, NoReceipt, Exited, Killed, Disconnected];

@@ -25,7 +25,7 @@ struct SettingsTerm<'a> {
     node: Term<'a>,
     max_restarts: usize,
     max_seconds: u64,
-    release_timeout: u64,
+    release_timeout: Option<u64>,
     seed: u64,
     eventual: bool,
     delete_failing: bool,
@@ -39,7 +39,7 @@ type Stepped<'a> = (Vec<EffectTerm<'a>>, Option<u64>, usize);
 #[rustler::nif]
 fn partition_new(term: SettingsTerm<'_>) -> NifResult<ResourceArc<PartitionResource>> {
     let limits = Limits::new(term.max_restarts, Duration::from_secs(term.max_seconds));
-    let timeout = Duration::from_millis(term.release_timeout);
+    let timeout = term.release_timeout.map(Duration::from_millis);
     let mut settings = Settings::new(node_name(term.node)?, limits, timeout, term.seed);
     (settings.eventual, settings.delete_failing) = (term.eventual, term.delete_failing);
     settings.takes_turns = term.eventual;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tiebeam_core::dynamic_supervisor::partition::{ChildId, Event, Handoff};
 use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
 use tiebeam_core::dynamic_supervisor::{Exit, ExitFacts, ExitReason, Phase};
+use tiebeam_core::placement::release::Mode;
 use tiebeam_wire::{Map, Pid, Term, value};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -52,10 +53,7 @@ pub(super) struct Context {
 #[derive(Clone, Copy)]
 pub(super) enum Command {
     Wait,
-    /// Drain, waiting this long for deferred replies.
-    Drain(Duration),
-    /// Drain within this time, or else let the child run on.
-    TryDrain(Duration),
+    Drain(Mode),
     /// Warn the children that are linked to this one, then stop it.
     Interrupt,
     Stop,
@@ -350,8 +348,10 @@ impl Shared {
             let execution = async {
                 match command {
                     Command::Wait => {}
-                    Command::Drain(replies) => Box::pin(self.drain(replies)).await,
-                    Command::TryDrain(limit) => Box::pin(self.try_drain(limit)).await,
+                    Command::Drain(Mode::Optional) => {
+                        Box::pin(self.try_drain(Duration::from_millis(2_500))).await;
+                    }
+                    Command::Drain(_) => Box::pin(self.drain(Duration::from_secs(5))).await,
                     Command::Interrupt => Box::pin(self.interrupt()).await,
                     Command::Stop => Box::pin(self.stop()).await,
                 }
@@ -366,11 +366,13 @@ impl Shared {
 
     async fn drain(&self, replies: Duration) {
         let report_backlog = async {
+            let mut previous = 0;
             loop {
                 sleep(BACKLOG_INTERVAL).await;
-                // One of the messages is the drain's own.
-                let messages = self.mailbox_len().saturating_sub(1);
-                self.report(Event::Backlog(self.id.clone(), messages), None);
+                let messages = self.mailbox_len();
+                if std::mem::replace(&mut previous, messages) > messages {
+                    self.report(Event::Progress(self.id.clone()), None);
+                }
             }
         };
         tokio::select! {
@@ -440,11 +442,8 @@ impl Shared {
     }
 
     fn encode(&self, state: Term, max_bytes: usize) -> Option<Result<Handoff, Term>> {
-        let (name, factory) = self.handoff.as_ref()?;
-        Some(encode_state(factory, state, max_bytes).map(|bytes| {
-            self.context.partitions.tally(name, |it| it.good += 1);
-            Handoff::State(bytes.into())
-        }))
+        let (_, factory) = self.handoff.as_ref()?;
+        Some(encode_state(factory, state, max_bytes).map(|bytes| Handoff::State(bytes.into())))
     }
 
     fn hand_off(&self, state: Term, max_bytes: usize) {

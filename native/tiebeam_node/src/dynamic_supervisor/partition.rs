@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use tiebeam_core::dynamic_supervisor::Exit;
 use tiebeam_core::dynamic_supervisor::partition::{
-    ChildId, Effect, Event, Notice, Partition, Release, Reply, RequestId, StoreReply, StoreRequest,
+    ChildId, Effect, Event, Notice, Partition, Reply, RequestId, StoreReply, StoreRequest,
 };
-use tiebeam_wire::{Term, value};
+use tiebeam_core::placement::release::Mode;
+use tiebeam_wire::Term;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::child::Child;
 use super::instance::{Command, Context, Instance, Outcome};
 use super::owner::tagged;
 use super::partitions::Partitions;
@@ -28,8 +28,9 @@ use crate::cluster::raft::{LeadershipError, Token, lost_claim};
 use crate::node::process::{Process, Signal};
 use crate::placement::failing::{FailingEntry, reason_text};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
+use crate::placement::task::Task;
 use crate::term::name::{Name, term_of};
-use crate::util::time::{core_duration, std_duration};
+use crate::util::time::core_duration;
 
 type StoreCall = Pin<Box<dyn Future<Output = Result<StoreReply, LeadershipError>> + Send>>;
 
@@ -44,10 +45,8 @@ pub(super) struct Driver {
     instances: HashMap<ChildId, Instance>,
     outcomes: mpsc::UnboundedReceiver<Outcome>,
     failing: HashMap<ChildId, FailingEntry>,
-    /// The factory of each child that is starting with a state, or has failed to.
-    restoring: HashMap<ChildId, String>,
-    /// The factory whose start has failed in the current event.
-    failed_factory: Option<String>,
+    /// [`Partitions::writes`] at the previous timer of a stop.
+    seen_writes: Option<u64>,
     requests: Requests,
     store: Arc<Store>,
     store_call: Option<StoreCall>,
@@ -88,8 +87,7 @@ impl Driver {
             instances: HashMap::new(),
             outcomes,
             failing: HashMap::new(),
-            restoring: HashMap::new(),
-            failed_factory: None,
+            seen_writes: None,
             requests: Requests::default(),
             store: Arc::new(store),
             store_call: None,
@@ -119,7 +117,8 @@ impl Driver {
             let event = tokio::select! {
                 biased;
                 Ok(()) = self.slot.control.changed() => {
-                    control_event(*self.slot.control.borrow_and_update())
+                    let control = *self.slot.control.borrow_and_update();
+                    control_event(control, &self.context.partitions.settings.task)
                 }
                 signal = self.claimant.recv() => match signal {
                     Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
@@ -148,7 +147,7 @@ impl Driver {
             };
             self.handle(event, reason.as_ref());
             if std::mem::take(&mut self.needs_peers) && !self.read_peers() && self.is_settled {
-                self.handle(Event::Release(Release::Move), None);
+                self.handle(Event::Release(Mode::Drain), None);
             }
             if self.is_settled != self.machine.is_settled() {
                 self.is_settled = !self.is_settled;
@@ -198,7 +197,7 @@ impl Driver {
         if needs_peers {
             self.read_peers();
         }
-        self.update_tally(&event);
+        self.watch_writes(&event);
         if let Event::Exited(id, Exit::Crashed) = &event
             && !self.failing.contains_key(id)
         {
@@ -211,25 +210,20 @@ impl Driver {
     /// Returns whether this node may keep children that have stayed behind.
     fn read_peers(&mut self) -> bool {
         let peers = self.context.partitions.peers();
-        (self.store.has_old_peers).store(peers.has_old, Ordering::Relaxed);
-        self.step(Event::OldPeers(peers.has_old), None);
         self.step(Event::Peers(peers.nodes), None);
-        !peers.is_excluded && !self.store.is_overlooked()
+        !peers.is_excluded
     }
 
-    fn update_tally(&mut self, event: &Event) {
-        let (Event::Started { id, .. } | Event::Exited(id, _)) = event else {
-            return;
-        };
-        let Some(factory) = self.restoring.remove(id) else {
-            return;
-        };
-        let has_started = matches!(event, Event::Started { .. });
-        let tally =
-            (self.context.partitions).tally(&factory, |it| it.good += u64::from(has_started));
-        if !has_started {
-            self.failed_factory = Some(factory);
-            self.step(Event::Tally(tally), None);
+    /// Reports whether the other partitions of a stop have stored states.
+    fn watch_writes(&mut self, event: &Event) {
+        let writes = self.context.partitions.writes.load(Ordering::Relaxed);
+        match event {
+            Event::Release(Mode::Stop(_)) => self.seen_writes = Some(writes),
+            Event::Timer if self.seen_writes.is_some_and(|seen| seen != writes) => {
+                self.seen_writes = Some(writes);
+                self.step(Event::StoreProgress, None);
+            }
+            _ => {}
         }
     }
 
@@ -265,13 +259,8 @@ impl Driver {
                 id, spec, state, ..
             } => self.start(id, &spec, state.as_deref()),
             Effect::Register(id) => self.with_instance(&id, Instance::register),
-            Effect::Drain(id, replies) => {
-                let drain = Command::Drain(std_duration(replies));
-                self.with_instance(&id, |instance| instance.command(drain));
-            }
-            Effect::TryDrain(id, limit) => {
-                let drain = Command::TryDrain(std_duration(limit));
-                self.with_instance(&id, |instance| instance.command(drain));
+            Effect::Drain(id, mode) => {
+                self.with_instance(&id, |it| it.command(Command::Drain(mode)))
             }
             Effect::Forward(request, id) => self.forward(request, id),
             // The events must follow the remaining effects.
@@ -316,6 +305,7 @@ impl Driver {
                 self.instances.clear();
                 self.has_exited = true;
             }
+            Effect::Stalled(total) => self.context.partitions.settings.node().stop_stalled(total),
             Effect::RequestTurn(_) | Effect::EndTurn => {
                 debug_assert!(false, "partitions on a Rust node take no turns");
             }
@@ -329,14 +319,6 @@ impl Driver {
     }
 
     fn start(&mut self, id: ChildId, spec: &[u8], state: Option<&[u8]>) {
-        let factories = &self.context.partitions.settings.factories;
-        if state.is_some()
-            && let Ok(child) = value::from_bytes::<Child>(spec)
-            && let Some((name, _)) = child.factory()
-            && factories.contains_key(name)
-        {
-            self.restoring.insert(id.clone(), name.to_owned());
-        }
         match Instance::start(&self.context, id.clone(), spec, state) {
             Ok(instance) => {
                 self.requests.record_start(&id, instance.server().pid());
@@ -359,11 +341,9 @@ impl Driver {
         if !instance.is_stopping() {
             instance.command(Command::Stop);
         }
-        if !self.context.partitions.settings.task.limits_shutdown {
-            let event = Event::Stopping(id, core_duration(instance.shutdown_timeout()));
-            // The receiver is in `self`.
-            let _ = self.context.outcomes.send((event, None));
-        }
+        let event = Event::Stopping(id, core_duration(instance.shutdown_timeout()));
+        // The receiver is in `self`.
+        let _ = self.context.outcomes.send((event, None));
     }
 
     fn call_store(&mut self, request: StoreRequest) {
@@ -376,11 +356,17 @@ impl Driver {
             _ => None,
         };
         let store = Arc::clone(&self.store);
+        let partitions = Arc::clone(&self.context.partitions);
+        let has_states = matches!(request, StoreRequest::Save(_) | StoreRequest::SavePart(..));
         self.store_call = Some(Box::pin(async move {
             if let Some(registered) = registered {
                 let _ = registered.await;
             }
-            store.execute(request).await
+            let reply = store.execute(request).await?;
+            partitions
+                .writes
+                .fetch_add(has_states.into(), Ordering::Relaxed);
+            Ok(reply)
         }));
     }
 
@@ -389,29 +375,19 @@ impl Driver {
             settings, warnings, ..
         } = &*self.context.partitions;
         let cause = match notice {
-            Notice::Failing(failures) | Notice::AwaitsRollback(failures) => {
-                let awaits_rollback = matches!(notice, Notice::AwaitsRollback(_));
+            Notice::Failing(failures) | Notice::Unreadable(failures) => {
+                let is_unreadable = matches!(notice, Notice::Unreadable(_));
                 let entry = self.failing.entry(id.clone()).or_insert_with(|| {
                     warnings.add(Cause::Failing, id, reason);
                     let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
                     FailingEntry::new(&settings.task.cluster, name)
                 });
-                if awaits_rollback && !entry.fails_health() {
-                    warnings.add(Cause::AwaitsRollback, id, reason);
+                if is_unreadable && !entry.fails_health() {
+                    warnings.add(Cause::Unreadable, id, reason);
                 }
-                let fails_health = missing_code || awaits_rollback;
+                let fails_health = missing_code || is_unreadable;
                 let reason = reason_text(reason.unwrap_or(&Term::atom("unknown")));
                 return entry.record(reason, failures, fails_health);
-            }
-            Notice::Unreadable => {
-                if let Some(factory) = &self.failed_factory {
-                    (self.context.partitions).tally(factory, |it| it.unreadable += 1);
-                }
-                Cause::Unreadable
-            }
-            Notice::MessagesDropped(count) => {
-                let count = Term::from(format!("{count} messages"));
-                return warnings.add(Cause::MessagesDropped, id, Some(&count));
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
             Notice::HandingOn => Cause::Relocating,
@@ -442,12 +418,12 @@ impl Drop for Driver {
     }
 }
 
-fn control_event(control: RunnerControl) -> Event {
+fn control_event(control: RunnerControl, task: &Task) -> Event {
     match control.release.filter(|_| !control.kill) {
-        Some(ReleaseReason::Rebalance) if control.is_optional => Event::Release(Release::Balance),
-        Some(ReleaseReason::Rebalance) => Event::Release(Release::Move),
-        Some(ReleaseReason::Drain) => Event::Release(Release::Shutdown),
         Some(ReleaseReason::Lost) | None => Event::Lost,
+        Some(ReleaseReason::Drain) => Event::Release(Mode::Stop(task.node().stop_plan())),
+        Some(_) if control.is_optional => Event::Release(Mode::Optional),
+        Some(_) => Event::Release(Mode::Drain),
     }
 }
 

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use serde::ser::Error as _;
 use tiebeam_core::NodeName;
-use tiebeam_core::dynamic_supervisor::{Limits, Tally, partition};
-use tiebeam_wire::Term;
+use tiebeam_core::dynamic_supervisor::{Limits, partition};
+use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -31,7 +32,7 @@ use crate::util::time::core_duration;
 const IMPORTED: &str = "tiebeam/imported";
 
 /// Metadata key of a participant that reads states in parts, respects all reservations and forwards
-/// requests to their holders. One of `e005deb` lacks it.
+/// requests to their holders. Release 0.2.0 limits its handoffs beside one that lacks it.
 pub(super) const KEEPS_STATES: &str = "keeps_states";
 
 /// A supervisor's settings.
@@ -84,8 +85,6 @@ impl Settings {
 /// The other nodes that may own partitions.
 pub(super) struct Peers {
     pub(super) nodes: Vec<NodeName>,
-    /// Whether any of them runs `e005deb`.
-    pub(super) has_old: bool,
     /// Whether this node is known to be ineligible.
     pub(super) is_excluded: bool,
 }
@@ -99,8 +98,8 @@ pub(super) struct Partitions {
     pub(super) child_locks: Arc<ChildLocks>,
     /// The factories with a handoff of which no child has started yet.
     pub(super) unchecked: Mutex<BTreeSet<String>>,
-    /// By factory.
-    tallies: Mutex<BTreeMap<String, Tally>>,
+    /// The number of writes of states.
+    pub(super) writes: AtomicU64,
     exclusion: Exclusion,
     me: NodeName,
 }
@@ -112,7 +111,7 @@ impl Partitions {
             imports: watch::Sender::new(()),
             child_locks: settings.node().extension(),
             unchecked: Mutex::new(settings.handoff.clone()),
-            tallies: Mutex::default(),
+            writes: AtomicU64::new(0),
             exclusion: Exclusion::default(),
             settings,
             me,
@@ -122,7 +121,10 @@ impl Partitions {
     pub(super) fn new_machine(&self) -> partition::Partition {
         let (restarts, period) = self.settings.restarts;
         let limits = Limits::new(restarts, core_duration(period));
-        let timeout = core_duration(self.settings.task.release_timeout);
+        let task = &self.settings.task;
+        let timeout = task
+            .limits_shutdown
+            .then(|| core_duration(task.release_timeout));
         let mut settings =
             partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
         settings.delete_failing = self.settings.delete_failing;
@@ -134,26 +136,11 @@ impl Partitions {
     pub(super) fn peers(&self) -> Peers {
         let task = &self.settings.task;
         let mut nodes = task.eligible();
-        let (mut is_excluded, mut has_old) = (false, false);
-        for (pid, meta) in task.participant_metadata() {
-            let is_eligible = nodes.iter().any(|node| node.as_str() == pid.node.as_str());
-            has_old |= is_eligible && meta.get_atom(KEEPS_STATES).is_none();
-            is_excluded |= !is_eligible && pid.node.as_str() == self.me.as_str();
-        }
+        let is_me = |pid: &Pid| pid.node.as_str() == self.me.as_str();
+        let is_excluded = !nodes.contains(&self.me)
+            && (task.participant_metadata().into_iter()).any(|(pid, _)| is_me(&pid));
         nodes.retain(|node| *node != self.me && !task.is_beam(node));
-        Peers {
-            nodes,
-            has_old,
-            is_excluded,
-        }
-    }
-
-    /// Updates the tally of a factory that this node has, and returns it.
-    pub(super) fn tally(&self, factory: &str, update: impl FnOnce(&mut Tally)) -> Tally {
-        let mut tallies = self.tallies.lock();
-        let tally = tallies.entry(factory.to_owned()).or_default();
-        update(tally);
-        *tally
+        Peers { nodes, is_excluded }
     }
 }
 

@@ -170,6 +170,7 @@ fn parse_plain(term: &Term, current: Option<&Pid>) -> Result<Request, Term> {
             Request::TerminateProcess
         }
         ("terminate_child", _) => return Err(error(Term::atom("not_found"))),
+        ("discard_state", any) if any.is_atom("nil") => Request::DiscardState,
         ("locate", _) => Request::Locate,
         ("ticket", _) => Request::Ticket,
         _ => return Err(tagged_error("bad_request", term.clone())),
@@ -186,7 +187,8 @@ fn encode(reply: &Reply, pid: Option<&Pid>, reason: Option<&Term>) -> Option<Ter
         Reply::Started => Term::tuple([ok, pid?.into()]),
         Reply::AlreadyStarted(_) => tagged_error("already_started", pid?.into()),
         Reply::AlreadyPresent(_) => error(Term::atom("already_present")),
-        Reply::Terminated => ok,
+        Reply::Terminated | Reply::Discarded => ok,
+        Reply::InUse => error(Term::atom("running")),
         Reply::Forwarded => reason?.clone(),
         Reply::Running => Term::tuple([ok, pid?.into(), gate::publish(Map::new(), pid?)]),
         Reply::Restarting => Term::atom("restarting"),

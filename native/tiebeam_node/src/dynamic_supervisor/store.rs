@@ -1,7 +1,7 @@
 //! Carries out a partition's store requests, in the format of `Tiebeam.DynamicSupervisor.Store`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tiebeam_core::dynamic_supervisor::MAX_RESERVATIONS;
@@ -42,8 +42,6 @@ pub(super) struct Store {
     claim: Name,
     /// The locks that can reserve children of the partition.
     locks: Vec<Name>,
-    /// Whether a peer runs `e005deb`, which knows only the first lock.
-    pub(super) has_old_peers: AtomicBool,
     /// The process that holds the reservation.
     claimant: Pid,
     /// The index of its lock, and the token.
@@ -66,7 +64,6 @@ impl Store {
             batch_prefix: prefix("handoff", &settings.name, Some(slot)),
             claim: settings.task.slot(slot),
             locks: (0..MAX_RESERVATIONS).map(lock).collect(),
-            has_old_peers: AtomicBool::new(false),
             claimant,
             reservation: Mutex::default(),
             revision: AtomicU64::new(0),
@@ -183,12 +180,6 @@ impl Store {
         })
     }
 
-    /// Whether a peer would overlook this partition's reservation.
-    pub(super) fn is_overlooked(&self) -> bool {
-        self.has_old_peers.load(Ordering::Relaxed)
-            && self.reservation.lock().is_some_and(|(index, _)| index > 0)
-    }
-
     // ---- writes
 
     fn fenced(&self) -> RequestOptions {
@@ -273,8 +264,9 @@ impl Store {
             let mut locks = self.locks.iter();
             locks.position(|lock| holder(lock).as_ref() == pid)
         };
-        let free = || position(None).filter(|_| !self.has_old_peers.load(Ordering::Relaxed));
-        position(Some(&self.claimant)).or_else(free).unwrap_or(0)
+        position(Some(&self.claimant))
+            .or_else(|| position(None))
+            .unwrap_or(0)
     }
 
     /// Releases the reservation, if there is one, before the node can stop.

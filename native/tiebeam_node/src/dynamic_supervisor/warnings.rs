@@ -8,7 +8,9 @@ use tiebeam_core::dynamic_supervisor::partition::DropCause;
 use tiebeam_wire::Term;
 use tokio::runtime::Handle;
 
+
 use crate::node::Node;
+use crate::node::loss::{self, Loss, Losses};
 use crate::placement::failing::reason_text;
 use crate::term::name::Name;
 use crate::util::log::warn;
@@ -33,8 +35,6 @@ pub(super) enum Cause {
     NoState,
     HandoffFailed,
     Unreadable,
-    AwaitsRollback,
-    MessagesDropped,
     Unanswered,
     ShutdownCutShort,
     MovePostponed,
@@ -64,25 +64,20 @@ impl Cause {
                 "failed to hand off states; these children stay on this node, and lose their states \
                  when it stops"
             }
-            Self::Unreadable => "children start only without their handoff states",
-            Self::AwaitsRollback => {
-                "this release cannot read the handoff states of children; keeping the states, and \
-                 failing the health check until a rollback or a fix"
-            }
-            Self::MessagesDropped => {
-                "stopped busy children and dropped their messages; raise `Ring::release_timeout`"
+            Self::Unreadable => {
+                "failed to start children with their handoff states; keeping the states, and \
+                 failing the health check until a rollback, a fix, or `tiebeam discard NODE NAME ID`"
             }
             Self::Unanswered => {
-                "stopped children that had not replied to deferred calls, which fail; raise \
-                 `Ring::release_timeout`"
+                "stopped children that had not replied to deferred calls, which fail"
             }
             Self::ShutdownCutShort => {
                 "killed children within their shutdown timeout, because `Ring::release_timeout` \
-                 elapsed, the node stopped or their partitions were lost"
+                 elapsed, a stop gave up or their partitions were lost"
             }
             Self::MovePostponed => {
-                "failed to move children because the store is full, or an older release cannot take \
-                 such large states; restarting them on this node with their states"
+                "failed to move children because the store is full, or their states exceed 8 MiB; \
+                 restarting them on this node with their states"
             }
             Self::MovedWithoutState => {
                 "moved children without their states; enable `DynamicSupervisor::handoff`"
@@ -90,15 +85,13 @@ impl Cause {
             Self::CopyStopped => "stopped children that lost a name conflict, with their states",
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",
-                DropCause::TooLarge => {
-                    "dropped handoff states above 8 MiB, or above 100 KiB beside an older release"
-                }
-                DropCause::Busy => {
-                    "dropped handoff states of busy children; raise `Ring::release_timeout`"
-                }
+                DropCause::TooLarge => "dropped handoff states above 8 MiB",
+                DropCause::Busy => "dropped handoff states of busy children",
                 DropCause::StoreFull => "dropped handoff states because the store is full",
                 DropCause::NotStored => "dropped handoff states that were not stored in time",
-                DropCause::StartFailed => "dropped handoff states that children fail to start with",
+                DropCause::StartFailed => {
+                    "discarded handoff states that children fail to start with"
+                }
                 DropCause::Conflict => "dropped handoff states after a conflict with another copy",
                 DropCause::Interrupted => "dropped handoff states of interrupted children",
                 DropCause::Lost => "dropped handoff states because their partitions were lost",
@@ -110,6 +103,7 @@ impl Cause {
 pub(super) struct Warnings {
     supervisor: Name,
     services: Handle,
+    losses: Arc<Losses>,
     /// The count and the examples for each cause.
     pending: Mutex<BTreeMap<Cause, (usize, Vec<String>)>>,
 }
@@ -120,11 +114,15 @@ impl Warnings {
         Arc::new(Self {
             supervisor,
             services,
+            losses: node.losses(),
             pending: Mutex::default(),
         })
     }
 
     pub(super) fn add(self: &Arc<Self>, cause: Cause, id: &[u8], reason: Option<&Term>) {
+        if matches!(cause, Cause::StateDropped(cause) if cause != DropCause::StartFailed) {
+            self.losses.count(Loss::States(1));
+        }
         let mut pending = self.pending.lock();
         if pending.is_empty() {
             let warnings = Arc::clone(self);
@@ -161,7 +159,13 @@ impl Warnings {
         let pending = std::mem::take(&mut *self.pending.lock());
         for (cause, (count, examples)) in pending {
             let examples = examples.join(", ");
-            warn!(supervisor = %self.supervisor, count, %examples, "{}", cause.message());
+            let message = match cause {
+                Cause::StateDropped(DropCause::Busy | DropCause::NotStored) => {
+                    format!("{}: {}", cause.message(), loss::Cause::Shutdown)
+                }
+                _ => cause.message().to_owned(),
+            };
+            warn!(supervisor = %self.supervisor, count, %examples, "{message}");
         }
     }
 }

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tiebeam_sim::ownership::{
-    Pattern, World, run_link_seeds, run_lives_seeds, run_platform_seeds, run_seeds,
+    Pattern, World, run_link_seeds, run_lives_seeds, run_platform_seeds, run_release_seeds,
+    run_seeds,
 };
 
 /// Runs placed work under faults and checks the ownership rules.
@@ -23,6 +24,9 @@ struct Arguments {
     /// Run with a link that is silent between one pair of nodes, or drops large packets.
     #[arg(long, conflicts_with_all = ["platform", "lives"])]
     links: bool,
+    /// Move children that are slow or hung, or have long polls, casts, or large or unreadable states.
+    #[arg(long, conflicts_with_all = ["platform", "lives", "links"])]
+    releases: bool,
     /// Run this seed and print its trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -41,6 +45,8 @@ fn main() -> ExitCode {
                 run_lives_seeds
             } else if arguments.links {
                 run_link_seeds
+            } else if arguments.releases {
+                run_release_seeds
             } else {
                 run_seeds
             };
@@ -55,6 +61,8 @@ fn main() -> ExitCode {
                 World::with_lives
             } else if arguments.links {
                 World::with_half_links
+            } else if arguments.releases {
+                World::with_releases
             } else {
                 World::new
             };

@@ -1,5 +1,6 @@
 //! The rules, checked against everything that the simulated processes do.
 
+mod casts;
 mod children;
 mod convergence;
 mod failing;
@@ -19,7 +20,9 @@ use std::fmt;
 
 use tiebeam_core::Instant;
 use tiebeam_core::dynamic_supervisor::Exit;
-use tiebeam_core::dynamic_supervisor::partition::{ChildId, DropCause, Effect, Event, Notice};
+use tiebeam_core::dynamic_supervisor::partition::{
+    ChildId, DropCause, Effect, Event, Notice, StoreRequest,
+};
 
 use super::World;
 use super::host::{Child, Pid, Process};
@@ -71,6 +74,7 @@ impl fmt::Display for Violation {
 /// What the checks remember. Hosts never read it.
 #[derive(Debug, Default)]
 pub(super) struct History {
+    pub(super) casts: casts::Casts,
     pub(super) children: children::Children,
     pub(super) failing: failing::Failing,
     pub(super) fencing: fencing::Fencing,
@@ -87,6 +91,9 @@ pub(super) struct History {
 impl World {
     pub(super) fn observe_event(&mut self, runner: Pid, event: &Event) {
         self.history.runner_steps += 1;
+        if matches!(event, Event::CastsLeft { .. }) {
+            self.counters.count("casts left behind");
+        }
         self.history.children.on_event(runner, event);
         self.history.states.on_event(runner, event);
     }
@@ -102,6 +109,7 @@ impl World {
         self.history.states.on_effect(runner, effect);
         self.counters.count(match effect {
             Effect::Start { state: Some(_), .. } => "starts with a state",
+            Effect::Store(StoreRequest::SavePart(..)) => "parts stored",
             Effect::Suspend => "suspensions",
             Effect::Resume => "resumptions",
             Effect::Detach => "reservations",

@@ -6,7 +6,7 @@ use tiebeam_core::{Duration, Instant};
 use super::World;
 use super::check::Tolerance;
 use super::host::{Message, Pid, Status};
-use super::plan::{NODES, Role, pick};
+use super::plan::{Id, NODES, Role, pick};
 use crate::platform::witness::Mode;
 use crate::{Fault, node as name};
 
@@ -16,6 +16,8 @@ pub(super) struct Faults {
     pub(super) is_database_down: bool,
     /// A node that lacks the code of the transient children.
     pub(super) missing_code: Option<usize>,
+    /// A child that no node can start with a state.
+    pub(super) unreadable: Option<Id>,
     pub(super) has_late_writes: bool,
     /// Whether workers crash and hang, and replies of the Raft group are late.
     pub(super) has_churn: bool,

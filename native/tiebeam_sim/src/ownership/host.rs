@@ -18,7 +18,7 @@ mod worker;
 
 pub(super) use caller::{Caller, Operation, Outcome, ReplyTo};
 pub(super) use child::Child;
-pub(super) use codec::{Key, Pid, decode_number, new_spec};
+pub(super) use codec::{Key, Pid, decode_number, new_spec, whole_states};
 pub(super) use holder::{Holder, NAMES};
 pub(super) use message::Message;
 pub(super) use node::{Node, Status};
@@ -180,8 +180,12 @@ impl World {
         if !is_up {
             self.break_links(node, peer);
         }
-        let monitors =
-            |process: &Process| matches!(process, Process::Caller(_) | Process::Replica(_));
+        let monitors = |process: &Process| {
+            matches!(
+                process,
+                Process::Caller(_) | Process::Replica(_) | Process::Runner(_)
+            )
+        };
         for pid in self.pids(node, monitors) {
             self.send(pid, Message::Connection { peer, is_up });
         }

@@ -1,6 +1,7 @@
 //! The settings that a seed selects. Except in [`Scenario::Churn`], timeouts are the product's
 //! defaults.
 
+use tiebeam_core::dynamic_supervisor::parts::PART_BYTES;
 use tiebeam_core::dynamic_supervisor::{Restart, partition, replica};
 use tiebeam_core::placement::reconciler::{Reconciler, Settings, Sharing};
 use tiebeam_core::raft::group::{Policy, Timing, Voters};
@@ -16,13 +17,14 @@ pub(super) const SPARE_NODE: usize = NODES - 1;
 /// The number of node names on a platform. Their numbers have one digit.
 pub(super) const MAX_HOSTS: usize = 10;
 
+/// How long the cleanup of a worker, or of a partition that is lost, may take.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long children without voters wait for a silent node, once its names are hidden.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Capacity of the Raft store, in bytes. Small, so that it is cheap to fill.
-pub(super) const STORE_BYTES: usize = 64 * 1024;
+const STORE_BYTES: usize = 64 * 1024;
 
 /// A child's id, and its index in [`Plan::children`].
 pub(super) type Id = u8;
@@ -70,6 +72,12 @@ pub(super) enum Role {
     Nested,
     /// Takes seconds to reply.
     Slow,
+    /// Defers its replies for seconds.
+    Polled,
+    /// Like `Server`, with a state that is stored in parts.
+    Large,
+    /// Like `Server`, without a handoff.
+    Stateless,
     /// Crashes, and fails to start, while the database is down.
     DatabaseClient,
     /// Is started and terminated repeatedly.
@@ -101,7 +109,10 @@ impl Role {
     }
 
     pub(super) fn has_handoff(self) -> bool {
-        !matches!(self, Self::Job | Self::Immovable | Self::Linked)
+        !matches!(
+            self,
+            Self::Job | Self::Immovable | Self::Linked | Self::Stateless
+        )
     }
 }
 
@@ -124,7 +135,12 @@ pub(super) struct Plan {
     /// Whether the end of a lease suspends the work. Otherwise its claim is lost.
     pub(super) retains_claims: bool,
     pub(super) children: Vec<Role>,
+    /// Whether children without a handoff move for balance.
+    pub(super) moves_stateless: bool,
     pub(super) state_bytes: usize,
+    pub(super) store_bytes: usize,
+    /// Maximum time to take a child's state.
+    pub(super) encode_delay: Duration,
     /// Log growth between snapshots, in bytes.
     pub(super) log_bytes: usize,
     /// Maximum time that a message spends in a mailbox.
@@ -181,6 +197,9 @@ impl Plan {
                 Scenario::FullStore => 4_000,
                 _ => 8,
             },
+            moves_stateless: pick(random, &[false, false, true]),
+            store_bytes: STORE_BYTES,
+            encode_delay: Duration::from_millis(1),
             log_bytes: pick(random, &[2_000, 1 << 20]),
             mailbox_delay: Duration::from_micros(pick(random, &[50, 500, 3_000])),
             disk_delay: Duration::from_millis(pick(random, &[1, 5, 20])),
@@ -200,6 +219,7 @@ impl Plan {
             Scenario::Platform(scenario) => plan.use_platform(scenario, random),
             Scenario::Links(_) => plan.initial_nodes = NODES,
             Scenario::Lives(_) if plan.is_supervisor() => plan.use_carts(),
+            Scenario::Releases(_) => plan.use_hard_children(random),
             _ => {}
         }
         plan
@@ -211,6 +231,28 @@ impl Plan {
         if self.keeps_in_place() {
             self.reconciler.policy.rebalance.threshold = 2 * self.reconciler.slots;
         }
+    }
+
+    fn use_hard_children(&mut self, random: &mut Random) {
+        use Role::*;
+        self.children = [Server, Server, Slow, Polled, Large, Stateless, Session, Job].repeat(2);
+        self.children.push(Temporary);
+        self.children.rotate_left(random.below(8) as usize);
+        self.reconciler.slots = 5;
+        self.reconciler.most = 5;
+        (self.store_bytes, self.log_bytes) = (16 * PART_BYTES, 1 << 24);
+        self.encode_delay = Duration::from_millis(pick(random, &[1, 100, 1_000]));
+    }
+
+    pub(super) fn state_size(&self, id: Id) -> usize {
+        match self.role(id) {
+            Role::Large => 2 * PART_BYTES + 1,
+            _ => self.state_bytes,
+        }
+    }
+
+    pub(super) fn has_casts(&self) -> bool {
+        matches!(self.scenario, Scenario::Releases(_))
     }
 
     /// Whether the supervisor has `rebalance: false`.

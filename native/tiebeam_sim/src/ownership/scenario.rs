@@ -3,9 +3,11 @@
 mod copies;
 mod links;
 mod lives;
+mod releases;
 
 pub(super) use links::LinkScenario;
 pub(super) use lives::LivesScenario;
+pub(super) use releases::ReleaseScenario;
 
 use tiebeam_core::Duration;
 use tiebeam_core::dynamic_supervisor::Restart;
@@ -49,6 +51,7 @@ pub(super) enum Scenario {
     Platform(PlatformScenario),
     Lives(LivesScenario),
     Links(LinkScenario),
+    Releases(ReleaseScenario),
 }
 
 impl Scenario {
@@ -140,6 +143,7 @@ impl World {
             Scenario::Platform(scenario) => self.run_on_platform(scenario),
             Scenario::Lives(scenario) => self.run_lives(scenario),
             Scenario::Links(scenario) => self.run_links(scenario),
+            Scenario::Releases(scenario) => self.run_releases(scenario),
         }?;
         self.heal();
         self.run_for(self.faults.until.since(self.now))?;

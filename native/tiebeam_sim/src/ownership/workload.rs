@@ -9,7 +9,7 @@ use tiebeam_core::{Answer, Duration};
 
 use super::check::Tolerance;
 use super::host::{Caller, Key, Message, Operation, new_spec};
-use super::plan::{Id, MAX_HOSTS, Role, STORE_BYTES, pick};
+use super::plan::{Id, MAX_HOSTS, Role, pick};
 use super::{Rule, World};
 
 #[derive(Debug, Default)]
@@ -17,6 +17,8 @@ pub(super) struct Workload {
     pub(super) is_running: bool,
     /// The node of the users, and the carts that they use.
     pub(super) shoppers: Option<(usize, Vec<Id>)>,
+    /// The children that get no requests, because a scenario keeps them from replying in time.
+    pub(super) avoided: Vec<Id>,
     /// A node that keeps writing and deleting a value of this size.
     writer: Option<(usize, usize)>,
     /// Each node's writes, which it sends one at a time. The first is in flight.
@@ -40,6 +42,10 @@ impl World {
         let node = pick(&mut self.random, &nodes);
         let id = self.random.below(self.plan.children.len() as u64) as Id;
         let operations: &[_] = match self.plan.role(id) {
+            _ if self.workload.avoided.contains(&id) => return,
+            Role::Server | Role::Job if self.plan.has_casts() && self.one_in(2) => {
+                return self.cast(node, id);
+            }
             Role::Session => &[Operation::Start, Operation::Terminate],
             Role::Job => &[Operation::Start, Operation::Call],
             Role::Cart(_) => return self.use_carts(),
@@ -53,6 +59,18 @@ impl World {
         let operation = pick(&mut self.random, operations);
         if operation == Operation::Call || self.plan.role(id) != Role::Imported {
             Caller::spawn(self, node, id, operation, None);
+        }
+    }
+
+    /// A child's casts have one sender at a time, which gives them their order.
+    fn cast(&mut self, node: usize, id: Id) {
+        let is_cast = |operation| matches!(operation, Operation::Cast(_));
+        if !self
+            .callers()
+            .any(|it| it.id == id && is_cast(it.operation))
+        {
+            let number = self.next_id();
+            Caller::spawn(self, node, id, Operation::Cast(number), None);
         }
     }
 
@@ -76,7 +94,7 @@ impl World {
         }
     }
 
-    fn is_called(&self, id: Id) -> bool {
+    pub(super) fn is_called(&self, id: Id) -> bool {
         self.callers().any(|caller| caller.id == id)
             || self
                 .children()
@@ -109,7 +127,7 @@ impl World {
         self.write(
             node,
             Key::Application.with(&[0]),
-            Some(&vec![0; STORE_BYTES - specs - capacity]),
+            Some(&vec![0; self.plan.store_bytes - specs - capacity]),
         );
     }
 

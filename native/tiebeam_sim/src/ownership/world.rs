@@ -12,7 +12,7 @@ use super::faults::Faults;
 use super::host::{Message, Node, Pid, Process};
 use super::plan::{Mutant, Pattern, Plan, Promise};
 use super::platform::PlatformScenario;
-use super::scenario::{LinkScenario, LivesScenario, Scenario};
+use super::scenario::{LinkScenario, LivesScenario, ReleaseScenario, Scenario};
 use super::workload::Workload;
 use super::{Counters, Rule};
 use crate::Conditions;
@@ -85,6 +85,13 @@ impl World {
     pub fn with_half_links(pattern: Pattern, seed: u64) -> Self {
         let scenario = Scenario::Links(LinkScenario::from_seed(seed));
         Self::with_scenario(pattern, scenario, Promise::Strong, seed)
+    }
+
+    /// Like [`World::new`], with children that are hard to move: they are slow or hung, or have
+    /// long polls, casts, or large or unreadable states.
+    pub fn with_releases(pattern: Pattern, seed: u64) -> Self {
+        let (scenario, promise) = ReleaseScenario::from_seed(seed);
+        Self::with_scenario(pattern, Scenario::Releases(scenario), promise, seed)
     }
 
     fn with_scenario(pattern: Pattern, scenario: Scenario, promise: Promise, seed: u64) -> Self {

@@ -8,7 +8,7 @@ use tiebeam_core::raft;
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
 use tiebeam_sim::ownership::{
     CYCLE, Counters, Mutant, Rule, World, run_link_seeds, run_lives_seeds, run_platform_seeds,
-    run_seeds,
+    run_release_seeds, run_seeds,
 };
 
 macro_rules! mutant {
@@ -71,6 +71,16 @@ const LIVES_MUTANTS: &[Pinned] = &[
     (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 21),
 ];
 
+const RELEASE_MUTANTS: &[Pinned] = &[
+    (mutant!(partition, DrainHasDeadline), Rule::Handoff, 2),
+    (mutant!(partition, IgnoresProgress), Rule::Handoff, 3),
+    (mutant!(partition, IgnoresStalls), Rule::Liveness, 5),
+    (mutant!(partition, DropsUnreadable), Rule::Handoff, 6),
+    (mutant!(partition, SkipsParts), Rule::Durability, 0),
+    (mutant!(partition, NeverForwards), Rule::Liveness, 1),
+    (mutant!(partition, ForgetsCasts), Rule::Handoff, 2),
+];
+
 const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];
 
 const RING_MUTANTS: &[Pinned] = &[
@@ -124,6 +134,18 @@ const LIVES_EVENTS: &[&str] = &[
     "requests for reused ids",
     "reservations",
     "writes to carts",
+];
+
+const RELEASE_EVENTS: &[&str] = &[
+    "casts handled",
+    "casts left behind",
+    "deferred replies",
+    "discards",
+    "drains declined",
+    "holds lifted",
+    "parts stored",
+    "requests forwarded",
+    "stops that gave up",
 ];
 
 const LINK_EVENTS: &[&str] = &["half links to learners", "half links to voters"];
@@ -240,6 +262,24 @@ fn lives_hold_for_many_seeds() {
         counters.get("copies behind a late link") <= counters.get("netsplits") / 20,
         "too many copies behind a late link in:\n{counters}"
     );
+}
+
+#[test]
+fn releases_lose_nothing_for_few_seeds() {
+    check_seeds(
+        run_release_seeds,
+        &[Supervisor],
+        3 * CYCLE,
+        RELEASE_EVENTS,
+        1,
+    );
+    check_mutants(World::with_releases, Supervisor, RELEASE_MUTANTS);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn releases_lose_nothing_for_many_seeds() {
+    check_seeds(run_release_seeds, &[Supervisor], 600, RELEASE_EVENTS, 10);
 }
 
 #[test]

@@ -26,10 +26,10 @@ pub(super) struct Child {
     pub(super) has_handoff: bool,
     /// Whether the current process cannot hand off a state. Stays set while it stops.
     pub(super) is_stateless: bool,
-    /// Whether the child has failed to move for balance, and so stays on this node.
+    /// Whether the child has failed to move, and so stays on this node until the next attempt.
     pub(super) is_kept: bool,
-    /// The length of its mailbox, as last reported during a drain.
-    pub(super) backlog: Option<usize>,
+    /// Whether a stop has given up waiting for the current process to drain.
+    pub(super) has_stalled: bool,
     /// Whether the child comes from the store, and has not started here yet.
     pub(super) is_adopted: bool,
     /// The state for the next start.
@@ -47,8 +47,6 @@ pub(super) struct Child {
     pub(super) futile_starts: u8,
     pub(super) history: History,
     pub(super) health: Health,
-    pub(super) probe: Probe,
-    pub(super) readability: Readability,
 }
 
 /// The status of a child's specification in the store.
@@ -84,28 +82,6 @@ pub(super) enum Health {
     GaveUp,
 }
 
-/// Finds out whether a child fails to start because of its state. One successful start without the
-/// state is no proof, because an outage may have just ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Probe {
-    Off,
-    /// The next start omits the state, and its process is stopped immediately.
-    WithoutState,
-    /// That succeeded. If the next start fails, the state is unreadable.
-    WithState,
-}
-
-/// What is known about the state of a child that fails to start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Readability {
-    Unknown,
-    /// A probe was made, and has shown nothing so far.
-    Probed,
-    Unreadable,
-    /// It is unreadable, and that is the fault of this release.
-    AwaitsRollback,
-}
-
 impl Child {
     pub(super) fn new(spec: Spec, record: Record) -> Self {
         Self {
@@ -121,7 +97,7 @@ impl Child {
             has_handoff: false,
             is_stateless: false,
             is_kept: false,
-            backlog: None,
+            has_stalled: false,
             is_adopted: record == Record::Stored,
             state: None,
             is_unsaved: false,
@@ -131,8 +107,6 @@ impl Child {
             casts: Casts::None,
             futile_starts: 0,
             health: Health::Healthy,
-            probe: Probe::Off,
-            readability: Readability::Unknown,
         }
     }
 

@@ -3,6 +3,7 @@
 use alloc::sync::Arc;
 
 use super::{ChildId, RequestId, StoreRequest, Ticket};
+use crate::placement::release::Mode;
 use crate::time::Duration;
 
 /// An effect that the host of a [`Partition`](super::Partition) performs, without blocking.
@@ -24,12 +25,10 @@ pub enum Effect {
     },
     /// Register the name of a child's process, so that callers find it.
     Register(ChildId),
-    /// Admit no more calls to a child, let it handle the admitted ones, suspend it, and report
-    /// `Drained`. Deferred replies are awaited for at most this long.
-    Drain(ChildId, Duration),
-    /// Like `Drain`, but report [`Handoff::Kept`](super::Handoff::Kept) and let the child run on if
-    /// it is busy for this long, if its handoff fails, or if its exit could reach another child.
-    TryDrain(ChildId, Duration),
+    /// Step a child's [`Release`](crate::placement::release::Release) until its state is taken, and
+    /// report `Drained`. Repeated if the mode becomes more urgent. An optional drain is declined if
+    /// the child's exit could reach another child.
+    Drain(ChildId, Mode),
     /// Before the [`Effect::Stop`] that follows, warn every child that this one's exit can reach
     /// through links, on any node. The warning lasts as long as the stop may take, and becomes
     /// [a fact](crate::dynamic_supervisor::ExitFacts::is_link_warned) of their exits. The stop
@@ -50,7 +49,7 @@ pub enum Effect {
     /// Results in [`Event::Forwarded`](super::Event::Forwarded), unless it gets its reply first.
     Forward(RequestId, ChildId),
     /// Send [`Event::Peers`](super::Event::Peers). A detached partition must also be sent
-    /// [`Release::Move`](super::Release::Move) if this node may no longer run children.
+    /// [`Mode::Drain`] if this node may no longer run children.
     ReadPeers,
     /// Report something about a child to the user.
     Notify(ChildId, Notice),
@@ -76,6 +75,8 @@ pub enum Effect {
     /// The children have left, except for slow ones, so another partition may have its turn. The
     /// partition's exit implies this.
     EndTurn,
+    /// Record this time as [`StopPlan::stalled`](crate::shutdown::StopPlan::stalled).
+    Stalled(Duration),
 }
 
 /// The reply to a [`Request`](super::Request).
@@ -91,6 +92,10 @@ pub enum Reply {
     AlreadyPresent(Arc<[u8]>),
     /// The child is deleted, and has exited.
     Terminated,
+    /// The child has no state, and starts from its specification.
+    Discarded,
+    /// The state is not discarded, because the child runs.
+    InUse,
     /// The child's process accepts calls.
     Running,
     /// The child exists, but accepts no calls here at the moment.
@@ -117,11 +122,9 @@ pub enum Notice {
     /// The child keeps failing, and is retried with backoff. Show it as failing, with the reason
     /// and this number of failures. Repeated after each attempt; log only the first.
     Failing(u32),
-    /// Like `Failing`, but this release cannot read the states of such children, so the node's
-    /// health check must fail too. The state is kept.
-    AwaitsRollback(u32),
-    /// It cannot start with its state. Count it in the [`Tally`](super::super::Tally).
-    Unreadable,
+    /// Like `Failing`, but the child fails to start with its state, which is kept until someone
+    /// [discards](super::Request::DiscardState) it. The health check must fail, and say so.
+    Unreadable(u32),
     /// Stop showing the child as failing: it is healthy, or was deleted or replaced.
     Recovered,
     /// Its partition moves, so that another node can try it.
@@ -135,12 +138,10 @@ pub enum Notice {
     NotDeleted,
     /// Its state was dropped.
     StateDropped(DropCause),
-    /// It is killed while it stops, because the release of its partition has run out of time.
+    /// It is killed while it stops, because its release timeout or the stop's time has run out.
     ShutdownCutShort,
     /// The store had no room for its state, so it restarts here with that, and moves later.
     MovePostponed,
-    /// It was stopped with about this many messages in its mailbox.
-    MessagesDropped(usize),
     /// It was stopped for a move, and cannot hand off its state.
     MovedWithoutState,
     /// Without voters, it was taken over and started from its specification. If its previous node
@@ -157,15 +158,15 @@ pub enum Notice {
 pub enum DropCause {
     /// The current event is [`Handoff::Failed`](super::Handoff::Failed).
     HandoffFailed,
-    /// It exceeds the limit, or that of a peer which runs `e005deb`.
+    /// It exceeds [`MAX_STATE_BYTES`](crate::dynamic_supervisor::parts::MAX_STATE_BYTES).
     TooLarge,
-    /// The child was busy for too long.
+    /// A stop gave up on the busy child.
     Busy,
     /// The store had no room for it.
     StoreFull,
-    /// It was not stored in time.
+    /// A stop gave up on storing it.
     NotStored,
-    /// The child starts only without it.
+    /// The child fails to start with it, and the application has discarded it.
     StartFailed,
     /// Another copy of the child has run longer.
     Conflict,

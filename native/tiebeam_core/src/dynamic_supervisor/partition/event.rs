@@ -5,8 +5,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{ChildId, Spec, StoreReply, Ticket};
-use crate::dynamic_supervisor::{Exit, Tally};
+use crate::dynamic_supervisor::Exit;
 use crate::identity::NodeName;
+use crate::placement::release::Mode;
 use crate::time::Duration;
 
 /// Identifies a request to the host.
@@ -26,15 +27,13 @@ pub enum Event {
     /// The other nodes that may own the partition. Must precede [`Event::Release`] and the exit of
     /// a failed child.
     Peers(Vec<NodeName>),
-    /// Whether any of them runs `e005deb`, which neither reads a state in parts nor forwards
-    /// requests. Accompanies `Peers`.
-    OldPeers(bool),
-    /// The tally for the kind of child whose failed start follows.
-    Tally(Tally),
     /// Whether a previous owner has answered a request after [`Effect::Forward`](super::Effect::Forward).
     Forwarded(RequestId, ChildId, bool),
-    /// The number of messages that a draining child has yet to handle. Repeated a few times a second.
-    Backlog(ChildId, usize),
+    /// A draining child has handled something.
+    Progress(ChildId),
+    /// In a stop, another partition on this node has stored states since the previous
+    /// [`Event::Timer`]. They take turns, so that is progress for one that waits for the store.
+    StoreProgress,
     /// A child has started.
     Started {
         /// The child.
@@ -49,7 +48,7 @@ pub enum Event {
     /// precedes an exit that the host causes: [`Exit::Displaced`] or [`Exit::Interrupted`].
     Drained(ChildId, Handoff),
     /// A child that was told to [stop](super::Effect::Stop) has this long to exit, by its
-    /// specification. A release waits for it even beyond its own timeout.
+    /// specification. A stop waits for it even without progress.
     Stopping(ChildId, Duration),
     /// Precedes the `Exited` of a process that left acknowledged casts in its mailbox, of which one
     /// may start the child on demand. The host passes them to the child's next process, unless it
@@ -69,8 +68,10 @@ pub enum Event {
     Resume,
     /// The partition's claim or its reservation was lost.
     Lost,
-    /// Hand off the children and exit. May be repeated with a more urgent reason.
-    Release(Release),
+    /// Hand off the children and exit. May be repeated with a more urgent mode. In an optional
+    /// release, children that would lose their states stay, or the partition
+    /// [declines](super::Effect::Decline).
+    Release(Mode),
     /// The reply to [`Effect::RequestTurn`](super::Effect::RequestTurn).
     Turn,
     /// Without voters, whether an id that the store lacks is free to start here. If not, requests
@@ -87,6 +88,8 @@ pub enum Request {
     Terminate,
     /// Like `Terminate`, unless the child's current process exits first.
     TerminateProcess,
+    /// Drop the state of a child that does not run, and start it from its specification.
+    DiscardState,
     /// Find the child's process.
     Locate,
     /// Issue a [`Ticket`].
@@ -105,18 +108,8 @@ pub enum Handoff {
     Stateless,
     /// The callback failed, or the state is too large.
     Failed,
-    /// [`Effect::TryDrain`](super::Effect::TryDrain) was undone, and the child runs on.
+    /// An optional drain was declined, and the child runs on.
     Kept,
-}
-
-/// Why a partition is released.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Release {
-    /// To balance the nodes. Children that would lose their states stay, until another release
-    /// follows. The partition may also [decline](super::Effect::Decline).
-    Balance,
-    /// The partition must move, but the node keeps running.
-    Move,
-    /// The supervisor stops on this node, so it cannot wait long for a quorum.
-    Shutdown,
+    /// A stop gave up on the busy child.
+    GaveUp,
 }

@@ -1,8 +1,9 @@
 //! Applies the [verdict](Verdict) on a child's exit, and tracks which children are failing.
 
-use super::child::{Child, Health, Probe, Process, Readability, Record};
+use super::child::{Child, Health, Process, Record};
 use super::mutation::Mutation;
 use super::queue::Job;
+use super::release::ReleaseTimer;
 use super::{ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
 use crate::dynamic_supervisor::{Context, Exit, Restart, Verdict};
 use crate::time::Duration;
@@ -14,6 +15,8 @@ impl Partition {
     pub(super) fn on_exited(&mut self, id: &ChildId, exit: Exit) {
         self.starting.remove(id);
         self.timers.cancel(&Timer::Healthy(id.clone()));
+        self.timers
+            .cancel(&Timer::Release(ReleaseTimer::Kill(id.clone())));
         let child = self.children.get_mut(id);
         let Some(child) = child.filter(|child| child.process != Process::Idle) else {
             return;
@@ -21,7 +24,7 @@ impl Partition {
         let was_stopped = matches!(child.process, Process::Stopping(_) | Process::Killed);
         let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
         (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
-        (child.is_kept, child.backlog) = (false, None);
+        (child.is_kept, child.has_stalled) = (false, false);
         let was_stateless = core::mem::take(&mut child.is_stateless);
         match child.record {
             Record::New => {
@@ -49,7 +52,7 @@ impl Partition {
                 if was_stateless {
                     self.report_reset(id, exit);
                 }
-                if !self.restarts_for_casts(id, exit) {
+                if !self.restarts_for_casts(id, exit, was_stopped) {
                     self.decide(id, exit, uptime);
                 }
             }
@@ -78,15 +81,8 @@ impl Partition {
         let Some(mut child) = self.children.remove(id) else {
             return;
         };
-        let probe = match exit {
-            Exit::Interrupted => Probe::Off,
-            _ => core::mem::replace(&mut child.probe, Probe::Off),
-        };
         let context = self.context(&child, exit, uptime);
-        let mut verdict = child.history.decide(self.now, exit, &context);
-        if exit == Exit::StartFailed && context.has_state {
-            verdict = self.judge_state(id, &mut child, probe, verdict);
-        }
+        let verdict = child.history.decide(self.now, exit, &context);
         if child.spec.failed_on != child.history.failed_on {
             child.spec.failed_on.clone_from(&child.history.failed_on);
             child.needs_update = true;
@@ -121,8 +117,8 @@ impl Partition {
     }
 
     fn keeps_failing(&self, child: &Child) -> bool {
-        let deletes = self.settings.delete_failing || self.has_mutation(Mutation::DeletesFailing);
-        !deletes || child.readability >= Readability::Unreadable
+        let drops = child.state.is_some() && self.has_mutation(Mutation::DropsUnreadable);
+        !(self.settings.delete_failing || self.has_mutation(Mutation::DeletesFailing) || drops)
     }
 
     fn apply(&mut self, id: &ChildId, exit: Exit, age: Duration, verdict: Verdict) {
@@ -144,25 +140,25 @@ impl Partition {
             Verdict::Restart(delay)
                 if has_failed && !self.children[id].spec.failed_on.is_empty() =>
             {
-                self.back_off(id, Health::Failing, delay);
+                self.back_off(id, exit, Health::Failing, delay);
             }
             Verdict::Keep | Verdict::Restart(Duration::ZERO) => {}
             Verdict::Restart(delay) => {
                 if matches!(exit, Exit::NameTaken | Exit::Ignored) && delay >= LONG_CONFLICT {
-                    self.back_off(id, Health::Failing, delay);
+                    self.back_off(id, exit, Health::Failing, delay);
                 } else {
                     self.set_timer(Timer::Backoff(id.clone()), delay);
                 }
             }
-            Verdict::BackOff(delay) => self.back_off(id, Health::Failing, delay),
+            Verdict::BackOff(delay) => self.back_off(id, exit, Health::Failing, delay),
             Verdict::HandOn(delay) => {
-                self.back_off(id, Health::Relocating, delay);
+                self.back_off(id, exit, Health::Relocating, delay);
                 self.effects.push(Effect::HandOn);
             }
             Verdict::DropState => self.drop_state(id, DropCause::StartFailed),
             Verdict::GiveUp if self.keeps_failing(&self.children[id]) => {
                 let delay = self.children[id].history.retry_delay(self.now);
-                self.back_off(id, Health::GaveUp, delay);
+                self.back_off(id, exit, Health::GaveUp, delay);
             }
             Verdict::GiveUp => {
                 self.notify(id, Notice::GaveUp);
@@ -181,13 +177,13 @@ impl Partition {
     }
 
     /// Jitter keeps children that failed together from retrying together.
-    fn back_off(&mut self, id: &ChildId, health: Health, delay: Duration) {
+    fn back_off(&mut self, id: &ChildId, exit: Exit, health: Health, delay: Duration) {
         let delay = self.random.jitter(delay);
         self.set_timer(Timer::Backoff(id.clone()), delay);
         let failures = self.children[id].history.reported_failures();
-        match self.children[id].readability {
-            Readability::AwaitsRollback => self.notify(id, Notice::AwaitsRollback(failures)),
-            _ => self.notify(id, Notice::Failing(failures)),
+        match exit == Exit::StartFailed && self.children[id].state.is_some() {
+            true => self.notify(id, Notice::Unreadable(failures)),
+            false => self.notify(id, Notice::Failing(failures)),
         }
         if let Some(child) = self.children.get_mut(id)
             && child.health < health
@@ -204,7 +200,6 @@ impl Partition {
     pub(super) fn drop_state(&mut self, id: &ChildId, cause: DropCause) {
         if let Some(child) = self.children.get_mut(id) {
             (child.state, child.is_unsaved) = (None, false);
-            child.readability = Readability::Unknown;
         }
         self.discard_stored_states(id);
         self.notify(id, Notice::StateDropped(cause));

@@ -5,7 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::casts::Casts;
-use super::child::{Health, Probe, Process, Readability, Record};
+use super::child::{Health, Process, Record};
 use super::mutation::Mutation;
 use super::queue::Job;
 use super::{ChildId, DropCause, Effect, Handoff, Notice, Partition, State, Timer};
@@ -100,8 +100,7 @@ impl Partition {
         let Some(child) = self.children.get_mut(id) else {
             return;
         };
-        let offered = child.state.as_ref().filter(|_| child.record != Record::New);
-        let state = offered.filter(|_| child.probe != Probe::WithoutState);
+        let state = child.state.as_ref();
         child.process = Process::Starting;
         if child.casts == Casts::Waiting {
             child.casts = Casts::Offered;
@@ -112,7 +111,7 @@ impl Partition {
             id: id.clone(),
             spec: child.spec.bytes.clone(),
             state: state.map(|state| state.bytes.clone()),
-            await_ready: offered.is_some(),
+            await_ready: state.is_some(),
         });
     }
 
@@ -124,13 +123,8 @@ impl Partition {
         };
         child.casts = Casts::None;
         let is_new = child.record == Record::New;
-        if child.probe == Probe::WithoutState && !is_new {
-            child.probe = Probe::WithState;
-            return self.kill(id);
-        }
         (child.process, child.started_at) = (Process::Running, Some(self.now));
-        (child.has_handoff, child.probe) = (has_handoff, Probe::Off);
-        child.readability = Readability::Unknown;
+        child.has_handoff = has_handoff;
         child
             .first_start
             .get_or_insert((self.now, child.inherited_age));
@@ -147,10 +141,7 @@ impl Partition {
         } else if has_failed {
             self.set_timer(Timer::Healthy(id.clone()), self.settings.limits.period);
         }
-        if had_state && is_new {
-            self.discard_stored_states(id);
-            self.notify(id, Notice::StateDropped(DropCause::StartFailed));
-        } else if had_state {
+        if had_state {
             self.states.discard(id);
         } else if is_adopted && self.settings.eventual {
             self.notify(id, Notice::StartedWithoutState);
@@ -167,14 +158,23 @@ impl Partition {
         let Some(child) = child.filter(|child| is_running(child.process)) else {
             return;
         };
-        (child.process, child.has_handoff) = (Process::Drained, false);
+        let had_handoff = core::mem::take(&mut child.has_handoff);
+        (child.process, child.has_stalled) = (Process::Drained, handoff == Handoff::GaveUp);
+        let has_stalled = child.has_stalled;
         match handoff {
             Handoff::State(bytes) => {
                 child.state = Some(State::new(bytes, child.age(self.now)));
                 child.is_unsaved = true;
             }
-            Handoff::Stateless | Handoff::Kept => {}
+            Handoff::GaveUp if had_handoff => {
+                self.notify(id, Notice::StateDropped(DropCause::Busy))
+            }
+            Handoff::Stateless | Handoff::Kept | Handoff::GaveUp => {}
             Handoff::Failed => self.notify(id, Notice::StateDropped(DropCause::HandoffFailed)),
+        }
+        // A full store takes this state no more than the others.
+        if !has_stalled && !self.is_store_full() {
+            self.record_handoff();
         }
         self.advance(id);
     }
@@ -203,6 +203,7 @@ impl Partition {
         let process = self.children.get_mut(id).map(|child| &mut child.process);
         if let Some(Process::Stopping(deadline)) = process {
             *deadline = self.now + timeout;
+            self.limit_shutdown(id, timeout);
         }
     }
 

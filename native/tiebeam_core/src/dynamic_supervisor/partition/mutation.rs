@@ -29,6 +29,20 @@ pub enum Mutation {
     NeverWarnsLinks,
     /// A request is carried out although its ticket has expired.
     AcceptsLateRequests,
+    /// A drain gives up like a stop.
+    DrainHasDeadline,
+    /// A stop gives up although it makes progress.
+    IgnoresProgress,
+    /// A stop waits for the store until its last deadline.
+    IgnoresStalls,
+    /// A child that fails to start with its state loses it.
+    DropsUnreadable,
+    /// A state counts as stored with its first part.
+    SkipsParts,
+    /// Requests for a child that has stayed with a previous owner are not passed on.
+    NeverForwards,
+    /// The casts that a child leaves behind are dropped.
+    ForgetsCasts,
 }
 
 impl Partition {

@@ -190,7 +190,7 @@ impl Partition {
             (StoreRequest::Prune(_), Done) => {}
             (StoreRequest::Save(batch), Done) => self.on_saved(&batch),
             (StoreRequest::Save(batch), Rejected) => self.on_save_rejected(&batch),
-            (StoreRequest::SavePart(_, following), Done) => self.on_part_saved(following == 0),
+            (StoreRequest::SavePart(_, following), Done) => self.on_part_saved(following),
             (StoreRequest::SavePart(..), Rejected) => self.on_part_rejected(),
             (StoreRequest::Reserve(ids), Done) => self.on_reserved(ids.len()),
             (StoreRequest::Reserve(_), Rejected) => self.on_reserve_rejected(),

@@ -6,16 +6,21 @@
 //! child therefore delays only itself, even if it calls a neighbour, and the store never has to
 //! hold all states at once.
 //!
+//! The host steps each child's [`Release`](crate::placement::release::Release) until its state is
+//! taken, under the partition's [`Mode`].
+//!
 //! Children move in batches. Each costs three writes: its states, the shorter list, and the next
 //! owner's deletion of the states.
 //!
 //! | file | rules |
 //! |---|---|
+//! | `deadline` | when a stop gives up |
 //! | `window`, `turn` | how many children drain at a time, in a partition and on a node |
 //! | `stay` | the children that do not move for balance |
 //! | `large` | the states that exceed a batch |
 //! | `full_store` | the states that do not fit |
 
+mod deadline;
 mod full_store;
 mod large;
 mod stay;
@@ -29,9 +34,10 @@ use super::casts::Casts;
 use super::child::{Child, Process, Record};
 use super::mutation::Mutation;
 use super::queue::{Job, RETRY_DELAY};
-use super::{Batch, ChildId, DropCause, Effect, Notice, Partition, Release, Reply, Timer};
-use crate::dynamic_supervisor::ReleasePlan;
+use super::{Batch, ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
 use crate::dynamic_supervisor::parts::PART_BYTES;
+use crate::placement::release::{Mode, SAMPLE_INTERVAL};
+use crate::shutdown::{Progress, Step, StopPlan};
 use crate::time::{Duration, Instant};
 use large::LargeStates;
 use stay::REVIEW_INTERVAL;
@@ -41,22 +47,25 @@ use window::Window;
 /// How long a release may take before it uses a reservation, which costs additional writes.
 const DETACH_DELAY: Duration = Duration::from_millis(100);
 
-/// How often an overdue release checks whether it still waits for a child or for the store.
-const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a release waits for something that delays other children, such as room in the store,
+/// before it goes on in another way. See [`Partition::patience`].
+const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Releasing {
-    reason: Release,
-    /// When the release got its current reason.
+    is_optional: bool,
+    /// Watches a stop.
+    progress: Option<Progress>,
+    /// When the release began, or became a stop.
     began: Instant,
+    /// When a child was last drained, or a batch stored.
+    handed_off: Instant,
+    /// When the children that have failed to move try again.
+    retry_at: Option<Instant>,
     window: Window,
     pub(super) large: LargeStates,
     turn: Turn,
-    /// Whether to reserve the remaining children, which all participants must respect.
-    may_detach: bool,
     is_paced: bool,
-    /// Whether a child has proved to be busy for long, and not only slow to drain under load.
-    has_busy: bool,
     /// The number of children in the reservation, once it is held.
     reservation: Option<usize>,
     has_saved: bool,
@@ -80,38 +89,48 @@ pub(super) enum ReleaseTimer {
     Save,
     /// While set, delays the next part.
     SavePart,
-    /// Checks whether the children that stay may continue to.
+    /// Checks a stop's progress, or else the children that stay.
     Review,
-    /// While set, a postponed release drains no child.
-    Probe,
     Skip(ChildId),
-    Busy(ChildId),
-    /// The handoff makes no progress, so the remaining children must stop while there is time.
-    Unpace,
-    Exit,
+    /// Cuts a child's shutdown short.
+    Kill(ChildId),
 }
 
 impl Partition {
-    pub(super) fn on_release(&mut self, reason: Release) {
-        if reason == Release::Shutdown && self.awaits_room() {
-            self.end_postponement();
+    pub(super) fn on_release(&mut self, mode: Mode) {
+        if self.release.is_none() {
+            if mode == Mode::Optional && self.must_decline() {
+                return self.decline(REVIEW_INTERVAL);
+            }
+            return self.begin_release(mode);
         }
-        if self.release.is_some() {
-            return self.escalate_release(reason);
+        if !self.escalate(mode) {
+            return;
         }
-        if reason == Release::Balance && self.must_decline() {
-            return self.decline(REVIEW_INTERVAL);
+        let mode = self.drain_mode();
+        for (id, child) in &mut self.children {
+            child.is_kept = false;
+            if child.process == Process::Draining {
+                self.effects.push(Effect::Drain(id.clone(), mode));
+            }
         }
-        let may_detach = !self.peers.is_empty() && !self.has_mutation(Mutation::NeverDetaches);
+        self.limit_turn();
+        self.restart_release_timers();
+        self.advance_all();
+    }
+
+    fn begin_release(&mut self, mode: Mode) {
+        let has_peers = !self.peers.is_empty();
         self.release = Some(Releasing {
-            reason,
+            is_optional: true,
+            progress: None,
             began: self.now,
+            handed_off: self.now,
+            retry_at: None,
             window: Window::default(),
             large: LargeStates::new(self.now),
             turn: Turn::None,
-            may_detach,
-            is_paced: may_detach,
-            has_busy: false,
+            is_paced: has_peers && !self.has_mutation(Mutation::NeverDetaches),
             reservation: None,
             has_saved: false,
             needs_flush: self.settings.eventual,
@@ -119,39 +138,45 @@ impl Partition {
             is_postponed: false,
             is_lost: false,
         });
+        self.escalate(mode);
         self.timers.cancel(&Timer::Movable);
-        self.set_release_timer(ReleaseTimer::Reserve, DETACH_DELAY);
+        // Even the last node detaches in the end, because another may join.
+        let delay = if has_peers { DETACH_DELAY } else { PATIENCE };
+        self.set_release_timer(ReleaseTimer::Reserve, delay);
         self.restart_release_timers();
         self.request_turn();
         self.refuse_waiting();
         self.advance_all();
     }
 
-    fn escalate_release(&mut self, reason: Release) {
-        let had_staying = self.has_staying();
-        let is_new = |it: &&mut Releasing| it.reason != reason && it.reason != Release::Shutdown;
-        let release = self.release.as_mut().filter(is_new);
-        let Some(release) = release.filter(|_| reason != Release::Balance) else {
-            return;
-        };
-        (release.reason, release.began) = (reason, self.now);
-        if had_staying {
-            release.is_paced = release.may_detach;
-            self.restart_release_timers();
-            self.advance_all();
+    /// Adopts a mode if it is more urgent, and returns whether it was.
+    fn escalate(&mut self, mut mode: Mode) -> bool {
+        if mode == Mode::Drain && self.has_mutation(Mutation::DrainHasDeadline) {
+            mode = Mode::Stop(StopPlan::default());
         }
-        let deadline = self.now + self.plan().store;
-        let timer = Timer::Release(ReleaseTimer::Exit);
-        self.timers.set_if_earlier(timer, deadline);
+        let Some(release) = self.release.as_mut().filter(|it| !it.is_stop()) else {
+            return false;
+        };
+        match mode {
+            Mode::Stop(plan) => {
+                let timeout = self.settings.release_timeout;
+                release.progress = Some(plan.watch(self.now, Step::State, timeout));
+                (release.began, release.is_postponed) = (self.now, false);
+            }
+            Mode::Drain if release.is_optional => {}
+            Mode::Drain | Mode::Optional => return false,
+        }
+        (release.is_optional, release.retry_at) = (false, None);
+        true
     }
 
     /// With voters, another node may be about to start the children. Without, it already runs
-    /// copies, and the states compete by age.
+    /// copies, so these must stop, and the states compete by age.
     pub(super) fn on_lost(&mut self) {
         if !self.settings.eventual {
             return self.exit(DropCause::Lost);
         }
-        self.on_release(Release::Move);
+        self.on_release(Mode::Stop(StopPlan::default()));
         if let Some(release) = &mut self.release {
             release.is_lost = true;
         }
@@ -186,7 +211,10 @@ impl Partition {
             Process::Starting | Process::Running | Process::Draining => return,
             _ => release.window.finish_drain(id),
         }
-        let unsaved = child.state.as_ref().filter(|_| child.is_unsaved);
+        let unsaved = child
+            .state
+            .as_ref()
+            .filter(|_| child.is_unsaved && child.casts != Casts::Waiting);
         match unsaved.map(|state| state.bytes.len()) {
             Some(bytes) if bytes > PART_BYTES => self.release_large(id, bytes),
             Some(bytes) => release.window.add_state(id, bytes),
@@ -209,28 +237,28 @@ impl Partition {
         self.abandon_large(id);
         if let Some(release) = &mut self.release {
             release.window.remove(id);
-            for timer in [ReleaseTimer::Skip, ReleaseTimer::Busy] {
-                self.timers.cancel(&Timer::Release(timer(id.clone())));
-            }
+            self.timers
+                .cancel(&Timer::Release(ReleaseTimer::Skip(id.clone())));
         }
     }
 
     /// Drains the next children, and queues the writes that are due. Starts come first: one may
     /// depend on a neighbour, and its state must be pruned before the next owner loads.
     pub(super) fn continue_release(&mut self) {
-        if self.is_suspended || !self.starting.is_empty() {
+        if self.release.is_none() || self.is_suspended || self.abortable_starts().next().is_some() {
             return;
         }
         while self.may_drain()
             && !self.awaits_turn()
             && let Some(release) = &mut self.release
-            && let Some(id) = release.admit(self.now, self.settings.release_timeout)
+            && let Some(id) = release.admit()
         {
             match self.children.get_mut(&id) {
                 Some(child) if child.process == Process::Running => {
                     child.process = Process::Draining;
                     let skip_delay = release.window.skip_delay();
-                    self.drain(id, skip_delay);
+                    self.set_release_timer(ReleaseTimer::Skip(id.clone()), skip_delay);
+                    self.effects.push(Effect::Drain(id, self.drain_mode()));
                 }
                 _ => release.window.finish_drain(&id),
             }
@@ -243,13 +271,20 @@ impl Partition {
         }
     }
 
+    /// The starts that lose nothing if they are aborted. Any other is for acknowledged casts.
+    fn abortable_starts(&self) -> impl Iterator<Item = &ChildId> {
+        let has_casts = |child: &Child| child.casts != Casts::None;
+        (self.starting.iter()).filter(move |id| !self.children.get(*id).is_some_and(has_casts))
+    }
+
     fn queue_release_writes(&mut self) {
         let Some(release) = &self.release else {
             return;
         };
         let (window, count) = (&release.window, self.children.len());
         let is_due = |timer| !self.timers.is_set(&Timer::Release(timer));
-        let may_reserve = release.may_detach && is_due(ReleaseTimer::Reserve);
+        let may_reserve =
+            is_due(ReleaseTimer::Reserve) && !self.has_mutation(Mutation::NeverDetaches);
         let needs_reserve = may_reserve && release.reservation != Some(count);
         let needs_save =
             (window.has_unsaved() || release.needs_flush) && is_due(ReleaseTimer::Save);
@@ -268,39 +303,6 @@ impl Partition {
         }
         if needs_save {
             self.push_batched(Job::Save, is_urgent || is_batch_complete);
-        }
-    }
-
-    fn drain(&mut self, id: ChildId, skip_delay: Duration) {
-        let plan = self.plan();
-        self.set_release_timer(ReleaseTimer::Skip(id.clone()), skip_delay);
-        self.set_release_timer(ReleaseTimer::Busy(id.clone()), plan.states);
-        let is_optional = self.release.as_ref().map(|it| it.reason) == Some(Release::Balance);
-        self.effects
-            .push(match is_optional && self.children[&id].has_handoff {
-                true => Effect::TryDrain(id, plan.trial),
-                false => Effect::Drain(id, plan.replies),
-            });
-        self.record_progress();
-    }
-
-    /// A child whose mailbox shrinks gets more time, within the limit of the whole release.
-    pub(super) fn on_backlog(&mut self, id: &ChildId, messages: usize) {
-        let plan = self.plan();
-        let child = self.children.get_mut(id);
-        let child = child.filter(|child| child.process == Process::Draining);
-        let (Some(release), Some(child)) = (&mut self.release, child) else {
-            return;
-        };
-        let previous = child.backlog.replace(messages);
-        let busy = Timer::Release(ReleaseTimer::Busy(id.clone()));
-        let until = (self.now + plan.states).min(release.began + plan.backlogs);
-        if previous.is_some_and(|previous| messages < previous)
-            && self.timers.at(&busy).is_some_and(|at| at < until)
-        {
-            release.has_busy |= self.now.since(release.began) >= plan.states;
-            self.timers.set(busy, until);
-            self.set_release_timer(ReleaseTimer::Exit, plan.store);
         }
     }
 
@@ -327,11 +329,9 @@ impl Partition {
         (release.has_saved, release.is_store_full) = (true, false);
         release.needs_flush = false;
         release.window.grow_batches();
-        // Large states have a limit of their own.
-        let mut is_progress = true;
         for id in ids {
             release.window.remove(id);
-            is_progress &= !release.large.remove(id) || release.large.is_empty();
+            release.large.remove(id);
         }
         if release.is_postponed {
             self.end_postponement();
@@ -346,9 +346,7 @@ impl Partition {
         if self.is_detached() {
             self.store.push_once(Job::Reserve);
         }
-        if is_progress {
-            self.record_progress();
-        }
+        self.record_handoff();
     }
 
     // ---- the reservation
@@ -368,16 +366,12 @@ impl Partition {
         if let Some(release) = &mut self.release
             && release.reservation.replace(count).is_none()
         {
-            if release.reason == Release::Balance {
-                self.set_release_timer(ReleaseTimer::Review, REVIEW_INTERVAL);
-            }
             self.effects.push(Effect::Detach);
-            self.record_progress();
         }
     }
 
     pub(super) fn on_reserve_rejected(&mut self) {
-        if !self.is_detached() && self.has_staying() {
+        if self.release.as_ref().is_some_and(Releasing::is_cancellable) && self.has_staying() {
             return self.cancel_release();
         }
         self.set_release_timer(ReleaseTimer::Reserve, RETRY_DELAY);
@@ -385,108 +379,58 @@ impl Partition {
 
     // ---- time
 
-    fn plan(&self) -> ReleasePlan {
-        ReleasePlan::new(self.settings.release_timeout)
-    }
-
     fn set_release_timer(&mut self, timer: ReleaseTimer, delay: Duration) {
         self.set_timer(Timer::Release(timer), delay);
     }
 
-    /// Until the partition has detached, the slot reconciler enforces a fixed timeout.
-    fn record_progress(&mut self) {
-        if self.is_detached() {
-            self.extend_deadline();
-        }
-    }
-
-    fn extend_deadline(&mut self) {
-        self.set_release_timer(ReleaseTimer::Unpace, self.plan().replies);
-        self.set_release_timer(ReleaseTimer::Exit, self.plan().store);
+    /// [`PATIENCE`], or half of the time that the release may make no progress.
+    fn patience(&self) -> Duration {
+        let progress = self.release.as_ref().and_then(|release| release.progress);
+        let timeout = progress.map(|progress| progress.stall_timeout());
+        let timeout = timeout.or(self.settings.release_timeout);
+        timeout.map_or(PATIENCE, |timeout| PATIENCE.min(timeout.divided(2)))
     }
 
     /// Gives a release its full time, also after a suspension or a stall.
     pub(super) fn restart_release_timers(&mut self) {
-        if self.release.is_none() {
-            return;
-        }
-        let plan = self.plan();
-        self.extend_deadline();
-        self.set_release_timer(ReleaseTimer::AbortStarts, plan.starts);
-        for (id, child) in &self.children {
-            if child.process == Process::Draining {
-                let timer = Timer::Release(ReleaseTimer::Busy(id.clone()));
-                self.timers.set(timer, self.now + plan.states);
-            }
+        if self.release.is_some() {
+            self.record_handoff();
+            self.set_release_timer(ReleaseTimer::AbortStarts, self.patience().divided(5));
+            self.schedule_review();
         }
     }
 
-    /// Whether a child is within its own shutdown timeout. Its host kills it afterwards.
-    fn awaits_shutdown(&self) -> bool {
-        let is_awaited = |child: &Child| match child.process {
-            Process::Stopping(deadline) => self.now < deadline + SHUTDOWN_INTERVAL,
-            _ => false,
-        };
-        !self.is_suspended && self.children.values().any(is_awaited)
+    fn schedule_review(&mut self) {
+        match self.release.as_ref().map(Releasing::is_stop) {
+            Some(true) => self.set_release_timer(ReleaseTimer::Review, SAMPLE_INTERVAL),
+            Some(false) => self.set_release_timer(ReleaseTimer::Review, REVIEW_INTERVAL),
+            None => {}
+        }
     }
 
     pub(super) fn on_release_timer(&mut self, timer: ReleaseTimer) {
-        let awaits_room = self.awaits_room();
-        if timer == ReleaseTimer::Exit {
-            if awaits_room || self.awaits_shutdown() || self.awaits_large() {
-                return self.set_release_timer(timer, SHUTDOWN_INTERVAL);
-            }
-            if self.has_staying() && !self.is_suspended {
-                return self.kill_slow_stops();
-            }
-        }
         let Some(release) = &mut self.release else {
             return;
         };
         match timer {
             ReleaseTimer::Turn => self.on_turn(),
-            ReleaseTimer::Review if release.reason == Release::Balance => self.review_staying(),
-            ReleaseTimer::Unpace | ReleaseTimer::Exit if release.turn == Turn::Awaited => {}
+            ReleaseTimer::Review if release.is_stop() => {
+                self.schedule_review();
+                self.review_stop();
+            }
+            ReleaseTimer::Review => {
+                self.schedule_review();
+                self.review_staying();
+            }
             ReleaseTimer::Skip(id) => release.window.skip(&id),
-            ReleaseTimer::Exit if !self.is_suspended || release.reason == Release::Shutdown => {
-                match release.is_store_full {
-                    true => self.exit(DropCause::StoreFull),
-                    false => self.exit(DropCause::NotStored),
-                }
-            }
             _ if self.is_suspended => {}
-            ReleaseTimer::Probe => self.restart_release_timers(),
-            ReleaseTimer::Unpace if awaits_room => {}
-            ReleaseTimer::Unpace => {
-                release.is_paced = false;
-                // Even the last node detaches now, because a slow shutdown may outlast the slot
-                // reconciler's timeout.
-                release.may_detach |= self.peers.is_empty();
-            }
             ReleaseTimer::AbortStarts => {
-                for id in self.starting.clone() {
+                for id in self.abortable_starts().cloned().collect::<Vec<_>>() {
                     self.stop(&id);
                 }
             }
-            ReleaseTimer::Busy(id) => {
-                release.has_busy = true;
-                let child = self.children.get(&id);
-                if let Some(child) = child.filter(|child| child.process == Process::Draining) {
-                    let (has_handoff, backlog) = (child.has_handoff, child.backlog);
-                    if has_handoff {
-                        self.notify(&id, Notice::StateDropped(DropCause::Busy));
-                    }
-                    if let Some(messages) = backlog.filter(|messages| *messages > 0) {
-                        self.notify(&id, Notice::MessagesDropped(messages));
-                    }
-                    self.stop(&id);
-                }
-            }
-            ReleaseTimer::Reserve
-            | ReleaseTimer::Save
-            | ReleaseTimer::SavePart
-            | ReleaseTimer::Review
-            | ReleaseTimer::Exit => {}
+            ReleaseTimer::Kill(id) => self.cut_shutdown(&id),
+            ReleaseTimer::Reserve | ReleaseTimer::Save | ReleaseTimer::SavePart => {}
         }
     }
 
@@ -496,9 +440,9 @@ impl Partition {
         let Some(release) = &self.release else {
             return;
         };
-        // A shutdown waits for a quorum only if that saves something.
+        // A stop waits for a quorum only if that saves something.
         let has_nothing_to_save = self.is_suspended
-            && release.reason == Release::Shutdown
+            && release.is_stop()
             && !self.children.values().any(Child::has_volatile_state);
         if (self.children.is_empty() || has_nothing_to_save) && !self.store.has_writes() {
             self.exit(DropCause::NotStored);
@@ -537,16 +481,17 @@ impl Partition {
 
 impl Releasing {
     /// Returns the next child to drain. Each busy one delays the next, so a release that must end
-    /// stops pacing them after its timeout.
-    fn admit(&mut self, now: Instant, timeout: Duration) -> Option<ChildId> {
-        let is_overdue = self.reason != Release::Balance
-            && !self.is_postponed
-            && self.has_busy
-            && now.since(self.began) >= timeout;
+    /// stops pacing them once there are many.
+    fn admit(&mut self) -> Option<ChildId> {
+        let is_overdue = !self.is_optional && !self.is_postponed && self.window.has_many_slow();
         self.window.admit(self.is_paced && !is_overdue)
     }
 
+    fn is_stop(&self) -> bool {
+        self.progress.is_some()
+    }
+
     fn is_cancellable(&self) -> bool {
-        self.reason == Release::Balance && self.reservation.is_none()
+        self.is_optional && self.reservation.is_none()
     }
 }

@@ -3,14 +3,15 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::child::{Child, Health, Process, Readability, Record};
+use super::child::{Child, Health, Process, Record};
+use super::mutation::Mutation;
 use super::queue::Job;
-use super::{ChildId, Effect, Partition, Reply, Request, RequestId, Spec};
-use crate::dynamic_supervisor::MAX_PENDING;
+use super::{ChildId, DropCause, Effect, Partition, Reply, Request, RequestId, Spec, Timer};
+use crate::dynamic_supervisor::{History, MAX_PENDING};
 
 impl Partition {
     pub(super) fn on_request(&mut self, request: RequestId, id: &ChildId, sent: Request) {
-        let is_served = self.is_active() || self.serves_staying(id);
+        let is_served = self.is_active() || self.serves_reserved(id);
         let Some(kind) = self.check_ticket(&sent).filter(|_| is_served) else {
             return self.reply(request, id, Reply::NotOwner);
         };
@@ -45,12 +46,12 @@ impl Partition {
             (_, None) if self.is_stale(id) || !self.is_complete => Reply::NotOwner,
             (Request::Start(spec), None) => return self.create(request, id, spec.clone()),
             (Request::Start(spec), Some(child)) => match child.process {
-                Process::Running => Reply::AlreadyStarted(child.spec.bytes.clone()),
-                // Applications repeat a start to make sure that a child exists.
-                Process::Idle
-                    if child.health == Health::GaveUp
-                        && child.readability != Readability::AwaitsRollback =>
-                {
+                Process::Running | Process::Draining => {
+                    Reply::AlreadyStarted(child.spec.bytes.clone())
+                }
+                // Applications repeat a start to make sure that a child exists, which must not
+                // cost its state.
+                Process::Idle if child.health == Health::GaveUp && child.state.is_none() => {
                     return self.create(request, id, spec.clone());
                 }
                 Process::Idle => Reply::AlreadyPresent(child.spec.bytes.clone()),
@@ -61,6 +62,11 @@ impl Partition {
             // load would find the new cart, and a deletion queued behind it would remove that one
             // while this node stops the old process. So the caller retries after the load.
             (_, Some(_)) if self.is_stale(id) => Reply::NotOwner,
+            (Request::DiscardState, Some(child)) => match child.process {
+                Process::Running | Process::Draining => Reply::InUse,
+                Process::Idle => return self.discard_state(request, id),
+                _ => return self.defer(request, id, sent),
+            },
             (_, Some(_)) => return self.terminate(request, id),
         };
         self.reply(request, id, reply);
@@ -94,6 +100,18 @@ impl Partition {
         }
     }
 
+    fn discard_state(&mut self, request: RequestId, id: &ChildId) {
+        let child = self.children.get_mut(id);
+        if let Some(child) = child.filter(|child| child.state.is_some()) {
+            child.history = History::default();
+            self.drop_state(id, DropCause::StartFailed);
+            self.timers.cancel(&Timer::Backoff(id.clone()));
+            self.recover(id);
+        }
+        self.reply(request, id, Reply::Discarded);
+        self.advance(id);
+    }
+
     fn defer(&mut self, request: RequestId, id: &ChildId, kind: Request) {
         let waiting = self.waiting.entry(id.clone()).or_default();
         if waiting.len() < MAX_PENDING {
@@ -102,7 +120,10 @@ impl Partition {
             return self.reply(request, id, Reply::Busy);
         }
         // The child may stay with its previous owner.
-        if self.reserved.contains(id) && self.forwarded.insert(request) {
+        if self.reserved.contains(id)
+            && !self.has_mutation(Mutation::NeverForwards)
+            && self.forwarded.insert(request)
+        {
             self.effects.push(Effect::Forward(request, id.clone()));
         }
     }

@@ -1,8 +1,7 @@
 //! A partition's copy of the handoff states in its store.
 //!
 //! Each [part](crate::dynamic_supervisor::parts) of a large state is a batch, in the guise of
-//! the state of a child that does not exist. A node of `e005deb` therefore deletes it, where it
-//! would otherwise leave an outdated state for a later owner.
+//! the state of a child that does not exist.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;

@@ -1,6 +1,7 @@
 //! Scenarios for one partition. The simulator runs whole clusters.
 
 mod casts;
+mod deadline;
 mod handoff;
 mod large;
 mod lives;
@@ -14,6 +15,10 @@ use alloc::vec::Vec;
 use super::*;
 use crate::dynamic_supervisor::parts::{MAX_STATE_BYTES, PART_BYTES};
 use crate::dynamic_supervisor::{Exit, Restart};
+use crate::placement::release::Mode;
+use crate::shutdown::{DEFAULT_GRACE_PERIOD, StopPlan};
+
+const STOP: Mode = Mode::Stop(StopPlan::new(DEFAULT_GRACE_PERIOD));
 
 struct Host {
     partition: Partition,
@@ -53,7 +58,7 @@ impl Host {
         let limits = Limits::new(3, Duration::from_secs(5));
         let me = NodeName::parse("a@host").unwrap();
         let mut host = Self {
-            partition: Partition::new(Settings::new(me, limits, Duration::from_secs(10), 1)),
+            partition: Partition::new(Settings::new(me, limits, None, 1)),
             now: Instant::ZERO,
         };
         host.send(Event::Timer);
@@ -89,6 +94,22 @@ impl Host {
     fn wake(&mut self) -> Vec<Effect> {
         self.now = self.partition.deadline().expect("a timer is set");
         self.send(Event::Timer)
+    }
+
+    /// Passes time, with a store that accepts everything.
+    fn pass(&mut self, seconds: u64) -> Vec<Effect> {
+        let end = self.now + Duration::from_secs(seconds);
+        let mut effects = Vec::new();
+        while self.partition.deadline().is_some_and(|due| due <= end) {
+            let mut new = self.wake();
+            while store_request(&new).is_some() {
+                effects.append(&mut new);
+                new = self.send(Event::Store(StoreReply::Done));
+            }
+            effects.append(&mut new);
+        }
+        self.now = end;
+        effects
     }
 
     /// Reports the exit of child 0, and returns the effects up to its next start.
@@ -132,7 +153,7 @@ fn release_awaits_finished_child_deletion() {
     let mut host = Host::running(1, Restart::Transient);
     let delete = [Effect::Store(StoreRequest::Delete(id(0)))];
     assert_eq!(host.send(Event::Exited(id(0), Exit::Normal)), delete);
-    assert_eq!(host.send(Event::Release(Release::Shutdown)), []);
+    assert_eq!(host.send(Event::Release(STOP)), []);
     assert_eq!(host.send(Event::Store(StoreReply::Unavailable)), []);
     assert_eq!(host.wake(), delete);
     assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Exit]);
@@ -141,7 +162,7 @@ fn release_awaits_finished_child_deletion() {
 #[test]
 fn full_store_cancels_rebalance_move() {
     let mut host = Host::running(1, Restart::Permanent);
-    host.send(Event::Release(Release::Balance));
+    host.send(Event::Release(Mode::Optional));
     host.send(Event::Drained(id(0), Handoff::State([7].into())));
     host.send(Event::Exited(id(0), Exit::Shutdown));
     let effects = host.send(Event::Store(StoreReply::Rejected));
@@ -157,7 +178,7 @@ fn full_store_cancels_rebalance_move() {
 #[test]
 fn store_that_fills_up_cancels_rebalance_move() {
     let mut host = Host::running(2, Restart::Permanent);
-    host.send(Event::Release(Release::Balance));
+    host.send(Event::Release(Mode::Optional));
     for number in 0..2 {
         let whole_batch = Handoff::State(vec![7; PART_BYTES].into());
         host.send(Event::Drained(id(number), whole_batch));
@@ -178,7 +199,7 @@ fn store_that_fills_up_cancels_rebalance_move() {
 #[test]
 fn stall_does_not_count_against_release() {
     let mut host = Host::running(1, Restart::Permanent);
-    host.send(Event::Release(Release::Shutdown));
+    host.send(Event::Release(STOP));
     host.now = host.now + Duration::from_secs(30);
     let reserve = Effect::Store(StoreRequest::Reserve(vec![id(0)]));
     assert_eq!(host.send(Event::Timer), [reserve]);
@@ -212,7 +233,7 @@ fn request_for_loading_child_is_retried() {
 fn eventual_release_flushes_writes_even_without_states() {
     let mut host = Host::running(0, Restart::Permanent);
     host.partition.settings.eventual = true;
-    let effects = host.send(Event::Release(Release::Move));
+    let effects = host.send(Event::Release(Mode::Drain));
     assert!(matches!(&*effects, [Effect::Store(StoreRequest::Save(_))]));
     assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Exit]);
 }
@@ -246,7 +267,7 @@ fn moved_child_is_failing_after_one_failure() {
 #[test]
 fn slow_drains_throttle_release() {
     let mut host = Host::running(200, Restart::Permanent);
-    let mut effects = host.send(Event::Release(Release::Shutdown));
+    let mut effects = host.send(Event::Release(STOP));
     effects.extend(host.send(Event::Drained(id(0), Handoff::State([7].into()))));
     while host.now < Instant::from_millis(3_000) {
         effects.extend(host.wake());
@@ -313,26 +334,6 @@ fn request_expires_while_it_waits() {
 }
 
 #[test]
-fn last_node_detaches_and_waits_for_a_shutdown_timeout_or_reports_the_cut() {
-    for (shutdown, exits_after) in [(None, 14..16), (Some(30), 30..31)] {
-        let mut host = Host::running(1, Restart::Permanent);
-        host.send(Event::Peers(Vec::new()));
-        host.send(Event::Release(Release::Shutdown));
-        let stop = [Effect::WarnLinks(id(0)), Effect::Stop(id(0))];
-        assert_eq!(host.send(Event::Drained(id(0), Handoff::Stateless)), stop);
-        if let Some(seconds) = shutdown {
-            host.send(Event::Stopping(id(0), Duration::from_secs(seconds)));
-        }
-        while store_request(&host.wake()).is_none() {}
-        assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
-        let effects = core::iter::repeat_with(|| host.wake()).find(|all| !all.is_empty());
-        let cut = Effect::Notify(id(0), Notice::ShutdownCutShort);
-        assert_eq!(effects.unwrap(), [cut, Effect::Exit]);
-        assert!(exits_after.contains(&(host.now.as_micros() / 1_000_000)));
-    }
-}
-
-#[test]
 fn oversized_state_serves_a_restart_but_no_move() {
     for moves in [false, true] {
         let mut host = Host::running(1, Restart::Permanent);
@@ -342,7 +343,7 @@ fn oversized_state_serves_a_restart_but_no_move() {
         host.send(Event::Exited(id(0), Exit::Interrupted));
         let mut effects = Vec::new();
         if moves {
-            effects = host.send(Event::Release(Release::Shutdown));
+            effects = host.send(Event::Release(STOP));
         }
         effects.extend(host.send(Event::Resume));
         let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::TooLarge));
@@ -361,7 +362,7 @@ fn release_detaches_before_its_turn_and_drains_after() {
     for is_granted in [true, false] {
         let mut host = Host::running(1, Restart::Permanent);
         host.partition.settings.takes_turns = true;
-        let effects = host.send(Event::Release(Release::Shutdown));
+        let effects = host.send(Event::Release(STOP));
         assert_eq!(effects, [Effect::RequestTurn(1)]);
         host.wake();
         assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
@@ -369,16 +370,16 @@ fn release_detaches_before_its_turn_and_drains_after() {
             assert!(host.send(Event::Turn).iter().any(is_drain));
         } else {
             while !host.wake().iter().any(is_drain) {}
-            assert!((5..=10).contains(&(host.now.as_micros() / 1_000_000)));
+            assert!((4..=9).contains(&(host.now.as_micros() / 1_000_000)));
         }
         // A busy child does not hold up the other partitions.
-        assert_eq!(host.wake(), [Effect::EndTurn]);
+        assert_eq!(host.pass(1), [Effect::EndTurn]);
     }
 }
 
 #[test]
 fn stop_without_handoff_is_reported_unless_node_is_last() {
-    let stop = Event::Release(Release::Shutdown);
+    let stop = Event::Release(STOP);
     for (event, peers, expected) in [
         (stop.clone(), 1, Some(Notice::MovedWithoutState)),
         (stop, 0, None),

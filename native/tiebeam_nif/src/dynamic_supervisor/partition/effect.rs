@@ -6,6 +6,7 @@ use tiebeam_core::dynamic_supervisor::partition::{DropCause, Effect, Notice, Rep
 
 use super::store::{RequestTerm, encode_request};
 use crate::dynamic_supervisor::millis;
+use crate::placement::release::ModeTerm;
 use crate::terms::binary;
 
 #[derive(NifTaggedEnum)]
@@ -14,8 +15,7 @@ pub(super) enum EffectTerm<'a> {
     /// `{start, id, spec, state, await_ready}`
     Start(Binary<'a>, Binary<'a>, Option<Binary<'a>>, bool),
     Register(Binary<'a>),
-    Drain(Binary<'a>, u64),
-    TryDrain(Binary<'a>, u64),
+    Drain(Binary<'a>, ModeTerm),
     Forward(u64, Binary<'a>),
     ReadPeers,
     WarnLinks(Binary<'a>),
@@ -32,6 +32,7 @@ pub(super) enum EffectTerm<'a> {
     Exit,
     RequestTurn(usize),
     EndTurn,
+    Stalled(u64),
 }
 
 #[derive(NifTaggedEnum)]
@@ -41,6 +42,8 @@ pub(super) enum ReplyTerm<'a> {
     Started,
     NotStarted,
     Terminated,
+    Discarded,
+    InUse,
     Running,
     Restarting,
     NotFound,
@@ -55,9 +58,7 @@ pub(super) enum ReplyTerm<'a> {
 #[derive(NifTaggedEnum)]
 pub(super) enum NoticeTerm {
     Failing(u32),
-    AwaitsRollback(u32),
-    Unreadable,
-    MessagesDropped(usize),
+    Unreadable(u32),
     Recovered,
     HandingOn,
     GaveUp,
@@ -98,8 +99,7 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
             EffectTerm::Start(binary(env, &id), binary(env, &spec), state, await_ready)
         }
         Effect::Register(id) => EffectTerm::Register(binary(env, &id)),
-        Effect::Drain(id, timeout) => EffectTerm::Drain(binary(env, &id), millis(timeout)),
-        Effect::TryDrain(id, timeout) => EffectTerm::TryDrain(binary(env, &id), millis(timeout)),
+        Effect::Drain(id, mode) => EffectTerm::Drain(binary(env, &id), mode.into()),
         Effect::Forward(number, id) => EffectTerm::Forward(number, binary(env, &id)),
         Effect::ReadPeers => EffectTerm::ReadPeers,
         Effect::WarnLinks(id) => EffectTerm::WarnLinks(binary(env, &id)),
@@ -118,6 +118,7 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
         Effect::Exit => EffectTerm::Exit,
         Effect::RequestTurn(children) => EffectTerm::RequestTurn(children),
         Effect::EndTurn => EffectTerm::EndTurn,
+        Effect::Stalled(total) => EffectTerm::Stalled(millis(total)),
     })
 }
 
@@ -128,6 +129,8 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> ReplyTerm<'_> {
         Reply::Started => ReplyTerm::Started,
         Reply::NotStarted => ReplyTerm::NotStarted,
         Reply::Terminated => ReplyTerm::Terminated,
+        Reply::Discarded => ReplyTerm::Discarded,
+        Reply::InUse => ReplyTerm::InUse,
         Reply::Running => ReplyTerm::Running,
         Reply::Restarting => ReplyTerm::Restarting,
         Reply::NotFound => ReplyTerm::NotFound,
@@ -143,9 +146,7 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> ReplyTerm<'_> {
 fn encode_notice(notice: Notice) -> NoticeTerm {
     match notice {
         Notice::Failing(failures) => NoticeTerm::Failing(failures),
-        Notice::AwaitsRollback(failures) => NoticeTerm::AwaitsRollback(failures),
-        Notice::Unreadable => NoticeTerm::Unreadable,
-        Notice::MessagesDropped(count) => NoticeTerm::MessagesDropped(count),
+        Notice::Unreadable(failures) => NoticeTerm::Unreadable(failures),
         Notice::Recovered => NoticeTerm::Recovered,
         Notice::HandingOn => NoticeTerm::HandingOn,
         Notice::GaveUp => NoticeTerm::GaveUp,

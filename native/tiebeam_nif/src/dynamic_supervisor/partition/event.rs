@@ -2,15 +2,13 @@
 
 use rustler::{Binary, NifTaggedEnum, NifUnitEnum, Term};
 use tiebeam_core::Duration;
-use tiebeam_core::dynamic_supervisor::Tally;
-use tiebeam_core::dynamic_supervisor::partition::{Event, Handoff, Release, Request, Ticket};
+use tiebeam_core::dynamic_supervisor::partition::{Event, Handoff, Request, Ticket};
 
 use super::store::{
     ReplyTerm, SpecTerm, decode_id, decode_ids, decode_nodes, decode_reply, decode_spec,
 };
-use crate::dynamic_supervisor::{ExitTerm, mirror};
-
-mirror!(ReleaseTerm, Release: Balance, Move, Shutdown);
+use crate::dynamic_supervisor::ExitTerm;
+use crate::placement::release::ModeTerm;
 
 #[derive(NifTaggedEnum)]
 pub(super) enum EventTerm<'a> {
@@ -19,11 +17,9 @@ pub(super) enum EventTerm<'a> {
     Store(ReplyTerm<'a>),
     Changed(Option<Vec<Binary<'a>>>),
     Peers(Term<'a>),
-    OldPeers(bool),
-    /// `{tally, good, unreadable}`
-    Tally(u64, u64),
     Forwarded(u64, Binary<'a>, bool),
-    Backlog(Binary<'a>, usize),
+    Progress(Binary<'a>),
+    StoreProgress,
     Started(Binary<'a>, bool),
     RunsElsewhere(Binary<'a>),
     Drained(Binary<'a>, HandoffTerm<'a>),
@@ -35,7 +31,7 @@ pub(super) enum EventTerm<'a> {
     Lost,
     Turn,
     Complete(bool),
-    Release(ReleaseTerm),
+    Release(ModeTerm),
 }
 
 #[derive(NifTaggedEnum)]
@@ -43,6 +39,7 @@ pub(super) enum RequestTerm<'a> {
     Start(SpecTerm<'a>),
     Terminate,
     TerminateProcess,
+    DiscardState,
     Locate,
     Ticket,
     /// `{expiring, ticket, validity, request}`
@@ -55,6 +52,7 @@ pub(super) enum HandoffTerm<'a> {
     Stateless,
     Failed,
     Kept,
+    GaveUp,
 }
 
 impl From<EventTerm<'_>> for Event {
@@ -67,12 +65,11 @@ impl From<EventTerm<'_>> for Event {
             EventTerm::Store(reply) => Self::Store(decode_reply(reply)),
             EventTerm::Changed(ids) => Self::Changed(ids.map(decode_ids)),
             EventTerm::Peers(nodes) => Self::Peers(decode_nodes(nodes)),
-            EventTerm::OldPeers(has_old_peers) => Self::OldPeers(has_old_peers),
-            EventTerm::Tally(good, unreadable) => Self::Tally(Tally { good, unreadable }),
             EventTerm::Forwarded(number, id, is_answered) => {
                 Self::Forwarded(number, decode_id(id), is_answered)
             }
-            EventTerm::Backlog(id, messages) => Self::Backlog(decode_id(id), messages),
+            EventTerm::Progress(id) => Self::Progress(decode_id(id)),
+            EventTerm::StoreProgress => Self::StoreProgress,
             EventTerm::Started(id, hands_off) => Self::Started {
                 id: decode_id(id),
                 hands_off,
@@ -92,7 +89,7 @@ impl From<EventTerm<'_>> for Event {
             EventTerm::Lost => Self::Lost,
             EventTerm::Turn => Self::Turn,
             EventTerm::Complete(is_complete) => Self::Complete(is_complete),
-            EventTerm::Release(reason) => Self::Release(reason.into()),
+            EventTerm::Release(mode) => Self::Release(mode.into()),
         }
     }
 }
@@ -103,6 +100,7 @@ impl From<RequestTerm<'_>> for Request {
             RequestTerm::Start(spec) => Self::Start(decode_spec(spec)),
             RequestTerm::Terminate => Self::Terminate,
             RequestTerm::TerminateProcess => Self::TerminateProcess,
+            RequestTerm::DiscardState => Self::DiscardState,
             RequestTerm::Locate => Self::Locate,
             RequestTerm::Ticket => Self::Ticket,
             RequestTerm::Expiring(ticket, validity, request) => Self::Expiring(
@@ -121,6 +119,7 @@ impl From<HandoffTerm<'_>> for Handoff {
             HandoffTerm::Stateless => Self::Stateless,
             HandoffTerm::Failed => Self::Failed,
             HandoffTerm::Kept => Self::Kept,
+            HandoffTerm::GaveUp => Self::GaveUp,
         }
     }
 }

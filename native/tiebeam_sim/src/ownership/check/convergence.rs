@@ -91,6 +91,10 @@ impl World {
 
     /// Whether as many slots as possible have owners, and none is moving.
     pub(crate) fn balanced(&self) -> Result<(), String> {
+        for (pid, process) in &self.processes {
+            let is_busy = matches!(process, Process::Runner(runner) if runner.is_handing_off());
+            require(!is_busy, || format!("{pid:?} is handing off"))?;
+        }
         let nodes = self.eligible_nodes();
         let capacity = self.plan.capacity(nodes.len());
         for node in nodes {
@@ -127,7 +131,9 @@ impl World {
         let mut running = Vec::new();
         for (pid, process) in &self.processes {
             match process {
-                Process::Runner(runner) => running.push((runner.slot(), pid.node)),
+                Process::Runner(runner) => {
+                    running.extend(runner.slot().map(|slot| (slot, pid.node)))
+                }
                 Process::Worker(worker) => {
                     require(worker.is_serving(self), || {
                         format!("{pid:?} does not serve")
@@ -195,6 +201,7 @@ impl World {
         let stored = self.contents(node);
         for id in self.plan.ids(|_| true) {
             self.check_survivor(id, self.nodes[node].tables.names.children.get(&id).copied());
+            self.check_casts(id);
             self.check_acknowledged(id, stored.children.get(&id).copied());
             self.check_states(id, self.nodes[node].tables.names.children.get(&id).copied());
         }

@@ -27,7 +27,7 @@ pub(crate) struct Failing {
 impl Failing {
     pub(super) fn on_effect(&mut self, runner: Pid, effect: &Effect) {
         match effect {
-            Effect::Notify(id, Notice::Failing(_)) => {
+            Effect::Notify(id, Notice::Failing(_) | Notice::Unreadable(_)) => {
                 self.listed.insert((id[0], runner));
                 self.reported.insert(id[0]);
             }
@@ -44,7 +44,7 @@ impl Failing {
 }
 
 impl World {
-    pub(super) fn is_shown_failing(&self, id: Id) -> bool {
+    pub(crate) fn is_shown_failing(&self, id: Id) -> bool {
         let mut listed = self.history.failing.listed.iter();
         listed.any(|(failing, runner)| *failing == id && self.processes.contains_key(runner))
     }

@@ -8,7 +8,7 @@ use tiebeam_core::dynamic_supervisor::partition::{
 };
 use tiebeam_core::{Duration, Instant};
 
-use crate::ownership::host::{Child, Pid};
+use crate::ownership::host::{Child, Pid, whole_states};
 use crate::ownership::plan::Id;
 use crate::ownership::{Rule, World};
 
@@ -61,10 +61,8 @@ impl States {
     pub(super) fn on_event(&mut self, runner: Pid, event: &Event) {
         match event {
             Event::Store(StoreReply::Loaded { batches, .. }) => {
-                for (_, state) in batches.iter().flat_map(|batch| &batch.states) {
-                    self.record(Pid::decode(&state.bytes))
-                        .readers
-                        .insert(runner);
+                for pid in batches.iter().flat_map(whole_states) {
+                    self.record(pid).readers.insert(runner);
                 }
             }
             Event::Store(reply) => {
@@ -94,11 +92,7 @@ impl States {
                 }
             }
             Effect::Store(StoreRequest::Save(batch)) => {
-                let pids = batch
-                    .states
-                    .iter()
-                    .map(|(_, state)| Pid::decode(&state.bytes));
-                self.saving.insert(runner, pids.collect());
+                self.saving.insert(runner, whole_states(batch).collect());
             }
             Effect::Store(
                 StoreRequest::Delete(id) | StoreRequest::Finish(id, _) | StoreRequest::Abandon(id),

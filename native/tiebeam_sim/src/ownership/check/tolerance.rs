@@ -6,7 +6,7 @@ use tiebeam_core::dynamic_supervisor::CallFailure;
 use tiebeam_core::dynamic_supervisor::partition::{DropCause, Effect, Notice, Reply};
 
 use crate::ownership::host::{Caller, Operation, Outcome, Pid, Status};
-use crate::ownership::plan::Role;
+use crate::ownership::plan::{Id, Role};
 use crate::ownership::{Rule, World};
 
 /// What the faults of a scenario may cost.
@@ -19,6 +19,11 @@ pub(crate) enum Tolerance {
     Requests,
     /// The store has room for no state. A stop drops them. Any other move is cancelled or postponed.
     StoreFull,
+    /// Requests may fail, and a node's stop may give up on these children.
+    Stop {
+        node: usize,
+        children: Vec<Id>,
+    },
     /// Up to `max` nodes may lose their children's states. Without voters, the younger of two
     /// copies may also lose its state.
     Nodes {
@@ -61,7 +66,11 @@ impl World {
             return;
         };
         let id = id[0];
+        let is_discard = |it: &Caller| (it.id, it.operation) == (id, Operation::Discard);
         let (node, rule) = match notice {
+            Notice::StateDropped(DropCause::StartFailed) if self.callers().any(is_discard) => {
+                return;
+            }
             Notice::StateDropped(_) => (runner.node, Rule::Handoff),
             Notice::TemporaryEnded => {
                 let node = self.history.states.last_process(id).unwrap_or(runner).node;
@@ -77,6 +86,13 @@ impl World {
         let must_move = self.nodes[node].status != Status::Running;
         let rule = match (&mut self.history.tolerance, notice) {
             (Tolerance::Anything, _) => return,
+            (
+                Tolerance::Stop {
+                    node: stopping,
+                    children,
+                },
+                _,
+            ) if *stopping == node && children.contains(&id) => return,
             (
                 Tolerance::StoreFull,
                 Notice::StateDropped(DropCause::StoreFull) | Notice::TemporaryEnded,
@@ -128,10 +144,15 @@ impl World {
                 Reply::Started
                 | Reply::AlreadyStarted(_)
                 | Reply::AlreadyPresent(_)
-                | Reply::Terminated,
+                | Reply::Terminated
+                | Reply::Discarded,
             ) => true,
             Outcome::Partition(Reply::NotFound) => may_be_absent,
-            Outcome::Failed(CallFailure::Exited) => may_be_absent && operation == Operation::Call,
+            Outcome::Failed(CallFailure::Exited) => {
+                // A poll that is open during a child's last hold fails.
+                (may_be_absent || self.plan.role(id) == Role::Polled)
+                    && operation == Operation::Call
+            }
             _ => false,
         };
         if has_succeeded {

@@ -23,12 +23,22 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum Operation {
     Start,
     Terminate,
+    Discard,
     Call,
+    /// With a number that grows from cast to cast.
+    Cast(u64),
+}
+
+impl Operation {
+    /// Whether it is for the child's process, rather than for its partition.
+    pub(crate) fn is_for_child(self) -> bool {
+        matches!(self, Self::Call | Self::Cast(_))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The child has handled the call.
+    /// The child has handled the call, or its gate has accepted the cast.
     Replied,
     Located(Pid),
     Partition(Reply),
@@ -47,7 +57,7 @@ pub(crate) enum Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyTo {
     pub(crate) caller: Pid,
-    attempt: u32,
+    pub(super) attempt: u32,
 }
 
 #[derive(Debug)]
@@ -77,7 +87,8 @@ impl Caller {
         parent: Option<Pid>,
     ) {
         let pid = world.new_pid(node);
-        let timeout = match world.plan.role(id) == Role::Slow || operation != Operation::Call {
+        let is_slow = matches!(world.plan.role(id), Role::Slow | Role::Polled);
+        let timeout = match is_slow || !operation.is_for_child() {
             true => SLOW_TIMEOUT,
             false => TIMEOUT,
         };
@@ -152,7 +163,7 @@ impl Caller {
 
     fn lookup(&mut self, world: &mut World) -> Flow {
         let tables = &world.nodes[self.pid.node].tables;
-        let is_call = self.operation == Operation::Call;
+        let is_call = self.operation.is_for_child();
         let is_connected = |pid: &Pid| world.cluster.is_linked(self.pid.node, pid.node);
         let child = tables
             .names
@@ -192,10 +203,8 @@ impl Caller {
         let (delay, message) = match request {
             Request::Ticket => (CHECK_INTERVAL, Message::Check { attempt }),
             Request::Operation(_, Some((_, validity))) => (validity, Message::Check { attempt }),
-            Request::Operation(Operation::Call, _) if is_locating => {
-                (LOCATE_TIMEOUT, Message::Timeout { attempt })
-            }
-            Request::Operation(Operation::Call, _) => {
+            Request::Operation(..) if is_locating => (LOCATE_TIMEOUT, Message::Timeout { attempt }),
+            Request::Operation(operation, _) if operation.is_for_child() => {
                 (self.deadline.since(world.now), Message::Timeout { attempt })
             }
             Request::Operation(..) => return Flow::Continue,

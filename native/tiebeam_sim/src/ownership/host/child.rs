@@ -1,34 +1,48 @@
 //! A child's process, behind its gate.
 
+mod drain;
+
 use std::collections::VecDeque;
 use std::mem::take;
 
-use tiebeam_core::dynamic_supervisor::partition::{Event, Handoff};
+use tiebeam_core::dynamic_supervisor::partition::Event;
 use tiebeam_core::dynamic_supervisor::{self, CallFailure, Exit, ExitFacts, ExitReason};
+use tiebeam_core::placement::release::Mode;
+use tiebeam_core::shutdown::StopPlan;
 use tiebeam_core::{Answer, Duration, Instant, registry};
 
-use super::caller::ReplyTo;
-use super::codec::{child_id, encode_state};
+use super::caller::{ReplyTo, Request};
+use super::codec::child_id;
 use super::links::WARNING;
 use super::server::CHILDREN;
 use super::{Caller, Flow, Message, Operation, Outcome, Pid, Process, Timer};
 use crate::ownership::World;
 use crate::ownership::plan::{Id, Role, pick};
+use drain::Drain;
 
 /// Backoff for a name that is taken, and for a lease that is invalid.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Maximum duration of a slow call. Longer than a caller's timeout, and shorter than the time that
-/// a release waits for a busy child.
+/// Maximum duration of a slow call. Longer than a caller's default timeout.
 const SLOW_CALL: Duration = Duration::from_millis(6_500);
+
+/// Maximum time until a deferred reply. Longer than a hold.
+const LONG_POLL: Duration = Duration::from_millis(4_500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Starting,
     Running,
-    Draining,
     Drained,
     Stopping,
+}
+
+/// A message in a child's mailbox.
+#[derive(Debug, Clone, Copy)]
+enum Job {
+    Call(ReplyTo),
+    Cast(u64),
+    Work(Duration),
 }
 
 pub(crate) struct Child {
@@ -42,10 +56,14 @@ pub(crate) struct Child {
     timer: Timer,
     /// Messages that wait while the process is suspended.
     mailbox: VecDeque<Message>,
-    /// Calls that the gate has not admitted.
-    waiting: Vec<ReplyTo>,
-    /// Admitted calls. The first one is being handled.
-    admitted: VecDeque<ReplyTo>,
+    has_state: bool,
+    drain: Option<Drain>,
+    /// Requests that the gate has not admitted.
+    waiting: Vec<(ReplyTo, Job)>,
+    /// The first one is being handled.
+    admitted: VecDeque<Job>,
+    /// Calls whose replies the child has deferred.
+    deferred: Vec<ReplyTo>,
     /// Calls whose replies the gate has not passed on.
     handled: Vec<ReplyTo>,
     /// The exit that follows the drain, if the host stops the child on its own.
@@ -59,7 +77,15 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    pub(super) fn spawn(world: &mut World, runner: Pid, id: Id, token: Option<u64>) -> Pid {
+    pub(super) fn spawn(
+        world: &mut World,
+        runner: Pid,
+        id: Id,
+        token: Option<u64>,
+        state: Option<&[u8]>,
+        casts: Vec<u64>,
+    ) -> Pid {
+        assert!(state.is_none_or(|state| state.len() == world.plan.state_size(id)));
         let pid = world.new_pid(runner.node);
         let child = Self {
             pid,
@@ -71,7 +97,10 @@ impl Child {
             timer: Timer::default(),
             mailbox: VecDeque::new(),
             waiting: Vec::new(),
-            admitted: VecDeque::new(),
+            has_state: state.is_some(),
+            drain: None,
+            admitted: casts.into_iter().map(Job::Cast).collect(),
+            deferred: Vec::new(),
             handled: Vec::new(),
             interruption: None,
             exit: None,
@@ -91,7 +120,10 @@ impl Child {
     }
 
     pub(crate) fn is_serving(&self, world: &World) -> bool {
-        self.phase == Phase::Running && !self.is_suspended && self.has_lease(world)
+        self.phase == Phase::Running
+            && self.drain.is_none()
+            && !self.is_suspended
+            && self.has_lease(world)
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -103,7 +135,7 @@ impl Child {
     }
 
     pub(super) fn link(&mut self, target: Pid) {
-        if self.phase == Phase::Running {
+        if self.phase == Phase::Running && self.drain.is_none() {
             self.target.get_or_insert(target);
         }
     }
@@ -111,7 +143,10 @@ impl Child {
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
         match message {
             Message::Timer => drop(self.timer.fires(world.now)),
-            Message::Request(from, ..) => self.waiting.push(from),
+            Message::Request(from, _, Request::Operation(Operation::Cast(number), _)) => {
+                self.waiting.push((from, Job::Cast(number)));
+            }
+            Message::Request(from, ..) => self.waiting.push((from, Job::Call(from))),
             Message::Register if self.phase == Phase::Starting => {}
             Message::Register => drop(world.register(self.pid, CHILDREN, self.id)),
             Message::ServerReply(_, Answer::Registry(registry::Answer::Done)) => {}
@@ -141,26 +176,46 @@ impl Child {
         if self.exit.is_some() {
             return Flow::Exit;
         }
-        if self.phase == Phase::Draining
-            && !self.is_suspended
-            && !self.is_busy()
-            && self.handled.is_empty()
-        {
-            self.hand_off(world);
+        if !self.is_suspended {
+            self.continue_drain(world);
         }
         Flow::Continue
     }
 
     pub(super) fn on_exit(self, world: &mut World) {
-        for from in &self.waiting {
+        for (from, _) in &self.waiting {
             world.reply(self.pid, *from, Outcome::Failed(CallFailure::NoReceipt));
         }
-        for from in self.admitted.iter().chain(&self.handled) {
+        let calls = self.admitted.iter().filter_map(|job| match job {
+            Job::Call(from) => Some(from),
+            _ => None,
+        });
+        for from in calls.chain(&self.deferred).chain(&self.handled) {
             world.reply(self.pid, *from, Outcome::Failed(CallFailure::Exited));
+        }
+        let casts = self.casts(0);
+        match self.exit {
+            // The partition keeps them until a start has succeeded.
+            _ if casts.is_empty() || self.phase == Phase::Starting => {}
+            Some(Exit::Normal) => world.send(self.runner, Message::CastsLeft(self.id, casts)),
+            _ => world.observe_lost_casts(self.runner, self.id, &casts),
         }
         world.spread_exit(self.pid, self.reason);
         let exit = self.exit.unwrap_or(Exit::Crashed);
         self.report(world, Event::Exited(child_id(self.id), exit));
+    }
+
+    /// The casts in the mailbox, from this position on.
+    fn casts(&self, start: usize) -> Vec<u64> {
+        let numbers = self
+            .admitted
+            .iter()
+            .skip(start)
+            .filter_map(|job| match job {
+                Job::Cast(number) => Some(*number),
+                _ => None,
+            });
+        numbers.collect()
     }
 
     fn warn_links(&mut self, world: &mut World) {
@@ -176,37 +231,49 @@ impl Child {
     fn run(&mut self, world: &mut World, message: Message) {
         let role = world.plan.role(self.id);
         match (message, self.phase) {
+            (Message::Initialized, _)
+                if self.has_state && world.faults.unreadable == Some(self.id) =>
+            {
+                self.exit = Some(Exit::StartFailed);
+            }
             (Message::Initialized, _) => match world.faults.start_failure(self.pid.node, role) {
                 Some(exit) => self.exit = Some(exit),
                 None => {
                     self.phase = Phase::Running;
                     let (id, hands_off) = (child_id(self.id), role.has_handoff());
                     self.report(world, Event::Started { id, hands_off });
+                    self.begin_job(world);
                 }
             },
-            (Message::Handled, _) => {
-                world.check_cart_write(self.id, self.pid);
-                self.handled.extend(self.admitted.pop_front());
-                if self.is_busy() {
-                    self.begin_call(world);
-                } else if role == Role::Job {
-                    self.exit_spontaneously(world, Exit::Normal);
+            (Message::Handled, _) => self.finish_job(world),
+            (Message::Work(duration), Phase::Running) => self.admit(world, Job::Work(duration)),
+            (Message::Answer(from), _) => {
+                if let Some(index) = self.deferred.iter().position(|it| *it == from) {
+                    self.handled.push(self.deferred.remove(index));
+                    self.on_progress(world, Some(from));
                 }
             }
-            (Message::Drain, Phase::Running) => self.phase = Phase::Draining,
+            (Message::Drain(mode), Phase::Running) => self.begin_drain(world, mode),
+            (Message::Encoded(hold), _) => self.on_encoded(world, hold),
             (Message::Interrupt(exit), Phase::Running) => {
-                (self.phase, self.interruption) = (Phase::Draining, Some(exit));
+                self.interruption.get_or_insert(exit);
+                self.begin_drain(world, Mode::Stop(StopPlan::default()));
             }
-            (Message::Stop, Phase::Running | Phase::Draining | Phase::Drained) => {
+            (Message::Stop, Phase::Running | Phase::Drained) => {
                 self.stop(world, self.interruption.unwrap_or(Exit::Shutdown));
             }
-            (Message::Exit(exit), Phase::Running | Phase::Draining) => {
-                self.exit_spontaneously(world, exit)
-            }
+            (Message::Exit(exit), Phase::Running) => self.exit_spontaneously(world, exit),
             (Message::Exit(exit), Phase::Stopping) if exit != Exit::Normal => {
                 (self.exit, self.reason) = (Some(exit), ExitReason::Atom("shutdown"));
             }
-            (Message::Drain | Message::Interrupt(_) | Message::Stop | Message::Exit(_), _) => {}
+            (
+                Message::Drain(_)
+                | Message::Work(_)
+                | Message::Interrupt(_)
+                | Message::Stop
+                | Message::Exit(_),
+                _,
+            ) => {}
             (other, _) => unreachable!("unexpected message for a child: {other:?}"),
         }
     }
@@ -216,15 +283,52 @@ impl Child {
         world.observe_own_exit(self, exit);
     }
 
-    fn begin_call(&self, world: &mut World) {
-        let duration = match world.plan.role(self.id) {
-            Role::Nested => {
+    fn admit(&mut self, world: &mut World, job: Job) {
+        self.admitted.push_back(job);
+        if self.admitted.len() == 1 {
+            self.begin_job(world);
+        }
+    }
+
+    fn finish_job(&mut self, world: &mut World) {
+        let role = world.plan.role(self.id);
+        let job = self.admitted.pop_front().expect("a callback has run");
+        match job {
+            Job::Call(from) if role == Role::Polled => {
+                world.counters.count("deferred replies");
+                self.deferred.push(from);
+                let delay = world.up_to(LONG_POLL);
+                world.send_after(delay, self.pid, Message::Answer(from));
+            }
+            Job::Call(from) => {
+                world.check_cart_write(self.id, self.pid);
+                self.handled.push(from);
+            }
+            Job::Cast(number) => world.check_cast(self.id, number),
+            Job::Work(_) => {}
+        }
+        self.on_progress(world, None);
+        // A job finishes regardless of the casts in its mailbox.
+        let has_calls = self.admitted.len() > self.casts(0).len();
+        if role == Role::Job && matches!(job, Job::Call(_)) && !has_calls {
+            self.exit_spontaneously(world, Exit::Normal);
+        } else {
+            self.begin_job(world);
+        }
+    }
+
+    fn begin_job(&self, world: &mut World) {
+        let duration = match (self.admitted.front(), world.plan.role(self.id)) {
+            (None, _) => return,
+            (Some(Job::Work(duration)), _) => *duration,
+            (_, Role::Job) if world.plan.has_casts() => world.up_to(Duration::from_secs(1)),
+            (_, Role::Nested) => {
                 let servers = world.plan.ids(|role| role == Role::Server);
                 let id = pick(&mut world.random, &servers);
                 world.counters.count("nested calls");
                 return Caller::spawn(world, self.pid.node, id, Operation::Call, Some(self.pid));
             }
-            Role::Slow => world.up_to(SLOW_CALL),
+            (_, Role::Slow) => world.up_to(SLOW_CALL),
             _ => world.up_to(Duration::from_millis(5)),
         };
         world.send_after(duration, self.pid, Message::Handled);
@@ -242,31 +346,20 @@ impl Child {
             world.check_owner(self.pid, self.id);
             world.reply(self.pid, from, Outcome::Replied);
         }
-        if self.phase == Phase::Running && !self.is_suspended && self.exit.is_none() {
-            for from in take(&mut self.waiting) {
-                self.admitted.push_back(from);
-                if self.admitted.len() == 1 {
-                    self.begin_call(world);
+        let is_held = self.drain.as_ref().is_some_and(Drain::is_holding);
+        if self.phase == Phase::Running && !is_held && !self.is_suspended && self.exit.is_none() {
+            for (from, job) in take(&mut self.waiting) {
+                if let Job::Cast(number) = job {
+                    world.history.casts.on_accept(self.id, number);
+                    world.reply(self.pid, from, Outcome::Replied);
                 }
+                self.admit(world, job);
             }
         }
     }
 
-    fn hand_off(&mut self, world: &mut World) {
-        let handoff = match world.plan.role(self.id).has_handoff() {
-            true => Handoff::State(encode_state(&world.plan, self.pid)),
-            false => Handoff::Stateless,
-        };
-        self.phase = Phase::Drained;
-        self.report(world, Event::Drained(child_id(self.id), handoff));
-        if let Some(exit) = self.interruption {
-            self.warn_links(world);
-            self.stop(world, exit);
-        }
-    }
-
     fn stop(&mut self, world: &mut World, exit: Exit) {
-        self.phase = Phase::Stopping;
+        (self.phase, self.drain) = (Phase::Stopping, None);
         let delay = world.up_to(world.plan.child_delay);
         world.send_after(delay, self.pid, Message::Exit(exit));
     }

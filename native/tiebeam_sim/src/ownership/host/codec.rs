@@ -114,22 +114,39 @@ pub(super) fn decode_spec(plan: &Plan, id: Id, bytes: &[u8]) -> Spec {
 }
 
 /// A state is the pid of the process that handed it off, with padding.
-pub(super) fn encode_state(plan: &Plan, pid: Pid) -> Arc<[u8]> {
+pub(super) fn encode_state(plan: &Plan, id: Id, pid: Pid) -> Arc<[u8]> {
     let mut bytes = pid.encode().to_vec();
-    bytes.resize(plan.state_bytes, 0);
+    bytes.resize(plan.state_size(id), 0);
     bytes.into()
 }
 
-pub(super) fn encode_batch(batch: &Batch) -> Arc<[u8]> {
-    let states = batch.states.iter();
-    let parts: Vec<&[u8]> = states
-        .flat_map(|(id, state)| [&**id, &*state.bytes])
-        .collect();
-    parts.concat().into()
+/// The states in a batch, without any part of a large one.
+pub(crate) fn whole_states(batch: &Batch) -> impl Iterator<Item = Pid> {
+    let states = batch.states.iter().filter(|(id, _)| id.len() == 1);
+    states.map(|(_, state)| Pid::decode(&state.bytes))
 }
 
-pub(super) fn decode_batch(plan: &Plan, key: &[u8], bytes: &[u8]) -> Batch {
-    let decode = |chunk: &[u8]| (child_id(chunk[0]), State::new(chunk[1..].into(), None));
-    let states = bytes.chunks(1 + plan.state_bytes).map(decode);
+/// Each id and each state follows its length.
+pub(super) fn encode_batch(batch: &Batch) -> Arc<[u8]> {
+    let mut bytes = Vec::new();
+    for field in batch
+        .states
+        .iter()
+        .flat_map(|(id, state)| [id, &state.bytes])
+    {
+        bytes.extend((field.len() as u32).to_be_bytes());
+        bytes.extend_from_slice(field);
+    }
+    bytes.into()
+}
+
+pub(super) fn decode_batch(key: &[u8], mut bytes: &[u8]) -> Batch {
+    let mut next = || {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let field;
+        (field, bytes) = rest.split_at(u32::from_be_bytes(*length) as usize);
+        Some(Arc::from(field))
+    };
+    let states = std::iter::from_fn(|| Some((next()?, State::new(next()?, None))));
     Batch::new(key.to_vec(), states.collect())
 }

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tiebeam_core::dynamic_supervisor::partition::{self, Effect, Release, Reply};
+use tiebeam_core::dynamic_supervisor::partition::{self, Effect, Reply};
 use tiebeam_core::placement::reconciler::{Action, Event, Reason, Reconciler, Refused, Seen};
+use tiebeam_core::placement::release::Mode;
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::raft::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
 use tiebeam_core::{Answer, CallId, Duration, Instant, registry};
@@ -60,7 +61,7 @@ impl Manager {
     }
 
     pub(crate) fn is_moving(&self) -> bool {
-        self.reconciler.is_moving() || !self.detached.is_empty()
+        self.reconciler.is_moving() || self.has_exited
     }
 
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
@@ -98,9 +99,10 @@ impl Manager {
                 }
             }
             Message::Stop => {
-                self.step(world, Event::Stop);
+                let plan = world.stop_plan(self.pid.node);
+                self.drive(world, |it, now, actions| it.stop(now, plan, actions));
                 for runner in self.runners.values().chain(&self.detached) {
-                    world.send(*runner, Message::Release(Release::Shutdown));
+                    world.send(*runner, Message::Release(Mode::Stop(plan)));
                 }
             }
             Message::ServerDown if world.plan.is_strong() => {
@@ -272,9 +274,11 @@ impl Manager {
             Action::Release { slot, reason } => {
                 let message = match reason {
                     Reason::Lost => Message::Partition(partition::Event::Lost),
-                    Reason::Shutdown => Message::Release(Release::Shutdown),
-                    _ if self.reconciler.is_optional(slot) => Message::Release(Release::Balance),
-                    _ => Message::Release(Release::Move),
+                    Reason::Shutdown | Reason::StepDown => {
+                        Message::Release(Mode::Stop(world.stop_plan(self.pid.node)))
+                    }
+                    _ if self.reconciler.is_optional(slot) => Message::Release(Mode::Optional),
+                    _ => Message::Release(Mode::Drain),
                 };
                 world.send(self.runners[&slot], message);
             }

@@ -1,10 +1,11 @@
 //! The messages between simulated processes.
 
-use tiebeam_core::dynamic_supervisor::partition::{self, Release, StoreReply, StoreRequest};
+use tiebeam_core::dynamic_supervisor::partition::{self, StoreReply, StoreRequest};
 use tiebeam_core::dynamic_supervisor::{Exit, ExitReason, replica};
 use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::release::Mode;
 use tiebeam_core::raft::group::{self, ClaimEvent, RequestOptions, WitnessCall, WitnessReply};
-use tiebeam_core::{Answer, CallId, Event};
+use tiebeam_core::{Answer, CallId, Duration, Event};
 
 use super::caller::{ReplyTo, Request};
 use super::{Outcome, Pid};
@@ -68,11 +69,14 @@ pub(crate) enum Message {
 
     // To a runner or a worker.
     Partition(partition::Event),
-    Release(Release),
+    Release(Mode),
     Resume {
         token: u64,
     },
     Stored(StoreReply),
+    ReadPeers,
+    /// The casts that a child has not handled before its exit.
+    CastsLeft(Id, Vec<u64>),
 
     // To a replica.
     Store {
@@ -84,9 +88,15 @@ pub(crate) enum Message {
 
     // To a child.
     Initialized,
-    /// The current call has been handled.
+    /// The current callback has returned.
     Handled,
-    Drain,
+    /// A callback that takes this long, for a message that has not passed the gate.
+    Work(Duration),
+    /// A deferred reply is due.
+    Answer(ReplyTo),
+    Drain(Mode),
+    /// The state has been taken, in the hold with this number.
+    Encoded(u32),
     /// Hand off the state, then exit.
     Interrupt(Exit),
     Exit(Exit),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tiebeam_core::dynamic_supervisor::replica::Entry;
 use tiebeam_core::raft::MemberId;
 use tiebeam_core::raft::group::{Disk, Stored};
+use tiebeam_core::shutdown::StopPlan;
 use tiebeam_core::{CallId, Command, Duration, Event, Instant, Random};
 
 use super::server::Tables;
@@ -37,6 +38,8 @@ pub(crate) struct Node {
     pub(crate) entries: BTreeMap<Id, Entry>,
     pub(crate) disk_stalled_until: Instant,
     pub(crate) paused_until: Instant,
+    /// When its stop began, and the time that it has wasted.
+    stop: Option<(Instant, Duration)>,
     pub(super) member: MemberId,
     pub(super) disk: Stored,
     pub(super) unwritten: VecDeque<Disk>,
@@ -56,6 +59,7 @@ impl Node {
             entries: BTreeMap::new(),
             disk_stalled_until: Instant::ZERO,
             paused_until: Instant::ZERO,
+            stop: None,
             member: MemberId(random.bits()),
             disk: Stored::default(),
             unwritten: VecDeque::new(),
@@ -98,7 +102,24 @@ impl World {
             self.trace(format_args!("! stop n{node}"));
             self.counters.count("graceful stops");
             self.nodes[node].status = Status::Stopping;
+            self.nodes[node].stop = Some((self.now, Duration::ZERO));
             self.supervise(node);
+        }
+    }
+
+    /// The plan of a node's stop, or else of one that begins now.
+    pub(super) fn stop_plan(&self, node: usize) -> StopPlan {
+        let (began, stalled) = self.nodes[node].stop.unwrap_or((self.now, Duration::ZERO));
+        StopPlan {
+            elapsed: self.now.since(began),
+            stalled,
+            ..StopPlan::default()
+        }
+    }
+
+    pub(super) fn record_stall(&mut self, node: usize, total: Duration) {
+        if let Some((_, stalled)) = &mut self.nodes[node].stop {
+            *stalled = total.max(*stalled);
         }
     }
 
@@ -119,6 +140,7 @@ impl World {
         self.nodes[node].paused_until = Instant::ZERO;
         self.nodes[node].status = Status::Down;
         self.nodes[node].application = None;
+        self.nodes[node].stop = None;
         self.stop_server(node);
         for pid in self.pids(node, |_| true) {
             self.kill(pid);

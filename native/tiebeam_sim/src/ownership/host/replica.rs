@@ -232,7 +232,7 @@ impl ReplicaProcess {
 
     fn notify_runners(&self, world: &mut World, slot: usize, event: &partition::Event) {
         let is_subscriber =
-            |process: &Process| matches!(process, Process::Runner(runner) if runner.slot() == slot);
+            |process: &Process| matches!(process, Process::Runner(runner) if runner.slot == slot);
         for runner in world.pids(self.pid.node, is_subscriber) {
             world.send(runner, Message::Partition(event.clone()));
         }

@@ -1,32 +1,41 @@
 //! The runner of a supervisor's slot: drives a partition, and is the parent of its children.
 
+mod forward;
+
 use std::collections::BTreeMap;
 
 use tiebeam_core::Duration;
-
 use tiebeam_core::dynamic_supervisor::partition::{
-    ChildId, Effect, Event, Partition, Reply, Request, RequestId, Settings, StoreReply,
+    ChildId, Effect, Event, Notice, Partition, Reply, Request, RequestId, Settings, StoreReply,
     StoreRequest,
 };
 use tiebeam_core::dynamic_supervisor::{CallFailure, Limits, Restart};
+use tiebeam_core::placement::release::Mode;
 
 use super::caller::{self, ReplyTo};
 use super::codec::child_id;
 use super::store::RaftStore;
 use super::{Child, Flow, Message, Operation, Outcome, Pid, Process, Timer, new_spec};
 use crate::ownership::World;
-use crate::ownership::plan::{Id, Mutant, RELEASE_TIMEOUT};
+use crate::ownership::plan::{Id, Mutant};
+use forward::Forward;
 
 pub(crate) struct Runner {
     pid: Pid,
     manager: Pid,
-    slot: usize,
+    pub(super) slot: usize,
     partition: Partition,
     timer: Timer,
     /// `None` without voters.
     store: Option<RaftStore>,
     children: BTreeMap<Id, Pid>,
-    requests: BTreeMap<RequestId, ReplyTo>,
+    requests: BTreeMap<RequestId, (ReplyTo, caller::Request)>,
+    forwards: BTreeMap<RequestId, Forward>,
+    /// The answer of a previous owner, during its event.
+    answer: Option<Outcome>,
+    /// The casts that wait for each child's next process.
+    casts: BTreeMap<Id, Vec<u64>>,
+    is_detached: bool,
     /// Without voters, the children whose names were taken, and those that were in a reservation,
     /// before the current load.
     unreleased: (Vec<ChildId>, Vec<ChildId>),
@@ -40,10 +49,10 @@ impl Runner {
             crate::node(pid.node),
             Limits::new(3, Duration::from_secs(5)),
         );
-        let mut settings = Settings::new(me, limits, RELEASE_TIMEOUT, world.random.bits());
+        let mut settings = Settings::new(me, limits, None, world.random.bits());
         settings.eventual = token.is_none();
         settings.takes_turns = settings.eventual;
-        settings.moves_stateless = true;
+        settings.moves_stateless = world.plan.moves_stateless;
         if let Some(Mutant::Partition(mutate)) = world.plan.mutant {
             mutate(&mut settings);
         }
@@ -56,6 +65,10 @@ impl Runner {
             store: token.map(|token| RaftStore::new(pid, slot, token)),
             children: BTreeMap::new(),
             requests: BTreeMap::new(),
+            forwards: BTreeMap::new(),
+            answer: None,
+            casts: BTreeMap::new(),
+            is_detached: false,
             unreleased: Default::default(),
             flow: Flow::Continue,
         };
@@ -66,18 +79,25 @@ impl Runner {
         pid
     }
 
-    pub(crate) fn slot(&self) -> usize {
-        self.slot
+    /// Its slot, until it detaches.
+    pub(crate) fn slot(&self) -> Option<usize> {
+        (!self.is_detached).then_some(self.slot)
+    }
+
+    /// Whether it has detached, and children are still to leave.
+    pub(crate) fn is_handing_off(&self) -> bool {
+        self.is_detached && !self.partition.is_settled()
     }
 
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
         if let Some(event) = self.event(world, message) {
             if matches!(event, Event::Release(_) | Event::Lost | Event::Exited(..)) {
-                self.step(world, Event::OldPeers(true));
                 self.step(world, self.peers(world));
             }
-            if let Event::Exited(id, _) = &event {
-                self.children.remove(&id[0]);
+            match &event {
+                Event::Exited(id, _) => drop(self.children.remove(&id[0])),
+                Event::Started { id, .. } => drop(self.casts.remove(&id[0])),
+                _ => {}
             }
             self.step(world, event);
         }
@@ -87,7 +107,7 @@ impl Runner {
 
     /// Reports a kill to the callers. After any other exit, the partition must have replied.
     pub(super) fn fail_requests(&mut self, world: &mut World) {
-        for from in std::mem::take(&mut self.requests).into_values() {
+        for (from, _) in std::mem::take(&mut self.requests).into_values() {
             world.reply(self.pid, from, Outcome::Failed(CallFailure::Killed));
         }
     }
@@ -103,7 +123,26 @@ impl Runner {
         Some(match message {
             Message::Timer => self.timer.fires(world.now).then_some(Event::Timer)?,
             Message::Partition(event) => event,
-            Message::Release(reason) => Event::Release(reason),
+            Message::Release(mode) => Event::Release(mode),
+            Message::ReadPeers => {
+                self.step(world, self.peers(world));
+                (self.is_detached && self.is_draining(world))
+                    .then_some(Event::Release(Mode::Drain))?
+            }
+            Message::CastsLeft(id, casts) => {
+                self.casts.insert(id, casts);
+                Event::CastsLeft {
+                    id: child_id(id),
+                    made_progress: true,
+                }
+            }
+            Message::Reply { attempt, outcome } => self.on_answer(world, attempt, outcome)?,
+            Message::Connection { peer, is_up } => {
+                if !is_up {
+                    self.fail_forwards(world, peer);
+                }
+                return None;
+            }
             Message::Resume { token } => {
                 self.store.as_mut()?.resume(world, token);
                 self.share_token(world);
@@ -141,7 +180,7 @@ impl Runner {
             }
             Message::Request(from, id, request) => {
                 let number = world.next_id();
-                self.requests.insert(number, from);
+                self.requests.insert(number, (from, request));
                 let request = self.convert(world, (number, from), id, request);
                 Event::Request(number, child_id(id), request)
             }
@@ -160,7 +199,8 @@ impl Runner {
             return Request::Ticket;
         };
         let request = match operation {
-            Operation::Call => return Request::Locate,
+            Operation::Call | Operation::Cast(_) => return Request::Locate,
+            Operation::Discard => Request::DiscardState,
             Operation::Terminate => Request::Terminate,
             Operation::Start => {
                 let mut spec = new_spec(&world.plan, id, number);
@@ -197,6 +237,12 @@ impl Runner {
         Event::Peers(eligible.map(|(node, _)| node.clone()).collect())
     }
 
+    fn is_draining(&self, world: &World) -> bool {
+        let managers = &world.nodes[self.pid.node].tables.names.managers;
+        let own = managers.get(&crate::node(self.pid.node));
+        own.is_some_and(|index| world.participants[*index].draining)
+    }
+
     fn step(&mut self, world: &mut World, event: Event) {
         let (pid, slot) = (self.pid, self.slot);
         world.trace(format_args!("{pid:?} p{slot} < {event:?}"));
@@ -223,15 +269,14 @@ impl Runner {
             }
             Effect::Start { id, state, .. } => {
                 let token = self.store.as_ref().map(RaftStore::token);
-                let child = Child::spawn(world, self.pid, id[0], token);
+                let casts = self.casts.get(&id[0]).cloned().unwrap_or_default();
+                let child = Child::spawn(world, self.pid, id[0], token, state.as_deref(), casts);
                 let previous = self.children.insert(id[0], child);
                 assert_eq!(previous, None, "a partition started a child twice");
                 world.observe_start(child, state.as_deref().map(Pid::decode));
             }
             Effect::Register(id) => world.send(self.children[&id[0]], Message::Register),
-            Effect::Drain(id, _) | Effect::TryDrain(id, _) => {
-                world.send(self.children[&id[0]], Message::Drain)
-            }
+            Effect::Drain(id, mode) => world.send(self.children[&id[0]], Message::Drain(mode)),
             Effect::WarnLinks(id) => world.send(self.children[&id[0]], Message::LinkWarning),
             Effect::Stop(id) => world.send(self.children[&id[0]], Message::Stop),
             Effect::Kill(id) => self
@@ -247,12 +292,14 @@ impl Runner {
                     .for_each(|child| world.send(*child, Message::Timer));
             }
             Effect::Reply(request, id, reply) => {
-                let from = self
+                self.forwards.remove(&request);
+                let (from, _) = self
                     .requests
                     .remove(&request)
                     .expect("a request has one reply");
                 let outcome = match reply {
                     Reply::Running => Outcome::Located(self.children[&id[0]]),
+                    Reply::Forwarded => self.answer.take().expect("the event has one"),
                     reply => Outcome::Partition(reply),
                 };
                 world.reply(self.pid, from, outcome);
@@ -262,8 +309,16 @@ impl Runner {
                 let delay = world.up_to(world.plan.child_delay.times(4));
                 world.send_after(delay, self.pid, Message::Partition(Event::Turn));
             }
-            Effect::Notify(..) | Effect::EndTurn | Effect::Forward(..) | Effect::ReadPeers => {}
+            Effect::Notify(id, Notice::CastsDropped) => {
+                let casts = self.casts.remove(&id[0]).unwrap_or_default();
+                world.observe_lost_casts(self.pid, id[0], &casts);
+            }
+            Effect::Forward(request, id) => self.forward(world, request, id[0]),
+            Effect::ReadPeers => world.send(self.pid, Message::ReadPeers),
+            Effect::Stalled(total) => world.record_stall(self.pid.node, total),
+            Effect::Notify(..) | Effect::EndTurn => {}
             Effect::HandOn | Effect::Decline | Effect::Movable | Effect::Detach => {
+                self.is_detached |= effect == Effect::Detach;
                 world.send(self.manager, Message::Slot(self.pid, effect));
             }
             Effect::Exit => self.flow = Flow::Exit,

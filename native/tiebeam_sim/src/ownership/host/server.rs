@@ -14,7 +14,7 @@ use tiebeam_core::{
 use super::codec::{decode_claim, encode_number, node_index};
 use super::{Key, Message, Pid, Process, Status, decode_number};
 use crate::ownership::World;
-use crate::ownership::plan::{Id, Mutant, STORE_BYTES};
+use crate::ownership::plan::{Id, Mutant};
 use crate::{ConfigHook, Fault};
 
 // Registry scopes.
@@ -91,6 +91,7 @@ impl World {
         self.nodes[node].server = Some(self.new_pid(node));
         self.nodes[node].tables = Tables::default();
         let (mutant, log_bytes) = (self.plan.mutant, self.plan.log_bytes);
+        let store_bytes = self.plan.store_bytes;
         let mut clock = self.now.as_micros();
         if self.nodes[node].status == Status::Down {
             self.apply(Fault::Restart(crate::node(node)));
@@ -107,7 +108,7 @@ impl World {
             // The node waits for its seeds before it bootstraps.
             core.contact(now, Contact::Searching(false));
         }
-        core.shrink_store(STORE_BYTES, log_bytes);
+        core.shrink_store(store_bytes, log_bytes);
         if let Some(Mutant::Cluster(mutate)) = mutant {
             mutate(core);
         }

@@ -1,5 +1,6 @@
 //! A partition's store with voters: local reads, and fenced writes to the Raft group.
 
+use tiebeam_core::dynamic_supervisor::MAX_RESERVATIONS;
 use tiebeam_core::dynamic_supervisor::partition::{Batch, ChildId, StoreReply, StoreRequest};
 use tiebeam_core::raft::fsm::{Expect, Kind};
 use tiebeam_core::raft::group::{self, Command, Fence, RequestOptions, Retention};
@@ -16,11 +17,16 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a bulk write waits for room.
 const BULK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The distance between the numbers of a partition's locks.
+const LOCK_STRIDE: usize = 16;
+
 pub(super) struct RaftStore {
     runner: Pid,
     slot: u8,
     /// The partition's claim, or the reservation once that is held.
     fence: Fence,
+    /// The lock for the reservation.
+    lock: u8,
     pending: Option<StoreRequest>,
 }
 
@@ -32,6 +38,7 @@ impl RaftStore {
             runner,
             slot,
             fence,
+            lock: slot,
             pending: None,
         }
     }
@@ -79,18 +86,24 @@ impl RaftStore {
                 (options, timeout) = (options.bulk(Key::Handoff.with(&[])), BULK_TIMEOUT);
                 self.replace_batch(batch)
             }
+            StoreRequest::SavePart(batch, following) => {
+                options = options.bulk(Key::Handoff.with(&[])).followed_by(*following);
+                timeout = BULK_TIMEOUT;
+                self.replace_batch(batch)
+            }
             StoreRequest::Prune(batches) => self.replace_batch(&batches[0]),
             StoreRequest::Reserve(ids) if self.has_reservation() => Command::Update {
                 kind: Kind::Lock,
-                name: vec![self.slot],
+                name: vec![self.lock],
                 token: self.fence.token,
                 value: encode_claim(world, self.runner, &ids.concat()),
             },
             StoreRequest::Reserve(ids) => {
+                self.lock = self.free_lock(world) as u8;
                 options = options.retained(Retention::Session);
                 Command::Acquire {
                     kind: Kind::Lock,
-                    name: vec![self.slot],
+                    name: vec![self.lock],
                     value: encode_claim(world, self.runner, &ids.concat()),
                     ttl: None,
                     pid: self.runner.encode(),
@@ -101,6 +114,18 @@ impl RaftStore {
         };
         self.pending = Some(request);
         world.submit(self.runner, group::Request { command, timeout }, options);
+    }
+
+    /// Prefers a lock that an attempt with an unknown outcome has acquired.
+    fn free_lock(&self, world: &World) -> usize {
+        let claims = &world.nodes[self.runner.node].tables.claims;
+        let holder = |lock| {
+            claims
+                .get(&(Kind::Lock, lock))
+                .map(|it| decode_claim(&it.value).0)
+        };
+        let find = |pid| locks(self.slot.into()).find(|lock| holder(*lock) == pid);
+        (find(Some(self.runner)).or_else(|| find(None))).unwrap_or(self.slot.into())
     }
 
     fn replace_batch(&self, batch: &Batch) -> Command {
@@ -135,7 +160,7 @@ impl RaftStore {
                 return None;
             }
             StoreRequest::Reserve(_) if !self.has_reservation() => {
-                self.fence = Fence::new(Kind::Lock, vec![self.slot], index);
+                self.fence = Fence::new(Kind::Lock, vec![self.lock], index);
             }
             _ => {}
         }
@@ -143,12 +168,20 @@ impl RaftStore {
     }
 }
 
+fn locks(slot: usize) -> impl Iterator<Item = usize> {
+    (0..MAX_RESERVATIONS as usize).map(move |index| slot + index * LOCK_STRIDE)
+}
+
 impl World {
+    /// The holders of a partition's reservations, with their children.
+    pub(super) fn reservers(&self, node: usize, slot: usize) -> impl Iterator<Item = (Pid, &[u8])> {
+        let claims = &self.nodes[node].tables.claims;
+        let held = locks(slot).filter_map(|lock| claims.get(&(Kind::Lock, lock)));
+        held.map(|claim| decode_claim(&claim.value))
+    }
+
     fn reservation(&self, node: usize, slot: usize) -> Vec<ChildId> {
-        let claim = self.nodes[node].tables.claims.get(&(Kind::Lock, slot));
-        let ids = claim
-            .into_iter()
-            .flat_map(|claim| decode_claim(&claim.value).1);
+        let ids = self.reservers(node, slot).flat_map(|(_, ids)| ids);
         ids.copied().map(child_id).collect()
     }
 
@@ -166,10 +199,7 @@ impl World {
                     decode_spec(&self.plan, key[1], &stored.value),
                 ));
             } else if let Some(key) = key.strip_prefix(&[Key::Handoff as u8, slot as u8]) {
-                batches.push((
-                    stored.revision,
-                    decode_batch(&self.plan, key, &stored.value),
-                ));
+                batches.push((stored.revision, decode_batch(key, &stored.value)));
             }
         }
         children.retain(|(id, _)| ids.is_none_or(|ids| ids.contains(id)));

@@ -81,7 +81,12 @@ impl Worker {
                 self.is_suspended = false;
                 world.check_token(self.pid, Work::Slot(self.slot), token);
             }
-            Message::Release(_) => self.stop(world, Duration::from_secs(1)),
+            Message::Release(_) => {
+                self.stop(world, Duration::from_secs(1));
+                // The runner bounds the cleanup.
+                let timeout = world.plan.reconciler.limits.release;
+                world.send_after(timeout, self.pid, Message::Stop);
+            }
             Message::Partition(Event::Lost) => self.stop(world, Duration::from_millis(100)),
             Message::Stop => return Flow::Exit,
             other => unreachable!("unexpected message for a worker: {other:?}"),

@@ -3,23 +3,23 @@
 //! | release | outcome |
 //! |---|---|
 //! | for balance, before it has detached | cancelled: the partition stays |
-//! | detached, on a node that keeps running | postponed: the reserved children run on here, and one of them tries again from time to time |
-//! | any other | retried until its timeout, when the states are dropped |
+//! | any other on a node that keeps running | postponed: the reserved children run on here, and one of them tries again from time to time |
+//! | a stop | retried until it [gives up](super::deadline), and drops the states |
 
 use alloc::vec::Vec;
 
-use super::{Batch, Notice, Partition, Process, RETRY_DELAY, Record, Release, ReleaseTimer, Timer};
+use super::{Batch, Notice, Partition, Process, RETRY_DELAY, Record, ReleaseTimer, Timer};
 use crate::time::Duration;
 
 /// How long a partition stays after its release was cancelled.
 const STORE_FULL_BACKOFF: Duration = Duration::from_secs(60);
 
-/// How often a postponed release tries again. Each failed attempt restarts one child, but until one
-/// succeeds, no reserved child can be terminated.
+/// How often a postponed release tries again. Each failed attempt restarts one child.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Partition {
     pub(in super::super) fn on_save_rejected(&mut self, batch: &Batch) {
+        let patience = self.patience();
         let Some(release) = &mut self.release else {
             return;
         };
@@ -30,10 +30,10 @@ impl Partition {
         release.is_store_full = true;
         release.window.shrink_batches(batch.states.len());
         // The store is often full only until the next owners have consumed earlier batches.
-        let is_stuck =
-            release.is_postponed || !self.timers.is_set(&Timer::Release(ReleaseTimer::Unpace));
+        let is_stuck = release.is_postponed || self.now.since(release.handed_off) >= patience;
+        let may_wait = !release.is_stop() && !self.settings.eventual;
         self.set_release_timer(ReleaseTimer::Save, RETRY_DELAY);
-        if is_stuck && self.awaits_room() && !self.is_suspended {
+        if is_stuck && may_wait && !self.is_suspended {
             self.postpone();
         }
     }
@@ -50,14 +50,8 @@ impl Partition {
         self.advance_all();
     }
 
-    /// Whether the release outlasts its timeout, because an exit would needlessly drop states.
-    pub(super) fn awaits_room(&self) -> bool {
-        self.release.as_ref().is_some_and(|release| {
-            (release.is_store_full || release.window.has_unsaved())
-                && release.reservation.is_some()
-                && release.reason != Release::Shutdown
-                && !self.settings.eventual
-        })
+    pub(in super::super) fn is_store_full(&self) -> bool {
+        self.release.as_ref().is_some_and(|it| it.is_store_full)
     }
 
     /// Restarts the stopped children with their states. No batch may be in flight, or the store
@@ -67,6 +61,7 @@ impl Partition {
             return;
         };
         (release.is_postponed, release.is_paced) = (true, true);
+        release.retry_at = Some(self.now + PROBE_INTERVAL);
         let mut stopped = Vec::new();
         for (id, child) in &self.children {
             if child.is_unsaved && (child.record, child.process) == (Record::Stored, Process::Idle)
@@ -82,15 +77,12 @@ impl Partition {
         }
         self.timers
             .cancel(&Timer::Release(ReleaseTimer::AbortStarts));
-        self.set_release_timer(ReleaseTimer::Probe, PROBE_INTERVAL);
     }
 
     pub(super) fn may_drain(&self) -> bool {
         let postponed = self.release.as_ref().filter(|release| release.is_postponed);
         postponed.is_none_or(|release| {
-            release.window.is_idle()
-                && release.large.is_empty()
-                && !self.timers.is_set(&Timer::Release(ReleaseTimer::Probe))
+            release.window.is_idle() && release.large.is_empty() && release.retry_at.is_none()
         })
     }
 
@@ -98,7 +90,6 @@ impl Partition {
         if let Some(release) = &mut self.release {
             release.is_postponed = false;
         }
-        self.timers.cancel(&Timer::Release(ReleaseTimer::Probe));
         self.restart_release_timers();
     }
 }

@@ -7,23 +7,22 @@
 //! |---|---|
 //! | for balance | the child restarts here with its state, and stays |
 //! | any other on a node that keeps running | the release is [postponed](super::full_store) |
-//! | a shutdown | retried until [`ReleasePlan::large_states`](super::ReleasePlan::large_states), when the state is dropped |
+//! | a stop | retried until it [gives up](super::deadline), and drops the state |
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::super::stored_states::part_batch;
-use super::super::{Batch, ChildId, DropCause, Notice, Partition, Release, StoreRequest, Timer};
-use super::{Job, Process, RETRY_DELAY, ReleaseTimer};
+use super::super::{Batch, ChildId, DropCause, Notice, Partition, StoreRequest, Timer};
+use super::{Job, Mutation, Process, RETRY_DELAY, ReleaseTimer};
 use crate::dynamic_supervisor::parts::{MAX_STATE_BYTES, Part};
 use crate::time::Instant;
 
 #[derive(Debug)]
 pub(in super::super) struct LargeStates {
     queued: BTreeSet<ChildId>,
-    /// When the first of them was queued, and when a part was last stored.
-    since: Instant,
+    /// When the first of them was queued, or a part was last stored.
     progress: Instant,
     write: Option<Write>,
     /// The keys of parts that must be deleted.
@@ -48,7 +47,6 @@ impl LargeStates {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             queued: BTreeSet::new(),
-            since: now,
             progress: now,
             write: None,
             abandoned: Vec::new(),
@@ -59,9 +57,8 @@ impl LargeStates {
         self.queued.is_empty()
     }
 
-    /// Returns whether the state was queued.
-    pub(super) fn remove(&mut self, id: &ChildId) -> bool {
-        self.queued.remove(id)
+    pub(super) fn remove(&mut self, id: &ChildId) {
+        self.queued.remove(id);
     }
 
     pub(in super::super) fn take_abandoned(&mut self) -> Vec<Batch> {
@@ -76,12 +73,12 @@ impl Partition {
         let (Some(release), Some(child)) = (&mut self.release, self.children.get(id)) else {
             return;
         };
-        if bytes <= MAX_STATE_BYTES && (self.settings.eventual || !self.has_old_peers) {
+        if bytes <= MAX_STATE_BYTES {
             if release.large.is_empty() {
-                (release.large.since, release.large.progress) = (self.now, self.now);
+                release.large.progress = self.now;
             }
             release.large.queued.insert(id.clone());
-        } else if release.reason != Release::Balance || child.history.failed_starts > 0 {
+        } else if release.is_stop() || child.history.failed_starts > 0 {
             self.abandon_large(id);
             self.drop_state(id, DropCause::TooLarge);
         } else if child.process == Process::Idle {
@@ -91,40 +88,36 @@ impl Partition {
         }
     }
 
-    /// Queues the next write, or gives up. No write of a handoff may be in flight.
+    /// Queues the next write, or postpones the move. No write of a handoff may be in flight.
     pub(super) fn continue_large(&mut self) {
         let Some(release) = self.release.as_ref().filter(|it| !it.large.is_empty()) else {
             return;
         };
-        let is_stuck = self.now.since(release.large.progress) >= self.plan().replies
+        let is_stuck = self.now.since(release.large.progress) >= self.patience()
+            && !release.is_stop()
             && !self.settings.eventual;
         let is_due = release.window.is_idle()
             && !release.needs_flush
             && !self.timers.is_set(&Timer::Release(ReleaseTimer::SavePart));
-        match release.reason {
-            Release::Balance if is_stuck => {
-                for id in release.large.queued.clone() {
-                    if self.children.get(&id).map(|it| it.process) == Some(Process::Idle) {
-                        self.restart_here(&id);
-                    }
+        if is_stuck && release.is_optional {
+            for id in release.large.queued.clone() {
+                if self.children.get(&id).map(|it| it.process) == Some(Process::Idle) {
+                    self.restart_here(&id);
                 }
             }
-            Release::Move if is_stuck && self.is_detached() => {
-                if let Some(release) = &mut self.release {
-                    (release.is_store_full, release.large.progress) = (true, self.now);
-                }
-                self.postpone();
+        } else if is_stuck {
+            if let Some(release) = &mut self.release {
+                (release.is_store_full, release.large.progress) = (true, self.now);
             }
-            _ if is_due => self.store.push_once(Job::SaveLarge),
-            _ => {}
+            self.postpone();
+        } else if is_due {
+            self.store.push_once(Job::SaveLarge);
         }
     }
 
     fn restart_here(&mut self, id: &ChildId) {
         self.abandon_large(id);
-        if let Some(child) = self.children.get_mut(id) {
-            child.is_kept = true;
-        }
+        self.keep(id);
         self.notify(id, Notice::MovePostponed);
         self.start(id);
     }
@@ -148,7 +141,9 @@ impl Partition {
         Some(StoreRequest::SavePart(batch, part.following()))
     }
 
-    pub(in super::super) fn on_part_saved(&mut self, is_last: bool) {
+    pub(in super::super) fn on_part_saved(&mut self, following: usize) {
+        let is_last = following == 0 || self.has_mutation(Mutation::SkipsParts);
+        self.record_progress();
         let Some(large) = self.release.as_mut().map(|release| &mut release.large) else {
             return;
         };
@@ -175,16 +170,5 @@ impl Partition {
             large.abandoned.extend(keys);
             self.store.push_once(Job::DeleteParts);
         }
-    }
-
-    /// Whether the release outlasts its timeout for large states, which wait for those of all other
-    /// partitions. One that began late still has some time.
-    pub(super) fn awaits_large(&self) -> bool {
-        let plan = self.plan();
-        self.release.as_ref().is_some_and(|release| {
-            let limit = (release.began + plan.large_states).max(release.large.since + plan.trial);
-            let is_limited = release.reason == Release::Shutdown || !self.is_detached();
-            !release.large.is_empty() && (self.now < limit || !is_limited)
-        })
     }
 }

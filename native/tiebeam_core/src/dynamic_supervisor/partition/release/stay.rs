@@ -1,18 +1,19 @@
 //! The children that stay on this node when their partition moves for balance.
 //!
-//! A child stays if it has no handoff, or if [its drain is undone](Effect::TryDrain). The partition
+//! A child stays if it has no handoff, or if [its drain](Effect::Drain) is declined. The partition
 //! moves all the same, so that new children spread, and keeps these children reserved. The owner
 //! [forwards](Effect::Forward) their requests. Each stays until it exits, and then restarts on the
-//! owner, or until a release that is not for balance.
+//! owner, or until a release that is not optional. Those with a handoff try again, with backoff.
 
-use alloc::vec::Vec;
-
-use super::super::{ChildId, Effect, Notice, Partition, Release, Timer};
-use super::{Child, Job, Mutation, Process, Record, ReleaseTimer};
+use super::super::{ChildId, Effect, Partition, Timer};
+use super::{Child, Job, Mutation, Process, Record};
 use crate::time::Duration;
 
 /// How often a partition checks whether it can move after all, or its children may still stay.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Minimum time until the children that have failed to move try again.
+const MIN_BACKOFF: Duration = Duration::from_secs(60);
 
 impl Partition {
     /// Whether a move for balance must not stop this child's process.
@@ -26,8 +27,8 @@ impl Partition {
     }
 
     pub(in super::super) fn stays(&self, child: &Child) -> bool {
-        let reason = self.release.as_ref().map(|release| release.reason);
-        reason == Some(Release::Balance) && self.would_stay(child)
+        let release = self.release.as_ref();
+        release.is_some_and(|it| it.is_optional || child.is_kept) && self.would_stay(child)
     }
 
     pub(super) fn has_staying(&self) -> bool {
@@ -36,7 +37,8 @@ impl Partition {
 
     /// Whether the partition has moved, and only runs the children that stay.
     pub fn is_settled(&self) -> bool {
-        self.is_detached() && self.children.values().all(|child| self.stays(child))
+        let is_optional = self.release.as_ref().is_some_and(|it| it.is_optional);
+        is_optional && self.is_detached() && self.children.values().all(|child| self.stays(child))
     }
 
     /// Whether a move for balance needs a next owner that forwards requests, and there may be none.
@@ -45,7 +47,7 @@ impl Partition {
             let is_temporary = child.is_immovable() && !self.has_mutation(Mutation::MovesTemporary);
             is_temporary || self.would_stay(child)
         };
-        (self.has_old_peers || self.peers.is_empty()) && self.children.values().any(is_needed)
+        self.peers.is_empty() && self.children.values().any(is_needed)
     }
 
     pub(super) fn decline(&mut self, duration: Duration) {
@@ -67,20 +69,41 @@ impl Partition {
         let Some(child) = child.filter(|child| child.process == Process::Draining) else {
             return;
         };
-        (child.process, child.backlog) = (Process::Running, None);
-        if let Some(release) = &mut self.release {
-            (child.is_kept, release.may_detach) = (true, true);
+        child.process = Process::Running;
+        // Otherwise the drain has become more urgent since, and is repeated.
+        if self.release.as_ref().is_some_and(|it| it.is_optional) {
+            self.keep(id);
         }
         self.on_child_left(id);
         self.advance(id);
     }
 
-    /// Whether a forwarded request for this child is carried out here.
-    pub(in super::super) fn serves_staying(&self, id: &ChildId) -> bool {
-        let is_served = |child: &Child| {
-            (child.record, child.process) == (Record::Stored, Process::Running) && self.stays(child)
+    /// Lets a child stay until the next attempt. Waiting for as long as the release has taken
+    /// doubles the backoff each time.
+    pub(super) fn keep(&mut self, id: &ChildId) {
+        if let (Some(release), Some(child)) = (&mut self.release, self.children.get_mut(id)) {
+            child.is_kept = true;
+            let backoff = self.now.since(release.began).max(MIN_BACKOFF);
+            release.retry_at.get_or_insert(self.now + backoff);
+        }
+    }
+
+    /// Whether a forwarded request for this child is carried out here, because its move may take
+    /// any time.
+    pub(in super::super) fn serves_reserved(&self, id: &ChildId) -> bool {
+        let (Some(release), Some(child)) = (&self.release, self.children.get(id)) else {
+            return false;
         };
-        self.is_detached() && !self.is_suspended && self.children.get(id).is_some_and(is_served)
+        let may_stay = match child.process {
+            Process::Running => self.stays(child) || release.is_postponed,
+            Process::Draining => !release.is_optional && release.window.is_slow(id),
+            _ => false,
+        };
+        may_stay
+            && !release.is_stop()
+            && child.record == Record::Stored
+            && self.is_detached()
+            && !self.is_suspended
     }
 
     /// Whether a releasing partition still loads the changes of other replicas.
@@ -89,24 +112,22 @@ impl Partition {
     }
 
     pub(super) fn review_staying(&mut self) {
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        let may_settle = release.is_optional && release.reservation.is_some();
+        if release.retry_at.take_if(|at| self.now >= *at).is_some() {
+            self.children.values_mut().for_each(|it| it.is_kept = false);
+            self.restart_release_timers();
+            self.advance_all();
+        }
+        if !may_settle {
+            return;
+        }
         self.effects.push(Effect::ReadPeers);
-        self.set_release_timer(ReleaseTimer::Review, REVIEW_INTERVAL);
         // A change may have arrived before a child was kept.
         if self.settings.eventual && self.stale.as_ref().is_none_or(|ids| !ids.is_empty()) {
             self.store.push_once(Job::Load);
-        }
-    }
-
-    /// The release has run out of time, but an exit would kill the children that stay.
-    pub(super) fn kill_slow_stops(&mut self) {
-        let stopping = self.children.iter();
-        let stopping = stopping.filter(|(_, child)| matches!(child.process, Process::Stopping(_)));
-        for id in stopping.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.notify(&id, Notice::ShutdownCutShort);
-            self.kill(&id);
-        }
-        if !self.is_settled() {
-            self.set_release_timer(ReleaseTimer::Exit, self.plan().store);
         }
     }
 }

@@ -15,17 +15,25 @@ pub(super) enum Turn {
 }
 
 impl Partition {
-    /// The wait is limited, because a platform kills a node that is slow to stop.
     pub(super) fn request_turn(&mut self) {
         let needs_turn = self.settings.takes_turns && !self.children.is_empty();
         if let Some(release) = &mut self.release
-            && release.may_detach
+            && release.is_paced
             && needs_turn
         {
             release.turn = Turn::Awaited;
             self.effects.push(Effect::RequestTurn(self.children.len()));
-            let limit = self.random.jitter(self.settings.release_timeout);
-            self.set_release_timer(ReleaseTimer::Turn, limit);
+            self.limit_turn();
+        }
+    }
+
+    /// The wait ends before a stop would give up.
+    pub(super) fn limit_turn(&mut self) {
+        if self.awaits_turn() {
+            let limit = self.random.jitter(self.patience().times(2));
+            let limit = limit.minus(limit.divided(10));
+            self.timers
+                .set_if_earlier(Timer::Release(ReleaseTimer::Turn), self.now + limit);
         }
     }
 
@@ -40,7 +48,7 @@ impl Partition {
         {
             release.turn = Turn::Held;
             self.timers.cancel(&Timer::Release(ReleaseTimer::Turn));
-            self.extend_deadline();
+            self.record_handoff();
         }
     }
 

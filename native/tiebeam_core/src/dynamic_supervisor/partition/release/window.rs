@@ -18,6 +18,9 @@ const INITIAL_DRAINS: usize = 4;
 const SKIP_DELAY: Duration = Duration::from_millis(100);
 const SKIP_DELAY_STEP: Duration = Duration::from_millis(25);
 
+/// The number of slow children that it takes a few seconds to skip.
+const MANY_SLOW: usize = 20;
+
 /// Maximum number of children that have stopped serving calls, and are not stored yet.
 const MAX_CHILDREN: usize = 64;
 
@@ -84,6 +87,14 @@ impl Window {
             self.slow.insert(id.clone());
             self.max_drains = Some(self.max_drains().div_ceil(2));
         }
+    }
+
+    pub(super) fn is_slow(&self, id: &ChildId) -> bool {
+        self.slow.contains(id)
+    }
+
+    pub(super) fn has_many_slow(&self) -> bool {
+        self.slow.len() >= MANY_SLOW
     }
 
     pub(super) fn finish_drain(&mut self, id: &ChildId) {

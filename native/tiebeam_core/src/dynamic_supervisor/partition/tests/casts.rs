@@ -40,7 +40,7 @@ fn child_starts_again_without_using_up_restarts() {
 #[test]
 fn release_lets_child_handle_them_first() {
     let mut host = Host::running_as(Restart::Transient);
-    host.send(Event::Release(Release::Move));
+    host.send(Event::Release(Mode::Drain));
     host.send(Event::Suspend);
     assert_eq!(host.exit_with_casts(Exit::Normal, true), []);
     assert_eq!(starts_with_state(&host.send(Event::Resume)), Some(false));
@@ -49,13 +49,40 @@ fn release_lets_child_handle_them_first() {
 }
 
 #[test]
+fn slow_start_for_them_is_not_aborted() {
+    let mut host = Host::running_as(Restart::Transient);
+    host.send(Event::Release(Mode::Drain));
+    host.exit_with_casts(Exit::Normal, true);
+    assert!(!host.pass(60).contains(&Effect::Kill(id(0))));
+}
+
+#[test]
 fn failed_start_does_not_prolong_release() {
     let mut host = Host::running_as(Restart::Transient);
-    host.send(Event::Release(Release::Shutdown));
+    host.send(Event::Release(STOP));
     host.exit_with_casts(Exit::Normal, true);
     let effects = host.send(Event::Exited(id(0), Exit::StartFailed));
     assert!(effects.contains(&dropped()));
     assert_eq!(starts_with_state(&effects), None);
+}
+
+#[test]
+fn outage_keeps_them_for_the_restart() {
+    for is_releasing in [false, true] {
+        let mut host = Host::running_as(Restart::Permanent);
+        if is_releasing {
+            host.send(Event::Release(Mode::Drain));
+            host.pass(1);
+        }
+        host.send(Event::Suspend);
+        host.send(Event::Drained(id(0), Handoff::State([7].into())));
+        let mut effects = host.exit_with_casts(Exit::Interrupted, true);
+        effects.extend(host.send(Event::Resume));
+        effects.extend(host.pass(1));
+        assert!(!effects.contains(&dropped()));
+        assert_eq!(store_request(&effects), None);
+        assert_eq!(starts_with_state(&effects), Some(true));
+    }
 }
 
 #[test]

@@ -8,9 +8,9 @@ fn large_state() -> Vec<u8> {
 
 /// Child 0 has a large state, and child 1 a small one. The store accepts this many parts. Returns
 /// what it holds after half a minute, and all effects.
-fn release(host: &mut Host, reason: Release, parts: usize) -> (Vec<Batch>, Vec<Effect>) {
+fn release(host: &mut Host, mode: Mode, parts: usize) -> (Vec<Batch>, Vec<Effect>) {
     let (mut batches, mut effects) = (Vec::<Batch>::new(), Vec::new());
-    let mut events = VecDeque::from([Event::Release(reason)]);
+    let mut events = VecDeque::from([Event::Release(mode)]);
     while host.now < Instant::ZERO + Duration::from_secs(30) {
         let event = events.pop_front().unwrap_or_else(|| {
             host.now = host.now + Duration::from_millis(100);
@@ -19,7 +19,7 @@ fn release(host: &mut Host, reason: Release, parts: usize) -> (Vec<Batch>, Vec<E
         for effect in host.send(event) {
             effects.push(effect.clone());
             events.push_back(match effect {
-                Effect::Drain(child, _) | Effect::TryDrain(child, _) => {
+                Effect::Drain(child, _) => {
                     let state = if child == id(0) {
                         large_state()
                     } else {
@@ -84,11 +84,7 @@ fn receive(batches: Vec<Batch>) -> (Option<Vec<u8>>, usize) {
 
 #[test]
 fn large_state_follows_small_ones_and_is_deleted_after_its_start() {
-    let (batches, effects) = release(
-        &mut Host::running(2, Restart::Permanent),
-        Release::Shutdown,
-        3,
-    );
+    let (batches, effects) = release(&mut Host::running(2, Restart::Permanent), STOP, 3);
     assert_eq!(effects.last(), Some(&Effect::Exit));
     assert_eq!(batches[0].states[0].0, id(1));
     assert_eq!(receive(batches), (Some(large_state()), 3));
@@ -96,33 +92,18 @@ fn large_state_follows_small_ones_and_is_deleted_after_its_start() {
 
 #[test]
 fn stop_drops_a_state_without_room_and_the_next_owner_deletes_its_parts() {
-    let (batches, effects) = release(
-        &mut Host::running(2, Restart::Permanent),
-        Release::Shutdown,
-        2,
-    );
+    let (batches, effects) = release(&mut Host::running(2, Restart::Permanent), STOP, 2);
     assert_eq!(dropped(&effects), [(id(0), DropCause::NotStored)]);
     assert_eq!(receive(batches), (None, 2));
 }
 
 #[test]
 fn node_that_keeps_running_keeps_a_state_without_room() {
-    for reason in [Release::Balance, Release::Move] {
+    for mode in [Mode::Optional, Mode::Drain] {
         let mut host = Host::running(2, Restart::Permanent);
-        let (batches, effects) = release(&mut host, reason, 2);
+        let (batches, effects) = release(&mut host, mode, 2);
         assert_eq!((dropped(&effects), batches.len()), (vec![], 1));
         assert_eq!(starts_with_state(&effects), Some(true));
-        assert_eq!(host.partition.is_settled(), reason == Release::Balance);
-    }
-}
-
-#[test]
-fn old_peer_gets_no_parts() {
-    let too_large = vec![(id(0), DropCause::TooLarge)];
-    for (reason, lost) in [(Release::Balance, vec![]), (Release::Shutdown, too_large)] {
-        let mut host = Host::running(2, Restart::Permanent);
-        host.send(Event::OldPeers(true));
-        let (batches, effects) = release(&mut host, reason, 3);
-        assert_eq!((dropped(&effects), batches.len()), (lost, 1));
+        assert_eq!(host.partition.is_settled(), mode == Mode::Optional);
     }
 }

@@ -1,4 +1,4 @@
-//! Children that stay behind in a move for balance, and busy ones in a stop.
+//! Children that stay behind in a move for balance.
 
 use super::*;
 
@@ -12,29 +12,13 @@ fn mixed() -> Host {
     host
 }
 
-/// Passes time, with a store that accepts everything.
-fn pass(host: &mut Host, seconds: u64) -> Vec<Effect> {
-    let end = host.now + Duration::from_secs(seconds);
-    let mut effects = Vec::new();
-    while host.partition.deadline().is_some_and(|due| due <= end) {
-        let mut new = host.wake();
-        while store_request(&new).is_some() {
-            effects.append(&mut new);
-            new = host.send(Event::Store(StoreReply::Done));
-        }
-        effects.append(&mut new);
-    }
-    host.now = end;
-    effects
-}
-
-/// Both children have stayed for a minute.
+/// Both children have stayed for half a minute.
 fn settled() -> Host {
     let mut host = mixed();
-    let trial = Effect::TryDrain(id(0), Duration::from_millis(2_500));
-    assert_eq!(host.send(Event::Release(Release::Balance)), [trial]);
+    let trial = Effect::Drain(id(0), Mode::Optional);
+    assert_eq!(host.send(Event::Release(Mode::Optional)), [trial]);
     host.send(Event::Drained(id(0), Handoff::Kept));
-    let mut effects = pass(&mut host, 60);
+    let mut effects = host.pass(30);
     effects.retain(|effect| *effect != Effect::ReadPeers);
     let reserve = Effect::Store(StoreRequest::Reserve(vec![id(0), id(1)]));
     assert_eq!(effects, [reserve, Effect::Detach]);
@@ -44,9 +28,9 @@ fn settled() -> Host {
 
 #[test]
 fn children_stay_until_a_release_that_is_not_for_balance() {
-    for reason in [Release::Move, Release::Shutdown] {
-        let effects = settled().send(Event::Release(reason));
-        let drain = |number| Effect::Drain(id(number), Duration::from_secs(5));
+    for mode in [Mode::Drain, STOP] {
+        let effects = settled().send(Event::Release(mode));
+        let drain = |number| Effect::Drain(id(number), mode);
         assert_eq!(effects, [drain(0), drain(1)]);
     }
 }
@@ -76,23 +60,20 @@ fn child_that_stayed_leaves_when_it_exits_or_is_terminated() {
 fn stateless_child_moves_only_on_request() {
     let mut host = mixed();
     host.partition.settings.moves_stateless = true;
-    let effects = host.send(Event::Release(Release::Balance));
-    assert!(effects.contains(&Effect::Drain(id(1), Duration::from_secs(5))));
+    let effects = host.send(Event::Release(Mode::Optional));
+    assert!(effects.contains(&Effect::Drain(id(1), Mode::Optional)));
 }
 
 #[test]
-fn partition_stays_beside_an_old_peer_or_without_a_reservation() {
+fn partition_stays_without_a_peer_or_a_reservation() {
     let mut host = mixed();
-    host.send(Event::OldPeers(true));
-    assert_eq!(
-        host.send(Event::Release(Release::Balance)),
-        [Effect::Decline]
-    );
+    host.send(Event::Peers(Vec::new()));
+    assert_eq!(host.send(Event::Release(Mode::Optional)), [Effect::Decline]);
     assert_eq!(host.wake(), [Effect::ReadPeers]);
-    host.send(Event::OldPeers(false));
+    host.send(Event::Peers(vec![NodeName::parse("b@host").unwrap()]));
     assert_eq!(host.wake(), [Effect::Movable]);
 
-    host.send(Event::Release(Release::Balance));
+    host.send(Event::Release(Mode::Optional));
     host.send(Event::Drained(id(0), Handoff::Kept));
     host.wake();
     assert!(
@@ -141,24 +122,16 @@ fn owner_forwards_a_request_until_it_is_answered() {
 }
 
 #[test]
-fn stop_waits_while_a_mailbox_shrinks_but_within_its_limit() {
-    for (handled_per_second, stopped_in) in [(0, 8), (1, 20)] {
-        let mut host = Host::running(1, Restart::Permanent);
-        host.send(Event::Release(Release::Shutdown));
-        let is_stopped = |second: &usize| {
-            let messages = 1_000 - handled_per_second * second;
-            host.send(Event::Backlog(id(0), messages));
-            pass(&mut host, 1).contains(&Effect::Notify(id(0), Notice::MessagesDropped(messages)))
-        };
-        assert_eq!((1..60).find(is_stopped), Some(stopped_in));
+fn declined_child_tries_again_with_backoff() {
+    let mut host = settled();
+    let mut attempts = Vec::new();
+    for second in 31..=600 {
+        let effects = host.pass(1);
+        assert!(!effects.contains(&Effect::Drain(id(1), Mode::Optional)));
+        if effects.contains(&Effect::Drain(id(0), Mode::Optional)) {
+            attempts.push(second);
+            host.send(Event::Drained(id(0), Handoff::Kept));
+        }
     }
-}
-
-#[test]
-fn many_busy_children_do_not_prolong_a_stop() {
-    let mut host = Host::running(250, Restart::Permanent);
-    host.send(Event::Release(Release::Shutdown));
-    let effects = pass(&mut host, 20);
-    let stops = effects.iter().filter(|it| matches!(it, Effect::Stop(_)));
-    assert_eq!(stops.count(), 250);
+    assert_eq!(attempts, [60, 120, 240, 480]);
 }

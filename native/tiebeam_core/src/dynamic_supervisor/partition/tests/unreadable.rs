@@ -2,68 +2,54 @@
 
 use super::*;
 
-/// Runs child 0 for a minute, or until it has started for good. Returns the notices.
-fn run(host: &mut Host, tally: Tally, starts_without_state: bool) -> Vec<Notice> {
-    let end = host.now + Duration::from_secs(60);
-    let mut notices = Vec::new();
-    let mut has_state = true;
-    while host.now < end {
-        let is_counted = notices.contains(&Notice::Unreadable);
-        let unreadable = tally.unreadable + u64::from(is_counted);
-        host.send(Event::Tally(Tally {
-            unreadable,
-            ..tally
-        }));
-        let effects = if has_state || !starts_without_state {
-            host.fail(Exit::StartFailed)
-        } else if host.started(0) == [Effect::Kill(id(0))] {
-            host.fail(Exit::Crashed)
-        } else {
-            break;
-        };
-        has_state = starts_with_state(&effects) == Some(true);
-        notices.extend(effects.iter().filter_map(|effect| match effect {
-            Effect::Notify(_, notice) => Some(*notice),
-            _ => None,
-        }));
-    }
-    notices
-}
-
-#[test]
-fn only_an_exceptional_state_is_dropped() {
-    let dropped = Notice::StateDropped(DropCause::StartFailed);
-    // The good states, the other unreadable ones, and whether this one is an exception.
-    let rows = [(1, 0, true), (19, 3, true), (0, 0, false), (10, 9, false)];
-    for delete_failing in [false, true] {
-        for (good, unreadable, is_exception) in rows {
-            let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
-            host.partition.settings.delete_failing = delete_failing;
-            let notices = run(&mut host, Tally { good, unreadable }, true);
-            assert_eq!(notices.contains(&dropped), is_exception, "{notices:?}");
-            let awaits_rollback = |notice: &Notice| matches!(notice, Notice::AwaitsRollback(_));
-            assert_eq!(notices.iter().any(awaits_rollback), !is_exception);
-        }
-    }
-}
-
-#[test]
-fn outage_blames_neither_state_nor_release() {
-    for good in [0, 19] {
-        let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
-        let unreadable = 0;
-        let mut notices = run(&mut host, Tally { good, unreadable }, false);
-        notices.retain(|notice| !matches!(notice, Notice::Failing(_)));
-        assert_eq!(notices, [Notice::GaveUp]);
-    }
-}
-
-#[test]
-fn start_does_not_replace_child_that_awaits_rollback() {
+/// Child 0 has failed to start with its state for an hour, and is starting again.
+fn failing() -> Host {
     let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
-    assert!(run(&mut host, Tally::default(), true).contains(&Notice::GaveUp));
+    let mut is_listed = false;
+    while host.now < Instant::from_millis(3_600_000) {
+        let effects = host.fail(Exit::StartFailed);
+        assert_eq!(starts_with_state(&effects), Some(true));
+        let is_notice = |it: &Effect| matches!(it, Effect::Notify(_, Notice::Unreadable(_)));
+        is_listed |= effects.iter().any(is_notice);
+    }
+    assert!(is_listed);
+    host
+}
+
+#[test]
+fn start_does_not_replace_a_child_that_has_a_state() {
+    let mut host = failing();
     host.send(Event::Exited(id(0), Exit::StartFailed));
     let start = Request::Start(spec(Restart::Permanent));
     let present = Effect::Reply(1, id(0), Reply::AlreadyPresent([0].into()));
     assert_eq!(host.send(Event::Request(1, id(0), start)), [present]);
+}
+
+#[test]
+fn discard_awaits_the_attempt_and_starts_the_child_without_its_state() {
+    let mut host = failing();
+    assert_eq!(
+        host.send(Event::Request(1, id(0), Request::DiscardState)),
+        []
+    );
+    let effects = host.send(Event::Exited(id(0), Exit::StartFailed));
+    for expected in [
+        Effect::Notify(id(0), Notice::StateDropped(DropCause::StartFailed)),
+        Effect::Notify(id(0), Notice::Recovered),
+        Effect::Reply(1, id(0), Reply::Discarded),
+        Effect::Store(StoreRequest::Prune(vec![Batch::new(vec![0], Vec::new())])),
+    ] {
+        assert!(effects.contains(&expected), "{expected:?} in {effects:?}");
+    }
+    assert_eq!(starts_with_state(&effects), Some(false));
+}
+
+#[test]
+fn discard_refuses_a_child_that_runs_or_does_not_exist() {
+    let mut host = failing();
+    host.started(0);
+    for (child, reply) in [(0, Reply::InUse), (1, Reply::NotFound)] {
+        let effects = host.send(Event::Request(1, id(child), Request::DiscardState));
+        assert_eq!(effects, [Effect::Reply(1, id(child), reply)]);
+    }
 }
