@@ -125,6 +125,10 @@ pub(crate) enum Command {
     Weight(WeightArguments),
     /// Set or remove a node's labels in rings and pools.
     Label(LabelArguments),
+    /// Delete the stored state with which a child or a ring partition fails to start.
+    ///
+    /// The work then starts without a state. /health names such work.
+    Discard(DiscardArguments),
     /// Watch membership, events and one member's traffic.
     ///
     /// Shows a live view in a terminal. Otherwise prints one line per member, then one per event.
@@ -443,6 +447,16 @@ pub(crate) struct MoveArguments {
     /// Print a JSON array of the affected nodes.
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiscardArguments {
+    #[command(flatten)]
+    pub(crate) member: MemberArguments,
+    /// The supervisor or ring.
+    pub(crate) name: String,
+    /// The child's ID, as text or in Erlang syntax, or the partition's number.
+    pub(crate) id: String,
 }
 
 /// An admin request for one node.

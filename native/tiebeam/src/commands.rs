@@ -3,6 +3,7 @@
 mod backup;
 pub(crate) mod completions;
 pub(crate) mod demo;
+pub(crate) mod discard;
 pub(crate) mod groups;
 pub(crate) mod kv;
 pub(crate) mod leader;

@@ -18,10 +18,10 @@ use crate::{member, registry, table};
 
 /// A participant: one node's process in a ring or a pool.
 #[derive(Debug, Clone, PartialEq)]
-struct Participant {
+pub(super) struct Participant {
     kind: TaskKind,
     name: Term,
-    pid: Pid,
+    pub(super) pid: Pid,
     meta: Map,
 }
 
@@ -30,7 +30,7 @@ impl Participant {
         self.meta.get(&Term::atom(key))
     }
 
-    fn is(&self, key: &'static str) -> bool {
+    pub(super) fn is(&self, key: &'static str) -> bool {
         self.metadata(key)
             .is_some_and(|value| value.is_atom("true"))
     }
@@ -407,7 +407,7 @@ pub(crate) async fn label(arguments: LabelArguments) -> Result<(), Failure> {
 }
 
 /// Finds the participants of one ring or pool.
-async fn task_participants(
+pub(super) async fn task_participants(
     member: &MemberArguments,
     target: &TargetArguments,
 ) -> Result<Vec<Participant>, Failure> {
