@@ -13,8 +13,8 @@
 //!    [`Action::Claim`] results in [`Event::Granted`] or [`Event::Refused`], each
 //!    [`Action::GiveBack`] in [`Event::GivenBack`], and each [`Action::Start`] eventually in
 //!    [`Event::Ended`].
-//! 5. A driver that stays after [`Action::End`] keeps reporting grants, and performs the resulting
-//!    actions. When its process exits, all remaining claims are released.
+//! 5. A driver that stays after [`Action::End`] keeps reporting grants and releases, and performs
+//!    the resulting actions. When its process exits, all remaining claims are released.
 //!
 //! # Mutual exclusion
 //!
@@ -145,6 +145,8 @@ pub struct Reconciler {
     /// The slots that are still to be claimed.
     queue: VecDeque<usize>,
     pending_claims: BTreeMap<usize, ClaimRequest>,
+    /// When an exiting participant last repeated the release of each claim.
+    repeated_releases: BTreeMap<usize, Instant>,
     declined: Declined,
     window: Window,
     /// The time of the previous step, which bounds the length of a stall.
@@ -197,6 +199,7 @@ impl Reconciler {
             timers: BTreeSet::new(),
             queue: VecDeque::new(),
             pending_claims: BTreeMap::new(),
+            repeated_releases: BTreeMap::new(),
             declined: Declined::default(),
             window: Window::default(),
             last_step: Instant::ZERO,
@@ -255,8 +258,12 @@ impl Reconciler {
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         if self.stopped {
-            if let Event::Granted { slot, token } = event {
-                self.granted_after_stop(slot, token, actions);
+            match event {
+                Event::Granted { slot, token } => self.granted_after_stop(slot, token, actions),
+                Event::GivenBack { slot, token, done } if !done => {
+                    self.release_again(now, slot, token, actions);
+                }
+                _ => {}
             }
             return;
         }
@@ -280,7 +287,12 @@ impl Reconciler {
             }
             Event::Granted { slot, token } => self.granted(now, slot, token, actions),
             Event::Refused { slot, why } => self.refused(now, slot, why, actions),
-            Event::GivenBack { slot, token, done } => self.on_released(now, slot, token, done),
+            Event::GivenBack { slot, token, done } => {
+                self.on_released(now, slot, token, done);
+                if !done && self.is_exiting() {
+                    self.release_again(now, slot, token, actions);
+                }
+            }
             Event::Lost { slot, token } => self.lost(now, slot, token, actions),
             Event::ServerGone => self.on_server_down(now, actions),
             Event::Started(slot) => self.started(now, slot, actions),

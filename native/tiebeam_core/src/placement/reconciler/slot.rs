@@ -250,6 +250,22 @@ impl Reconciler {
         }
     }
 
+    /// An exit awaits no unconfirmed release, but it may take long, and the claim would keep the
+    /// next owner out. A request that keeps failing immediately is not repeated.
+    pub(super) fn release_again(
+        &mut self,
+        now: Instant,
+        slot: usize,
+        token: u64,
+        actions: &mut Vec<Action>,
+    ) {
+        let is_in_use = self.slots.contains_key(&slot) || self.pending_claims.contains_key(&slot);
+        let last = self.repeated_releases.insert(slot, now);
+        if !is_in_use && last.is_none_or(|last| now.since(last) >= RETRY_DELAY) {
+            self.release_claim(slot, token, actions);
+        }
+    }
+
     pub(super) fn lost(
         &mut self,
         now: Instant,

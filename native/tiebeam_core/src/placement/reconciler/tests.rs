@@ -359,7 +359,8 @@ fn failed_runner_restarts_up_to_limit() {
         token: 2,
         done: false,
     });
-    assert_eq!(emitted, [Action::Withdraw, Action::End]);
+    assert_eq!(released_claims(&emitted), [1]);
+    assert_eq!(emitted[1..], [Action::Withdraw, Action::End]);
     assert_eq!(driver.reconciler.deadline(), None);
 }
 

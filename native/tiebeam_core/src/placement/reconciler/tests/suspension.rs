@@ -66,6 +66,14 @@ fn stop_without_a_quorum_does_not_await_the_claim() {
     let actions = driver.handle(Event::Ended(0));
     assert_eq!(released_claims(&actions), [0]);
     assert_eq!(actions.last(), Some(&Action::End));
+
+    // It repeats the request for as long as that times out.
+    let (slot, token, done) = (0, 1, false);
+    for (seconds, repeated) in [(2, 1), (2, 1), (0, 0)] {
+        driver.wait(SECOND.times(seconds));
+        let actions = driver.handle(Event::GivenBack { slot, token, done });
+        assert_eq!(released_claims(&actions).len(), repeated);
+    }
 }
 
 #[test]
