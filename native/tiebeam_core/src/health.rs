@@ -134,6 +134,23 @@ pub enum HealthError {
     /// The handler of a Rust ring uses a lock that a panic has poisoned.
     #[error("has a poisoned lock in its {0}; check its log and restart it")]
     Poisoned(WorkNames),
+    /// A ring's partition or a supervised child fails to start with its stored state. The text is
+    /// what `tiebeam discard` takes, such as `carts 3`, for the first of them.
+    #[error(
+        "has work that fails to start with its stored state; roll back, or drop that state with \
+         `tiebeam discard {0}`"
+    )]
+    UnreadableState(WorkNames),
+}
+
+impl HealthError {
+    /// Returns [`UnreadableState`](Self::UnreadableState) for the arguments of `tiebeam discard`.
+    /// Long ones become placeholders, because a truncated ID could be that of other work.
+    #[doc(hidden)]
+    pub fn unreadable_state(arguments: &str) -> Self {
+        let names = Some(WorkNames::new(arguments)).filter(|it| it.as_str() == arguments);
+        Self::UnreadableState(names.unwrap_or_else(|| WorkNames::new("NAME ID")))
+    }
 }
 
 impl Phase {
