@@ -476,8 +476,10 @@ defmodule Tiebeam.Native do
   @type trouble :: :raft_stopped | :foreign_group | :no_leader | {:failed, String.t()}
 
   @doc "Returns all reasons why `/health` fails. `failing_work` names what fails on this node."
-  @spec health_troubles(map, failing_work :: [String.t()]) :: [trouble]
-  def health_troubles(_observation, _failing_work), do: :erlang.nif_error(missing())
+  @spec health_troubles(map, failing_work :: [String.t()], discard :: String.t() | nil) :: [
+          trouble
+        ]
+  def health_troubles(_observation, _failing_work, _discard), do: :erlang.nif_error(missing())
 
   @doc "Runs a check on an observation from `status/1`."
   @spec health_check(map, :serving | {:ready, members :: pos_integer, leader? :: boolean}) ::
@@ -699,16 +701,11 @@ defmodule Tiebeam.Native do
           map | nil
   def crash_loop_step(_loop, _now, _event, _cooldown), do: :erlang.nif_error(missing())
 
-  @typedoc "The limits of a ring's handoff. Times are in milliseconds."
-  @type ring_limits :: %{atom => non_neg_integer}
+  @doc "Returns the maximum size of a handoff state."
+  @spec max_state_bytes() :: pos_integer
+  def max_state_bytes, do: :erlang.nif_error(missing())
 
-  @doc "See `tiebeam_core::placement::ring`, also for the next two functions."
-  @spec ring_limits(release_timeout :: non_neg_integer) :: ring_limits
-  def ring_limits(_release_timeout), do: :erlang.nif_error(missing())
-
-  @spec ring_start_verdict(facts :: map) :: :retry | :hand_on | :drop_state
-  def ring_start_verdict(_facts), do: :erlang.nif_error(missing())
-
+  @doc "See `tiebeam_core::placement::ring`."
   @spec ring_needs_restart(facts :: map) :: boolean
   def ring_needs_restart(_facts), do: :erlang.nif_error(missing())
 
@@ -720,9 +717,13 @@ defmodule Tiebeam.Native do
   def ring_count(_counts, _owners), do: :erlang.nif_error(missing())
 
   @doc "Returns one part of a handoff state and the size of the later ones, or `nil` after the last."
-  @spec state_part(write :: non_neg_integer, state :: binary, index :: non_neg_integer) ::
+  @spec state_part(count :: pos_integer, write :: non_neg_integer, binary, non_neg_integer) ::
           {binary, following :: non_neg_integer} | nil
-  def state_part(_write, _state, _index), do: :erlang.nif_error(missing())
+  def state_part(_count, _write, _state, _index), do: :erlang.nif_error(missing())
+
+  @doc "Returns the partition count with which a part was stored, if it has one."
+  @spec state_count(part :: binary) :: non_neg_integer | nil
+  def state_count(_part), do: :erlang.nif_error(missing())
 
   @doc "Returns a state, if these are all its parts."
   @spec state_join([binary]) :: binary | nil

@@ -231,7 +231,7 @@ defmodule Tiebeam.Placement do
   def participants({cluster, {kind, name}}) when kind in [:ring, :pool] do
     for {node, participant} <- View.participants(Manager.all(cluster, kind, name)),
         into: %{},
-        do: {node, Map.from_struct(participant)}
+        do: {node, Participant.to_map(participant)}
   end
 
   @doc """

@@ -58,10 +58,16 @@ defmodule Tiebeam.Ring do
 
   | if | then |
   |---|---|
-  | the handoff fails or is too slow, or another participant has none | the partition is not moved for balance. If it must move, its state is dropped with a warning |
-  | the state is not stored within three times `:release_timeout` | it is dropped with a warning |
-  | `c:on_own/3` keeps failing with it | the partition stays down, other nodes try it, and `/health` fails. The state waits for a rollback |
-  | it has failed for 30 s, and the node restores more than twice as many other states as it cannot | that state is dropped with a warning |
+  | a move for balance is slow, or its handoff fails | the partition stays, and tries again later |
+  | that happens in a drain | the drain waits. A failed handoff is retried, while the partition serves |
+  | a stop makes no progress, reaches the cluster's `:shutdown_grace_period`, or its handoff fails | the state is dropped, which is logged and counted |
+  | a node has no `c:handoff/1` | it gets no partitions while a node with one can take them. Otherwise it drops their states, which is logged and counted |
+  | `c:on_own/3` keeps failing with a state | the partition stays down, other nodes try it, and `/health` fails. The state waits for a rollback, or for `discard_state/2` |
+  | states were stored with another `:partitions` | the same applies to all partitions |
+
+  If a state may be lost, let the last clause of `c:on_own/3` accept any argument:
+
+      def on_own(_partition, _token, _unknown), do: {:ok, %{}}
 
   ## Failures
 
@@ -126,8 +132,9 @@ defmodule Tiebeam.Ring do
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
   - `:own_timeout` - the timeout for `c:on_own/3`, in milliseconds or `:infinity`. Default:
     30,000.
-  - `:release_timeout` - the timeout for `c:on_release/3`, including the calls queued ahead of it.
-    Queued casts extend it: see `cast/3`. Default: 5,000.
+  - `:release_timeout` - the timeout for `c:on_release/3`; 5,000 by default. If it is set, it also
+    limits how long a stop waits for a partition that makes no progress, and how long any move waits
+    for a deferred reply. Both are otherwise 18 s.
   - `:lost_timeout` - the timeout for `c:on_release/3` after the claim is lost. Must be less than
     an eighth of the cluster's `:session_ttl`: the owner detects the loss a quarter of the TTL
     before another node can own the partition, and half of that margin is reserved for clock
@@ -138,13 +145,13 @@ defmodule Tiebeam.Ring do
     has already exited within this many seconds. Default: 5.
   """
 
-  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Registry.Reads.RouteCache
-  alias Tiebeam.Ring.{Config, Follower, Partition, Report}
+  alias Tiebeam.Ring.{Config, Follower, Partition, Report, Store}
 
   @typedoc "A ring: the cluster's local name and the ring name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -229,8 +236,10 @@ defmodule Tiebeam.Ring do
   Replaces `c:handle_call/4` in a handler that replies later. It then returns `{:noreply, state}`,
   and any process passes `from` to `GenServer.reply/2`. `from` does not identify the caller.
 
-  Before a graceful move, the partition goes on handling its own messages until all calls have a
-  reply, for up to half of `:release_timeout`. Calls that are still open then fail.
+  A partition does not move for balance while a call is open for more than two seconds. In a drain
+  or a stop, it serves until the calls that were open have a reply. Calls that it defers meanwhile
+  fail if they are still open two seconds after that. No move waits for a call that is older than
+  18 s, or than `:release_timeout` if that is set.
   """
   @callback handle_call(
               partition,
@@ -322,13 +331,16 @@ defmodule Tiebeam.Ring do
     rebalance: [],
     settle: 500,
     own_timeout: 30_000,
-    release_timeout: 5_000,
+    release_timeout: nil,
     lost_timeout: 50,
     max_restarts: 3,
     max_seconds: 5
   ]
 
   @poll_interval 20
+
+  # How long a cast or a discard waits for an owner, in milliseconds: a call's default timeout.
+  @owner_timeout 5_000
 
   @doc """
   Starts the ring on this node, linked to the caller. See [Options](#module-options).
@@ -339,7 +351,8 @@ defmodule Tiebeam.Ring do
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
     options = Arguments.options!(options, @defaults)
-    Placement.check!(options, [:settle, :release_timeout, :lost_timeout], [:own_timeout])
+    optional = if options.release_timeout == nil, do: [], else: [:release_timeout]
+    Placement.check!(options, [:settle, :lost_timeout | optional], [:own_timeout])
     {module, argument} = handler!(options.handler)
     max_slots = Placement.max_slots()
 
@@ -359,8 +372,7 @@ defmodule Tiebeam.Ring do
       name: options.name,
       module: module,
       argument: argument,
-      count: partitions,
-      limits: Native.ring_limits(options.release_timeout)
+      count: partitions
     }
 
     metadata = if Config.hands_off?(config), do: Map.put(metadata, :handoff, true), else: metadata
@@ -405,8 +417,8 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Returns the child specification. The ring shuts down gracefully, within about
-  `:release_timeout` unless it has a backlog of casts: see `cast/3`.
+  Returns the child specification. The ring shuts down gracefully, within the cluster's
+  `:shutdown_grace_period`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -434,7 +446,7 @@ defmodule Tiebeam.Ring do
     call = %{key: key, encoded_key: encode_key!(key), request: request}
 
     Telemetry.routed_span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
-      FencedCall.run(timeout, fn -> call_owner(ring, call, now() + timeout, delivery) end)
+      FencedCall.run(fn -> call_owner(ring, call, now() + timeout, delivery) end)
     end)
   end
 
@@ -496,8 +508,12 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Casts to the owner of `key`, if there is one. Never blocks, and does not confirm delivery. While
-  the connection is busy, casts are queued as in `Tiebeam.Pool.cast/3`.
+  Casts to the owner of `key`, and does not confirm delivery. While the connection is busy, casts
+  are queued as in `Tiebeam.Pool.cast/3`.
+
+  It blocks only while the partition is between two owners, for up to five seconds. It returns
+  `{:error, :no_owner}` after that, if the owner's node is down, and if the owner drains or stops
+  and no other node can take over. The request was then not sent.
 
   One process's casts for a key are handled in order, and before its next call for that key. An
   Elixir partition keeps that order across all its keys: as with a `GenServer`, a slow cast delays
@@ -507,27 +523,121 @@ defmodule Tiebeam.Ring do
 
   ## Moves and stops
 
-  A cast that returned `:ok` is handled once, even if its partition moves or restarts. A released
-  partition handles its backlog for `:release_timeout`. The next owner gets the rest, and the casts
-  that arrived meanwhile, and handles them first. A cast can be overtaken only if it reaches the
-  old owner after the new one has begun to serve. Between two owners, the result is
-  `{:error, :no_owner}`.
+  A cast that returned `:ok` is handled once, even if its partition moves or restarts, or in a short
+  outage. A partition that must move handles its backlog for two seconds. The next owner gets the
+  rest, and the casts that arrived meanwhile, and handles them first. A cast can be overtaken only if
+  it reaches the old owner after the new one has begun to serve. If no other node can take over, the
+  partition handles all its casts before its state is taken.
 
-  If no other node can take over, the partition goes on for as long as its casts finish, up to six
-  times `:release_timeout`. A stop then waits up to 10 s for the next owners to fetch their casts,
-  so with the default it takes at most 52 s.
-
-  The owner drops what remains after that, and the casts of a partition whose claim it loses, and
-  logs their number. A crash of its node loses them too.
+  Casts are lost if the owner's node crashes, if another node takes over after a lost lease, if a
+  stop has to give up, or if more than 512 MiB wait on one node for partitions that do not serve.
+  Except in a crash, the owner logs and counts them.
   """
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}
   def cast(ring, key, request) do
-    with partition when partition != nil <- find_partition(ring, encode_key!(key)),
-         {pid, _token} <- holder(ring, partition) do
-      Forwarder.cast(pid, {:ring_cast, partition, key, request})
+    encoded_key = encode_key!(key)
+
+    route =
+      with :wait <- route_cast(ring, encoded_key),
+           do: await_owner(ring, fn -> route_cast(ring, encoded_key) end)
+
+    with {:send, pid, partition} <- route,
+         do: Forwarder.cast(pid, {:ring_cast, partition, key, request})
+  end
+
+  defp route_cast({cluster, name} = ring, encoded_key) do
+    read = fn -> [{distinct_counts(ring), statuses(ring)}] end
+
+    with [{counts, statuses}] <- RouteCache.fetch(cluster, :ring_casts, name, read),
+         count when count != nil <- count(ring, counts) do
+      partition = Native.partition(encoded_key, count)
+      pid = with {pid, _token} <- holder(ring, partition), do: pid
+      status = status(cluster, pid, statuses)
+
+      case if(status == :serving, do: :send, else: Native.cast_route(status, successor?(ring))) do
+        :send -> {:send, pid, partition}
+        :wait -> :wait
+        :refuse -> {:error, :no_owner}
+      end
     else
-      nil -> {:error, :no_owner}
+      _unknown_ring -> {:error, :no_owner}
+    end
+  end
+
+  defp statuses({cluster, name}) do
+    for {pid, metadata} <- Manager.all(cluster, :ring, name),
+        do: {pid, if(metadata[:draining] == true, do: :draining, else: :serving)}
+  end
+
+  # See `Owner` in `tiebeam_core::placement::casts`.
+  defp status(_cluster, nil, _statuses), do: :pending
+
+  defp status(cluster, pid, statuses) do
+    connected? = node(pid) == node() or node(pid) in Node.list(:connected)
+
+    case connected? and List.keyfind(statuses, pid, 0) do
+      {_pid, status} ->
+        status
+
+      _no_participant ->
+        case Table.Members.get(cluster, node(pid)) do
+          %{status: :dead} -> :down
+          %{status: status} when status in [:alive, :left] -> :pending
+          _suspect_or_unknown -> if connected?, do: :pending, else: :down
+        end
+    end
+  end
+
+  defp successor?({cluster, name}),
+    do: Manager.successor?(cluster, name, Manager.policy(cluster, :ring, name), [])
+
+  # Repeats `attempt` while it returns `:wait`.
+  defp await_owner(ring, attempt) do
+    deadline = now() + @owner_timeout
+    FencedCall.run(fn -> await_owner(ring, attempt, deadline) end)
+  end
+
+  defp await_owner({cluster, name} = ring, attempt, deadline) do
+    if now() < deadline and Manager.check_quorum(cluster, :ring, name) == :ok do
+      Process.sleep(@poll_interval)
+      FencedCall.await_lease()
+      with :wait <- attempt.(), do: await_owner(ring, attempt, deadline)
+    else
+      {:error, :no_owner}
+    end
+  end
+
+  @doc """
+  Discards the stored state of a partition that fails to start with it. The partition then starts
+  with the `:handler` argument. Can be called on any node, and returns `:ok` also if no state is
+  stored.
+
+  After a change of `:partitions`, the ring starts once the states of all former partitions are
+  discarded.
+
+  Returns `{:error, :running}` if the partition has started, `{:error, :no_owner}` if no node of the
+  ring has tried to start it within five seconds, and the errors of `Tiebeam.KV` without a quorum.
+  """
+  @spec discard_state(t, partition) :: :ok | {:error, :running | :no_owner | term}
+  def discard_state(ring, partition) when is_integer(partition) and partition >= 0 do
+    confirm = fn -> confirm_discard(ring, partition) end
+
+    Store.discard(ring, partition, @owner_timeout, fn ->
+      with :wait <- confirm.(), do: await_owner(ring, confirm)
+    end)
+  end
+
+  # A state that is only between two owners must stay.
+  defp confirm_discard(ring, partition) do
+    with true <- partition < (count(ring) || 0),
+         {pid, _token} <- holder(ring, partition),
+         {:ok, reply} <- Forwarder.call_one(pid, {:discard_state, partition}, @owner_timeout) do
+      with {:error, {:not_owner, _hint}} <- reply, do: :wait
+    else
+      false -> :ok
+      {:error, {:bad_request, _request}} = unsupported -> unsupported
+      _no_reply -> :wait
     end
   end
 
@@ -547,13 +657,12 @@ defmodule Tiebeam.Ring do
     with count when count != nil <- count(ring), do: Native.partition(encoded_key, count)
   end
 
-  defp count({cluster, name} = ring) do
-    case RouteCache.fetch(cluster, :ring, name, fn -> distinct_counts(ring) end) do
-      [] -> nil
-      [{_pid, count}] -> count
-      counts -> count_by_owners(ring, counts, 1)
-    end
-  end
+  defp count({cluster, name} = ring),
+    do: count(ring, RouteCache.fetch(cluster, :ring, name, fn -> distinct_counts(ring) end))
+
+  defp count(_ring, []), do: nil
+  defp count(_ring, [{_pid, count}]), do: count
+  defp count(ring, counts), do: count_by_owners(ring, counts, 1)
 
   # Returns each participant's count, or only the first if they are all equal.
   defp distinct_counts(ring) do

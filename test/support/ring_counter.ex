@@ -13,11 +13,10 @@ defmodule Support.RingCounter do
       name: "r",
       module: module,
       argument: argument,
-      count: 1,
-      limits: Tiebeam.Native.ring_limits(5_000)
+      count: 1
     }
 
-    config |> Partition.start_link(0, lease, :store) |> elem(0)
+    config |> Partition.start_link(0, lease, :ets.new(:kept, [:public])) |> elem(0)
   end
 
   defmodule Plain do
@@ -84,6 +83,8 @@ defmodule Support.RingCounter do
 
       if releases? do
         @impl true
+        def on_release(_partition, _reason, %{hang: true}), do: Process.sleep(:infinity)
+
         def on_release(_partition, reason, counts),
           do: with(%{test: test} <- counts, do: send(test, {:released, reason}))
       end

@@ -54,9 +54,10 @@ defmodule Tiebeam.RingTest do
 
   defp manager, do: Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
 
-  test "casts that a partition does not handle are counted in the log" do
-    start(partitions: 1, release_timeout: 50)
+  test "casts that a stop gives up are logged and counted" do
+    start(partitions: 1, release_timeout: 200)
     assert Ring.call(@ring, :key, :get, 30_000) == {:ok, nil}
+    before = Tiebeam.Loss.total(@cluster, :casts)
 
     log =
       capture_log(fn ->
@@ -64,13 +65,29 @@ defmodule Tiebeam.RingTest do
         assert Ring.call(@ring, :key, :get, 30_000) == {:ok, 100}
         assert Ring.call(@ring, :key, :hang, 1) == {:error, :timeout}
         for n <- 1..3, do: :ok = Ring.cast(@ring, :key, n)
-        assert Ring.drain(@ring) == :ok
-        GenServer.cast(manager(), {:ring_cast, 0, :key, :late})
         stop_supervised!({Ring, @cluster, "r"})
       end)
 
-    counts = for [_, n] <- Regex.scan(~r/"r" dropped (\d+) casts/, log), do: String.to_integer(n)
-    assert Enum.sum(counts) == 4
+    assert log =~ ~s("r" dropped 3 casts: a stop gave up)
+    assert Tiebeam.Loss.total(@cluster, :casts) == before + 3
+  end
+
+  test "a stop reclaims a partition for a cast that arrived after its release" do
+    start(partitions: 1, handler: {Slow, self()})
+    assert Ring.call(@ring, :key, :ping, 30_000) == {:ok, :pong}
+    assert Ring.drain(@ring) == :ok
+    assert_received {:released, 0}
+    assert Ring.cast(@ring, :key, 1) == {:error, :no_owner}
+    GenServer.cast(manager(), {:ring_cast, 0, :key, 1})
+    stop_supervised!({Ring, @cluster, "r"})
+    assert_received {:released, 1}
+  end
+
+  test "a cast waits for the first owner" do
+    start(settle: 300)
+    eventually(fn -> Ring.members(@ring) == [node()] end)
+    for key <- 1..20, do: assert(Ring.cast(@ring, key, key) == :ok)
+    for key <- 1..20, do: assert(Ring.call(@ring, key, :get, 30_000) == {:ok, key})
   end
 
   test "queued casts outlast a restart of their partition" do
@@ -91,20 +108,12 @@ defmodule Tiebeam.RingTest do
   end
 
   @tag :extended
-  test "the last node handles a backlog beyond the release timeout, up to a limit" do
-    start(partitions: 1, release_timeout: 500, handler: {Slow, self()})
-    eventually(fn -> Ring.owned(@ring) == [0] end)
+  test "the last node handles a backlog for as long as it makes progress" do
+    start(partitions: 1, release_timeout: 1_000, handler: {Slow, self()})
     assert Ring.call(@ring, :key, :ping, 30_000) == {:ok, :pong}
-
-    log =
-      capture_log(fn ->
-        for n <- 1..1_000, do: :ok = Ring.cast(@ring, :key, n)
-        stop_supervised!({Ring, @cluster, "r"})
-      end)
-
-    assert_received {:released, handled}
-    assert handled in 15..100
-    assert log =~ "dropped #{1_000 - handled} casts: no other node took over"
+    for n <- 1..70, do: :ok = Ring.cast(@ring, :key, n)
+    stop_supervised!({Ring, @cluster, "r"})
+    assert_received {:released, 70}
   end
 
   test "a single node owns and releases every partition" do

@@ -13,8 +13,12 @@ defmodule Tiebeam.Placement.Failing do
   # Maximum size of a reason, in bytes. An outage can make all work fail.
   @max_reason 500
 
-  @typedoc "`since` is when it was first listed, in milliseconds since the Unix epoch."
+  @typedoc """
+  `since` is when it was first listed, in milliseconds since the Unix epoch. `stored_state` is set
+  if it fails to start with a handed-off state.
+  """
   @type metadata :: %{
+          optional(:stored_state) => boolean,
           reason: String.t(),
           since: integer,
           failures: non_neg_integer,

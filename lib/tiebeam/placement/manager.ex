@@ -19,7 +19,8 @@ defmodule Tiebeam.Placement.Manager do
   # `:drain`, `{:pin, slot}`, `{:unpin, slot}`, `{:weight, n}` and `{:labels, map}`. The reply is
   # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
   # which outlast a crash of this process, but not its deliberate stop. `:retire` is the
-  # application's own drain. A singleton takes `:status` and `{:step_down, token}`.
+  # application's own drain. A singleton takes `:status` and `{:step_down, token}`, and a ring
+  # `{:discard_state, slot}`: see `Tiebeam.Placement.Manager.Restores`.
   #
   # Its child specification has the type `:supervisor`, whose requests `Tree` answers.
 
@@ -49,7 +50,7 @@ defmodule Tiebeam.Placement.Manager do
   - `retain` - whether runners are suspended when the lease runs out, and use the extended
     protocol in `Tiebeam.Placement.Manager.Runners`.
   - `report` - receives the runners' batched notices.
-  - `release_timeout` - `nil` if the runners limit their own release.
+  - `release_timeout` - `nil` unless the user has set it.
   - `cooldown`, `claim_metadata` - a singleton's options.
   - `on_lost` - called with `:lost` in a new process, after a lost slot's runner has exited.
   - `stored_kinds` - for a supervisor, returns the kinds of node that the children in Raft need.
@@ -222,12 +223,7 @@ defmodule Tiebeam.Placement.Manager do
   name of such a singleton.
   """
   @spec eligible_peer?(Tiebeam.name(), :ring | :singleton, Registry.name()) :: boolean
-  def eligible_peer?(cluster, kind, name),
-    do: eligible_peer?(cluster, kind, name, policy(cluster, kind, name))
-
-  @doc "Like `eligible_peer?/3`, for a manager that may no longer be listed."
-  @spec eligible_peer?(Tiebeam.name(), :ring | :singleton, Registry.name(), Policy.t()) :: boolean
-  def eligible_peer?(cluster, kind, name, policy) do
+  def eligible_peer?(cluster, kind, name) do
     others =
       for {node, attributes} <- View.participants(all(cluster, kind, name)),
           node != node(),
@@ -237,7 +233,23 @@ defmodule Tiebeam.Placement.Manager do
           into: %{},
           do: {node, attributes}
 
-    eligible?(cluster, name, policy, others)
+    eligible?(cluster, name, policy(cluster, kind, name), others)
+  end
+
+  @doc "Returns whether a connected node, other than these, would claim a ring's free partition."
+  @spec successor?(Tiebeam.name(), Registry.name(), Policy.t(), except :: [node]) :: boolean
+  def successor?(cluster, name, policy, except) do
+    nodes = Node.list([:this, :connected]) -- except
+
+    # A node without a handoff is cordoned only while another one takes the partitions.
+    others =
+      for {pid, metadata} <- all(cluster, :ring, name),
+          node(pid) in nodes and metadata[:draining] != true,
+          metadata[:cordoned] != true or metadata[:cordon_reason] == :no_handoff,
+          into: %{},
+          do: {node(pid), %{Participant.from_metadata(metadata) | cordoned: false}}
+
+    others != %{} and eligible?(cluster, name, policy, others)
   end
 
   @doc "Returns whether the policy allows any participant to hold a slot."

@@ -13,7 +13,7 @@ defmodule Tiebeam.Placement.Participant do
   # | `:pinned` | up to 256 slots that an operator moved here, or that declined to move | `[]` |
   # | `:partitions`, `:followers` | rings only: the number of partitions, and of followers per partition | |
   # | `:settings` | rings and pools: see `Tiebeam.Placement.Manager.Settings` | |
-  # | `:ranks_by_name` | `true` for an eventual singleton in Rust; only `e005deb` reads it | |
+  # | `:handoff` | rings only: `true` if the node keeps the states of its partitions | |
 
   @default_weight 100
   @max_weight 1000
@@ -21,14 +21,16 @@ defmodule Tiebeam.Placement.Participant do
   @max_label_bytes 64
   @max_pins 256
 
-  defstruct weight: @default_weight, labels: %{}, draining: false, cordoned: false, pinned: []
+  defstruct [weight: @default_weight, labels: %{}, draining: false, cordoned: false, pinned: []] ++
+              [keeps_states: false]
 
   @type t :: %__MODULE__{
           weight: pos_integer,
           labels: %{binary => binary},
           draining: boolean,
           cordoned: boolean,
-          pinned: [non_neg_integer]
+          pinned: [non_neg_integer],
+          keeps_states: boolean
         }
 
   def max_pins, do: @max_pins
@@ -44,7 +46,8 @@ defmodule Tiebeam.Placement.Participant do
       labels: if(labels?(labels), do: labels, else: %{}),
       draining: metadata[:draining] == true,
       cordoned: metadata[:cordoned] == true,
-      pinned: if(pinned?(pinned), do: Enum.sort(Enum.uniq(pinned)), else: [])
+      pinned: if(pinned?(pinned), do: Enum.sort(Enum.uniq(pinned)), else: []),
+      keeps_states: metadata[:handoff] == true
     }
   end
 
@@ -55,10 +58,14 @@ defmodule Tiebeam.Placement.Participant do
   def weight(%{weight: weight}) when weight in 1..@max_weight, do: weight
   def weight(_metadata), do: @default_weight
 
-  @doc "Converts attributes to metadata, omitting default values."
+  @doc "Returns the attributes that can change, as a map."
+  @spec to_map(t) :: map
+  def to_map(participant), do: participant |> Map.from_struct() |> Map.delete(:keeps_states)
+
+  @doc "Converts those attributes to metadata, omitting default values."
   @spec metadata(t) :: map
   def metadata(%__MODULE__{} = participant) do
-    for {key, value} <- Map.from_struct(participant),
+    for {key, value} <- to_map(participant),
         value != Map.get(%__MODULE__{}, key),
         into: %{},
         do: {key, value}
@@ -70,7 +77,7 @@ defmodule Tiebeam.Placement.Participant do
     %{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned} =
       participant
 
-    {node, weight, Map.to_list(labels), draining, cordoned, pinned, false}
+    {node, weight, Map.to_list(labels), draining, cordoned, pinned, participant.keeps_states}
   end
 
   @doc "Converts the attributes that the core asks this node to publish."

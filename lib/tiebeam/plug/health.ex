@@ -213,7 +213,9 @@ defmodule Tiebeam.Plug.Health do
   defp outcomes(cluster, observation, :health) do
     observation = %{observation | has_missing_code: Failing.missing_code?(cluster)}
 
-    with [] <- Native.health_troubles(observation, failing_work(cluster)), do: [:ok]
+    with [] <-
+           Native.health_troubles(observation, failing_work(cluster), unreadable_state(cluster)),
+         do: [:ok]
   end
 
   defp outcomes(_cluster, observation, check), do: [Native.health_check(observation, check)]
@@ -223,6 +225,28 @@ defmodule Tiebeam.Plug.Health do
         node == node(),
         uniq: true,
         do: "#{kind} #{inspect(name)}"
+  end
+
+  # Returns the arguments of `tiebeam discard` for the first work that fails with its state.
+  defp unreadable_state(cluster) do
+    partitions =
+      for {:ring, name, slot, node, %{stored_state: true}} <- Scan.failing_work(cluster),
+          node == node(),
+          do: [name, slot]
+
+    children =
+      for {name, id, _node, %{stored_state: true}} <- Scan.failing(cluster), do: [name, id]
+
+    with [_name, _id] = first <- Enum.min(partitions ++ children, fn -> nil end),
+         do: Enum.map_join(first, " ", &argument/1)
+  end
+
+  defp argument(term) do
+    cond do
+      is_integer(term) -> Integer.to_string(term)
+      is_binary(term) and term =~ ~r"\A[A-Za-z_][\w.:/-]*\z" -> term
+      true -> "'#{String.replace(inspect(term, limit: :infinity), "'", "'\\''")}'"
+    end
   end
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a

@@ -2,7 +2,7 @@ defmodule Tiebeam.Ring.Config do
   @moduledoc false
   # What the partitions of a `Tiebeam.Ring` on one node have in common.
 
-  @enforce_keys [:cluster, :name, :module, :argument, :count, :limits]
+  @enforce_keys [:cluster, :name, :module, :argument, :count]
   defstruct @enforce_keys
 
   @type t :: %__MODULE__{
@@ -10,8 +10,7 @@ defmodule Tiebeam.Ring.Config do
           name: Tiebeam.Registry.name(),
           module: module,
           argument: term,
-          count: pos_integer,
-          limits: Tiebeam.Native.ring_limits()
+          count: pos_integer
         }
 
   @spec hands_off?(t) :: boolean

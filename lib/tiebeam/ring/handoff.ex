@@ -2,30 +2,19 @@ defmodule Tiebeam.Ring.Handoff do
   @moduledoc false
   # Takes a partition's state from its handler, and finds the argument of its next start. Runs in
   # the partition's process. `tiebeam_core::placement::ring` has the order of a move.
+  #
+  # A state that cannot reach the store is *kept* in a table of the manager, as `{partition,
+  # argument}`, for the next start under the same claim. That is much faster than encoding it.
 
-  alias Tiebeam.Codec
+  alias Tiebeam.{Codec, Native}
   alias Tiebeam.Ring.{Config, Partition, Store}
 
-  @typedoc """
-  Where a start finds its state. `:memory` has that of an interrupted predecessor. With `:drop`, a
-  stored state is deleted once the handler has started without it.
-  """
-  @type origin :: :store | {:memory, state :: binary} | {:drop, :unreadable | :outdated}
-
-  @doc "Calls `handoff/1`, and returns the encoded argument."
-  @spec take(Partition.t()) :: {:ok, binary} | {:error, String.t()}
-  def take(%{config: config} = partition) do
-    case config.module.handoff(partition.state) do
+  @doc "Calls `handoff/1`, and returns the argument."
+  @spec take(Partition.t()) :: {:ok, argument :: term} | {:error, String.t()}
+  def take(partition) do
+    case partition.config.module.handoff(partition.state) do
       [argument] ->
-        limit = config.limits.max_state_bytes
-
-        case Codec.encode(argument) do
-          state when byte_size(state) > limit ->
-            {:error, "state too large: #{byte_size(state)} bytes, the limit is #{limit}"}
-
-          state ->
-            {:ok, state}
-        end
+        {:ok, argument}
 
       _other ->
         {:error, "handoff/1 must return [argument], with the argument for the next on_own/3"}
@@ -34,45 +23,67 @@ defmodule Tiebeam.Ring.Handoff do
     kind, reason -> {:error, Exception.format_banner(kind, reason, __STACKTRACE__)}
   end
 
-  @doc "Takes the state, and stores it within `timeout` milliseconds."
-  @spec save(Partition.t(), timeout :: non_neg_integer) :: :ok | {:error, String.t()} | :lost
-  def save(partition, timeout) do
-    with {:ok, state} <- take(partition), do: Store.save(partition, state, timeout)
+  @spec encode(argument :: term) :: {:ok, binary} | {:error, String.t()}
+  def encode(argument) do
+    limit = Native.max_state_bytes()
+
+    case Codec.encode(argument) do
+      state when byte_size(state) > limit ->
+        {:error, "state too large: #{byte_size(state)} bytes, the limit is #{limit}"}
+
+      state ->
+        {:ok, state}
+    end
   end
+
+  @spec keep(Partition.t(), argument :: term) :: true
+  def keep(partition, argument), do: :ets.insert(partition.kept, {partition.number, argument})
 
   @doc """
   Calls `start` with the argument for `on_own/3`, and then deletes the stored state. If `start`
   fails, the state stays.
   """
-  @spec restore(Partition.t(), origin, (argument :: term -> Partition.t())) ::
+  @spec restore(Partition.t(), (argument :: term -> Partition.t())) ::
           {:ok | :lost, Partition.t()} | :lost
-  def restore(%{config: config} = partition, origin, start) do
+  def restore(%{config: config} = partition, start) do
     with {:ok, keys, stored} <- Store.load(partition) do
-      origin = if Config.hands_off?(config), do: origin, else: {:drop, :no_handoff}
-
-      state =
-        case origin do
-          :store -> stored
-          {:memory, state} -> state
-          {:drop, _cause} -> nil
+      origin =
+        case :ets.lookup(partition.kept, partition.number) do
+          [{_number, argument}] -> {:kept, argument}
+          [] -> if stored == :none or Config.hands_off?(config), do: stored, else: :no_handoff
         end
 
-      if state, do: Partition.report(partition, {:restoring, :erlang.phash2(state)})
-      partition = start.(if state, do: decode!(state), else: config.argument)
+      if is_tuple(origin), do: Partition.report(partition, :restoring)
+      partition = start.(argument!(config, origin))
 
-      if keys != [] and state == nil do
-        cause = with {:drop, cause} <- origin, do: cause, else: (:store -> :incomplete)
-        Partition.notice(partition, {:dropped_state, cause}, partition.number)
+      with :ok <- Store.void(partition, keys) do
+        :ets.delete(partition.kept, partition.number)
+        if text = dropped(origin), do: Partition.report(partition, {:dropped, text})
+        {:ok, partition}
+      else
+        :lost -> {:lost, partition}
       end
-
-      {Store.delete(partition, keys), partition}
     end
   end
 
-  defp decode!(state) do
+  defp argument!(_config, {:kept, argument}), do: argument
+
+  defp argument!(_config, {:state, state}) do
     case Codec.decode(state) do
       {:ok, argument} -> argument
       :error -> raise ArgumentError, "failed to decode the handed-off state"
     end
   end
+
+  defp argument!(config, {:count, count}) do
+    raise ArgumentError,
+          "the ring's states were stored with #{count} partitions, not #{config.count}; " <>
+            "restore that count, or discard partitions 0 to #{count - 1}"
+  end
+
+  defp argument!(config, _no_state), do: config.argument
+
+  defp dropped(:no_handoff), do: "this node's handler has no handoff/1"
+  defp dropped(:incomplete), do: "the previous owner failed while it stored the state"
+  defp dropped(_origin), do: nil
 end

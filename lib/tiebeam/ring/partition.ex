@@ -5,6 +5,15 @@ defmodule Tiebeam.Ring.Partition do
   #
   # Each message is *work*, which starts only while the lease is valid. Until then it is `held`, so
   # that the process stays between messages, where it can be suspended or upgraded.
+  #
+  # `Tiebeam.Placement.Manager.Releases` releases it with these messages, in `{Partition, message}`:
+  #
+  # | message | meaning |
+  # |---|---|
+  # | `{:hold, epoch}` | report when the work before this message is done |
+  # | `{:take, epoch}` | take and store the state, and hold all further work |
+  # | `:admit` | delete the stored state, and serve again |
+  # | `{:stop, reason}` | call `on_release/3`, and exit |
 
   use GenServer
 
@@ -20,15 +29,26 @@ defmodule Tiebeam.Ring.Partition do
   # In milliseconds. The manager never blocks on user code.
   @ack_timeout 1_000
 
+  # How long a restart waits for the store, in milliseconds. The state then stays in memory.
+  @restart_timeout 2_000
+
   @not_owner {:error, {:not_owner, nil}}
 
-  @enforce_keys [:manager, :config, :number, :lease, :released]
-  defstruct @enforce_keys ++ [:state, :held, :closing, faults: %Faults{}, timeout: :infinity]
+  # The elements of the cell.
+  @refusing 1
+  @progress 2
+  @epoch 3
+
+  @enforce_keys [:manager, :config, :number, :lease, :kept, :cell]
+  defstruct @enforce_keys ++ [:state, :held, :taken, faults: %Faults{}, timeout: :infinity]
+
+  @typedoc "What the manager shares with the process, however busy that is."
+  @type cell :: :atomics.atomics_ref()
 
   @typedoc """
-  - `released` - a flag that the manager sets while queued calls should go to the next owner.
-  - `held` - the work that waits for the lease, or for a `{:continue, _}`.
-  - `closing` - during a release, its reason and the reference of its wait for deferred replies.
+  - `kept` - see `Tiebeam.Ring.Handoff`.
+  - `held` - the work that waits for the lease, for a `{:continue, _}`, or for the end of a release.
+  - `taken` - whether a release has stored the state, once it has tried.
   - `timeout` - what the last callback has returned.
   """
   @type t :: %__MODULE__{
@@ -36,10 +56,11 @@ defmodule Tiebeam.Ring.Partition do
           config: Config.t(),
           number: Tiebeam.Ring.partition(),
           lease: Lease.t(),
-          released: :atomics.atomics_ref(),
+          kept: :ets.tid(),
+          cell: cell,
           state: term,
           held: :queue.queue(tuple) | nil,
-          closing: {Tiebeam.Ring.reason() | :balance, reference} | nil,
+          taken: :stored | :failed | nil,
           faults: Faults.t(),
           timeout: timeout | :hibernate
         }
@@ -49,24 +70,37 @@ defmodule Tiebeam.Ring.Partition do
                    (is_tuple(action) and tuple_size(action) == 2 and elem(action, 0) == :continue)
 
   @doc "Starts the process, linked to the caller, and does not wait for `on_own`."
-  @spec start_link(Config.t(), Tiebeam.Ring.partition(), Lease.t(), Handoff.origin()) ::
-          {pid, released :: :atomics.atomics_ref()}
-  def start_link(config, number, lease, origin) do
-    released = :atomics.new(1, [])
+  @spec start_link(Config.t(), Tiebeam.Ring.partition(), Lease.t(), kept :: :ets.tid()) ::
+          {pid, cell}
+  def start_link(config, number, lease, kept) do
+    cell = :atomics.new(3, [])
 
     partition = %__MODULE__{
       manager: self(),
       config: config,
       number: number,
       lease: lease,
-      released: released
+      kept: kept,
+      cell: cell
     }
 
     # The manager must not wait for the run queue.
-    options = [spawn_opt: [priority: :high]]
-    {:ok, pid} = GenServer.start_link(__MODULE__, {partition, origin}, options)
-    {pid, released}
+    {:ok, pid} = GenServer.start_link(__MODULE__, partition, spawn_opt: [priority: :high])
+    {pid, cell}
   end
+
+  @doc "Sets whether the queued calls are refused, so that their callers look for the next owner."
+  @spec put_refusing(cell, boolean) :: :ok
+  def put_refusing(cell, refusing?),
+    do: :atomics.put(cell, @refusing, if(refusing?, do: 1, else: 0))
+
+  @doc "Returns the number of callbacks that have begun."
+  @spec progress(cell) :: integer
+  def progress(cell), do: :atomics.get(cell, @progress)
+
+  @doc "Cancels what a release has requested so far, and returns the epoch of its next requests."
+  @spec next_epoch(cell) :: integer
+  def next_epoch(cell), do: :atomics.add_get(cell, @epoch, 1)
 
   @doc "Returns whether the caller is the process of this partition under this manager."
   @spec current?(manager :: pid, Tiebeam.Ring.partition()) :: boolean
@@ -90,10 +124,6 @@ defmodule Tiebeam.Ring.Partition do
 
         {:EXIT, ^manager, _reason} ->
           :lost
-
-        {__MODULE__, {:resume, token}} ->
-          Lease.put_token(lease, token)
-          await_lease(partition, 0)
       after
         max(delay, Lease.poll_interval()) -> await_lease(partition, 0)
       end
@@ -103,18 +133,18 @@ defmodule Tiebeam.Ring.Partition do
   # ---- starting
 
   @impl true
-  def init({partition, origin}) do
+  def init(partition) do
     Process.put(__MODULE__, {partition.manager, partition.number})
     # All requests of the partition wait for its calls, so any of those may be part of a deadlock.
     Forwarder.mark_calls(:cast_waits)
-    {:ok, partition, {:continue, {:own, origin}}}
+    {:ok, partition, {:continue, :own}}
   end
 
   @impl true
-  def handle_continue({:own, origin}, partition) do
+  def handle_continue(:own, partition) do
     Process.flag(:priority, :normal)
 
-    case Handoff.restore(partition, origin, &own(partition, &1)) do
+    case Handoff.restore(partition, &own(partition, &1)) do
       {:ok, partition} ->
         report(partition, :started)
         next(partition)
@@ -188,38 +218,41 @@ defmodule Tiebeam.Ring.Partition do
   @impl true
   def handle_info({:release, :lost}, partition), do: release(partition, :lost)
 
-  def handle_info({:release, reason} = release, partition)
-      when reason in [:balance, :rebalance, :drain, :shutdown],
-      do: admit(release, partition)
-
   def handle_info({__MODULE__, :poll}, partition), do: next(partition)
 
-  def handle_info({__MODULE__, {:resume, token}}, partition) do
-    Lease.put_token(partition.lease, token)
-    next(partition)
-  end
+  def handle_info({__MODULE__, :admit}, %{taken: :stored} = partition),
+    do: run_first(:clear, %{partition | taken: nil})
+
+  def handle_info({__MODULE__, :admit}, partition), do: next(%{partition | taken: nil})
+
+  def handle_info({__MODULE__, {:stop, _reason} = work}, partition),
+    do: run_first(work, %{partition | taken: nil})
 
   def handle_info({__MODULE__, work}, partition), do: admit(work, partition)
   def handle_info(message, partition), do: admit({:info, message}, partition)
 
-  defp admit(work, %{held: nil} = partition) do
+  defp admit(work, %{held: nil, taken: nil} = partition) do
     if Lease.valid?(partition.lease),
       do: run(work, partition),
       else: next(%{partition | held: :queue.from_list([work])})
   end
 
   defp admit(work, partition),
-    do: {:noreply, %{partition | held: :queue.in(work, partition.held)}}
+    do: {:noreply, %{partition | held: :queue.in(work, held(partition))}}
+
+  defp run_first(work, partition),
+    do: next(%{partition | held: :queue.in_r(work, held(partition))})
 
   defp held(%{held: nil}), do: :queue.new()
   defp held(%{held: queue}), do: queue
 
+  defp next(partition) when partition.taken != nil, do: {:noreply, partition}
   defp next(%{held: nil} = partition), do: {:noreply, partition, partition.timeout}
   defp next(partition), do: {:noreply, partition, {:continue, :held}}
 
   defp run({:call, key, request, from}, %{config: config, number: number} = partition) do
     cond do
-      Backlog.skipped?() or :atomics.get(partition.released, 1) == 1 ->
+      Backlog.skipped?() or :atomics.get(partition.cell, @refusing) == 1 ->
         GenServer.reply(from, @not_owner)
         next(partition)
 
@@ -239,11 +272,11 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   defp run({:cast, ticket}, partition) do
-    Backlog.run(ticket, next(partition), fn number, key, request ->
+    Backlog.run(ticket, next(partition), fn _number, key, request ->
       if own_key?(partition, key) do
         invoke(partition, :handle_cast, [key, request], nil)
       else
-        notice(partition, :misrouted_cast, number)
+        report(partition, :misrouted)
         next(partition)
       end
     end)
@@ -252,18 +285,47 @@ defmodule Tiebeam.Ring.Partition do
   defp run({:info, message}, partition), do: invoke(partition, :handle_info, [message], nil)
   defp run({:continue, term}, partition), do: invoke(partition, :handle_continue, [term], nil)
 
-  # The handler's own messages are handled until the manager has passed on the last reply.
-  defp run({:release, reason}, partition) do
-    reference = make_ref()
-    report(partition, {:closing, {__MODULE__, {:close, reference}}})
-    Process.send_after(self(), {__MODULE__, {:close, reference}}, partition.config.limits.replies)
-    next(%{partition | closing: {reason, reference}})
+  defp run({:hold, epoch}, partition) do
+    report(partition, {:release, epoch, :reached})
+    next(partition)
   end
 
-  defp run({:close, reference}, %{closing: {reason, reference}} = partition),
-    do: close(%{partition | closing: nil}, reason)
+  defp run({:take, epoch}, partition) do
+    cancelled? = fn -> :atomics.get(partition.cell, @epoch) != epoch end
 
-  defp run({:close, _earlier}, partition), do: next(partition)
+    with false <- cancelled?.(),
+         {:ok, argument} <- Handoff.take(partition),
+         {:ok, state} <- Handoff.encode(argument),
+         report(partition, {:release, epoch, :taken}),
+         :ok <- Store.save(partition, state, cancelled?) do
+      report(partition, {:saved, true})
+      report(partition, {:release, epoch, :stored})
+      next(%{partition | taken: :stored})
+    else
+      {:error, text} ->
+        report(partition, {:release, epoch, {:failed, text}})
+        next(%{partition | taken: :failed})
+
+      :lost ->
+        release(partition, :lost)
+
+      cancelled when cancelled in [true, :cancelled] ->
+        next(partition)
+    end
+  end
+
+  defp run(:clear, partition) do
+    case Store.clear(partition) do
+      :ok ->
+        report(partition, {:saved, false})
+        next(partition)
+
+      :lost ->
+        release(partition, :lost)
+    end
+  end
+
+  defp run({:stop, reason}, partition), do: release(partition, reason)
 
   # A caller may have hashed the key with another partition count. A Rust node can also cast a key
   # that is too long to be hashed here.
@@ -277,6 +339,7 @@ defmodule Tiebeam.Ring.Partition do
   # ---- callbacks
 
   defp invoke(partition, callback, arguments, from) do
+    :atomics.add(partition.cell, @progress, 1)
     arguments = [partition.number | arguments] ++ [partition.state]
     result(apply(partition.config.module, callback, arguments), from != nil)
   catch
@@ -330,7 +393,7 @@ defmodule Tiebeam.Ring.Partition do
   defp act(partition, {:stop, reason}), do: restart(partition, {:shutdown, {:stopped, reason}})
 
   defp act(partition, {:continue, _term} = work),
-    do: next(%{partition | held: :queue.in_r(work, held(partition)), timeout: :infinity})
+    do: run_first(work, %{partition | timeout: :infinity})
 
   defp act(partition, timeout), do: next(%{partition | timeout: timeout})
 
@@ -356,54 +419,31 @@ defmodule Tiebeam.Ring.Partition do
 
   # ---- stopping
 
-  defp close(partition, :balance) do
-    case Handoff.save(partition, partition.config.limits.replies) do
-      :lost ->
-        release(partition, :lost)
-
-      result ->
-        if may_move?(partition, result), do: release(partition, :rebalance), else: stay(partition)
-    end
-  end
-
-  defp close(partition, reason) do
-    if Config.hands_off?(partition.config) do
-      report(partition, :storing)
-      result = hand_off(partition, partition.config.limits.store)
-      report(partition, :stored)
-      release(partition, if(result == :lost, do: :lost, else: reason))
-    else
-      release(partition, reason)
-    end
-  end
-
-  # The manager may have declined the move already, because this process took too long.
-  defp may_move?(%{manager: manager} = partition, result) do
-    report(partition, {:move, result})
-
-    receive do
-      {__MODULE__, {:move, may_move?}} -> may_move?
-      {:EXIT, ^manager, reason} -> exit(reason)
-    end
-  end
-
-  defp stay(partition) do
-    case Store.clear(partition) do
-      :ok -> next(partition)
-      :lost -> release(partition, :lost)
-    end
-  end
-
-  defp hand_off(partition, timeout) do
-    with true <- Config.hands_off?(partition.config),
-         {:error, text} <- Handoff.save(partition, timeout),
-         do: notice(partition, :failed_handoff, text)
-  end
-
   defp restart(partition, reason) do
-    case hand_off(partition, partition.config.limits.replies) do
+    case Config.hands_off?(partition.config) and save(partition) do
       :lost -> release(partition, :lost)
       _done -> {:stop, reason, partition}
+    end
+  end
+
+  defp save(partition) do
+    deadline = now() + @restart_timeout
+
+    with {:ok, argument} <- take(partition) do
+      with {:ok, state} <- Handoff.encode(argument),
+           :ok <- Store.save(partition, state, fn -> now() > deadline end) do
+        report(partition, {:saved, true})
+      else
+        :lost -> :lost
+        _too_large_or_slow -> Handoff.keep(partition, argument)
+      end
+    end
+  end
+
+  defp take(partition) do
+    with {:error, text} <- Handoff.take(partition) do
+      report(partition, {:failed_handoff, text})
+      :error
     end
   end
 
@@ -416,35 +456,32 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   @doc """
-  Gives the manager the handoff state, and waits for `holder` to kill the calling partition. With
-  `{:release, deadline}` it also calls `on_release/3`, or does nothing if that is too late or
-  needless. See `Tiebeam.Ring.Suspension`.
+  Leaves the handoff state with the manager, and waits for `holder` to kill the calling partition.
+  With `{:release, deadline}` it then calls `on_release/3`, unless that is too late. See
+  `Tiebeam.Ring.Suspension`.
   """
   @spec interrupt(t, holder :: pid, :handoff | {:release, deadline :: integer}) :: t
   def interrupt(partition, holder, mode) do
-    with {:release, deadline} <- mode,
-         true <- Lease.valid?(partition.lease) or System.monotonic_time(:millisecond) > deadline do
-      partition
-    else
-      _due ->
-        monitor = Process.monitor(holder)
-        send(holder, :interrupting)
+    monitor = Process.monitor(holder)
 
-        report(
-          partition,
-          {:interrupted, Config.hands_off?(partition.config) && Handoff.take(partition)}
-        )
+    try do
+      with true <- Config.hands_off?(partition.config),
+           {:ok, argument} <- take(partition),
+           do: Handoff.keep(partition, argument)
 
-        try do
-          if mode != :handoff, do: release(partition, :lost)
-        after
-          send(holder, :interrupted)
-          receive do: ({:DOWN, ^monitor, :process, _holder, _reason} -> :ok)
-          Process.exit(self(), :kill)
-        end
+      report(partition, :interrupted)
 
-        partition
+      with {:release, deadline} <- mode do
+        send(holder, {:acting, true})
+        if now() <= deadline, do: release(partition, :lost)
+      end
+    after
+      send(holder, :interrupted)
+      receive do: ({:DOWN, ^monitor, :process, _holder, _reason} -> :ok)
+      Process.exit(self(), :kill)
     end
+
+    partition
   end
 
   @impl true
@@ -469,4 +506,6 @@ defmodule Tiebeam.Ring.Partition do
 
     Manager.Requests.refuse_queued()
   end
+
+  defp now, do: System.monotonic_time(:millisecond)
 end

@@ -1,14 +1,15 @@
 defmodule Tiebeam.Ring.Report do
   @moduledoc false
-  # Logs the batched notices of a ring: see `Tiebeam.Placement.Manager.Notices`.
+  # Logs the batched notices of a ring, and counts its losses: see
+  # `Tiebeam.Placement.Manager.Notices`.
 
-  alias Tiebeam.Placement.Manager.Casts
+  alias Tiebeam.{Loss, Table}
   alias Tiebeam.Ring.Config
   alias Tiebeam.Server.Reporter
-  alias Tiebeam.Table
 
   @spec log(Config.t(), key :: term, count :: pos_integer, items :: [term]) :: :ok
   def log(%{cluster: cluster, name: name}, key, count, items) do
+    with {:lost, what, cause} <- key, do: Loss.count(cluster, {:ring, name}, what, count, cause)
     text = "#{inspect(cluster)}: the ring #{inspect(name)} #{text(key, count, items)}"
     Reporter.log(Table.Config.reporter(cluster), :warning, text)
   end
@@ -19,24 +20,22 @@ defmodule Tiebeam.Ring.Report do
   defp text(:declined, count, [first | _]),
     do: "declined #{count} moves that would cost a partition its state: #{first}"
 
-  defp text(:failed_handoff, count, [first | _]),
-    do: "dropped the states of #{count} partitions, whose handoff failed: #{first}"
-
-  defp text({:dropped_state, cause}, count, partitions) do
-    "dropped the states of #{count} partitions, such as #{Enum.join(partitions, ", ")}: " <>
-      explain(cause)
-  end
-
   defp text(:interrupted, count, _partitions) do
     "stopped #{count} partitions that could not be suspended when the lease ran out; they restart " <>
       "if it is confirmed, with their states if they have handoff/1 and were between messages"
   end
 
-  defp text(cause, count, _partitions), do: "dropped #{count} casts: #{Casts.explain(cause)}"
+  defp text({:lost, what, cause}, count, items) do
+    {partitions, details} = Enum.unzip(items)
+    explanation = Enum.join([Loss.explain(cause) | List.wrap(Enum.find(details, & &1))], ": ")
 
-  defp explain(:unreadable), do: "on_own/3 keeps failing with them, and restores the others"
-  defp explain(:outdated), do: "a node without a handoff has owned them since"
-  defp explain(:no_handoff), do: "they were handed off, but this node's handler has no handoff/1"
-  defp explain(:incomplete), do: "their previous owner failed while it stored them"
-  defp explain(:lost), do: "their claims ended during an outage"
+    case what do
+      :casts ->
+        "dropped #{count} casts: #{explanation}"
+
+      :states ->
+        "dropped the states of #{count} partitions, such as #{Enum.join(partitions, ", ")}: " <>
+          explanation
+    end
+  end
 end

@@ -111,10 +111,16 @@ fn health_check(term: ObservationTerm, check: Check) -> Outcome {
     result.map_or_else(Outcome::from, |()| Outcome::Ok)
 }
 
-/// `health_troubles(observation, failing_work) :: [outcome]`
+/// `health_troubles(observation, failing_work, unreadable_state) :: [outcome]`
 #[rustler::nif]
-fn health_troubles(term: ObservationTerm, failing_work: Vec<&str>) -> Vec<Outcome> {
+fn health_troubles(
+    term: ObservationTerm,
+    failing_work: Vec<&str>,
+    unreadable_state: Option<&str>,
+) -> Vec<Outcome> {
+    let state = unreadable_state.map(HealthError::unreadable_state);
     let work = WorkNames::list(failing_work).map(HealthError::WorkDown);
     let troubles = Observation::from(term).troubles().into_iter();
-    troubles.chain(work).map(Outcome::from).collect()
+    let troubles = troubles.chain(state).chain(work);
+    troubles.map(Outcome::from).collect()
 }

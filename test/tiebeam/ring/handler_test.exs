@@ -202,9 +202,21 @@ defmodule Tiebeam.Ring.HandlerTest do
       pid = partition()
       {task, from} = defer()
       drain = Task.async(fn -> Ring.drain(@ring) end)
-      eventually(fn -> :sys.get_state(pid).closing end)
+      eventually(fn -> Ring.members(@ring) == [] end)
       send(pid, &(GenServer.reply(from, :flushed) && {:noreply, &1}))
       assert Task.await(task) == {:ok, :flushed}
+      assert Task.await(drain, 20_000) == :ok
+    end
+
+    @tag :extended
+    test "a drain serves other calls while it waits for a slow reply" do
+      start(Plain)
+      {task, from} = defer()
+      drain = Task.async(fn -> Ring.drain(@ring) end)
+      eventually(fn -> Ring.members(@ring) == [] end)
+      assert call(1) == {:ok, 1}
+      GenServer.reply(from, :slow)
+      assert Task.await(task) == {:ok, :slow}
       assert Task.await(drain, 20_000) == :ok
     end
 

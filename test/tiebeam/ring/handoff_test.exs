@@ -27,6 +27,17 @@ defmodule Tiebeam.Ring.HandoffTest do
   defp failing, do: Enum.map(Tiebeam.Registry.Reads.Scan.failing_work(@cluster), &elem(&1, 1))
   defp stored, do: elem(KV.list(@cluster, "tiebeam/handoff/"), 1)
 
+  defp lost(what), do: Tiebeam.Loss.total(@cluster, what)
+  defp health, do: hd(Tiebeam.Plug.Health.failures(Tiebeam.Plug.Health.init(cluster: @cluster)))
+
+  # Stores a state as release 0.2.0 does, without a partition count.
+  defp put_part(index, state, offset, size) do
+    {:ok, name} = Tiebeam.Registry.Name.encode("r")
+    header = <<1, 0::16, 7::64, byte_size(state)::32, offset::32>>
+    part = header <> binary_part(state, offset, size)
+    assert {:ok, _} = KV.put(@cluster, "tiebeam/handoff/#{name}/0/part/#{index}", part)
+  end
+
   defp keeps_state_of(bytes) do
     value = :binary.copy(<<7>>, bytes)
     start(Handoff, partitions: 4, release_timeout: 30_000)
@@ -37,7 +48,7 @@ defmodule Tiebeam.Ring.HandoffTest do
     start(Handoff, partitions: 4)
     for key <- 1..20, do: assert(get(key) == {:ok, key + 1})
     assert get(:large) == {:ok, value}
-    assert stored() == []
+    eventually(fn -> stored() == [] end)
   end
 
   test "a state outlasts a stop, and is then deleted", do: keeps_state_of(250_000)
@@ -54,8 +65,10 @@ defmodule Tiebeam.Ring.HandoffTest do
     assert call(1) == {:ok, 1}
     assert call(fn _from, counts -> {:stop, :normal, :ok, counts} end) == {:ok, :ok}
     assert call(1) == {:ok, 2}
+    assert lost(:states) == 0
     Process.exit(partition(), :kill)
     eventually(fn -> get(:key) == {:ok, nil} end)
+    eventually(fn -> lost(:states) == 1 end)
   end
 
   test "queued calls leave time for the handoff" do
@@ -87,22 +100,100 @@ defmodule Tiebeam.Ring.HandoffTest do
     eventually(fn -> failing() == [] end)
   end
 
-  @tag :full
-  @tag timeout: 120_000
-  test "one bad state among good ones is dropped" do
+  @tag :extended
+  test "one bad state among good ones stays until it is discarded" do
     start(Handoff, partitions: 8)
     for key <- 1..40, do: assert(call(key, key) == {:ok, key})
-
-    assert call(0, fn _from, _counts -> {:reply, :ok, %{0 => 1, unreadable: true}} end) ==
-             {:ok, :ok}
-
+    poison = fn _from, _counts -> {:reply, :ok, %{0 => 1, unreadable: true}} end
+    assert call(0, poison) == {:ok, :ok}
     stop()
     start(Handoff, partitions: 8)
+    bad = Ring.partition_for(@ring, 0)
+    eventually(fn -> Enum.any?(health(), &(&1 =~ "`tiebeam discard r #{bad}`")) end)
+    assert Ring.discard_state(@ring, rem(bad + 1, 8)) == {:error, :running}
+    assert [_state] = stored()
+    assert Ring.discard_state(@ring, bad) == :ok
+    assert get(0) == {:ok, nil}
+    eventually(fn -> health() == [] end)
+  end
 
-    assert capture_notices(@ring, fn -> assert get(0) == {:ok, nil} end) =~
-             "on_own/3 keeps failing"
+  for {old, new} <- [{2, 4}, {4, 2}] do
+    @tag :extended
+    test "states of #{old} partitions are not read with #{new}" do
+      start(Handoff, partitions: unquote(old))
+      for key <- 1..20, do: assert(call(key, key) == {:ok, key})
+      stop()
+      start(Handoff, partitions: unquote(new))
+      eventually(fn -> length(failing()) == unquote(new) end)
+      stop()
+      start(Handoff, partitions: unquote(old))
+      for key <- 1..20, do: assert(get(key) == {:ok, key})
+      stop()
+      start(Handoff, partitions: unquote(new))
+      for number <- 0..(unquote(old) - 1), do: assert(Ring.discard_state(@ring, number) == :ok)
+      for key <- 1..20, do: assert(get(key) == {:ok, nil})
+    end
+  end
 
-    eventually(fn -> failing() == [] end)
+  test "a state without a partition count is read" do
+    state = :erlang.term_to_binary(%{key: 5})
+    put_part(0, state, 0, byte_size(state))
+    start(Handoff)
+    assert call(1) == {:ok, 6}
+  end
+
+  test "leftovers are deleted silently, and an incomplete state is a loss" do
+    state = :erlang.term_to_binary(%{key: 5})
+    put_part(1, state, 4, byte_size(state) - 4)
+    start(Plain)
+    assert call(1) == {:ok, 1}
+    eventually(fn -> stored() == [] end)
+    stop()
+    assert lost(:states) == 0
+    put_part(0, state, 0, 4)
+    start(Handoff)
+    assert call(1) == {:ok, 1}
+    stop()
+    assert lost(:states) == 1
+  end
+
+  @tag :extended
+  test "a drain retries a failed handoff, and serves meanwhile" do
+    start(Handoff)
+    assert call(:poison) == {:ok, :ok}
+    drain = Task.async(fn -> Ring.drain(@ring) end)
+    eventually(fn -> Ring.members(@ring) == [] end)
+    assert call(:cure) == {:ok, :ok}
+    assert Task.await(drain, 30_000) == :ok
+    stop()
+    start(Handoff)
+    assert call(1) == {:ok, 2}
+  end
+
+  test "the only owner handles each cast that it accepts while it restarts" do
+    start(Handoff, partitions: 4)
+    assert call(0) == {:ok, 0}
+
+    cast = fn cast, accepted ->
+      receive do
+        :done -> accepted
+      after
+        1 -> cast.(cast, accepted + if(Ring.cast(@ring, :key, 1) == :ok, do: 1, else: 0))
+      end
+    end
+
+    sender = Task.async(fn -> cast.(cast, 0) end)
+
+    for _ <- 1..3 do
+      {:ok, count} = call(0)
+      eventually(fn -> call(0) > {:ok, count} end)
+      stop()
+      start(Handoff, partitions: 4)
+    end
+
+    send(sender.pid, :done)
+    accepted = Task.await(sender, 30_000)
+    assert call(0) == {:ok, accepted}
   end
 
   test "a handler without a handoff drops a stored state" do
@@ -162,6 +253,45 @@ defmodule Tiebeam.Ring.HandoffTest do
       monitor = monitor_alive(partition())
       outage(fn -> assert_receive {:DOWN, ^monitor, :process, _pid, :killed}, 30_000 end)
       assert call(1) == {:ok, 2}
+    end
+
+    test "keeps the state if on_release/3 hangs" do
+      start(Releasing)
+      assert call(1) == {:ok, 1}
+      assert call(:hang, {:put, true}) == {:ok, :ok}
+      monitor = monitor_alive(partition())
+      outage(fn -> assert_receive {:DOWN, ^monitor, :process, _pid, :killed}, 30_000 end)
+      assert call(fn _from, counts -> {:reply, counts.key, %{}} end) == {:ok, 1}
+    end
+
+    test "keeps the state of a partition that it interrupts in a drain" do
+      start(Releasing)
+      assert call(:test, {:put, self()}) == {:ok, :ok}
+      assert call(1) == {:ok, 1}
+      test = self()
+      defer = fn _from, counts -> send(test, :deferred) && {:noreply, counts} end
+      Task.start(fn -> call(defer) end)
+      assert_receive :deferred
+      drain = Task.async(fn -> Ring.drain(@ring, 60_000) end)
+      eventually(fn -> Ring.members(@ring) == [] end)
+      outage(fn -> assert_receive {:released, :lost}, 30_000 end)
+      assert Task.await(drain, 60_000) == :ok
+      stop()
+      start(Releasing)
+      assert call(1) == {:ok, 2}
+    end
+
+    test "keeps the casts of a partition whose claim ends with the lease" do
+      start({Support.RingRecorder, self()})
+      assert call(:get) == {:ok, nil}
+      manager = Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
+
+      outage(fn ->
+        assert_receive {:release, 0, _token, :lost}, 30_000
+        GenServer.cast(manager, {:ring_cast, 0, :key, :kept})
+      end)
+
+      assert call(:get) == {:ok, :kept}
     end
 
     test "releases a handler with on_release/3, and restarts it from its state" do

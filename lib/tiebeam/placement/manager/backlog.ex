@@ -7,9 +7,9 @@ defmodule Tiebeam.Placement.Manager.Backlog do
 
   import Tiebeam.OTP, only: :macros
 
-  # The elements of a runner's cell. The progress is odd while a cast is running.
-  @progress 1
-  @cut_off 2
+  # The elements of a runner's cell: whether a cast is running, and the generation of valid tickets.
+  @running 1
+  @generation 2
 
   @typedoc "`nil` until the first cast."
   @type t :: :ets.tid() | nil
@@ -17,7 +17,7 @@ defmodule Tiebeam.Placement.Manager.Backlog do
   @type cast :: {key :: term, request :: term}
 
   @typedoc "What a manager shares with one runner."
-  @type cell :: :atomics.atomics_ref()
+  @type cell :: {:atomics.atomics_ref(), generation :: non_neg_integer}
   @type ticket :: {__MODULE__, :ets.tid(), id, cell}
 
   @spec new() :: :ets.tid()
@@ -68,22 +68,18 @@ defmodule Tiebeam.Placement.Manager.Backlog do
   # ---- between the manager and a runner
 
   @spec new_cell() :: cell
-  def new_cell, do: :atomics.new(2, [])
+  def new_cell, do: {:atomics.new(2, []), 0}
 
   @spec send_ticket(runner :: pid, :ets.tid(), id, cell) :: term
   def send_ticket(runner, table, id, cell),
     do: send(runner, gen_cast({__MODULE__, table, id, cell}))
 
-  @doc "Returns a number that grows whenever a cast starts or finishes."
-  @spec progress(cell) :: non_neg_integer
-  def progress(cell), do: :atomics.get(cell, @progress)
-
   @spec running(cell) :: 0 | 1
-  def running(cell), do: rem(progress(cell), 2)
+  def running({atomics, _generation}), do: :atomics.get(atomics, @running)
 
-  @doc "Makes the runner leave its remaining casts in the table."
-  @spec cut_off(cell) :: :ok
-  def cut_off(cell), do: :atomics.put(cell, @cut_off, 1)
+  @doc "Makes the runner leave the casts of its tickets in the table. Returns a cell for new ones."
+  @spec cut_off(cell) :: cell
+  def cut_off({atomics, _generation}), do: {atomics, :atomics.add_get(atomics, @generation, 1)}
 
   # ---- in the runner
 
@@ -91,16 +87,17 @@ defmodule Tiebeam.Placement.Manager.Backlog do
   @spec run(ticket, result, (non_neg_integer, key :: term, request :: term -> result)) :: result
         when result: term
   def run({__MODULE__, table, {slot, _origin, _number} = id, cell}, skipped, handle) do
-    case :atomics.get(cell, @cut_off) == 0 and :ets.take(table, id) do
+    {atomics, generation} = cell
+
+    case :atomics.get(atomics, @generation) == generation and :ets.take(table, id) do
       [{_id, key, request}] ->
-        # A runner that declines its release gets new tickets.
+        # A runner that serves again gets new tickets.
         Process.delete(__MODULE__)
-        :atomics.add(cell, @progress, 1)
+        :atomics.put(atomics, @running, 1)
         result = handle.(slot, key, request)
-        :atomics.add(cell, @progress, 1)
+        :atomics.put(atomics, @running, 0)
         result
 
-      # A runner that is reopened in the middle of its backlog has two tickets for a cast.
       [] ->
         Process.delete(__MODULE__)
         skipped

@@ -6,39 +6,34 @@ defmodule Tiebeam.Placement.Manager.Casts do
   # - `table`: the `Backlog`. `cells`: what is shared with each runner that has had a cast.
   # - `held`: the slots that have casts without a ticket. `sizes`: how many bytes each slot has held
   #   since its backlog was last empty.
-  # - `fetches`: for each slot that waits for the casts of its peers, when it stops waiting for late
-  #   ones, and each peer's state. A peer is `:asked` until a timeout, or `:quiet` until it is asked
-  #   again.
+  # - `fetches`: for each slot that waits for the casts of its peers, when that began, and the last
+  #   exchange with each peer and its time.
   # - `claimed`: the slots that this node has claimed, until another owner has fetched their casts.
   #   Each has the time since which that owner is known, or `nil`.
-  # - `lost`: the slots whose claim was lost. Their casts could arrive long after newer ones.
+  # - `lost`: the slots whose claim was lost. At another owner, their casts could arrive long after
+  #   newer ones.
+  # - `given_up`: the slots whose casts a stop no longer tries to handle here.
+  # - `draining_at`: when this node published that it drains. `arrived_at`: about when the last cast
+  #   arrived. `given`: the number of batches that next owners have fetched.
 
-  import Tiebeam.OTP, only: :macros
-  import Tiebeam.Placement.Manager.State, only: [is_dynamic_supervisor: 1]
-
-  alias Tiebeam.{Native, Table}
+  alias Tiebeam.{Loss, Native, Table}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Placement.Manager.{Backlog, Notices, State}
+  alias Tiebeam.Placement.Manager.{Backlog, Notices, Partitions, State}
 
   @enforce_keys [:limits]
-  defstruct [:limits, :table, cells: %{}, fetches: %{}, claimed: %{}, polling?: false] ++
-              [held: MapSet.new(), sizes: %{}, lost: MapSet.new()]
+  defstruct [:limits, :table, :draining_at, :arrived_at, cells: %{}, fetches: %{}, claimed: %{}] ++
+              [held: MapSet.new(), sizes: %{}, lost: MapSet.new(), given_up: MapSet.new()] ++
+              [given: 0, polling?: false]
 
-  # The limit of a Rust mailbox, in bytes. Each cast also counts for its row, which bounds their
-  # number.
-  @max_held 512 * 1_048_576
-  @row_bytes 512
+  @busy "the connection to the next owner is busy"
 
   @type t :: %__MODULE__{}
   @type slot :: non_neg_integer
 
   @doc "Returns `nil` unless the manager is that of a `Tiebeam.Ring`."
   @spec new(Manager.t()) :: t | nil
-  def new(%{kind: :ring} = manager) when not is_dynamic_supervisor(manager),
-    do: %__MODULE__{limits: Native.cast_limits(manager.release_timeout)}
-
-  def new(_manager), do: nil
+  def new(manager), do: manager.ring && %__MODULE__{limits: Native.cast_constants()}
 
   @doc "Returns whether a call for the slot could overtake a cast that a peer still has."
   @spec fetching?(State.t(), slot :: term) :: boolean
@@ -49,7 +44,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
   def handle_cast(%{casts: nil} = state, _message), do: state
 
   def handle_cast(state, {:ring_cast, slot, key, request}),
-    do: accept(state, slot, {key, request})
+    do: accept(%{state | casts: %{state.casts | arrived_at: now()}}, slot, {key, request})
 
   def handle_cast(state, {:ring_fetch, slot, owner}) when is_integer(slot) and is_pid(owner),
     do: give(state, slot, owner)
@@ -59,22 +54,31 @@ defmodule Tiebeam.Placement.Manager.Casts do
     casts = for {_key, _request} = cast <- batch, do: cast
 
     if fetching?(state, slot) do
-      state = advance_fetch(state, slot, peer, casts != [], more? == true)
-      casts |> Enum.reduce(state, &hold(&2, slot, :fetched, &1)) |> open_if_fetched(slot)
+      exchange = if more? == true, do: :more, else: if(casts == [], do: :empty, else: :last)
+      {began, peers} = state.casts.fetches[slot]
+      state = Enum.reduce(casts, state, &hold(&2, slot, :fetched, &1))
+      advance_fetch(state, slot, began, Map.put(peers, peer, {exchange, now()}), Map.keys(peers))
     else
       Enum.reduce(casts, state, &accept(&2, slot, &1))
     end
   end
 
-  def handle_cast(state, {__MODULE__, :poll}) do
+  def handle_cast(state, _message), do: state
+
+  @doc "Has the manager sample its casts and its releases soon."
+  @spec poll(State.t()) :: State.t()
+  def poll(%{casts: %{polling?: true}} = state), do: state
+
+  def poll(state) do
+    Process.send_after(self(), {Partitions, nil, :sample}, state.casts.limits.poll)
+    put_in(state.casts.polling?, true)
+  end
+
+  @spec sample(State.t()) :: State.t()
+  def sample(state) do
     state = put_in(state.casts.polling?, false) |> poll_fetches() |> forward_overdue()
     if state.casts.fetches == %{} and Enum.empty?(state.casts.held), do: state, else: poll(state)
   end
-
-  def handle_cast(state, {__MODULE__, :watch, runner, began, progress}),
-    do: watch(state, runner, began, progress)
-
-  def handle_cast(state, _message), do: state
 
   defp accept(%{casts: casts} = state, slot, cast) do
     cond do
@@ -83,10 +87,10 @@ defmodule Tiebeam.Placement.Manager.Casts do
         send_tickets(state, runner, [Backlog.insert(state.casts.table, slot, :own, cast)])
 
       slot not in 0..(state.manager.slots - 1) ->
-        dropped(state, :misrouted_cast, slot, 1)
+        misrouted(state, slot)
 
       slot in casts.lost ->
-        dropped(state, :lost_cast, slot, 1)
+        hold_if_room(state, slot, cast)
 
       owner = not is_map_key(casts.claimed, slot) and remote_owner(state, slot) ->
         forward(state, slot, owner, [cast])
@@ -96,17 +100,19 @@ defmodule Tiebeam.Placement.Manager.Casts do
     end
   end
 
+  @doc "Reports a cast that was sent to the wrong partition."
+  @spec misrouted(State.t(), slot :: term) :: State.t()
+  def misrouted(state, slot) do
+    text = "their key belongs to another partition; use the same :partitions on all nodes"
+    Notices.lost(state, :casts, 1, :no_owner, slot, text)
+  end
+
   # A partition that cannot start, or has no owner, may wait for hours.
   defp hold_if_room(%{casts: casts} = state, slot, cast) do
-    sizes =
-      if Backlog.any?(casts.table, slot), do: casts.sizes, else: Map.delete(casts.sizes, slot)
-
-    if Enum.sum(for held <- casts.held, do: Map.get(sizes, held, 0)) < @max_held do
-      size = Map.get(sizes, slot, 0) + :erlang.external_size(cast) + @row_bytes
-      hold(put_in(state.casts.sizes, Map.put(sizes, slot, size)), slot, :own, cast)
-    else
-      dropped(state, :excess_cast, slot, 1)
-    end
+    if Enum.sum(for held <- casts.held, do: Map.get(casts.sizes, held, 0)) <
+         casts.limits.max_held_bytes,
+       do: hold(state, slot, :own, cast),
+       else: Notices.lost(state, :casts, 1, :overflow, slot, "too many wait for their partition")
   end
 
   defp open_runner(state, slot) do
@@ -131,9 +137,11 @@ defmodule Tiebeam.Placement.Manager.Casts do
     do: send_tickets(put_in(state.casts.cells[runner], Backlog.new_cell()), runner, ids)
 
   defp hold(state, slot, origin, cast) do
-    state = with_table(state)
-    Backlog.insert(state.casts.table, slot, origin, cast)
-    mark_held(state, slot)
+    %{casts: casts} = state = with_table(state)
+    before = if Backlog.any?(casts.table, slot), do: Map.get(casts.sizes, slot, 0), else: 0
+    size = before + :erlang.external_size(cast) + casts.limits.overhead_bytes
+    Backlog.insert(casts.table, slot, origin, cast)
+    mark_held(put_in(state.casts.sizes[slot], size), slot)
   end
 
   defp mark_held(%{casts: casts} = state, slot) do
@@ -144,13 +152,6 @@ defmodule Tiebeam.Placement.Manager.Casts do
   defp unmark(%{casts: casts} = state, slot) do
     claimed = Map.delete(casts.claimed, slot)
     %{state | casts: %{casts | held: MapSet.delete(casts.held, slot), claimed: claimed}}
-  end
-
-  defp poll(%{casts: %{polling?: true}} = state), do: state
-
-  defp poll(state) do
-    cast_after({__MODULE__, :poll}, state.casts.limits.poll)
-    put_in(state.casts.polling?, true)
   end
 
   # ---- the life of a slot
@@ -170,15 +171,12 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
   def started(state, slot) do
     state = claiming(state, slot)
-    peers = Map.new(peers(state), &{&1, ask(state, slot, &1)})
-    state = put_in(state.casts.fetches[slot], {now() + state.casts.limits.fetch, peers})
-    open_if_fetched(state, slot)
+    peers = Map.new(peers(state), &{&1, ask(slot, &1)})
+    advance_fetch(state, slot, now(), peers, Map.keys(peers))
   end
 
-  @doc "Gives a runner that has declined its release the casts that it has not started."
+  @doc "Gives a runner that serves again the casts that it has not started."
   @spec reopened(State.t(), slot) :: State.t()
-  def reopened(%{casts: nil} = state, _slot), do: state
-
   def reopened(state, slot) do
     case open_runner(state, slot) do
       nil ->
@@ -186,61 +184,44 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
       runner ->
         state = update_in(state.casts.held, &MapSet.delete(&1, slot))
-        state = update_in(state.casts.cells, &Map.delete(&1, runner))
-        send_tickets(state, runner, Backlog.ids(state.casts.table, slot))
+        send_tickets(cut_off(state, runner), runner, Backlog.ids(state.casts.table, slot))
     end
   end
 
-  @doc "Gives a released runner time for its backlog."
-  @spec released(State.t(), slot) :: State.t()
-  def released(state, slot) do
-    with %{cells: cells} <- state.casts,
-         %{^slot => {runner, _status}} when is_map_key(cells, runner) <- state.slots,
-         do: watch_later(state, runner, now(), Backlog.progress(cells[runner]))
+  @doc "Makes a runner start no more of the casts that it has been given."
+  @spec cut_off(State.t(), runner :: pid) :: State.t()
+  def cut_off(state, runner) when is_map_key(state.casts.cells, runner),
+    do: update_in(state.casts.cells[runner], &Backlog.cut_off/1)
 
-    state
-  end
+  def cut_off(state, _runner), do: state
 
-  defp watch_later(state, runner, began, progress),
-    do: cast_after({__MODULE__, :watch, runner, began, progress}, state.casts.limits.backlog_poll)
-
-  defp watch(%{casts: %{limits: limits} = casts} = state, runner, began, before) do
-    with %{^runner => cell} <- casts.cells,
-         {^runner, {:released, _reason}} <- state.slots[state.runners[runner]] do
-      progress = Backlog.progress(cell)
-      elapsed = now() - began
-      if progress != before, do: send(self(), {:prolong, runner})
-
-      if elapsed >= limits.backlog or (elapsed >= limits.pass_on and successor?(state)),
-        do: Backlog.cut_off(cell)
-
-      watch_later(state, runner, began, progress)
-    end
-
-    state
-  end
-
-  @doc "Takes back the casts of a slot's runner, which has exited or was killed."
-  @spec closed(State.t(), slot, runner :: pid | nil, reason :: term) :: State.t()
-  def closed(%{casts: nil} = state, _slot, _runner, _reason), do: state
-
-  def closed(state, slot, runner, reason) do
+  @doc "Takes back the casts of a slot's runner. One that it was handling is lost for `cause`."
+  @spec closed(State.t(), slot, runner :: pid, Loss.cause()) :: State.t()
+  def closed(state, slot, runner, cause) do
     {cell, state} = pop_in(state.casts.cells[runner])
-    state = if cell, do: dropped(state, :cancelled_cast, slot, Backlog.running(cell)), else: state
-    %{table: table, lost: lost, fetches: fetches} = casts = state.casts
+    state = Notices.lost(state, :casts, if(cell, do: Backlog.running(cell), else: 0), cause, slot)
+    if Backlog.any?(state.casts.table, slot), do: mark_held(state, slot), else: state
+  end
 
-    cond do
-      reason == :lost ->
-        casts = %{casts | lost: MapSet.put(lost, slot), fetches: Map.delete(fetches, slot)}
-        state = unmark(%{state | casts: casts}, slot)
-        dropped(state, :lost_cast, slot, Backlog.delete(table, slot))
+  @doc """
+  Handles a lost claim. One that is not retained ends in any outage, so its casts stay until the
+  slot has another owner.
+  """
+  @spec lost(State.t(), slot) :: State.t()
+  def lost(%{casts: casts} = state, slot) do
+    casts = %{
+      casts
+      | lost: MapSet.put(casts.lost, slot),
+        fetches: Map.delete(casts.fetches, slot)
+    }
 
-      Backlog.any?(table, slot) ->
-        mark_held(state, slot)
+    state = %{state | casts: casts}
+    if state.manager.retain, do: drop(state, slot, :lease_lost), else: state
+  end
 
-      true ->
-        state
-    end
+  defp drop(state, slot, cause) do
+    count = Backlog.delete(state.casts.table, slot)
+    state |> unmark(slot) |> Notices.lost(:casts, count, cause, slot)
   end
 
   # ---- the next owner
@@ -257,53 +238,33 @@ defmodule Tiebeam.Placement.Manager.Casts do
   end
 
   # The timeout covers a failure.
-  defp ask(state, slot, peer) do
+  defp ask(slot, peer) do
     Forwarder.cast(peer, {:ring_fetch, slot, self()})
-    {:asked, now() + state.casts.limits.fetch}
+    {:asked, now()}
   end
 
-  defp advance_fetch(state, slot, peer, any?, more?) do
-    {deadline, peers} = state.casts.fetches[slot]
+  defp advance_fetch(state, slot, began, peers, responsive) do
+    now = now()
 
     peers =
-      cond do
-        more? ->
-          Map.put(peers, peer, ask(state, slot, peer))
+      for {peer, {exchange, at} = last} <- peers,
+          next = Native.cast_fetch(exchange, now - at, now - began, peer in responsive),
+          next != :done,
+          into: %{},
+          do: {peer, if(next == :ask, do: ask(slot, peer), else: last)}
 
-        any? and now() < deadline ->
-          Map.put(peers, peer, {:quiet, now() + state.casts.limits.quiet})
-
-        true ->
-          Map.delete(peers, peer)
-      end
-
-    put_in(state.casts.fetches[slot], {deadline, peers})
-  end
-
-  defp open_if_fetched(state, slot) do
-    case state.casts.fetches[slot] do
-      {_deadline, peers} when peers == %{} ->
-        reopened(update_in(state.casts.fetches, &Map.delete(&1, slot)), slot)
-
-      _waiting ->
-        poll(state)
-    end
+    if peers == %{},
+      do: reopened(update_in(state.casts.fetches, &Map.delete(&1, slot)), slot),
+      else: poll(put_in(state.casts.fetches[slot], {began, peers}))
   end
 
   defp poll_fetches(state) when state.casts.fetches == %{}, do: state
 
   defp poll_fetches(state) do
     responsive = peers(state)
-    now = now()
 
-    Enum.reduce(state.casts.fetches, state, fn {slot, {deadline, peers}}, state ->
-      peers =
-        for {peer, {status, until} = wait} <- peers,
-            status == :quiet or (now < until and peer in responsive),
-            into: %{},
-            do: {peer, if(now < until, do: wait, else: ask(state, slot, peer))}
-
-      open_if_fetched(put_in(state.casts.fetches[slot], {deadline, peers}), slot)
+    Enum.reduce(state.casts.fetches, state, fn {slot, {began, peers}}, state ->
+      advance_fetch(state, slot, began, peers, responsive)
     end)
   end
 
@@ -315,15 +276,17 @@ defmodule Tiebeam.Placement.Manager.Casts do
   end
 
   defp give(%{casts: %{table: table, limits: limits}} = state, slot, owner) do
+    state = if slot in state.casts.lost, do: drop(state, slot, :lease_lost), else: state
     batch = Backlog.take(table, slot, limits.batch_bytes)
     more? = Backlog.any?(table, slot)
     state = unmark(state, slot)
     state = if batch == [], do: state, else: put_in(state.casts.claimed[slot], nil)
+    state = if batch == [], do: state, else: update_in(state.casts.given, &(&1 + 1))
     state = if more?, do: mark_held(state, slot), else: state
 
     case Forwarder.cast(owner, {:ring_casts, slot, self(), batch, more?}) do
       :ok -> state
-      {:error, _busy} -> dropped(state, :unsent_cast, slot, length(batch))
+      {:error, _busy} -> Notices.lost(state, :casts, length(batch), :overflow, slot, @busy)
     end
   end
 
@@ -340,7 +303,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
         Forwarder.cast(owner, {:ring_cast, slot, key, request}) != :ok
       end)
 
-    dropped(state, :unsent_cast, slot, unsent)
+    Notices.lost(state, :casts, unsent, :overflow, slot, @busy)
   end
 
   defp forward_held(%{casts: casts} = state, slot, owner) do
@@ -352,7 +315,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
   # Forwards the casts that their owner has not fetched in time, or cannot fetch. Such an owner may
   # not have read of its own grant yet.
-  defp forward_overdue(%{casts: %{limits: limits} = casts} = state) do
+  defp forward_overdue(%{casts: casts} = state) do
     fetchers = peers(state)
 
     for slot <- casts.held,
@@ -363,16 +326,39 @@ defmodule Tiebeam.Placement.Manager.Casts do
       state ->
         since = casts.claimed[slot] || now()
 
-        if now() - since >= if(owner in fetchers, do: limits.fetch, else: limits.quiet),
-          do: forward_held(state, slot, owner),
+        if slot in casts.lost or Native.cast_must_forward(now() - since, owner in fetchers),
+          do: pass_on(state, slot, owner),
           else: put_in(state.casts.claimed[slot], since)
     end
   end
 
-  defp successor?(%{manager: %{cluster: cluster, name: name, policy: policy}}),
-    do: Table.if_running(false, fn -> Manager.eligible_peer?(cluster, :ring, name, policy) end)
+  defp pass_on(state, slot, owner) do
+    if slot in state.casts.lost,
+      do: drop(state, slot, :lease_lost),
+      else: forward_held(state, slot, owner)
+  end
 
-  # ---- stopping
+  @doc "Returns whether another node would claim a slot that this one releases."
+  @spec successor?(State.t()) :: boolean
+  def successor?(%{manager: %{cluster: cluster, name: name, policy: policy}}),
+    do: Table.if_running(false, fn -> Manager.successor?(cluster, name, policy, [node()]) end)
+
+  # ---- draining and stopping
+
+  @doc "Records whether this node has published that it drains."
+  @spec published(State.t(), draining? :: boolean) :: State.t()
+  def published(%{casts: nil} = state, _draining?), do: state
+
+  def published(state, draining?),
+    do: update_in(state.casts.draining_at, &if(draining?, do: &1 || now()))
+
+  @doc "Returns whether an owner without a successor can expect no further casts for a slot."
+  @spec ceased?(State.t(), slot) :: boolean
+  def ceased?(%{casts: %{arrived_at: arrived, draining_at: draining}} = state, slot) do
+    not fetching?(state, slot) and
+      (arrived == nil or draining == nil or
+         Native.casts_ceased(now() - arrived, now() - draining))
+  end
 
   @doc "Expects casts if a claim is pending, because senders will see its grant."
   @spec stopping(State.t()) :: State.t()
@@ -383,16 +369,31 @@ defmodule Tiebeam.Placement.Manager.Casts do
     if pending?, do: with_table(state), else: state
   end
 
-  @doc """
-  Returns how long a manager that released its last slot `waited` milliseconds ago should wait for
-  its next message, or `nil` if it has no reason to stay.
-  """
-  @spec exit_delay(State.t(), waited :: non_neg_integer) :: pos_integer | nil
-  def exit_delay(%{casts: casts}, _waited) when casts == nil or casts.table == nil, do: nil
+  @doc "Keeps a stop from reclaiming a slot, which could cost its state or the remaining time."
+  @spec give_up(State.t(), slot) :: State.t()
+  def give_up(state, slot), do: update_in(state.casts.given_up, &MapSet.put(&1, slot))
 
-  def exit_delay(%{casts: %{limits: limits} = casts} = state, waited) do
-    timeout = if Enum.empty?(casts.held), do: limits.idle_exit, else: limits.exit
-    if casts.claimed != %{} and waited < timeout and successor?(state), do: limits.poll
+  @doc """
+  Returns what a manager that has released all slots still has, as `Leftover` in the core, and the
+  slots that it could reclaim for their casts.
+  """
+  @spec leftover(State.t()) :: {:nothing | :expected | :owned | :ownerless, [slot]}
+  def leftover(%{casts: casts} = state) do
+    owned? = &((owner = remote_owner(state, &1)) && node(owner) in Node.list(:connected))
+
+    case Enum.split_with(casts.held, owned?) do
+      {_owned, [_ | _] = ownerless} ->
+        {:ownerless, Enum.reject(ownerless, &(&1 in casts.given_up))}
+
+      {[_ | _], []} ->
+        {:owned, []}
+
+      {[], []} when casts.table != nil and casts.claimed != %{} ->
+        {:expected, []}
+
+      {[], []} ->
+        {:nothing, []}
+    end
   end
 
   @doc "Forwards the remaining casts if they have an owner, and drops the others."
@@ -401,34 +402,13 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
   def close(state) do
     Enum.reduce(state.casts.held, state, fn slot, state ->
-      case remote_owner(state, slot) do
-        nil -> dropped(state, :ownerless_cast, slot, Backlog.delete(state.casts.table, slot))
-        owner -> forward_held(state, slot, owner)
-      end
+      owner = remote_owner(state, slot)
+
+      if owner && node(owner) in Node.list(:connected),
+        do: pass_on(state, slot, owner),
+        else: drop(state, slot, if(slot in state.casts.given_up, do: :shutdown, else: :no_owner))
     end)
   end
-
-  defp dropped(state, _cause, _slot, 0), do: state
-
-  defp dropped(state, cause, slot, count),
-    do: %{state | notices: Notices.add(state.notices, cause, slot, count)}
-
-  @doc "Says why casts were dropped."
-  @spec explain(cause :: atom) :: String.t()
-  def explain(:lost_cast), do: "this node lost their partition; a call would wait for it"
-  def explain(:cancelled_cast), do: "their partition failed or was killed while it handled them"
-  def explain(:excess_cast), do: "too many wait for their partition; use calls for backpressure"
-  def explain(:unsent_cast), do: "the connection to their partition's next owner is busy"
-
-  def explain(:ownerless_cast) do
-    "no other node took over their partition; raise :release_timeout, or use calls for " <>
-      "backpressure"
-  end
-
-  def explain(:misrouted_cast),
-    do: "their key belongs to another partition; use the same :partitions on all nodes"
-
-  defp cast_after(message, delay), do: Process.send_after(self(), gen_cast(message), delay)
 
   defp now, do: System.monotonic_time(:millisecond)
 end

@@ -10,7 +10,7 @@ defmodule Tiebeam.Placement.Manager.CrashLoops do
   alias Tiebeam.Placement.Failing
   alias Tiebeam.Placement.Manager.State
 
-  @new %{loop: nil, reason: nil, timer: nil, since: nil}
+  @new %{loop: nil, reason: nil, stored_state?: false, timer: nil, since: nil}
 
   @facts %{
     phase: :run,
@@ -52,7 +52,9 @@ defmodule Tiebeam.Placement.Manager.CrashLoops do
   @spec failed(State.t(), Native.slot(), reason :: term) :: State.t()
   def failed(state, slot, reason) do
     entry = Map.get(state.crash_loops, slot, @new)
-    step(state, slot, %{entry | reason: Failing.format(reason)}, :failed)
+    stored_state? = match?(%{restores: %{starts: %{^slot => %{state?: true}}}}, state.partitions)
+    entry = %{entry | reason: Failing.format(reason), stored_state?: stored_state?}
+    step(state, slot, entry, :failed)
   end
 
   @spec record(State.t(), Native.slot(), Native.crash_loop_event()) :: State.t()
@@ -97,6 +99,7 @@ defmodule Tiebeam.Placement.Manager.CrashLoops do
   defp publish(%{loop: %{is_failing: true} = loop} = entry, manager, slot, event) do
     since = entry.since || System.os_time(:millisecond)
     metadata = %{reason: entry.reason, since: since, failures: loop.failures, missing_code: false}
+    metadata = if entry.stored_state?, do: Map.put(metadata, :stored_state, true), else: metadata
 
     if entry.since == nil or event in [:failed, :woke],
       do: Failing.put(manager.cluster, name(manager, slot), metadata)

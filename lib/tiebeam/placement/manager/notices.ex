@@ -2,6 +2,8 @@ defmodule Tiebeam.Placement.Manager.Notices do
   @moduledoc false
   # Batches the runners' notices by key, so that one cause produces one log line.
 
+  alias Tiebeam.Loss
+
   # Notices are collected until none has arrived for `@quiet_period`, but at most for `@max_delay`.
   # Both in milliseconds.
   @quiet_period 1_000
@@ -35,6 +37,20 @@ defmodule Tiebeam.Placement.Manager.Notices do
     timer = Process.send_after(self(), :flush_notices, due, abs: true)
     %{keys: keys, deadline: deadline, timer: timer}
   end
+
+  @doc "Adds a notice to a manager's state."
+  @spec note(state, key :: term, item :: term) :: state when state: map
+  def note(state, key, item), do: %{state | notices: add(state.notices, key, item)}
+
+  @doc "Adds the loss of a ring's states or casts to a manager's state."
+  @spec lost(state, Loss.what(), non_neg_integer, Loss.cause(), slot :: term, String.t() | nil) ::
+          state
+        when state: map
+  def lost(state, what, count, cause, slot, detail \\ nil)
+  def lost(state, _what, 0, _cause, _slot, _detail), do: state
+
+  def lost(state, what, count, cause, slot, detail),
+    do: %{state | notices: add(state.notices, {:lost, what, cause}, {slot, detail}, count)}
 
   @spec flush(t, report | nil) :: t
   def flush(notices, report) do

@@ -5,28 +5,36 @@ defmodule Tiebeam.Placement.Manager.Partitions do
   #
   # | event | meaning |
   # |---|---|
-  # | `{:restoring, hash}`, `:started` | it starts with a handed-off state; it is ready |
+  # | `:restoring`, `:started` | it starts with a handed-off state; it is ready |
+  # | `{:dropped, text}` | it has started without a stored state, and deleted that |
+  # | `:misrouted` | it has dropped a cast for another partition's key |
   # | `{:deferred, tag}` | it has started this call, and replies later |
-  # | `{:closing, message}` | it is released, and wants the message once all calls have a reply |
-  # | `:storing`, `:stored` | it needs time to store its state, and then for `on_release/3` |
-  # | `{:move, result}` | its handoff for balance is over, and it asks whether to exit |
-  # | `{:interrupted, result}` | it is about to be killed without a lease, with this handoff |
+  # | `{:release, epoch, event}`, `:part_stored` | see `Tiebeam.Placement.Manager.Releases` |
+  # | `{:saved, boolean}` | whether its latest state is in the store |
+  # | `{:failed_handoff, text}` | it is about to exit, and has no state to leave |
+  # | `:interrupted` | it is about to be killed without a lease, and starts no more calls |
 
   alias Tiebeam.Placement.{Lease, Manager}
-  alias Tiebeam.Placement.Manager.{Casts, Notices, Requests, Restores, Runners, State}
+  alias Tiebeam.Placement.Manager.{Casts, Notices, Releases, Requests, Restores, Runners, State}
   alias Tiebeam.Ring.{Config, Partition, Suspension}
-  alias Tiebeam.{Native, Table}
+  alias Tiebeam.Native
 
+  # - `runners`: each runner's cell and lease, whether its state is `saved?`, and the cause and
+  #   detail of its `loss` if that is known before it exits.
   # - `holders`: the `Tiebeam.Ring.Suspension` of each suspended runner, or `:interrupted`.
-  # - `released`: the flag with which each runner refuses its queued calls.
-  # - `timers`: the reference of each releasing runner's timer.
+  # - `releases`, `stored_parts`: see `Tiebeam.Placement.Manager.Releases`.
   # - `withheld`: replies that wait for the lease, newest first.
-  defstruct holders: %{}, released: %{}, timers: %{}, withheld: [], restores: %Restores{}
+  @enforce_keys [:restores]
+  defstruct [:restores, runners: %{}, holders: %{}, releases: %{}, stored_parts: 0, withheld: []]
 
   @type t :: %__MODULE__{}
 
   @typedoc "The events for the slot reconciler, and the new state."
   @type result :: {[Native.reconciler_event()], State.t()}
+
+  @doc "Returns `nil` unless the manager is that of a `Tiebeam.Ring`."
+  @spec new(Manager.t()) :: t | nil
+  def new(manager), do: manager.ring && %__MODULE__{restores: Restores.new()}
 
   @doc "Returns a caller whose reply the manager passes on only while the lease is valid."
   @spec checked(GenServer.from(), Lease.t()) :: GenServer.from()
@@ -34,9 +42,10 @@ defmodule Tiebeam.Placement.Manager.Partitions do
 
   @spec start(State.t(), Native.slot(), token :: pos_integer) :: {runner :: pid, State.t()}
   def start(%{manager: %{ring: config}} = state, slot, token) do
-    {origin, state} = Restores.starting(state, slot)
-    {runner, flag} = Partition.start_link(config, slot, Lease.new(config.cluster, token), origin)
-    {runner, put_in(state.partitions.released[runner], flag)}
+    lease = Lease.new(config.cluster, token)
+    {runner, cell} = Partition.start_link(config, slot, lease, state.partitions.restores.kept)
+    entry = %{cell: cell, lease: lease, saved?: false, loss: nil}
+    {runner, Restores.starting(put_in(state.partitions.runners[runner], entry), slot)}
   end
 
   @doc "Returns whether a slot has no lease, so that callers should look for another owner."
@@ -65,7 +74,7 @@ defmodule Tiebeam.Placement.Manager.Partitions do
 
   def resume(state, slot) do
     {runner, _status} = state.slots[slot]
-    send(runner, {Partition, {:resume, state.token}})
+    Lease.put_token(state.partitions.runners[runner].lease, state.token)
 
     case state.partitions.holders[runner] do
       holder when is_pid(holder) ->
@@ -77,83 +86,72 @@ defmodule Tiebeam.Placement.Manager.Partitions do
     end
   end
 
-  @doc "Releases a partition, unless a move for balance would cost its state."
-  @spec release(State.t(), Native.slot(), reason :: atom) :: result
-  def release(%{manager: %{ring: config}} = state, slot, reason) do
-    {runner, _status} = state.slots[slot]
-    hands_off? = Config.hands_off?(config)
-    holder = state.partitions.holders[runner]
-    # Only a state is worth waiting for the quorum.
-    if is_pid(holder) and (reason == :lost or not hands_off?), do: Suspension.kill(holder)
-
-    # A backlog of calls must not use up the time for the handoff.
-    if hands_off?, do: put_released(state, runner, 1)
-
-    cond do
-      reason != :balance ->
-        {[], Runners.release(state, slot, reason)}
-
-      not hands_off? ->
-        {[], Runners.release(state, slot, :rebalance)}
-
-      node = node_without_handoff(config) ->
-        decline(state, slot, "the ring has no handoff on #{node}")
-
-      true ->
-        state = Runners.release(state, slot, :balance)
-        {[], start_timer(state, runner, :too_slow, config.limits.balance)}
-    end
+  @spec kill_suspended(State.t(), runner :: pid) :: term
+  def kill_suspended(state, runner) do
+    with holder when is_pid(holder) <- state.partitions.holders[runner],
+         do: Suspension.kill(holder)
   end
 
-  defp node_without_handoff(config) do
-    Table.if_running(nil, fn ->
-      Enum.find_value(Manager.all(config.cluster, :ring, config.name), fn {pid, metadata} ->
-        if metadata[:handoff] != true and metadata[:draining] != true, do: node(pid)
-      end)
-    end)
+  @doc "Stops a partition whose claim is lost."
+  @spec lose(State.t(), Native.slot()) :: State.t()
+  def lose(state, slot) do
+    kill_suspended(state, elem(state.slots[slot], 0))
+    state |> Releases.cancel(slot) |> Runners.release(slot, :lost)
   end
 
-  defp put_released(state, runner, value),
-    do: :atomics.put(state.partitions.released[runner], 1, value)
-
-  defp decline(state, slot, text) do
-    put_released(state, elem(state.slots[slot], 0), 0)
-    state = %{state | notices: Notices.add(state.notices, :declined, text)}
-    {[{:decline, slot}, {:movable, slot}], Runners.reopen(state, slot)}
-  end
-
-  defp start_timer(state, runner, event, timeout) do
-    reference = make_ref()
-    Process.send_after(self(), {__MODULE__, runner, {:timer, reference, event}}, timeout)
-    put_in(state.partitions.timers[runner], reference)
-  end
-
-  defp cancel_timer(state, runner),
-    do: update_in(state.partitions.timers, &Map.delete(&1, runner))
-
-  @doc "Forgets a runner that has exited. The events must follow its `:ended`."
+  @doc "Removes a runner that has exited."
   @spec exited(State.t(), runner :: pid, reason :: term) :: result
-  def exited(%{partitions: nil} = state, _runner, _reason), do: {[], state}
-
   def exited(state, runner, reason) do
     slot = state.runners[runner]
-    {_runner, status} = state.slots[slot]
-    interrupted? = reason == :killed and suspended?(state, slot)
-    state = cancel_timer(update_in(state.partitions.holders, &Map.delete(&1, runner)), runner)
-    state = update_in(state.partitions.released, &Map.delete(&1, runner))
+    release = state.partitions.releases[slot]
+    token = Lease.token(state.partitions.runners[runner].lease)
+    saved? = state.partitions.runners[runner].saved?
+    kept? = not (saved? or Restores.starting?(state, slot)) and Restores.kept?(state, slot)
 
-    cond do
-      match?({:released, _reason}, status) ->
-        {[], state}
+    {events, state} =
+      cond do
+        match?({_runner, {:released, _reason}}, state.slots[slot]) ->
+          {[], state}
 
-      interrupted? ->
-        state = %{state | notices: Notices.add(state.notices, :interrupted, slot)}
-        {[], Runners.put_status(state, slot, {:released, :interrupted})}
+        reason == :killed and suspended?(state, slot) ->
+          state = Notices.note(state, :interrupted, slot)
+          {[], Runners.put_status(state, slot, {:released, :interrupted})}
 
-      true ->
-        Restores.exited(state, slot)
-    end
+        true ->
+          Restores.exited(state, slot)
+      end
+
+    state = Runners.exited(state, runner, reason)
+
+    # The state in memory would be lost with the claim, so the release goes on with a new process.
+    if kept? and release != nil and not release.stopping?,
+      do:
+        state
+        |> Runners.start(slot, token)
+        |> Releases.request(slot, release.reason, release.mode),
+      else: {[{:ended, slot} | events], state}
   end
+
+  @doc "Forgets a slot's runner, and reports its state if that is lost with it."
+  @spec removed(State.t(), Native.slot(), runner :: pid, reason :: term) :: State.t()
+  def removed(%{partitions: nil} = state, _slot, _runner, _reason), do: state
+
+  def removed(state, slot, runner, reason) do
+    {entry, state} = pop_in(state.partitions.runners[runner])
+    {holder, state} = pop_in(state.partitions.holders[runner])
+    {cause, detail} = entry.loss || {cause(if(holder, do: :lost, else: reason)), nil}
+    state = Releases.cancel(state, slot)
+    if entry.saved?, do: :ets.delete(state.partitions.restores.kept, slot)
+    safe? = entry.saved? or Restores.starting?(state, slot) or Restores.kept?(state, slot)
+    count = if Config.hands_off?(state.manager.ring) and not safe?, do: 1, else: 0
+    state = Notices.lost(state, :states, count, cause, slot, detail)
+    state = Casts.closed(state, slot, runner, cause)
+    if reason == :lost, do: unclaimed(state, slot, :lost), else: state
+  end
+
+  defp cause(reason) when reason in [:lost, :interrupted], do: :lease_lost
+  defp cause(:shutdown), do: :shutdown
+  defp cause(_reason), do: :crash
 
   @doc "Handles the end of a claim. A runner that is still there handles that itself."
   @spec unclaimed(State.t(), Native.slot(), :lost | :released) :: State.t()
@@ -161,10 +159,18 @@ defmodule Tiebeam.Placement.Manager.Partitions do
       when state.manager.ring == nil or is_map_key(state.slots, slot),
       do: state
 
-  def unclaimed(state, slot, :released), do: Restores.released(state, slot)
+  def unclaimed(state, slot, :released),
+    do: Restores.released(state, slot, if(state.stopping?, do: :shutdown, else: :handoff_failed))
 
   def unclaimed(state, slot, :lost),
-    do: state |> Restores.released(slot) |> Casts.closed(slot, nil, :lost)
+    do: state |> Restores.released(slot, :lease_lost) |> Casts.lost(slot)
+
+  @doc "Reports the states that are still in memory when the manager exits."
+  @spec close(State.t()) :: State.t()
+  def close(%{partitions: nil} = state), do: state
+
+  def close(state),
+    do: Enum.reduce(0..(state.manager.slots - 1), state, &Restores.released(&2, &1, :shutdown))
 
   @doc "Passes on a reply to a `checked/2` caller, or withholds it."
   @spec reply(State.t(), Lease.t(), tag :: tuple, reply :: term) :: State.t()
@@ -190,13 +196,15 @@ defmodule Tiebeam.Placement.Manager.Partitions do
     {[], List.foldr(withheld, put_in(state.partitions.withheld, []), retry)}
   end
 
+  def handle(state, nil, {:woke, slot}), do: Releases.step(state, slot, :woke)
+  def handle(state, nil, :sample), do: state |> Casts.sample() |> Releases.poll()
+
   def handle(state, runner, event) when is_map_key(state.runners, runner),
     do: handle(state, runner, state.runners[runner], event)
 
   def handle(state, _exited, _event), do: {[], state}
 
-  defp handle(state, _runner, slot, {:restoring, hash}),
-    do: {[], Restores.restoring(state, slot, hash)}
+  defp handle(state, _runner, slot, :restoring), do: {[], Restores.restoring(state, slot)}
 
   defp handle(state, _runner, slot, :started),
     do: {[{:started, slot}], Restores.started(state, slot)}
@@ -204,61 +212,25 @@ defmodule Tiebeam.Placement.Manager.Partitions do
   defp handle(state, runner, _slot, {:deferred, {:reply, runner, number}}),
     do: {[], %{state | requests: Requests.defer(state.requests, runner, number)}}
 
-  defp handle(%{requests: requests} = state, runner, slot, {:closing, message}) do
-    events = if Requests.answered?(requests, runner), do: [], else: [{:prolong, slot}]
-    {events, %{state | requests: Requests.when_answered(requests, runner, message)}}
-  end
+  defp handle(state, _runner, slot, {:dropped, text}),
+    do: {[], Notices.lost(state, :states, 1, :handoff_failed, slot, text)}
 
-  defp handle(state, runner, slot, :storing),
-    do: handle(state, runner, slot, {:storing, state.manager.ring.limits.store})
+  defp handle(state, _runner, slot, {:release, epoch, event}),
+    do: Releases.report(state, slot, epoch, event)
 
-  defp handle(%{manager: %{ring: %{limits: limits}}} = state, runner, slot, {:storing, left}) do
-    if left > 0 and not suspended?(state, slot) do
-      event = {:storing, left - limits.prolong}
-      {[{:prolong, slot}], start_timer(state, runner, event, limits.prolong)}
-    else
-      {[], state}
-    end
-  end
+  defp handle(state, _runner, slot, :misrouted), do: {[], Casts.misrouted(state, slot)}
 
-  defp handle(state, runner, slot, :stored), do: {[{:prolong, slot}], cancel_timer(state, runner)}
+  defp handle(state, _runner, slot, :part_stored),
+    do: {[{:saving, slot}], update_in(state.partitions.stored_parts, &(&1 + 1))}
 
-  defp handle(state, runner, slot, {:move, result}) do
-    {_runner, status} = state.slots[slot]
-    send(runner, {Partition, {:move, result == :ok and status != :open}})
+  defp handle(state, runner, _slot, {:saved, saved?}),
+    do: {[], put_in(state.partitions.runners[runner].saved?, saved?)}
 
-    case {result, status} do
-      {:ok, {:released, _reason}} -> handle(state, runner, slot, :stored)
-      {{:error, text}, {:released, :balance}} -> decline(cancel_timer(state, runner), slot, text)
-      _declined_or_released_again -> {[], state}
-    end
-  end
+  defp handle(state, runner, _slot, {:failed_handoff, text}),
+    do: {[], put_in(state.partitions.runners[runner].loss, {:handoff_failed, text})}
 
-  defp handle(state, runner, slot, {:timer, reference, event}) do
-    if state.partitions.timers[runner] == reference,
-      do: handle(cancel_timer(state, runner), runner, slot, event),
-      else: {[], state}
-  end
-
-  defp handle(state, runner, slot, :too_slow) do
-    if state.slots[slot] == {runner, {:released, :balance}},
-      do: decline(state, slot, "partition #{slot} is too busy; raise :release_timeout"),
-      else: {[], state}
-  end
-
-  defp handle(state, runner, slot, {:interrupted, result}) do
+  defp handle(state, runner, _slot, :interrupted) do
     state = put_in(state.partitions.holders[runner], :interrupted)
-    state = %{state | requests: Requests.refuse_unstarted(state.requests, runner)}
-
-    case result do
-      {:ok, bytes} ->
-        {[], Restores.keep(state, slot, bytes)}
-
-      {:error, text} ->
-        {[], %{state | notices: Notices.add(state.notices, :failed_handoff, text)}}
-
-      false ->
-        {[], state}
-    end
+    {[], %{state | requests: Requests.refuse_unstarted(state.requests, runner)}}
   end
 end

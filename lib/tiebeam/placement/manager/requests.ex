@@ -9,15 +9,16 @@ defmodule Tiebeam.Placement.Manager.Requests do
   @max_pending 100_000
 
   # `senders` has the monitors of the processes that are sending a reply to another node. By
-  # runner, `deferred` has the last call that it answers later, and `waiting` the message that it
-  # gets once it has answered all.
-  defstruct pending: %{}, senders: %{}, deferred: %{}, waiting: %{}, next: 0
+  # runner, `deferred` has the last call that it answers later. Such a call is pending with the time
+  # since which it is deferred.
+  defstruct pending: %{}, senders: %{}, deferred: %{}, next: 0
+
+  @type call :: GenServer.from() | {:deferred, since :: integer, GenServer.from()}
 
   @type t :: %__MODULE__{
-          pending: %{pid => %{non_neg_integer => GenServer.from()}},
+          pending: %{pid => %{non_neg_integer => call}},
           senders: %{reference => true},
           deferred: %{pid => non_neg_integer},
-          waiting: %{pid => term},
           next: non_neg_integer
         }
 
@@ -49,7 +50,17 @@ defmodule Tiebeam.Placement.Manager.Requests do
 
   @doc "Records that a runner has started a call and all earlier ones, and replies later."
   @spec defer(t, runner :: pid, non_neg_integer) :: t
-  def defer(requests, runner, number), do: put_in(requests.deferred[runner], number)
+  def defer(requests, runner, number) do
+    requests = put_in(requests.deferred[runner], number)
+
+    case requests.pending do
+      %{^runner => %{^number => {_caller, _tag} = from}} ->
+        put_in(requests.pending[runner][number], {:deferred, now(), from})
+
+      _already_replied ->
+        requests
+    end
+  end
 
   @doc "Refuses the calls of a runner that is between messages and starts no more."
   @spec refuse_unstarted(t, runner :: pid) :: t
@@ -65,22 +76,18 @@ defmodule Tiebeam.Placement.Manager.Requests do
   @spec pending?(t, runner :: pid, non_neg_integer) :: boolean
   def pending?(requests, runner, number), do: requests.pending[runner][number] != nil
 
-  @spec answered?(t, runner :: pid) :: boolean
-  def answered?(requests, runner), do: Map.get(requests.pending, runner, %{}) == %{}
+  @doc """
+  Counts a runner's unanswered calls before the number `next`, except those that it deferred more
+  than `max_age` milliseconds ago.
+  """
+  @spec count_open(t, runner :: pid, next :: non_neg_integer, max_age :: non_neg_integer) ::
+          non_neg_integer
+  def count_open(requests, runner, next, max_age) do
+    oldest = now() - max_age
 
-  @doc "Sends a runner a message once it has answered all its calls."
-  @spec when_answered(t, runner :: pid, message :: term) :: t
-  def when_answered(requests, runner, message),
-    do: wake(put_in(requests.waiting[runner], message), runner)
-
-  defp wake(requests, runner) do
-    if is_map_key(requests.waiting, runner) and answered?(requests, runner) do
-      {message, requests} = pop_in(requests.waiting[runner])
-      send(runner, message)
-      requests
-    else
-      requests
-    end
+    Enum.count(Map.get(requests.pending, runner, %{}), fn {number, call} ->
+      number < next and not match?({:deferred, since, _from} when since < oldest, call)
+    end)
   end
 
   @doc "Refuses the calls in the mailbox of the calling runner, which is about to exit."
@@ -99,9 +106,9 @@ defmodule Tiebeam.Placement.Manager.Requests do
   @spec complete(t, runner :: pid, non_neg_integer, reply :: term) :: t
   def complete(%{pending: pending} = requests, runner, number, reply) do
     case pending do
-      %{^runner => %{^number => from} = calls} ->
+      %{^runner => %{^number => call} = calls} ->
         pending = %{pending | runner => Map.delete(calls, number)}
-        %{requests | pending: pending} |> reply(from, reply) |> wake(runner)
+        reply(%{requests | pending: pending}, from(call), reply)
 
       _already_replied ->
         requests
@@ -116,14 +123,16 @@ defmodule Tiebeam.Placement.Manager.Requests do
   def fail(requests, runner, order, text) do
     {calls, pending} = Map.pop(requests.pending, runner, %{})
     {last, deferred} = Map.pop(requests.deferred, runner, -1)
-    waiting = Map.delete(requests.waiting, runner)
-    requests = %{requests | pending: pending, deferred: deferred, waiting: waiting}
-    callers = for {_number, from} <- Enum.sort(calls), do: from
+    requests = %{requests | pending: pending, deferred: deferred}
+    callers = for {_number, call} <- Enum.sort(calls), do: from(call)
     count = Enum.count(calls, fn {number, _from} -> number <= last end) + 1
     {started, queued} = if order == :serial, do: Enum.split(callers, count), else: {callers, []}
     requests = Enum.reduce(queued, requests, &refuse(&2, &1, nil))
     Enum.reduce(started, requests, &reply(&2, &1, {:error, {:failed, text}}))
   end
+
+  defp from({:deferred, _since, from}), do: from
+  defp from(from), do: from
 
   @doc "Tells a caller that its call was not handled, so that it looks up the owner again."
   @spec refuse(t, GenServer.from(), owner :: node | nil) :: t
@@ -147,4 +156,6 @@ defmodule Tiebeam.Placement.Manager.Requests do
   @doc "Returns whether the manager's exit signal could overtake a reply."
   @spec sending?(t) :: boolean
   def sending?(requests), do: requests.senders != %{}
+
+  defp now, do: System.monotonic_time(:millisecond)
 end

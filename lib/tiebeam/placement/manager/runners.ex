@@ -2,18 +2,18 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @moduledoc false
   # Starts, releases and kills the runners of a manager.
   #
-  # A runner is linked to the manager, and receives `{:release, reason}` whenever it must stop. If
-  # it times out, it is killed with its descendants. With `retain: true`, there is also:
+  # A runner is linked to the manager. It receives `{:release, reason, mode}` whenever it must stop,
+  # and again if that becomes more urgent: see `Tiebeam.Placement.Release`. If its claim is lost, it
+  # receives `{:release, :lost}`, and is killed with its descendants unless it exits in time. There
+  # is also:
   #
   # | message | direction | meaning |
   # |---|---|---|
-  # | `{:suspend, deadline}`, `{:resume, token}` | to the runner | the lease ran out, or is confirmed |
-  # | `{:release, :balance}` | to the runner | a release that it may decline |
+  # | `{:suspend, deadline}`, `{:resume, token}` | to the runner | with `retain: true`: the lease ran out, or is confirmed |
   # | `:imported` | to the runner | the store may have changed |
-  # | `{:decline, runner}`, `{:movable, runner}` | to the manager | it stays, or could move again |
+  # | `{:decline, runner}`, `{:movable, runner}` | to the manager | it stays in an optional release, or could move again |
   # | `{:hand_on, runner}` | to the manager | its work fails here, so another node should try |
   # | `{:detach, runner}` | to the manager | release the claim now; it exits in its own time |
-  # | `{:prolong, runner}` | to the manager | its release makes progress, so restart the timeout |
   # | `{:notice, key, item}` | to the manager | something for the `report` function |
   #
   # `Tiebeam.Placement.Worker` has the messages of pools and singletons, and
@@ -21,7 +21,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
-  alias Tiebeam.{Descendants, Native, Table, Telemetry}
+  alias Tiebeam.{Descendants, Native, Shutdown, Table, Telemetry}
   alias Tiebeam.Placement.Manager.{Casts, CrashLoops, Partitions, Requests, State}
   alias Tiebeam.Placement.Strong
 
@@ -45,17 +45,24 @@ defmodule Tiebeam.Placement.Manager.Runners do
     state |> CrashLoops.record(slot, :starting) |> Casts.started(slot)
   end
 
-  @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
-  def release(%{manager: manager} = state, slot, :balance)
-      when not is_dynamic_supervisor(manager) and manager.ring == nil,
-      do: release(state, slot, :rebalance)
+  @doc "Returns the reason and the mode of a graceful release, given the reconciler's reason."
+  @spec mode(State.t(), reason :: atom) :: {reason :: atom, Native.release_mode()}
+  def mode(_state, :balance), do: {:rebalance, :optional}
+  def mode(state, :shutdown), do: {:shutdown, {:stop, Shutdown.plan(state.manager.cluster)}}
+  def mode(state, :step_down), do: {:step_down, {:stop, Shutdown.own_plan(state.manager.cluster)}}
+  def mode(_state, reason), do: {reason, :drain}
 
-  def release(state, slot, reason) do
-    state
-    |> notify(slot, {:release, reason})
-    |> put_status(slot, {:released, reason})
-    |> Casts.released(slot)
-  end
+  @doc "Releases a runner. A ring's partition gets only a lost claim this way."
+  @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
+  def release(state, slot, reason),
+    do: state |> notify(slot, message(state, reason)) |> put_status(slot, {:released, reason})
+
+  defp message(_state, :lost), do: {:release, :lost}
+
+  defp message(state, :balance) when not is_dynamic_supervisor(state.manager),
+    do: {:release, :rebalance}
+
+  defp message(_state, reason), do: {:release, reason}
 
   @spec suspend(State.t(), Native.slot()) :: State.t()
   def suspend(state, slot) do
@@ -81,7 +88,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   def reopen(state, slot) do
     case state.slots do
       %{^slot => {_runner, {:released, :balance}}} ->
-        state |> put_status(slot, :open) |> Casts.reopened(slot)
+        put_status(state, slot, :open)
 
       _required ->
         state
@@ -106,15 +113,15 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   @spec detach(State.t(), runner :: pid) :: State.t()
   def detach(state, runner) do
-    if state.stopping?, do: send(runner, {:release, :shutdown})
-    if state.attributes.draining, do: send(runner, {:release, :drain})
+    if state.stopping?, do: send(runner, message(state, :shutdown))
+    if state.attributes.draining, do: send(runner, message(state, :drain))
     slot = state.runners[runner]
     remove(put_in(state.detached[runner], slot), slot, release_reason(state, slot))
   end
 
   @spec release_detached(State.t(), :drain | :shutdown | :lost) :: State.t()
   def release_detached(state, reason) do
-    for {runner, _slot} <- state.detached, do: send(runner, {:release, reason})
+    for {runner, _slot} <- state.detached, do: send(runner, message(state, reason))
     state
   end
 
@@ -194,7 +201,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     }
 
     state = %{state | slots: slots, runners: Map.delete(state.runners, runner), spans: spans}
-    state |> CrashLoops.record(slot, :stopped) |> Casts.closed(slot, runner, reason)
+    state |> CrashLoops.record(slot, :stopped) |> Partitions.removed(slot, runner, reason)
   end
 
   defp fail_requests(state, runner, slot, reason) do

@@ -8,7 +8,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
-  alias Tiebeam.{Native, OTP, Standalone, Table}
+  alias Tiebeam.{Native, OTP, Shutdown, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
 
   alias Tiebeam.Placement.Manager.{
@@ -20,6 +20,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     ImportWatch,
     Notices,
     Partitions,
+    Releases,
     Requests,
     Restores,
     Runners,
@@ -31,6 +32,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
+  alias Tiebeam.Shutdown.Progress
 
   @impl true
   def init(manager) do
@@ -45,8 +47,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
       state = %State{manager: Settings.put_digest(manager), attributes: manager.attributes}
-      state = %{state | partitions: manager.ring && %Partitions{}}
-      state = %{state | casts: Casts.new(manager)}
+      state = %{state | partitions: Partitions.new(manager), casts: Casts.new(manager)}
       {:ok, state |> Admin.restore() |> CrashLoops.restore() |> start_reconciler()}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
@@ -85,6 +86,9 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   def handle_call(:needs_quorum?, from, %{manager: manager} = state),
     do: reply(state, from, manager.claims == Strong and manager.slots != :local)
+
+  def handle_call({:discard_state, slot}, from, state) when state.manager.ring != nil,
+    do: reply(state, from, Restores.discard(state, slot))
 
   def handle_call(:started?, from, state), do: reply(state, from, state.started?)
 
@@ -231,12 +235,16 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
+      when is_map_key(runners, runner) and state.manager.ring != nil do
+    {events, state} = Partitions.exited(state, runner, reason)
+    events |> dispatch_all(state) |> continue()
+  end
+
+  def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
       when is_map_key(runners, runner) do
     slot = runners[runner]
-    {events, state} = Partitions.exited(state, runner, reason)
     state = Runners.exited(state, runner, reason)
-    state = dispatch(state, {:ended, slot}, {:runner_ended, slot, reason})
-    events |> dispatch_all(state) |> continue()
+    state |> dispatch({:ended, slot}, {:runner_ended, slot, reason}) |> continue()
   end
 
   def handle_info({:EXIT, runner, reason}, state) when is_map_key(state.detached, runner),
@@ -260,17 +268,31 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   @impl true
   def terminate(reason, state) do
-    state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
-    state = state |> dispatch(:stop) |> await_runners()
-    began = System.monotonic_time(:millisecond)
-    state = state |> Casts.stopping() |> await_handover(began)
-    Groups.leave(state)
-    state = state |> await_late_requests(began) |> Casts.close()
+    state = Shutdown.run(state.manager.cluster, fn -> stop(%{state | stopping?: true}) end)
     Notices.flush(state.notices, state.manager.report)
 
     if reason in [:normal, :shutdown],
       do: Admin.forget(state.manager),
       else: CrashLoops.save(state)
+  end
+
+  defp stop(state) do
+    stop = {:stop_by, Shutdown.plan(state.manager.cluster)}
+    state = state |> Runners.release_detached(:shutdown) |> dispatch(stop) |> await_runners()
+    began = System.monotonic_time(:millisecond)
+    state = state |> Casts.stopping() |> await_handover(began, nil)
+    # The next owners ask only the members of the group for casts.
+    Groups.leave(state)
+    state |> await_late_requests(began) |> Casts.close() |> Partitions.close()
+  end
+
+  # A cast that arrives during the linger may have no next owner yet.
+  defp await_late_requests(state, began) do
+    state = linger(state, System.monotonic_time(:microsecond), {0, nil})
+
+    if state.casts != nil and not Enum.empty?(state.casts.held),
+      do: state |> await_handover(began, nil) |> Casts.close() |> await_late_requests(began),
+      else: state
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -279,21 +301,50 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   defp await_runners(state), do: state |> handle_next(:infinity) |> await_runners()
 
-  # The next owners ask only the members of the group for casts.
-  defp await_handover(state, began) do
-    case Casts.exit_delay(state, System.monotonic_time(:millisecond) - began) do
-      nil -> state
-      delay -> state |> handle_next(delay) |> await_handover(began)
+  defp await_handover(%{casts: nil} = state, _began, _progress), do: state
+
+  defp await_handover(%{manager: %{cluster: cluster}} = state, began, progress) do
+    progress = progress || Progress.watch(Shutdown.plan(cluster), :state)
+    {leftover, reclaimable} = Casts.leftover(state)
+    overdue? = Progress.timeout(progress) == 0
+
+    stopping = %{
+      leftover: leftover,
+      has_successor: Casts.successor?(state),
+      has_reclaimed: reclaimable == [],
+      waited: System.monotonic_time(:millisecond) - began,
+      is_overdue: overdue?
+    }
+
+    case Native.cast_exit(stopping) do
+      :wait ->
+        next = handle_until(state, System.monotonic_time(:millisecond) + state.casts.limits.poll)
+        given? = next.casts.given != state.casts.given
+        await_handover(next, began, if(given?, do: Progress.record(progress), else: progress))
+
+      :reclaim ->
+        reclaimable
+        |> Enum.reduce(state, &reclaim/2)
+        |> await_runners()
+        |> await_handover(began, nil)
+
+      :leave when overdue? ->
+        Shutdown.stalled(cluster, Progress.stalled(progress))
+        Casts.close(state)
+
+      :leave ->
+        state
     end
   end
 
-  # A cast that arrives during the linger may have no next owner yet.
-  defp await_late_requests(state, began) do
-    state = linger(state, System.monotonic_time(:microsecond), {0, nil})
+  defp reclaim(slot, state),
+    do: dispatch(Casts.give_up(%{state | stopped?: false}, slot), {:reclaim, slot})
 
-    if Casts.exit_delay(state, System.monotonic_time(:millisecond) - began),
-      do: state |> await_handover(began) |> await_late_requests(began),
-      else: state
+  defp handle_until(state, deadline) do
+    case deadline - System.monotonic_time(:millisecond) do
+      left when left > 0 -> state |> handle_next(left) |> handle_until(deadline)
+      _over -> state
+    end
   end
 
   defp handle_next(state, timeout) do
@@ -316,7 +367,7 @@ defmodule Tiebeam.Placement.Manager.Server do
         gen_call(from, request) ->
           {true, request |> handle_call(from, state) |> next()}
 
-        gen_cast(request) when request != {Casts, :poll} ->
+        gen_cast(request) ->
           {true, next(handle_cast(request, state))}
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
@@ -355,6 +406,7 @@ defmodule Tiebeam.Placement.Manager.Server do
         Participant.to_native(node(), %{
           state.attributes
           | cordoned: state.cordoned?,
+            keeps_states: Participant.from_metadata(manager.metadata).keeps_states,
             pinned: state.pinned
         }),
       followers: manager.followers,
@@ -392,7 +444,7 @@ defmodule Tiebeam.Placement.Manager.Server do
         state
 
       # All other events concern the previous reconciler's slots and claims.
-      event == :stop or match?({:ordered, _request, _call}, event) ->
+      is_tuple(event) and elem(event, 0) in [:stop_by, :ordered] ->
         state |> reset() |> dispatch(event, cause)
 
       true ->
@@ -410,7 +462,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Performs an action, and returns the resulting events.
   defp perform(:look, state) do
-    state = state |> Settings.check() |> Exclusion.check() |> Restores.look()
+    state = state |> Settings.check() |> Exclusion.check()
     {Groups.snapshot(state), state}
   end
 
@@ -423,6 +475,7 @@ defmodule Tiebeam.Placement.Manager.Server do
       %{state | attributes: attributes}
       |> monitor_server()
       |> Groups.join_workers()
+      |> Casts.published(attributes.draining)
 
     joined? = state.server != nil and Groups.join(state)
     {[{:published, joined? and Groups.workers_joined?(state)}], state}
@@ -443,8 +496,13 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp perform({:release, slot, _reason}, %{interrupted?: true} = state),
     do: {[{:ended, slot}], %{state | interrupted?: false}}
 
-  defp perform({:release, slot, reason}, state) when state.manager.ring != nil,
-    do: Partitions.release(state, slot, reason)
+  defp perform({:release, slot, :lost}, state) when state.manager.ring != nil,
+    do: {[], Partitions.lose(state, slot)}
+
+  defp perform({:release, slot, reason}, state) when state.manager.ring != nil do
+    {reason, mode} = Runners.mode(state, reason)
+    Releases.request(state, slot, reason, mode)
+  end
 
   defp perform({:release, slot, reason}, state) do
     state = state |> Groups.withdraw_workers() |> Runners.release(slot, reason)
@@ -541,7 +599,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp stop_follower(%{follower: nil}), do: :ok
 
   defp stop_follower(%{follower: follower} = state) do
-    GenServer.stop(follower, :shutdown, state.manager.release_timeout)
+    GenServer.stop(follower, :shutdown, Releases.exit_timeout(state.manager))
   catch
     :exit, _reason -> Process.exit(follower, :kill)
   end

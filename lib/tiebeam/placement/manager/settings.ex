@@ -1,7 +1,7 @@
 defmodule Tiebeam.Placement.Manager.Settings do
   @moduledoc false
   # Compares the settings that must be the same on all participants. Each publishes a digest of them
-  # (`tiebeam_core::placement::SharedSettings`). Nodes up to 0.2.0-i publish none, and match any.
+  # (`tiebeam_core::placement::SharedSettings`). One that publishes none matches any.
 
   alias Tiebeam.{Native, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Policy, Strong}

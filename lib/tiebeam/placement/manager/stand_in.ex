@@ -70,7 +70,7 @@ defmodule Tiebeam.Placement.Manager.StandIn do
   # A server that is suspended in a call takes the requests when its callback has returned.
   defp await(state, from) do
     state = %{state | waiting: from}
-    if FencedCall.expiry(state.server), do: reply(state, :ok), else: state
+    if FencedCall.inside?(state.server), do: reply(state, :ok), else: state
   end
 
   defp reply(state, reply) do

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Registry.Reads.RouteCache do
   @moduledoc false
-  # Caches the workers of each pool, the child of each singleton and the partition counts of each
-  # ring, until one of their groups changes. Callers fill it, so a change costs the server one
+  # Caches the workers of each pool, the child of each singleton and the partition counts and serving
+  # participants of each ring, until one of their groups changes. Callers fill it, so a change costs the server one
   # deletion in a group of any size.
   # Ordinary groups are not cached: with many small ones, that costs more than it saves.
   #
@@ -15,7 +15,8 @@ defmodule Tiebeam.Registry.Reads.RouteCache do
   Returns the cached result of `read`, which may list local processes that have exited. Without a
   worker, returns `[]`. That is not cached, because no change might ever delete it.
   """
-  @spec fetch(Tiebeam.name(), :pool | :singleton | :ring, name :: term, (-> list)) :: list
+  @spec fetch(Tiebeam.name(), :pool | :singleton | :ring | :ring_casts, name :: term, (-> list)) ::
+          list
   def fetch(cluster, kind, name, read) do
     case :ets.lookup(cluster, {:workers, kind, name}) do
       [{_key, mark, {mark, value}}] ->
@@ -35,7 +36,7 @@ defmodule Tiebeam.Registry.Reads.RouteCache do
   def workers(:pool, name), do: {:tiebeam, :workers, name}
   def workers(:singleton, name), do: {:tiebeam, :child, name}
 
-  defp group(:ring, name), do: {:tiebeam, :ring, name}
+  defp group(kind, name) when kind in [:ring, :ring_casts], do: {:tiebeam, :ring, name}
   defp group(kind, name), do: workers(kind, name)
 
   # Concurrent callers share a mark. Otherwise they could keep invalidating each other's values.
@@ -61,8 +62,10 @@ defmodule Tiebeam.Registry.Reads.RouteCache do
   def invalidate(cluster, {:tiebeam, :child, name}),
     do: :ets.delete(cluster, {:workers, :singleton, name})
 
-  def invalidate(cluster, {:tiebeam, :ring, name}),
-    do: :ets.delete(cluster, {:workers, :ring, name})
+  def invalidate(cluster, {:tiebeam, :ring, name}) do
+    :ets.delete(cluster, {:workers, :ring_casts, name})
+    :ets.delete(cluster, {:workers, :ring, name})
+  end
 
   def invalidate(_cluster, _group), do: true
 

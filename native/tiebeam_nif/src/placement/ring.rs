@@ -1,35 +1,18 @@
 //! Bindings for [`tiebeam_core::placement::ring`]. All times are in milliseconds. The typespecs are
 //! in `lib/tiebeam/native.ex`.
 
-use rustler::{Binary, Env, NifMap, NifUnitEnum, Term};
+use rustler::{Binary, Env, NifMap, Term};
 use tiebeam_core::Duration;
 use tiebeam_core::dynamic_supervisor::parts::{self, MAX_STATE_BYTES, Part};
 use tiebeam_core::placement::PartitionCounts;
-use tiebeam_core::placement::ring::{FailedRequests, FailedStart, HandoffPlan, StartVerdict};
+use tiebeam_core::placement::ring::FailedRequests;
 
-use crate::dynamic_supervisor::millis;
 use crate::terms::binary;
 
-#[derive(NifMap)]
-struct LimitsTerm {
-    replies: u64,
-    balance: u64,
-    store: u64,
-    prolong: u64,
-    max_state_bytes: usize,
-}
-
-/// `ring_limits(release_timeout) :: limits`
+/// `max_state_bytes() :: bytes`
 #[rustler::nif]
-fn ring_limits(release_timeout: u64) -> LimitsTerm {
-    let plan = HandoffPlan::new(Duration::from_millis(release_timeout));
-    LimitsTerm {
-        replies: millis(plan.replies),
-        balance: millis(plan.balance),
-        store: millis(plan.store),
-        prolong: millis(plan.prolong),
-        max_state_bytes: MAX_STATE_BYTES,
-    }
+fn max_state_bytes() -> usize {
+    MAX_STATE_BYTES
 }
 
 /// `ring_count([{pid, count}], owners) :: count | nil`
@@ -42,39 +25,6 @@ fn ring_count<'a>(counts: Vec<(Term<'a>, u32)>, owners: Vec<Term<'a>>) -> Option
         owner
     });
     (!needs_more).then_some(count)
-}
-
-#[derive(NifMap)]
-struct StartTerm {
-    attempts: u32,
-    max_restarts: u32,
-    unreadable_for: Option<u64>,
-    unreadable: usize,
-    restored: usize,
-}
-
-#[derive(NifUnitEnum)]
-enum VerdictTerm {
-    Retry,
-    HandOn,
-    DropState,
-}
-
-/// `ring_start_verdict(facts) :: verdict`
-#[rustler::nif]
-fn ring_start_verdict(facts: StartTerm) -> VerdictTerm {
-    let start = FailedStart {
-        attempts: facts.attempts,
-        max_restarts: facts.max_restarts,
-        unreadable_for: facts.unreadable_for.map(Duration::from_millis),
-        unreadable: facts.unreadable,
-        restored: facts.restored,
-    };
-    match start.verdict() {
-        StartVerdict::Retry => VerdictTerm::Retry,
-        StartVerdict::HandOn => VerdictTerm::HandOn,
-        StartVerdict::DropState => VerdictTerm::DropState,
-    }
 }
 
 #[derive(NifMap)]
@@ -99,16 +49,25 @@ fn ring_needs_restart(facts: RequestsTerm) -> bool {
     requests.needs_restart()
 }
 
-/// `state_part(write, state, index) :: {part, following} | nil`
+/// `state_part(count, write, state, index) :: {part, following} | nil`
 #[rustler::nif]
 fn state_part<'a>(
     env: Env<'a>,
+    count: u32,
     write: u64,
     state: Binary<'_>,
     index: usize,
 ) -> Option<(Binary<'a>, usize)> {
-    let part = Part::of(&[], write, state.as_slice(), index)?;
+    let owner = count.to_be_bytes();
+    let part = Part::of(&owner, write, state.as_slice(), index)?;
     Some((binary(env, &part.encode()), part.following()))
+}
+
+/// `state_count(part) :: count | nil`
+#[rustler::nif]
+fn state_count(part: Binary<'_>) -> Option<u32> {
+    let owner = Part::decode(part.as_slice())?.owner;
+    owner.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// `state_join(parts) :: state | nil`
