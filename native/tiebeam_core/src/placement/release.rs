@@ -35,6 +35,9 @@ pub const MAX_HOLD: Duration = Duration::from_millis(3500);
 /// The same if the unit still has to move, and its next owner serves them.
 pub const MAX_FINISH: Duration = Duration::from_secs(2);
 
+/// How long a unit serves at least, so that it starts the requests that were held.
+const MIN_SERVING: Duration = Duration::from_millis(200);
+
 /// How often a host samples progress that it cannot observe as an event, such as a mailbox's length.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -133,6 +136,8 @@ pub struct Release {
     is_optional: bool,
     /// Watches a stop.
     progress: Option<Progress>,
+    /// The same, without the time for which the unit has served in vain.
+    unstalled: Option<Progress>,
     phase: Phase,
     /// When the current hold began.
     held_at: Instant,
@@ -160,6 +165,7 @@ impl Release {
             settings,
             is_optional: true,
             progress: None,
+            unstalled: None,
             phase: Phase::Holding,
             held_at: now,
             is_waiting: false,
@@ -204,17 +210,20 @@ impl Release {
                 self.progress.iter_mut().for_each(|it| it.record(now));
                 self.hold(now, HoldingAgain, actions);
             }
-            (Event::Finished, Holding | HoldingAgain) if self.settings.has_state => {
-                self.save(now, Taking);
-                actions.push(Action::TakeState);
+            (Event::Finished, Holding | HoldingAgain) => {
+                self.progress = self.unstalled.or(self.progress);
+                if self.settings.has_state {
+                    self.save(now, Taking);
+                    actions.push(Action::TakeState);
+                } else {
+                    self.stop(now, false, actions);
+                }
             }
             (Event::Taken, Taking) => {
                 self.save(now, Storing);
                 actions.push(Action::Store);
             }
-            (Event::Finished, Holding | HoldingAgain) | (Event::Stored, Storing) => {
-                self.stop(now, false, actions);
-            }
+            (Event::Stored, Storing) => self.stop(now, false, actions),
             (Event::Failed, Taking | Storing) => self.on_failure(now, actions),
             _ => {}
         }
@@ -271,10 +280,16 @@ impl Release {
         self.timer = Some((now + self.wait(wait), timer));
     }
 
-    /// A stop leaves the last hold a third of the time that it waits for progress.
+    /// A stop leaves the last hold a third of the time that it waits for progress. By default all
+    /// its units share the rest, so that their long polls do not add up.
     fn limit_serving(&mut self, now: Instant) {
         self.timer = self.progress.map(|progress| {
-            let at = self.held_at + progress.stall_timeout().divided(3).times(2);
+            let waited = match self.settings.timeout {
+                Some(_) => now.since(self.held_at),
+                None => progress.plan(now).elapsed,
+            };
+            let left = progress.stall_timeout().divided(3).times(2).minus(waited);
+            let at = now + left.max(MIN_SERVING);
             (at.min(self.shed_at.unwrap_or(now)), Timer::Hold)
         });
     }
@@ -375,7 +390,11 @@ impl Release {
                 self.hold(now, Phase::Holding, actions);
             }
             Timer::Hold => {
-                self.record_stall(now, actions);
+                // That wait is wasted only if the unit does not finish after all.
+                if let Some(progress) = &mut self.progress {
+                    self.unstalled = Some(*progress);
+                    progress.stalled(now);
+                }
                 self.hold(now, Phase::HoldingAgain, actions);
             }
             Timer::Abandon => actions.push(Action::Abandon),

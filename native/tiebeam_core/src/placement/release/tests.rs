@@ -103,11 +103,27 @@ fn a_long_poll_holds_no_request_for_its_default_timeout() {
     assert_eq!(drain, [first, last].concat());
 
     let stop = play(CHILD, STOP, &[(1, Waiting)]);
-    let stalled = Stalled(Duration::from_secs(12));
     assert_eq!(stop[..3], first);
-    assert_eq!(stop[3..5], [(12_000, stalled), (12_000, Hold)]);
+    assert_eq!(stop[3], (12_000, Hold));
     assert_eq!(time_of(&stop, Abandon), Some(14_000));
     assert_eq!(time_of(&stop, GiveUp), Some(18_000));
+    assert!(stop.contains(&(18_000, Stalled(STALL_TIMEOUT))));
+}
+
+#[test]
+fn long_polls_cost_a_stop_their_time_once_and_no_state() {
+    let events = [(1, Waiting), (14_000, Finished), (31_000, Taken)];
+    let log = play(CHILD, STOP, &events);
+    let early = log.iter().take_while(|it| it.1 != Store);
+    assert!(!early.clone().any(|it| matches!(it.1, Stalled(_) | GiveUp)));
+    assert_eq!(time_of(&log, Store), Some(31_000));
+
+    let later = Mode::Stop(StopPlan {
+        elapsed: Duration::from_secs(14),
+        ..StopPlan::default()
+    });
+    let log = play(CHILD, later, &[(1, Waiting)]);
+    assert_eq!(time_of(&log, Abandon), Some(5700));
 }
 
 #[test]
