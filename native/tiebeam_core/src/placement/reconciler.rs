@@ -92,7 +92,7 @@ const MAX_PENDING_CLAIMS: usize = 256;
 /// Number of slots that one step can release within a millisecond.
 const MAX_SLOTS_PER_STEP: usize = 1000;
 
-/// Timeout of a release request. Shutdown also waits this long after the last runner.
+/// Timeout of a release request.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A partition that has lost its claim is killed after this many release timeouts.
@@ -159,6 +159,8 @@ pub struct Reconciler {
     callers: Vec<u64>,
     /// The shutdown deadline.
     stop: Option<Instant>,
+    /// How long a shutdown awaits a killed runner. It leaves time for the vote.
+    kill_timeout: Duration,
     stopped: bool,
     /// Conditions that were already reported and still persist.
     warned_mismatch: bool,
@@ -207,6 +209,7 @@ impl Reconciler {
             followed: false,
             callers: Vec::new(),
             stop: None,
+            kill_timeout: Duration::ZERO,
             stopped: false,
             warned_mismatch: false,
             warned_denied: false,
@@ -703,8 +706,8 @@ impl Reconciler {
             return;
         }
         self.stop = Some(progress.limit());
-        let last_turn = progress.limit_of(now, Step::Backlog);
-        self.window.finish_by(now, last_turn, self.slots.len());
+        self.kill_timeout = RELEASE_TIMEOUT.min(plan.grace_period.divided(50));
+        self.window.stop(now, &progress, self.slots.len());
         self.leave(now, Reason::Shutdown, actions);
     }
 

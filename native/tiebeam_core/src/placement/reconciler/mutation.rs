@@ -35,7 +35,7 @@ pub enum Mutation {
     UnableKeepsShare,
     /// A node without a handoff takes slots beside nodes that have one.
     StatesGoAnywhere,
-    /// A runner is killed if its graceful release is slow.
+    /// All slots are released at the same time, and a runner is killed if that is slow.
     KillsSlowRelease,
     /// All slots are released at the same time.
     ReleasesAllAtOnce,

@@ -541,7 +541,7 @@ impl Reconciler {
                 let ending = state == SlotState::Stopping;
                 actions.push(Action::Kill { slot, ending });
                 // Shutdown awaits this runner, even if its own deadline has passed.
-                self.stop = self.stop.map(|stop| stop.max(now + RELEASE_TIMEOUT));
+                self.stop = self.stop.map(|stop| stop.max(now + self.kill_timeout));
             }
             (SlotState::Backoff, _) => self.start(now, slot, actions),
             (SlotState::Returning, Some(token)) => self.release_claim(slot, token, actions),

@@ -11,10 +11,15 @@ use super::mutation::Mutation;
 use super::slot::SlotState;
 use super::{Action, Reconciler};
 use crate::placement::release::{MAX_FINISH, MAX_HOLD};
+use crate::shutdown::{Progress, Step};
 use crate::time::{Duration, Instant};
 
 /// The initial size. Only moves for balance, which are in no hurry, use a smaller one.
 const INITIAL_SIZE: usize = 16;
+
+/// Maximum size to which a stop that is short of time widens it. That helps if each write is slow.
+/// If the store is at its limit, more would only leave more states incomplete.
+const HURRIED_SIZE: usize = 128;
 
 /// A partition that is still busy with its requests after this long lets the next one go ahead.
 const SKIP_DELAY: Duration = Duration::from_millis(250);
@@ -25,8 +30,18 @@ pub(super) struct Window {
     /// The slots that still serve, and await their turn.
     pub waiting: BTreeSet<usize>,
     active: BTreeMap<usize, Turn>,
-    /// In a stop: when it began, when the last turn must have begun, and the number of slots.
-    schedule: Option<(Instant, Instant, usize)>,
+    schedule: Option<Schedule>,
+}
+
+/// The times of a stop.
+#[derive(Debug, Clone, Copy)]
+struct Schedule {
+    began: Instant,
+    slots: usize,
+    /// When the last turn should have begun.
+    last_turn: Instant,
+    /// When no state is stored any more.
+    end: Instant,
 }
 
 #[derive(Debug)]
@@ -50,13 +65,19 @@ impl Default for Window {
 
 impl Window {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let turns = self.active.values().filter(|_| !self.waiting.is_empty());
-        turns.map(|turn| turn.until).min()
+        let turns = self.active.values().map(|turn| turn.until);
+        let deadlines = turns.chain(self.schedule.map(|it| it.end));
+        deadlines.filter(|_| !self.waiting.is_empty()).min()
     }
 
-    /// Ensures that `count` slots get their turns by `end`, however slow each one is.
-    pub(super) fn finish_by(&mut self, now: Instant, end: Instant, count: usize) {
-        self.schedule = Some((now, end, count));
+    /// Schedules the turns of a stop that begins now.
+    pub(super) fn stop(&mut self, now: Instant, progress: &Progress, slots: usize) {
+        self.schedule = Some(Schedule {
+            began: now,
+            slots,
+            last_turn: progress.limit_of(now, Step::Backlog),
+            end: progress.limit_of(now, Step::State),
+        });
     }
 
     /// Ends a slot's turn or its wait.
@@ -73,9 +94,11 @@ impl Window {
     }
 
     fn is_behind(&self, now: Instant) -> bool {
-        self.schedule.is_some_and(|(began, end, count)| {
-            let [left, total] = [now, began].map(|at| u128::from(end.since(at).as_micros()));
-            self.waiting.len() as u128 * total >= count as u128 * left && now > began
+        self.schedule.is_some_and(|stop| {
+            let until_last = |at| u128::from(stop.last_turn.since(at).as_micros());
+            let waiting = self.waiting.len() as u128;
+            let is_late = waiting * until_last(stop.began) > stop.slots as u128 * until_last(now);
+            now >= stop.end || (is_late && self.active.len() < HURRIED_SIZE)
         })
     }
 }
@@ -94,6 +117,7 @@ impl Reconciler {
         self.settings.most > 1
             && !self.is_supervising
             && !self.settings.has_mutation(Mutation::ReleasesAllAtOnce)
+            && !self.settings.has_mutation(Mutation::KillsSlowRelease)
     }
 
     /// Releases the next slots.

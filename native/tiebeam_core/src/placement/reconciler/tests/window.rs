@@ -50,10 +50,11 @@ fn busy_slots_delay_no_others() {
 }
 
 #[test]
-fn every_slot_gets_its_turn_in_time_for_a_stop() {
+fn slow_stop_widens_the_window_and_skips_no_slot() {
     let mut driver = Driver::with_slots(settings(SLOTS));
     let mut active = released(&driver.stop());
-    for _ in 0..70 {
+    for second in 0..92 {
+        assert!(second < 70 || active.len() == 128);
         driver.saving(&active);
         active.extend(released(&driver.wait(Duration::from_secs(1))));
         active.extend(released(&driver.handle(Event::Woke)));
