@@ -124,6 +124,10 @@ pub struct Reconciler {
     since: Instant,
     /// When anything last changed, except the holders and the departure of participants.
     members_since: Instant,
+    /// Since when a slot has been free.
+    free_since: Option<Instant>,
+    /// Whether a snapshot has shown a leader. Until then this node may be outside the Raft group.
+    has_seen_leader: bool,
     /// Whether free slots are claimed while holders still change.
     is_eager: bool,
     /// See [`Reconciler::supervising`].
@@ -188,6 +192,8 @@ impl Reconciler {
             seen: None,
             since: Instant::ZERO,
             members_since: Instant::ZERO,
+            free_since: None,
+            has_seen_leader: false,
             is_eager: false,
             is_supervising: false,
             last_poll: Instant::ZERO,
@@ -422,15 +428,16 @@ impl Reconciler {
     }
 
     /// Decides whether this node accepts new slots. Peers must know, or they would reserve slots
-    /// for a node that cannot claim them, such as one that left the Raft group after a disk
-    /// failure.
+    /// for a node that cannot claim them, such as one that has yet to join the Raft group, or has
+    /// left it after a disk failure.
     fn update_cordon(&mut self, now: Instant) {
         if self.settings.is_eventual() {
             let is_waiting = !self.settled || self.in_backoff(now);
             self.participant.cordoned = self.slots.is_empty() && is_waiting;
             return;
         }
-        let is_unable = self.seen.as_ref().is_some_and(|seen| !seen.able)
+        let is_joining = |seen: &Seen| !self.has_seen_leader && seen.participants.len() > 1;
+        let is_unable = (self.seen.as_ref()).is_some_and(|seen| !seen.able || is_joining(seen))
             && !self
                 .settings
                 .has_mutation(mutation::Mutation::UnableKeepsShare);
@@ -515,6 +522,9 @@ impl Reconciler {
         for slot in self.slots.keys() {
             seen.holders[*slot] = Some(self.settings.me.clone());
         }
+        self.has_seen_leader |= seen.led;
+        let has_free = seen.holders.contains(&None);
+        self.free_since = has_free.then(|| self.free_since.unwrap_or(now));
         if !seen.alike && !self.warned_mismatch {
             actions.push(Action::Warn(Warning::Unlike));
         }
@@ -572,10 +582,12 @@ impl Reconciler {
         now >= self.since + self.settings.settle
     }
 
-    /// When an eager node may claim free slots.
+    /// When an eager node may claim free slots. Once the task runs, members that keep changing
+    /// must not leave its callers without an owner.
     fn eager_claim_at(&self) -> Option<Instant> {
-        let settled = self.members_since + self.settings.settle;
-        self.is_eager.then_some(settled)
+        let free_since = self.free_since.filter(|_| !self.slots.is_empty());
+        let since = free_since.map_or(self.members_since, |at| at.min(self.members_since));
+        self.is_eager.then_some(since + self.settings.settle)
     }
 
     /// Whether claim requests are in backoff.

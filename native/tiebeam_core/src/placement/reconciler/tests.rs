@@ -918,6 +918,38 @@ fn free_slots_wait_for_neither_a_release_nor_changing_pins() {
 }
 
 #[test]
+fn free_slots_do_not_wait_for_members_that_keep_changing() {
+    let mut driver = Driver::with_slots(settings(4));
+    driver.reconciler = driver.reconciler.eager();
+    driver.handle(Event::Lost { slot: 0, token: 1 });
+    driver.handle(Event::Ended(0));
+    let mut claims = Vec::new();
+    for weight in 1..10 {
+        let peer = Participant {
+            weight,
+            cordoned: true,
+            ..Participant::default()
+        };
+        driver.seen.participants.insert(node("b@h"), peer);
+        driver.handle(Event::Changed);
+        claims.extend(claimed(&driver.wait(Duration::from_millis(100))));
+    }
+    assert_eq!(claims, [0]);
+}
+
+#[test]
+fn node_gets_no_share_before_it_has_seen_a_leader() {
+    let mut driver = Driver::new(settings(4));
+    let mut is_cordoned = |led| {
+        driver.seen.led = led;
+        driver.join(Participant::default());
+        driver.reconciler.participant.cordoned
+    };
+    let cordons = [false, true, false].map(&mut is_cordoned);
+    assert_eq!(cordons, [true, false, false]);
+}
+
+#[test]
 fn reclaimed_slot_starts_and_is_released_again() {
     let mut driver = Driver::new(settings(2));
     let end = [Action::Withdraw, Action::End];
