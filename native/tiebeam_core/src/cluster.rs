@@ -32,6 +32,7 @@ use crate::raft::Index;
 use crate::raft::group::{self, Group, Request, RequestOptions, SessionLease};
 use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};
+use crate::shutdown::StopPlan;
 use crate::time::{Duration, Instant};
 use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
@@ -184,6 +185,13 @@ impl Cluster {
         self.checks.phase = phase;
         if let Some(group) = &mut self.group {
             group.set_phase(self.now.max(now), phase);
+        }
+    }
+
+    /// See [`Group::set_stop`]. Follow a change with [`Event::Woke`], or any other event.
+    pub fn set_stop(&mut self, now: Instant, plan: StopPlan, is_saving: bool) {
+        if let Some(group) = &mut self.group {
+            group.set_stop(self.now.max(now), plan, is_saving);
         }
     }
 

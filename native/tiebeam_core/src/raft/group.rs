@@ -224,6 +224,8 @@ impl Group {
             started_at: 0,
             now: Instant::ZERO,
             phase: (Phase::Running, Instant::ZERO),
+            stop_plan: Default::default(),
+            is_saving: false,
             accepts_traffic: false,
             hold: None,
             former_tokens: Tokens::default(),

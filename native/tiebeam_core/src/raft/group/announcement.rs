@@ -46,6 +46,7 @@ impl Context {
             former_tokens: self.former_tokens,
             offer: self.lease_offer(group, to),
             phase: self.phase.0,
+            is_saving: self.is_saving,
             is_stranger: self.peers.is_discovered
                 && !self.is_listed_with_group(to, record.map(|record| record.group)),
             listed_groups: self.listed_groups(),
@@ -118,7 +119,8 @@ impl Member {
         // The leader may have attributed the first announcement to this node's previous instance,
         // or may still be waiting for that instance to time out.
         let has_joined = self.had_leader && current.contains(cx.member) || self.full.is_some();
-        let interval = match has_joined && !cx.peers.any_foreign() {
+        // Leaving voters wait only while they hear that this node is saving.
+        let interval = match has_joined && !cx.peers.any_foreign() && !cx.is_saving {
             true => ANNOUNCE_INTERVAL,
             false => RETRY_INTERVAL,
         };

@@ -36,6 +36,7 @@
 //!             awaits_traffic:8  knows_name:8  has_children:8  count:8  unreached_voter:64*
 //!             voters:8  release:8  last_term:64  last_index:64
 //!             (0:8 | 1:8 count:8  listed_group:64*)
+//!             is_saving:8, only if it is set
 //!             the rest is ignored, and reserved for later releases
 //!             details that end early make a ShortAnnounce
 //! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
@@ -221,6 +222,9 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
         out.put_u8(groups.len() as u8);
         groups.iter().for_each(|&group| out.put_u64(group));
     });
+    if details.is_saving {
+        out.put_flag(true);
+    }
 }
 
 fn put_offer(out: &mut Vec<u8>, offer: LeaseOffer) {
@@ -436,6 +440,7 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
         listed_groups: input.option("listed groups", |input| {
             (0..input.u8()?).map(|_| input.u64()).collect()
         })?,
+        is_saving: !input.is_empty() && input.u8()? == 1,
     })
 }
 
@@ -539,6 +544,7 @@ mod tests {
             release: 1,
             last_entry: LastEntry { term: 8, index: 9 },
             listed_groups: Some(vec![6]),
+            is_saving: false,
         }
     }
 
@@ -651,6 +657,17 @@ mod tests {
         }
         let plain = [&bytes_of(Message::ShortAnnounce)[..], &[0; 11]].concat();
         assert_eq!(read(&plain), Message::ShortAnnounce);
+    }
+
+    #[test]
+    fn saving_is_appended_where_release_0_2_0_ignores_it() {
+        let saving = announce(Details {
+            is_saving: true,
+            ..details()
+        });
+        let bytes = [bytes_of(announce(details())), vec![1]].concat();
+        assert_eq!(bytes_of(saving.clone()), bytes);
+        assert_eq!(decode(&bytes).unwrap().message, saving);
     }
 
     #[test]

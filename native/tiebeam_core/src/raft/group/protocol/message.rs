@@ -153,6 +153,8 @@ pub(crate) struct Details {
     /// The other connected Raft groups that its node list or discovery names. `None` if it has
     /// neither.
     pub(crate) listed_groups: Option<Vec<u64>>,
+    /// Whether its stop is at a step that may still store states.
+    pub(crate) is_saving: bool,
 }
 
 /// The end of a log. The greater one is more up to date (3.6.1).

@@ -40,6 +40,8 @@ pub(crate) struct Peer {
     pub(crate) awaited_traffic: bool,
     /// Whether it has announced on this connection that an earlier member had this node's name.
     pub(crate) knew_name: bool,
+    /// When the node last announced that it is saving.
+    pub(crate) saving_at: Option<Instant>,
     /// When the node announced that it is leaving.
     pub(crate) leaving_since: Option<Instant>,
     /// When the node was asked to confirm its member ID, if it has been silent since.
@@ -151,6 +153,9 @@ impl Peers {
         peer.is_polled = false;
         peer.awaited_traffic |= announce.details.awaits_traffic;
         peer.knew_name |= announce.details.knows_name;
+        if announce.details.is_saving {
+            peer.saving_at = Some(now);
+        }
         let phase = announce.details.phase;
         let is_same_member = (peer.announcement.as_ref()).is_some_and(|last| last.member == member);
         let known = peer

@@ -29,6 +29,7 @@ use crate::raft::group::storage::writes::{Purpose, Writes};
 use crate::raft::group::witness::Witness;
 use crate::random::Random;
 use crate::ready::Ready;
+use crate::shutdown::StopPlan;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
 
@@ -54,6 +55,10 @@ pub(crate) struct Context {
     pub(crate) now: Instant,
     /// The phase of this node's application, and when it began.
     pub(crate) phase: (Phase, Instant),
+    /// The plan by which this node leaves.
+    pub(crate) stop_plan: StopPlan,
+    /// Whether its stop is at a step that may still store states.
+    pub(crate) is_saving: bool,
     /// See [`traffic`](crate::raft::group::health::traffic).
     pub(crate) accepts_traffic: bool,
     /// `None` unless the cluster watches for nodes that may already be in a Raft group.

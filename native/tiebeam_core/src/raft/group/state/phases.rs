@@ -7,6 +7,7 @@ use crate::identity::NodeName;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::group::Group;
 use crate::raft::group::api::phase::Phase;
+use crate::shutdown::StopPlan;
 use crate::time::{Duration, Instant};
 
 impl Group {
@@ -21,6 +22,17 @@ impl Group {
             if let State::Member(me) = &mut self.state {
                 self.voters.maintain_voters(&mut self.cx, me);
             }
+            self.settle();
+        }
+    }
+
+    /// Sets the plan for a [`leave`](Self::leave) that begins now, and whether this node's stop is
+    /// at a step that may still store states. Idempotent.
+    pub fn set_stop(&mut self, now: Instant, plan: StopPlan, is_saving: bool) {
+        self.cx.stop_plan = plan;
+        let was_saving = core::mem::replace(&mut self.cx.is_saving, is_saving);
+        if is_saving && !was_saving && !self.fresh && self.begin(now) {
+            self.state.announce_to_all(&mut self.cx);
             self.settle();
         }
     }
