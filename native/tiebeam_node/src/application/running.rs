@@ -98,7 +98,8 @@ impl Application {
     }
 
     /// Shuts down gracefully: [drains](Node::drain) the node's calls,
-    /// [leaves](ClusterHandle::leave) the cluster, and [stops](Node::stop) the node.
+    /// [leaves](ClusterHandle::leave) the cluster, and [stops](Node::stop) the node. All steps
+    /// share one [`shutdown_grace_period`](crate::ClusterConfig::shutdown_grace_period()).
     ///
     /// # Cancel safety
     /// Dropping the future skips the steps that have not begun.
@@ -108,13 +109,14 @@ impl Application {
 
     /// Like [`shutdown`](Self::shutdown), but runs `cleanup` between the drain and the leave, and
     /// returns its output. Stop your own servers and supervisors there: no more calls arrive, and
-    /// the cluster is still available to them. `cleanup` has no timeout.
+    /// the cluster is still available to them. `cleanup` has no timeout, and uses up half of the
+    /// grace period at most.
     ///
     /// # Cancel safety
     /// Dropping the future skips the steps that have not begun.
     pub async fn shutdown_with<T>(mut self, cleanup: impl Future<Output = T>) -> T {
         let _stop = self.node.begin_stop();
-        drain(&self.node, self.drain_timeout).await;
+        drain(&self.node, self.cluster.as_ref(), self.drain_timeout).await;
         let output = cleanup.await;
         leave_and_stop(&self.node, self.cluster.as_ref()).await;
         self.http_server.shutdown().await;

@@ -57,6 +57,7 @@ pub struct Settings {
     /// [Capabilities](crate::Capabilities) to announce.
     pub capabilities: Vec<String>,
     /// Maximum wait for running calls at shutdown. Defaults to ten seconds. Zero skips the drain.
+    /// On a member of a cluster, the wait also ends in time for the rest of its grace period.
     pub drain_timeout: Duration,
     /// Whether the application counts as starting until it passes `false` to
     /// [`Node::set_starting`]. Defaults to `false`.
