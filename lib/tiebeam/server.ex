@@ -31,7 +31,8 @@ defmodule Tiebeam.Server do
   # It also serves requests from any node: see `Tiebeam.Server.RemoteRequest`. Only local
   # processes may change the node's metadata or make it leave.
 
-  use GenServer, shutdown: 23_000
+  # The plan of the stop is the limit.
+  use GenServer, shutdown: :infinity
 
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Registry.Writes.Request, only: :macros
@@ -70,11 +71,10 @@ defmodule Tiebeam.Server do
     RevocableCall
   }
 
-  # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
-  # up to 20 s, and the supervisor waits longer.
-  @shutdown_timeout 21_000_000
+  # The time that the last turn of a leave may take beyond the grace period, in milliseconds.
+  @leave_margin 1_000
 
-  # Maximum time that it then spends on queued key events, in milliseconds.
+  # Maximum time that a stopping server spends on queued key events, in milliseconds.
   @flush_timeout 1_500
 
   # Refresh interval of the round-trip times, health and metrics in the table, in microseconds.
@@ -128,12 +128,9 @@ defmodule Tiebeam.Server do
     Table.Config.put_server(options.name)
     Shutdown.init(options.name, options.shutdown_grace_period)
 
-    # Only a Raft group needs to know of a stop in advance.
-    phase = Phase.watch(if Options.leadership?(options), do: :stopping, else: :running)
-
     state = %__MODULE__{
       options: options,
-      phase: phase,
+      phase: Phase.watch(options.name),
       calls: Calls.new(),
       membership: Membership.new(options, reporter),
       names: Driver.new(options.name, reporter),
@@ -181,6 +178,8 @@ defmodule Tiebeam.Server do
   end
 
   defp call(:leave, {caller, _tag} = from, state) when node(caller) == node() do
+    report_stop(state, false)
+
     submit(
       notify_strong_names(%{state | group: Raft.Driver.abandon_claims(state.group)}),
       from,
@@ -303,6 +302,11 @@ defmodule Tiebeam.Server do
     {:noreply, refresh(step(%{state | phase: phase}, [:woke]))}
   end
 
+  def handle_info({:tiebeam_saving, saving?}, state) do
+    report_stop(state, saving?)
+    {:noreply, step(state, [:woke])}
+  end
+
   def handle_info(:send_key_events, state),
     do: {:noreply, update_in(state.group.watches.fanout, &Fanout.continue/1)}
 
@@ -336,7 +340,7 @@ defmodule Tiebeam.Server do
   def terminate(reason, state) do
     cond do
       graceful?(reason) and not Raft.Driver.store_exited?(state.group) ->
-        close(leave(state))
+        close(Shutdown.run(state.options.name, fn -> leave(state) end))
 
       # The supervisor was killed.
       reason == :killed ->
@@ -358,8 +362,19 @@ defmodule Tiebeam.Server do
   defp leave(state) do
     {:noreply, state} = if state.batched == [], do: {:noreply, state}, else: batch(state, [])
     state = %{state | group: Raft.Driver.abandon_claims(state.group)}
+    plan = report_stop(state, false)
     {:noreply, state} = submit(state, nil, :leave)
-    await_transfer(state, Native.now() + @shutdown_timeout)
+    limit = max(plan.grace_period - plan.elapsed, 0) + @leave_margin
+    await_transfer(state, Native.now() + 1_000 * limit)
+  end
+
+  defp report_stop(%{core: core} = state, saving?) do
+    plan = Shutdown.plan(state.options.name)
+
+    if current?(core),
+      do: Native.set_stop(core.cluster, Native.now() - core.origin, plan, saving?)
+
+    plan
   end
 
   defp await_transfer(state, deadline) do

@@ -2,7 +2,10 @@ defmodule Tiebeam.Server.Phase do
   @moduledoc false
   # Watches whether the application that runs the cluster is starting, running or stopping. The
   # Raft group does not come to depend on a node whose boot may still fail, and does not shrink
-  # while all nodes stop. OTP sends no event for either, so a process polls.
+  # while all nodes stop. The grace period counts from the start of the stop. OTP sends no event
+  # for either, so a process polls.
+
+  alias Tiebeam.Shutdown
 
   @type t :: :starting | :running | :stopping
 
@@ -14,28 +17,32 @@ defmodule Tiebeam.Server.Phase do
   @call_timeout 1_000
 
   @doc """
-  Returns the current phase, and sends the caller `{:tiebeam_phase, phase}` for each change until
-  the `last` phase is reached.
+  Returns the current phase, and sends the caller `{:tiebeam_phase, phase}` for each change. While
+  the node stops, it also sends `{:tiebeam_saving, boolean}` for each change.
   """
-  @spec watch(last :: t) :: t
-  def watch(last) do
-    server = self()
-    application = :application.get_application()
-    phase = current(application, :starting)
-    spawn(fn -> loop({server, Process.monitor(server)}, application, phase, last) end)
+  @spec watch(Tiebeam.name()) :: t
+  def watch(cluster) do
+    watcher = %{server: self(), cluster: cluster, application: :application.get_application()}
+    phase = current(watcher.application, :starting)
+
+    spawn(fn ->
+      Process.monitor(watcher.server)
+      loop(watcher, phase, false)
+    end)
+
     phase
   end
 
-  defp loop(_server, _application, phase, last) when phase in [last, :stopping], do: :ok
-
-  defp loop({server, monitor}, application, phase, last) do
+  defp loop(watcher, phase, was_saving?) do
     receive do
-      {:DOWN, ^monitor, :process, _server, _reason} -> :ok
+      {:DOWN, _monitor, :process, _server, _reason} -> :ok
     after
       if(phase == :starting, do: @starting_interval, else: @running_interval) ->
-        next = current(application, phase)
-        if next != phase, do: send(server, {:tiebeam_phase, next})
-        loop({server, monitor}, application, next, last)
+        next = current(watcher.application, phase)
+        saving? = next == :stopping and Shutdown.saving?(watcher.cluster)
+        if next != phase, do: send(watcher.server, {:tiebeam_phase, next})
+        if saving? != was_saving?, do: send(watcher.server, {:tiebeam_saving, saving?})
+        loop(watcher, next, saving?)
     end
   end
 

@@ -13,7 +13,7 @@ defmodule Tiebeam.Table.Owner do
   alias Tiebeam.Registry.View.Offline
   alias Tiebeam.Server.{Carryover, Core, Publisher, Reporter}
 
-  # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
+  # How long to wait for a process to exit, in milliseconds. Longer than a leave without progress.
   @shutdown_timeout 25_000
 
   # The core's defaults, in milliseconds.

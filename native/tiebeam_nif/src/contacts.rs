@@ -4,6 +4,7 @@ use rustler::{Atom, NifResult, NifTaggedEnum, ResourceArc};
 use tiebeam_core::{Contact, Instant, NodeName};
 
 use crate::health_check::PhaseTerm;
+use crate::shutdown::PlanTerm;
 use crate::{Member, with};
 
 #[derive(NifTaggedEnum)]
@@ -43,6 +44,20 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
 fn valid_names(nodes: &[String]) -> Vec<NodeName> {
     let valid = nodes.iter().filter_map(|node| NodeName::parse(node).ok());
     valid.collect()
+}
+
+/// `set_stop(cluster, now, plan, saving?) :: :ok`
+#[rustler::nif]
+fn set_stop(
+    member: ResourceArc<Member>,
+    now: u64,
+    plan: PlanTerm,
+    is_saving: bool,
+) -> NifResult<Atom> {
+    with(&member, |cluster| {
+        cluster.set_stop(Instant::from_micros(now), plan.into(), is_saving);
+        Ok(rustler::types::atom::ok())
+    })
 }
 
 /// `set_phase(cluster, now, phase) :: :ok`

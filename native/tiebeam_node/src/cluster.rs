@@ -198,8 +198,8 @@ impl Node {
         self.spawn(name.as_str())
     }
 
-    /// Waits for a leaving node to give up its vote and release its claims, which takes 20
-    /// seconds at most. If its server exited earlier, peers would treat the node as crashed.
+    /// Waits for a leaving node to give up its vote and release its claims. If its server exited
+    /// earlier, peers would treat the node as crashed.
     async fn wait_for_graceful_leave(&self, process: &Pid) {
         let request = || self.call_term(process, Term::atom("health"), DEFAULT_TIMEOUT);
         while let Ok(health) = request().await {

@@ -51,7 +51,7 @@ pub use check::{Rule, Violation};
 pub use machines::MachineReplica;
 pub use plan::{CYCLE, MACHINE_CYCLE};
 pub use starts::STARTS;
-pub use stops::{critical_stops, stop_count};
+pub use stops::{critical_stops, saving_stops, stop_count};
 pub use world::World;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -209,6 +209,8 @@ impl Driver {
         let now = self.leadership.clock.now();
         self.core.set_wall_clock(now, wall_clock());
         self.core.set_phase(now, self.node.phase());
+        let is_saving = self.node.stop_record().is_saving();
+        self.core.set_stop(now, self.node.stop_plan(), is_saving);
         // An event may be a holder's reaction to an expiry, such as an attempt to renew.
         for expiry in expired {
             self.core.lease_expired(now, expiry);

@@ -10,6 +10,7 @@ use tiebeam_core::raft::group::{
     Stopped, Stored, Timing, Voters,
 };
 use tiebeam_core::raft::{Index, MemberId};
+use tiebeam_core::shutdown::StopPlan;
 use tiebeam_core::{
     CallId, Cluster, Config, Contact, Duration, Event, Instant, NodeName, Question, Task,
 };
@@ -245,6 +246,14 @@ impl World {
         node.phase = phase;
         if let Some(core) = &mut node.core {
             core.set_phase(self.now, phase);
+        }
+        self.step(id, Event::Woke)
+    }
+
+    pub(super) fn begin_saving(&mut self, id: Id) -> Outcome {
+        self.trace(id, format_args!("! is saving"));
+        if let Some(core) = &mut self.nodes[id].core {
+            core.set_stop(self.now, StopPlan::default(), true);
         }
         self.step(id, Event::Woke)
     }

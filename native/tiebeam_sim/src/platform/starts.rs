@@ -247,7 +247,7 @@ impl Plan {
 }
 
 /// The names of the nodes at the first `count` addresses.
-fn names(count: usize) -> Vec<NodeName> {
+pub(super) fn names(count: usize) -> Vec<NodeName> {
     let name = |address| NodeName::parse(&format!("app-0@10.0.0.{address}"));
     let names: Result<_, _> = (1..=count).map(name).collect();
     names.expect("the names are valid")

@@ -2,14 +2,16 @@
 //! wait of a graceful leave ends just before, at and just after their exit or their kill.
 
 use std::fmt;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use tiebeam_core::raft::group::Phase;
+use tiebeam_core::raft::fsm::Expect;
+use tiebeam_core::raft::group::{Command, Phase};
 use tiebeam_core::{Duration, Instant, Random};
 
 use super::check::{Rule, Violation};
-use super::node::{Machine, Node};
+use super::node::{Call, Machine, Node};
 use super::plan::{Plan, Scenario};
+use super::starts::names;
 use super::world::{Due, Id, Outcome, World};
 
 /// The platforms' grace periods, in seconds.
@@ -48,10 +50,17 @@ pub fn critical_stops(first: u64) -> Vec<u64> {
         let stop = Stop::new(*seed);
         match stop.operation {
             Operation::FullStop => stop.grace_period == 30 && stop.time == 23,
+            Operation::Save { .. } => false,
             _ => stop.grace_period == 10 && stop.time == LONGEST_STOP,
         }
     };
     (first..first + stop_count()).filter(is_critical).collect()
+}
+
+/// The seeds from `first` on in whose full stop one node still has a state to store.
+pub fn saving_stops(first: u64) -> Vec<u64> {
+    let saves = |seed: &u64| matches!(Stop::new(*seed).operation, Operation::Save { .. });
+    (first..first + stop_count()).filter(saves).collect()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +69,12 @@ enum Operation {
     /// Nodes with persistent volumes restart in turn. Others stop once a successor serves.
     Rollout,
     ScaleDown,
+    /// All nodes stop. Once its application has stopped, one saves for this many seconds, and then
+    /// stores a state.
+    Save {
+        seconds: u64,
+        has_named_voters: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +158,23 @@ impl Stop {
             let times = (0..=it.grace_period).chain([LONGEST_STOP]);
             times.map(move |time| Self { time, ..it })
         };
-        stops.flat_map(with_times).collect()
+        let save = |seconds| {
+            [false, true].map(|has_named_voters| Operation::Save {
+                seconds,
+                has_named_voters,
+            })
+        };
+        let saves = ([0, 60].into_iter().flat_map(save))
+            .map(|operation| Self { operation, ..first })
+            .flat_map(|it| [1, 2, 3, 5].map(|size| Self { size, ..it }))
+            .flat_map(|it| [Persistent, Console].map(|disks| Self { disks, ..it }))
+            .filter(|it| it.size > 1 || it.disks == Console)
+            .flat_map(|it| [0, 6, 16].map(|time| Self { time, ..it }))
+            .map(|it| Self {
+                grace_period: GRACE_PERIODS[2],
+                ..it
+            });
+        stops.flat_map(with_times).chain(saves).collect()
     }
 
     /// Whether this combination is possible, and differs from all others.
@@ -182,7 +213,16 @@ impl Plan {
     pub(super) fn stop(seed: u64, random: &mut Random) -> Self {
         let stop = Stop::new(seed);
         let plan = Self::new(0, random);
+        let has_named_voters = matches!(
+            stop.operation,
+            Operation::Save {
+                has_named_voters: true,
+                ..
+            }
+        );
         let voters = match random.below(4) {
+            _ if has_named_voters => stop.size..=stop.size,
+            _ if matches!(stop.operation, Operation::Save { .. }) => 1..=3,
             // The servers are a majority.
             0 if stop.size >= 3 && stop.size - stop.workers() >= 2 => 3..=3,
             1 => 1..=5,
@@ -192,6 +232,8 @@ impl Plan {
             scenario: Scenario::Stop(stop),
             is_range: voters.start() != voters.end(),
             voters,
+            named_voters: names(if has_named_voters { stop.size } else { 0 }),
+            renames: plan.renames && !has_named_voters,
             has_volumes: stop.disks != Disks::None,
             has_witness: stop.has_witness,
             // Within one region.
@@ -226,6 +268,9 @@ impl fmt::Display for StopCosts {
 
 impl World {
     pub(super) fn run_stop(&mut self, stop: Stop) -> Outcome {
+        if let Operation::Save { seconds, .. } = stop.operation {
+            return self.save_in_full_stop(stop, Duration::from_secs(seconds));
+        }
         let servers = stop.size - stop.workers();
         let mut nodes = self.start_new(servers);
         if *self.plan.voters.start() <= servers {
@@ -243,7 +288,7 @@ impl World {
         }
         let nodes = self.shuffled(nodes);
         match stop.operation {
-            Operation::FullStop => self.stop_all(stop, &nodes, console)?,
+            Operation::FullStop | Operation::Save { .. } => self.stop_all(stop, &nodes, console)?,
             Operation::Rollout => self.replace_in_turn(stop, &nodes)?,
             Operation::ScaleDown => self.scale_down(stop, &nodes)?,
         }
@@ -256,6 +301,51 @@ impl World {
         )?;
         let is_quiet = self.counters.get("handover_failed") == 0;
         self.require(Rule::Checks, is_quiet, "a failed handover was logged")
+    }
+
+    /// The node that saves is a server, or else the console, which has no vote.
+    fn save_in_full_stop(&mut self, stop: Stop, saving: Duration) -> Outcome {
+        let mut servers = Vec::new();
+        for address in 1..=stop.size {
+            let machine = self.new_machine();
+            servers.push(self.start(Machine { address, ..machine }));
+        }
+        self.await_ready()?;
+        let saver = match stop.disks {
+            Disks::Console => self.start_worker(self.plan.named_voters.is_empty()),
+            _ => self.shuffled(servers.clone())[0],
+        };
+        self.await_ready()?;
+        self.pass(Duration::from_secs(12))?;
+
+        for &id in servers.iter().filter(|&&id| id != saver) {
+            self.terminate(stop, id, false);
+        }
+        self.nodes[saver].is_stopping = true;
+        let delay = self.up_to(SIGNAL_SKEW.plus(PHASE_DELAY));
+        self.pass(delay)?;
+        self.set_phase(saver, Phase::Stopping)?;
+        self.pass(Duration::from_secs(stop.time))?;
+        self.begin_saving(saver)?;
+        self.pass(saving)?;
+        let key = b"state".to_vec();
+        let put = Command::Put {
+            key: key.clone(),
+            value: Arc::default(),
+            expect: Expect::Anything,
+        };
+        self.request(saver, Call::Put(key.clone()), put)?;
+        self.expect(Rule::Durability, 3, "the state is stored", |world| {
+            world.history.keys.values().any(|keys| keys.contains(&key))
+        })?;
+        self.leave(saver)?;
+        self.expect(Rule::Availability, 3, "all nodes exit", |world| {
+            world.running().is_empty()
+        })?;
+        for id in servers {
+            self.restart(id);
+        }
+        self.await_singleton(80)
     }
 
     fn start_worker(&mut self, declines_vote: bool) -> Id {

@@ -2,7 +2,7 @@
 
 use tiebeam_core::Cluster;
 use tiebeam_core::raft::Mutation;
-use tiebeam_sim::platform::{Rule, World, critical_stops, run_stops, sweep_stops};
+use tiebeam_sim::platform::{Rule, World, critical_stops, run_stops, saving_stops, sweep_stops};
 
 fn check_every(step: u64) {
     let (violations, _) = sweep_stops(crate::seed::first(), step);
@@ -43,6 +43,21 @@ fn is_caught(mutant: fn(&mut Cluster), mut seeds: impl Iterator<Item = u64>) -> 
 fn votes_that_leave_the_disks_are_caught() {
     let mutant = |core: &mut Cluster| core.switch_off(Mutation::FullStopLosesDisks);
     assert!(is_caught(mutant, critical_stops(0).into_iter()));
+}
+
+#[test]
+fn voters_wait_for_a_member_that_is_saving() {
+    let (violations, _) = run_stops(&saving_stops(crate::seed::first()));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn voters_that_leave_before_a_member_has_saved_are_caught() {
+    let mutant = |core: &mut Cluster| core.switch_off(Mutation::SavingMembersIgnored);
+    assert!(saving_stops(0).into_iter().any(|seed| {
+        let result = World::stopping(seed).mutated(mutant).run();
+        result.is_err_and(|violation| violation.rule == Rule::Durability)
+    }));
 }
 
 #[test]

@@ -210,6 +210,8 @@ pub enum Mutation {
     SlowStopIgnored,
     /// Diskless nodes that are shutting down take the votes of durable ones.
     FullStopLosesDisks,
+    /// A voter whose exit ends the quorum does not wait for the members that are still stopping.
+    SavingMembersIgnored,
 }
 
 #[cfg(feature = "mutants")]

@@ -29,13 +29,14 @@ use crate::util::keyed_notify::Registration;
 use crate::util::paused_clock::pace;
 use crate::util::publisher::Subscriptions;
 use crate::util::sync::Mutex;
+use crate::util::time::std_duration;
 
 /// Capacity of the driver's request channel: a few steps' worth of requests, each a few kilobytes
 /// at most. Handles wait when it is full.
 pub(in crate::cluster) const MAX_REQUESTS: usize = 256;
 
-/// How long a leaving node waits for others to take over. The core needs up to 20 s.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(21);
+/// The time that the last turn of a leave may take beyond the grace period.
+const LEAVE_MARGIN: Duration = Duration::from_secs(1);
 
 /// A handle to the cluster, with access to members, names, groups, locks and keys. Clones share the
 /// same cluster. Dropping all handles does not leave it: the node stays a member until
@@ -423,8 +424,9 @@ impl ClusterHandle {
     /// *left* instead of *dead*. To rejoin, call [`Node::cluster`](crate::Node::cluster) and
     /// restart any rings, pools and singletons.
     ///
-    /// A singleton that blocks its thread is abandoned after a timeout (12 s by default), and its
-    /// `on_passive` does not run.
+    /// Each step goes on while it makes progress, within
+    /// [`shutdown_grace_period`](crate::ClusterConfig::shutdown_grace_period()). A singleton that
+    /// blocks its thread is abandoned, and its `on_passive` does not run.
     ///
     /// # Cancel safety
     /// Once polled, the node leaves even if the future is dropped.
@@ -446,7 +448,13 @@ impl ClusterHandle {
         if leave == Err(CommandError::Left) && self.leadership.is_participant {
             let mut stopped = self.leadership.replica.stopped.subscribe();
             let handoff = stopped.wait_for(|stopped| stopped.is_some());
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, handoff).await;
+            // The core follows the plan. This limit is for a driver that has exited or stalls.
+            let plan = self.stop_plan();
+            let limit = std_duration(plan.grace_period.minus(plan.elapsed));
+            tokio::select! {
+                _ = tokio::time::timeout(limit.saturating_add(LEAVE_MARGIN), handoff) => {}
+                () = self.requests.closed() => {}
+            }
         }
     }
 

@@ -8,11 +8,13 @@
 //!    may let a voter with a disk go with its vote: see `voters::full_stop`.
 //! 3. If it is the leader, it transfers leadership. If it still has claims to release, it waits for
 //!    the election, and closes its session through the new leader.
-//! 4. If it still votes and has no disk, it [signs off](State::SigningOff).
+//! 4. If its exit would end the quorum, it waits for the members that are still stopping, which may
+//!    have states to store.
+//! 5. If it still votes and has no disk, it [signs off](State::SigningOff).
 //!
 //! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
 //! like a failed node. It waits longer only while the nodes that stay would have no quorum without
-//! its vote.
+//! its vote, and within the node's [plan](crate::shutdown).
 
 use alloc::sync::Arc;
 
@@ -23,14 +25,16 @@ use crate::raft::engine::consensus::{Consensus, Refusal, Role};
 use crate::raft::engine::entry::RaftTerm;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::group::api::config::Voters;
+use crate::raft::group::api::phase::Phase;
 use crate::raft::group::api::report::Stopped;
 use crate::raft::group::protocol::message::{Activity, AdminRequest};
 use crate::raft::group::protocol::peers::Peer;
 use crate::raft::group::state::context::Context;
 use crate::raft::group::state::member::{Member, MemberStep};
 use crate::raft::group::state::{Departure, Flow, State};
-use crate::raft::group::voters::has_lingered;
+use crate::raft::group::voters::{LINGER, has_lingered};
 use crate::raft::group::{Group, Timer};
+use crate::shutdown::{Progress, Step};
 use crate::time::{Duration, Instant};
 
 /// Maximum wait for a learner to catch up and take over the vote.
@@ -40,9 +44,6 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// that first. Some platforms kill a node five seconds after asking it to stop.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum wait while the quorum depends on this node. The hosts' shutdown timeouts are longer.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
-
 /// The progress of a leaving node.
 #[derive(Debug)]
 pub(crate) struct GracefulLeave {
@@ -51,6 +52,8 @@ pub(crate) struct GracefulLeave {
     until: Instant,
     /// The same while the quorum depends on it.
     quorum_until: Instant,
+    /// Watches the wait for other members. One that announces that it is saving makes progress.
+    progress: Progress,
     last_leader_contact: Instant,
     /// When to close the session next, which releases the claims.
     release_at: Instant,
@@ -102,10 +105,14 @@ impl Group {
         let resigns = me.should_resign(&self.cx, self.voters.wants_vote);
         // Holders must stop their work before another process can acquire their claims.
         let delay = self.client.start_leave();
+        let progress = self.cx.stop_plan.watch(now, Step::Leave, None);
+        let until = now + SUCCESSOR_TIMEOUT.max(self.cx.timing.election.times(2));
+        let until = until.min(progress.limit());
         me.leave = Some(GracefulLeave {
             since: now,
-            until: now + SUCCESSOR_TIMEOUT.max(self.cx.timing.election.times(2)),
-            quorum_until: now + QUORUM_TIMEOUT,
+            until,
+            quorum_until: until.max(progress.deadline()),
+            progress,
             last_leader_contact: now,
             release_at: now + delay,
             has_released: false,
@@ -121,9 +128,7 @@ impl Group {
             configuration: Arc::clone(me.engine.log.configuration()),
         });
         self.abandon_all();
-        if resigns {
-            self.state.announce_to_all(&mut self.cx);
-        }
+        self.state.announce_to_all(&mut self.cx);
         let next = now + self.cx.timing.heartbeat;
         self.cx.timers.set(Timer::Leave, next);
         self.settle();
@@ -173,6 +178,40 @@ impl MemberStep<'_> {
             && !has_lingered(cx, me)
     }
 
+    /// Whether this voter stays for the members that may still need the quorum to store states.
+    fn awaits_members(&mut self) -> bool {
+        let Self { cx, me, .. } = self;
+        if !me.is_leaving()
+            || !me.configuration().votes(cx.member)
+            || !me.sees_quorum(cx)
+            || cx.mutations.contains(Mutation::SavingMembersIgnored)
+        {
+            return false;
+        }
+        let present = me.present(cx);
+        let is_staying = |member| present.values().any(|&other| other == member);
+        let keeps_quorum = (me.configuration()).majority(cx.mutations, &me.engine.lost, is_staying);
+        let is_stopping = |node| matches!(me.phase_of(cx, node), Some((Phase::Stopping, _)));
+        let has_stopping = present.keys().any(is_stopping);
+        let Some(leave) = me.leave.as_mut().filter(|_| !present.is_empty()) else {
+            return false;
+        };
+        let saving = present.keys().map(|node| cx.peers.get(node)?.saving_at);
+        if let Some(at) = saving.max().flatten().filter(|&at| at > leave.since) {
+            leave.progress.record(at);
+        }
+        let until = match leave.resignation {
+            // Another voter may be leaving at this very moment.
+            Resignation::Never if keeps_quorum => leave.since + cx.timing.heartbeat.times(3),
+            _ if keeps_quorum => return false,
+            _ if has_stopping => leave.progress.deadline(),
+            // The news of their stop may be on its way.
+            _ if cx.maintenance.durable => leave.since + LINGER,
+            _ => return false,
+        };
+        cx.now < until.min(leave.progress.limit())
+    }
+
     /// Whether this node's claims are worth waiting for the next leader. A quorum has been working
     /// since the leave began if it has removed this node, or if another node has started a term.
     fn awaits_election(&self, is_removed: bool) -> bool {
@@ -220,6 +259,7 @@ impl MemberStep<'_> {
 
     /// Completes the leave once the claims, the vote and leadership are given up, or on timeout.
     fn leave_if_done(&mut self) -> Flow {
+        let awaits_members = self.awaits_members();
         let Self { cx, me, .. } = self;
         let reachable = me.is_leaving() && me.reachable_leader(cx).is_some();
         let Some(leave) = &mut me.leave else {
@@ -237,13 +277,13 @@ impl MemberStep<'_> {
         let is_resigning = !is_removed
             && (matches!(leave.resignation, Resignation::DueBy(_))
                 || self.voters.is_changing_own_vote(cx));
-        let is_overdue = cx.now >= leave.quorum_until;
+        let is_overdue = leave.resignation != Resignation::Never && cx.now >= leave.quorum_until;
         let mut has_successor = leave.transfer == Some(true);
         let status = me.engine.status();
         // A successor that is leaving too may transfer leadership back. This node then closes its
-        // session first, or the two would take turns.
+        // session first and waits for nobody else, or the two would take turns.
         let may_transfer = leave.transfer.is_none()
-            || status.term > leave.transfer_term && !self.client.has_session();
+            || status.term > leave.transfer_term && !self.client.has_session() && !awaits_members;
         if !is_resigning && may_transfer && status.role == Role::Leader {
             // A leader that gave up its vote transfers leadership automatically.
             let transfer = me.engine.transfer(cx.now, None);
@@ -265,7 +305,7 @@ impl MemberStep<'_> {
         let must_close_session =
             client.has_session() && may_reach_leader && !(is_removed && has_released);
         let is_done = !(is_resigning || has_successor && me.is_leader() || must_close_session);
-        if is_done || timed_out && !(is_resigning && is_needed) {
+        if !awaits_members && (is_done || timed_out && !(is_resigning && is_needed)) {
             if is_needed && is_overdue && !me.is_replaced(cx) {
                 cx.log(Diagnostic::HandoverFailed);
             }

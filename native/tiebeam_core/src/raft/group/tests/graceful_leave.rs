@@ -81,15 +81,18 @@ fn leader_frees_its_names_after_the_grace_period_like_a_follower() {
                 }
             });
             await_stop(&mut net, name);
-            net.until("the name is free", |net| {
-                let is_freed = |it| matches!(it, &Recorded::Report(Report::Row(Row::Freed { .. })));
-                net.outputs(observer).any(is_freed).then_some(())
+            let freed_at = net.until("the name is free", |net| {
+                net.seen.iter().find_map(|(at, node, output)| {
+                    let is_freed =
+                        matches!(output, Recorded::Report(Report::Row(Row::Freed { .. })));
+                    (*node == observer && is_freed).then_some(*at)
+                })
             });
             let grace = match holder_exits {
                 true => 0,
                 false => net.timing.session.as_micros() / 8,
             };
-            let waited = net.now.since(since).as_micros();
+            let waited = freed_at.since(since).as_micros();
             let heartbeat = net.timing.heartbeat.as_micros();
             let context = (setting, is_leader, holder_exits, waited);
             assert!((grace..grace + heartbeat).contains(&waited), "{context:?}");

@@ -5,6 +5,7 @@ use super::net::{Net, Recorded, done, put};
 use crate::diagnostic::Diagnostic;
 use crate::raft::Consensus;
 use crate::raft::group::Phase;
+use crate::shutdown::STALL_TIMEOUT;
 use crate::time::Duration;
 
 /// The applications of these nodes begin to stop.
@@ -44,7 +45,7 @@ fn servers_keep_their_votes_beside_slow_diskless_nodes() {
         let mut net = cluster('a', &[&servers[1..], workers].concat());
         signal(&mut net, servers);
         signal(&mut net, workers);
-        assert!(leave(&mut net, servers) < Duration::from_secs(16));
+        assert!(leave(&mut net, servers) < STALL_TIMEOUT.plus(Duration::from_secs(1)));
         net.pass(90_000);
         leave(&mut net, workers);
         let warning = Recorded::Log(Diagnostic::HandoverFailed);

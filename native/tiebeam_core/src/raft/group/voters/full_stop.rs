@@ -28,7 +28,7 @@ const VOTE_RETENTION: Duration = Duration::from_secs(10);
 
 /// How long a voter stays because the quorum depends on it. Some platforms kill a node five seconds
 /// after asking it to stop, and its removal must be complete by then.
-const LINGER: Duration = Duration::from_secs(2);
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
 /// The same while all other nodes are shutting down. Shorter than the timeout of a graceful leave.
 const FULL_STOP_LINGER: Duration = Duration::from_secs(15);
