@@ -18,7 +18,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
   alias Tiebeam.{Loss, Native, Table}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.Manager
+  alias Tiebeam.Placement.{Manager, Strong}
   alias Tiebeam.Placement.Manager.{Backlog, Notices, Partitions, State}
 
   @enforce_keys [:limits]
@@ -165,6 +165,14 @@ defmodule Tiebeam.Placement.Manager.Casts do
     %{state | casts: %{casts | claimed: claimed, lost: MapSet.delete(casts.lost, slot)}}
   end
 
+  @doc """
+  Fetches the casts of a slot that gets no runner yet, or is released unstarted. Those that senders
+  address to this node meanwhile would otherwise overtake them.
+  """
+  @spec granted(State.t(), slot) :: State.t()
+  def granted(state, slot) when is_map_key(state.slots, slot), do: state
+  def granted(state, slot), do: started(state, slot)
+
   @doc "Asks the peers for the casts of a slot whose runner has just started."
   @spec started(State.t(), slot) :: State.t()
   def started(%{casts: nil} = state, _slot), do: state
@@ -297,6 +305,11 @@ defmodule Tiebeam.Placement.Manager.Casts do
     end
   end
 
+  defp connected_owner(state, slot) do
+    owner = remote_owner(state, slot)
+    if owner && node(owner) in Node.list(:connected), do: owner
+  end
+
   defp forward(state, slot, owner, casts) do
     unsent =
       Enum.count(casts, fn {key, request} ->
@@ -320,8 +333,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
     for slot <- casts.held,
         not is_map_key(state.slots, slot),
-        owner = remote_owner(state, slot),
-        node(owner) in Node.list(:connected),
+        owner = connected_owner(state, slot),
         reduce: state do
       state ->
         since = casts.claimed[slot] || now()
@@ -379,9 +391,13 @@ defmodule Tiebeam.Placement.Manager.Casts do
   """
   @spec leftover(State.t()) :: {:nothing | :expected | :owned | :ownerless, [slot]}
   def leftover(%{casts: casts} = state) do
-    owned? = &((owner = remote_owner(state, &1)) && node(owner) in Node.list(:connected))
+    # Without a leader, nothing can be reclaimed.
+    led? = Table.if_running(true, fn -> Strong.has_leader?(state.manager.cluster) end)
 
-    case Enum.split_with(casts.held, owned?) do
+    case Enum.split_with(casts.held, &(not led? or connected_owner(state, &1))) do
+      _any when casts.fetches != %{} ->
+        {:owned, []}
+
       {_owned, [_ | _] = ownerless} ->
         {:ownerless, Enum.reject(ownerless, &(&1 in casts.given_up))}
 
@@ -402,9 +418,9 @@ defmodule Tiebeam.Placement.Manager.Casts do
 
   def close(state) do
     Enum.reduce(state.casts.held, state, fn slot, state ->
-      owner = remote_owner(state, slot)
+      owner = connected_owner(state, slot)
 
-      if owner && node(owner) in Node.list(:connected),
+      if owner,
         do: pass_on(state, slot, owner),
         else: drop(state, slot, if(slot in state.casts.given_up, do: :shutdown, else: :no_owner))
     end)

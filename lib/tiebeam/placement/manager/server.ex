@@ -140,7 +140,12 @@ defmodule Tiebeam.Placement.Manager.Server do
       when is_map_key(pending, ref) do
     {request, pending} = Map.pop!(pending, ref)
     event = state.manager.claims.to_event(request, reply)
-    %{state | pending: pending} |> dispatch(event, reply) |> continue()
+    state = dispatch(%{state | pending: pending}, event, reply)
+
+    case event do
+      {:granted, slot, _token} -> state |> Casts.granted(slot) |> continue()
+      _other -> continue(state)
+    end
   end
 
   def handle_info({{:reply, runner, number}, reply}, state),
@@ -155,7 +160,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   def handle_info({event, runner}, %{runners: runners} = state)
-      when event in [:started, :hand_on, :movable, :prolong] and is_map_key(runners, runner),
+      when event in [:started, :hand_on, :movable] and is_map_key(runners, runner),
       do: state |> dispatch({event, runners[runner]}) |> continue()
 
   def handle_info({CrashLoops, slot}, state),
