@@ -70,11 +70,11 @@ defmodule Tiebeam.Placement.ManagerTest do
   } do
     {call, from} = call(ring, 1)
     drain = Task.async(fn -> Ring.drain(ring) end)
-    assert_receive {^runner, {:release, :drain}}
+    assert_receive {^runner, {:release, :drain, :drain}}
     send(manager, {:detach, runner})
     eventually(fn -> Ring.owner(ring, 0) == nil end)
     stop = Task.async(fn -> GenServer.stop(manager) end)
-    assert_receive {^runner, {:release, :shutdown}}
+    assert_receive {^runner, {:release, :shutdown, {:stop, _plan}}}
     GenServer.reply(from, :done)
     assert Task.await(call, 30_000) == {:ok, :done}
     assert {Task.yield(drain, 0), Task.yield(stop, 0)} == {nil, nil}

@@ -59,10 +59,10 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   defp message(_state, :lost), do: {:release, :lost}
 
-  defp message(state, :balance) when not is_dynamic_supervisor(state.manager),
-    do: {:release, :rebalance}
-
-  defp message(_state, reason), do: {:release, reason}
+  defp message(state, reason) do
+    {reason, mode} = mode(state, reason)
+    if state.manager.kind == :ring, do: {:release, reason, mode}, else: {:release, reason}
+  end
 
   @spec suspend(State.t(), Native.slot()) :: State.t()
   def suspend(state, slot) do
