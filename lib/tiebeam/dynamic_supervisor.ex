@@ -62,7 +62,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   - it does not implement `c:handoff/1`, unless you set the option `:rebalance`;
   - its handoff fails, or the store has no room for its state;
-  - it is busy for a quarter of `:release_timeout`;
+  - it is busy for 2 seconds;
   - it is linked to another child, or to a process on another node.
 
   It stays until it exits, or its node stops or is drained. A `:temporary` child without a handoff
@@ -111,20 +111,15 @@ defmodule Tiebeam.DynamicSupervisor do
   moves and the loss of the receiving node. A child that crashes later, or whose node is killed,
   restarts with the arguments in its specification.
 
-  A node that stops drops the states that miss these limits. One warning per cause counts them, and
-  each emits `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
+  A child that moves first finishes its callback, its mailbox and its deferred replies, while new
+  calls wait. If a deferred reply takes long, the child serves again until it is sent. A drain waits
+  however long that takes. Only a stop gives up: when it makes no progress, or at the cluster's
+  `:shutdown_grace_period`. It logs and counts what it drops, and each state emits
+  `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
 
-  | a stop waits for | at most, in units of `:release_timeout` | by default |
-  |---|--:|--:|
-  | a busy child | 0.75 | 7.5 s |
-  | a busy child whose mailbox shrinks | 2 | 20 s |
-  | the states above 100 KiB, which go last, and use at most half of the store's free space | 2.5 | 25 s |
-
-  A child may start only without its state. If that holds for more than a fifth of the states that
-  the node has written or received for its module, the release is at fault. The states are then
-  kept for a rollback, `/health` fails, and only `terminate_child/3` discards one. Otherwise the
-  state is dropped after the [grace period](#module-failures), and the child starts from its
-  specification. To tell this from an outage, the supervisor briefly starts the child without it.
+  A child that cannot start with its state is [failing](#module-failures), and `/health` names it.
+  It never starts without that state, so a rollback loses nothing. To give the state up, call
+  `discard_state/3`, or run `tiebeam discard NAME ID`.
 
   ## Pauses and fencing
 
@@ -152,16 +147,18 @@ defmodule Tiebeam.DynamicSupervisor do
   |---|---|
   | is idle, or finishes its callback in time | suspended |
   | calls a suspended server with `GenServer.call` in that time | answered, and then suspended |
-  | waits in a call through Tiebeam: to a child, singleton, pool, ring, process group or state machine, or for a key or lock | suspended in that call, which returns when the lease does. The process is stopped if the call's timeout passes first |
+  | waits in a call through Tiebeam: to a child, singleton, pool, ring, process group or state machine, or for a key or lock | suspended in that call, which returns when the lease does, with its error if it has timed out |
   | is still in any other callback, or is a task or plain process that still runs | stopped |
   | is a supervised child or a singleton with a backlog of messages, on OTP 28 or later | suspended after its current callback, and keeps its mailbox |
   | is any other process that cannot work off its mailbox in time | stopped |
-  | owns a port or socket | stopped. If its handoff outlasts the deadline, the socket closes first, and `terminate/2` does not run |
-  | collects more than 10,000 messages, counted once a minute | stopped, unless it only holds a name |
+  | owns a port or socket | stopped |
+  | collects more than 10,000 messages, counted every 30 s | stopped, unless it only holds a name |
 
   If one process is stopped, so is the whole child. The child restarts when the lease returns,
   without using up a restart. A supervised child restarts with its handoff state if it was between
-  messages.
+  messages. If that handoff outlasts the deadline, its sockets and other processes go first, and
+  `terminate/2` does not run. The casts in its mailbox go to the next process; before OTP 28, only if
+  it was suspended.
 
   Tiebeam cannot see a resource that a child keeps between messages, nor work that another process
   started for the child, except tasks. A server that is not linked to the child counts as shared,
@@ -211,13 +208,13 @@ defmodule Tiebeam.DynamicSupervisor do
   | failure | result |
   |---|---|
   | a child is linked to another child whose node stops | the linked child exits, and restarts from its specification, even if it is `:transient` |
-  | the store fills during a rebalance | the children run on with their state on the old node, which tries again every 15 to 60 s. Calls may wait for half of `:release_timeout`. A node that stops, or a drained Rust node, drops the states that do not fit |
+  | the store fills during a rebalance | the children run on with their state on the old node, which tries again every 15 to 60 s. A node that stops drops the states that do not fit |
   | only the cluster's child is stopped or restarted | this node's children restart from their specifications. To keep their state, stop or drain their supervisor first |
   | the cluster's server crashes | children and singletons keep running, and calls wait for its restart. Without a data directory, the node loses its copy of the Raft log, as in a restart |
   | a new node is slow to fetch the Raft log | work stays where it is until that node has caught up |
   | a node hangs before it has any work | once it is a suspect, the others take its share |
   | all nodes pause, for any time | children that can be suspended resume with their state |
-  | a child is slow to exit | it gets its `shutdown:`, unless you set `release_timeout:`. Allow for that time in the platform's grace period |
+  | a child is slow to exit | it gets its `shutdown:`, within `release_timeout:` and the cluster's `shutdown_grace_period:` |
   | a call waits for a frozen owner | the call fails when the successor runs, in Elixir with `{:error, {:down, :replaced}}`; its outcome is unknown |
   | one link breaks | at most one node loses its work |
   | the link between a node and the leader is silent, works one way, or drops large packets | the node's work moves as if it were cut off, and it gets none until the leader reaches it |
@@ -356,10 +353,8 @@ defmodule Tiebeam.DynamicSupervisor do
     `:rebalance`, such as `true`, children without `c:handoff/1` move for balance, and start empty.
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.
-  - `:release_timeout` - the time that a moving child has to reply to calls, hand off its
-    [state](#module-state) and exit, in milliseconds. After that it is killed with a warning,
-    whatever its `:shutdown`. By default it has 10,000 for the calls and the state, and then its
-    whole `:shutdown`.
+  - `:release_timeout` - how long a [stop](#module-state) waits for a child that makes no progress,
+    in milliseconds. It also limits the `:shutdown` of a child that moves. Default: none.
   - `:unresponsive_timeout` - with `consistency: :eventual`, how long children wait for a node that
     is connected but silent, in milliseconds from when it becomes a suspect. Then other nodes
     start copies. Meanwhile `call/4` waits, and other children that move without a state wait too.
@@ -392,8 +387,7 @@ defmodule Tiebeam.DynamicSupervisor do
     Replica,
     Report,
     Runner,
-    Store,
-    Tally
+    Store
   }
 
   alias Tiebeam.Placement.{Gate, Manager}
@@ -472,7 +466,7 @@ defmodule Tiebeam.DynamicSupervisor do
     placement: [],
     rebalance: [],
     settle: 500,
-    release_timeout: 10_000,
+    release_timeout: nil,
     unresponsive_timeout: 15_000,
     max_restarts: 3,
     max_seconds: 5,
@@ -498,7 +492,8 @@ defmodule Tiebeam.DynamicSupervisor do
   def start_link(options) do
     given = options
     options = Arguments.work_options!(given, @defaults)
-    Placement.check!(options, [:settle, :release_timeout, :unresponsive_timeout], [])
+    optional = if options.release_timeout == nil, do: [], else: [:release_timeout]
+    Placement.check!(options, [:settle, :unresponsive_timeout | optional], [])
     Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
     Arguments.check!(options, :extra_arguments, "a list", &is_list/1)
 
@@ -511,9 +506,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
     config = %{
       struct(Config, options)
-      | honour_shutdown?: given[:release_timeout] == nil,
-        moves_stateless?: given[:rebalance] != nil,
-        tally: Tally.new()
+      | moves_stateless?: given[:rebalance] != nil,
+        writes: :counters.new(1, [])
     }
 
     # There is no release timeout, because the partitions time their own release.
@@ -555,8 +549,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   @doc """
   Returns the child specification. The supervisor shuts down gracefully: it hands off its
-  children and waits for their `:shutdown`. It gives up when the handoff makes no progress for
-  about `:release_timeout`, and [limits its wait](#module-state) for backlogs and large states.
+  children and waits for their `:shutdown`, within the cluster's `:shutdown_grace_period`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -636,9 +629,8 @@ defmodule Tiebeam.DynamicSupervisor do
   request. Takes the same options.
 
   After `:ok`, the child handles the request before it moves, unless it exits by itself first.
-  With `:start`, only a crash or `terminate_child/3` drops the request, with a warning. A child that
-  stops normally starts again from its stored specification, and handles its remaining casts in
-  order.
+  With `:start`, a child that stops normally starts again from its stored specification, and handles
+  its remaining casts in order. A stop that [gives up](#module-state) logs the casts that it drops.
   """
   @spec cast(t, id, request :: term, keyword | timeout) :: :ok | {:error, call_error}
   def cast(supervisor, id, request, options \\ []) do
@@ -681,6 +673,20 @@ defmodule Tiebeam.DynamicSupervisor do
 
   def terminate_child(supervisor, id, timeout),
     do: call_partition(supervisor, id, {:terminate_child, nil}, timeout)
+
+  @doc """
+  Deletes the stored [state](#module-state) of a child that cannot start with it. The child then
+  starts with the arguments in its specification.
+
+  Returns `{:error, :running}` if the child runs, and `:ok` also if it has no stored state. Blocks
+  for up to `timeout` milliseconds.
+  """
+  @spec discard_state(t, id, timeout :: pos_integer) ::
+          :ok | {:error, :running | :not_found | error}
+  def discard_state(supervisor, id, timeout \\ @timeout) do
+    check_id!(supervisor, id)
+    call_partition(supervisor, id, {:discard_state, nil}, timeout)
+  end
 
   defp call_partition(supervisor, id, request, timeout) do
     with {:ok, {:answer, reply}} <- Client.call(supervisor, id, request, timeout) do

@@ -35,6 +35,13 @@ defmodule Tiebeam.Pool do
 
   With `:spread`, there is no coordination: each side of a netsplit keeps its workers.
 
+  ## Stopping
+
+  A worker that moves or stops first leaves the pool. It then handles its casts and replies to its
+  calls, and has its `:shutdown` to exit, but at least 5 seconds. A move for balance is declined if
+  the worker is busy, and a drain waits for it. Only a stop gives up, within the cluster's
+  `:shutdown_grace_period`, and logs the casts that it drops.
+
   ## Options
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
@@ -53,10 +60,8 @@ defmodule Tiebeam.Pool do
     milliseconds. Default: 500.
   - `:start_timeout` - the maximum time for a worker to start, in milliseconds or `:infinity`.
     Default: 30,000.
-  - `:release_timeout` - the maximum time for a worker to stop before it is killed with a warning,
-    in milliseconds. Overrides its `:shutdown`. By default a worker has 2.5 seconds to reply to
-    calls and handle its casts, or up to 30 while its mailbox shrinks. It then has its `:shutdown`,
-    but at least 5 seconds.
+  - `:release_timeout` - how long a [stop](#module-stopping) waits for a worker that makes no
+    progress, and then for its exit, in place of its `:shutdown`. In milliseconds. Default: none.
   - `:max_restarts`, `:max_seconds` - the restart intensity. A worker that exits is restarted:
     immediately at first, then after a second. If the intensity is exceeded, the local pool exits
     and its supervisor handles the failure. Default: 3 in 5. A worker that fails to start is first
@@ -74,7 +79,8 @@ defmodule Tiebeam.Pool do
       :ok
   """
 
-  alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
   alias Tiebeam.Registry.Reads.{Listing, RouteCache}
@@ -278,14 +284,17 @@ defmodule Tiebeam.Pool do
   end
 
   @doc """
-  Casts to one or all workers, according to `:route`. Returns `{:error, :no_worker}` if no worker
-  is known. Never blocks, and does not confirm delivery. Casts from one process to one worker
-  arrive in order. When a key moves, its new worker does not wait for the old one, whereas the
-  owners of a `Tiebeam.Ring` do.
+  Casts to one or all workers, according to `:route`, and does not confirm delivery. While the pool's
+  nodes have no worker, as in a move, it waits for one up to 5 seconds. Returns
+  `{:error, :no_worker}` if there is none then, or no node that could run one.
 
-  A worker handles its casts before a graceful stop, within `:release_timeout`. That includes those
-  that arrive up to 200 ms after it has left the pool, or up to a second if they keep arriving. The
-  number of messages that it leaves is logged.
+  Casts from one process to one worker arrive in order. When a key moves, its new worker does not
+  wait for the old one, whereas the owners of a `Tiebeam.Ring` do.
+
+  A worker handles its casts before it [moves or stops](#module-stopping). That includes those that
+  arrive up to 200 ms after it has left the pool, or up to a second if they keep arriving. On OTP 28
+  or later, a worker that is killed without a lease leaves its casts to its node's next worker,
+  unless another node takes the slot first.
 
   While the connection to a node is busy, casts are queued: up to 100,000 per process, and 128 MiB
   for all processes together. Beyond that, they are rejected with `{:error, {:busy, limit}}`. Send
@@ -305,9 +314,45 @@ defmodule Tiebeam.Pool do
 
       route ->
         case choose(pool, route) do
-          nil -> {:error, :no_worker}
-          {worker, _metadata, _weight} -> Forwarder.cast(worker, request)
+          {worker, _metadata, _weight} = chosen ->
+            if connected?(chosen),
+              do: Forwarder.cast(worker, request),
+              else: await_cast(pool, request, route)
+
+          nil ->
+            await_cast(pool, request, route)
         end
+    end
+  end
+
+  defp await_cast(pool, request, route) do
+    deadline = System.monotonic_time(:millisecond) + Arguments.call_options!([]).timeout
+
+    with {:ok, worker} <- FencedCall.run(fn -> await_worker(pool, route, deadline, 0) end),
+         do: Forwarder.cast(worker, request)
+  end
+
+  defp await_worker({cluster, name} = pool, route, deadline, attempt) do
+    remaining = max(deadline - System.monotonic_time(:millisecond), 0)
+    delay = Native.call_retry(:not_delivered, attempt)
+
+    case find(pool, route, remaining) do
+      {worker, _metadata} when is_pid(worker) ->
+        {:ok, worker}
+
+      nil when delay < remaining ->
+        connected = [node() | Node.list(:connected)]
+        successor? = Enum.any?(Manager.nodes(cluster, :pool, name), &(&1 in connected))
+
+        if Native.cast_route(:pending, successor?) == :wait do
+          Process.sleep(delay)
+          await_worker(pool, route, deadline, attempt + 1)
+        else
+          {:error, :no_worker}
+        end
+
+      _late_or_no_quorum ->
+        {:error, :no_worker}
     end
   end
 
@@ -385,9 +430,7 @@ defmodule Tiebeam.Pool do
   Gracefully stops the local worker, and starts no other until the pool is restarted. Waits up to
   `timeout` milliseconds for that, then exits like `GenServer.call/3`.
 
-  The worker first leaves its process group, so that other nodes stop routing to it once they see
-  the change. It then has half of `:release_timeout` to reply to the calls already received
-  through `call/3`.
+  The worker first [finishes its requests](#module-stopping), however long that takes.
   """
   @spec drain(t, timeout) :: :ok | {:error, :not_started}
   def drain({cluster, name}, timeout \\ 30_000), do: Manager.drain(cluster, :pool, name, timeout)

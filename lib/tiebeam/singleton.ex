@@ -29,8 +29,11 @@ defmodule Tiebeam.Singleton do
 
   At most one node is active at any instant, provided that the nodes' clocks run at the same rate.
   A node becomes active only after it is granted the claim. In a graceful transition (supervisor
-  shutdown, `step_down/2`, or an exit of the child), the child is first stopped according to its
-  `:shutdown`, and then the claim is released. `call/3` and `cast/3` reach the child, and replies
+  shutdown, `step_down/2`, or an exit of the child), the child first handles the requests
+  that it has accepted. It is then stopped according to its `:shutdown`, and the claim is released.
+  The cluster's `:shutdown_grace_period` bounds all of that.
+
+  `call/3` and `cast/3` reach the child, and replies
   their callers, only while the node's lease is valid. Messages to the child's pid or `:via` name
   are not checked: after a stall, a former child may briefly handle them beside its successor.
 
@@ -268,8 +271,8 @@ defmodule Tiebeam.Singleton do
 
   @doc """
   Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the
-  request in its mailbox. The child handles it before a graceful stop, which waits while the
-  mailbox shrinks: up to 30 seconds, or the child's `:shutdown` if that is below 5 seconds.
+  request in its mailbox. The child handles it before a graceful stop, unless that
+  [gives up](#module-guarantees), and after a short outage. Casts that are dropped are logged.
   """
   @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword | timeout) ::
           :ok | {:error, call_error}

@@ -102,12 +102,53 @@ defmodule Tiebeam.PoolTest do
   end
 
   @tag :extended
-  test "a backlog that outlasts the release timeout is counted in the log" do
+  test "a release timeout limits only the time without progress" do
     start(release_timeout: 1_000)
     worker()
-    for _ <- 1..1_000, do: :ok = Pool.cast(@pool, {:cast, fn _state -> Process.sleep(100) end})
-    log = capture_log(fn -> stop_supervised!({Pool, @cluster, "p"}) end)
-    assert log =~ ~r/with 9\d\d messages that it did not handle/
+    test = self()
+    for _ <- 1..25, do: :ok = Pool.cast(@pool, {:cast, fn _state -> Process.sleep(100) end})
+
+    :ok =
+      Pool.cast(@pool, {:cast, fn _state -> send(test, :hung) && Process.sleep(:infinity) end})
+
+    for _ <- 1..7, do: :ok = Pool.cast(@pool, {:cast, & &1})
+    before = Tiebeam.Loss.total(@cluster, :casts)
+    stop_supervised!({Pool, @cluster, "p"})
+    assert_received :hung
+    assert Tiebeam.Loss.total(@cluster, :casts) == before + 7
+  end
+
+  test "a cast waits for a worker that is starting" do
+    test = self()
+    init = fn -> send(test, {:starting, self()}) && receive(do: (:go -> :state)) end
+    start(child: {Agent, init})
+    assert_receive {:starting, worker}
+    eventually(fn -> Pool.members(@pool) == [node()] end)
+    cast = Task.async(fn -> Pool.cast(@pool, {:cast, fn _state -> send(test, :handled) end}) end)
+    eventually(fn -> Tiebeam.Descendants.FencedCall.inside?(cast.pid) end)
+    send(worker, :go)
+    assert Task.await(cast, :infinity) == :ok
+    assert_receive :handled
+  end
+
+  if String.to_integer(System.otp_release()) < 28, do: @tag(skip: "needs OTP 28")
+
+  test "a worker that loses its claim leaves its casts to the next" do
+    start(replicas: 1)
+    worker()
+    test = self()
+
+    :ok =
+      Pool.cast(@pool, {:cast, fn _state -> send(test, :hung) && Process.sleep(:infinity) end})
+
+    for n <- 1..3, do: :ok = Pool.cast(@pool, {:cast, fn _state -> send(test, {:handled, n}) end})
+    assert_receive :hung
+    :tiebeam |> Process.whereis() |> Process.exit(:kill)
+
+    for n <- 1..3 do
+      assert_receive {:handled, handled}
+      assert handled == n
+    end
   end
 
   test "a crashing worker restarts up to the limit" do

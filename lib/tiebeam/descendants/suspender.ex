@@ -43,9 +43,13 @@ defmodule Tiebeam.Descendants.Suspender do
   @spec release :: :ok
   def release, do: call(:release)
 
-  @doc "Never resumes a server again, because its state is being handed off."
+  @doc "Keeps a server suspended, because its state is being handed off."
   @spec pin(pid) :: :ok
   def pin(pid), do: call({:pin, pid})
+
+  @doc "Resumes a server whose state was not handed off after all, once it has no holds."
+  @spec unpin(pid) :: :ok
+  def unpin(pid), do: call({:unpin, pid})
 
   @doc "Lets a held server on any node answer a call from `caller`, if there is still time."
   @spec serve(pid, caller :: pid) :: term
@@ -136,6 +140,11 @@ defmodule Tiebeam.Descendants.Suspender do
     {:reply, :ok, table}
   end
 
+  def handle_call({:unpin, pid}, _from, table) do
+    if :ets.member(__MODULE__, pid), do: put_status(table, pid, :suspended), else: wake(table, pid)
+    {:reply, :ok, table}
+  end
+
   # Only this process knows that a request to resume will follow.
   @impl true
   def handle_cast({:overtake, pid}, table) do
@@ -215,11 +224,14 @@ defmodule Tiebeam.Descendants.Suspender do
     end
 
     for {pid, _times} <- holds,
-        status(table, pid) in [:suspended, :serving] and not :ets.member(__MODULE__, pid) do
-      :ets.delete(table, {:server, pid})
-      OTP.request_resume(pid)
-    end
+        status(table, pid) in [:suspended, :serving] and not :ets.member(__MODULE__, pid),
+        do: wake(table, pid)
 
     :ok
+  end
+
+  defp wake(table, pid) do
+    :ets.delete(table, {:server, pid})
+    OTP.request_resume(pid)
   end
 end

@@ -5,8 +5,8 @@ defmodule Tiebeam.DynamicSupervisor.Config do
   @enforce_keys [:cluster, :name, :consistency, :on_give_up] ++
                   [:max_restarts, :max_seconds, :release_timeout]
   defstruct @enforce_keys ++
-              [max_children: :infinity, extra_arguments: [], honour_shutdown?: true] ++
-              [unresponsive_timeout: 0, rebalance: [], moves_stateless?: false, tally: nil]
+              [max_children: :infinity, extra_arguments: []] ++
+              [unresponsive_timeout: 0, rebalance: [], moves_stateless?: false, writes: nil]
 
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -17,11 +17,10 @@ defmodule Tiebeam.DynamicSupervisor.Config do
           max_children: non_neg_integer | :infinity,
           extra_arguments: [term],
           max_seconds: pos_integer,
-          release_timeout: non_neg_integer,
+          release_timeout: non_neg_integer | nil,
           unresponsive_timeout: non_neg_integer,
           rebalance: boolean | keyword,
           moves_stateless?: boolean,
-          tally: Tiebeam.DynamicSupervisor.Tally.t() | nil,
-          honour_shutdown?: boolean
+          writes: :counters.counters_ref() | nil
         }
 end

@@ -7,9 +7,9 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
 
   @scope :tiebeam_failing
 
-  @doc "Lists a child as failing. Code that cannot read the handoff states counts as missing."
+  @doc "Lists a child as failing. With `unreadable?`, its starts with a stored state fail."
   @spec put(Config.t(), Registry.name(), {Child.exit(), term}, non_neg_integer, boolean) :: term
-  def put(%{cluster: cluster, name: name}, id, {exit, reason}, failures, awaits_rollback?) do
+  def put(%{cluster: cluster, name: name}, id, {exit, reason}, failures, unreadable?) do
     since =
       case Table.if_running(nil, fn -> Registry.lookup(cluster, {name, id}, scope: @scope) end) do
         {_pid, %{since: since}} -> since
@@ -20,7 +20,8 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
       reason: Placement.Failing.format(reason),
       since: since,
       failures: failures,
-      missing_code: exit == :missing_code or awaits_rollback?
+      missing_code: exit == :missing_code,
+      stored_state: unreadable?
     })
   end
 

@@ -2,8 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   @moduledoc false
   # Reads a child's final state.
 
-  alias Tiebeam.{Codec, OTP}
-  alias Tiebeam.DynamicSupervisor.Tally
+  alias Tiebeam.{Codec, Native, OTP}
 
   @type result :: {:state, arguments :: binary} | :stateless | {:failed, String.t()}
 
@@ -17,8 +16,9 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   end
 
   @doc "Waits until a child has handled its mailbox, suspends it, and calls `handoff/1`."
-  @spec read(pid, module, max_bytes :: pos_integer, Tally.t()) :: result
-  def read(pid, module, max_bytes, tally) do
+  @spec read(pid, module) :: result
+  def read(pid, module) do
+    max_bytes = Native.child_limits(0).max_state_bytes
     arguments = pid |> OTP.take_state() |> module.handoff()
     bytes = :erlang.external_size(arguments)
 
@@ -30,7 +30,6 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
         {:failed, "state too large: #{bytes} bytes, the limit is #{max_bytes}"}
 
       true ->
-        Tally.add(tally, module, :good)
         {:state, Codec.encode(arguments)}
     end
   catch

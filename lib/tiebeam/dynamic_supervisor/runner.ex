@@ -5,14 +5,14 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # | to the partition | meaning |
   # |---|---|
   # | `{:started, runner, result, hands_off?, {type, modules}}` | the start function's result |
-  # | `{:failed, runner, exit, reason, module}` | the start with this module has failed |
+  # | `{:failed, runner, exit, reason}` | the start has failed |
   # | `{:casts_left, runner, casts, made_progress?}` | the child has exited before it took these |
   # | `{:facts, runner, map}` | what only the runner knows about the exit that follows |
 
   @behaviour Tiebeam.Placement.Runner
 
   alias Tiebeam.{Descendants, Native, OTP, Table}
-  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store, Tally}
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store}
   alias Tiebeam.Placement.{Gate, Lease, Runner}
 
   @facts %{
@@ -60,18 +60,22 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
            Runner.start_child(fn -> Child.start(child, handoff) end),
          %{server: pid} = gate = Gate.new(elem(result, 1), lease),
          :ok <- if(await_ready?, do: await_ready(pid), else: :ok) do
-      if state, do: Tally.add(config.tally, elem(child.start, 0), :good)
       module = Handoff.module(child)
-      limits = Native.child_limits(config.release_timeout)
       send(runner.owner, {:started, self(), result, module != nil, {child.type, child.modules}})
-      read_state = module && {Handoff, :read, [pid, module, limits.max_state_bytes, config.tally]}
-      timeouts = {limits.replies, limits.states}
-      gate = Gate.resend(gate, casts)
-      %{runner | pid: pid, gate: gate, spec: child, timeouts: timeouts, read_state: read_state}
+
+      %{
+        runner
+        | pid: pid,
+          gate: Gate.resend(gate, casts),
+          spec: child,
+          work: {config.cluster, {:dynamic_supervisor, config.name}},
+          release_timeout: config.release_timeout,
+          read_state: module && {Handoff, :read, [pid, module]}
+      }
     else
       failure ->
         {exit, reason} = start_failure(%{runner | spec: child}, failure)
-        send(runner.owner, {:failed, self(), exit, reason, elem(child.start, 0)})
+        send(runner.owner, {:failed, self(), exit, reason})
         exit(:shutdown)
     end
   end
@@ -104,10 +108,14 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   defp start_failure(_runner, not_started), do: not_started
 
   @impl true
-  def exited(%{gate: gate} = runner, reason) do
-    with [_ | _] = casts <- Gate.unhandled_casts(gate),
-         do: send(runner.owner, {:casts_left, self(), casts, gate.taken > 0})
+  def kept(runner, failure), do: send(runner.owner, {:drained, self(), {:kept, failure}})
 
+  @impl true
+  def exited(%{gate: gate, left_casts: left} = runner, reason) do
+    casts =
+      if left, do: for(cast <- left, do: {cast, gate.casts != nil}), else: Gate.unhandled_casts(gate)
+
+    if casts != [], do: send(runner.owner, {:casts_left, self(), casts, left != nil or gate.taken > 0})
     send(runner.owner, {:facts, self(), facts(runner, reason)})
   end
 

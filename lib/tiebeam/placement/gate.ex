@@ -21,8 +21,9 @@ defmodule Tiebeam.Placement.Gate do
   # casts follow such a message too, and are kept until the reply, for the server's next process. A
   # Rust server needs none of that, because it acknowledges only the casts that it has taken.
   #
-  # Requests and replies pass only while the lease is valid, and are held otherwise. The gate's
-  # process must suspend the server on time, so it blocks on neither a connection nor the log.
+  # Requests and replies pass only while the lease is valid, and are held otherwise. A release
+  # holds requests too. The gate's process must suspend the server on time, so it blocks on neither
+  # a connection nor the log.
 
   import Tiebeam.OTP, only: :macros
 
@@ -45,13 +46,14 @@ defmodule Tiebeam.Placement.Gate do
                 taken: 0,
                 pending: %{},
                 senders: %{},
-                admitting?: true
+                admitting?: true,
+                polling?: false
               ]
 
   @typedoc """
   Requests are numbered; `sent` is the last number, and `taken` the last one that the server may have
   seen. Unless the server is `observable?`, that is every forwarded call. `alias` is `nil` until
-  the first request. `held` is `nil` unless the lease is being polled; its lists are newest first,
+  the first request. `held` is `nil` unless something is held; its lists are newest first,
   and `count` includes the dropped requests. `senders` has the monitors of the processes that are
   sending a reply over a busy connection. `casts` has those that the server has not taken, or is
   `nil` if none are kept.
@@ -61,6 +63,7 @@ defmodule Tiebeam.Placement.Gate do
           lease: Lease.t() | nil,
           observable?: boolean,
           admitting?: boolean,
+          polling?: boolean,
           held: %{requests: [tuple], replies: [tuple], count: non_neg_integer} | nil,
           alias: reference | nil,
           casts: :queue.queue({pos_integer, cast}) | nil,
@@ -109,11 +112,9 @@ defmodule Tiebeam.Placement.Gate do
     GenServer.reply(from, reply)
   end
 
-  # The caller gets no receipt, so it retries when the gate exits.
-  defp admit(%{admitting?: false} = gate, _request, _from), do: gate
-
+  # A held request gets no receipt, so its caller retries if the gate exits.
   defp admit(gate, request, from) do
-    if gate.held == nil and Lease.valid?(gate.lease),
+    if gate.admitting? and gate.held == nil and Lease.valid?(gate.lease),
       do: forward(gate, request, from),
       else: gate |> start_holding() |> hold_request(request, from)
   end
@@ -178,14 +179,16 @@ defmodule Tiebeam.Placement.Gate do
     if List.keymember?(casts, true, 1), do: casts, else: []
   end
 
-  defp start_holding(%{held: nil} = gate),
-    do: poll(%{gate | held: %{requests: [], replies: [], count: 0}})
+  defp start_holding(gate) do
+    gate = %{gate | held: gate.held || %{requests: [], replies: [], count: 0}}
+    if gate.admitting?, do: poll(gate), else: gate
+  end
 
-  defp start_holding(gate), do: gate
+  defp poll(%{polling?: true} = gate), do: gate
 
   defp poll(gate) do
     PollTimer.start({__MODULE__, :poll}, Lease.poll_interval())
-    gate
+    %{gate | polling?: true}
   end
 
   defp hold_request(%{held: held} = gate, request, from) when held.count < @max_held do
@@ -195,7 +198,7 @@ defmodule Tiebeam.Placement.Gate do
   end
 
   defp hold_request(gate, _request, _from) do
-    if gate.held.count == @max_held do
+    if gate.held.count == @max_held and gate.admitting? do
       Reporter.log(
         Table.Config.reporter(Lease.cluster(gate.lease)),
         :warning,
@@ -231,7 +234,7 @@ defmodule Tiebeam.Placement.Gate do
       Process.cancel_timer(timer, async: true, info: false)
       reply(%{gate | pending: pending}, from, reply)
     else
-      gate = start_holding(gate)
+      gate = gate |> start_holding() |> poll()
       update_in(gate.held.replies, &[message | &1])
     end
   end
@@ -239,8 +242,10 @@ defmodule Tiebeam.Placement.Gate do
   def handle_info(%{alias: alias} = gate, {{alias, number}, _ack}),
     do: forget_taken(%{gate | taken: number})
 
-  def handle_info(gate, {__MODULE__, :poll}),
-    do: if(Lease.valid?(gate.lease), do: replay(gate), else: poll(gate))
+  def handle_info(gate, {__MODULE__, :poll}) do
+    gate = %{gate | polling?: false}
+    if Lease.valid?(gate.lease), do: replay(gate), else: poll(gate)
+  end
 
   # The caller is about to time out. If the gate exits first, the caller must not assume that the
   # call was undelivered.
@@ -256,9 +261,16 @@ defmodule Tiebeam.Placement.Gate do
 
   def handle_info(gate, _message), do: gate
 
-  @doc "Forwards no more requests. Their callers retry when the gate exits."
+  @doc "Holds new requests until `start_admitting/1`. Their callers retry if the gate exits."
   @spec stop_admitting(t) :: t
   def stop_admitting(gate), do: %{gate | admitting?: false}
+
+  @spec start_admitting(t) :: t
+  def start_admitting(gate), do: replay(%{gate | admitting?: true})
+
+  @doc "Returns how many of the calls up to number `last` have no reply yet."
+  @spec open_calls(t, last :: non_neg_integer) :: non_neg_integer
+  def open_calls(gate, last), do: Enum.count(gate.pending, fn {number, _call} -> number <= last end)
 
   @doc "Returns whether no caller is waiting for the reply to a forwarded call."
   @spec idle?(t) :: boolean

@@ -6,15 +6,17 @@ defmodule Tiebeam.Placement.Runner do
   #
   # | message | direction | meaning |
   # |---|---|---|
-  # | `{:drain, timeout}` | to the runner | admit no more calls, and await replies for this long |
-  # | `{:try_drain, timeout}` | to the runner | the same, unless that takes this long or would cost a state |
-  # | `{:backlog, runner, messages}` | to the owner | the drain is still waiting |
-  # | `{:drained, runner, handoff}` | to the owner | the child's final state, or `{:kept, failure or nil}` if it runs on |
+  # | `{:drain, mode}` | to the runner | step a `Tiebeam.Placement.Release` until the state is taken, or escalate it |
+  # | `{:progress, runner}` | to the owner | the child has handled a part of its requests |
+  # | `{:handoff_failed, runner, text}` | to the owner | the drain will try again |
+  # | `{:drained, runner, handoff}` | to the owner | the result: see `t:handoff/0` |
   # | `:warn_links` | to the runner | the next stop is not the application's: see `Tiebeam.Placement.Links` |
   # | `:stop` | to the runner | stop the child according to its `:shutdown` |
   # | `{:stopping, runner, timeout}` | to the owner | the child has this long to exit |
   # | `{:slow_stop, runner}` | to the owner | that takes longer than a platform may wait |
-  # | `{:release, reason}` | to the runner | drain and stop the child; without a lease, kill it |
+  # | `{:killed, runner}` | to the owner | the child did not exit in time |
+  # | `{:release, reason, mode}` | to the runner | drain the child, and stop it |
+  # | `{:release, :lost}` | to the runner | the same in a stop of its own; under a lease, kill it |
   # | `{:suspend, deadline}` | to the runner | suspend the child, or else stop it at the deadline |
   # | `{:resume, token or nil}` | to the runner | the lease is confirmed, maybe with a new token |
   # | the exit `{:shutdown, {:exited, reason}}` | to the owner | the child has exited |
@@ -30,9 +32,10 @@ defmodule Tiebeam.Placement.Runner do
 
   require Tiebeam.Descendants.Suspension
 
-  alias Tiebeam.{Descendants, OTP}
+  alias Tiebeam.{Descendants, Loss, OTP, Shutdown}
   alias Tiebeam.Descendants.{Scanner, Suspender, Suspension}
-  alias Tiebeam.Placement.{Gate, Lease, Links}
+  alias Tiebeam.Placement.{Gate, Lease, Links, Release}
+  alias Tiebeam.Placement.Gate.{Mailbox, Watch}
   alias Tiebeam.Registry.Reads.Listing
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
@@ -49,26 +52,33 @@ defmodule Tiebeam.Placement.Runner do
   # Stands for `:infinity` in 32 bits of milliseconds.
   @max_duration 0xFFFFFFFF - @warning_period
 
-  # How often a drain reports the length of the mailbox, in milliseconds.
-  @backlog_interval 250
-
   @enforce_keys [:owner, :module]
   defstruct @enforce_keys ++
-              [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspension] ++
-              [:trial, :warned_until, status: :serving] ++
-              [callers: [], warn_links?: false]
+              [:pid, :gate, :spec, :work, :release_timeout, :read_state, :context, :cause] ++
+              [:suspension, :release, :watch, :handoff, :loss, :left_casts, :warned_until] ++
+              [status: :serving, callers: [], direct_casts?: false, warn_links?: false]
+
+  @typedoc "With `:kept`, the child serves again. `:gave_up` means that it was still busy."
+  @type handoff ::
+          {:state, binary}
+          | (:stateless | :gave_up)
+          | {:failed, String.t()}
+          | {:kept, failure :: String.t() | nil}
 
   @typedoc """
   `c:start/2` sets:
 
   - `pid`, `gate` - both `nil` if there is no child.
   - `spec` - the child's `:shutdown`, `:type` and `:modules`.
-  - `timeouts` - how long a drain that precedes a stop waits for replies, and in total.
+  - `work` - what the child belongs to.
+  - `release_timeout` - that option, if the user has set it.
   - `read_state` - the call that returns the handoff state, or `nil`.
-  - `context` - anything that `c:exited/2` needs.
+  - `direct_casts?` - whether accepted casts bypass the gate.
+  - `context` - anything that the other callbacks need.
 
-  `cause` is why the runner stops the child, if that is not `:stop`. A `trial` is a drain that can be
-  undone. It holds new calls, newest first, and suspends the child only after a flush of its mailbox.
+  `cause` is why the runner stops the child, if that is not `:stop`. `loss` is why a release drops
+  the child's backlog. `left_casts` are those that a child without a lease has left for its next
+  process. The status `{:reading, nil}` waits for the lease.
   """
   @type t :: %__MODULE__{
           owner: pid,
@@ -76,20 +86,36 @@ defmodule Tiebeam.Placement.Runner do
           pid: pid | nil,
           gate: Gate.t() | nil,
           spec: map | nil,
-          timeouts: {replies :: non_neg_integer, total :: non_neg_integer} | nil,
+          work: {Tiebeam.name(), Loss.work()} | nil,
+          release_timeout: non_neg_integer | nil,
           read_state: {module, atom, [term]} | nil,
+          direct_casts?: boolean,
           context: term,
           cause: {:release | :interrupt, reason :: term} | :lease_expired | nil,
           suspension: Suspension.t() | nil,
-          trial: %{timer: reference, held: [{term, GenServer.from()}], flushed?: boolean} | nil,
+          release: Release.t() | nil,
+          watch: Watch.t() | nil,
+          handoff: handoff | nil,
+          loss: Loss.cause() | nil,
+          left_casts: [term] | nil,
           warned_until: integer | nil,
           warn_links?: boolean,
           callers: [GenServer.from()],
-          status: :serving | :draining | :drained | :stopping | {:reading | :warning, task :: pid}
+          status: :serving | :drained | :stopping | {:reading | :warning, task :: pid | nil}
         }
+
+  defguardp is_stopping(runner)
+            when runner.status == :stopping or elem(runner.status, 0) == :warning
+
+  # Such a child would answer ahead of its backlog, so its release continues when it resumes.
+  defguardp is_overtaken(runner)
+            when runner.suspension.status == :held and runner.suspension.overtaken != nil
 
   @doc "Starts the child with `start_child/1`, or exits."
   @callback start(t, argument :: term) :: t
+
+  @doc "Called when an optional release is declined, with the failure of its handoff, if any."
+  @callback kept(t, failure :: String.t() | nil) :: term
 
   @doc "Called after the child has exited."
   @callback exited(t, reason :: term) :: term
@@ -166,7 +192,10 @@ defmodule Tiebeam.Placement.Runner do
     Process.flag(:trap_exit, true)
     Process.put(__MODULE__, true)
     %{gate: gate} = runner = runner.module.start(runner, argument)
-    if gate && gate.lease && gate.observable?, do: OTP.allow_priority(runner.pid)
+
+    if gate && gate.observable? && (gate.lease || runner.read_state),
+      do: OTP.allow_priority(runner.pid)
+
     # Hibernating now is cheaper than later, when the heap has left the CPU cache.
     :gen_server.enter_loop(__MODULE__, [hibernate_after: @hibernate_after], runner, :hibernate)
   end
@@ -184,10 +213,7 @@ defmodule Tiebeam.Placement.Runner do
     do: {:reply, [{:undefined, runner.pid, spec.type, spec.modules}], runner}
 
   def handle_call({:interrupt, _reason} = cause, from, runner),
-    do: drain_and_stop(%{runner | callers: [from | runner.callers]}, cause, runner.timeouts)
-
-  def handle_call(request, from, %{trial: %{}} = runner),
-    do: {:noreply, update_in(runner.trial.held, &[{request, from} | &1])}
+    do: release(%{runner | callers: [from | runner.callers]}, cause, own_stop(runner))
 
   def handle_call(request, from, runner),
     do: {:noreply, %{runner | gate: Gate.handle_call(runner.gate, request, from)}}
@@ -203,32 +229,52 @@ defmodule Tiebeam.Placement.Runner do
 
   def handle_info({:EXIT, task, reason}, %{status: {:reading, task}} = runner) do
     case reason do
-      {:shutdown, {:read, handoff}} -> drained(runner, handoff)
-      reason -> drained(runner, {:failed, Exception.format_exit(reason)})
+      {:shutdown, {:read, handoff}} -> taken(runner, handoff)
+      reason -> taken(runner, {:failed, Exception.format_exit(reason)})
     end
   end
 
   def handle_info({:EXIT, task, _reason}, %{status: {:warning, task}} = runner),
     do: signal(runner)
 
-  def handle_info({:release, reason} = cause, runner) do
-    # Another node may be about to start the child, and a graceful stop would run its code.
-    lost? = reason == :lost and runner.gate != nil and runner.gate.lease != nil
+  def handle_info({:release, reason, mode}, %{suspension: nil} = runner),
+    do: release(runner, {:release, reason}, mode)
 
-    if lost? or runner.suspension != nil,
-      do: kill_and_exit(%{runner | cause: cause}),
-      else: drain_and_stop(runner, cause, runner.timeouts)
+  def handle_info({:release, reason, _mode}, runner),
+    do: kill_and_exit(%{runner | cause: {:release, reason}})
+
+  # Another node may be about to start the child, and a graceful stop would run its code.
+  def handle_info({:release, :lost} = cause, runner) when runner.gate.lease != nil,
+    do: kill_and_exit(%{runner | cause: cause})
+
+  def handle_info({:release, reason}, runner),
+    do: handle_info({:release, reason, own_stop(runner)}, runner)
+
+  def handle_info({:try_drain, _}, runner), do: handle_info({:drain, :optional}, runner)
+
+  def handle_info({:drain, n}, runner) when is_integer(n),
+    do: handle_info({:drain, :drain}, runner)
+
+  def handle_info({:drain, :optional}, %{release: nil, status: :serving} = runner) do
+    if runner.suspension != nil or runner.gate.held != nil or Links.may_reach_child?(runner.pid),
+      do: {:noreply, keep(runner)},
+      else: release(runner, nil, :optional)
   end
 
-  # A child that a trial has suspended must not be resumed without a lease.
-  def handle_info({:suspend, _deadline} = message, %{trial: %{flushed?: flushed?}} = runner),
-    do: handle_info(message, if(flushed?, do: commit(runner), else: keep(runner, nil)))
+  def handle_info({:drain, mode}, runner), do: release(runner, nil, mode)
+  def handle_info({Release, :woke}, runner), do: step(runner, [:woke])
+
+  def handle_info({{Watch, _id}, _ack}, runner) when is_overtaken(runner), do: {:noreply, runner}
+
+  def handle_info(message, runner)
+      when elem(message, 0) == Watch or elem(elem(message, 0), 0) == Watch,
+      do: observe(runner, &Watch.handle(&1, runner.gate, message))
 
   def handle_info({:suspend, deadline}, %{suspension: nil, gate: gate} = runner) do
     server? = gate != nil and gate.observable?
     backlog? = server? and OTP.backlog?(runner.pid)
     runner = if backlog?, do: cancel_read(runner), else: runner
-    active? = runner.status in [:serving, :draining]
+    active? = runner.status in [:serving, {:reading, nil}]
     if runner.read_state && not active?, do: Suspender.pin(runner.pid)
     suspension = Suspension.start(runner.pid, server?, deadline, state?: runner.read_state != nil)
 
@@ -239,63 +285,32 @@ defmodule Tiebeam.Placement.Runner do
 
   def handle_info(message, runner) when Suspension.is_message(message) do
     case runner.suspension && Suspension.handle(runner.suspension, message) do
-      nil ->
-        {:noreply, runner, 0}
-
-      {:ok, suspension} ->
-        {:noreply, %{runner | suspension: suspension}, 0}
-
-      {:interrupt, suspension} ->
-        drain(%{runner | suspension: suspension, cause: :lease_expired}, 0)
-
-      {:kill, suspension} ->
-        kill_and_exit(%{runner | suspension: suspension, cause: :lease_expired})
+      nil -> {:noreply, runner, 0}
+      {:ok, suspension} -> {:noreply, %{runner | suspension: suspension}, 0}
+      {:interrupt, suspension} -> runner |> expire(suspension) |> interrupt()
+      {:kill, suspension} -> runner |> expire(suspension) |> kill_and_exit()
     end
   end
 
   def handle_info({:resume, token}, runner) do
     if token && runner.gate, do: Lease.put_token(runner.gate.lease, token)
-    {:noreply, resume(runner), 0}
+    with {:noreply, runner} <- resume(runner), do: {:noreply, runner, 0}
   end
 
-  def handle_info({:try_drain, timeout}, %{suspension: nil, status: :serving} = runner) do
-    if runner.gate.held != nil or Links.may_reach_child?(runner.pid) do
-      send(runner.owner, {:drained, self(), {:kept, nil}})
-      {:noreply, runner}
-    else
-      trial = %{timer: :erlang.start_timer(timeout, self(), :trial), held: [], flushed?: false}
-      advance(%{runner | trial: trial, status: :draining})
-    end
-  end
+  def handle_info({:resend, casts}, runner),
+    do:
+      {:noreply,
+       %{runner | gate: Gate.resend(runner.gate, for(cast <- casts, do: {cast, false}))}}
 
-  def handle_info({command, timeout}, runner) when command in [:drain, :try_drain] do
-    Process.send_after(self(), :backlog, @backlog_interval)
-    drain(runner, timeout)
-  end
-
-  def handle_info({:timeout, timer, :trial}, %{trial: %{timer: timer}} = runner),
-    do: {:noreply, keep(runner, nil)}
-
-  def handle_info(:backlog, %{status: status} = runner)
-      when status == :draining or elem(status, 0) == :reading do
-    # One of the messages is the drain's own.
-    with {_key, count} <-
-           node(runner.pid) == node() and Process.info(runner.pid, :message_queue_len),
-         do: send(runner.owner, {:backlog, self(), max(count - 1, 0)})
-
-    Process.send_after(self(), :backlog, @backlog_interval)
-    {:noreply, runner}
-  end
-
-  def handle_info(:drain_timeout, %{status: :draining} = runner), do: read_state(runner)
   def handle_info(:timeout, runner), do: {:noreply, runner, :hibernate}
-  def handle_info(:stop, runner), do: stop(runner)
+  def handle_info(:stop, runner), do: runner |> end_release() |> stop()
   def handle_info(:warn_links, runner), do: {:noreply, %{runner | warn_links?: true}}
 
   def handle_info({:link_warning, duration}, runner),
     do: {:noreply, put_warning(runner, duration)}
 
   def handle_info({:kill, child_or_task}, runner) do
+    if child_or_task == runner.pid, do: send(runner.owner, {:killed, self()})
     Process.exit(child_or_task, :kill)
     {:noreply, runner}
   end
@@ -305,139 +320,270 @@ defmodule Tiebeam.Placement.Runner do
     {:noreply, runner}
   end
 
-  def handle_info(message, runner),
-    do: advance(%{runner | gate: runner.gate && Gate.handle_info(runner.gate, message)})
+  def handle_info(message, runner) do
+    gate = runner.gate && Gate.handle_info(runner.gate, message)
+    observe(%{runner | gate: gate}, &Watch.check(&1, gate))
+  end
 
   # ---- suspension
 
   defp resume(runner) when runner.suspension.status == :held do
     Suspension.resume(runner.suspension)
+    resumed = %{runner | suspension: nil}
 
-    if runner.suspension.overtaken && runner.status == :draining do
-      replies = if Gate.idle?(runner.gate), do: 0, else: elem(runner.timeouts, 0)
-      Process.send_after(self(), :drain_timeout, replies)
+    case runner do
+      %{status: {:reading, nil}} ->
+        perform(resumed, [:take_state])
+
+      %{watch: %{step: :flushing}} when is_overtaken(runner) ->
+        {:noreply, %{resumed | watch: Watch.mark_again(runner.watch, runner.gate)}}
+
+      _other ->
+        {:noreply, resumed}
     end
-
-    %{runner | suspension: nil}
   end
 
-  defp resume(runner), do: runner
+  defp resume(runner), do: {:noreply, runner}
 
+  defp expire(runner, suspension),
+    do: %{end_release(runner) | suspension: suspension, cause: :lease_expired}
+
+  defp interrupt(%{status: {:reading, task}} = runner) when task != nil, do: {:noreply, runner}
+
+  defp interrupt(runner)
+       when runner.status in [:serving, {:reading, nil}] and runner.read_state != nil,
+       do: perform(%{runner | gate: Gate.stop_admitting(runner.gate)}, [:take_state])
+
+  defp interrupt(runner), do: stop(runner)
+
+  # Saves the accepted casts of a child that is stopped without a lease.
+  defp leave_casts(%{left_casts: nil, gate: %Gate{} = gate, suspension: suspension} = runner) do
+    suspended? =
+      match?({:state, _bytes}, runner.handoff) or
+        (suspension != nil and Suspension.settled?(suspension, runner.pid))
+
+    case accepts_casts?(runner) and Mailbox.take_casts(runner.pid, suspended?) do
+      {:ok, casts} ->
+        %{runner | left_casts: casts}
+
+      # A gate that keeps its casts knows which of them were taken.
+      {:lost, count} when gate.casts == nil ->
+        report_casts(runner, count, :lease_lost)
+        %{runner | left_casts: []}
+
+      _none ->
+        runner
+    end
+  end
+
+  defp leave_casts(runner), do: runner
+
+  defp accepts_casts?(%{gate: gate} = runner),
+    do: gate.observable? and (runner.direct_casts? or Gate.used?(gate))
+
+  defp report_casts(%{work: {cluster, work}} = runner, count, cause),
+    do:
+      Loss.report(cluster, work, :casts, count, cause, "in the mailbox of #{inspect(runner.pid)}")
+
+  # ---- the release
+
+  defp own_stop(%{work: {cluster, _work}}), do: {:stop, Shutdown.own_plan(cluster)}
+
+  defp release(%{cause: :lease_expired} = runner, _cause, _mode), do: {:noreply, runner}
+  defp release(runner, cause, mode), do: release(put_cause(runner, cause), mode)
+
+  # The most urgent reason comes last, but a conflict remains one.
+  defp put_cause(runner, cause),
+    do: if(conflict?(runner), do: runner, else: %{runner | cause: cause || runner.cause})
+
+  defp conflict?(%{cause: cause}),
+    do: cause == {:release, :lost} or match?({:interrupt, _}, cause)
+
+  defp release(%{pid: nil} = runner, _mode), do: exited(runner, :shutdown)
+  defp release(%{release: %Release{}} = runner, mode), do: step(runner, [{:escalated, mode}])
+
+  defp release(%{status: :serving} = runner, mode) do
+    # `signal/1` times the exit, because it may first have to warn the linked children.
+    settings = %{
+      has_state: runner.read_state != nil,
+      timeout: runner.release_timeout,
+      exit_timeout: nil
+    }
+
+    {actions, release} = Release.new(settings, mode, {Release, :woke})
+    perform(%{runner | release: release}, actions)
+  end
+
+  defp release(runner, _mode), do: if(runner.cause, do: stop(runner), else: {:noreply, runner})
+
+  defp end_release(runner) do
+    if runner.release, do: Release.cancel(runner.release)
+    %{runner | release: nil, watch: nil}
+  end
+
+  defp observe(%{watch: nil} = runner, _fun), do: {:noreply, runner}
+
+  defp observe(runner, fun) do
+    {events, watch} = fun.(runner.watch)
+    if :progress in events, do: send(runner.owner, {:progress, self()})
+    step(%{runner | watch: watch}, events)
+  end
+
+  defp step(runner, events), do: perform(runner, for(event <- events, do: {:event, event}))
+
+  # An event that an action causes follows the other actions of the same step.
+  defp perform(runner, []), do: {:noreply, runner}
+  defp perform(%{release: nil} = runner, [{:event, _event} | rest]), do: perform(runner, rest)
+
+  defp perform(runner, [{:event, event} | rest]) do
+    {actions, release} = Release.step(runner.release, event)
+    perform(%{runner | release: release}, actions ++ rest)
+  end
+
+  defp perform(runner, [:kill | _rest]) do
+    send(runner.owner, {:killed, self()})
+    kill_and_exit(runner)
+  end
+
+  defp perform(runner, [action | rest]) do
+    {events, runner} = act(runner, action)
+    perform(runner, rest ++ for(event <- events, do: {:event, event}))
+  end
+
+  defp act(runner, :hold) do
+    gate = Gate.stop_admitting(runner.gate)
+    {events, watch} = Watch.hold(gate, first_step(runner))
+    {events, %{runner | gate: gate, watch: watch}}
+  end
+
+  # The loser of a conflict takes no new requests.
+  defp act(runner, :admit) do
+    if conflict?(runner) do
+      {[:finished], runner}
+    else
+      with {:failed, text} <- runner.handoff,
+           do: send(runner.owner, {:handoff_failed, self(), text})
+
+      {[], serve(%{runner | watch: Watch.serve(runner.gate)})}
+    end
+  end
+
+  defp act(runner, :resume), do: {[], runner |> end_release() |> keep()}
+
+  # No next owner can fetch a mailbox.
+  defp act(runner, :pass_on), do: {[], runner}
+
+  defp act(runner, :shed) do
+    if runner.read_state && OTP.suspend_ahead(runner.pid),
+      do: act(%{runner | loss: :shutdown}, :abandon),
+      else: {[], runner}
+  end
+
+  defp act(runner, :abandon) do
+    {events, watch} = Watch.abandon(runner.watch, runner.gate)
+    {events, %{runner | watch: watch}}
+  end
+
+  defp act(runner, :take_state) when is_overtaken(runner),
+    do: {[], %{runner | status: {:reading, nil}}}
+
+  defp act(runner, :take_state) do
+    # A child must not change a state that has been taken.
+    if Suspender.times(runner.pid), do: Suspender.pin(runner.pid)
+    {[], %{runner | status: {:reading, spawn_link(__MODULE__, :read, [runner.read_state])}}}
+  end
+
+  # The owner stores it.
+  defp act(runner, :store), do: {[:stored], runner}
+
+  defp act(runner, :give_up) do
+    loss = if conflict?(runner), do: :conflict, else: :shutdown
+    {[], %{runner | loss: loss, handoff: runner.handoff || :gave_up}}
+  end
+
+  defp act(runner, :stop) do
+    runner = %{cancel_read(runner) | status: :drained, watch: nil}
+    if runner.loss, do: report_casts(runner, Mailbox.count_casts(runner.pid), runner.loss)
+    send(runner.owner, {:drained, self(), runner.handoff || :stateless})
+    # Casts that were reported as lost are not handled after all.
+    runner = if runner.loss, do: %{runner | left_casts: []}, else: runner
+    {:noreply, runner} = if runner.cause, do: stop(runner), else: {:noreply, end_release(runner)}
+    {[], runner}
+  end
+
+  defp act(%{work: {cluster, _work}} = runner, {:stalled, milliseconds}) do
+    Shutdown.stalled(cluster, milliseconds)
+    {[], runner}
+  end
+
+  # The child must handle the accepted casts, and a supervised one any others. One that has none, and
+  # no state, may never return from its callback.
+  defp first_step(%{gate: gate} = runner) do
+    cond do
+      not gate.observable? -> :flushed
+      runner.direct_casts? -> :ceasing
+      runner.read_state != nil or Gate.used?(gate) -> :flushing
+      runner.cause == nil and OTP.backlog?(runner.pid) -> :flushing
+      true -> :flushed
+    end
+  end
+
+  @doc false
+  @spec read({module, atom, [term]}) :: no_return
+  def read({module, function, arguments}) do
+    Scanner.exempt()
+    exit({:shutdown, {:read, apply(module, function, arguments)}})
+  end
+
+  defp cancel_read(%{status: {:reading, task}} = runner) do
+    Descendants.kill_and_wait(task)
+    %{runner | status: {:reading, nil}}
+  end
+
+  defp cancel_read(runner), do: runner
+
+  defp taken(runner, handoff) do
+    runner = %{runner | status: {:reading, nil}, handoff: handoff}
+
+    cond do
+      not match?({:state, _bytes}, handoff) and Listing.exited?(runner.pid) ->
+        exited(runner, await_exit(runner.pid))
+
+      runner.release == nil ->
+        perform(runner, [:stop])
+
+      true ->
+        step(runner, [if(match?({:failed, _text}, handoff), do: :failed, else: :taken)])
+    end
+  end
+
+  defp keep(runner) do
+    failure = with {:failed, text} <- runner.handoff, do: text, else: (_slow -> nil)
+    runner.module.kept(runner, failure)
+    serve(%{runner | cause: nil})
+  end
+
+  defp serve(runner) do
+    runner = cancel_read(runner)
+    if runner.status != :serving, do: Suspender.unpin(runner.pid)
+    %{runner | status: :serving, handoff: nil, gate: Gate.start_admitting(runner.gate)}
+  end
+
+  # ---- stopping
+
+  # Only a child that stops in time may run `terminate/2`.
   defp shutdown(%{suspension: suspension} = runner) do
     if suspension == nil or Suspension.graceful?(suspension),
       do: runner.spec.shutdown,
       else: :brutal_kill
   end
 
-  # ---- draining and stopping
-
-  defp drain_and_stop(runner, cause, {replies, total}) do
-    Process.send_after(self(), :stop, total)
-    drain(%{runner | cause: runner.cause || cause}, replies)
-  end
-
-  defp drain(%{pid: nil} = runner, _timeout), do: exited(runner, :shutdown)
-  defp drain(%{trial: %{}} = runner, timeout), do: drain(commit(runner), timeout)
-
-  defp drain(%{status: :serving} = runner, timeout) do
-    gate = Gate.stop_admitting(runner.gate)
-    if not Gate.idle?(gate), do: Process.send_after(self(), :drain_timeout, timeout)
-    advance(%{runner | gate: gate, status: :draining})
-  end
-
-  defp drain(%{status: :draining} = runner, 0), do: read_state(runner)
-  defp drain(runner, _timeout), do: advance(runner)
-
-  defp advance(%{status: :draining} = runner),
-    do: if(Gate.idle?(runner.gate), do: read_state(runner), else: {:noreply, runner})
-
-  defp advance(%{status: :drained} = runner) when runner.cause != nil, do: stop(runner)
-  defp advance(runner), do: {:noreply, runner}
-
-  # A suspended child would answer ahead of its backlog, so the drain continues when it resumes.
-  defp read_state(runner)
-       when runner.suspension.status == :held and runner.suspension.overtaken != nil,
-       do: {:noreply, runner}
-
-  defp read_state(%{trial: %{flushed?: false}, pid: pid} = runner),
-    do: start_task(runner, fn -> flush(pid) end)
-
-  defp read_state(%{read_state: {module, function, arguments}} = runner) do
-    # A child must not change a state that has been taken.
-    if Suspender.times(runner.pid), do: Suspender.pin(runner.pid)
-    start_task(runner, fn -> apply(module, function, arguments) end)
-  end
-
-  defp read_state(%{pid: pid, gate: gate} = runner) do
-    if gate.observable? and (Gate.used?(gate) or (runner.cause == nil and OTP.backlog?(pid))),
-      do: start_task(runner, fn -> flush(pid) end),
-      else: drained(runner, :stateless)
-  end
-
-  # The child must handle the casts that the gate has acknowledged, and a supervised one any others.
-  defp flush(pid) do
-    OTP.sync(pid)
-    :stateless
-  catch
-    :exit, _reason -> :stateless
-  end
-
-  defp cancel_read(%{status: {:reading, task}} = runner) do
-    Descendants.kill(task)
-    %{runner | status: :draining}
-  end
-
-  defp cancel_read(runner), do: runner
-
-  @dialyzer {:no_return, start_task: 2}
-  defp start_task(runner, read) do
-    task =
-      spawn_link(fn ->
-        Scanner.exempt()
-        exit({:shutdown, {:read, read.()}})
-      end)
-
-    {:noreply, %{runner | status: {:reading, task}}}
-  end
-
-  defp drained(runner, handoff) do
-    cond do
-      not match?({:state, _bytes}, handoff) and Listing.exited?(runner.pid) ->
-        exited(runner, await_exit(runner.pid))
-
-      # A trial has flushed the mailbox.
-      handoff == :stateless and runner.read_state != nil ->
-        read_state(%{runner | trial: runner.trial && %{runner.trial | flushed?: true}})
-
-      runner.trial != nil and match?({:failed, _text}, handoff) ->
-        {:noreply, keep(runner, elem(handoff, 1))}
-
-      true ->
-        send(runner.owner, {:drained, self(), handoff})
-        advance(%{commit(runner) | status: :drained})
-    end
-  end
-
-  # Undoes a trial.
-  defp keep(%{trial: trial} = runner, failure) do
-    with {:reading, task} <- runner.status, do: Descendants.kill_and_wait(task)
-    if trial.flushed?, do: OTP.request_resume(runner.pid)
-    send(runner.owner, {:drained, self(), {:kept, failure}})
-    admit = fn {request, from}, gate -> Gate.handle_call(gate, request, from) end
-    %{runner | trial: nil, status: :serving, gate: List.foldr(trial.held, runner.gate, admit)}
-  end
-
-  # Makes a trial an ordinary drain. The callers that it has held retry when the gate exits.
-  defp commit(%{trial: nil} = runner), do: runner
-  defp commit(runner), do: %{runner | trial: nil, gate: Gate.stop_admitting(runner.gate)}
-
-  defp stop(%{status: status} = runner) when status == :stopping or elem(status, 0) == :warning,
-    do: {:noreply, runner}
+  defp stop(%{pid: nil} = runner), do: exited(runner, :shutdown)
+  defp stop(runner) when is_stopping(runner), do: {:noreply, runner}
 
   defp stop(runner) do
-    runner = commit(runner)
+    runner = %{cancel_read(runner) | gate: Gate.stop_admitting(runner.gate)}
     shutdown = shutdown(runner)
-    with {:reading, task} <- runner.status, do: Descendants.kill(task)
     # Any number is less than an atom.
     duration = if shutdown == :brutal_kill, do: 0, else: min(shutdown, @max_duration)
     send(runner.owner, {:stopping, self(), duration + @warning_timeout})
@@ -456,6 +602,7 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp signal(runner) do
+    runner = if runner.suspension, do: leave_casts(runner), else: runner
     shutdown = shutdown(runner)
     # Suspended descendants would run `terminate/2` on their parent's exit.
     if runner.suspension != nil and shutdown == :brutal_kill, do: kill(runner)
@@ -467,6 +614,7 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp kill_and_exit(runner) do
+    runner = leave_casts(runner)
     kill(runner)
     exited(runner, :killed)
   end
@@ -488,7 +636,7 @@ defmodule Tiebeam.Placement.Runner do
   def terminate(reason, runner) do
     # The child is still running only if the owner has exited. Nothing may stay suspended.
     if runner.suspension != nil or not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
-    with {_step, task} <- runner.status, do: Descendants.kill(task)
+    with {_step, task} when task != nil <- runner.status, do: Descendants.kill(task)
     for from <- runner.callers, do: GenServer.reply(from, :ok)
     runner = %{runner | gate: runner.gate && Gate.close(runner.gate)}
     Process.flag(:priority, :normal)

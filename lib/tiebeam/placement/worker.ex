@@ -8,12 +8,13 @@ defmodule Tiebeam.Placement.Worker do
   # | `{:listed, runner, {id, pid, type, modules}}` | the child's entry for `which_children` |
   # | `{:worker, runner, pid or nil, metadata}` | the child has started, with this group metadata |
   # | `{:retrying, runner, reason}` | the child has failed to start, and is tried again |
+  # | `{:kept, runner, pid, metadata}` | the child serves again after a declined release |
+  # | `{:casts_left, runner, casts}` | the child was stopped without a lease before it took these |
   # | `{:interrupted, runner}` | the child was stopped because it could not be suspended |
 
   @behaviour Tiebeam.Placement.Runner
 
-  alias Tiebeam.Native
-  alias Tiebeam.Placement.{Flush, Gate, Lease, Runner}
+  alias Tiebeam.Placement.{Gate, Lease, Runner}
 
   # OTP's default `:shutdown` for a worker, in milliseconds.
   @shutdown 5_000
@@ -28,12 +29,13 @@ defmodule Tiebeam.Placement.Worker do
   @retry_delay 1_000
 
   @enforce_keys [:cluster, :kind, :child]
-  defstruct @enforce_keys ++ [:release_timeout, :on_active, :on_passive, max_restarts: 0]
+  defstruct @enforce_keys ++ [:name, :release_timeout, :on_active, :on_passive, max_restarts: 0]
 
   @typedoc "The options of a `Tiebeam.Singleton` or a `Tiebeam.Pool`."
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
           kind: :singleton | :pool,
+          name: Tiebeam.Registry.name() | nil,
           child: Tiebeam.Pool.child() | nil,
           release_timeout: non_neg_integer | nil,
           max_restarts: non_neg_integer,
@@ -49,21 +51,29 @@ defmodule Tiebeam.Placement.Worker do
   def start(runner, {worker, slot, token}) do
     lease = Lease.new(worker.cluster, token)
     Lease.notify_on_loss(lease, {:release, :lost})
-    await_lease(%{runner | context: {nil, token}}, lease, 0)
+    context = %{on_passive: nil, token: token, metadata: %{}}
+    runner = %{runner | context: context, work: {worker.cluster, {worker.kind, worker.name}}}
+    await_lease(runner, lease, 0)
     if worker.on_active, do: worker.on_active.(token)
-    runner = %{runner | context: {worker.on_passive, token}, timeouts: {0, 0}}
+    runner = put_in(runner.context.on_passive, worker.on_passive)
     {pid, spec} = start_child(runner, worker, lease, 0)
     gate = pid && Gate.new(pid, lease)
 
     # Without a lease to check or a mailbox to observe, callers need no gate.
     metadata = if gate && (token || gate.observable?), do: %{gate: self()}, else: %{}
     claim = if token && worker.kind == :pool, do: %{slot: slot, token: token}, else: %{}
+    metadata = Map.merge(metadata, claim)
     if pid, do: send(runner.owner, {:listed, self(), {spec[:id], pid, spec.type, spec.modules}})
-    send(runner.owner, {:worker, self(), pid, Map.merge(metadata, claim)})
+    send(runner.owner, {:worker, self(), pid, metadata})
 
-    {drain, shutdown} = timeouts(worker, spec.shutdown)
-    runner = %{runner | pid: pid, gate: gate, spec: %{spec | shutdown: shutdown}}
-    %{runner | timeouts: {drain, total(worker, drain)}, read_state: flush(worker, gate)}
+    %{
+      put_in(runner.context.metadata, metadata)
+      | pid: pid,
+        gate: gate,
+        spec: %{spec | shutdown: shutdown(worker, spec.shutdown)},
+        release_timeout: worker.release_timeout,
+        direct_casts?: worker.kind == :pool
+    }
   end
 
   defp start_child(runner, worker, lease, retries) do
@@ -91,8 +101,8 @@ defmodule Tiebeam.Placement.Worker do
 
     unless delay == 0 and Lease.valid?(lease) do
       receive do
-        {:release, _reason} = cause ->
-          abort(%{runner | cause: cause}, :shutdown, :shutdown)
+        release when elem(release, 0) == :release ->
+          abort(%{runner | cause: {:release, elem(release, 1)}}, :shutdown, :shutdown)
 
         {:EXIT, owner, reason} when owner == runner.owner ->
           abort(runner, reason, reason)
@@ -140,42 +150,22 @@ defmodule Tiebeam.Placement.Worker do
     exit(exit)
   end
 
-  # Returns how long the child has to reply to calls, and then to exit. The manager enforces a
-  # pool's `:release_timeout`. Any number is less than an atom.
-  defp timeouts(%{kind: :singleton}, shutdown), do: {min(shutdown, @shutdown), shutdown}
-  defp timeouts(%{release_timeout: nil} = pool, :brutal_kill), do: timeouts(pool, 0)
-
-  defp timeouts(%{release_timeout: timeout}, shutdown) do
-    drain = Native.child_limits(timeout || @shutdown).replies
-    {drain, if(timeout, do: :infinity, else: max(shutdown, @shutdown))}
-  end
-
-  @doc "Returns how long a released child has for its mailbox. The manager enforces it."
-  @spec flush_times(:pool | :singleton, release_timeout :: non_neg_integer | nil) :: Flush.times()
-  def flush_times(kind, nil) do
-    idle = if kind == :pool, do: Native.child_limits(@shutdown).replies, else: @shutdown
-    %{idle: idle, stall: @shutdown, limit: Native.cast_limits(@shutdown).backlog}
-  end
-
-  def flush_times(:pool, timeout) do
-    %{replies: replies, states: limit} = Native.child_limits(timeout)
-    %{idle: replies, stall: limit, limit: limit}
-  end
-
-  # The runner's own limit leaves the manager time to report what is lost.
-  defp total(%{kind: :singleton}, drain) when drain < @shutdown, do: drain
-
-  defp total(worker, _drain),
-    do: div(flush_times(worker.kind, worker.release_timeout).limit * 6, 5)
-
-  # A singleton's casts pass its gate, so its runner knows when to flush.
-  defp flush(%{kind: :pool} = pool, %{observable?: true, server: pid}),
-    do: {Flush, :run, [pid, pool.release_timeout || @shutdown]}
-
-  defp flush(_worker, _gate), do: nil
+  # Any number is less than an atom.
+  defp shutdown(%{kind: :singleton}, shutdown), do: shutdown
+  defp shutdown(%{release_timeout: nil}, :brutal_kill), do: @shutdown
+  defp shutdown(%{release_timeout: timeout}, shutdown), do: timeout || max(shutdown, @shutdown)
 
   @impl true
-  def exited(%{context: {on_passive, token}} = runner, reason) do
+  def kept(runner, _failure) do
+    send(runner.owner, {:decline, self()})
+    send(runner.owner, {:kept, self(), runner.pid, runner.context.metadata})
+    send(runner.owner, {:movable, self()})
+  end
+
+  @impl true
+  def exited(%{context: %{on_passive: on_passive, token: token}} = runner, reason) do
+    with [_ | _] = casts <- runner.left_casts, do: send(runner.owner, {:casts_left, self(), casts})
+
     case runner.cause do
       :lease_expired -> send(runner.owner, {:interrupted, self()})
       # The manager calls it, because this process may be killed at any moment.

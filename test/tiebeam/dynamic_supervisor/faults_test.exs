@@ -152,9 +152,10 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
 
     while_paused(two, fn ->
       state = fn -> Beam.on(one, :sys, :get_state, [runner]) end
-      eventually(fn -> state.().phase == :suspended end)
+      eventually(fn -> match?(%{suspension: %{phase: :suspended}}, state.()) end)
       Beam.on(one, Code, :eval_string, ["for _ <- 0..10_000, do: send(pid, :tick)", [pid: pid]])
-      Beam.on(one, :erlang, :send, [runner, {:timeout, state.().timer, :phase}])
+      check = {:suspension, state.().suspension.deadline, :mailboxes}
+      Beam.on(one, :erlang, :send, [runner, check])
       eventually(fn -> not Beam.on(one, Process, :alive?, [pid]) end)
     end)
 

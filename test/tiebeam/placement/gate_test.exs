@@ -175,7 +175,7 @@ defmodule Tiebeam.Placement.GateTest do
         {:parent, runner} = Process.info(pid, :parent)
 
         spawn_link(fn ->
-          eventually(fn -> :sys.get_state(runner).status != :serving end)
+          eventually(fn -> :sys.get_state(runner).release end)
           send(pid, :go)
         end)
 

@@ -309,13 +309,20 @@ defmodule Tiebeam.Placement.SuspensionTest do
 
     test "hands it off after the suspension", %{runner: runner, child: child} do
       queue_casts(child)
-      send(runner, {:drain, 0})
+      send(runner, {:drain, :drain})
       eventually(fn -> Process.info(child, :message_queue_len) == {:message_queue_len, 4} end)
       suspend_and_unblock(runner, child)
       await_settled(runner)
       send(runner, {:resume, nil})
       assert_receive {:drained, ^runner, handoff}
       assert handoff == {:state, {1, 3}}
+    end
+
+    test "leaves it to the next process if it stays in a callback", %{runner: runner} = context do
+      queue_casts(context.child)
+      suspend(runner, 0)
+      assert_receive {:casts_left, ^runner, [:up, :up, :up]}
+      assert_receive {:interrupted, ^runner}
     end
 
     test "works it off if it owns a socket", %{runner: runner, child: child} do

@@ -23,6 +23,7 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `mismatches`: the settings that differ between the participants.
   # - `partitions`: a ring's `Tiebeam.Placement.Manager.Partitions`.
   # - `casts`: a ring's `Tiebeam.Placement.Manager.Casts`.
+  # - `left_casts`: see `Tiebeam.Placement.Manager.Workers`.
   # - `crash_loops`: see `Tiebeam.Placement.Manager.CrashLoops`.
 
   alias Tiebeam.Placement.Manager.Requests
@@ -33,7 +34,7 @@ defmodule Tiebeam.Placement.Manager.State do
   defstruct @enforce_keys ++
               [:reconciler, :server, :follower, :cause, :import_watch, :token, :suspended] ++
               [pending: %{}, slots: %{}, runners: %{}, detached: %{}, spans: %{}] ++
-              [partitions: nil, crash_loops: %{}] ++
+              [partitions: nil, crash_loops: %{}, left_casts: nil] ++
               [workers: %{}, children: %{}, listed: %{}, started?: false, interrupted?: false] ++
               [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
               [pinned: [], cordoned?: false, retired?: false, excluded?: false, casts: nil] ++

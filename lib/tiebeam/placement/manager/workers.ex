@@ -2,12 +2,15 @@ defmodule Tiebeam.Placement.Manager.Workers do
   @moduledoc false
   # What the manager of a pool or singleton does for its `Tiebeam.Placement.Worker`. The runner
   # reads no messages while its child starts, so the manager enforces the deadlines of that phase.
+  #
+  # A child that is stopped without a lease leaves its casts to this node's next child, unless
+  # another node takes the slot first. `state.left_casts` is `{slot, casts}` meanwhile.
 
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
-  alias Tiebeam.{Descendants, Native}
-  alias Tiebeam.Placement.{Flush, Strong, Worker}
-  alias Tiebeam.Placement.Manager.{CrashLoops, Runners, State}
+  alias Tiebeam.{Descendants, Loss, Native, Shutdown, Table}
+  alias Tiebeam.Placement.{Lease, Manager, Strong}
+  alias Tiebeam.Placement.Manager.{CrashLoops, Groups, Runners, State}
 
   # How long a released pool waits for a worker that is still starting, in milliseconds.
   @abort_delay 5_000
@@ -22,18 +25,37 @@ defmodule Tiebeam.Placement.Manager.Workers do
     if state.suspended,
       do: log(state, "#{describe(state, slot)} was killed while suspended: #{inspect(reason)}")
 
-    # Another node may be about to acquire the claim. The runner survives if it can, to tell callers
-    # which calls to retry.
-    if state.suspended || (reason == :lost and manager.claims == Strong),
-      do: Descendants.kill_all(List.wrap(Map.get(state.children, runner, runner)))
+    cond do
+      # The runner of a child that has started saves its casts, and tells callers which calls to retry.
+      is_map_key(state.children, runner) ->
+        :ok
 
-    if child = state.children[runner],
-      do: Flush.watch(runner, child, Worker.flush_times(manager.kind, manager.release_timeout))
+      # Another node may be about to acquire the claim.
+      state.suspended || (reason == :lost and manager.claims == Strong) ->
+        Descendants.kill_all([runner])
 
-    if manager.kind == :pool and manager.release_timeout == nil,
-      do: Process.send_after(self(), {:abort_start, runner, nil}, @abort_delay)
+      manager.kind == :pool ->
+        delay = manager.release_timeout || @abort_delay
+        Process.send_after(self(), {:abort_start, runner, nil}, delay)
+
+      reason in [:shutdown, :step_down] ->
+        progress = Shutdown.Progress.watch(Shutdown.plan(manager.cluster), :exit)
+        Process.send_after(self(), {:start_stalled, runner, progress}, Shutdown.Progress.timeout(progress))
+
+      true ->
+        :ok
+    end
 
     state
+  end
+
+  @doc "Reports the casts that no next child will handle."
+  @spec drop_casts(State.t(), Loss.cause()) :: State.t()
+  def drop_casts(%{manager: manager} = state, cause) do
+    with {_slot, casts} <- state.left_casts,
+         do: Loss.report(manager.cluster, {manager.kind, manager.name}, :casts, length(casts), cause)
+
+    %{state | left_casts: nil}
   end
 
   @doc "Gives a suspended singleton's start until the deadline."
@@ -54,8 +76,59 @@ defmodule Tiebeam.Placement.Manager.Workers do
 
   @doc "Handles the messages about workers, and ignores all others."
   @spec handle_info(State.t(), message :: term) :: State.t()
-  def handle_info(state, {:listed, runner, child}) when is_map_key(state.runners, runner),
-    do: put_in(state.listed[runner], child)
+  def handle_info(state, {:listed, runner, child}) when is_map_key(state.runners, runner) do
+    # No caller has found the child yet. A pool's casts bypass its runner.
+    with {_slot, casts} <- state.left_casts do
+      if state.manager.kind == :pool,
+        do: Enum.each(casts, &GenServer.cast(elem(child, 1), &1)),
+        else: send(runner, {:resend, casts})
+    end
+
+    %{state | listed: Map.put(state.listed, runner, child), left_casts: nil}
+  end
+
+  def handle_info(state, {:casts_left, runner, casts}) do
+    state = drop_casts(state, :lease_lost)
+    slot = state.runners[runner] || state.detached[runner]
+    handle_info(%{state | left_casts: {slot, casts}}, {__MODULE__, :check_owner})
+  end
+
+  def handle_info(%{left_casts: {slot, _casts}} = state, {__MODULE__, :check_owner} = message) do
+    %{cluster: cluster, kind: kind, name: name} = state.manager
+
+    case Table.if_running(nil, fn -> Manager.holder(cluster, kind, name, slot) end) do
+      {pid, _token} when node(pid) != node() ->
+        drop_casts(state, :lease_lost)
+
+      _none_or_this_node ->
+        Process.send_after(self(), message, Lease.poll_interval())
+        state
+    end
+  end
+
+  def handle_info(state, {:kept, runner, child, metadata}) do
+    if state.slots[state.runners[runner]] == {runner, :open},
+      do: Groups.join_workers(put_in(state.workers[child], {:to_join, metadata})),
+      else: state
+  end
+
+  def handle_info(state, {:killed, runner}) when is_map_key(state.runners, runner) do
+    option = if state.manager.release_timeout, do: ":release_timeout", else: "its :shutdown"
+
+    log(
+      state,
+      "#{describe(state, state.runners[runner])} was killed: timed out while stopping; raise " <>
+        "#{option} to give it longer"
+    )
+
+    state
+  end
+
+  def handle_info(state, {:start_stalled, runner, progress})
+      when is_map_key(state.runners, runner) and not is_map_key(state.children, runner) do
+    Shutdown.stalled(state.manager.cluster, Shutdown.Progress.stalled(progress))
+    Runners.kill(state, state.runners[runner], false)
+  end
 
   def handle_info(state, {:retrying, runner, reason}) when is_map_key(state.runners, runner) do
     slot = state.runners[runner]
@@ -66,7 +139,7 @@ defmodule Tiebeam.Placement.Manager.Workers do
     log(
       state,
       "#{describe(state, 0)} was stopped: the lease ran out, and its child was busy, or had a " <>
-        "task, a port or a socket, or a call that timed out; it restarts if the lease is confirmed"
+        "task, a port or a socket; it restarts if the lease is confirmed"
     )
 
     Runners.put_status(state, 0, :interrupted)

@@ -1,0 +1,116 @@
+# How a runner releases its child. The test process is the owner.
+defmodule Tiebeam.Placement.ReleaseTest do
+  use ExUnit.Case, async: true
+
+  import Support.Eventually
+
+  alias Support.CounterChild, as: Counter
+  alias Tiebeam.OTP
+  alias Tiebeam.Placement.Worker
+
+  @moduletag :extended
+  @moduletag :capture_log
+
+  @stop {:stop, %{grace_period: 100_000, elapsed: 0, stalled: 0}}
+
+  setup context do
+    Process.flag(:trap_exit, true)
+    worker = %Worker{cluster: nil, kind: :singleton, child: {Counter, 1}}
+    runner = Worker.start_link(%{worker | release_timeout: context[:release_timeout]}, 0, nil)
+    assert_receive {:worker, ^runner, child, _metadata}
+    put_read(runner, fn -> {:state, OTP.take_state(child)} end)
+    %{runner: runner, child: child}
+  end
+
+  defp put_read(runner, read),
+    do: :sys.replace_state(runner, &%{&1 | read_state: {:erlang, :apply, [read, []]}})
+
+  defp request(runner, request),
+    do: :gen_server.send_request(runner, {:"$tiebeam_call", {self(), :receipt}, 60_000, request})
+
+  defp reply(request), do: :gen_server.wait_response(request, 30_000)
+
+  # Keeps the child in a callback until it receives `:signal`, with casts behind it.
+  defp block(child, casts) do
+    send(child, {:run, &Counter.await_signal/1})
+    for _cast <- 1..casts, do: GenServer.cast(child, :up)
+  end
+
+  defp poll(runner) do
+    test = self()
+    request = request(runner, {:run, &(send(test, {:polled, &1}) && {:noreply, &2})})
+    assert_receive {:polled, from}
+    {request, from}
+  end
+
+  test "an optional release of a busy child is declined", %{runner: runner, child: child} do
+    block(child, 1)
+    send(runner, {:drain, :optional})
+    held = request(runner, :up)
+    assert_receive {:decline, ^runner}
+    send(child, :signal)
+    assert reply(held) == {:reply, 2}
+
+    send(runner, {:drain, :optional})
+    assert_receive {:drained, ^runner, {:state, {1, 2}}}
+  end
+
+  for mode <- [:optional, :drain] do
+    test "a child serves again after a failed handoff: #{mode}", %{runner: runner} = context do
+      put_read(runner, fn -> OTP.take_state(context.child) && {:failed, "on purpose"} end)
+      send(runner, {:drain, unquote(mode)})
+      assert reply(request(runner, :up)) == {:reply, 1}
+      send(runner, {:drain, @stop})
+      assert_receive {:drained, ^runner, {:failed, "on purpose"}}
+    end
+  end
+
+  @tag release_timeout: 100
+  test "a drain waits for a callback, whatever the timeout", %{runner: runner, child: child} do
+    block(child, 3)
+    send(runner, {:drain, :drain})
+    refute_receive {:drained, ^runner, _handoff}, 500
+    send(child, :signal)
+    assert_receive {:drained, ^runner, {:state, {1, 3}}}
+  end
+
+  @tag release_timeout: 1_000
+  test "a long poll holds no other call back", %{runner: runner} do
+    {poll, from} = poll(runner)
+    send(runner, {:drain, :drain})
+    assert reply(request(runner, :up)) == {:reply, 1}
+    refute_received {:drained, ^runner, _handoff}
+    GenServer.reply(from, :goal)
+    assert reply(poll) == {:reply, :goal}
+    assert_receive {:drained, ^runner, {:state, {1, 1}}}
+  end
+
+  @tag release_timeout: 2_000
+  test "an endless poll costs a stop no state", %{runner: runner} do
+    poll(runner)
+    send(runner, {:drain, @stop})
+    assert_receive {:drained, ^runner, {:state, {1, 0}}}
+  end
+
+  @tag release_timeout: 200
+  test "only a stop gives up on a hung child", %{runner: runner, child: child} do
+    block(child, 1)
+    send(runner, {:release, :drain, :drain})
+    send(runner, {:release, :shutdown, @stop})
+    assert_receive {:drained, ^runner, :gave_up}
+    assert_receive {:EXIT, ^runner, {:shutdown, {:exited, _reason}}}
+  end
+
+  if String.to_integer(System.otp_release()) < 28, do: @tag(skip: "needs OTP 28")
+
+  test "a backlog gives way to the state", %{runner: runner, child: child} do
+    OTP.allow_priority(child)
+    :sys.get_state(child)
+    block(child, 3)
+    eventually(fn -> Process.info(child, :message_queue_len) == {:message_queue_len, 3} end)
+    send(runner, {:drain, {:stop, %{grace_period: 100_000, elapsed: 69_000, stalled: 0}}})
+    eventually(fn -> :sys.get_state(runner).loss end)
+    send(child, :signal)
+    assert_receive {:drained, ^runner, {:state, {1, 0}}}
+  end
+end
