@@ -147,7 +147,7 @@ defmodule Tiebeam.DynamicSupervisor do
   |---|---|
   | is idle, or finishes its callback in time | suspended |
   | calls a suspended server with `GenServer.call` in that time | answered, and then suspended |
-  | waits in a call through Tiebeam: to a child, singleton, pool, ring, process group or state machine, or for a key or lock | suspended in that call, which returns when the lease does, with its error if it has timed out |
+  | waits in a call through Tiebeam: to a child, singleton, pool, ring, process group, state machine or Rust service, or for a key, lock, name or leader | suspended in that call, which returns when the lease does, with its error if it has timed out |
   | is still in any other callback, or is a task or plain process that still runs | stopped |
   | is a supervised child or a singleton with a backlog of messages, on OTP 28 or later | suspended after its current callback, and keeps its mailbox |
   | is any other process that cannot work off its mailbox in time | stopped |

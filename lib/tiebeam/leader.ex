@@ -222,6 +222,7 @@ defmodule Tiebeam.Leader do
   """
 
   alias Tiebeam.{Arguments, Native, Raft, Standalone, Table}
+  alias Tiebeam.Descendants.{FencedCall, Scanner}
   alias Tiebeam.Raft.Guard
 
   @typedoc "A fencing token: the leader's term, which is greater than that of any earlier leader."
@@ -333,23 +334,29 @@ defmodule Tiebeam.Leader do
             "the option :timeout cannot be #{inspect(timeout)}; use milliseconds or :infinity"
     end
 
-    with :none <- leader(cluster), :ok <- Standalone.check(cluster) do
-      # Subscribe in a separate process, to keep the caller's mailbox clean.
-      {pid, monitor} = spawn_monitor(fn -> exit({:leader, wait(cluster)}) end)
+    with :none <- leader(cluster),
+         :ok <- Standalone.check(cluster),
+         do: FencedCall.run(fn -> await_change(cluster, timeout) end)
+  end
 
-      receive do
-        {:DOWN, ^monitor, :process, _pid, {:leader, result}} -> result
-        {:DOWN, ^monitor, :process, _pid, reason} -> exit(reason)
-      after
-        timeout ->
-          Process.exit(pid, :kill)
-          Process.demonitor(monitor, [:flush])
-          {:error, :timeout}
-      end
+  # Subscribes in a separate process, to keep the caller's mailbox clean.
+  defp await_change(cluster, timeout) do
+    {pid, monitor} = spawn_monitor(fn -> exit({:leader, wait(cluster)}) end)
+
+    receive do
+      {:DOWN, ^monitor, :process, _pid, {:leader, result}} -> result
+      {:DOWN, ^monitor, :process, _pid, reason} -> exit(reason)
+    after
+      timeout ->
+        Process.exit(pid, :kill)
+        Process.demonitor(monitor, [:flush])
+        {:error, :timeout}
     end
   end
 
   defp wait(cluster) do
+    Scanner.exempt()
+
     with :ok <- subscribe(cluster) do
       receive do
         {:tiebeam, ^cluster, {:leader, node, term}} when node != nil -> {:ok, node, term}

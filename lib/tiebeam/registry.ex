@@ -221,6 +221,7 @@ defmodule Tiebeam.Registry do
   import Tiebeam.Registry.API.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Table}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Registry.{Name, Strong}
   alias Tiebeam.Registry.API.{Ambiguity, Backoff, Hints, Options, Reason, Using, Via}
   alias Tiebeam.Registry.Events.Subscriptions
@@ -588,7 +589,11 @@ defmodule Tiebeam.Registry do
 
     with :ok <- if(scope == :strong, do: :ok, else: Name.check_scope(scope)),
          {:ok, _bytes} <- Name.encode(name) do
-      result = GenServer.call(Table.process(cluster), {:await, {scope, name}, timeout}, :infinity)
+      request = {:await, {scope, name}, timeout}
+
+      result =
+        FencedCall.run(fn -> GenServer.call(Table.process(cluster), request, :infinity) end)
+
       if result == {:error, :timeout}, do: Hints.check_similar(cluster, scope, name)
       result
     end

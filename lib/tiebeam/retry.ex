@@ -18,6 +18,7 @@ defmodule Tiebeam.Retry do
   """
 
   alias Tiebeam.Arguments
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Retry.Outage
 
   @jitters [:none, :full, :equal, :decorrelated]
@@ -139,7 +140,7 @@ defmodule Tiebeam.Retry do
             result
 
           :retry ->
-            Process.sleep(delay)
+            FencedCall.sleep(delay)
             attempt(policy, fun, retryable?, position)
         end
     end

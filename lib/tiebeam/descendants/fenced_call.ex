@@ -30,6 +30,10 @@ defmodule Tiebeam.Descendants.FencedCall do
     end
   end
 
+  @doc "Waits between two attempts of a call that runs user code, or is several calls."
+  @spec sleep(timeout) :: :ok
+  def sleep(timeout), do: run(fn -> Process.sleep(timeout) end)
+
   @doc false
   def run(_timeout, call), do: run(call)
 

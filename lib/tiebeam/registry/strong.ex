@@ -3,6 +3,7 @@ defmodule Tiebeam.Registry.Strong do
   # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
   alias Tiebeam.{Codec, Raft, Table}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Registry.{Key, Mutex, Name}
   alias Tiebeam.Registry.Reads.{Listing, Liveness}
   alias Tiebeam.Registry.Strong.Guard
@@ -107,7 +108,7 @@ defmodule Tiebeam.Registry.Strong do
   # Waits for an orphaned claim to be released: one that a previous local server acquired, or
   # whose process has exited.
   defp await_release(%{cluster: cluster, name: name} = request, token, holder, attempts) do
-    Process.sleep(@poll_interval)
+    FencedCall.sleep(@poll_interval)
 
     cond do
       now() >= request.release_deadline ->

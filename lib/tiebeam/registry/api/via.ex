@@ -7,6 +7,7 @@ defmodule Tiebeam.Registry.API.Via do
   require Logger
 
   alias Tiebeam.{Registry, Table}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Registry.API.{Ambiguity, Options, Reason}
   alias Tiebeam.Registry.Reads.{Liveness, Lookup}
   alias Tiebeam.Registry.Writes.Eventual
@@ -71,7 +72,7 @@ defmodule Tiebeam.Registry.API.Via do
         )
       end
 
-      Process.sleep(@max_backoff)
+      FencedCall.sleep(@max_backoff)
       await_group(attempt, via, result)
     else
       result
@@ -83,7 +84,7 @@ defmodule Tiebeam.Registry.API.Via do
 
   defp retry(result, attempt, via, deadline, backoff) do
     if transient?(result, via) and now() < deadline do
-      Process.sleep(backoff)
+      FencedCall.sleep(backoff)
       retry(attempt.(), attempt, via, deadline, min(2 * backoff + 1, @max_backoff))
     else
       result

@@ -3,6 +3,7 @@ defmodule Tiebeam.RustService.Client.Call do
   # One attempt at a call, over any transport. Runs in the calling process, which is never
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Relay
   alias Tiebeam.RustService.{Exit, Router, Rows}
   alias Tiebeam.RustService.Channel.Frame
@@ -25,7 +26,13 @@ defmodule Tiebeam.RustService.Client.Call do
 
   @doc "Makes a call that has a single reply."
   @spec run(Route.t(), Request.t(), Router.deadline()) :: Router.result()
-  def run(%Route{channel: nil} = route, request, deadline) do
+  def run(%Route{channel: nil} = route, request, deadline),
+    do: FencedCall.run(fn -> run_remote(route, request, deadline) end)
+
+  def run(route, request, deadline),
+    do: run_local(route, request.function, request.arguments, request.metadata, deadline)
+
+  defp run_remote(route, request, deadline) do
     alias = :erlang.alias()
     call = %{alias: alias, id: alias, via: nil}
 
@@ -38,9 +45,6 @@ defmodule Tiebeam.RustService.Client.Call do
       result -> finish(route, call, alias, accept(result, route, request.arguments, deadline))
     end
   end
-
-  def run(route, request, deadline),
-    do: run_local(route, request.function, request.arguments, request.metadata, deadline)
 
   @doc "Like `run/3`, for a route that has a channel."
   @spec run_local(Route.t(), atom, [term], map, Router.deadline()) :: Router.result()
@@ -66,7 +70,8 @@ defmodule Tiebeam.RustService.Client.Call do
     {_bytes, size} = frame = encode(kind, id, function, sent, metadata)
 
     with :ok <- check_size(size) do
-      reply = exchange(owner, id, function, frame, Router.remaining(deadline))
+      timeout = Router.remaining(deadline)
+      reply = FencedCall.run(fn -> exchange(owner, id, function, frame, timeout) end)
       result = reply |> decode(route.service) |> accept(route, arguments, deadline)
       if abandoned?(result), do: cancel(%{id: id, via: owner}, 0)
       result
