@@ -34,12 +34,6 @@ defmodule Tiebeam.Descendants.FencedCall do
   @spec sleep(timeout) :: :ok
   def sleep(timeout), do: run(fn -> Process.sleep(timeout) end)
 
-  @doc false
-  def run(_timeout, call), do: run(call)
-
-  @doc false
-  def expiry(pid), do: if(inside?(pid), do: :infinity)
-
   @doc "Waits until the running call may continue. It must do so before it sends a request again."
   @spec await_lease :: :ok
   def await_lease do

@@ -277,7 +277,7 @@ defmodule Tiebeam.Placement.TreeTest do
       def handle_call(:version, _from, version), do: {:reply, version, version}
 
       def handle_cast({:fenced, wait}, version),
-        do: FencedCall.run(:infinity, wait) && {:noreply, version}
+        do: FencedCall.run(wait) && {:noreply, version}
     end
 
     # Starts a singleton in an application, where an upgrade finds it.
@@ -336,7 +336,7 @@ defmodule Tiebeam.Placement.TreeTest do
     test "migrates a child that is suspended in a call when that returns", %{name: name} do
       child = start_application(name, Versioned)
       GenServer.cast(child, {:fenced, fn -> receive do: (:go -> :ok) end})
-      eventually(fn -> FencedCall.expiry(child) end)
+      eventually(fn -> FencedCall.inside?(child) end)
       suspend(child)
       upgrade()
       send(parent(child), {:resume, nil})
