@@ -44,7 +44,8 @@ pub(super) struct Driver {
     token: Option<Token>,
     instances: HashMap<ChildId, Instance>,
     outcomes: mpsc::UnboundedReceiver<Outcome>,
-    failing: HashMap<ChildId, FailingEntry>,
+    /// Each with whether it was logged as unreadable.
+    failing: HashMap<ChildId, (FailingEntry, bool)>,
     /// [`Partitions::writes`] at the previous timer of a stop.
     seen_writes: Option<u64>,
     requests: Requests,
@@ -377,17 +378,20 @@ impl Driver {
         let cause = match notice {
             Notice::Failing(failures) | Notice::Unreadable(failures) => {
                 let is_unreadable = matches!(notice, Notice::Unreadable(_));
-                let entry = self.failing.entry(id.clone()).or_insert_with(|| {
+                let (entry, is_logged) = self.failing.entry(id.clone()).or_insert_with(|| {
                     warnings.add(Cause::Failing, id, reason);
                     let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
-                    FailingEntry::new(&settings.task.cluster, name)
+                    (FailingEntry::new(&settings.task.cluster, name), false)
                 });
-                if is_unreadable && !entry.fails_health() {
+                if is_unreadable && !std::mem::replace(is_logged, true) {
                     warnings.add(Cause::Unreadable, id, reason);
                 }
-                let fails_health = missing_code || is_unreadable;
-                let reason = reason_text(reason.unwrap_or(&Term::atom("unknown")));
-                return entry.record(reason, failures, fails_health);
+                let mut reason = reason_text(reason.unwrap_or(&Term::atom("unknown")));
+                if is_unreadable {
+                    reason.push_str("; its state is kept until `tiebeam discard NODE NAME ID`");
+                }
+                entry.set_stored_state(is_unreadable);
+                return entry.record(reason, failures, missing_code);
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
             Notice::HandingOn => Cause::Relocating,
@@ -421,9 +425,7 @@ impl Drop for Driver {
 fn control_event(control: RunnerControl, task: &Task) -> Event {
     match control.release.filter(|_| !control.kill) {
         Some(ReleaseReason::Lost) | None => Event::Lost,
-        Some(ReleaseReason::Drain) => Event::Release(Mode::Stop(task.node().stop_plan())),
-        Some(_) if control.is_optional => Event::Release(Mode::Optional),
-        Some(_) => Event::Release(Mode::Drain),
+        Some(_) => Event::Release(control.mode(task)),
     }
 }
 

@@ -121,10 +121,7 @@ impl Partitions {
     pub(super) fn new_machine(&self) -> partition::Partition {
         let (restarts, period) = self.settings.restarts;
         let limits = Limits::new(restarts, core_duration(period));
-        let task = &self.settings.task;
-        let timeout = task
-            .limits_shutdown
-            .then(|| core_duration(task.release_timeout));
+        let timeout = self.settings.task.stall_timeout();
         let mut settings =
             partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
         settings.delete_failing = self.settings.delete_failing;

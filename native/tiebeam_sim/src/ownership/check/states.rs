@@ -56,6 +56,10 @@ impl States {
             status: Status::Starting,
         };
         self.records.insert(child.pid, record);
+        // A load shows no state that is stored in parts.
+        if let Some(predecessor) = predecessor {
+            self.record(predecessor).readers.insert(child.runner);
+        }
     }
 
     pub(super) fn on_event(&mut self, runner: Pid, event: &Event) {
