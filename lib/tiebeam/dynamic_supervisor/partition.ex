@@ -28,7 +28,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   @impl true
   def init({config, manager, partition, token}) do
     Process.flag(:trap_exit, true)
-    config = Map.put_new_lazy(config, :writes, fn -> :counters.new(1, []) end)
     store = Store.new({config.cluster, config.name, partition}, token)
     if config.consistency == :eventual, do: Replica.subscribe(store.partition_id)
     # The partition itself must stay until the manager has stopped forwarding requests to it.
@@ -99,8 +98,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
        when is_map_key(runners, runner),
        do: step(state, {:progress, runners[runner]})
 
-  defp handle({:failed, runner, exit, reason, _module}, state),
-    do: handle({:failed, runner, exit, reason}, state)
+  defp handle({:handoff_failed, runner, text}, %{runners: runners} = state)
+       when is_map_key(runners, runner) do
+    Effects.report(state, runners[runner], :handoff_failed, text)
+    state
+  end
 
   defp handle({:failed, runner, exit, reason}, %{runners: runners} = state)
        when is_map_key(runners, runner),
@@ -172,15 +174,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     do: step(state, :lost)
 
   defp handle({:release, :lost}, state), do: state |> put_peers() |> step(:lost)
-
-  defp handle({:release, reason}, state) do
-    stop = {:stop, Tiebeam.Shutdown.plan(state.config.cluster)}
-
-    handle(
-      {:release, reason, Map.get(%{balance: :optional, shutdown: stop}, reason, :drain)},
-      state
-    )
-  end
 
   defp handle({:release, _reason, mode}, state) do
     state =

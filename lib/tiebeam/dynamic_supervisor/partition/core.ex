@@ -81,7 +81,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
       node: node(),
       max_restarts: min(config.max_restarts, 0xFFFFFFFF),
       max_seconds: config.max_seconds,
-      release_timeout: if(!Map.get(config, :honour_shutdown?), do: config.release_timeout),
+      release_timeout: config.release_timeout,
       seed: :binary.decode_unsigned(:rand.bytes(8)),
       eventual: config.consistency == :eventual,
       delete_failing: config.on_give_up == :delete,

@@ -35,8 +35,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   end
 
   def perform(state, {:drain, id, mode}, _cause) do
-    message = if mode == :optional, do: {:try_drain, 2_500}, else: {:drain, 5_000}
-    send(state.processes[id].runner, message)
+    send(state.processes[id].runner, {:drain, mode})
     state
   end
 
