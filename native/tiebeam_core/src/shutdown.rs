@@ -159,6 +159,17 @@ impl Progress {
         self.stalled
     }
 
+    /// The time since the step last made progress.
+    pub(crate) fn idle(&self, now: Instant) -> Duration {
+        now.since(self.at)
+    }
+
+    /// Returns this watch as it would be had the stop wasted further time.
+    pub(crate) fn after_stall(mut self, wasted: Duration) -> Self {
+        self.stalled = self.stalled.plus(wasted);
+        self
+    }
+
     /// The plan at `now`, for a step that is watched elsewhere.
     pub fn plan(&self, now: Instant) -> StopPlan {
         StopPlan {

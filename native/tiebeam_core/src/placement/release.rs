@@ -136,8 +136,9 @@ pub struct Release {
     is_optional: bool,
     /// Watches a stop.
     progress: Option<Progress>,
-    /// The same, without the time for which the unit has served in vain.
-    unstalled: Option<Progress>,
+    /// How long the unit has served in vain during a stop. That counts as a stall until the store
+    /// answers, except while the state is taken.
+    wasted: Duration,
     phase: Phase,
     /// When the current hold began.
     held_at: Instant,
@@ -165,7 +166,7 @@ impl Release {
             settings,
             is_optional: true,
             progress: None,
-            unstalled: None,
+            wasted: Duration::ZERO,
             phase: Phase::Holding,
             held_at: now,
             is_waiting: false,
@@ -201,7 +202,12 @@ impl Release {
         use Phase::{Holding, HoldingAgain, Serving, Storing, Taking};
         match (event, self.phase) {
             (Event::Escalated(mode), _) => self.escalate(now, mode, actions),
-            (Event::Progress, _) => self.progress.iter_mut().for_each(|it| it.record(now)),
+            (Event::Progress, phase) => {
+                self.progress.iter_mut().for_each(|it| it.record(now));
+                if phase == Storing {
+                    self.wasted = Duration::ZERO;
+                }
+            }
             (Event::Waiting, Holding) => {
                 self.is_waiting = true;
                 self.timer.get_or_insert((now, Timer::Admit));
@@ -211,7 +217,6 @@ impl Release {
                 self.hold(now, HoldingAgain, actions);
             }
             (Event::Finished, Holding | HoldingAgain) => {
-                self.progress = self.unstalled.or(self.progress);
                 if self.settings.has_state {
                     self.save(now, Taking);
                     actions.push(Action::TakeState);
@@ -261,7 +266,7 @@ impl Release {
 
     /// Shortens a wait to half of the time that a step may take.
     fn wait(&self, longest: Duration) -> Duration {
-        let shared = self.progress.map(|progress| progress.stall_timeout());
+        let shared = self.watch().map(|progress| progress.stall_timeout());
         let timeout = shared.or(self.settings.timeout).unwrap_or(STALL_TIMEOUT);
         longest.min(timeout.divided(2))
     }
@@ -347,7 +352,14 @@ impl Release {
 
     fn gives_up_at(&self) -> Option<Instant> {
         let is_over = matches!(self.phase, Phase::Stopping | Phase::Done);
-        self.progress.filter(|_| !is_over).map(|it| it.deadline())
+        self.watch().filter(|_| !is_over).map(|it| it.deadline())
+    }
+
+    fn watch(&self) -> Option<Progress> {
+        match self.phase {
+            Phase::Taking => self.progress,
+            _ => self.progress.map(|it| it.after_stall(self.wasted)),
+        }
     }
 
     fn record_stall(&mut self, now: Instant, actions: &mut Vec<Action>) {
@@ -363,6 +375,7 @@ impl Release {
             actions.push(Action::Shed);
         }
         if self.gives_up_at().is_some_and(|at| now >= at) {
+            self.progress = self.progress.map(|it| it.after_stall(self.wasted));
             self.record_stall(now, actions);
             actions.push(Action::GiveUp);
             self.stop(now, self.phase != Phase::Storing, actions);
@@ -390,10 +403,9 @@ impl Release {
                 self.hold(now, Phase::Holding, actions);
             }
             Timer::Hold => {
-                // That wait is wasted only if the unit does not finish after all.
                 if let Some(progress) = &mut self.progress {
-                    self.unstalled = Some(*progress);
-                    progress.stalled(now);
+                    self.wasted = progress.idle(now);
+                    progress.record(now);
                 }
                 self.hold(now, Phase::HoldingAgain, actions);
             }

@@ -117,6 +117,11 @@ fn long_polls_cost_a_stop_their_time_once_and_no_state() {
     let early = log.iter().take_while(|it| it.1 != Store);
     assert!(!early.clone().any(|it| matches!(it.1, Stalled(_) | GiveUp)));
     assert_eq!(time_of(&log, Store), Some(31_000));
+    let unanswered = [(1, Waiting), (14_000, Finished), (14_000, Taken)];
+    assert_eq!(
+        time_of(&play(CHILD, STOP, &unanswered), GiveUp),
+        Some(20_000)
+    );
 
     let later = Mode::Stop(StopPlan {
         elapsed: Duration::from_secs(14),
