@@ -13,7 +13,7 @@ use tiebeam_core::search::MAX_TEXT_BYTES;
 use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
 
-pub(super) use failing::{count as count_failing, has_missing_code};
+pub(super) use failing::{count as count_failing, has_missing_code, unreadable_state};
 pub use inventory::Inventory;
 pub(crate) use machines::MachineStatus;
 pub(super) use machines::{MachineRow, read as read_machines};

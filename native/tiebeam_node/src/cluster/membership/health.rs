@@ -6,7 +6,7 @@ use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::raft::group::{Condition, Phase, Stopped};
 
 use super::ClusterHandle;
-use crate::cluster::status::has_missing_code;
+use crate::cluster::status::{has_missing_code, unreadable_state};
 use crate::node::Node;
 use crate::util::sync::Mutex;
 
@@ -76,6 +76,7 @@ impl ClusterHandle {
         let mut troubles = observation.troubles();
         troubles.extend(self.node().check_health().err());
         troubles.extend(outages.poisoned.names().map(HealthError::Poisoned));
+        troubles.extend(unreadable_state(self).map(|it| HealthError::unreadable_state(&it)));
         troubles.extend(outages.restarting.names().map(HealthError::WorkDown));
         troubles
     }

@@ -59,6 +59,41 @@ pub(in crate::cluster) fn has_missing_code(cluster: &ClusterHandle) -> bool {
     is_missing
 }
 
+/// Returns the arguments of `tiebeam discard` for the first work that fails to start with its stored
+/// state: a partition of this node, or a child of any.
+pub(in crate::cluster) fn unreadable_state(cluster: &ClusterHandle) -> Option<String> {
+    let is_flagged = |meta: Term| Some(meta.as_map()?.get_atom("stored_state")?.is_atom("true"));
+    let mut names = Vec::new();
+    each(cluster, |name, node, meta| {
+        if is_flagged(term_of(meta)) == Some(true) {
+            names.push((term_of(name), node == cluster.node().name().as_str()));
+        }
+    });
+    let arguments = names
+        .iter()
+        .filter_map(|(name, is_local)| match name.as_tuple()? {
+            [name, id] => Some((argument(name), id.as_integer(), argument(id))),
+            [_, name, id, _] if *is_local => Some((argument(name), id.as_integer(), argument(id))),
+            _ => None,
+        });
+    arguments.min().map(|(name, _, id)| format!("{name} {id}"))
+}
+
+/// Writes a name or an ID for a shell.
+fn argument(term: &Term) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.:/-".contains(&byte);
+    let text = match term {
+        Term::Integer(number) => return number.to_string(),
+        Term::Atom(atom) => Some(atom.as_str()),
+        Term::Binary(text) => str::from_utf8(text.as_slice()).ok(),
+        _ => None,
+    };
+    match text.filter(|text| !text.is_empty() && text.bytes().all(is_plain)) {
+        Some(text) => text.to_owned(),
+        None => format!("'{}'", term.to_string().replace('\'', r"'\''")),
+    }
+}
+
 pub(super) fn read(cluster: &ClusterHandle) -> Rows<FailingRow> {
     // Defer decoding until the table is unlocked.
     let mut entries = Vec::new();
