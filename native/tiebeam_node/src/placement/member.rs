@@ -561,7 +561,7 @@ impl<W: Work> Driver<W> {
         let limits = self.task.node().router().limits();
         let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;
-        self.handover.started(slot.number(), &self.runners);
+        self.handover.feed(slot.number(), &self.runners);
         let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
         self.jobs
             .spawn(async move { JobResult::Exited(id, caught(runner).await.flatten()) });
@@ -591,7 +591,12 @@ impl<W: Work> Driver<W> {
     /// Converts a job's result to a reconciler event.
     fn job_finished(&mut self, done: JobResult) -> Option<Event> {
         match done {
-            JobResult::Event(event) => Some(event),
+            JobResult::Event(event) => {
+                if let Event::Granted { slot, .. } = event {
+                    self.handover.granted(slot as u32, &self.runners);
+                }
+                Some(event)
+            }
             JobResult::Refused(slot, error) => {
                 debug!(task = %self.task.group(), slot, "failed to claim slot: {error}");
                 self.failure = error.reason();

@@ -5,13 +5,14 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tiebeam_core::placement::casts::{CAST_OVERHEAD_BYTES, POLL_INTERVAL, has_room};
-use tiebeam_core::shutdown::{Progress, Step};
+use tiebeam_core::shutdown::Step;
 use tiebeam_wire::{Pid, Term};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::task::Task;
@@ -57,7 +58,7 @@ struct State<L> {
     has_forwarder: bool,
 }
 
-struct Registry<R: Receivers>(Mutex<HashMap<Name, std::sync::Weak<Outgoing<R>>>>);
+struct Registry<R: Receivers>(Mutex<HashMap<Name, Weak<Outgoing<R>>>>);
 
 impl<R: Receivers> Default for Registry<R> {
     fn default() -> Self {
@@ -113,9 +114,14 @@ impl<R: Receivers> Outgoing<R> {
         let casts = state.lanes.entry(lane).or_default();
         casts.push_back((Instant::now(), message));
         if !std::mem::replace(&mut state.has_forwarder, true) {
-            let leaving = receivers.task().cluster.delay_leave();
-            let forwarder = Arc::clone(self).forward(receivers.clone(), leaving);
-            node.runtime().services().spawn(forwarder);
+            drop(state);
+            let forwarder = Forwarder {
+                queue: Arc::clone(self),
+                receivers: receivers.clone(),
+                leaving: receivers.task().cluster.delay_leave(),
+                has_finished: false,
+            };
+            node.runtime().services().spawn(forwarder.run());
         }
         Ok(true)
     }
@@ -151,34 +157,61 @@ impl<R: Receivers> Outgoing<R> {
         casts.is_empty()
     }
 
+    /// Takes the casts of the lanes that pass `filter`, each lane's in order.
+    pub(crate) fn take(&self, filter: impl Fn(&R::Lane) -> bool) -> Vec<Term> {
+        let mut state = self.state.lock();
+        let lanes = state.lanes.extract_if(|lane, _| filter(lane));
+        let casts = lanes.flat_map(|(_, casts)| casts);
+        let casts: Vec<_> = casts.map(|(_, message)| message).collect();
+        (self.bytes).fetch_sub(casts.iter().map(size).sum(), Ordering::Release);
+        casts
+    }
+}
+
+/// Sends the waiting casts as their receivers appear. The node's leave waits for it.
+struct Forwarder<R: Receivers> {
+    queue: Arc<Outgoing<R>>,
+    receivers: R,
+    leaving: watch::Receiver<bool>,
+    has_finished: bool,
+}
+
+impl<R: Receivers> Forwarder<R> {
     /// Runs until no cast waits, or the node's stop has to give up.
-    async fn forward(self: Arc<Self>, receivers: R, leaving: tokio::sync::watch::Receiver<bool>) {
-        let (task, origin) = (receivers.task(), Instant::now());
-        let mut stop: Option<Progress> = None;
+    async fn run(mut self) {
+        let (queue, cluster) = (&self.queue, &self.receivers.task().cluster);
+        let (origin, mut stop) = (Instant::now(), None);
         loop {
             sleep(std_duration(POLL_INTERVAL)).await;
-            let now = core_instant(origin.elapsed());
-            let mut state = self.state.lock();
-            let before = self.bytes.load(Ordering::Acquire);
-            (state.lanes).retain(|lane, casts| !self.send(&receivers, lane, casts));
-            if !state.lanes.is_empty() && *leaving.borrow() {
-                let plan = task.cluster.stop_plan();
-                let stop = stop.get_or_insert_with(|| plan.watch(now, Step::State, None));
-                if self.bytes.load(Ordering::Acquire) < before {
+            let mut state = queue.state.lock();
+            let before = queue.bytes.load(Ordering::Acquire);
+            (state.lanes).retain(|lane, casts| !queue.send(&self.receivers, lane, casts));
+            if state.lanes.is_empty() {
+                (state.has_forwarder, self.has_finished) = (false, true);
+                return;
+            }
+            if *self.leaving.borrow() {
+                let now = core_instant(origin.elapsed());
+                let stop =
+                    stop.get_or_insert_with(|| cluster.stop_plan().watch(now, Step::State, None));
+                if queue.bytes.load(Ordering::Acquire) < before {
                     stop.record(now);
                 }
                 if now >= stop.deadline() {
-                    task.cluster.stop_stalled(stop.stalled(now));
-                    let count = state.lanes.drain().map(|(_, casts)| casts.len()).sum();
-                    self.bytes.store(0, Ordering::Release);
-                    let work = format!("the {}", task.label());
-                    (task.node().losses()).report(work, Loss::Casts(count), Cause::NoOwner);
+                    return cluster.stop_stalled(stop.stalled(now));
                 }
             }
-            if state.lanes.is_empty() {
-                state.has_forwarder = false;
-                return;
-            }
+        }
+    }
+}
+
+impl<R: Receivers> Drop for Forwarder<R> {
+    fn drop(&mut self) {
+        if !self.has_finished {
+            self.queue.state.lock().has_forwarder = false;
+            let (task, casts) = (self.receivers.task(), self.queue.take(|_| true));
+            let work = format!("the {}", task.label());
+            (task.node().losses()).report(work, Loss::Casts(casts.len()), Cause::NoOwner);
         }
     }
 }

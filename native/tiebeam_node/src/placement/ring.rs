@@ -707,6 +707,14 @@ impl<H: RingHandler> Work for Partitions<H> {
         owner::run(self, slot, task).await
     }
 
+    fn take_stranded_casts(&self, task: &Task) -> Vec<Term> {
+        let is_stranded = |partition: &u32| {
+            let owner = task.holder(*partition);
+            owner.is_none_or(|owner| owner.pid.node == *task.node().name()) && !task.has_successor()
+        };
+        Outgoing::<Ring>::of(task).take(is_stranded)
+    }
+
     fn parse_admin_request(&self, request: &Term) -> Option<Result<Order, Term>> {
         let order = Order::parse(request).map(Ok);
         order.or_else(|| self.starts.reply(request).map(Err))

@@ -55,6 +55,12 @@ pub(crate) trait Work: Send + Sync + 'static {
         false
     }
 
+    /// Takes the casts that wait on this node for a slot, if no node is left to claim it.
+    fn take_stranded_casts(&self, task: &Task) -> Vec<Term> {
+        let _ = task;
+        Vec::new()
+    }
+
     /// Called before the participant exits.
     fn stopped(&self) {}
 

@@ -92,8 +92,9 @@ impl Handover {
         self.claimed.insert(slot, None);
     }
 
-    /// Asks the peers for the casts of a slot whose runner has just started.
-    pub(super) fn started(&mut self, slot: u32, runners: &Runners) {
+    /// Asks the peers for the casts of a slot. Senders see the grant even if no runner follows, and
+    /// their casts must not overtake those.
+    pub(super) fn granted(&mut self, slot: u32, runners: &Runners) {
         if !self.task.kind.has_partitions() {
             return;
         }
@@ -103,6 +104,15 @@ impl Handover {
         let peers = self.peers().into_iter().map(ask).collect();
         let began = Instant::now();
         self.advance_fetch(slot, Fetch { peers, began }, |_| true, runners);
+    }
+
+    /// Passes a slot's casts to its runner, unless earlier ones may still come.
+    pub(super) fn feed(&mut self, slot: u32, runners: &Runners) {
+        if let Some(runner) = self.serving(slot, runners) {
+            for cast in self.take(slot) {
+                runner.requests.take_over(cast);
+            }
+        }
     }
 
     /// Takes back the casts that a runner has not started.
@@ -262,11 +272,8 @@ impl Handover {
         });
         if !fetch.peers.is_empty() {
             self.fetches.insert(slot, fetch);
-        } else if let Some(runner) = runners.get(slot as usize) {
-            for cast in self.take(slot) {
-                runner.requests.take_over(cast);
-            }
         }
+        self.feed(slot, runners);
     }
 
     // ---- the previous owner
@@ -382,11 +389,15 @@ impl Handover {
 
     /// Decides what a participant does that has released all slots.
     pub(super) fn exit(&mut self, plan: StopPlan) -> Exit {
-        let leftover = match self.held.is_empty() {
-            true if self.expects_casts && !self.claimed.is_empty() => Leftover::Expected,
-            true => return Exit::Leave,
-            false if self.ownerless().next().is_some() => Leftover::Ownerless,
-            false => Leftover::Owned,
+        let can_reclaim = self.fetches.is_empty() && self.task.cluster.leader().current().is_some();
+        let leftover = if can_reclaim && self.ownerless().next().is_some() {
+            Leftover::Ownerless
+        } else if !self.held.is_empty() || !self.fetches.is_empty() {
+            Leftover::Owned
+        } else if self.expects_casts && !self.claimed.is_empty() {
+            Leftover::Expected
+        } else {
+            return Exit::Leave;
         };
         let has_reclaimed = self.reclaimable().next().is_none();
         let (since, progress) = self.exiting.get_or_insert_with(|| {

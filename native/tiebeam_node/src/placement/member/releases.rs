@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Driver;
 use super::linger::linger;
-use crate::node::process::Process;
+use crate::node::process::{Process, Signal};
 use crate::placement::runner::{ReleaseReason, RunnerControl, Work};
 use crate::placement::task::TaskKind;
 
@@ -79,6 +79,10 @@ impl<W: Work> Driver<W> {
     pub(super) async fn exit_if_done(&mut self, own: &Pid) {
         if !self.final_actions.contains(&Action::End) {
             return;
+        }
+        // They would wait for an owner that can no longer come, whereas this node can reclaim.
+        for cast in self.work.take_stranded_casts(&self.task) {
+            self.receive(Signal::Cast(cast));
         }
         let plan = self.stop_plan();
         match self.handover.exit(plan) {
