@@ -1,4 +1,4 @@
-//! The order and the limits of a ring's casts.
+//! The order and the limits of a ring's casts and calls.
 
 mod moves;
 mod overtaking;
@@ -139,9 +139,29 @@ async fn burst_is_handled_in_order_before_the_next_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn running_calls_delay_neither_calls_nor_casts() {
+async fn running_call_delays_only_the_requests_of_its_key() {
     let (node, cluster) = single_node().await;
-    let ring = cluster.ring("calls", 1);
+    let ring = cluster.ring("serial", 1);
+    let (_, list) = start_list(&ring).await;
+    let others = async {
+        list.await_blocked(1).await;
+        cast(&ring, Request::Push(1));
+        let unblock = async {
+            let push = ring.call::<_, usize>("other", &Request::Push(0), DEADLINE);
+            assert_eq!(push.await.unwrap(), 1);
+            list.barrier.close();
+        };
+        tokio::join!(biased; call(&ring, Request::Push(2)), unblock).0
+    };
+    assert_eq!(tokio::join!(call(&ring, Request::Block), others), (1, 3));
+    list.assert_counts_to(3);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_calls_delay_neither_calls_nor_casts() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("calls", 1).concurrent_calls(true);
     let (_, list) = start_list(&ring).await;
     cast(&ring, Request::Push(0));
     let unblock = async {
@@ -397,12 +417,10 @@ async fn casts_that_miss_the_release_are_logged() {
         .release_timeout(Duration::from_millis(50));
     let (member, _) = start_list(&ring).await;
     (0..3).for_each(|_| cast(&ring, Request::Block));
-    ring.operator().drain(NAMES[0], DEADLINE).await.unwrap();
-    let late = Term::parse("{ring_cast, 0, key, late}").unwrap();
-    node.cast_term(member.pid(), late).unwrap();
     member.drain().await;
-    await_drops("stuck", "no other node took over", 3).await;
+    await_drops("stuck", "no other node took over", 2).await;
     await_drops("stuck", "while it handled them", 1).await;
+    assert!(cluster.prometheus().contains("tiebeam_lost_casts_total 3"));
     node.stop().await;
 }
 

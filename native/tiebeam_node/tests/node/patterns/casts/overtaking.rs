@@ -1,9 +1,6 @@
-//! Which calls overtake a cast that waits for a ring.
+//! Which calls overtake a handler that waits for a ring.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-
-use tiebeam_node::Atom;
 
 use super::*;
 
@@ -11,8 +8,8 @@ use super::*;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum Hop {
     To(u32),
-    /// A call from a spawned task.
-    Spawned(u32),
+    /// Waits until two handlers have come this far.
+    Meet,
     /// Waits for the test.
     Block,
 }
@@ -24,6 +21,7 @@ struct Chain {
     /// The number of casts whose calls have all succeeded.
     finished: Arc<AtomicUsize>,
     barrier: Arc<Semaphore>,
+    meeting: Arc<Barrier>,
 }
 
 impl Chain {
@@ -32,6 +30,7 @@ impl Chain {
             ring: callee,
             finished: Arc::default(),
             barrier: Arc::new(Semaphore::new(0)),
+            meeting: Arc::new(Barrier::new(2)),
         };
         let settled = own.clone().settle(Duration::ZERO);
         settled.start(chain.clone()).unwrap();
@@ -43,13 +42,11 @@ impl Chain {
         let Some((hop, rest)) = hops.split_first() else {
             return Some(self.finished.load(SeqCst));
         };
-        let (ring, rest) = (self.ring.clone(), rest.to_vec());
-        let call = async move |key: u32| ring.call(key, &rest, DEADLINE).await.ok()?;
         match *hop {
-            Hop::To(key) => call(key).await,
-            Hop::Spawned(key) => {
-                let task = async move { call(key).await };
-                tokio::spawn(task).await.unwrap()
+            Hop::To(key) => self.ring.call(key, rest, DEADLINE).await.ok()?,
+            Hop::Meet => {
+                self.meeting.wait().await;
+                Box::pin(self.follow(rest.to_vec())).await
             }
             Hop::Block => self.barrier.acquire().await.err().map(|_| 0),
         }
@@ -86,13 +83,8 @@ fn cast(ring: &Ring, hops: &[Hop], times: usize) {
     (0..times).for_each(|_| ring.cast(0, hops).unwrap());
 }
 
-fn warnings(ring: &str) -> Vec<String> {
-    logs::containing(Level::WARN, &format!("{ring}\">> overtake"))
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn caller_reads_its_casts_although_they_call_their_ring() {
-    logs::capture();
     let (node, cluster) = single_node().await;
     for (name, by_partition) in [("payers", false), ("payees", true)] {
         let ring = cluster.ring(name, 1).order_by_partition(by_partition);
@@ -106,7 +98,6 @@ async fn caller_reads_its_casts_although_they_call_their_ring() {
             cast(&ring, hops, 50);
             assert_eq!(read(&ring).await, 50 * round, "{name}");
         }
-        assert!(warnings(name).is_empty());
     }
     node.stop().await;
 }
@@ -127,23 +118,89 @@ async fn extended_call_waits_for_a_cast_that_waits_for_a_slow_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_calls_overtake_beside_a_participant_that_sets_no_marks() {
-    logs::capture();
+async fn calls_that_call_back_do_not_deadlock() {
     let (node, cluster) = single_node().await;
-    let ring = cluster.ring("mixed", 1);
+    for (name, by_partition) in [("keys", false), ("partitions", true)] {
+        let ring = cluster.ring(name, 2).order_by_partition(by_partition);
+        Chain::start(ring.clone(), ring.clone()).await;
+        let other = (1..).find(|key: &u32| ring.partition_for(*key) != ring.partition_for(0));
+        let other = other.unwrap();
+        let call = async |key: u32, hops: &[Hop]| {
+            let reply = ring.call::<_, Option<usize>>(key, hops, DEADLINE).await;
+            assert_eq!(reply.unwrap(), Some(0), "{name}");
+        };
+        call(0, &[Hop::To(0), Hop::To(0), Hop::To(other), Hop::To(0)]).await;
+        let [there, back] = [other, 0].map(|key| [Hop::Meet, Hop::To(key), Hop::To(0)]);
+        tokio::join!(call(0, &there), call(other, &back));
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_owner_finishes_casts_that_call_their_partition() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("finishing", 1);
     let chain = Chain::start(ring.clone(), ring.clone()).await;
-    let other = start(NAMES[1], &[(NAMES[0], node.port())]).await;
-    let config = ClusterConfig::lan().join([NAMES[0]]);
-    let groups = other.cluster(config).await.unwrap().groups();
-    let group = (Atom::of("tiebeam"), Atom::of("ring"), "mixed");
-    let participant = other.spawn_anonymous().unwrap();
-    let meta = HashMap::from([(Atom::of("draining"), true)]);
-    let joined = groups.join_with(group, participant.pid(), &meta);
-    joined.await.unwrap();
-    until("the join", || ring.operator().participants().len() == 2).await;
-    cast(&ring, &[Hop::To(0), Hop::Spawned(0)], 1);
-    until("the cast", || chain.finished.load(SeqCst) == 1).await;
-    until("the warning", || !warnings("mixed").is_empty()).await;
-    other.stop().await;
+    cast(&ring, &[Hop::Meet, Hop::To(1), Hop::To(0)], 1);
+    cast(&ring, &[Hop::To(2)], 100);
+    let release = async {
+        until("the drain", || {
+            ring.operator().participants()[0].participant.draining
+        })
+        .await;
+        assert!(ring.cast(3, &[] as &[Hop]).is_err());
+        // Long enough for the partition to hold new requests.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        chain.meeting.wait().await;
+    };
+    let operator = ring.operator();
+    tokio::join!(operator.drain(NAMES[0], DEADLINE), release)
+        .0
+        .unwrap();
+    assert_eq!(chain.finished.load(SeqCst), 101);
+    node.stop().await;
+}
+
+/// Reads a count, yields, and writes it. The handlers of other keys relay their requests to key 0.
+struct Tally(Ring, AtomicUsize);
+
+impl RingHandler for Tally {
+    type Call = ();
+    type Reply = usize;
+
+    async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _: u32, _: ReleaseReason) {}
+
+    async fn handle_call(&self, _: u32, key: Term, (): ()) -> usize {
+        if key != Term::from(0) {
+            return self.0.call(0, &(), DEADLINE).await.unwrap();
+        }
+        let count = self.1.load(SeqCst);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        self.1.store(count + 1, SeqCst);
+        count
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_from_handlers_take_turns_with_other_calls() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("tally", 4).settle(Duration::ZERO);
+    ring.start(Tally(ring.clone(), AtomicUsize::new(0)))
+        .unwrap();
+    let call = |key: u32| {
+        let ring = ring.clone();
+        async move {
+            ring.call::<_, usize>(key % 2 * key, &(), DEADLINE)
+                .await
+                .unwrap()
+        }
+    };
+    let mut counts = JoinSet::from_iter((0..100).map(call)).join_all().await;
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(0..100));
     node.stop().await;
 }
