@@ -608,12 +608,11 @@ defmodule Tiebeam.Native do
           | {:given_back, slot, token :: pos_integer, done :: boolean}
           | {:lost | :suspend | :resume, slot, token :: pos_integer}
           | :server_gone
-          | {:started | :ended | :hand_on | :decline | :movable | :prolong, slot}
+          | {:started | :ended | :hand_on | :decline | :movable, slot}
           | {:saving | :reclaim, slot}
           | {:stop_by, stop_plan}
           | :follower_ended
           | {:ordered, admin_request, call :: non_neg_integer}
-          | :stop
 
   @typedoc "The placement attributes that a node publishes."
   @type description ::

@@ -79,10 +79,8 @@ enum EventTerm<'a> {
     Resume(usize, u64),
     Decline(usize),
     Movable(usize),
-    Prolong(usize),
     Saving(usize),
     Reclaim(usize),
-    Stop,
     StopBy(PlanTerm),
 }
 
@@ -236,7 +234,6 @@ fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifR
         EventTerm::Resume(slot, token) => reconciler.resume(now, slot, token, &mut actions),
         EventTerm::Decline(slot) => reconciler.decline(now, slot, &mut actions),
         EventTerm::Movable(slot) => reconciler.movable(now, slot, &mut actions),
-        EventTerm::Prolong(slot) => reconciler.prolong(now, slot),
         EventTerm::Saving(slot) => reconciler.saving(now, slot),
         EventTerm::Reclaim(slot) => reconciler.reclaim(now, slot, &mut actions),
         EventTerm::StopBy(plan) => reconciler.stop(now, plan.into(), &mut actions),
@@ -304,12 +301,10 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
             };
             Event::Ordered { order, call }
         }
-        EventTerm::Stop => Event::Stop,
         EventTerm::HandOn(_)
         | EventTerm::Suspend(..)
         | EventTerm::Resume(..)
         | EventTerm::Decline(_)
-        | EventTerm::Prolong(_)
         | EventTerm::Saving(_)
         | EventTerm::Reclaim(_)
         | EventTerm::StopBy(_)

@@ -308,7 +308,6 @@ impl Reconciler {
             Event::Ended(slot) => self.on_runner_exit(now, slot, actions),
             Event::FollowerEnded => self.on_follower_exit(now, actions),
             Event::Ordered { order, call } => self.on_admin_request(now, order, call, actions),
-            Event::Stop => self.begin_stop(now, StopPlan::default(), actions),
         }
         self.advance(now, actions);
     }

@@ -65,9 +65,6 @@ pub enum Event {
         /// The call ID, for [`Action::Answer`](super::Action::Answer).
         call: u64,
     },
-    /// Shut down this participant. [`Action::End`](super::Action::End) follows once everything is
-    /// released.
-    Stop,
 }
 
 /// A snapshot of a task in the local tables.

@@ -58,11 +58,6 @@ impl Reconciler {
         self.advance(now, actions);
     }
 
-    /// Same as [`saving`](Self::saving).
-    pub fn prolong(&mut self, now: Instant, slot: usize) {
-        self.saving(now, slot);
-    }
-
     pub(super) fn has_suspended(&self) -> bool {
         self.slots.values().any(|held| held.is_suspended)
     }

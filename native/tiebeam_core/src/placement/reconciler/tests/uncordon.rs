@@ -32,11 +32,13 @@ fn last_request_wins() {
 
 #[test]
 fn exit_is_not_undone() {
-    let (order, call) = (Order::Drain, 1);
-    for event in [Event::Stop, Event::Ordered { order, call }] {
+    for is_stop in [true, false] {
         let mut driver = Driver::with_slots(settings(1));
         driver.reconciler.end_when_drained();
-        driver.handle(event);
+        match is_stop {
+            true => driver.stop(),
+            false => driver.admin_request(Order::Drain),
+        };
         driver.admin_request(UNCORDON);
         driver.handle(Event::Ended(0));
         let (slot, token, done) = (0, 1, true);
