@@ -6,7 +6,7 @@ mod relay;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -142,9 +142,12 @@ impl PoolSettings {
 /// Casts to the name wait until a worker has room, up to the [limits](crate::Limits::mailbox) of a
 /// mailbox, and the pool is busy meanwhile. Further casts are dropped, and their number is logged.
 ///
-/// When its supervisor stops or its node shuts down gracefully, the pool first handles its casts,
-/// for up to 15 s, and logs how many are left. [`WorkerPool::cast`] then returns
-/// [`PoolError::Down`].
+/// In a requested stop ([`SupervisorRef::stop`], [`SupervisorRef::terminate_child`] or the node's
+/// graceful shutdown), the pool first handles its casts, for as long as it makes progress within
+/// the [grace period](crate::ClusterConfig::shutdown_grace_period). [`WorkerPool::cast`] then
+/// returns [`PoolError::Down`]. It stops at once if the process that it is linked to exits, or if a
+/// supervisor restarts it, because a successor may already run. Lost casts are logged and counted.
+/// To finish them, an owner stops the pool in its [`GenServer::terminate`].
 #[derive(Clone)]
 pub struct WorkerPool(Arc<Shared>);
 
@@ -161,6 +164,8 @@ struct Shared {
     relay: Mutex<Option<Arc<Entry>>>,
     /// Whether the pool has accepted a cast. A stop does not wait for a pool of calls.
     has_casts: AtomicBool,
+    /// The number of casts that the workers have begun.
+    handled: AtomicUsize,
     is_stopping: AtomicBool,
 }
 
@@ -252,6 +257,7 @@ impl WorkerPool {
             has_room: Notify::new(),
             relay: Mutex::default(),
             has_casts: AtomicBool::new(false),
+            handled: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
             settings,
         }))
@@ -280,7 +286,8 @@ impl WorkerPool {
                 relay::run(pool, process).await
             })
         });
-        let relay = relay.shutdown(Shutdown::Timeout(relay::SHUTDOWN));
+        // It bounds its own wait for the casts.
+        let relay = relay.shutdown(Shutdown::Infinity);
         match &shared.settings.name {
             Some(name) => supervisor.child(relay.named(name)),
             None => supervisor.child(relay),
@@ -415,6 +422,11 @@ impl<S: GenServer> GenServer for Worker<S> {
     }
 
     async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
+        // A worker that traps exits would otherwise reach its exit signal only after its queue.
+        if process.entry().is_aborted.load(Ordering::Acquire) {
+            return Flow::Continue;
+        }
+        self.pool.handled.fetch_add(1, Ordering::Relaxed);
         let _busy = Busy::new(&self.busy, &self.pool.has_room);
         self.server.handle_cast(message, process).await
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tiebeam_core::Random;
@@ -170,6 +171,12 @@ impl Driver {
     async fn signal(&mut self, signal: Signal) {
         match signal {
             Signal::Exit { from, reason } if self.parent.as_ref() == Some(&from) => {
+                let is_requested = reason.is_atom("shutdown")
+                    && self.process.node().is_process_alive(&from)
+                    && !self.process.entry().is_aborted.load(Ordering::Acquire);
+                if !is_requested {
+                    self.abort();
+                }
                 self.stop(reason);
             }
             Signal::Exit { from, reason } => self.on_child_exit(&from, reason),
@@ -205,6 +212,28 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Marks the children as aborted, also one whose requested stop has begun.
+    fn abort(&self) {
+        self.children.keys().for_each(|key| self.mark_aborted(*key));
+        if let Some(key) = self.machine.stopping_child() {
+            self.exit(key, "shutdown");
+        }
+    }
+
+    fn mark_aborted(&self, key: Key) {
+        let pid = self.children.get(&key).and_then(Child::running);
+        if let Some(entry) = pid.and_then(|pid| self.process.node().router().process(&pid)) {
+            entry.is_aborted.store(true, Ordering::Release);
+        }
+    }
+
+    fn shut_down(&self, key: Key) {
+        if self.stop_reason.is_none() && !self.machine.is_terminating() {
+            self.mark_aborted(key);
+        }
+        self.exit(key, "shutdown");
     }
 
     fn stop(&mut self, reason: Term) {
@@ -409,7 +438,7 @@ impl Driver {
     fn execute(&mut self, action: Action) -> Option<(Key, Term)> {
         match action {
             Action::Start(key) => return self.start(key).err().map(|reason| (key, reason)),
-            Action::Shutdown(key) => self.exit(key, "shutdown"),
+            Action::Shutdown(key) => self.shut_down(key),
             Action::Kill(key) => self.exit(key, "kill"),
             Action::Forget(key) => {
                 // A replacement with the same id may already be queued.

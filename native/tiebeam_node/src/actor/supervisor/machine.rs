@@ -261,6 +261,19 @@ impl Machine {
         self.children.get(&key).is_some_and(is_displaced) && self.children.remove(&key).is_some()
     }
 
+    /// The child that is stopping.
+    pub(super) fn stopping_child(&self) -> Option<Key> {
+        match self.current {
+            Some(Current::Stopping { key, .. }) => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Whether a caller has requested the stop of that child, and waits for it.
+    pub(super) fn is_terminating(&self) -> bool {
+        matches!(self.plan.back(), Some(Step::Reply(..)))
+    }
+
     /// Number of queued requests and exits.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()

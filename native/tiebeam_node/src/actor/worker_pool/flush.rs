@@ -1,18 +1,24 @@
 //! Waiting for a pool's casts, before its supervisor or its node stops the workers.
 
+use std::fmt::Display;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tiebeam_core::placement::release::SAMPLE_INTERVAL;
+use tiebeam_core::shutdown::Step;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Shared;
 use crate::node::Node;
+use crate::node::loss::{Cause, Loss};
 use crate::node::process::entry::Entry;
 use crate::util::log::error;
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
+use crate::util::time::{core_duration, std_duration};
 
 /// Maximum time that a stop waits for casts.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,42 +48,107 @@ impl Pools {
 
 impl Node {
     /// Waits until the worker pools have handled the casts that they have now.
-    pub(crate) async fn flush_worker_pools(&self, deadline: Instant) {
-        for pool in self.extension::<Pools>().running() {
-            let _pace = pace();
-            let _ = timeout_at(deadline, pool.flush()).await;
-        }
+    pub(crate) async fn flush_pools(&self) {
+        let pools = self.extension::<Pools>().running().into_iter();
+        let flushing = pools.map(|pool| {
+            let node = self.clone();
+            async move { _ = pool.flush(&node).await }
+        });
+        flushing.collect::<JoinSet<()>>().join_all().await;
     }
 
-    /// Like [`Node::flush_worker_pools`], but they refuse further casts, and log what is left.
-    pub(crate) async fn close_worker_pools(&self, deadline: Instant) {
+    /// Like [`Node::flush_pools`], but they refuse further casts, and log what is left.
+    pub(crate) async fn close_pools(&self) {
         let pools = self.extension::<Pools>().running().into_iter();
-        let closing = pools.map(|pool| async move { pool.close(deadline).await });
+        let closing = pools.map(|pool| {
+            let node = self.clone();
+            async move { pool.close(&node).await }
+        });
         closing.collect::<JoinSet<()>>().join_all().await;
+    }
+
+    pub(crate) async fn flush_worker_pools(&self, _: Instant) {
+        self.flush_pools().await;
+    }
+
+    pub(crate) async fn close_worker_pools(&self, _: Instant) {
+        self.close_pools().await;
     }
 }
 
 impl Shared {
-    pub(super) async fn close(&self, deadline: Instant) {
-        let _pace = pace();
-        {
-            // Wait for a cast that is being sent.
-            let _sending = self.balancer.lock();
-            self.is_stopping.store(true, Ordering::SeqCst);
-        }
-        let is_late = timeout_at(deadline, self.flush()).await.is_err();
-        let queued = (0..self.slots.len()).filter_map(|worker| self.load(worker));
-        let queued = if is_late { queued.sum() } else { 0 };
-        if let lost @ 1.. = queued + self.backlog.lock().discard() {
-            error!(
-                "{self} stopped, {lost} unhandled requests are lost; add workers, or use calls \
-                 for backpressure"
-            );
+    pub(super) async fn close(&self, node: &Node) {
+        self.refuse_casts();
+        let queued = if self.flush(node).await {
+            0
+        } else {
+            self.queued()
+        };
+        self.report_lost(node, queued, &Cause::Shutdown);
+    }
+
+    /// Closes the pool without waiting, since a successor may already do its work.
+    pub(super) fn abort(&self, node: &Node) {
+        self.refuse_casts();
+        self.report_lost(
+            node,
+            self.queued(),
+            &"its owner has exited, or it is being restarted",
+        );
+    }
+
+    fn refuse_casts(&self) {
+        // Wait for a cast that is being sent.
+        let _sending = self.balancer.lock();
+        self.is_stopping.store(true, Ordering::SeqCst);
+    }
+
+    fn queued(&self) -> usize {
+        let loads = (0..self.slots.len()).filter_map(|worker| self.load(worker));
+        loads.sum()
+    }
+
+    fn report_lost(&self, node: &Node, queued: usize, cause: &dyn Display) {
+        let lost = queued + self.backlog.lock().discard();
+        if lost > 0 && self.has_casts.load(Ordering::Relaxed) {
+            node.losses().count(Loss::Casts(lost));
+            error!("{self} stopped, {lost} unhandled requests are lost: {cause}");
         }
     }
 
+    /// Waits for the casts, as a step of the node's stop. Returns false if it gives up. Casts that
+    /// keep arriving do not prolong it.
+    async fn flush(&self, node: &Node) -> bool {
+        let (_pace, origin) = (pace(), Instant::now());
+        let now = || tiebeam_core::Instant::ZERO + core_duration(origin.elapsed());
+        let mut progress = node.stop_plan().watch(now(), Step::Backlog, None);
+        let mut handled = self.handled.load(Ordering::Relaxed);
+        let unread = self.relay.lock().as_ref().map_or(0, |it| it.mailbox.len());
+        let backlog = self.backlog.lock().len();
+        let last = handled + unread + backlog + self.queued();
+        let mut idle = pin!(self.idle());
+        while timeout(std_duration(SAMPLE_INTERVAL), &mut idle)
+            .await
+            .is_err()
+        {
+            let before = std::mem::replace(&mut handled, self.handled.load(Ordering::Relaxed));
+            if before > last && !self.is_stopping.load(Ordering::SeqCst) {
+                break;
+            } else if before <= last && before != handled {
+                progress.record(now());
+            } else if now() >= progress.deadline() {
+                node.stop_stalled(progress.stalled(now()));
+                return false;
+            }
+            if now() >= progress.limit() {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Waits until the backlog has been empty, and each worker has been idle since.
-    async fn flush(&self) {
+    async fn idle(&self) {
         if !self.has_casts.load(Ordering::Relaxed) && self.is_relay_idle() {
             return;
         }

@@ -3,13 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tiebeam_wire::Term;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::flush::{FLUSH_TIMEOUT, POLL_INTERVAL, Pools};
+use super::flush::{POLL_INTERVAL, Pools};
 use super::{PoolError, Shared, WorkerPool};
 use crate::node::Outcome;
 use crate::node::error::CallError;
@@ -17,14 +16,10 @@ use crate::node::gen_server::inspect;
 use crate::node::process::{Call, Process, ReplyTo, Signal};
 use crate::setup::Limits;
 use crate::util::log::{debug, warn};
-use crate::util::time::deadline_in;
 
 /// Maximum number of in-flight calls relayed by a named pool's process. Each uses a few hundred
 /// bytes. With the default queue length, most pools fill their worker queues first.
 const MAX_RELAYED: usize = 65_536;
-
-/// How long the supervisor waits for this process.
-pub(super) const SHUTDOWN: Duration = FLUSH_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// Casts to the pool's name that wait for room in a worker's queue.
 #[derive(Default)]
@@ -111,10 +106,16 @@ pub(super) async fn run(pool: WorkerPool, mut process: Process) -> Result<(), Te
     let Some(reason) = serve(&pool, &mut process, &mut replies).await else {
         return Ok(());
     };
-    if reason.is_atom("shutdown") {
-        tokio::select! {
-            () = shared.close(deadline_in(FLUSH_TIMEOUT)) => {}
-            _ = serve(&pool, &mut process, &mut replies) => {}
+    // A node's stop has already closed the pool.
+    if reason.is_atom("shutdown") && !shared.is_stopping.load(Ordering::SeqCst) {
+        let node = process.node().clone();
+        let is_closed = !process.entry().is_aborted.load(Ordering::Acquire)
+            && tokio::select! {
+                () = shared.close(&node) => true,
+                _ = serve(&pool, &mut process, &mut replies) => false,
+            };
+        if !is_closed {
+            shared.abort(&node);
         }
     }
     Err(reason)

@@ -31,6 +31,9 @@ pub(crate) struct Entry {
     pub(crate) defers_requests: AtomicBool,
     /// Whether the process is a `GenServer` that is about to exit, which tells its callers why.
     pub(crate) is_stopping: AtomicBool,
+    /// Whether its supervisor stops it although nobody has requested that: for a restart, or because
+    /// the tree's owner has exited. A successor may run, so it must not finish its backlog.
+    pub(crate) is_aborted: AtomicBool,
     /// Whether the process is waiting for a signal.
     pub(crate) is_waiting: AtomicBool,
     /// Whether the process is notified of oversized messages to its pid.
@@ -82,6 +85,7 @@ impl Entry {
             is_server: AtomicBool::new(false),
             defers_requests: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_aborted: AtomicBool::new(false),
             is_waiting: AtomicBool::new(false),
             reports_oversized: AtomicBool::new(false),
             leases: Leases::default(),

@@ -331,3 +331,67 @@ async fn node_shutdown_waits_for_casts() {
     tokio::join!(cluster.shutdown(), release);
     assert_eq!(gate.permits.available_permits(), 0);
 }
+
+/// Queues casts that block the workers for good.
+async fn block(pool: &WorkerPool, gate: &Gate) -> Vec<Pid> {
+    (0..10).for_each(|_| pool.cast(&Ask::Wait).unwrap());
+    gate.reached(2).await;
+    pool.workers()
+}
+
+/// Well below the time for which a requested stop waits without progress.
+async fn await_exits(node: &Node, workers: &[Pid]) {
+    for worker in workers {
+        let exit = tokio::time::timeout(Duration::from_secs(10), node.wait_for_exit(worker));
+        exit.await.expect("the worker stops at once");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_end_with_their_owner() {
+    let node = start_node("owned", &[]).await;
+    for (reason, is_stopping) in [("shutdown", false), ("crash", false), ("shutdown", true)] {
+        let (pool, gate) = pool(PoolSettings::new(2).queue(usize::MAX));
+        let owner = node.spawn_anonymous().unwrap();
+        let tree = ChildSpec::supervisor("pool", pool.supervisor());
+        let supervisor = Supervisor::new(Strategy::OneForOne).child(tree);
+        let supervisor = supervisor.start_linked(&owner).await.unwrap();
+        let workers = block(&pool, &gate).await;
+        if is_stopping {
+            tokio::spawn(async move { supervisor.stop().await });
+            eventually("the pool refuses casts", || pool.cast(&Ask::Who).err()).await;
+        }
+        owner.exit(Term::atom(reason));
+        await_exits(&node, &workers).await;
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_skips_the_casts_but_termination_waits() {
+    let node = start_node("restarts", &[]).await;
+    let (pool, gate) = pool(PoolSettings::new(2).queue(usize::MAX));
+    let shared = Arc::clone(&gate);
+    let supervisor = Supervisor::new(Strategy::RestForOne)
+        .child(ChildSpec::server("first", move || {
+            Worker(Arc::clone(&shared))
+        }))
+        .child(ChildSpec::supervisor("pool", pool.supervisor()));
+    let supervisor = supervisor.start(&node).await.unwrap();
+    let workers = block(&pool, &gate).await;
+    node.send_exit(
+        &supervisor.child("first").await.unwrap(),
+        Term::atom("kill"),
+    );
+    await_exits(&node, &workers).await;
+
+    eventually("the restart", || pool.cast(&Ask::Wait).ok()).await;
+    let mut accepted = 1;
+    let mut cast = || pool.cast(&Ask::Wait).map(|()| accepted += 1);
+    let stop = tokio::spawn(async move { supervisor.terminate_child("pool").await });
+    eventually("the pool refuses casts", || cast().err()).await;
+    gate.permits.add_permits(accepted);
+    stop.await.unwrap().unwrap();
+    assert_eq!(gate.permits.available_permits(), 0);
+    node.stop().await;
+}
