@@ -202,7 +202,7 @@ impl Client {
                 let pool = cluster.pool("pool");
                 pool.call::<_, Term>(Route::Any, add, TIMEOUT).await.is_ok()
             }
-            (Feature::Pool, Verb::Cast) => cluster.pool("pool").cast(Route::Any, add) == Ok(true),
+            (Feature::Pool, Verb::Cast) => cluster.pool("pool").cast(Route::Any, add).is_ok(),
             (Feature::Singleton, _) => {
                 let singleton = cluster.singleton("singleton");
                 singleton.call::<_, Term>(add, TIMEOUT).await.is_ok()

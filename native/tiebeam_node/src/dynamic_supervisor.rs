@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use tiebeam_core::NodeName;
 use tiebeam_core::dynamic_supervisor::PARTITIONS;
+use tiebeam_wire::value::stored;
 use tiebeam_wire::{Pid, Term};
 
 use crate::actor::supervisor::ChildError;
@@ -60,8 +61,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default for [`Ring::release_timeout`], matching `:release_timeout` in Elixir.
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Metadata key by which the status tells a supervisor from a ring. A peer of `e005deb` paces its
-/// handoffs only if all participants have it.
+/// Metadata key by which the status tells a supervisor from a ring.
 const RESERVATIONS: &str = "reservations";
 
 /// Backoff after a failed registration or watch.
@@ -139,10 +139,13 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// [hands off](DynamicSupervisor::handoff) state. A busy child delays only its own move.
 ///
 /// Balance costs no state. When a partition moves to a new node, a child stays behind if it has no
-/// handoff, if its handoff fails, if it is busy for a quarter of [`Ring::release_timeout`], or if it
-/// is linked to another child or to a remote process. It stays until it exits, or its node stops or
-/// is drained. With an explicit [`Ring::rebalance`], children without a handoff move too, unless
-/// they are temporary.
+/// handoff, if its handoff fails, if it is busy for two seconds, or if it is linked to another child
+/// or to a remote process. It stays until it exits, or its node stops or is drained. With an
+/// explicit [`Ring::rebalance`], children without a handoff move too, unless they are temporary.
+///
+/// A moving child first finishes its callback and its deferred replies, while new requests wait.
+/// If a reply takes longer than a few seconds, the child serves them again until it has been sent.
+/// Only a reply that is deferred during that time, and is as slow, fails.
 ///
 /// Up to 16 children per partition start concurrently, and one that a caller is waiting for starts
 /// immediately. A slow `init` therefore does not delay other children, and can itself start or call
@@ -161,13 +164,19 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 ///
 /// | child | without a lease |
 /// |---|---|
-/// | has a [handoff](Self::handoff) | has a quarter of the session TTL less 100 ms (650 ms by default) to finish its callback and its replies. It is then dropped, with the tasks that it owns, and later restarts from its state |
-/// | has a handoff, but its callback takes longer, or it is linked to another local child | is suspended |
+/// | has a [handoff](Self::handoff) | has a quarter of the session TTL less 100 ms (650 ms by default) to finish its callback and its replies. It is then *parked* |
+/// | has a handoff, but its callback takes longer | is suspended |
 /// | has no handoff | is suspended |
-/// | is [`unsuspendable`](Self::unsuspendable) | is dropped immediately |
+/// | is [`unsuspendable`](Self::unsuspendable) | is killed immediately |
 ///
-/// A dropped child exits with reason `{shutdown, killed}`, without `terminate`, and messages that
-/// were sent directly to its pid are lost. A suspended child's callbacks and
+/// A parked child keeps its process, with its pid, mailbox, links and monitors. Its server is
+/// dropped without `terminate`, with the tasks that it owns, and its timers are cancelled. When the
+/// lease returns, the factory builds the server from its state, and `init` runs again in the same
+/// process. If that fails, the child restarts from that state.
+///
+/// A local process that is linked to a child, and is not itself placed by the cluster, cannot be
+/// suspended. It gets the exit signal `{shutdown, killed}` instead, and a child without a handoff
+/// is killed with it. A suspended child's callbacks and
 /// [concurrent calls](Process::reply_concurrently) are not polled, but the tasks and threads that
 /// it has spawned run on. So does code between two `await`s, which after a pause may run beside the
 /// child's successor. Send the [`token`](Self::token) with writes to other systems, so that they
@@ -185,10 +194,9 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// *gives up* on it: the retries continue, and [`start_child`](Self::start_child) may replace it.
 /// It is deleted only with [`delete_on_give_up`](Self::delete_on_give_up).
 ///
-/// If a child starts only without its handoff state, and so do more than a fifth of those that the
-/// node has handed off or received for that factory, the release is at fault. The states are kept
-/// for a rollback, and the health check fails. Only [`terminate_child`](Self::terminate_child)
-/// drops such a state.
+/// A child never starts without its stored handoff state. If it cannot start with it, the state is
+/// kept for a rollback or a fix, the child stays down and is retried, and the health check fails.
+/// [`discard_state`](Self::discard_state) drops such a state.
 #[derive(Clone)]
 #[must_use]
 pub struct DynamicSupervisor {
@@ -242,8 +250,11 @@ impl DynamicSupervisor {
             let (make, argument) = (Arc::clone(&make), A::from_term(argument)?);
             Ok(Box::new(move |process, startup, gate| {
                 // The argument may be a stored `Term`, which the factory decodes itself.
-                let server = tiebeam_wire::value::stored(|| make(argument));
-                Box::pin(run_lifecycle(Gated::new(server, gate), process, startup))
+                let mut server = Gated::new(stored(|| make(argument)), gate);
+                server.rebuild = Some(Box::new(move |state| {
+                    stored(|| A::from_term(state).map(&*make))
+                }));
+                Box::pin(run_lifecycle(server, process, startup))
             }))
         });
         self.settings.factories.insert(name.into(), factory);
@@ -257,14 +268,14 @@ impl DynamicSupervisor {
     /// The state must therefore be a valid factory argument, of at most 8 MiB. The cluster stores
     /// it until the child's `init` returns, so it survives failed starts, further moves and the
     /// loss of the receiving node. A child that crashes later, or whose node is killed, restarts
-    /// from its original argument. A child also restarts from its state after its node was
+    /// from its original argument. A child is also rebuilt from its state after its node was
     /// [without a lease](Self#suspension-and-fencing).
     ///
-    /// A node that stops waits for a busy child for three quarters of [`Ring::release_timeout`] (10
-    /// seconds by default for a supervisor), and while its mailbox shrinks for up to twice that
-    /// timeout. It stores the states above 100 KiB last, for up to two and a half times the timeout.
-    /// A state that misses these limits is dropped, as is a single one that its child
-    /// [cannot start with](Self#failures). Dropped states are counted in one warning per cause.
+    /// A drain waits for a busy child without a deadline. A stop waits while the child makes
+    /// progress, within the [grace period](crate::ClusterConfig::shutdown_grace_period), and for up
+    /// to 18 seconds or an explicit [`Ring::release_timeout`] without any. If it gives up, the state
+    /// is dropped, which is logged and counted. A state that its child
+    /// [cannot start with](Self#failures) is kept.
     ///
     /// [`start`](Self::start) fails if there is no such factory. A server that does not implement
     /// `state` is logged when the first one starts.
@@ -319,8 +330,7 @@ impl DynamicSupervisor {
 
     /// Kills a factory's children instead of [suspending](Self#suspension-and-fencing) them. Use it
     /// for a server that owns tasks, threads or OS processes, and has no handoff or has slow
-    /// callbacks. A child that is linked to a local process other than a child or pool worker is
-    /// always killed.
+    /// callbacks. Use it also if `init` cannot run twice in one process.
     ///
     /// If the node keeps the partition, the child restarts when the lease is confirmed, with its
     /// [handoff](Self::handoff) state unless it was killed during a callback.
@@ -451,8 +461,28 @@ impl DynamicSupervisor {
     /// # Cancel safety
     /// Once polled, the child may be terminated even if the future is dropped.
     pub async fn terminate_child(&self, id: impl Into<Name>) -> Result<(), ClusterChildError> {
-        let request = tagged("terminate_child", Term::atom("nil"));
-        match self.call_owner(&id.into(), request, self.timeout).await? {
+        self.command(id.into(), "terminate_child").await
+    }
+
+    /// Deletes the stored [handoff](Self::handoff) state of a child that is down, because it
+    /// [cannot start with it](Self#failures). The child then starts from its original argument.
+    /// Works from any node, and for an Elixir supervisor too. `tiebeam discard` does the same.
+    ///
+    /// # Errors
+    /// [`ClusterChildError::Child`] with [`ChildError::Running`] if the child runs, or with
+    /// [`ChildError::NotFound`] if there is no such child. [`ClusterChildError::Ring`] as for
+    /// [`start_child`](Self::start_child), or with [`RingError::BadRequest`] if the owner runs
+    /// release 0.2.0.
+    ///
+    /// # Cancel safety
+    /// Once polled, the state may be deleted even if the future is dropped.
+    pub async fn discard_state(&self, id: impl Into<Name>) -> Result<(), ClusterChildError> {
+        self.command(id.into(), "discard_state").await
+    }
+
+    async fn command(&self, id: Name, tag: &'static str) -> Result<(), ClusterChildError> {
+        let request = tagged(tag, Term::atom("nil"));
+        match self.call_owner(&id, request, self.timeout).await? {
             ok if ok.is_atom("ok") => Ok(()),
             reply => Err(ClusterChildError::from_reply(reply.as_tuple())),
         }
@@ -503,11 +533,15 @@ impl ClusterChildError {
             other => Term::tuple(other.unwrap_or_default()),
         };
         Self::Child(match reason.as_tuple() {
+            Some([tag, _]) if tag.is_atom("bad_request") => {
+                return Self::Ring(RingError::BadRequest(reason));
+            }
             Some([tag, name]) if tag.is_atom("no_factory") => return Self::NoFactory(name.clone()),
             Some([tag, Term::Pid(pid)]) if tag.is_atom("already_started") => {
                 ChildError::AlreadyStarted(pid.clone())
             }
             _ if reason.is_atom("already_present") => ChildError::AlreadyPresent,
+            _ if reason.is_atom("running") => ChildError::Running,
             _ if reason.is_atom("not_found") => ChildError::NotFound,
             _ => ChildError::Start(reason),
         })

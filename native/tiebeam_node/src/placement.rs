@@ -33,7 +33,6 @@
 // differ, and `restart` restarts a failed member or a replica of a state machine.
 // `crash_loops` finds the slots that keep failing, and `failing` publishes them and such children.
 
-mod backlog;
 mod call_span;
 mod callbacks;
 mod crash_loops;

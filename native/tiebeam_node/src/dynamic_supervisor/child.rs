@@ -41,7 +41,8 @@ impl ClusterChild {
     }
 
     /// Sets how the child is terminated. Defaults to a five-second timeout. A move or a graceful
-    /// stop waits for it, unless [`Ring::release_timeout`](crate::Ring::release_timeout) is set.
+    /// stop waits for it, up to an explicit [`Ring::release_timeout`](crate::Ring::release_timeout)
+    /// and the stop's [grace period](crate::ClusterConfig::shutdown_grace_period).
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
         self

@@ -17,7 +17,8 @@ pub struct FailingChild {
     pub id: Name,
     /// The node that retries it.
     pub node: NodeName,
-    /// The reason for its latest failure, truncated to 500 bytes.
+    /// The reason for its latest failure, truncated to 500 bytes. If it fails to start with its
+    /// stored state, the text names the command that [discards](DynamicSupervisor::discard_state) it.
     pub reason: String,
 }
 

@@ -1,14 +1,17 @@
 //! One process of a child, and the task that acts as its parent, so that a slow start, drain or
 //! stop blocks no other child.
 
+mod drain;
+mod suspension;
+
 use std::convert::Infallible;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tiebeam_core::dynamic_supervisor::partition::{ChildId, Event, Handoff};
-use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
 use tiebeam_core::dynamic_supervisor::{Exit, ExitFacts, ExitReason, Phase};
 use tiebeam_core::placement::release::Mode;
 use tiebeam_wire::{Map, Pid, Term, value};
@@ -25,18 +28,11 @@ use crate::node::gen_server::{Started, Startup};
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::Work;
 use crate::placement::failing::reason_shape;
-use crate::placement::gate::{self, Gate, ServerProcess, system_request};
+use crate::placement::gate::{self, Gate, ServerProcess};
 use crate::placement::lease::{Lease, WithGrace};
 use crate::placement::links::{self, LinkWatch};
 use crate::term::name::{Name, term_of};
 use crate::util::panic::log_panic;
-
-/// How often a busy child is checked while it may finish its callback, and afterwards.
-const GRACE_INTERVAL: Duration = Duration::from_millis(10);
-const SUSPENDED_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often a draining child reports the length of its mailbox.
-const BACKLOG_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An event for the partition, with the reason for an exit or a failure, or a forwarded answer.
 pub(super) type Outcome = (Event, Option<Term>);
@@ -49,10 +45,11 @@ pub(super) struct Context {
     pub(super) outcomes: mpsc::UnboundedSender<Outcome>,
 }
 
-/// What the parent does next. Each command cancels the previous one.
+/// What the parent does next.
 #[derive(Clone, Copy)]
 pub(super) enum Command {
     Wait,
+    /// Release the child up to taking its state, or make a running release more urgent.
     Drain(Mode),
     /// Warn the children that are linked to this one, then stop it.
     Interrupt,
@@ -66,8 +63,8 @@ pub(super) struct Instance {
     /// Closes when the first attempt to register the child's name has finished.
     pub(super) registered: Option<oneshot::Receiver<()>>,
     tasks: Vec<Work<()>>,
-    /// Stops the child after its callback, while the lease is invalid.
-    pending_stop: Option<Work<()>>,
+    /// Parks the child after its callback, while the lease is invalid.
+    parking: Option<Work<()>>,
 }
 
 struct Shared {
@@ -77,8 +74,10 @@ struct Shared {
     parent: Pid,
     gate: Arc<Gate>,
     /// The factory that must accept the child's state, if it hands one off.
-    handoff: Option<(String, Factory)>,
+    handoff: Option<Factory>,
     is_suspendable: bool,
+    /// Whether the child must be rebuilt, because processes that were linked to it have been stopped.
+    has_cut_links: AtomicBool,
     shutdown: Shutdown,
     links: LinkWatch,
     /// Closes when the child's code has stopped running, and its state is dropped.
@@ -151,8 +150,9 @@ impl Instance {
             server,
             parent: parent.pid().clone(),
             gate,
-            handoff: hands_off.then(|| (name.to_owned(), Arc::clone(factory))),
+            handoff: hands_off.then(|| Arc::clone(factory)),
             is_suspendable,
+            has_cut_links: AtomicBool::new(false),
             shutdown: child.shutdown(),
             links,
             running,
@@ -168,7 +168,7 @@ impl Instance {
             commands,
             registered: None,
             tasks,
-            pending_stop: None,
+            parking: None,
         })
     }
 
@@ -200,26 +200,6 @@ impl Instance {
         self.tasks
             .push(runtime.work(Arc::clone(&self.shared).register(attempted)));
         self.registered = Some(registered);
-    }
-
-    /// Handles the end of the lease. A suspension does not stop the tasks that a child owns, so one
-    /// that can restart with its state is stopped instead.
-    pub(super) fn suspend(&mut self) {
-        let shared = &self.shared;
-        if !shared.is_suspendable || shared.server.has_unleased_links(&shared.parent) {
-            if shared.handoff.is_some() {
-                shared.gate.keep_final_state();
-            }
-            return shared.server.kill();
-        }
-        // The exit of a linked child would cost the other one its state.
-        if shared.handoff.is_some()
-            && !shared.server.has_local_links(&shared.parent)
-            && !shared.stop_if_idle()
-        {
-            let runtime = shared.context.partitions.settings.node().runtime();
-            self.pending_stop = Some(runtime.work(Arc::clone(shared).stop_after_callback()));
-        }
     }
 }
 
@@ -262,37 +242,15 @@ impl Shared {
             self.warn(Cause::Blocked);
             self.finished().await;
         }
-        if let Some(state) = self.gate.take_final_state() {
+        let value = self.gate.value().await;
+        if let Some(state) = value.and_then(|mut value| value.take_final_state()) {
             // A restart on this node does not store the state.
-            self.hand_off(state, usize::MAX);
+            match self.encode(state, usize::MAX) {
+                Ok(state) => self.report_drained(state, None),
+                Err(reason) => self.report_drained(Handoff::Failed, Some(reason)),
+            }
         }
         self.report(Event::Exited(self.id.clone(), exit), Some(reason));
-    }
-
-    /// Returns whether the child was stopped. Its deferred replies may use the grace period.
-    fn stop_if_idle(&self) -> bool {
-        let awaits_replies = self.context.lease.is_in_grace() && self.gate.owes_replies();
-        let is_frozen = !awaits_replies && self.gate.freeze_if_idle();
-        if is_frozen {
-            self.server.kill();
-        }
-        is_frozen
-    }
-
-    /// A callback that outlasts the grace period stays suspended, because the state may be
-    /// inconsistent until it ends.
-    async fn stop_after_callback(self: Arc<Self>) {
-        let lease = &self.context.lease;
-        let mut interval = GRACE_INTERVAL;
-        loop {
-            sleep(interval).await;
-            if !lease.is_in_grace() {
-                interval = SUSPENDED_INTERVAL;
-            }
-            if lease.current().is_some() || self.stop_if_idle() {
-                return;
-            }
-        }
     }
 
     fn classify(&self, reason: &Term, has_started: bool) -> Exit {
@@ -341,125 +299,57 @@ impl Shared {
         let _ = self.context.outcomes.send((event, reason));
     }
 
-    async fn execute_all(&self, mut commands: watch::Receiver<Command>) -> Infallible {
+    fn report_drained(&self, handoff: Handoff, reason: Option<Term>) {
+        self.report(Event::Drained(self.id.clone(), handoff), reason);
+    }
+
+    async fn execute_all(self: &Arc<Self>, mut commands: watch::Receiver<Command>) -> Infallible {
+        let mut is_drained = false;
         loop {
             let command = *commands.borrow_and_update();
+            let (mut observer, mode) = (commands.clone(), commands.clone());
+            let is_stop = |command: &Command| matches!(command, Command::Interrupt | Command::Stop);
             // Boxing keeps the task of an idle child small.
-            let execution = async {
-                match command {
-                    Command::Wait => {}
-                    Command::Drain(Mode::Optional) => {
-                        Box::pin(self.try_drain(Duration::from_millis(2_500))).await;
+            match command {
+                Command::Drain(_) if !is_drained => tokio::select! {
+                    biased;
+                    true = async { observer.wait_for(is_stop).await.is_ok() } => continue,
+                    (handoff, reason) = Box::pin(self.drain(mode)) => {
+                        is_drained = handoff != Handoff::Kept;
+                        // The partition repeats a drain that the answer has crossed.
+                        if is_stop(&commands.borrow_and_update()) {
+                            commands.mark_changed();
+                        }
+                        self.report_drained(handoff, reason);
                     }
-                    Command::Drain(_) => Box::pin(self.drain(Duration::from_secs(5))).await,
-                    Command::Interrupt => Box::pin(self.interrupt()).await,
-                    Command::Stop => Box::pin(self.stop()).await,
-                }
-                pending().await
-            };
-            tokio::select! {
-                Ok(()) = commands.changed() => {}
-                never = execution => return never,
+                },
+                Command::Wait | Command::Drain(_) => {}
+                Command::Interrupt => Box::pin(self.interrupt()).await,
+                Command::Stop => Box::pin(self.stop()).await,
+            }
+            if commands.changed().await.is_err() {
+                return pending().await;
             }
         }
     }
 
-    async fn drain(&self, replies: Duration) {
-        let report_backlog = async {
-            let mut previous = 0;
-            loop {
-                sleep(BACKLOG_INTERVAL).await;
-                let messages = self.mailbox_len();
-                if std::mem::replace(&mut previous, messages) > messages {
-                    self.report(Event::Progress(self.id.clone()), None);
-                }
-            }
+    /// Encodes a state as the argument list of the child's next start.
+    fn encode(&self, state: Term, max_bytes: usize) -> Result<Handoff, Term> {
+        let Some(factory) = &self.handoff else {
+            return Ok(Handoff::Stateless);
         };
-        tokio::select! {
-            () = self.drain_mailbox(replies) => {}
-            () = report_backlog => {}
+        drop(build(factory, &state)?);
+        let bytes = value::to_vec(&Term::list([state])).map_err(text)?;
+        if bytes.len() > max_bytes {
+            return Err(text(format!("state exceeds {max_bytes} bytes")));
         }
-    }
-
-    fn mailbox_len(&self) -> usize {
-        let router = self.context.partitions.settings.node().router();
-        let entry = router.process(self.server.pid());
-        entry.map_or(0, |entry| entry.mailbox.len())
-    }
-
-    async fn drain_mailbox(&self, replies: Duration) {
-        let (node, pid) = (self.context.partitions.settings.node(), self.server.pid());
-        self.context
-            .lease
-            .timeout(replies, self.gate.drain(node, pid))
-            .await;
-        if self.handoff.is_none() {
-            if self.mailbox_len() > 0 {
-                system_request(node, pid, "get_state").await;
-            }
-            return self.report(Event::Drained(self.id.clone(), Handoff::Stateless), None);
-        }
-        // A suspended child handles no more messages, so this is its final state.
-        if system_request(node, pid, "suspend").await.is_some()
-            && let Some(state) = system_request(node, pid, "get_state").await
-        {
-            self.hand_off(state, MAX_STATE_BYTES);
-        }
-    }
-
-    /// The gate stays open, because a caller that it refuses waits for the child's exit. A suspended
-    /// child takes no request either.
-    async fn try_drain(&self, limit: Duration) {
-        let (node, pid) = (self.context.partitions.settings.node(), self.server.pid());
-        let read_state = async {
-            system_request(node, pid, "suspend").await?;
-            while self.gate.owes_replies() {
-                system_request(node, pid, "resume").await?;
-                sleep(GRACE_INTERVAL).await;
-                system_request(node, pid, "suspend").await?;
-            }
-            system_request(node, pid, "get_state").await
-        };
-        if !links::may_reach_child(node, pid) {
-            let state = self.context.lease.timeout(limit, read_state).await;
-            match state
-                .flatten()
-                .and_then(|it| self.encode(it, MAX_STATE_BYTES))
-            {
-                Some(Ok(state)) => {
-                    return self.report(Event::Drained(self.id.clone(), state), None);
-                }
-                Some(Err(reason)) => {
-                    let warnings = &self.context.partitions.warnings;
-                    warnings.add(Cause::HandoffFailed, &self.id, Some(&reason));
-                }
-                None => {}
-            }
-            // One poll sends the request, which a busy child answers much later.
-            let _ = timeout(Duration::ZERO, system_request(node, pid, "resume")).await;
-        }
-        self.report(Event::Drained(self.id.clone(), Handoff::Kept), None);
-    }
-
-    fn encode(&self, state: Term, max_bytes: usize) -> Option<Result<Handoff, Term>> {
-        let (_, factory) = self.handoff.as_ref()?;
-        Some(encode_state(factory, state, max_bytes).map(|bytes| Handoff::State(bytes.into())))
-    }
-
-    fn hand_off(&self, state: Term, max_bytes: usize) {
-        let (handoff, reason) = match self.encode(state, max_bytes) {
-            Some(Ok(state)) => (state, None),
-            Some(Err(reason)) => (Handoff::Failed, Some(reason)),
-            None => return,
-        };
-        self.report(Event::Drained(self.id.clone(), handoff), reason);
+        Ok(Handoff::State(bytes.into()))
     }
 
     /// Logs a server that keeps the default of `GenServer::state`, before a move drops its state.
     async fn check_handoff(self: Arc<Self>) {
-        let node = self.context.partitions.settings.node();
-        let state = system_request(node, self.server.pid(), "get_state").await;
-        if let (Some((_, factory)), Some(state)) = (&self.handoff, state)
+        let state = self.server.system_request(Term::atom("get_state")).await;
+        if let (Some(factory), Some(state)) = (&self.handoff, state)
             && state.is_atom("undefined")
             && build(factory, &state).is_err()
         {
@@ -531,15 +421,6 @@ fn start_failure(reason: Term, is_code_missing: bool) -> (Exit, Term) {
 fn build(factory: &Factory, argument: &Term) -> Result<Body, Term> {
     let built = catch_unwind(AssertUnwindSafe(|| value::stored(|| factory(argument))));
     built.map_err(|panic| log_panic(&*panic))?.map_err(text)
-}
-
-fn encode_state(factory: &Factory, state: Term, max_bytes: usize) -> Result<Vec<u8>, Term> {
-    drop(build(factory, &state)?);
-    let bytes = value::to_vec(&Term::list([state])).map_err(text)?;
-    if bytes.len() > max_bytes {
-        return Err(text(format!("state exceeds {max_bytes} bytes")));
-    }
-    Ok(bytes)
 }
 
 fn text(error: impl ToString) -> Term {

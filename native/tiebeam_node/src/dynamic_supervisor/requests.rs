@@ -170,7 +170,7 @@ fn parse_plain(term: &Term, current: Option<&Pid>) -> Result<Request, Term> {
             Request::TerminateProcess
         }
         ("terminate_child", _) => return Err(error(Term::atom("not_found"))),
-        ("discard_state", any) if any.is_atom("nil") => Request::DiscardState,
+        ("discard_state", _) => Request::DiscardState,
         ("locate", _) => Request::Locate,
         ("ticket", _) => Request::Ticket,
         _ => return Err(tagged_error("bad_request", term.clone())),

@@ -564,7 +564,12 @@ async fn dispatch<S: GenServer>(
     suspension: &mut Suspension,
 ) -> Flow {
     if let Some((from, request)) = system_request(&signal) {
-        let (from, state) = (reply_to_of(process, from), server.state());
+        let from = reply_to_of(process, from);
+        // A state may be large.
+        let state = match request.is_atom("get_state") || request.is_atom("get_status") {
+            true => server.state(),
+            false => Term::atom("undefined"),
+        };
         let end = system(
             state,
             process,

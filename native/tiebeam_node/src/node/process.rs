@@ -178,6 +178,7 @@ pub struct Process {
     /// Whether the process exits when its task finishes, instead of on drop.
     managed: bool,
     refuses_system_messages: bool,
+    on_unhandled_casts: Option<Box<dyn FnOnce(Vec<Term>) + Send + Sync>>,
 }
 
 impl Process {
@@ -191,6 +192,7 @@ impl Process {
             last_bytes: 0,
             managed,
             refuses_system_messages: false,
+            on_unhandled_casts: None,
         }
     }
 
@@ -217,6 +219,14 @@ impl Process {
     /// must then ignore the message.
     pub(crate) fn refuse_system_messages(&mut self) {
         self.refuses_system_messages = true;
+    }
+
+    /// Passes the casts that are left in the mailbox to `take`, when the process is dropped.
+    pub(crate) fn on_unhandled_casts(
+        &mut self,
+        take: impl FnOnce(Vec<Term>) + Send + Sync + 'static,
+    ) {
+        self.on_unhandled_casts = Some(Box::new(take));
     }
 
     /// The node that delivered the last signal. Unlike node names inside a message, the sender
@@ -481,6 +491,10 @@ impl Drop for Waiting<'_> {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        if let Some(take) = self.on_unhandled_casts.take() {
+            let items = std::iter::from_fn(|| self.receiver.try_recv());
+            take(items.filter_map(into_cast).collect());
+        }
         if !self.managed {
             let reason = if std::thread::panicking() {
                 "panic"
@@ -535,6 +549,17 @@ impl fmt::Debug for ReceiveError {
                 .field("message", &Excerpt(message))
                 .finish(),
         }
+    }
+}
+
+fn into_cast(item: Item) -> Option<Term> {
+    let Item::Message { mut message, .. } = item else {
+        return None;
+    };
+    message.decode_deferred();
+    match message.as_tuple()? {
+        [tag, cast] if tag.is_atom("$gen_cast") => Some(cast.clone()),
+        _ => None,
     }
 }
 

@@ -1,20 +1,22 @@
-//! The runner of a pool or singleton: acquire, run, release.
+//! The runner of a pool's worker or a singleton: acquire, hold, release.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::dynamic_supervisor::Phase;
-use tiebeam_core::placement::crash_loop::Event;
-use tiebeam_wire::{Pid, Term};
+use tiebeam_core::placement::crash_loop;
+use tiebeam_core::placement::release::{Action, Event, Mode, Settings};
+use tiebeam_wire::Term;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::backlog::limit_worker;
 use super::lease::Lease;
+use super::release::Watcher;
 use super::runner::{ReleaseReason, RunnerControl, Slot};
 use super::task::Task;
 use crate::util::panic::caught;
+use crate::util::time::core_duration;
 
 /// The steps of a slot's work.
 pub(crate) trait Callbacks: Send + Sync + 'static {
@@ -26,10 +28,7 @@ pub(crate) trait Callbacks: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Term>> + Send;
 
     /// Runs while the slot is owned. Returns only on failure, with the reason.
-    fn hold(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Term> + Send {
-        let _ = (slot, lease);
-        std::future::pending()
-    }
+    fn hold(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Term> + Send;
 
     /// Called when the work fails, before it is retried here or elsewhere.
     fn failed(&self, slot: u32, reason: &Term) -> impl Future<Output = ()> + Send {
@@ -37,13 +36,14 @@ pub(crate) trait Callbacks: Send + Sync + 'static {
         async {}
     }
 
-    /// The process whose mailbox [`Self::release`] waits for.
-    fn worker(&self, slot: u32) -> Option<Pid> {
+    /// Lets the work finish its requests, up to [`Action::Stop`].
+    fn drain(&self, slot: u32, watcher: &mut Watcher<'_>) -> impl Future<Output = ()> + Send {
         let _ = slot;
-        None
+        watcher.report(Event::Finished);
+        async {}
     }
 
-    /// Called when another node is about to acquire the slot, or may already have.
+    /// Stops the work, and runs its cleanup code. Dropping the future kills it.
     fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
 }
 
@@ -56,13 +56,12 @@ pub(crate) async fn run<W: Callbacks>(
     let mut killed = slot.control.clone();
     let (mut phase, mut releasing) = (Phase::Start, false);
     let _run = slot.crash_loops.starting(slot.number());
+    // Its callers go through a gate.
     slot.requests.discard();
     let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
-        outcome = run_slot(work, &mut slot, task, &mut phase, &mut releasing) => {
-            Some(outcome)
-        }
+        outcome = run_slot(&**work, &slot, task, &mut phase, &mut releasing) => Some(outcome),
     };
     if let Some(Err(reason)) = &outcome
         && killed.borrow().release.is_none()
@@ -80,46 +79,74 @@ pub(crate) async fn run<W: Callbacks>(
 /// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when
 /// [`Callbacks::release`] is called.
 async fn run_slot<W: Callbacks>(
-    work: &Arc<W>,
-    runner: &mut Slot,
+    work: &W,
+    runner: &Slot,
     task: &Task,
     phase: &mut Phase,
     releasing: &mut bool,
 ) -> Result<(), Term> {
-    let (slot, release_timeout) = (runner.number(), task.release_timeout);
-    let Slot {
-        lease,
-        control,
-        crash_loops,
-        ..
-    } = runner;
-    let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
+    let (slot, lease, mut control) = (runner.number(), &runner.lease, runner.control.clone());
+    let is_lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
     // A graceful release lets `on_acquire` finish.
     tokio::select! {
         biased;
-        () = wait_for(control, lost) => {}
+        () = wait_for(&mut control, is_lost) => {}
         owned = caught(work.on_acquire(slot, lease)) => {
             owned.flatten()?;
             *phase = Phase::Run;
-            crash_loops.record(slot, Event::Started);
+            runner.crash_loops.record(slot, crash_loop::Event::Started);
         }
     }
     let failed = tokio::select! {
         biased;
-        () = wait_for(control, |control| control.release.is_some()) => None,
+        () = wait_for(&mut control, |control| control.release.is_some()) => None,
         reason = caught(work.hold(slot, lease)) => Some(reason.unwrap_or_else(|panic| panic)),
     };
     if let Some(reason) = failed {
-        let _ = timeout(release_timeout, caught(work.failed(slot, &reason))).await;
+        let _ = timeout(task.release_timeout, caught(work.failed(slot, &reason))).await;
         return Err(reason);
+    }
+
+    let mode = || {
+        let control = *runner.control.borrow();
+        match control.mode(task) {
+            // Without voters, the loser of a conflict stops gracefully.
+            _ if is_lost(control) => Mode::Stop(task.node().own_stop_plan()),
+            // Its move costs no state.
+            Mode::Optional => Mode::Drain,
+            mode => mode,
+        }
+    };
+    let settings = Settings {
+        has_state: false,
+        timeout: task.stall_timeout(),
+        exit_timeout: core_duration(task.release_timeout),
+    };
+    let mut watcher = Watcher::new(settings, &mode);
+    let has_drained = tokio::select! {
+        biased;
+        () = wait_for(&mut control, is_lost), if !task.is_eventual() => false,
+        () = work.drain(slot, &mut watcher) => true,
+    };
+    if !has_drained {
+        watcher.restart();
+        watcher.report(Event::Finished);
     }
     let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
     *releasing = true;
-    let worker = work.worker(slot);
+    let is_over = async {
+        loop {
+            match watcher.next(|| false).await {
+                Action::Stalled(total) => task.node().stop_stalled(total),
+                Action::Kill => break,
+                _ => {}
+            }
+        }
+    };
     tokio::select! {
         biased;
         _ = caught(work.release(slot, reason)) => {}
-        () = limit_worker(worker, task) => {}
+        () = is_over => {}
     }
     Ok(())
 }

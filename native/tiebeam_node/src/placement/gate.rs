@@ -6,26 +6,25 @@
 //! slot's lease.
 
 mod caller;
+mod gated;
+mod release;
 mod server;
+mod value;
 
-use std::future::pending;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
 use super::lease::Lease;
-use crate::node::Node;
-use crate::node::gen_server::{self, Answer, Flow, GenServer};
-use crate::node::process::{Permits, Process, ReplyTo, Signal, reply_to_of};
-use crate::node::request;
-use crate::term::message::{DecodeError, FromTerm};
+use crate::node::process::{Permits, ReplyTo};
 use crate::util::sync::Mutex;
-use crate::util::time::deadline_in;
-use caller::Envelope;
 pub(crate) use caller::{Kind, Target, send};
+pub(crate) use gated::Gated;
+pub(crate) use release::Draining;
 pub(crate) use server::{ServerProcess, killed};
+use value::AnyValue;
 
 /// Adds a server's gate to the metadata of its name or group membership.
 pub(crate) fn publish(mut meta: Map, server: &Pid) -> Term {
@@ -37,24 +36,28 @@ pub(crate) fn publish(mut meta: Map, server: &Pid) -> Term {
 #[derive(Default)]
 pub(crate) struct Gate {
     calls: Mutex<Calls>,
+    value: OnceLock<Arc<tokio::sync::Mutex<dyn AnyValue>>>,
+    concurrent: OnceLock<Permits>,
+    /// The number of callbacks that have ended.
+    handled: AtomicU64,
     has_new_cast: AtomicBool,
-    /// The lease that each callback needs to begin, if the server is
-    /// [stopped when idle](Gate::freeze_if_idle).
+    /// Whether casts are dropped, so that a stop can still save the state.
+    is_shedding: AtomicBool,
+    shed: AtomicUsize,
+    keeps_final_state: AtomicBool,
+    /// The lease that each callback needs to begin, if the server is parked without it.
     lease: Option<Arc<Lease>>,
 }
 
 #[derive(Default)]
 struct Calls {
-    is_closed: bool,
-    is_used: bool,
+    /// The requests that wait while the gate is closed. They have no receipts, so their callers
+    /// retry when the server exits.
+    held: Option<Vec<(Term, ReplyTo)>>,
     /// Calls whose replies the server has deferred, with the deadlines of their callers.
     deferred: Vec<(ReplyTo, Instant)>,
-    keeps_final_state: bool,
-    final_state: Option<Term>,
-    /// With a lease: whether the server is between callbacks, and has not decided to stop.
-    is_idle: bool,
-    is_frozen: bool,
-    concurrent: Option<Permits>,
+    /// Whether a release no longer waits for them.
+    is_abandoned: bool,
 }
 
 impl Gate {
@@ -66,55 +69,15 @@ impl Gate {
         }
     }
 
-    /// Lets no further callback begin, unless one or a concurrent call is running. Returns whether
-    /// the server can now be killed without losing its [state](Self::take_final_state).
-    pub(crate) fn freeze_if_idle(&self) -> bool {
-        let mut calls = self.calls.lock();
-        if calls.is_idle && calls.concurrent.as_ref().is_none_or(|it| it.in_use() == 0) {
-            (calls.is_frozen, calls.keeps_final_state) = (true, true);
-        }
-        calls.is_frozen
+    /// Waits for the end of the server's callback. No other begins while the result is held.
+    pub(crate) async fn value(
+        &self,
+    ) -> Option<tokio::sync::MutexGuard<'_, dyn AnyValue + 'static>> {
+        Some(self.value.get()?.lock().await)
     }
 
-    async fn enter(&self) {
-        let Some(lease) = &self.lease else { return };
-        if lease.current().is_none() && self.calls.lock().is_idle {
-            // Boxing keeps the task of a server small.
-            Box::pin(lease.valid()).await;
-        }
-        let is_frozen = {
-            let mut calls = self.calls.lock();
-            calls.is_idle = false;
-            calls.is_frozen
-        };
-        if is_frozen {
-            pending().await
-        }
-    }
-
-    fn leave(&self, process: &Process) {
-        if self.lease.is_some() {
-            let mut calls = self.calls.lock();
-            calls.is_idle = true;
-            (calls.concurrent).get_or_insert_with(|| process.permits().clone());
-        }
-    }
-
-    /// Closes the gate and waits for admitted calls to complete. Later callers retry once the
-    /// server has exited.
-    pub(crate) async fn drain(&self, node: &Node, server: &Pid) {
-        let is_used = {
-            let mut calls = self.calls.lock();
-            calls.is_closed = true;
-            calls.is_used
-        };
-        // A barrier: the reply arrives after the call in progress.
-        if is_used && system_request(node, server, "get_state").await.is_some() {
-            let deferred = self.calls.lock().deferred.clone();
-            for (from, deadline) in deferred {
-                let _ = timeout_at(deadline, from.closed()).await;
-            }
-        }
+    pub(crate) fn has_concurrent_calls(&self) -> bool {
+        self.concurrent.get().is_some_and(|it| it.in_use() > 0)
     }
 
     /// Whether the server has taken a cast from its mailbox since the last call of this method.
@@ -129,19 +92,75 @@ impl Gate {
         deferred.any(|(from, deadline)| now < *deadline && !from.is_closed())
     }
 
-    /// Makes the server leave its state here if it is killed between two messages.
+    /// Makes the server's [value](Self::value) keep its state if it is killed between two messages.
     pub(crate) fn keep_final_state(&self) {
-        self.calls.lock().keeps_final_state = true;
+        self.keeps_final_state.store(true, Ordering::Release);
     }
 
-    pub(crate) fn take_final_state(&self) -> Option<Term> {
-        self.calls.lock().final_state.take()
+    fn awaits_replies(&self) -> bool {
+        self.owes_replies() && !self.calls.lock().is_abandoned
     }
 
-    fn admit(&self) -> bool {
+    /// Waits until the calls that are deferred now have ended.
+    fn replied(&self) -> impl Future<Output = ()> + use<> {
+        let deferred = self.calls.lock().deferred.clone();
+        async {
+            for (from, deadline) in deferred {
+                let _ = timeout_at(deadline, from.closed()).await;
+            }
+        }
+    }
+
+    fn abandon(&self) {
+        self.calls.lock().is_abandoned = true;
+    }
+
+    fn handled(&self) -> u64 {
+        self.handled.load(Ordering::Relaxed)
+    }
+
+    fn shed(&self) {
+        self.is_shedding.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_shedding(&self) -> bool {
+        self.is_shedding.load(Ordering::Relaxed)
+    }
+
+    /// The number of casts that were dropped since the last call.
+    pub(crate) fn take_shed(&self) -> usize {
+        self.shed.swap(0, Ordering::Relaxed)
+    }
+
+    fn hold(&self) {
+        self.calls.lock().held.get_or_insert_default();
+    }
+
+    /// A caller waits for each request's reply, so none can overtake its own held one.
+    fn open(&self) {
         let mut calls = self.calls.lock();
-        calls.is_used = true;
-        !calls.is_closed
+        let held = calls.held.take();
+        calls.is_abandoned = false;
+        drop(calls);
+        for (request, from) in held.into_iter().flatten() {
+            if !from.is_closed() {
+                from.requeue(request);
+            }
+        }
+    }
+
+    /// Returns the request, unless it is held. Callers beyond `limit` time out, or retry when the
+    /// server exits.
+    fn admit(&self, request: Term, from: &ReplyTo, limit: usize) -> Option<Term> {
+        let mut calls = self.calls.lock();
+        let Some(held) = &mut calls.held else {
+            return Some(request);
+        };
+        from.set_answered();
+        if held.len() < limit {
+            held.push((request, from.observer()));
+        }
+        None
     }
 
     fn defer(&self, from: &ReplyTo, deadline: Instant) {
@@ -153,189 +172,5 @@ impl Gate {
             deferred.reserve(deferred.len());
         }
         deferred.push((from.observer(), deadline));
-    }
-}
-
-/// Sends an OTP `sys` request. Returns `None` if the server exits first.
-pub(crate) async fn system_request(
-    node: &Node,
-    server: &Pid,
-    request: &'static str,
-) -> Option<Term> {
-    let mut caller = node.spawn_anonymous().ok()?;
-    caller.monitor(server);
-    let from = Term::tuple([Term::from(caller.pid()), Term::atom("reply")]);
-    let message = Term::tuple([Term::atom("system"), from, Term::atom(request)]);
-    caller.send(server, message).ok()?;
-    match caller.recv().await? {
-        Signal::Message(reply) => reply.as_tuple()?.last().cloned(),
-        _ => None,
-    }
-}
-
-/// Wraps a server to also accept calls from [`send`].
-pub(crate) struct Gated<S: GenServer> {
-    server: S,
-    gate: Arc<Gate>,
-    /// Whether the server is between callbacks, so that its state is consistent.
-    is_idle: bool,
-    /// Whether other nodes run equivalent servers, on which a refused caller can retry.
-    pub(crate) has_replicas: bool,
-}
-
-impl<S: GenServer> Drop for Gated<S> {
-    fn drop(&mut self) {
-        if self.is_idle && self.gate.calls.lock().keeps_final_state {
-            let state = self.server.state();
-            self.gate.calls.lock().final_state = Some(state);
-        }
-    }
-}
-
-/// A call as it arrived, neither copied nor decoded.
-pub(crate) struct Received(Term);
-
-impl FromTerm for Received {
-    fn from_term(term: &Term) -> Result<Self, DecodeError> {
-        Ok(Self(term.clone()))
-    }
-
-    fn from_received(term: &mut Term) -> Result<Self, DecodeError> {
-        Ok(Self(std::mem::replace(term, Term::List(Vec::new()))))
-    }
-}
-
-impl<S: GenServer> Gated<S> {
-    pub(crate) fn new(server: S, gate: Arc<Gate>) -> Self {
-        Self {
-            server,
-            gate,
-            is_idle: false,
-            has_replicas: false,
-        }
-    }
-
-    /// Checks the lease for each message, since one poll of the process can handle many.
-    async fn begin_callback(&mut self, process: &Process) {
-        process.entry().leases.valid().await;
-        self.gate.enter().await;
-        self.is_idle = false;
-    }
-
-    fn end_callback(&mut self, process: &Process, stops: bool) {
-        self.is_idle = true;
-        if !stops {
-            self.gate.leave(process);
-        }
-    }
-
-    async fn admit(
-        &mut self,
-        mut message: Term,
-        from: &ReplyTo,
-        process: &Process,
-    ) -> Answer<S::Reply> {
-        let Some((call, request)) = Envelope::open(&mut message) else {
-            return self.call(message, from, process).await;
-        };
-        // A request without a receipt may be sent again, so it must not be handled. Nothing is
-        // sent if another thread has just killed the process.
-        let confirm = |receipt: ReplyTo| {
-            receipt.reply_without_lease(Term::atom("received")).is_ok()
-                && process.entry().is_alive()
-        };
-        if !(self.gate.admit() && reply_to_of(process, &call.receipt).is_some_and(confirm)) {
-            // The caller awaits the exit, and then retries.
-            from.set_answered();
-            return Answer::Later;
-        }
-        if call.kind == Kind::Cast {
-            // The caller may be gone.
-            let _ = from.clone().reply_without_lease(Term::atom("ok"));
-            from.set_answered();
-            return match gen_server::cast(&mut self.server, process, request).await {
-                Flow::Continue => Answer::Later,
-                Flow::Stop(reason) => Answer::Stop(reason),
-            };
-        }
-        let deadline = deadline_in(call.timeout);
-        let reply = self.call(request, from, process).await;
-        if matches!(reply, Answer::Later) {
-            self.gate.defer(from, deadline);
-        }
-        reply
-    }
-
-    async fn call(
-        &mut self,
-        mut request: Term,
-        from: &ReplyTo,
-        process: &Process,
-    ) -> Answer<S::Reply> {
-        match request::read::<S, _>("call", &mut request) {
-            Ok(request) => self.server.handle_call(request, from, process).await,
-            Err(error) => {
-                from.clone().refuse(request, &error).await;
-                Answer::Later
-            }
-        }
-    }
-}
-
-impl<S: GenServer> GenServer for Gated<S> {
-    type Call = Received;
-    type Cast = S::Cast;
-    type Reply = S::Reply;
-
-    async fn init(&mut self, process: &Process) -> Result<(), Term> {
-        // A draining node keeps serving a unique server's calls. The gate drains them when it moves.
-        process
-            .entry()
-            .is_server
-            .store(self.has_replicas, Ordering::Release);
-        self.server.init(process).await?;
-        self.end_callback(process, false);
-        Ok(())
-    }
-
-    async fn handle_call(
-        &mut self,
-        Received(message): Received,
-        from: &ReplyTo,
-        process: &Process,
-    ) -> Answer<Self::Reply> {
-        self.begin_callback(process).await;
-        let reply = self.admit(message, from, process).await;
-        let stops = matches!(reply, Answer::Stop(_) | Answer::ReplyAndStop(..));
-        self.end_callback(process, stops);
-        reply
-    }
-
-    async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
-        self.begin_callback(process).await;
-        self.gate.has_new_cast.store(true, Ordering::Relaxed);
-        let flow = self.server.handle_cast(message, process).await;
-        self.end_callback(process, matches!(flow, Flow::Stop(_)));
-        flow
-    }
-
-    async fn handle_info(&mut self, signal: Signal, process: &Process) -> Flow {
-        self.begin_callback(process).await;
-        let flow = self.server.handle_info(signal, process).await;
-        self.end_callback(process, matches!(flow, Flow::Stop(_)));
-        flow
-    }
-
-    async fn terminate(&mut self, reason: &Term, process: &Process) {
-        self.begin_callback(process).await;
-        self.server.terminate(reason, process).await;
-    }
-
-    fn state(&self) -> Term {
-        self.server.state()
-    }
-
-    fn concurrent_calls(&self) -> usize {
-        self.server.concurrent_calls()
     }
 }

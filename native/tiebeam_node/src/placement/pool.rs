@@ -1,30 +1,24 @@
 //! Cluster-wide pools: workers on all or some participating nodes, and request routing to them.
 
+mod workers;
+
 use std::cell::LazyCell;
-use std::collections::HashMap;
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
 use serde::Serialize;
 use tiebeam_core::NodeName;
-use tiebeam_core::dynamic_supervisor::ReleasePlan;
-use tiebeam_core::placement::casts::BacklogPlan;
 use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_core::placement::{self, DEFAULT_WEIGHT, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
-use tiebeam_wire::{Map, Pid, Term};
+use tiebeam_wire::{Pid, Term};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 
-use super::callbacks::{self, Callbacks};
-use super::gate::{self, Gate, Gated, Kind, ServerProcess, Target};
-use super::lease::Lease;
-use super::links;
+use super::gate::{self, Kind, Target};
 use super::member::TaskMember;
-use super::runner::{ReleaseReason, Slot, Work};
+use super::outgoing::{Hop, Outgoing, Receivers};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{Task, TaskKind};
 use crate::cluster::membership::ClusterHandle;
@@ -32,14 +26,13 @@ use crate::cluster::raft::{LeadershipError, Token};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::node::gen_server::{GenServer, Startup, is_serving, run_lifecycle};
+use crate::node::gen_server::{GenServer, is_serving};
+use crate::node::process::encoded;
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
-use crate::util::log::warn;
-use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::time::{core_duration, std_duration};
+pub(crate) use workers::Workers;
 
 /// A pool of workers spread across the cluster, callable from any node. For a node-local pool, use
 /// [`WorkerPool`](crate::WorkerPool). Clones share the same pool.
@@ -85,10 +78,11 @@ use crate::util::time::{core_duration, std_duration};
 #[derive(Clone)]
 pub struct ClusterPool {
     task: Task,
+    outgoing: Arc<Outgoing<Self>>,
 }
 
 /// How a request is routed to a worker.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Route {
     /// A random worker, in proportion to the [weight](ClusterPool::weight) of its node.
@@ -112,16 +106,19 @@ impl Route {
 impl ClusterHandle {
     /// Returns a handle to the cluster-wide pool with this name.
     pub fn pool(&self, name: impl Into<Name>) -> ClusterPool {
-        ClusterPool {
-            task: Task {
-                sharing: Sharing::Local,
-                ..Task::new(self, TaskKind::Pool, name.into())
-            },
-        }
+        ClusterPool::new(Task {
+            sharing: Sharing::Local,
+            ..Task::new(self, TaskKind::Pool, name.into())
+        })
     }
 }
 
 impl ClusterPool {
+    fn new(task: Task) -> Self {
+        let outgoing = Outgoing::of(&task);
+        Self { task, outgoing }
+    }
+
     /// Sets how many participating nodes run a worker, from 1 to 4,096. Must be the same on all
     /// nodes. By default, all of them do.
     #[must_use]
@@ -143,9 +140,12 @@ impl ClusterPool {
 
     task_settings!();
 
-    /// Sets how long a stopping worker has to handle its remaining messages before it is killed.
-    /// By default it has five seconds, or up to 35 while its mailbox shrinks. The number of messages
-    /// that it leaves is logged.
+    /// Sets how long a stop waits for a worker that makes no progress, and how long a worker's
+    /// [`terminate`](GenServer::terminate) may run. The defaults are up to 18 and 5 seconds.
+    ///
+    /// A worker first handles its remaining messages: in a drain without a deadline, and in a stop
+    /// within the [grace period](crate::ClusterConfig::shutdown_grace_period). Those that it leaves
+    /// are logged and counted.
     #[must_use]
     pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
         self.task.release_timeout = release_timeout;
@@ -188,14 +188,19 @@ impl ClusterPool {
     /// dial.
     fn reachable(&self) -> Vec<Registration> {
         let mut workers = self.registrations();
-        let node = self.task.node();
-        let connected = |Registration { pid, .. }: &Registration| {
-            pid.node == *node.name() || node.router().connection(&pid.node).is_some()
-        };
+        let connected = |worker: &Registration| self.is_reachable(&worker.pid);
         if workers.iter().any(connected) {
             workers.retain(connected);
         }
         workers
+    }
+
+    fn is_reachable(&self, pid: &Pid) -> bool {
+        let node = self.task.node();
+        match pid.node == *node.name() {
+            true => node.is_process_alive(pid),
+            false => node.router().connection(&pid.node).is_some(),
+        }
     }
 
     fn registrations(&self) -> Vec<Registration> {
@@ -296,7 +301,9 @@ impl ClusterPool {
     }
 
     fn target(&self, route: &Route) -> Option<Target> {
-        self.choose(route).map(Target::from)
+        // A call must not overtake the casts that wait.
+        let worker = self.outgoing.flush(self, route).then(|| self.choose(route));
+        worker.flatten().map(Target::from)
     }
 
     /// Calls all workers concurrently and returns each reply or error. Returns an empty list
@@ -341,19 +348,50 @@ impl ClusterPool {
         Ok(calls.join_all().await)
     }
 
-    /// Casts a request to a worker without blocking. Returns false if no worker is known.
+    /// Casts a request to a worker without blocking. While the only worker moves to another node, or
+    /// restarts, the cast waits on this node.
     ///
-    /// A worker handles its casts before a graceful stop, within [`ClusterPool::release_timeout`].
-    /// Casts keep their order only per worker: when a key moves, its new worker does not wait for
-    /// the old one. A [`Ring`](crate::Ring) does.
-    pub fn cast<R: Serialize + ?Sized>(
-        &self,
-        route: Route,
-        request: &R,
-    ) -> Result<bool, SendError> {
-        match self.choose(&route) {
-            Some(worker) => self.task.node().cast(&worker.pid, request).map(|()| true),
-            None => Ok(false),
+    /// A worker handles its casts before it moves or stops gracefully. If it loses its lease, those
+    /// that it has not begun go to the next worker. Casts keep their order only per worker: when a
+    /// key moves, its new worker does not wait for the old one. A [`Ring`](crate::Ring) does.
+    ///
+    /// # Errors
+    /// The request was not sent. [`RouteError::NoWorker`] means that no worker is live, and that no
+    /// node will start one, or none has for five seconds.
+    pub fn cast<R: Serialize + ?Sized>(&self, route: Route, request: &R) -> Result<(), RouteError> {
+        if let Route::Key(key) = &route {
+            key.check().map_err(RouteError::Name)?;
+        }
+        self.cast_term(route, encoded(request).map_err(CallError::from)?)
+    }
+
+    fn cast_term(&self, route: Route, request: Term) -> Result<(), RouteError> {
+        let hop = self.hop(&route);
+        let is_sent = self.outgoing.cast(self, route, hop, request);
+        (is_sent.map_err(CallError::from)?.then_some(())).ok_or(RouteError::NoWorker)
+    }
+}
+
+impl Receivers for ClusterPool {
+    type Lane = Route;
+
+    fn task(&self) -> &Task {
+        &self.task
+    }
+
+    fn hop(&self, route: &Route) -> Hop {
+        if let Some(worker) = self.choose(route).filter(|it| self.is_reachable(&it.pid)) {
+            return Hop::Send(worker.pid);
+        }
+        let eligible = self.members();
+        let is_eligible = |pid: &Pid| eligible.iter().any(|it| it.as_str() == pid.node.as_str());
+        let mut participants = self.task.participant_metadata();
+        let has_successor =
+            participants.any(|(pid, _)| is_eligible(&pid) && self.is_reachable(&pid));
+        // The leader's worker has no successor.
+        match has_successor && *route != Route::Leader {
+            true => Hop::Wait,
+            false => Hop::Refuse,
         }
     }
 }
@@ -369,12 +407,12 @@ impl fmt::Debug for ClusterPool {
 /// A handle to the local participant in a pool.
 pub type ClusterPoolMember = TaskMember;
 
-/// Error returned by a pool call.
+/// Error returned by a pool call or cast.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
-    /// No worker for the route was reachable within the timeout. The request was not delivered.
-    #[error("timed out waiting for a worker; check that a reachable node has started the pool")]
+    /// No worker for the route was reachable in time. The request was not delivered.
+    #[error("no worker is available; check that a reachable node has started the pool")]
     NoWorker,
     /// The key is too long, or is not a valid name.
     #[error("{0}")]
@@ -387,162 +425,6 @@ pub enum RouteError {
 impl From<CallError> for RouteError {
     fn from(error: CallError) -> Self {
         Self::Call(error)
-    }
-}
-
-/// The `Work` implementation for pools: the local workers, by slot.
-pub(crate) struct Workers<F> {
-    task: Task,
-    /// The process group in which callers find the workers.
-    group: Name,
-    worker: Arc<F>,
-    running: Mutex<HashMap<u32, Worker>>,
-}
-
-/// A worker's process, which is killed when this is dropped.
-struct Worker {
-    node: Node,
-    server: ServerProcess,
-    gate: Arc<Gate>,
-}
-
-impl Worker {
-    /// Waits for the casts of senders that have not seen the worker leave its group.
-    async fn await_late_casts(&self, plan: BacklogPlan) {
-        self.gate.take_new_cast();
-        let quiet = async {
-            sleep(std_duration(plan.quiet)).await;
-            while self.gate.take_new_cast() {
-                sleep(std_duration(plan.quiet)).await;
-            }
-        };
-        let _ = timeout(std_duration(plan.late), quiet).await;
-    }
-}
-
-impl<F> Workers<F> {
-    pub(crate) fn new(task: &Task, group: Name, worker: Arc<F>) -> Self {
-        Self {
-            task: task.clone(),
-            group,
-            worker,
-            running: Mutex::default(),
-        }
-    }
-
-    fn running(&self) -> MutexGuard<'_, HashMap<u32, Worker>> {
-        self.running.lock()
-    }
-}
-
-impl<S, F> Work for Workers<F>
-where
-    S: GenServer,
-    F: Fn(Option<Token>) -> S + Send + Sync + 'static,
-{
-    async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
-        callbacks::run(&self, slot, &task).await
-    }
-}
-
-impl<S, F> Callbacks for Workers<F>
-where
-    S: GenServer,
-    F: Fn(Option<Token>) -> S + Send + Sync + 'static,
-{
-    async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
-        let token = lease.token();
-        let (node, local) = (self.task.node(), self.task.sharing == Sharing::Local);
-        let mut meta = Map::new();
-        if !local {
-            meta.insert(Term::atom("slot"), Term::from(slot));
-            meta.insert(Term::atom("token"), Term::from(token.0));
-        }
-        let reason = |error: &dyn fmt::Display| Term::from(error.to_string());
-        // Spawn first: otherwise a spawn failure would drop the server here, where its destructor
-        // must not block.
-        let process = node.spawn_anonymous().map_err(|error| reason(&error))?;
-        let gate = Arc::default();
-        let mut server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
-        server.has_replicas = !self.task.is_singleton();
-        let (startup, started) = Startup::new(None, None);
-        let server = ServerProcess::run(process, lease, |process| {
-            run_lifecycle(server, process, startup)
-        });
-        // From here on the worker is killed if this future is dropped.
-        let worker = Worker {
-            node: node.clone(),
-            server,
-            gate,
-        };
-        started.wait().await.map_err(|error| reason(&error))?;
-        let (cluster, group, pid) = (&self.task.cluster, self.group.clone(), worker.server.pid());
-        let meta = gate::publish(meta, pid);
-        let joined = match self.task.is_singleton() {
-            true => cluster.groups().join_term(group, pid, &meta).await,
-            false => cluster.offers().add(group, pid, meta, !local).await,
-        };
-        // A worker that has already exited did start, and `hold` returns its reason.
-        if worker.server.is_alive() {
-            joined.map_err(|error| reason(&error))?;
-        }
-        self.running().insert(slot, worker);
-        Ok(())
-    }
-
-    async fn hold(&self, slot: u32, _lease: &Arc<Lease>) -> Term {
-        let exit = self.running().get(&slot).map(|it| it.server.exited());
-        match exit {
-            Some(exit) => exit.await,
-            None => Term::atom("noproc"),
-        }
-    }
-
-    fn worker(&self, slot: u32) -> Option<Pid> {
-        Some(self.running().get(&slot)?.server.pid().clone())
-    }
-
-    fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send {
-        let worker = self.running().remove(&slot);
-        async move {
-            let Some(worker) = worker else {
-                return;
-            };
-            if reason == ReleaseReason::Lost {
-                return;
-            }
-            let offers = self.task.cluster.offers();
-            // If this fails, the worker still leaves the group when it exits.
-            let _ = offers.remove(self.group.clone(), worker.server.pid()).await;
-            let release_timeout = core_duration(self.task.release_timeout);
-            if !self.task.is_singleton() {
-                worker
-                    .await_late_casts(BacklogPlan::new(release_timeout))
-                    .await;
-            }
-            let plan = ReleasePlan::new(release_timeout);
-            let drained = worker.gate.drain(&worker.node, worker.server.pid());
-            let _ = timeout(std_duration(plan.replies), drained).await;
-            if worker.gate.owes_replies() {
-                warn!(
-                    task = %self.task.group(),
-                    "stopping a server that has not replied to deferred calls, which fail; raise \
-                     `ClusterPool::release_timeout` or `Singleton::grace`"
-                );
-            }
-            links::warn(&worker.node, worker.server.pid(), self.task.release_timeout).await;
-            // The `sys:terminate/2` message, which is handled after all earlier messages. It must
-            // name a process for the reply.
-            let from = Term::tuple([
-                Term::from(worker.server.pid()),
-                Term::from(worker.node.make_reference()),
-            ]);
-            let end = Term::tuple([Term::atom("terminate"), Term::atom("shutdown")]);
-            let request = Term::tuple([Term::atom("system"), from, end]);
-            if worker.node.send(worker.server.pid(), request).is_ok() {
-                worker.node.wait_for_exit(worker.server.pid()).await;
-            }
-        }
     }
 }
 

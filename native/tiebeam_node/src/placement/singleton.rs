@@ -152,9 +152,13 @@ impl Singleton {
 
     /// Sets the timeout for `on_passive`, after which it is cancelled. Defaults to five seconds.
     /// After a lost claim the timeout is 50 ms, unless the singleton is [eventual](Self::eventual).
+    ///
+    /// For a [server](Self::start_server), it limits `terminate`. If it is set, it is also how long a
+    /// stop waits for a server that makes no progress, instead of up to 18 seconds.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.task.release_timeout = grace;
+        self.task.limits_shutdown = true;
         self
     }
 
@@ -182,8 +186,8 @@ impl Singleton {
     /// When this node becomes active, `on_active` runs in a task. If it returns `Ok`, the node
     /// stays active; on an error or panic, the node steps down. On deactivation, the `on_active`
     /// future is dropped and then `on_passive` runs, before any further `on_active` on this node.
-    /// Work that blocks its thread cannot be dropped: a stop or leave abandons it after twice the
-    /// [`grace`](Self::grace) plus two seconds, without running `on_passive`.
+    /// Work that blocks its thread cannot be dropped: a stop or leave abandons it within the
+    /// [grace period](crate::ClusterConfig::shutdown_grace_period), without running `on_passive`.
     ///
     /// # Errors
     /// [`LeadershipError::NoGroup`], [`LeadershipError::Name`], [`LeadershipError::Left`] if the

@@ -13,6 +13,7 @@ use tiebeam_wire::{Pid, Reference, Term};
 
 use crate::node::drain::Permit;
 use crate::node::error::SendError;
+use crate::node::process::mailbox::Item;
 use crate::node::process::{Destination, Process, Sender};
 use crate::term::typed;
 use crate::util::log::warn;
@@ -131,6 +132,18 @@ impl ReplyTo {
             unanswered: None,
             ..self.clone()
         }
+    }
+
+    /// Puts the call back at the end of its server's mailbox. If that is full, it times out.
+    pub(crate) fn requeue(self, request: Term) {
+        let message = Term::tuple([Term::atom("$gen_call"), self.to_term(), request]);
+        let _ = self.server.entry.mailbox.push(Item::Message {
+            message,
+            peer: None,
+            bytes: 0,
+            monitored: self.monitored,
+            permit: self.permit,
+        });
     }
 
     /// Keeps the call from failing when this address is dropped.

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use crate::node::error::SendError;
+use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, Process, Sender, encoded};
 use crate::util::log::{debug, warn};
 use crate::util::sync::Mutex;
@@ -96,6 +97,13 @@ impl Process {
         Ok(self.send_interval(to, encoded(message)?, period))
     }
 
+    /// Whether a timer will send this message to the process itself.
+    pub(crate) fn has_timer(&self, message: &Term) -> bool {
+        let (timers, to) = (self.entry.state().timers.clone(), self.pid().into());
+        let matches = |timer: &Pending| timer.to == to && timer.message == *message;
+        timers.is_some_and(|timers| timers.queue.lock().pending.values().any(matches))
+    }
+
     fn start_timer(&self, pending: Pending) -> Timer {
         let mut state = self.entry.state();
         let is_first = state.timers.is_none();
@@ -123,6 +131,18 @@ impl Process {
             id,
             owner: self.sender(),
         }
+    }
+}
+
+impl Entry {
+    /// Cancels all timers of the process.
+    pub(crate) fn cancel_timers(&self) {
+        let Some(timers) = self.state().timers.clone() else {
+            return;
+        };
+        let mut queue = timers.queue.lock();
+        queue.pending.clear();
+        queue.deadlines.clear();
     }
 }
 

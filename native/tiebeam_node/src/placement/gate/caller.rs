@@ -44,15 +44,21 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// Takes the envelope and its request out of a message. Any other message is left as it is.
-    pub(super) fn open(message: &mut Term) -> Option<(Self, Term)> {
+    /// Returns the kind and the timeout of a call to a gate, or `None` for any other message.
+    pub(super) fn read(message: &Term) -> Option<(Kind, Duration)> {
         let [tag, _, timeout, _] = message.as_tuple()? else {
             return None;
         };
         let mut kinds = [Kind::Call, Kind::Cast].into_iter();
         let kind = kinds.find(|kind| tag.is_atom(kind.tag()))?;
-        let timeout = Duration::from_millis(timeout.as_integer()?.try_into().ok()?);
-        let Term::Tuple(elements) = message else {
+        let millis = timeout.as_integer()?.try_into().ok()?;
+        Some((kind, Duration::from_millis(millis)))
+    }
+
+    /// Splits a message into the envelope and its request.
+    pub(super) fn open(mut message: Term) -> Option<(Self, Term)> {
+        let (kind, timeout) = Self::read(&message)?;
+        let Term::Tuple(elements) = &mut message else {
             return None;
         };
         let [_, receipt, _, request] = std::mem::take(elements).try_into().ok()?;

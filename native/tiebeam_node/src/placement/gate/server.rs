@@ -2,12 +2,14 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tiebeam_wire::{Pid, Term};
 
+use super::gated::WAKE;
 use crate::node::Node;
-use crate::node::process::Process;
 use crate::node::process::entry::Entry;
+use crate::node::process::{Process, Signal};
 use crate::placement::lease::Lease;
 
 /// The exit reason of a server that its owner killed. Callers do not retry after a plain `killed`,
@@ -41,6 +43,10 @@ impl ServerProcess {
         &self.entry.pid
     }
 
+    pub(super) fn node(&self) -> &Node {
+        &self.node
+    }
+
     pub(crate) fn is_alive(&self) -> bool {
         self.entry.is_alive()
     }
@@ -54,26 +60,61 @@ impl ServerProcess {
         }
     }
 
-    /// Whether a local process other than `parent` is linked to the server, and has no lease that
-    /// would suspend it.
-    pub(crate) fn has_unleased_links(&self, parent: &Pid) -> bool {
-        let mut local = self.local_links(parent).into_iter();
-        local.any(|entry| !entry.leases.has_claim())
+    /// Whether a release has no reason to wait for the server's lease.
+    pub(crate) fn is_suspended_without_messages(&self) -> bool {
+        let is_idle = self.entry.is_waiting.load(Ordering::Relaxed) && self.mailbox_len() == 0;
+        is_idle && !self.entry.leases.are_valid()
     }
 
-    /// Whether the server's exit would reach a local process other than `parent`.
-    pub(crate) fn has_local_links(&self, parent: &Pid) -> bool {
-        !self.local_links(parent).is_empty()
+    pub(crate) fn mailbox_len(&self) -> usize {
+        self.entry.mailbox.len()
     }
 
-    fn local_links(&self, parent: &Pid) -> Vec<Arc<Entry>> {
-        let links: Vec<Pid> = self.entry.state().links.active().cloned().collect();
-        let local = links
-            .iter()
-            .filter(|pid| *pid != parent && pid.node == parent.node);
-        local
-            .filter_map(|pid| self.node.router().process(pid))
-            .collect()
+    /// Sends an OTP `sys` request at once. The future returns `None` if the server exits first.
+    pub(crate) fn system_request(
+        &self,
+        request: Term,
+    ) -> impl Future<Output = Option<Term>> + use<> {
+        let caller = self.node.spawn_anonymous().ok().and_then(|caller| {
+            caller.monitor(self.pid());
+            let from = Term::tuple([Term::from(caller.pid()), Term::atom("reply")]);
+            let message = Term::tuple([Term::atom("system"), from, request]);
+            caller.send(self.pid(), message).ok().map(|()| caller)
+        });
+        async move {
+            match caller?.recv().await? {
+                Signal::Message(reply) => reply.as_tuple()?.last().cloned(),
+                _ => None,
+            }
+        }
+    }
+
+    /// The linked local processes, other than `parent`, that have no lease to suspend them.
+    pub(crate) fn unleased_links(&self, parent: &Pid) -> Vec<Pid> {
+        let mut links: Vec<Pid> = self.entry.state().links.active().cloned().collect();
+        let is_unleased = |entry: Arc<Entry>| !entry.leases.has_claim();
+        links.retain(|pid| {
+            pid != parent
+                && pid.node == parent.node
+                && self.node.router().process(pid).is_some_and(is_unleased)
+        });
+        links
+    }
+
+    /// Shows the [unleased links](Self::unleased_links) an exit that does not reach the server.
+    /// Returns whether there were any.
+    pub(crate) fn cut_unleased_links(&self, parent: &Pid) -> bool {
+        let (router, links) = (self.node.router(), self.unleased_links(parent));
+        links.iter().for_each(|pid| router.unlink(&self.entry, pid));
+        (links.iter()).for_each(|pid| router.exit2(self.pid(), pid, killed()));
+        !links.is_empty()
+    }
+
+    /// Cancels the timers of a server that has been parked, since its `init` starts them again.
+    pub(crate) fn await_rebuild(&self) {
+        self.entry.cancel_timers();
+        // An error means that the node is stopping.
+        let _ = self.node.send(self.pid(), Term::atom(WAKE));
     }
 
     pub(crate) fn kill(&self) {

@@ -21,6 +21,7 @@ use crate::placement::failover;
 use crate::placement::gate::{self, Kind, Target};
 use crate::placement::lease::Lease;
 use crate::placement::pool::Workers;
+use crate::placement::release::Watcher;
 use crate::placement::runner::{ReleaseReason, Slot, Work};
 use crate::placement::task::Task;
 use crate::resilience::Failure;
@@ -31,7 +32,8 @@ impl Singleton {
     /// [`Singleton::call`] and BEAM nodes with `Tiebeam.Singleton.call/3`.
     ///
     /// `server` creates it from the fencing token whenever this node becomes active. If it exits,
-    /// the node steps down. A graceful stop lets it finish its calls and run
+    /// the node steps down. A graceful stop lets it finish its calls and casts while it makes
+    /// progress, within the [grace period](crate::ClusterConfig::shutdown_grace_period), and then run
     /// [`GenServer::terminate`] within the [`grace`](Self::grace); a lost claim kills it. To
     /// keep its state through a short loss of quorum, make it [`suspendable`](Self::suspendable).
     /// A call that is running when the server is killed fails with `{shutdown, killed}`.
@@ -70,6 +72,24 @@ impl Singleton {
         T: FromTerm,
     {
         let request = (Kind::Call, encoded(request).map_err(CallError::from)?);
+        Ok(Node::read_reply(self.send(request, timeout).await?)?)
+    }
+
+    /// Casts to the singleton's server, waiting like [`call`](Self::call) until the server has
+    /// received the request. The server handles it before it moves.
+    ///
+    /// # Cancel safety
+    /// The request may be handled even if the future is dropped.
+    pub async fn cast<R: Serialize + ?Sized>(
+        &self,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<(), SingletonError> {
+        let request = (Kind::Cast, encoded(request).map_err(CallError::from)?);
+        self.send(request, timeout).await.map(drop)
+    }
+
+    async fn send(&self, request: (Kind, Term), timeout: Duration) -> Result<Term, SingletonError> {
         let node = self.task.node();
         let find = || {
             ready(match node.router().is_stopping() {
@@ -79,7 +99,7 @@ impl Singleton {
         };
         let has_successor = |server: &Pid| self.target().is_some_and(|next| next.pid != *server);
         let reply = gate::send(&self.task, request, timeout, find, has_successor).await?;
-        Ok(Node::read_reply(reply.ok_or(SingletonError::Unavailable)?)?)
+        reply.ok_or(SingletonError::Unavailable)
     }
 
     /// Finds the server. During a failover the group can also list its predecessor.
@@ -109,7 +129,7 @@ impl Singleton {
     }
 }
 
-/// Error returned by [`Singleton::call`].
+/// Error returned by [`Singleton::call`] and [`Singleton::cast`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SingletonError {
@@ -175,6 +195,10 @@ impl<W: Callbacks> Callbacks for ServerWork<W> {
     async fn failed(&self, slot: u32, _reason: &Term) {
         self.status.send_replace(None);
         self.workers.release(slot, ReleaseReason::Lost).await;
+    }
+
+    async fn drain(&self, slot: u32, watcher: &mut Watcher<'_>) {
+        self.workers.drain(slot, watcher).await;
     }
 
     async fn release(&self, slot: u32, mut reason: ReleaseReason) {

@@ -1,6 +1,5 @@
 //! The states of children through joins, large handoffs and a release that cannot read them.
 
-use tiebeam_core::health::HealthError;
 use tiebeam_node::{ChildError, ClusterChild, ClusterChildError, Rebalance, Restart, TaskMember};
 
 use super::probe::*;
@@ -139,13 +138,24 @@ async fn release_that_cannot_read_the_states_leaves_them() {
     let bad = supervisor.clone().factory("stateful", reads_only_arguments);
     let member = bad.restarts(0, Duration::from_millis(20)).start().unwrap();
     until("the failed check", || {
-        cluster.check_health() == Err(HealthError::MissingCode)
+        let health = cluster.check_health();
+        health.is_err_and(|error| error.to_string().contains("tiebeam discard rollback"))
     })
     .await;
+    let refusal = async |id: u32| match supervisor.discard_state(id).await {
+        Err(ClusterChildError::Child(error)) => error,
+        other => panic!("{other:?}"),
+    };
+    let is_discarded = async || supervisor.discard_state(2).await.ok();
+    testing::eventually("the discard", is_discarded).await;
+    testing::eventually("the empty start", async || supervisor.whereis(2)).await;
+    assert!(matches!(refusal(2).await, ChildError::Running));
+    assert!(matches!(refusal(3).await, ChildError::NotFound));
+    supervisor.terminate_child(2).await.unwrap();
     with_deadline("the drain", member.drain()).await;
 
     supervisor.start().unwrap();
-    for id in 0..3 {
+    for id in 0..2 {
         assert_eq!(increment(&supervisor, id).await, 2);
     }
     until("the recovery", || cluster.check_health().is_ok()).await;

@@ -117,6 +117,57 @@ async fn extended_children_with_a_handoff_stop_their_tasks_and_keep_their_states
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn extended_parked_children_keep_their_processes_and_messages() {
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (supervisor, control) = probes(&fixture.clusters[2], "parked");
+    control.spawns_in_init.store(true, SeqCst);
+    supervisor.start().unwrap();
+    let [plain, linked, helped, busy] = [0, 1, 2, 3];
+    for id in 0..4 {
+        add(&supervisor, id, "stateful", Restart::Temporary).await;
+    }
+    call(&supervisor, linked, Request::LinkChild(plain)).await;
+    for id in [helped, busy] {
+        call(&supervisor, id, Request::LinkHelper).await;
+    }
+    let blocked = spawn_call(&supervisor, busy, Request::Block);
+    control.await_blocked(1).await;
+    let pids = || [plain, linked, helped, busy].map(|id| supervisor.whereis(id).unwrap());
+    let before = pids();
+
+    expire(&fixture, "parked").await;
+    until("the end of the tasks", || control.running_tasks() == 1).await;
+    for pid in &before {
+        (0..10).for_each(|_| fixture.nodes[2].cast(pid, &()).unwrap());
+    }
+    fixture.heal().await;
+    until("the new tasks", || control.running_tasks() == 4).await;
+    control.unblock();
+    blocked.await.unwrap().unwrap();
+    for id in 0..4 {
+        assert_eq!(increment(&supervisor, id).await, 12, "child {id}");
+    }
+    assert_eq!((pids(), control.running_tasks()), (before, 4));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_parked_child_keeps_its_state_through_failed_starts() {
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (supervisor, control) = probes(&fixture.clusters[2], "unparked");
+    supervisor.start().unwrap();
+    add(&supervisor, 0, "stateful", Restart::Permanent).await;
+    let pid = supervisor.whereis(0).unwrap();
+    expire(&fixture, "unparked").await;
+    control.fails_starts.store(true, SeqCst);
+    fixture.heal().await;
+    until("the exit", || !fixture.nodes[2].is_process_alive(&pid)).await;
+    control.fails_starts.store(false, SeqCst);
+    assert_eq!(increment(&supervisor, 0).await, 2);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn former_owner_redirects_calls_without_acknowledging() {
     crate::logs::capture();
@@ -184,8 +235,7 @@ async fn unsuspendable_children_restart_with_state() {
     let (supervisor, _) = probes(&fixture.clusters[2], "killed");
     supervisor.start().unwrap();
     add(&supervisor, 0, "unsuspendable", Restart::Transient).await;
-    add(&supervisor, 1, "stateful", Restart::Temporary).await;
-    call(&supervisor, 1, Request::LinkHelper).await;
+    add(&supervisor, 1, "unsuspendable", Restart::Temporary).await;
     expire(&fixture, "killed").await;
     assert_eq!([0, 1].map(|id| supervisor.whereis(id)), [None, None]);
     fixture.heal().await;

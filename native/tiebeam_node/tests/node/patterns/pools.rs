@@ -14,6 +14,7 @@ use super::*;
 struct Gate {
     permits: Semaphore,
     started: AtomicUsize,
+    casts: AtomicUsize,
 }
 
 impl Gate {
@@ -21,6 +22,7 @@ impl Gate {
         Arc::new(Self {
             permits: Semaphore::new(0),
             started: AtomicUsize::new(0),
+            casts: AtomicUsize::new(0),
         })
     }
 }
@@ -42,6 +44,7 @@ impl GenServer for Adder {
     }
 
     async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        self.1.casts.fetch_add(1, Ordering::SeqCst);
         Flow::Continue
     }
 }
@@ -118,7 +121,7 @@ async fn pool_runs_one_worker_per_node() {
         let mut all: Vec<_> = all.into_iter().map(|(_, reply)| reply.unwrap().0).collect();
         all.sort_unstable();
         assert_eq!(all, [0, 1, 2]);
-        assert!(pool.cast(Route::Any, &()).unwrap());
+        pool.cast(Route::Any, &()).unwrap();
     }
     assert!(
         across_keys[0] == across_keys[1] && across_keys[1] == across_keys[2],
@@ -302,4 +305,59 @@ async fn pool_avoids_singleton_node() {
         standby.stop().await;
     }
     node.stop().await;
+}
+
+async fn await_casts(gate: &Gate, count: usize) {
+    let is_done = || (gate.casts.load(Ordering::SeqCst) == count).then_some(());
+    eventually("the casts", is_done).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_wait_through_a_move_and_fail_without_a_worker() {
+    let fixture = Fixture::start().await;
+    let (gate, sender) = (Gate::new(), pool(&fixture, 2).replicas(1));
+    let cast = || sender.cast(Route::Any, &());
+    assert!(matches!(cast(), Err(RouteError::NoWorker)));
+    let members = [0, 1].map(|at| work_at(&pool(&fixture, at).replicas(1), at, &gate));
+    let first = workers(&fixture, &[0, 1, 2], 1).await[0];
+    eventually("both members", || {
+        (sender.members().len() == 2).then_some(())
+    })
+    .await;
+    let mut accepted = 0;
+    let mut cast_until = async |is_done: &dyn Fn(&Result<(), RouteError>) -> bool| {
+        let next = || {
+            let result = cast();
+            accepted += usize::from(result.is_ok());
+            is_done(&result).then_some(())
+        };
+        eventually("the last cast", next).await;
+    };
+    let has_moved = |result: &Result<(), RouteError>| {
+        assert!(result.is_ok(), "{result:?}");
+        let workers = sender.workers();
+        workers.iter().any(|it| it.node.as_str() != NAMES[first])
+    };
+    tokio::join!(members[first].drain(), cast_until(&has_moved));
+    tokio::join!(members[1 - first].drain(), cast_until(&Result::is_err));
+    await_casts(&gate, accepted).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_casts_outlast_their_workers_lease() {
+    let fixture = Fixture::with_session(Duration::from_secs(2)).await;
+    let (gate, pool) = (Gate::new(), pool(&fixture, 2).replicas(1));
+    work_at(&pool, 2, &gate);
+    let worker = eventually("the worker", || pool.workers().pop()).await;
+    let caller = pool.clone();
+    tokio::spawn(async move { caller.call::<_, Term>(Route::Any, &0, DEADLINE).await });
+    let is_busy = || (gate.started.load(Ordering::SeqCst) == 1).then_some(());
+    eventually("the call", is_busy).await;
+    (0..10).for_each(|_| pool.cast(Route::Any, &()).unwrap());
+    fixture.cut().await;
+    fixture.nodes[2].wait_for_exit(&worker).await;
+    fixture.heal().await;
+    await_casts(&gate, 10).await;
+    fixture.stop().await;
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{
-    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, GenServer, Process, ReplyTo,
+    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Process, ReplyTo,
     Restart,
 };
 use tokio::sync::Semaphore;
@@ -41,6 +41,8 @@ pub(super) enum Request {
 /// Controls and observes the children of one node.
 pub(super) struct Control {
     pub(super) fails_starts: AtomicBool,
+    /// Whether `init` spawns a task.
+    pub(super) spawns_in_init: AtomicBool,
     /// The number of requests that are blocked.
     pub(super) blocked: AtomicUsize,
     unblock: Semaphore,
@@ -78,16 +80,35 @@ struct Probe {
     supervisor: DynamicSupervisor,
 }
 
+impl Probe {
+    fn spawn(&mut self) {
+        let running = Arc::clone(&self.control.tasks);
+        self.tasks.spawn(async move {
+            let _running = running;
+            std::future::pending().await
+        });
+    }
+}
+
 impl GenServer for Probe {
     type Call = Request;
     type Cast = ();
     type Reply = u64;
 
     async fn init(&mut self, _: &Process) -> Result<(), Term> {
+        if self.control.spawns_in_init.load(SeqCst) {
+            self.spawn();
+        }
         match self.control.fails_starts.load(SeqCst) {
             true => Err(Term::atom("no_database")),
             false => Ok(()),
         }
+    }
+
+    /// Increments.
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        self.count += 1;
+        Flow::Continue
     }
 
     async fn handle_call(
@@ -114,13 +135,7 @@ impl GenServer for Probe {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 self.count += 1;
             }
-            Request::Spawn => {
-                let running = Arc::clone(&self.control.tasks);
-                self.tasks.spawn(async move {
-                    let _running = running;
-                    std::future::pending().await
-                });
-            }
+            Request::Spawn => self.spawn(),
             Request::Block => return Answer::Reply(block.await),
             Request::BlockConcurrently => return process.reply_concurrently(from, block).await,
             Request::BlockInTask => {
@@ -145,6 +160,7 @@ impl GenServer for Probe {
 pub(super) fn probes(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor, Arc<Control>) {
     let control = Arc::new(Control {
         fails_starts: AtomicBool::new(false),
+        spawns_in_init: AtomicBool::new(false),
         blocked: AtomicUsize::new(0),
         unblock: Semaphore::new(0),
         tasks: Arc::default(),

@@ -52,6 +52,66 @@ async fn busy_child_does_not_block_siblings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn extended_long_poll_delays_a_stop_but_no_other_call() {
+    let (node, cluster) = single_node().await;
+    let (supervisor, control) = probes(&cluster, "polled");
+    let member = supervisor.start().unwrap();
+    add(&supervisor, 0, "stateful", Restart::Permanent).await;
+    let poll = spawn_call(&supervisor, 0, Request::BlockInTask);
+    control.await_blocked(1).await;
+    let stop = tokio::spawn(async move { member.drain().await });
+    // Only a call that has been held takes this long.
+    let mut count = 1;
+    with_deadline("a held call", async {
+        loop {
+            let sent = std::time::Instant::now();
+            count += 1;
+            assert_eq!(increment(&supervisor, 0).await, count);
+            if sent.elapsed() > Duration::from_secs(1) {
+                break;
+            }
+        }
+    })
+    .await;
+    assert!(!stop.is_finished());
+    control.unblock();
+    poll.await.unwrap().unwrap();
+    with_deadline("the stop", stop).await.unwrap();
+    supervisor.start().unwrap();
+    assert_eq!(increment(&supervisor, 0).await, count + 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_drain_outlasts_the_release_timeout() {
+    let fixture = Fixture::start().await;
+    let [(first, control), (second, _)] = [0, 1].map(|at| {
+        let (supervisor, control) = probes(&fixture.clusters[at], "patient");
+        let timeout = Duration::from_millis(100);
+        (
+            supervisor.ring(|ring| ring.release_timeout(timeout)),
+            control,
+        )
+    });
+    first.start().unwrap();
+    add(&first, 0, "stateful", Restart::Permanent).await;
+    let busy = spawn_call(&first, 0, Request::Block);
+    control.await_blocked(1).await;
+    second.start().unwrap();
+    until("the join", || {
+        !fixture.clusters[1].ring("patient", 256).owned().is_empty()
+    })
+    .await;
+    let drain = async |timeout| first.operator().drain(NAMES[0], timeout).await;
+    drain(Duration::from_secs(2)).await.unwrap_err();
+    control.unblock();
+    busy.await.unwrap().unwrap();
+    drain(DEADLINE).await.unwrap();
+    assert_eq!(increment(&second, 0).await, 2);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn temporary_children_survive_join_but_not_drain() {
     crate::logs::capture();
     let fixture = Fixture::start().await;

@@ -1,6 +1,8 @@
 //! Singletons that run a server.
 
-use tiebeam_node::{Answer, CallError, GenServer, Pid, Process, ReplyTo, SingletonError, Standby};
+use tiebeam_node::{
+    Answer, CallError, Flow, GenServer, Pid, Process, ReplyTo, SingletonError, Standby,
+};
 
 use super::*;
 
@@ -9,8 +11,14 @@ struct Recorder(History<u32>);
 
 impl GenServer for Recorder {
     type Call = u32;
-    type Cast = ();
+    type Cast = u32;
     type Reply = Pid;
+
+    async fn handle_cast(&mut self, request: u32, _: &Process) -> Flow {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        self.0.lock().unwrap().push(request);
+        Flow::Continue
+    }
 
     async fn handle_call(&mut self, request: u32, _: &ReplyTo, process: &Process) -> Answer<Pid> {
         self.0.lock().unwrap().push(request);
@@ -107,4 +115,21 @@ async fn supervised_child_serves_while_its_node_drains() {
         caller.call::<_, Pid>("x", &2, DEADLINE).await.unwrap(),
         child
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_server_handles_casts_that_outlast_its_grace() {
+    let (node, cluster) = single_node().await;
+    let singleton = cluster.singleton("slow").grace(Duration::from_secs(1));
+    let history = History::default();
+    let shared = Arc::clone(&history);
+    let standby = singleton.start_server(move |_| Recorder(Arc::clone(&shared)));
+    let server: Pid = singleton.call(&1, DEADLINE).await.unwrap();
+    singleton.cast(&2, DEADLINE).await.unwrap();
+    (3..=80).for_each(|number| node.cast(&server, &number).unwrap());
+    with_deadline("the stop", standby.unwrap().stop()).await;
+    assert_eq!(*history.lock().unwrap(), Vec::from_iter(1..=80));
+    let late = singleton.cast(&81, Duration::from_millis(20)).await;
+    assert!(matches!(late, Err(SingletonError::Unavailable)));
+    node.stop().await;
 }
