@@ -26,5 +26,4 @@ pub use supervisor::{
     ChildCounts, ChildError, ChildId, ChildInfo, ChildKind, ChildSpec, ChildStatus, Restart,
     Shutdown, Strategy, Supervisor, SupervisorRef,
 };
-pub(crate) use worker_pool::FLUSH_TIMEOUT;
 pub use worker_pool::{Balance, PoolError, PoolSettings, WorkerPool};

@@ -29,7 +29,6 @@ use balance::{Balancer, NoWorker};
 use relay::Backlog;
 
 pub use balance::Balance;
-pub(crate) use flush::FLUSH_TIMEOUT;
 
 /// Worker pool settings: size, queue length and load balancing.
 #[derive(Clone, Debug, PartialEq, Eq)]

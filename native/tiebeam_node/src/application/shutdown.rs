@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use tiebeam_core::shutdown::Step;
-use tokio::time::Instant;
 
-use crate::actor::FLUSH_TIMEOUT;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
-use crate::util::time::{core_duration, deadline_in, std_duration};
+use crate::util::time::{core_duration, std_duration};
 
 /// Default time for running calls to finish at shutdown: twice a caller's default timeout.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,14 +51,12 @@ pub(super) async fn drain(node: &Node, cluster: Option<&ClusterHandle>, timeout:
 pub(crate) async fn leave_and_stop(node: &Node, cluster: Option<&ClusterHandle>) {
     let _step = node.begin_stop_step();
     // The workers may need the cluster, and the work that the leave stops may still cast to them.
-    let deadline = deadline_in(FLUSH_TIMEOUT);
-    node.flush_worker_pools(deadline).await;
-    let remaining = deadline.saturating_duration_since(Instant::now());
+    node.flush_pools().await;
     if let Some(cluster) = cluster {
         cluster.close_outboxes_on_leave();
         cluster.leave().await;
     }
     node.finish_forwarded_calls().await;
-    node.close_worker_pools(deadline_in(remaining)).await;
+    node.close_pools().await;
     node.stop().await;
 }

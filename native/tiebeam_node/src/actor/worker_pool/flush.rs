@@ -20,9 +20,6 @@ use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
 use crate::util::time::{core_duration, std_duration};
 
-/// Maximum time that a stop waits for casts.
-pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
-
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pools that have run on a node.
@@ -65,14 +62,6 @@ impl Node {
             async move { pool.close(&node).await }
         });
         closing.collect::<JoinSet<()>>().join_all().await;
-    }
-
-    pub(crate) async fn flush_worker_pools(&self, _: Instant) {
-        self.flush_pools().await;
-    }
-
-    pub(crate) async fn close_worker_pools(&self, _: Instant) {
-        self.close_pools().await;
     }
 }
 
