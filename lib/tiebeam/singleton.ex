@@ -49,7 +49,8 @@ defmodule Tiebeam.Singleton do
   When the active node's lease runs out, which is before any other node can acquire the claim, it
   [suspends](distributing_work.md#suspension) the child. Calls wait, and `status/1` returns
   `:passive`. When the child resumes, the claim may have a higher token, but no other child has
-  received one. If the singleton is stopped meanwhile, the child is killed.
+  received one. If the singleton is stopped meanwhile, the child is killed, unless it has casts
+  to handle: the stop then waits for the lease.
 
   A `Tiebeam.Command` owns a port, so it is stopped instead. With an `:on_passive` callback, which
   must run before another node takes over, the child is killed immediately.

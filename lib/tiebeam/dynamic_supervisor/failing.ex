@@ -7,6 +7,8 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
 
   @scope :tiebeam_failing
 
+  @remedy "; it fails with its stored state, which discard_state/2 or `tiebeam discard` deletes"
+
   @doc "Lists a child as failing. With `unreadable?`, its starts with a stored state fail."
   @spec put(Config.t(), Registry.name(), {Child.exit(), term}, non_neg_integer, boolean) :: term
   def put(%{cluster: cluster, name: name}, id, {exit, reason}, failures, unreadable?) do
@@ -17,7 +19,7 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
       end
 
     Placement.Failing.put(cluster, {name, id}, %{
-      reason: Placement.Failing.format(reason),
+      reason: Placement.Failing.format(reason) <> if(unreadable?, do: @remedy, else: ""),
       since: since,
       failures: failures,
       missing_code: exit == :missing_code,

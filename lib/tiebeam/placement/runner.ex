@@ -237,11 +237,12 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info({:EXIT, task, _reason}, %{status: {:warning, task}} = runner),
     do: signal(runner)
 
-  def handle_info({:release, reason, mode}, %{suspension: nil} = runner),
-    do: release(runner, {:release, reason}, mode)
-
-  def handle_info({:release, reason, _mode}, runner),
-    do: kill_and_exit(%{runner | cause: {:release, reason}})
+  # Only casts are worth waiting for the lease.
+  def handle_info({:release, reason, mode}, runner) do
+    if runner.suspension == nil or (reason != :lost and Mailbox.count_casts(runner.pid) > 0),
+      do: release(runner, {:release, reason}, mode),
+      else: kill_and_exit(%{runner | cause: {:release, reason}})
+  end
 
   # Another node may be about to start the child, and a graceful stop would run its code.
   def handle_info({:release, :lost} = cause, runner) when runner.gate.lease != nil,

@@ -318,6 +318,16 @@ defmodule Tiebeam.Placement.SuspensionTest do
       assert handoff == {:state, {1, 3}}
     end
 
+    test "handles it before a stop, once the lease is back", %{runner: runner, child: child} do
+      queue_casts(child)
+      suspend_and_unblock(runner, child)
+      await_settled(runner)
+      send(runner, {:release, :shutdown, {:stop, Tiebeam.Shutdown.own_plan(nil)}})
+      send(runner, {:resume, nil})
+      assert_receive {:drained, ^runner, {:state, {1, 3}}}
+      assert_receive {:EXIT, ^runner, {:shutdown, {:exited, :shutdown}}}
+    end
+
     test "leaves it to the next process if it stays in a callback", %{runner: runner} = context do
       queue_casts(context.child)
       suspend(runner, 0)

@@ -10,6 +10,7 @@ defmodule Tiebeam.Placement.Manager.Workers do
 
   alias Tiebeam.{Descendants, Loss, Native, Shutdown, Table}
   alias Tiebeam.Placement.{Lease, Manager, Strong}
+  alias Tiebeam.Placement.Gate.Mailbox
   alias Tiebeam.Placement.Manager.{CrashLoops, Groups, Runners, State}
 
   # How long a released pool waits for a worker that is still starting, in milliseconds.
@@ -22,7 +23,7 @@ defmodule Tiebeam.Placement.Manager.Workers do
   def release(%{manager: manager} = state, slot, reason) do
     {runner, _status} = state.slots[slot]
 
-    if state.suspended,
+    if state.suspended && (reason == :lost or Mailbox.count_casts(state.children[runner]) == 0),
       do: log(state, "#{describe(state, slot)} was killed while suspended: #{inspect(reason)}")
 
     cond do
@@ -40,7 +41,12 @@ defmodule Tiebeam.Placement.Manager.Workers do
 
       reason in [:shutdown, :step_down] ->
         progress = Shutdown.Progress.watch(Shutdown.plan(manager.cluster), :exit)
-        Process.send_after(self(), {:start_stalled, runner, progress}, Shutdown.Progress.timeout(progress))
+
+        Process.send_after(
+          self(),
+          {:start_stalled, runner, progress},
+          Shutdown.Progress.timeout(progress)
+        )
 
       true ->
         :ok
@@ -53,7 +59,14 @@ defmodule Tiebeam.Placement.Manager.Workers do
   @spec drop_casts(State.t(), Loss.cause()) :: State.t()
   def drop_casts(%{manager: manager} = state, cause) do
     with {_slot, casts} <- state.left_casts,
-         do: Loss.report(manager.cluster, {manager.kind, manager.name}, :casts, length(casts), cause)
+         do:
+           Loss.report(
+             manager.cluster,
+             {manager.kind, manager.name},
+             :casts,
+             length(casts),
+             cause
+           )
 
     %{state | left_casts: nil}
   end
