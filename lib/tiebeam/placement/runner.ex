@@ -251,11 +251,6 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info({:release, reason}, runner),
     do: handle_info({:release, reason, own_stop(runner)}, runner)
 
-  def handle_info({:try_drain, _}, runner), do: handle_info({:drain, :optional}, runner)
-
-  def handle_info({:drain, n}, runner) when is_integer(n),
-    do: handle_info({:drain, :drain}, runner)
-
   def handle_info({:drain, :optional}, %{release: nil, status: :serving} = runner) do
     if runner.suspension != nil or runner.gate.held != nil or Links.may_reach_child?(runner.pid),
       do: {:noreply, keep(runner)},
