@@ -10,6 +10,8 @@
 //! | `{ring_casts, Slot, Pid, [{Key, Request}], More}` | the oldest casts of `Pid`, in order |
 //!
 //! The owner asks a peer until its reply is empty. From then on, the peer forwards each late cast.
+//! It asks as soon as it has the claim, even if it gives that back at once: senders may have seen
+//! the grant, and their casts must queue behind the older ones.
 //!
 //! A *successor* is a connected participant that may take slots: it is eligible, and neither
 //! draining nor cordoned. Without one, nobody would fetch. Senders then refuse casts for a draining
@@ -156,9 +158,10 @@ pub enum Leftover {
     Nothing,
     /// No casts. But it has had some or a claim was pending, and a slot has not been fetched yet.
     Expected,
-    /// Casts, and all their slots have an owner on a connected node.
+    /// Casts, and all their slots have an owner on a connected node. This also applies while it
+    /// could not claim a slot for lack of a leader, and while it is still fetching casts itself.
     Owned,
-    /// Casts for a slot that has none.
+    /// Casts for a slot that has no other owner.
     Ownerless,
 }
 
@@ -167,7 +170,7 @@ pub enum Leftover {
 pub enum Exit {
     /// Handle messages until the next poll.
     Wait,
-    /// Claim the ownerless slots that have casts, handle
+    /// [Claim](super::reconciler::Reconciler::reclaim) the ownerless slots that have casts, handle
     /// those as the last owner, and release the slots again.
     Reclaim,
     /// Forward the casts that have an owner, report the others as lost, and exit.
