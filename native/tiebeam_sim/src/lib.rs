@@ -25,6 +25,7 @@ pub mod ownership;
 mod plan;
 pub mod platform;
 mod record;
+pub mod ring;
 mod world;
 
 pub use check::Violation;

@@ -15,6 +15,7 @@ mod mutants;
 mod ownership;
 mod platform;
 mod programs;
+mod ring;
 mod scenarios;
 mod seed;
 mod smoke;

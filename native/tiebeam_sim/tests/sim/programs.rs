@@ -9,6 +9,7 @@ fn each_program_runs_seeds() {
         (env!("CARGO_BIN_EXE_leadership"), "2 of 2 seeds passed"),
         (env!("CARGO_BIN_EXE_ownership"), "2 seeds, 0 violations"),
         (env!("CARGO_BIN_EXE_platform"), "2 seeds, 0 violations"),
+        (env!("CARGO_BIN_EXE_ring"), "2 seeds, 0 violations"),
     ] {
         let output = Command::new(program).args(["--seeds", "2"]).output();
         let output = output.unwrap();
