@@ -655,13 +655,6 @@ defmodule Tiebeam.Native do
   def linger_timeout(_linger, _now, _wakeup), do: :erlang.nif_error(missing())
 
   @doc """
-  Returns the limits within which casts outlast a move or a stop. Times are in milliseconds. See
-  `tiebeam_core::placement::casts`.
-  """
-  @spec cast_limits(release_timeout :: non_neg_integer) :: %{atom => non_neg_integer}
-  def cast_limits(_release_timeout), do: :erlang.nif_error(missing())
-
-  @doc """
   See `tiebeam_core::placement::casts`, also for the next five functions. Times are in
   milliseconds.
   """

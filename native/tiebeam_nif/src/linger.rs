@@ -1,11 +1,8 @@
-//! The last phases of a stopping manager. Times are in microseconds, unless noted.
+//! The last phase of a stopping manager. Times are in microseconds.
 
 use rustler::NifMap;
-use tiebeam_core::placement::casts::{self, BacklogPlan};
 use tiebeam_core::placement::{Linger, LingerWakeup};
 use tiebeam_core::{Duration, Instant};
-
-use crate::dynamic_supervisor::millis;
 
 /// `{woke_at, idle, total}`
 type LingerTerm = (u64, u64, u64);
@@ -40,39 +37,4 @@ fn linger_timeout(
     let timeout = linger.next_timeout(Instant::from_micros(now), wakeup)?;
     let state = (now, linger.idle.as_micros(), linger.total.as_micros());
     Some((timeout.as_micros(), state))
-}
-
-/// Durations are in milliseconds.
-#[derive(NifMap)]
-struct CastLimitsTerm {
-    backlog_poll: u64,
-    pass_on: u64,
-    backlog: u64,
-    worker_quiet: u64,
-    worker_late: u64,
-    poll: u64,
-    quiet: u64,
-    fetch: u64,
-    exit: u64,
-    idle_exit: u64,
-    batch_bytes: usize,
-}
-
-/// `cast_limits(release_timeout) :: limits`
-#[rustler::nif]
-fn cast_limits(release_timeout: u64) -> CastLimitsTerm {
-    let plan = BacklogPlan::new(Duration::from_millis(release_timeout));
-    CastLimitsTerm {
-        backlog_poll: millis(plan.poll),
-        pass_on: millis(plan.pass_on),
-        backlog: millis(plan.limit),
-        worker_quiet: millis(plan.quiet),
-        worker_late: millis(plan.late),
-        poll: millis(casts::POLL_INTERVAL),
-        quiet: millis(casts::QUIET_PERIOD),
-        fetch: millis(casts::FETCH_TIMEOUT),
-        exit: millis(casts::EXIT_TIMEOUT),
-        idle_exit: millis(casts::IDLE_EXIT_TIMEOUT),
-        batch_bytes: casts::BATCH_BYTES,
-    }
 }
