@@ -962,15 +962,9 @@ defmodule Tiebeam.Native do
   @spec replica_step_long(reference, now :: non_neg_integer, replica_event) :: replica_step
   def replica_step_long(_replica, _now, _event), do: :erlang.nif_error(missing())
 
-  @doc "Returns the timeouts of a child's handoff, in milliseconds, and its other limits."
-  @spec child_limits(release_timeout :: non_neg_integer) ::
-          %{
-            replies: non_neg_integer,
-            states: non_neg_integer,
-            max_state_bytes: pos_integer,
-            max_reservations: pos_integer
-          }
-  def child_limits(_release_timeout), do: :erlang.nif_error(missing())
+  @doc "Returns the limits of a child's handoff."
+  @spec child_limits :: %{max_state_bytes: pos_integer, max_reservations: pos_integer}
+  def child_limits, do: :erlang.nif_error(missing())
 
   @doc "Classifies a child's exit reason, or the error of its start function."
   @spec classify_exit(reason :: term, %{

@@ -18,7 +18,7 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   @doc "Waits until a child has handled its mailbox, suspends it, and calls `handoff/1`."
   @spec read(pid, module) :: result
   def read(pid, module) do
-    max_bytes = Native.child_limits(0).max_state_bytes
+    max_bytes = Native.child_limits().max_state_bytes
     arguments = pid |> OTP.take_state() |> module.handoff()
     bytes = :erlang.external_size(arguments)
 

@@ -171,7 +171,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
     end
   end
 
-  defp locks, do: 0..(Native.child_limits(0).max_reservations - 1)
+  defp locks, do: 0..(Native.child_limits().max_reservations - 1)
 
   @doc "Returns the children of all partitions. Falls back to the local copy without a quorum."
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()]

@@ -22,7 +22,7 @@ mod tests;
 
 pub use call::{CallFailure, retry_delay};
 pub use exit::{ExitFacts, ExitReason, Phase};
-pub use handoff::{ReleasePlan, replaces};
+pub use handoff::replaces;
 pub use restart::{Context, Exit, History, Limits, Ownership, Restart, Verdict};
 
 /// Number of partitions of every supervisor. Must be the same on all nodes and in both languages,

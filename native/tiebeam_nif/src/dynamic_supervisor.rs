@@ -9,9 +9,7 @@ use rustler::{NifMap, NifUnitEnum, Term};
 use tiebeam_core::Duration;
 use tiebeam_core::dynamic_supervisor::partition::Ticket;
 use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
-use tiebeam_core::dynamic_supervisor::{
-    self, CallFailure, Exit, ExitFacts, ExitReason, Phase, ReleasePlan,
-};
+use tiebeam_core::dynamic_supervisor::{self, CallFailure, Exit, ExitFacts, ExitReason, Phase};
 
 /// Declares an atom enum that mirrors a core enum.
 macro_rules! mirror {
@@ -111,19 +109,14 @@ fn ticket_validity(round_trip: u64, remaining: u64) -> u64 {
 
 #[derive(NifMap)]
 struct LimitsTerm {
-    replies: u64,
-    states: u64,
     max_state_bytes: usize,
     max_reservations: u32,
 }
 
-/// `child_limits(release_timeout) :: limits`
+/// `child_limits() :: limits`
 #[rustler::nif]
-fn child_limits(release_timeout: u64) -> LimitsTerm {
-    let plan = ReleasePlan::new(Duration::from_millis(release_timeout));
+fn child_limits() -> LimitsTerm {
     LimitsTerm {
-        replies: millis(plan.replies),
-        states: millis(plan.states),
         max_state_bytes: MAX_STATE_BYTES,
         max_reservations: dynamic_supervisor::MAX_RESERVATIONS,
     }

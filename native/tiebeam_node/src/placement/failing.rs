@@ -69,10 +69,6 @@ impl FailingEntry {
         }
     }
 
-    pub(crate) fn fails_health(&self) -> bool {
-        self.metadata.borrow().missing_code
-    }
-
     /// Sets whether the next [`record`](Self::record) is of a start with a stored state.
     pub(crate) fn set_stored_state(&self, stored_state: bool) {
         self.metadata.send_if_modified(|metadata| {
