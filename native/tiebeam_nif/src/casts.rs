@@ -1,5 +1,5 @@
-//! Bindings for [`tiebeam_core::placement::casts`]. All times are in milliseconds. The typespecs are
-//! in `lib/tiebeam/native.ex`.
+//! Bindings for [`tiebeam_core::placement::casts`]. All times are in milliseconds. The typespecs
+//! are in `lib/tiebeam/native.ex`.
 
 use rustler::{NifMap, NifUnitEnum};
 use tiebeam_core::Duration;

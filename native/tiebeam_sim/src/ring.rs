@@ -2,8 +2,8 @@
 //!
 //! A [`World`] runs the real slot reconciler, release protocol, stop plan and cast rules. The Raft
 //! group, the tables and the network are simple models, so that a ring can have thousands of
-//! partitions. [`crate::ownership`] runs claims on the real cluster instead. The seed determines the
-//! run:
+//! partitions. [`crate::ownership`] runs claims on the real cluster instead. The seed determines
+//! the run:
 //!
 //! ```text
 //! cargo run -p tiebeam_sim --bin ring -- --seed 42

@@ -15,8 +15,8 @@
 //!
 //! A *successor* is a connected participant that may take slots: it is eligible, and neither
 //! draining nor cordoned. Without one, nobody would fetch. Senders then refuse casts for a draining
-//! owner, and that owner handles all that it has accepted before it takes a state. If the successors
-//! stop after it has released a slot, it [claims the slot again](Exit::Reclaim).
+//! owner, and that owner handles all that it has accepted before it takes a state. If the
+//! successors stop after it has released a slot, it [claims the slot again](Exit::Reclaim).
 
 #[cfg(test)]
 mod tests;
@@ -48,8 +48,8 @@ pub const MAX_HELD_BYTES: usize = 512 << 20;
 /// What each waiting cast counts beyond its own size, which bounds their number.
 pub const CAST_OVERHEAD_BYTES: usize = 512;
 
-/// Whether a participant may hold a further cast from a sender, beside casts of `held_bytes` in all,
-/// each with its [`CAST_OVERHEAD_BYTES`].
+/// Whether a participant may hold a further cast from a sender, beside casts of `held_bytes` in
+/// all, each with its [`CAST_OVERHEAD_BYTES`].
 ///
 /// Casts that it fetches, or takes back from a runner, count but are never refused: the queue that
 /// they come from had a limit.
@@ -184,8 +184,8 @@ pub struct Stopping {
     pub leftover: Leftover,
     /// Whether the ring has a successor.
     pub has_successor: bool,
-    /// Whether it has reclaimed slots before. A partition that cannot start would otherwise be tried
-    /// until the deadline.
+    /// Whether it has reclaimed slots before. A partition that cannot start would otherwise be
+    /// tried until the deadline.
     pub has_reclaimed: bool,
     /// The time since it released its last slot.
     pub waited: Duration,
