@@ -41,6 +41,11 @@ defmodule Support.RingCounter do
     def handle_call(_partition, key, {:put, value}, _from, counts),
       do: {:reply, :ok, Map.put(counts, key, value)}
 
+    def handle_call(_partition, key, {:defer, delay}, from, counts) do
+      Process.send_after(self(), &(GenServer.reply(from, :deferred) && {:noreply, &1}), delay)
+      {:noreply, Map.put(counts, key, 1)}
+    end
+
     def handle_call(_partition, key, :poison, _from, counts),
       do: {:reply, :ok, Map.merge(counts, %{key => 1, poison: true})}
 

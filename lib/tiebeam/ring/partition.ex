@@ -32,6 +32,12 @@ defmodule Tiebeam.Ring.Partition do
   # How long a restart waits for the store, in milliseconds. The state then stays in memory.
   @restart_timeout 2_000
 
+  # An interrupted partition copies its state before `on_release/3`, which may hang, if all of a
+  # ring's could do so within this many words. Larger copies would use up the margin of the other
+  # partitions, so they begin this many milliseconds after it.
+  @max_early_words 4_000_000
+  @copy_delay 100
+
   @not_owner {:error, {:not_owner, nil}}
 
   # The elements of the cell.
@@ -457,25 +463,32 @@ defmodule Tiebeam.Ring.Partition do
 
   @doc """
   Leaves the handoff state with the manager, and waits for `holder` to kill the calling partition.
-  With `{:release, deadline}` it then calls `on_release/3`, unless that is too late. See
+  With `{:release, deadline}` it also calls `on_release/3`, unless that is too late. See
   `Tiebeam.Ring.Suspension`.
   """
   @spec interrupt(t, holder :: pid, :handoff | {:release, deadline :: integer}) :: t
   def interrupt(partition, holder, mode) do
     monitor = Process.monitor(holder)
+    report(partition, :interrupted)
+    taken = if Config.hands_off?(partition.config), do: take(partition)
+    {:total_heap_size, words} = Process.info(self(), :total_heap_size)
+    early? = words * partition.config.count <= @max_early_words
+    with {:ok, argument} when early? <- taken, do: Handoff.keep(partition, argument)
+    deadline = with {:release, deadline} <- mode, do: deadline, else: (:handoff -> now())
 
     try do
-      with true <- Config.hands_off?(partition.config),
-           {:ok, argument} <- take(partition),
-           do: Handoff.keep(partition, argument)
-
-      report(partition, :interrupted)
-
-      with {:release, deadline} <- mode do
+      if mode != :handoff and now() <= deadline do
         send(holder, {:acting, true})
-        if now() <= deadline, do: release(partition, :lost)
+        release(partition, :lost)
       end
     after
+      send(holder, {:acting, false})
+
+      with {:ok, argument} when not early? <- taken do
+        Process.sleep(max(deadline - now(), 0) + @copy_delay)
+        Handoff.keep(partition, argument)
+      end
+
       send(holder, :interrupted)
       receive do: ({:DOWN, ^monitor, :process, _holder, _reason} -> :ok)
       Process.exit(self(), :kill)

@@ -148,11 +148,42 @@ defmodule Tiebeam.Ring.ClusterTest do
     start.(three, RingCounter.Plain)
     assert settled([one, two, three])[three.node] == []
     add.(3)
-    Beam.stop_child(three, {Ring, @cluster, "r"})
 
+    # Nor does it when another node stops.
     Beam.stop_child(two, {Ring, @cluster, "r"})
-    assert counts(settled([one])) == [12]
+    assert counts(settled([one, three])) == [0, 12]
     add.(4)
+  end
+
+  @tag :full
+  test "a join waits for slow replies", %{nodes: [one, two, _three]} do
+    options = [cluster: @cluster, name: "r", partitions: 2, handler: RingCounter.Handoff]
+    {:ok, _} = Beam.start_child(one, {Ring, [settle: 100] ++ options})
+    assert counts(settled([one])) == [2]
+    keys = Enum.uniq_by(1..100, &ring(one, :partition_for, [&1]))
+
+    calls =
+      for key <- keys, do: Task.async(fn -> ring(one, :call, [key, {:defer, 4_000}, 30_000]) end)
+
+    for key <- keys, do: eventually(fn -> ring(one, :call, [key, 0]) == {:ok, 1} end)
+    {:ok, _} = Beam.start_child(two, {Ring, [settle: 100] ++ options})
+    assert Task.await_many(calls, 60_000) == [ok: :deferred, ok: :deferred]
+    eventually(fn -> length(ring(two, :owned)) == 1 end)
+    for key <- keys, do: assert(ring(one, :call, [key, 0, 30_000]) == {:ok, 1})
+  end
+
+  @tag :extended
+  test "a cast for a dead owner is refused or handled", %{nodes: [one, two, _three]} do
+    options = [cluster: @cluster, name: "r", partitions: 4, handler: RingCounter.Plain]
+
+    for node <- [one, two],
+        do: {:ok, _} = Beam.start_child(node, {Ring, [settle: 100] ++ options})
+
+    assert counts(settled([one, two])) == [2, 2]
+    BeamMember.kill(two)
+    eventually(fn -> two.node not in Beam.on(one, Node, :list, []) end)
+    accepted = for key <- 1..20, do: if(ring(one, :cast, [key, 1]) == :ok, do: 1, else: 0)
+    assert for(key <- 1..20, do: elem(ring(one, :call, [key, 0, 30_000]), 1)) == accepted
   end
 
   @tag :extended
