@@ -135,10 +135,10 @@ pub enum HealthError {
     #[error("has a poisoned lock in its {0}; check its log and restart it")]
     Poisoned(WorkNames),
     /// A ring's partition or a supervised child fails to start with its stored state. The text is
-    /// what `tiebeam discard` takes, such as `carts 3`, for the first of them.
+    /// what `tiebeam discard NODE` takes, such as `carts 3`, for the first of them.
     #[error(
         "has work that fails to start with its stored state; roll back, or drop that state with \
-         `tiebeam discard {0}`"
+         `tiebeam discard NODE {0}`"
     )]
     UnreadableState(WorkNames),
 }

@@ -10,8 +10,8 @@ defmodule Tiebeam.Placement.Manager.Casts do
   #   exchange with each peer and its time.
   # - `claimed`: the slots that this node has claimed, until another owner has fetched their casts.
   #   Each has the time since which that owner is known, or `nil`.
-  # - `lost`: the slots whose claim was lost. At another owner, their casts could arrive long after
-  #   newer ones.
+  # - `lost`: the slots whose claim was lost. Their casts are not forwarded unasked, because they
+  #   could arrive long after newer ones.
   # - `given_up`: the slots whose casts a stop no longer tries to handle here.
   # - `draining_at`: when this node published that it drains. `arrived_at`: about when the last cast
   #   arrived. `given`: the number of batches that next owners have fetched.
@@ -211,10 +211,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
     if Backlog.any?(state.casts.table, slot), do: mark_held(state, slot), else: state
   end
 
-  @doc """
-  Handles a lost claim. One that is not retained ends in any outage, so its casts stay until the
-  slot has another owner.
-  """
+  @doc "Handles a lost claim. Its casts stay until another owner is known, or fetches them."
   @spec lost(State.t(), slot) :: State.t()
   def lost(%{casts: casts} = state, slot) do
     casts = %{
@@ -223,8 +220,7 @@ defmodule Tiebeam.Placement.Manager.Casts do
         fetches: Map.delete(casts.fetches, slot)
     }
 
-    state = %{state | casts: casts}
-    if state.manager.retain, do: drop(state, slot, :lease_lost), else: state
+    %{state | casts: casts}
   end
 
   defp drop(state, slot, cause) do
@@ -284,7 +280,6 @@ defmodule Tiebeam.Placement.Manager.Casts do
   end
 
   defp give(%{casts: %{table: table, limits: limits}} = state, slot, owner) do
-    state = if slot in state.casts.lost, do: drop(state, slot, :lease_lost), else: state
     batch = Backlog.take(table, slot, limits.batch_bytes)
     more? = Backlog.any?(table, slot)
     state = unmark(state, slot)

@@ -61,7 +61,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   defp message(state, reason) do
     {reason, mode} = mode(state, reason)
-    if state.manager.kind == :ring, do: {:release, reason, mode}, else: {:release, reason}
+    {:release, reason, mode}
   end
 
   @spec suspend(State.t(), Native.slot()) :: State.t()

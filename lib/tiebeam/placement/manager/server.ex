@@ -288,7 +288,8 @@ defmodule Tiebeam.Placement.Manager.Server do
     state = state |> Casts.stopping() |> await_handover(began, nil)
     # The next owners ask only the members of the group for casts.
     Groups.leave(state)
-    state |> await_late_requests(began) |> Casts.close() |> Partitions.close()
+    state = state |> await_late_requests(began) |> Casts.close() |> Partitions.close()
+    Workers.drop_casts(state, :shutdown)
   end
 
   # A cast that arrives during the linger may have no next owner yet.
