@@ -21,6 +21,10 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     %{supervisor: {@cluster, name}}
   end
 
+  # Like `move/1`, but by a stop, which may give up.
+  defp restart({cluster, name}),
+    do: GenServer.stop(Placement.Manager.whereis(cluster, :ring, name), :shutdown)
+
   # Moves all children to the same node.
   defp move({cluster, name}) do
     Tiebeam.Ring.drain({cluster, name})
@@ -194,7 +198,6 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
       capture_notices(supervisor, fn ->
         move(supervisor)
 
-        # With its state, and then without.
         for _attempt <- 1..2 do
           assert_receive {:starting, 1, pid}
           unblock(pid, fn -> exit(:no_database) end)
@@ -203,34 +206,58 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
         assert start(supervisor, 1) == {:error, :already_present}
       end)
 
-    assert log =~ ~r/the child 1 failed on this node, retrying: :no_database/
+    assert log =~ ~r/failed to start the child 1 with the handoff state.*: :no_database/
     Counter.hook(nil)
     assert call(supervisor, 1, :get) == {:ok, 0}
   end
 
-  @tag :full
-  @tag options: [max_restarts: 0, max_seconds: 1]
-  test "one unusable state among good ones is dropped, not its child", %{supervisor: supervisor} do
-    for id <- 1..2, do: {:ok, _pid} = start(supervisor, id)
-    call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
-    Counter.hook(fn _step, id -> true = is_integer(id) end)
+  for consistency <- [:strong, :eventual] do
+    @tag consistency: consistency, options: [max_restarts: 0, max_seconds: 1]
+    test "#{consistency}: an unusable state stays until it is discarded", %{
+      supervisor: supervisor
+    } do
+      for id <- 1..2, do: {:ok, _pid} = start(supervisor, id)
+      call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
+      Counter.hook(fn _step, id -> true = is_integer(id) end)
+      move(supervisor)
+      eventually(fn -> match?([%{id: 1}], DynamicSupervisor.failing_children(supervisor)) end)
+      assert start(supervisor, 1) == {:error, :already_present}
+      assert DynamicSupervisor.discard_state(supervisor, 3) == {:error, :not_found}
+      assert call(supervisor, 2, :get) == {:ok, 0}
+      assert DynamicSupervisor.discard_state(supervisor, 2) == {:error, :running}
 
-    assert capture_notices(supervisor, fn ->
-             move(supervisor)
-             assert call(supervisor, 1, :get) == {:ok, 0}
-           end) =~ "dropped the handoff state of the child 1: no node can start the child with it"
+      assert capture_notices(supervisor, fn ->
+               assert DynamicSupervisor.discard_state(supervisor, 1) == :ok
+               assert call(supervisor, 1, :get) == {:ok, 0}
+             end) =~ "dropped the handoff state of the child 1: it is discarded"
+
+      assert DynamicSupervisor.failing_children(supervisor) == []
+    end
+  end
+
+  @tag options: [release_timeout: 200]
+  test "a drain outlasts the release timeout", %{supervisor: supervisor} do
+    {:ok, pid} = start(supervisor, 1)
+    call(supervisor, 1, :up)
+    send(pid, {:run, fn state -> with :ok <- Process.sleep(1_000), do: {:noreply, state} end})
+    move(supervisor)
+    assert call(supervisor, 1, :get) == {:ok, 1}
   end
 
   @tag options: [release_timeout: 1_000]
-  test "a busy child loses only its own state", %{supervisor: supervisor} do
+  test "a busy child loses only its own state in a stop", %{supervisor: supervisor} do
     [busy, idle] = neighbours(2)
     {:ok, pid} = start(supervisor, busy)
     {:ok, _pid} = start(supervisor, idle)
     for id <- [busy, idle], do: call(supervisor, id, :up)
     send(pid, {:run, fn _state -> Process.sleep(:infinity) end})
 
-    assert capture_log(fn -> move(supervisor) end) =~
+    lost = Tiebeam.Loss.total(@cluster, :states)
+
+    assert capture_log(fn -> restart(supervisor) end) =~
              "dropped the handoff state of the child #{busy}: the child was busy"
+
+    assert Tiebeam.Loss.total(@cluster, :states) == lost + 1
 
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
@@ -259,7 +286,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
         {:ok, :ok} = call(supervisor, id, {:put, state})
       end
 
-      assert capture_log(fn -> move(supervisor) end) =~ "the child 2: state too large"
+      assert capture_log(fn -> restart(supervisor) end) =~ "the child 2: state too large"
       assert Enum.map(0..2, &call(supervisor, &1, :get)) == [ok: large, ok: medium, ok: 0]
       prefix = "tiebeam/handoff/#{Tiebeam.Codec.encode(elem(supervisor, 1))}/"
       eventually(fn -> Tiebeam.KV.list(@cluster, prefix) == {:ok, []} end)
@@ -274,26 +301,20 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
 
       Counter.hook(fn _step, id -> true = is_integer(id) end)
       move(supervisor)
-      eventually(fn -> DynamicSupervisor.Failing.missing_code?(@cluster) end)
+      eventually(fn -> length(DynamicSupervisor.failing_children(supervisor)) == 3 end)
       Counter.hook(nil)
       for id <- 1..3, do: assert(call(supervisor, id, :get) == {:ok, 5})
     end
   end
 
-  @tag options: [release_timeout: 4_000]
-  test "a stop waits for a mailbox that shrinks, within a limit", %{supervisor: supervisor} do
+  @tag options: [release_timeout: 2_000]
+  test "a stop waits for a mailbox that shrinks", %{supervisor: supervisor} do
     slow = fn state -> with :ok <- Process.sleep(50), do: {:noreply, state} end
-
-    for {id, messages} <- [short: 70, endless: 10_000] do
-      {:ok, pid} = start(supervisor, id)
-      for _ <- 1..messages, do: send(pid, {:run, slow})
-      :ok = DynamicSupervisor.cast(supervisor, id, :up)
-    end
-
-    assert capture_log(fn -> move(supervisor) end) =~
-             "stopped the child :endless and dropped the messages"
-
-    assert call(supervisor, :short, :get) == {:ok, 1}
+    {:ok, pid} = start(supervisor, 1)
+    for _ <- 1..70, do: send(pid, {:run, slow})
+    :ok = DynamicSupervisor.cast(supervisor, 1, :up)
+    restart(supervisor)
+    assert call(supervisor, 1, :get) == {:ok, 1}
   end
 
   test "a killed supervisor reports the dropped states", %{
