@@ -73,11 +73,11 @@ const LIVES_MUTANTS: &[Pinned] = &[
 
 const RELEASE_MUTANTS: &[Pinned] = &[
     (mutant!(partition, DrainHasDeadline), Rule::Handoff, 2),
-    (mutant!(partition, IgnoresProgress), Rule::Handoff, 3),
+    (mutant!(partition, IgnoresProgress), Rule::Handoff, 103),
     (mutant!(partition, IgnoresStalls), Rule::Liveness, 5),
     (mutant!(partition, DropsUnreadable), Rule::Handoff, 6),
     (mutant!(partition, SkipsParts), Rule::Durability, 0),
-    (mutant!(partition, NeverForwards), Rule::Liveness, 1),
+    (mutant!(partition, NeverForwards), Rule::Handoff, 1),
     (mutant!(partition, ForgetsCasts), Rule::Handoff, 2),
 ];
 

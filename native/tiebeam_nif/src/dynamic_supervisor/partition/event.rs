@@ -1,6 +1,6 @@
 //! A partition's events as Elixir terms.
 
-use rustler::{Binary, NifTaggedEnum, NifUnitEnum, Term};
+use rustler::{Binary, NifTaggedEnum, Term};
 use tiebeam_core::Duration;
 use tiebeam_core::dynamic_supervisor::partition::{Event, Handoff, Request, Ticket};
 
