@@ -25,6 +25,7 @@ defmodule Tiebeam.Lock do
   """
 
   alias Tiebeam.{Arguments, Codec, Leader, OptionType, Raft, Registry, Table, Telemetry}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Lock.Transaction
   alias Tiebeam.Raft.{Guard, Leases}
   alias Tiebeam.Registry.{Key, Name}
@@ -135,7 +136,7 @@ defmodule Tiebeam.Lock do
   # Waits until the local replica no longer has the lock under this token. Polls locally, because
   # every Raft member would write each new attempt to disk.
   defp await_release({cluster, bytes} = lock, token, deadline) do
-    Process.sleep(@poll_interval)
+    FencedCall.sleep(@poll_interval)
 
     cond do
       now() >= deadline ->

@@ -4,6 +4,7 @@ defmodule Tiebeam.Lock.Transaction do
   # claim belongs to a `Tiebeam.Lock.Guard`, so the caller gets no notification.
 
   alias Tiebeam.{Codec, Lock, Raft, Standalone, Telemetry}
+  alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Lock.Guard
   alias Tiebeam.Raft.Leases
   alias Tiebeam.Registry.Name
@@ -91,7 +92,7 @@ defmodule Tiebeam.Lock.Transaction do
         if expired?(deadline) do
           {:error, :timeout}
         else
-          Process.sleep(@retry_delay)
+          FencedCall.sleep(@retry_delay)
           request(cluster, command, guard, deadline)
         end
     end
