@@ -88,27 +88,21 @@ defmodule Tiebeam do
 
   ## Shutdown time
 
-  An idle node stops within about three seconds. Busy work or a missing quorum can take each step of
-  a [graceful shutdown](operations.md#graceful-shutdown) to its timeout. With the defaults:
+  `:shutdown_grace_period` bounds a [graceful shutdown](operations.md#shutdown-time), counted from
+  SIGTERM. An idle node stops within about three seconds.
 
-  | step | CLI | remote service | Rust application | BEAM |
-  |---|--:|--:|--:|--:|
-  | drain calls | | 10 s | 10 s | 20 s per Rust service |
-  | hand off work | | 13 s, if the service runs such work | 13 s | 12 s per supervisor; 7 s per ring, pool or singleton |
-  | give up the vote, and disconnect | 22 s | 22 s | 22 s | 21 s |
-  | total | 22 s | 32 s | 45 s | 33 s with one supervisor |
+  Each step goes on while it makes progress, and gives up after 18 s without any. Later steps then
+  wait less, so a stop without progress ends within 25 s. Backlogs end at 70% of the period and
+  states at 92%, which leaves time to give up the vote.
 
-  A backlog of casts raises the time of a ring to at most 52 s, and that of a pool or singleton to
-  35 s. A ring with a handoff gets up to 20 s more while it stores its states. A Rust node stops all
-  its work at once, and a BEAM node one child after another.
+  Your own children use up at most half of the period, however long they take. A
+  `Tiebeam.RustService` and a `Tiebeam.Command` count among them, and keep their own timeouts. A
+  supervisor with `consistency: :eventual` adds up to 10 s for its last sync. On a VM that is not
+  stopping, each supervisor, ring or pool that you stop has a whole period.
 
-  A dynamic supervisor gets more time as long as states are still moving, which raises the totals to
-  at most 115 s in Rust and 63 s on the BEAM. `consistency: :eventual` adds up to 20 s, and key
-  changes that are still queued for watchers on the BEAM up to 1.5 s. Add the time of your own
-  children.
-
-  An outbox with waiting messages adds up to 15 s, and so do the casts of Rust worker pools. A
-  worker pool whose supervisor you stop yourself has 15 s of its own.
+  A voter whose exit would end the quorum waits for the members that are stopping: while one stops
+  its supervisors or rings, and otherwise for 18 s. So if all nodes stop together, a node whose own
+  children take longer than that before its first supervisor or ring can lose its states.
 
   ## From other nodes
 

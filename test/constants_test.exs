@@ -21,7 +21,6 @@ defmodule ConstantsTest do
     {"placement/participant.ex", :max_pins, "core/src/placement", "MAX_PINS"},
     {"dynamic_supervisor.ex", :partitions, "core/src/dynamic_supervisor", "PARTITIONS"},
     {"state_machine.ex", :max_command_bytes, "core/src/state_machine", "MAX_COMMAND_BYTES"},
-    {"outbox.ex", :stop_timeout, "core/src/delivery", "STOP_TIMEOUT"},
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
     {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "EPMD_RELEASE_DELAY"},
     {"server/contacts.ex", :code_check_delay, "node/src/cluster/driver", "CODE_CHECK_DELAY"}

@@ -76,8 +76,8 @@ defmodule GuidesTest do
        {"native/tiebeam_core/src/state_machine/settings.rs", "const MAX_COMMAND_BYTES: usize = "},
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
-    {"casts that wait for the partitions of an Elixir ring to start",
-     [{"lib/tiebeam/placement/manager/casts.ex", "@max_held "}]},
+    {"casts that wait for a ring's partitions on one node",
+     [{"native/tiebeam_core/src/placement/casts.rs", "const MAX_HELD_BYTES: usize = "}]},
     {"handoff state of a supervised child or a ring's partition",
      [
        {"native/tiebeam_core/src/dynamic_supervisor/parts.rs", "const MAX_STATE_BYTES: usize = "}
@@ -126,7 +126,7 @@ defmodule GuidesTest do
     {"key watches per node",
      [{"native/tiebeam_core/src/raft/fsm/watch.rs", "const MAX_WATCHES: usize = "}]},
     {"running casts of a ring on a Rust node",
-     [{"native/tiebeam_node/src/placement/task.rs", "const DEFAULT_RUNNING_CASTS: usize = "}]},
+     [{"native/tiebeam_node/src/placement/ring.rs", "const DEFAULT_RUNNING_CASTS: usize = "}]},
     {"partitions per ring",
      [
        {"native/tiebeam_core/src/placement.rs", "const MAX_SLOTS: usize = "},

@@ -42,6 +42,7 @@ macro_rules! guide {
         #[doc = "[storage]: crate::guide::storage"]
         #[doc = "[monitoring]: crate::guide::monitoring"]
         #[doc = "[troubleshooting]: crate::guide::troubleshooting"]
+        #[doc = "[unreadable]: crate::guide::changing_children#a-state-that-cannot-be-read"]
         #[doc = "[upgrading]: crate::guide::upgrading"]
         #[doc = "[configuration]: crate::guide::configuration"]
         #[doc = "[command_line]: crate::guide::command_line"]
