@@ -241,11 +241,14 @@ defmodule Tiebeam.Plug.Health do
          do: Enum.map_join(first, " ", &argument/1)
   end
 
+  # Quotes a name or an ID for a shell. The CLI reads Erlang's syntax.
   defp argument(term) do
-    cond do
-      is_integer(term) -> Integer.to_string(term)
-      is_binary(term) and term =~ ~r"\A[A-Za-z_][\w.:/-]*\z" -> term
-      true -> "'#{String.replace(inspect(term, limit: :infinity), "'", "'\\''")}'"
+    if (is_integer(term) or is_atom(term) or is_binary(term)) and
+         "#{term}" =~ ~r"\A[A-Za-z0-9_.:/-]+\z" do
+      "#{term}"
+    else
+      text = ~c"~0tp" |> :io_lib.format([term]) |> IO.chardata_to_string()
+      "'#{String.replace(text, "'", "'\\''")}'"
     end
   end
 
