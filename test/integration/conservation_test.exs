@@ -6,15 +6,14 @@
 defmodule ConservationTest do
   use Support.NodeCase
 
-  alias Support.Conservation.{Host, Observer}
-  alias Support.{FailureLog, OsProcess}
-  alias Tiebeam.{Placement, Ring, Test}
+  import Support.Conservation.Nodes, only: [join: 2, on: 4, stop: 1]
+
+  alias Support.Conservation.{Host, Nodes, Observer}
+  alias Support.FailureLog
+  alias Tiebeam.Placement
 
   @moduletag :extended
   @moduletag timeout: 1_200_000
-
-  # Together with the profile `:wan`, long enough that a loaded machine causes no failover.
-  @session_seconds 10
 
   @patience 120_000
 
@@ -38,9 +37,7 @@ defmodule ConservationTest do
     FailureLog.note("replay with --seed #{seed}")
     :rand.seed(:exsss, {seed, offset, 0})
 
-    observer = Test.start_node(prefix: "observer")
-    Test.start_child(observer, cluster(observer))
-    Test.start_child(observer, {Observer, seed + offset})
+    observer = Nodes.start_observer(seed + offset)
     :ok = on(observer, Observer, :receive_outboxes, [true])
     hosts = for kind <- Enum.uniq(kinds), do: join(observer, kind)
 
@@ -85,66 +82,14 @@ defmodule ConservationTest do
 
     for hosts <- Enum.chunk_every(Enum.shuffle((old ++ new) -- staying), Enum.random(1..2)) do
       FailureLog.note("stopping #{Enum.map_join(hosts, " and ", & &1.node)}")
+      # The backlogs of all features coincide, and the items queue up behind them.
+      for kind <- Enum.uniq(kinds), do: on(observer, Observer, :occupy, [kind, 5, 100])
       hosts |> Enum.map(&Task.async(fn -> stop(&1) end)) |> Task.await_many(:infinity)
       await_progress(observer)
     end
 
     :ok = on(observer, Observer, :receive_outboxes, [true])
     staying
-  end
-
-  # Returns once the host owns partitions of the ring, so that states have moved.
-  defp join(observer, kind) do
-    host = start_host(observer, kind)
-    FailureLog.note("joined #{host.node}")
-    partitions = fn -> on(observer, Ring, :partitions, [{Conservation, "ring"}, host.node]) end
-    eventually(fn -> partitions.() != [] end, @patience)
-    host
-  end
-
-  defp start_host(observer, :beam) do
-    children = [cluster(observer) | Host.children(observer.node)]
-    Test.start_node(prefix: "beam", children: children)
-  end
-
-  defp start_host(observer, :rust) do
-    node = Support.Net.name("rust")
-
-    env = %{
-      "ERL_EPMD_PORT" => "#{Test.Epmd.port()}",
-      "TIEBEAM_EPMD" => "client",
-      "TIEBEAM_NAME" => "#{node}",
-      "TIEBEAM_COOKIE" => "#{observer.cookie}",
-      "TIEBEAM_JOIN" => "#{observer.node}",
-      "TIEBEAM_EXPECT" => "1..3",
-      "TIEBEAM_DATA_DIR" => ":memory:",
-      "TIEBEAM_PROFILE" => "wan",
-      "TIEBEAM_SESSION_TTL" => "#{@session_seconds}"
-    }
-
-    arguments = Enum.map([observer.node | Host.features(:rust)], &to_string/1)
-    process = start_supervised!({OsProcess, {program(), arguments, label: "#{node}", env: env}})
-    assert {:ok, _line} = OsProcess.await_line(process, ~r/^ready$/)
-    %{node: node, kind: :rust, process: process}
-  end
-
-  defp program do
-    target = System.get_env("CARGO_TARGET_DIR", "target")
-    path = Path.expand("debug/examples/test_conservation", target)
-    assert File.exists?(path), "there is no #{path}; run: cargo build --example test_conservation"
-    path
-  end
-
-  defp cluster(observer) do
-    timing = [profile: :wan, session_ttl: @session_seconds * 1_000]
-    {Tiebeam, [name: Conservation, join: [observer.node], expect: 1..3] ++ timing}
-  end
-
-  defp stop(%{kind: :beam} = host), do: Test.stop_node(host)
-
-  defp stop(%{kind: :rust, process: process}) do
-    OsProcess.signal(process, :TERM)
-    assert {0, _output} = OsProcess.await_exit(process, @patience)
   end
 
   defp start_loads(observer, host) do
@@ -175,7 +120,4 @@ defmodule ConservationTest do
       await_audit(observer, hosts, deadline)
     end
   end
-
-  defp on(observer, module, function, arguments),
-    do: Test.call(observer, module, function, arguments, 2 * @patience)
 end

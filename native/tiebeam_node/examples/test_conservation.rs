@@ -53,7 +53,17 @@ enum Verb {
 #[serde(rename_all = "snake_case")]
 enum Request {
     Add(u64),
+    Sleep(u64),
     Items,
+}
+
+impl Request {
+    async fn work(&self) {
+        match self {
+            Self::Sleep(milliseconds) => sleep(Duration::from_millis(*milliseconds)).await,
+            Self::Add(_) | Self::Items => sleep(WORK).await,
+        }
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -66,6 +76,7 @@ impl StateMachine for Items {
     fn handle_command(&mut self, request: Request) -> Vec<u64> {
         match request {
             Request::Add(item) => self.0.push(item),
+            Request::Sleep(_) => {}
             Request::Items => return self.0.clone(),
         }
         Vec::new()
@@ -81,10 +92,10 @@ struct Server {
 impl Server {
     /// Returns the reply, and whether the server retires.
     async fn serve(&mut self, request: Request, process: &Process) -> (Vec<u64>, bool) {
+        request.work().await;
         let Request::Add(item) = request else {
             return (self.items.0.clone(), false);
         };
-        sleep(WORK).await;
         self.items.0.push(item);
         let retires = matches!(self.feature, Feature::OnDemand) && item % RETIRE_EVERY == 0;
         if retires || !matches!(self.feature, Feature::Children | Feature::OnDemand) {
@@ -153,7 +164,7 @@ impl RingHandler for Partitions {
     }
 
     async fn handle_call(&self, partition: u32, _: Term, request: Request) -> Vec<u64> {
-        sleep(WORK).await;
+        request.work().await;
         let mut partitions = self.0.lock().await;
         let items = partitions
             .get_mut(&partition)

@@ -14,6 +14,8 @@ defmodule Support.Conservation.Host do
 
   Only Elixir has `:eventual` children, and only Rust a `:worker_pool`. A supervisor runs in one
   language, so each has its own. A host also has a client for each feature, which adds items to it.
+
+  Placed work also takes `{:sleep, milliseconds}`, which only keeps it busy.
   """
 
   alias Tiebeam.{DynamicSupervisor, KV, Outbox, Pool, Ring, Singleton, StateMachine}
@@ -42,6 +44,11 @@ defmodule Support.Conservation.Host do
     end
 
     @impl GenServer
+    def handle_cast({:sleep, milliseconds}, state) do
+      Process.sleep(milliseconds)
+      {:noreply, state}
+    end
+
     def handle_cast({:add, item}, %{feature: feature} = state) do
       Process.sleep(1)
       state = %{state | items: state.items ++ [item]}
@@ -76,6 +83,11 @@ defmodule Support.Conservation.Host do
     use Ring
 
     @impl true
+    def handle_call(_partition, _key, {:sleep, milliseconds}, items) do
+      Process.sleep(milliseconds)
+      {:reply, [], items}
+    end
+
     def handle_call(_partition, _key, request, items) do
       Process.sleep(1)
       Machine.handle_command(request, items)
@@ -111,6 +123,11 @@ defmodule Support.Conservation.Host do
   def features(:rust), do: [:worker_pool | common_features()]
 
   defp common_features, do: ~w(children on_demand ring pool singleton outbox machine keys)a
+
+  @doc "Starts the host as an application, so that it stops with its VM."
+  def start(_type, children), do: Supervisor.start_link(children, strategy: :one_for_one)
+
+  def stop(_state), do: :ok
 
   def children(observer) do
     named = &[cluster: @cluster, name: &1]

@@ -27,6 +27,17 @@ defmodule Support.Conservation.Observer do
     end
   end
 
+  @doc "Casts `count` requests that each take this long to every key of all placed work."
+  def occupy(kind, count, milliseconds) do
+    for _request <- 1..count,
+        feature <- Host.features(kind),
+        feature in [:children, :eventual, :ring, :pool, :singleton],
+        key <- if(feature in [:pool, :singleton], do: [0], else: @keys),
+        do: :ok = Host.request(feature, kind, node(), :cast, key, {:sleep, milliseconds})
+
+    :ok
+  end
+
   @doc "Starts a load on a feature in the language `kind`, from `node`."
   def start_load(feature, kind, node), do: call({:start_load, feature, kind, node})
 

@@ -1,0 +1,103 @@
+# One deadline bounds the stop of a whole node, which runs every feature of
+# `Support.Conservation.Host`.
+defmodule ShutdownTest do
+  use Support.NodeCase
+
+  import Support.Conservation.Nodes, only: [on: 4]
+
+  alias Support.Conservation.{Host, Nodes, Observer}
+  alias Tiebeam.Test
+
+  @moduletag :extended
+  @moduletag timeout: 600_000
+
+  # For the exit of the OS process on a loaded machine, in milliseconds.
+  @margin 3_000
+
+  @hung 3_600_000
+
+  setup do
+    %{observer: Nodes.start_observer(0)}
+  end
+
+  for kind <- [:beam, :rust] do
+    @tag :full
+    test "an idle #{kind} node stops within about three seconds", %{observer: observer} do
+      {time, log} = observer |> start_host(unquote(kind), []) |> timed_stop()
+      assert time < 3_000 + @margin
+      refute log =~ "dropped"
+    end
+
+    test "a #{kind} node stops within its grace period, and names it", %{observer: observer} do
+      host = start_host(observer, unquote(kind), shutdown_grace_period: 3_000)
+      on(observer, Observer, :occupy, [host.kind, 1, @hung])
+      add(host, :outbox, 1)
+
+      {time, log} = timed_stop(host)
+      assert time < 3_000 + @margin
+      assert log =~ "shutdown_grace_period"
+      assert log =~ "1 undelivered messages are lost"
+    end
+
+    @tag :full
+    test "a #{kind} node that makes no progress stops within 25 s", %{observer: observer} do
+      host = start_host(observer, unquote(kind), [])
+      on(observer, Observer, :occupy, [host.kind, 1, @hung])
+      add(host, :outbox, 1)
+      Test.pause_node(observer)
+
+      {time, _log} = timed_stop(host)
+      assert time < 25_000 + @margin
+    end
+
+    @tag :full
+    test "callbacks of 12 s cost a stopping #{kind} node no state", %{observer: observer} do
+      host = start_host(observer, unquote(kind), [])
+      for feature <- [:children, :ring], do: add(host, feature, 7)
+      on(observer, Observer, :occupy, [host.kind, 1, 12_000])
+      Nodes.stop(host)
+      assert_kept(observer, host.kind, 7)
+    end
+
+    @tag :full
+    test "endless backlogs give way to the states of a #{kind} node", %{observer: observer} do
+      host = start_host(observer, unquote(kind), shutdown_grace_period: 15_000)
+      for feature <- [:children, :ring], do: add(host, feature, 7)
+      on(observer, Observer, :occupy, [host.kind, 600, 100])
+
+      {time, log} = timed_stop(host)
+      assert time < 15_000 + @margin
+      assert log =~ "shutdown_grace_period"
+      assert_kept(observer, host.kind, 7)
+    end
+  end
+
+  defp start_host(observer, kind, options) do
+    host = Nodes.join(observer, kind, options)
+
+    for feature <- Host.features(kind),
+        feature in [:children, :eventual],
+        do: on(observer, Observer, :start_children, [feature, kind])
+
+    Map.put(host, :observer, observer)
+  end
+
+  defp add(host, feature, item) do
+    call = [{:"#{feature}_client", host.node}, {feature, [{:call, 0, item}]}, :infinity]
+    assert on(host.observer, GenServer, :call, call) == [item]
+  end
+
+  defp timed_stop(host) do
+    {microseconds, log} = :timer.tc(fn -> Nodes.stop(host) end)
+    {div(microseconds, 1_000), log}
+  end
+
+  defp assert_kept(observer, kind, item) do
+    Nodes.join(observer, kind)
+
+    for feature <- [:children, :ring] do
+      request = [feature, kind, observer.node, :call, 0, :items]
+      assert {feature, on(observer, Host, :request, request)} == {feature, {:ok, [item]}}
+    end
+  end
+end
