@@ -330,6 +330,8 @@ impl Release {
         if let Some(progress) = &mut self.progress {
             progress.begin(now, Step::Exit);
             if has_stalled {
+                // Units that stop after it still have to store their states.
+                progress.begin(now, Step::Backlog);
                 timeout = timeout.min(progress.stall_timeout().divided(4));
             }
         }
