@@ -1,7 +1,7 @@
 defmodule Tiebeam.Loss do
   @moduledoc false
   # Logs and counts the states and the accepted casts that placed work loses. `node::loss` in
-  # Rust has the same causes and texts.
+  # Rust has the same texts.
 
   alias Tiebeam.{Table, Telemetry}
   alias Tiebeam.Server.Reporter

@@ -79,8 +79,6 @@ mod similar_name;
 pub mod status;
 mod term;
 
-pub(crate) use crate::node::loss;
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -15,15 +15,13 @@ pub(crate) enum Loss {
     Casts(usize),
 }
 
-/// Why it was lost. `Tiebeam.Loss` has the same causes and texts.
+/// Why it was lost. `Tiebeam.Loss` has the same texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
     Shutdown,
     Crash,
     LeaseLost,
-    Conflict,
     NoOwner,
-    Overflow,
     HandoffFailed,
 }
 
@@ -37,9 +35,7 @@ impl fmt::Display for Cause {
             }
             Self::Crash => "its process crashed",
             Self::LeaseLost => "this node lost its lease, and another node may have taken over",
-            Self::Conflict => "another node has run the same work",
             Self::NoOwner => "no other node took over",
-            Self::Overflow => "its queue is full; use calls for backpressure",
             Self::HandoffFailed => "the handoff failed",
         })
     }

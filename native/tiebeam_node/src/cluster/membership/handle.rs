@@ -369,11 +369,6 @@ impl ClusterHandle {
         self.node().stop_plan()
     }
 
-    /// See [`Node::own_stop_plan`].
-    pub(crate) fn own_stop_plan(&self) -> StopPlan {
-        self.node().own_stop_plan()
-    }
-
     /// See [`Node::stop_stalled`].
     pub(crate) fn stop_stalled(&self, total: tiebeam_core::Duration) {
         self.node().stop_stalled(total);
