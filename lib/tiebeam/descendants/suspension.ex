@@ -295,6 +295,8 @@ defmodule Tiebeam.Descendants.Suspension do
   end
 
   defp interrupt(%{child: child, deadline: deadline} = suspension, time) do
+    suspension = spare_if_alone(suspension)
+
     if suspension.state? do
       Suspender.pin(child)
       if suspension.spared == nil, do: request_unlink(child, pids(suspension), deadline)
@@ -303,6 +305,18 @@ defmodule Tiebeam.Descendants.Suspension do
     Process.send_after(self(), {:suspension, deadline, :isolate}, max(time, now()), abs: true)
     {:interrupt, %{suspension | status: :interrupted}}
   end
+
+  # Such a child need not reply in the margin, which a garbage collection of a large heap may outlast.
+  defp spare_if_alone(%{state?: true, spared: nil, child: child} = suspension) do
+    alone? =
+      pids(suspension) == [child] and settled?(suspension, child) and
+        not FencedCall.inside?(child) and
+        not Enum.any?(Descendants.owned_links(child), &is_pid/1)
+
+    if alone?, do: %{suspension | spared: :child}, else: suspension
+  end
+
+  defp spare_if_alone(suspension), do: suspension
 
   # The reply shows that the child is suspended, and will survive its descendants.
   defp request_unlink(child, known, deadline) do
