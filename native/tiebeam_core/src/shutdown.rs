@@ -57,6 +57,17 @@ impl Step {
             Self::Leave => 0,
         }
     }
+
+    /// The sixteenths of the remaining time that it gets at least. They keep the steps in order.
+    fn late_share(self) -> u64 {
+        match self {
+            Self::Backlog => 1,
+            Self::Requests => 4,
+            Self::State => 8,
+            Self::Exit => 10,
+            Self::Leave => 16,
+        }
+    }
 }
 
 /// A snapshot of a node's stop. It holds no instants, so it can pass between clocks.
@@ -136,12 +147,14 @@ impl Progress {
         self.limit
     }
 
-    /// The limit of a step that begins at `now`. One that begins late still gets an eighth of the
+    /// The limit of a step that begins at `now`. One that begins late still gets a share of the
     /// remaining time, so that an earlier backlog costs no later state.
     pub fn limit_of(&self, now: Instant, step: Step) -> Instant {
         let left = self.end.since(now);
         let reserve = self.grace_period.divided(100).times(step.reserve());
-        now + left.minus(reserve).max(left.divided(8))
+        now + left
+            .minus(reserve)
+            .max(left.divided(16).times(step.late_share()))
     }
 
     /// How long the step may make no progress.
@@ -215,12 +228,26 @@ mod tests {
 
     #[test]
     fn a_late_step_gets_some_time_within_the_grace_period() {
-        for (elapsed, limit) in [(84, 2), (100, 0), (200, 0)] {
+        for (elapsed, limit) in [(84, 4), (100, 0), (200, 0)] {
             let plan = StopPlan {
                 elapsed: Duration::from_secs(elapsed),
                 ..StopPlan::default()
             };
             assert_eq!(plan.watch(at(0), Step::Requests, None).limit(), at(limit));
+        }
+    }
+
+    #[test]
+    fn late_steps_give_way_in_order() {
+        use Step::{Backlog, Exit, Leave, Requests, State};
+        for elapsed in 0..100 {
+            let plan = StopPlan {
+                elapsed: Duration::from_secs(elapsed),
+                ..StopPlan::default()
+            };
+            let limit = |step| plan.watch(at(0), step, None).limit();
+            let limits = [Backlog, Requests, State, Exit, Leave].map(limit);
+            assert!(limits.is_sorted_by(|a, b| a < b), "{elapsed}: {limits:?}");
         }
     }
 
