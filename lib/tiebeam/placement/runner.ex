@@ -248,8 +248,8 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info({:release, :lost} = cause, runner) when runner.gate.lease != nil,
     do: kill_and_exit(%{runner | cause: cause})
 
-  def handle_info({:release, reason}, runner),
-    do: handle_info({:release, reason, own_stop(runner)}, runner)
+  def handle_info({:release, :lost}, runner),
+    do: handle_info({:release, :lost, own_stop(runner)}, runner)
 
   def handle_info({:drain, :optional}, %{release: nil, status: :serving} = runner) do
     if runner.suspension != nil or runner.gate.held != nil or Links.may_reach_child?(runner.pid),

@@ -171,7 +171,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     assert_receive {:worker, ^runner, child, _metadata}
     assert Process.info(runner, :priority) == {:priority, :high}
     assert Process.info(child, :priority) == {:priority, :normal}
-    send(runner, {:release, :shutdown})
+    send(runner, {:release, :shutdown, :drain})
     for _callback <- 1..3, do: assert_receive({:priority, :normal})
   end
 
@@ -385,7 +385,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     monitor = monitor_alive(unlinked)
     suspend(runner, @never)
     await_settled(runner)
-    send(runner, {:release, :shutdown})
+    send(runner, {:release, :shutdown, :drain})
     assert_receive {:EXIT, ^runner, {:shutdown, {:exited, :killed}}}
     assert_receive {:DOWN, ^monitor, :process, _pid, :killed}
   end
