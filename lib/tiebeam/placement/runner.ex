@@ -37,6 +37,7 @@ defmodule Tiebeam.Placement.Runner do
   alias Tiebeam.Placement.{Gate, Lease, Links, Release}
   alias Tiebeam.Placement.Gate.{Mailbox, Watch}
   alias Tiebeam.Registry.Reads.Listing
+  alias Tiebeam.Shutdown.Progress
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
@@ -56,7 +57,7 @@ defmodule Tiebeam.Placement.Runner do
   defstruct @enforce_keys ++
               [:pid, :gate, :spec, :work, :release_timeout, :read_state, :context, :cause] ++
               [:suspension, :release, :watch, :handoff, :loss, :left_casts, :warned_until] ++
-              [status: :serving, callers: [], direct_casts?: false, warn_links?: false]
+              [:progress, status: :serving, callers: [], direct_casts?: false, warn_links?: false]
 
   @typedoc "With `:kept`, the child serves again. `:gave_up` means that it was still busy."
   @type handoff ::
@@ -78,7 +79,7 @@ defmodule Tiebeam.Placement.Runner do
 
   `cause` is why the runner stops the child, if that is not `:stop`. `loss` is why a release drops
   the child's backlog. `left_casts` are those that a child without a lease has left for its next
-  process. The status `{:reading, nil}` waits for the lease.
+  process. `progress` watches a stop that the lease may end first. The status `{:reading, nil}` waits for the lease.
   """
   @type t :: %__MODULE__{
           owner: pid,
@@ -95,6 +96,7 @@ defmodule Tiebeam.Placement.Runner do
           suspension: Suspension.t() | nil,
           release: Release.t() | nil,
           watch: Watch.t() | nil,
+          progress: Progress.t() | nil,
           handoff: handoff | nil,
           loss: Loss.cause() | nil,
           left_casts: [term] | nil,
@@ -386,7 +388,14 @@ defmodule Tiebeam.Placement.Runner do
   defp own_stop(%{work: {cluster, _work}}), do: {:stop, Shutdown.own_plan(cluster)}
 
   defp release(%{cause: :lease_expired} = runner, _cause, _mode), do: {:noreply, runner}
-  defp release(runner, cause, mode), do: release(put_cause(runner, cause), mode)
+
+  defp release(runner, cause, mode),
+    do: runner |> put_cause(cause) |> watch_stop(mode) |> release(mode)
+
+  defp watch_stop(%{progress: nil, status: :serving} = runner, {:stop, plan}),
+    do: %{runner | progress: Progress.watch(plan, :requests)}
+
+  defp watch_stop(runner, _mode), do: runner
 
   # The most urgent reason comes last, but a conflict remains one.
   defp put_cause(runner, cause),
@@ -422,7 +431,12 @@ defmodule Tiebeam.Placement.Runner do
   defp observe(runner, fun) do
     {events, watch} = fun.(runner.watch)
     if :progress in events, do: send(runner.owner, {:progress, self()})
-    step(%{runner | watch: watch}, events)
+
+    progress =
+      runner.progress &&
+        if(:progress in events, do: Progress.record(runner.progress), else: runner.progress)
+
+    step(%{runner | watch: watch, progress: progress}, events)
   end
 
   defp step(runner, events), do: perform(runner, for(event <- events, do: {:event, event}))
@@ -498,7 +512,7 @@ defmodule Tiebeam.Placement.Runner do
   end
 
   defp act(runner, :stop) do
-    runner = %{cancel_read(runner) | status: :drained, watch: nil}
+    runner = %{cancel_read(runner) | status: :drained, watch: nil, progress: nil}
     if runner.loss, do: report_casts(runner, Mailbox.count_casts(runner.pid), runner.loss)
     send(runner.owner, {:drained, self(), runner.handoff || :stateless})
     # Casts that were reported as lost are not handled after all.
@@ -632,6 +646,7 @@ defmodule Tiebeam.Placement.Runner do
   def terminate(reason, runner) do
     # The child is still running only if the owner has exited. Nothing may stay suspended.
     if runner.suspension != nil or not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
+    if runner.progress, do: act(runner, {:stalled, Progress.stalled(runner.progress)})
     with {_step, task} when task != nil <- runner.status, do: Descendants.kill(task)
     for from <- runner.callers, do: GenServer.reply(from, :ok)
     runner = %{runner | gate: runner.gate && Gate.close(runner.gate)}
