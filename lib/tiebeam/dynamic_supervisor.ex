@@ -527,6 +527,7 @@ defmodule Tiebeam.DynamicSupervisor do
       attributes: Placement.attributes!(options),
       retain: true,
       stored_kinds: &Store.kinds/2,
+      discard: &discard_state({options.cluster, options.name}, &1),
       report: &Report.log(config, &1, &2, &3)
     })
   end

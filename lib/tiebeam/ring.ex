@@ -396,6 +396,13 @@ defmodule Tiebeam.Ring do
       attributes: Placement.attributes!(options),
       followers: followers,
       follower: fn -> Follower.start_link(module, argument) end,
+      discard: fn
+        partition when partition in 0..(max_slots - 1)//1 ->
+          discard_state({options.cluster, options.name}, partition)
+
+        _other ->
+          {:error, :no_such_slot}
+      end,
       report: &Report.log(config, &1, &2, &3)
     })
   end

@@ -33,7 +33,7 @@ defmodule Tiebeam.Placement.Manager do
               [:start, :release_timeout, :follower, :report, :cooldown, :on_lost, :stored_kinds] ++
               [max_per_node: 1, start_timeout: :infinity, max_restarts: 0, max_seconds: 1] ++
               [metadata: %{}, policy: %Policy{}, attributes: %Participant{}, followers: 0] ++
-              [claims: Strong, claim_metadata: %{}, retain: false, ring: nil]
+              [claims: Strong, claim_metadata: %{}, retain: false, ring: nil, discard: nil]
 
   @type kind :: :ring | :pool | :singleton
 
@@ -53,6 +53,7 @@ defmodule Tiebeam.Placement.Manager do
   - `release_timeout` - `nil` unless the user has set it.
   - `cooldown`, `claim_metadata` - a singleton's options.
   - `on_lost` - called with `:lost` in a new process, after a lost slot's runner has exited.
+  - `discard` - discards the stored state of a partition or a child, for the call `{:discard, id}`.
   - `stored_kinds` - for a supervisor, returns the kinds of node that the children in Raft need.
   """
   @type t :: %__MODULE__{
@@ -80,6 +81,7 @@ defmodule Tiebeam.Placement.Manager do
           claim_metadata: term,
           on_lost: (:lost -> term) | nil,
           stored_kinds: (Tiebeam.name(), Registry.name() -> [:beam | :rust]) | nil,
+          discard: (id :: term -> :ok | {:error, term}) | nil,
           report: Notices.report() | nil
         }
 

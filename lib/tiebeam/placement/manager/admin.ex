@@ -5,7 +5,7 @@ defmodule Tiebeam.Placement.Manager.Admin do
 
   alias Tiebeam.{Native, Table}
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Placement.Manager.{Notices, Requests, State}
+  alias Tiebeam.Placement.Manager.{Requests, Runners, State}
   alias Tiebeam.Placement.Participant
 
   # Maximum number of callers that wait for a drain, as in the reconciler.
@@ -25,6 +25,15 @@ defmodule Tiebeam.Placement.Manager.Admin do
     do: if(Participant.labels?(labels), do: {:labels, Map.to_list(labels)})
 
   def parse(_request), do: nil
+
+  @doc "Serves `tiebeam discard`. This blocks, so the manager must not call it."
+  @spec discard((id :: term -> :ok | {:error, term}), id :: term) :: :ok | {:error, term}
+  def discard(discard, id) do
+    discard.(id)
+  rescue
+    # No child can have this ID, or the cluster has stopped.
+    ArgumentError -> {:error, :not_found}
+  end
 
   @doc "Sets a new manager's attributes: its options, with what operators have set."
   @spec restore(State.t()) :: State.t()
@@ -79,8 +88,7 @@ defmodule Tiebeam.Placement.Manager.Admin do
   def finish_drain(state) when state.drains == [] or state.detached != %{}, do: state
 
   def finish_drain(state) do
-    notices = Notices.flush(state.notices, state.manager.report)
-    Enum.reduce(state.drains, %{state | drains: [], notices: notices}, &reply(&2, &1, :ok))
+    Enum.reduce(state.drains, Runners.flush_notices(%{state | drains: []}), &reply(&2, &1, :ok))
   end
 
   defp record(state, :cordon), do: put_cordoned(state, true)

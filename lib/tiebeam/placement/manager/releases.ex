@@ -24,10 +24,11 @@ defmodule Tiebeam.Placement.Manager.Releases do
   @exit_timeout 5_000
   @max_reply_age 18_000
 
-  # `mark` is the step's last measure of progress, and `failure` why the handoff failed.
+  # `mark` is the step's last measure of progress, `marked_at` its time, and `failure` why the
+  # handoff failed.
   @enforce_keys [:runner, :cell, :reason, :mode]
   defstruct @enforce_keys ++
-              [:release, :epoch, :next, :mark, :failure] ++
+              [:release, :epoch, :next, :mark, :marked_at, :failure] ++
               [step: :casts, pass_on?: false, abandoned?: false, stopping?: false]
 
   @type t :: %__MODULE__{}
@@ -45,7 +46,7 @@ defmodule Tiebeam.Placement.Manager.Releases do
         check(state, slot, fn -> Casts.successor?(state) end)
 
       entry ->
-        state = update(state, slot, reason: reason, mode: mode)
+        state = update(state, slot, reason: reason, mode: mode, marked_at: now())
         held? = state.slots[slot] != {entry.runner, :open}
         state = if held?, do: Runners.put_status(state, slot, {:released, reason}), else: state
         step(state, slot, {:escalated, mode})
@@ -61,6 +62,11 @@ defmodule Tiebeam.Placement.Manager.Releases do
   def cancel(state, slot) do
     {entry, state} = pop_in(state.partitions.releases[slot])
     if entry && entry.release, do: Release.cancel(entry.release)
+
+    # A lost lease has ended the wait.
+    with %{mode: {:stop, plan}, marked_at: at, stopping?: false} when at != nil <- entry,
+         do: Shutdown.stalled(state.manager.cluster, plan.stalled + now() - at)
+
     state
   end
 
@@ -123,7 +129,7 @@ defmodule Tiebeam.Placement.Manager.Releases do
         finish(state, slot)
 
       mark != entry.mark ->
-        state |> update(slot, mark: mark) |> step(slot, :progress)
+        state |> update(slot, mark: mark, marked_at: now()) |> step(slot, :progress)
 
       true ->
         {[], state}
@@ -254,9 +260,11 @@ defmodule Tiebeam.Placement.Manager.Releases do
 
   defp enter(state, slot, step) do
     mark = measure(state, %{state.partitions.releases[slot] | step: step})
-    update(state, slot, step: step, mark: mark)
+    update(state, slot, step: step, mark: mark, marked_at: now())
   end
 
   defp update(state, slot, fields),
     do: update_in(state.partitions.releases[slot], &struct!(&1, fields))
+
+  defp now, do: System.monotonic_time(:millisecond)
 end

@@ -21,8 +21,8 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   import Tiebeam.Placement.Manager.State, only: [describe: 2, is_dynamic_supervisor: 1, log: 2]
 
-  alias Tiebeam.{Descendants, Native, Shutdown, Table, Telemetry}
-  alias Tiebeam.Placement.Manager.{Casts, CrashLoops, Partitions, Requests, State}
+  alias Tiebeam.{Descendants, Loss, Native, Shutdown, Table, Telemetry}
+  alias Tiebeam.Placement.Manager.{Casts, CrashLoops, Notices, Partitions, Requests, State}
   alias Tiebeam.Placement.Strong
 
   # How a `Tiebeam.Placement.Runner` wraps the exit reason of its child.
@@ -158,9 +158,29 @@ defmodule Tiebeam.Placement.Manager.Runners do
         true -> "timed out while stopping; raise :release_timeout to give it longer"
       end
 
-    log(state, "#{describe(state, slot)} was killed: #{reason}")
     with %{^slot => {runner, _status}} <- state.slots, do: Descendants.kill_all([runner])
-    state
+
+    if state.manager.kind == :ring and release_reason(state, slot) == :shutdown do
+      Notices.note(state, {__MODULE__, :killed}, slot)
+    else
+      log(state, "#{describe(state, slot)} was killed: #{reason}")
+      state
+    end
+  end
+
+  @doc "Reports the batched notices."
+  @spec flush_notices(State.t()) :: State.t()
+  def flush_notices(state) do
+    report = fn
+      {__MODULE__, :killed}, count, _slots ->
+        text = "#{count} partitions of #{State.describe(state)} were killed"
+        log(state, "#{text}: #{Loss.explain(:shutdown)}")
+
+      key, count, items ->
+        state.manager.report.(key, count, items)
+    end
+
+    %{state | notices: Notices.flush(state.notices, report)}
   end
 
   @doc """

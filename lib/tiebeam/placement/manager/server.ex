@@ -90,6 +90,12 @@ defmodule Tiebeam.Placement.Manager.Server do
   def handle_call({:discard_state, slot}, from, state) when state.manager.ring != nil,
     do: reply(state, from, Restores.discard(state, slot))
 
+  def handle_call({:discard, id}, from, %{manager: %{discard: discard}} = state)
+      when discard != nil do
+    spawn(fn -> GenServer.reply(from, Admin.discard(discard, id)) end)
+    {:noreply, state}
+  end
+
   def handle_call(:started?, from, state), do: reply(state, from, state.started?)
 
   def handle_call(:status, from, %{manager: %{kind: :singleton}} = state) do
@@ -177,8 +183,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   def handle_info({:notice, key, item}, state) when state.manager.report != nil,
     do: {:noreply, %{state | notices: Notices.add(state.notices, key, item)}}
 
-  def handle_info(:flush_notices, state),
-    do: {:noreply, %{state | notices: Notices.flush(state.notices, state.manager.report)}}
+  def handle_info(:flush_notices, state), do: {:noreply, Runners.flush_notices(state)}
 
   # The runner is about to exit on its own, and accepts no more calls.
   def handle_info({:failing, runner}, state) do
@@ -274,7 +279,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   @impl true
   def terminate(reason, state) do
     state = Shutdown.run(state.manager.cluster, fn -> stop(%{state | stopping?: true}) end)
-    Notices.flush(state.notices, state.manager.report)
+    Runners.flush_notices(state)
 
     if reason in [:normal, :shutdown],
       do: Admin.forget(state.manager),
@@ -297,7 +302,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     state = linger(state, System.monotonic_time(:microsecond), {0, nil})
 
     if state.casts != nil and not Enum.empty?(state.casts.held),
-      do: state |> await_handover(began, nil) |> Casts.close() |> await_late_requests(began),
+      do: state |> await_handover(began, nil) |> await_late_requests(began),
       else: state
   end
 
@@ -310,7 +315,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp await_handover(%{casts: nil} = state, _began, _progress), do: state
 
   defp await_handover(%{manager: %{cluster: cluster}} = state, began, progress) do
-    progress = progress || Progress.watch(Shutdown.plan(cluster), :state)
+    progress = progress || Progress.watch(Shutdown.plan(cluster), :backlog)
     {leftover, reclaimable} = Casts.leftover(state)
     overdue? = Progress.timeout(progress) == 0
 
@@ -329,18 +334,31 @@ defmodule Tiebeam.Placement.Manager.Server do
         await_handover(next, began, if(given?, do: Progress.record(progress), else: progress))
 
       :reclaim ->
-        reclaimable
-        |> Enum.reduce(state, &reclaim/2)
-        |> await_runners()
-        |> await_handover(began, nil)
+        state = reclaimable |> Enum.reduce(state, &reclaim/2) |> await_grant(progress)
 
-      :leave when overdue? ->
-        Shutdown.stalled(cluster, Progress.stalled(progress))
-        Casts.close(state)
+        cond do
+          state.slots != %{} -> state |> await_runners() |> await_handover(began, nil)
+          state.stopped? -> await_handover(state, began, progress)
+          true -> give_up_casts(%{state | stopped?: true}, progress)
+        end
 
       :leave ->
-        state
+        if Enum.empty?(state.casts.held), do: state, else: give_up_casts(state, progress)
     end
+  end
+
+  # Without a quorum, a claim would wait longer than the plan allows.
+  defp await_grant(state, progress) do
+    timeout = Progress.timeout(progress)
+
+    if state.stopped? or state.slots != %{} or timeout == 0,
+      do: state,
+      else: state |> handle_next(timeout) |> await_grant(progress)
+  end
+
+  defp give_up_casts(state, progress) do
+    Shutdown.stalled(state.manager.cluster, Progress.stalled(progress))
+    Casts.close(state)
   end
 
   defp reclaim(slot, state),
