@@ -311,7 +311,8 @@ defmodule Tiebeam.Descendants.Suspension do
     alone? =
       pids(suspension) == [child] and settled?(suspension, child) and
         not FencedCall.inside?(child) and
-        not Enum.any?(Descendants.owned_links(child), &is_pid/1)
+        not Enum.any?(Descendants.owned_links(child), &is_pid/1) and
+        Descendants.awaited_tasks(child) == []
 
     if alone?, do: %{suspension | spared: :child}, else: suspension
   end
