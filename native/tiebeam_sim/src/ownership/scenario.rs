@@ -220,6 +220,8 @@ impl World {
                     self.isolate(node);
                     self.churn_sessions(node);
                     self.wait(0, 300)?;
+                    // Later requests would hide the loss of an acknowledged one.
+                    self.workload.is_running = self.plan.is_strong();
                 }
                 self.crash(node);
             }
@@ -227,7 +229,9 @@ impl World {
             _ => self.isolate(node),
         }
         self.expect_within(limit, Rule::Suspension, |world| world.failed_over(node))?;
-        self.churn_sessions((node + 1) % SPARE_NODE);
+        if self.workload.is_running {
+            self.churn_sessions((node + 1) % SPARE_NODE);
+        }
         self.wait(0, 1_000)?;
         self.boot(node);
         Ok(())

@@ -43,31 +43,31 @@ type Pinned = ((&'static str, Mutant), Rule, u64);
 
 const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
-    (mutant!(raft, StallCounted), Rule::Suspension, 2861),
+    (mutant!(raft, StallCounted), Rule::Suspension, 6781),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 61),
     (mutant!(raft, UnfencedWrite), Rule::Fencing, 708),
-    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 3829),
+    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 4449),
     (mutant!(partition, IgnoresReservation), Rule::Fencing, 60),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
     (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 35),
     (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 94),
-    (mutant!(replica, DatesStartsLate), Rule::Durability, 314),
+    (mutant!(replica, DatesStartsLate), Rule::Durability, 614),
     (mutant!(partition, MovesTemporary), Rule::Join, 1480),
     (mutant!(replica, NoSync), Rule::Handoff, 4015),
-    (mutant!(replica, RepliesEarly), Rule::Durability, 5394),
-    (mutant!(replica, LaterStartWins), Rule::Durability, 416),
+    (mutant!(replica, RepliesEarly), Rule::Durability, 554),
+    (mutant!(replica, LaterStartWins), Rule::Durability, 436),
     (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
-    (mutant!(raft, UnpacedBulk), Rule::Handoff, 165),
-    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 683),
+    (mutant!(raft, UnpacedBulk), Rule::Handoff, 285),
+    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 743),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
 const LIVES_MUTANTS: &[Pinned] = &[
-    (mutant!(replica, ForgetsExits), Rule::Lives, 62),
+    (mutant!(replica, ForgetsExits), Rule::Lives, 142),
     (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 42),
-    (mutant!(replica, DeniesEarly), Rule::Lives, 202),
-    (mutant!(partition, IgnoresReservation), Rule::Lives, 1020),
+    (mutant!(replica, DeniesEarly), Rule::Lives, 242),
+    (mutant!(partition, IgnoresReservation), Rule::Lives, 2440),
     (mutant!(replica, StartsBesideSilentOwner), Rule::Lives, 21),
 ];
 
@@ -77,24 +77,24 @@ const RELEASE_MUTANTS: &[Pinned] = &[
     (mutant!(partition, IgnoresStalls), Rule::Liveness, 5),
     (mutant!(partition, DropsUnreadable), Rule::Handoff, 6),
     (mutant!(partition, SkipsParts), Rule::Durability, 0),
-    (mutant!(partition, NeverForwards), Rule::Handoff, 1),
+    (mutant!(partition, NeverForwards), Rule::Handoff, 61),
     (mutant!(partition, ForgetsCasts), Rule::Handoff, 2),
 ];
 
-const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 121)];
+const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 161)];
 
 const RING_MUTANTS: &[Pinned] = &[
-    (mutant!(slots, RunsUnclaimed), Rule::Fencing, 225),
+    (mutant!(slots, RunsUnclaimed), Rule::Fencing, 265),
     (mutant!(slots, GiveBackBeforeEnd), Rule::Fencing, 5),
-    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 9749),
+    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 12009),
     (mutant!(slots, LossWithoutHurry), Rule::Suspension, 25),
     (mutant!(slots, LossWhileEndingIgnored), Rule::Suspension, 25),
-    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 26),
+    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 86),
     (mutant!(slots, NoKill), Rule::Suspension, 25),
-    (mutant!(slots, GivenBackOnce), Rule::Liveness, 329),
-    (mutant!(slots, AskedOnce), Rule::Liveness, 1365),
-    (mutant!(slots, DrainTakesGrants), Rule::Liveness, 3405),
-    (mutant!(slots, UnableKeepsShare), Rule::Liveness, 29),
+    (mutant!(slots, GivenBackOnce), Rule::Liveness, 449),
+    (mutant!(slots, AskedOnce), Rule::Liveness, 1665),
+    (mutant!(slots, DrainTakesGrants), Rule::Liveness, 9365),
+    (mutant!(slots, UnableKeepsShare), Rule::Liveness, 449),
 ];
 
 const RING_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, UnreachedKeepsShare), Rule::Liveness, 0)];
@@ -105,8 +105,8 @@ const SUPERVISOR_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, DeafNodeRenews), Rul
 const PLATFORM_MUTANTS: &[Pinned] = &[
     (mutant!(raft, ClaimUntilFreed), Rule::Suspension, 34),
     (mutant!(raft, TokensRestart), Rule::Fencing, 7),
-    (mutant!(raft, WitnessForgetsTokens), Rule::Fencing, 7),
-    (mutant!(raft, ForceKeepsSession), Rule::Fencing, 124),
+    (mutant!(raft, WitnessForgetsTokens), Rule::Fencing, 47),
+    (mutant!(raft, ForceKeepsSession), Rule::Fencing, 164),
 ];
 
 /// The events without which the runs would be vacuous.
@@ -313,6 +313,10 @@ fn every_rule_catches_its_mutants() {
     let names: Vec<_> = RING_MUTANTS.iter().map(|((name, _), ..)| *name).collect();
     assert_eq!(names, reconciler::Mutation::ALL.map(|it| format!("{it:?}")));
     check_mutants(World::new, Supervisor, SUPERVISOR_MUTANTS);
+}
+
+#[test]
+fn every_rule_catches_the_mutants_of_workers() {
     check_mutants(World::new, Singleton, SINGLETON_MUTANTS);
     check_mutants(World::new, Ring, RING_MUTANTS);
     check_mutants(World::on_platform, Singleton, PLATFORM_MUTANTS);
@@ -321,12 +325,14 @@ fn every_rule_catches_its_mutants() {
 /// Any change of timing in the core changes all runs, so a mutant that escapes on its pinned seed
 /// is tried on the next seeds of the same scenario. Pin the printed seed to keep the test fast.
 fn check_mutants(world: NewWorld, pattern: Pattern, mutants: &[Pinned]) {
+    let mut escaped = Vec::new();
     for &((name, mutant), rule, pinned) in mutants {
         let mut seeds = (0..1_000).map(|round| pinned + round * CYCLE);
         let Some(seed) =
             seeds.find(|seed| violated_rule(mutant, world(pattern, *seed)) == Some(rule))
         else {
-            panic!("{rule:?} does not catch {name}");
+            escaped.push(format!("{rule:?} does not catch {name}"));
+            continue;
         };
         assert_eq!(
             world(pattern, seed).run(),
@@ -337,4 +343,5 @@ fn check_mutants(world: NewWorld, pattern: Pattern, mutants: &[Pinned]) {
             println!("pin {name} of {pattern:?} to seed {seed}");
         }
     }
+    assert!(escaped.is_empty(), "{}", escaped.join("\n"));
 }
