@@ -63,7 +63,7 @@ defmodule ShutdownTest do
     test "endless backlogs give way to the states of a #{kind} node", %{observer: observer} do
       host = start_host(observer, unquote(kind), shutdown_grace_period: 15_000)
       for feature <- [:children, :ring], do: add(host, feature, 7)
-      on(observer, Observer, :occupy, [host.kind, 600, 100])
+      on(observer, Observer, :occupy, [host.kind, 1_000, 20])
 
       {time, log} = timed_stop(host)
       assert time < 15_000 + @margin

@@ -32,6 +32,8 @@ defmodule Support.Conservation.Observer do
     for _request <- 1..count,
         feature <- Host.features(kind),
         feature in [:children, :eventual, :ring, :pool, :singleton],
+        # These acknowledge a cast only when they take it, so they get no backlog from one sender.
+        kind == :beam or count == 1 or feature in [:ring, :pool],
         key <- if(feature in [:pool, :singleton], do: [0], else: @keys),
         do: :ok = Host.request(feature, kind, node(), :cast, key, {:sleep, milliseconds})
 
