@@ -41,6 +41,36 @@ defmodule ChangingChildrenTest do
     assert deploy(a, b, second) == %{goals: 3, fouls: 2}
   end
 
+  test "an unreadable state stays until it is discarded", %{nodes: [a, b], page: page} do
+    first = modules(page, "The first release")
+
+    third =
+      page
+      |> String.replace("[{1, match.goals}]", "[{2, match}]")
+      |> modules("The next two releases")
+
+    start(a, third)
+    {:ok, pid} = on(a, :start_child, [%{id: 1, start: {MyApp.Match, :start_link, [{1, 0}]}}])
+    Beam.on(a, Agent, :update, [pid, Map, :put, [:goals, 3]])
+    start(b, first)
+    stop(a)
+    eventually(fn -> check(b, "health") =~ "`tiebeam discard NODE s 1`" end)
+    assert on(b, :whereis, [1]) == nil
+
+    assert on(b, :discard_state, [1]) == :ok
+    pid = eventually(fn -> on(b, :whereis, [1]) end)
+    assert Beam.on(b, :sys, :get_state, [pid]) == %{goals: 0}
+    eventually(fn -> check(b, "health") == "ok\n" end)
+  end
+
+  test "a catch-all clause drops an unknown state", %{nodes: [a, b], page: page} do
+    title = "A state that cannot be read"
+    start(a, page |> String.replace("[{1, images}]", "[{2, images}]") |> modules(title))
+    child = %{id: 1, start: {MyApp.Thumbnails, :start_link, [{1, %{logo: "png"}}]}}
+    {:ok, _pid} = on(a, :start_child, [child])
+    assert deploy(a, b, modules(page, title)) == %{}
+  end
+
   test "a missing module fails /health until its delegate is deployed", %{
     nodes: [a, b],
     page: page

@@ -29,7 +29,7 @@ defmodule OperationsDocTest do
     test "matches the source of a Rust node" do
       source = File.read!("native/tiebeam_node/src/cluster/membership/metrics.rs")
       gauges = Regex.scan(~r/self\.(?:gauge|describe)\(\s*"(\w+)"(, "counter")?/, source)
-      counters = Regex.scan(~r/\(\s*"(\w+)",\s*"[^"]+",\s*(?:metrics|health)\.\w+/, source)
+      counters = Regex.scan(~r/\(\s*"(\w+)",\s*"[^"]+",\s*(?:metrics|health|losses)\.\w+/, source)
 
       exported =
         for([_, name] <- gauges, do: "tiebeam_#{name}") ++
