@@ -9,6 +9,9 @@ defmodule Tiebeam.Ring.Handoff do
   alias Tiebeam.{Codec, Native}
   alias Tiebeam.Ring.{Config, Partition, Store}
 
+  # How long a restart waits for the store, in milliseconds. The state then stays in memory.
+  @save_timeout 2_000
+
   @doc "Calls `handoff/1`, and returns the argument."
   @spec take(Partition.t()) :: {:ok, argument :: term} | {:error, String.t()}
   def take(partition) do
@@ -36,6 +39,14 @@ defmodule Tiebeam.Ring.Handoff do
     end
   end
 
+  @doc "Stores a state outside a release, unless that takes long."
+  @spec save(Partition.t(), argument :: term) :: :ok | :cancelled | :lost | {:error, String.t()}
+  def save(partition, argument) do
+    deadline = System.monotonic_time(:millisecond) + @save_timeout
+    overdue? = fn -> System.monotonic_time(:millisecond) > deadline end
+    with {:ok, state} <- encode(argument), do: Store.save(partition, state, overdue?)
+  end
+
   @spec keep(Partition.t(), argument :: term) :: true
   def keep(partition, argument), do: :ets.insert(partition.kept, {partition.number, argument})
 
@@ -54,7 +65,7 @@ defmodule Tiebeam.Ring.Handoff do
         end
 
       if is_tuple(origin), do: Partition.report(partition, :restoring)
-      partition = start.(argument!(config, origin))
+      partition = start(partition, origin, start)
 
       with :ok <- Store.void(partition, keys) do
         :ets.delete(partition.kept, partition.number)
@@ -64,6 +75,18 @@ defmodule Tiebeam.Ring.Handoff do
         :lost -> {:lost, partition}
       end
     end
+  end
+
+  # A state in memory can neither follow the partition to another node, nor wait for a rollback.
+  defp start(partition, origin, start) do
+    start.(argument!(partition.config, origin))
+  catch
+    kind, reason ->
+      with {:kept, argument} when reason != :shutdown <- origin,
+           :ok <- save(partition, argument),
+           do: :ets.delete(partition.kept, partition.number)
+
+      :erlang.raise(kind, reason, __STACKTRACE__)
   end
 
   defp argument!(_config, {:kept, argument}), do: argument

@@ -29,9 +29,6 @@ defmodule Tiebeam.Ring.Partition do
   # In milliseconds. The manager never blocks on user code.
   @ack_timeout 1_000
 
-  # How long a restart waits for the store, in milliseconds. The state then stays in memory.
-  @restart_timeout 2_000
-
   # An interrupted partition copies its state before `on_release/3`, which may hang, if all of a
   # ring's could do so within this many words. Larger copies would use up the margin of the other
   # partitions, so they begin this many milliseconds after it.
@@ -433,13 +430,9 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   defp save(partition) do
-    deadline = now() + @restart_timeout
-
     with {:ok, argument} <- take(partition) do
-      with {:ok, state} <- Handoff.encode(argument),
-           :ok <- Store.save(partition, state, fn -> now() > deadline end) do
-        report(partition, {:saved, true})
-      else
+      case Handoff.save(partition, argument) do
+        :ok -> report(partition, {:saved, true})
         :lost -> :lost
         _too_large_or_slow -> Handoff.keep(partition, argument)
       end

@@ -281,6 +281,49 @@ defmodule Tiebeam.Ring.HandoffTest do
       assert call(1) == {:ok, 2}
     end
 
+    defp request(:drain, _manager), do: Ring.drain(@ring)
+    defp request(:stop, manager), do: GenServer.stop(manager)
+
+    for request <- [:drain, :stop] do
+      test "keeps an interrupted partition's state through a #{request} before its restart" do
+        options = [cluster: @cluster, name: "r", partitions: 1, handler: Releasing, settle: 0]
+        manager = start_supervised!({Ring, options}, restart: :temporary, id: :first)
+        assert call(1) == {:ok, 1}
+        pid = partition()
+        test = self()
+
+        outage(fn ->
+          eventually(fn -> not Process.alive?(pid) end)
+          Task.start_link(fn -> send(test, {:done, request(unquote(request), manager)}) end)
+          # The manager publishes its drain through the suspended server.
+          server = Process.whereis(Table.process(@cluster))
+
+          eventually(fn ->
+            :erlang.term_to_binary(Process.info(server, :messages)) =~ "draining"
+          end)
+        end)
+
+        assert_receive {:done, :ok}, 30_000
+        stop_supervised(:first)
+        start(Releasing)
+        assert call(1) == {:ok, 2}
+      end
+    end
+
+    test "stores a state in memory with which the partition fails to restart" do
+      start(Releasing)
+      assert call(1) == {:ok, 1}
+      pid = partition()
+      on_exit(fn -> :persistent_term.erase({Plain, :unreadable}) end)
+      :persistent_term.put({Plain, :unreadable}, true)
+      outage(fn -> eventually(fn -> not Process.alive?(pid) end) end)
+      eventually(fn -> failing() == ["r"] end)
+      stop()
+      :persistent_term.erase({Plain, :unreadable})
+      start(Releasing)
+      assert call(1) == {:ok, 2}
+    end
+
     test "keeps the casts of a partition whose claim ends with the lease" do
       start({Support.RingRecorder, self()})
       assert call(:get) == {:ok, nil}

@@ -21,7 +21,8 @@ defmodule Tiebeam.Placement.Manager.Partitions do
 
   # - `runners`: each runner's cell and lease, whether its state is `saved?`, and the cause and
   #   detail of its `loss` if that is known before it exits.
-  # - `holders`: the `Tiebeam.Ring.Suspension` of each suspended runner, or `:interrupted`.
+  # - `holders`: the `Tiebeam.Ring.Suspension` of each suspended runner, `:interrupted`, or
+  #   `:waiting` for one that starts once the lease is back.
   # - `releases`, `stored_parts`: see `Tiebeam.Placement.Manager.Releases`.
   # - `withheld`: replies that wait for the lease, newest first.
   @enforce_keys [:restores]
@@ -81,6 +82,9 @@ defmodule Tiebeam.Placement.Manager.Partitions do
         Suspension.resume(holder)
         update_in(state.partitions.holders, &Map.delete(&1, runner))
 
+      :waiting ->
+        update_in(state.partitions.holders, &Map.delete(&1, runner))
+
       _none_or_interrupted ->
         state
     end
@@ -104,9 +108,14 @@ defmodule Tiebeam.Placement.Manager.Partitions do
   def exited(state, runner, reason) do
     slot = state.runners[runner]
     release = state.partitions.releases[slot]
-    token = Lease.token(state.partitions.runners[runner].lease)
-    saved? = state.partitions.runners[runner].saved?
-    kept? = not (saved? or Restores.starting?(state, slot)) and Restores.kept?(state, slot)
+    %{lease: lease, saved?: saved?} = state.partitions.runners[runner]
+
+    # The reconciler would give up the claim of a slot without a runner, and with it a state that is
+    # only in memory.
+    restart? =
+      Restores.kept?(state, slot) and not (saved? or Restores.starting?(state, slot)) and
+        state.slots[slot] != {runner, {:released, :lost}} and
+        if(release, do: not release.stopping?, else: suspended?(state, slot))
 
     {events, state} =
       cond do
@@ -123,13 +132,17 @@ defmodule Tiebeam.Placement.Manager.Partitions do
 
     state = Runners.exited(state, runner, reason)
 
-    # The state in memory would be lost with the claim, so the release goes on with a new process.
-    if kept? and release != nil and not release.stopping?,
-      do:
-        state
-        |> Runners.start(slot, token)
-        |> Releases.request(slot, release.reason, release.mode),
+    if restart?,
+      do: restart(state, slot, lease, release),
       else: {[{:ended, slot} | events], state}
+  end
+
+  defp restart(state, slot, lease, release) do
+    state = %{Runners.start(state, slot, Lease.token(lease)) | suspended: state.suspended}
+    {runner, :open} = state.slots[slot]
+    valid? = Lease.valid?(lease)
+    state = if valid?, do: state, else: put_in(state.partitions.holders[runner], :waiting)
+    if release, do: Releases.request(state, slot, release.reason, release.mode), else: {[], state}
   end
 
   @doc "Forgets a slot's runner, and reports its state if that is lost with it."
@@ -204,7 +217,18 @@ defmodule Tiebeam.Placement.Manager.Partitions do
 
   def handle(state, _exited, _event), do: {[], state}
 
-  defp handle(state, _runner, slot, :restoring), do: {[], Restores.restoring(state, slot)}
+  # The reconciler does not time a start that it has not requested.
+  defp handle(%{manager: %{start_timeout: timeout}} = state, runner, slot, :restoring) do
+    if timeout != :infinity and Restores.kept?(state, slot),
+      do: Process.send_after(self(), {__MODULE__, runner, :start_timeout}, timeout)
+
+    {[], Restores.restoring(state, slot)}
+  end
+
+  defp handle(state, _runner, slot, :start_timeout) do
+    hung? = Restores.starting?(state, slot) and not suspended?(state, slot)
+    {[], if(hung?, do: Runners.kill(state, slot, false), else: state)}
+  end
 
   defp handle(state, _runner, slot, :started),
     do: {[{:started, slot}], Restores.started(state, slot)}
