@@ -83,7 +83,7 @@ defmodule Tiebeam.Pool do
   alias Tiebeam.Descendants.FencedCall
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Gate, Manager, Participant, Worker}
-  alias Tiebeam.Registry.Reads.{Listing, RouteCache}
+  alias Tiebeam.Registry.Reads.{Listing, RouteCache, Scan}
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -285,8 +285,9 @@ defmodule Tiebeam.Pool do
 
   @doc """
   Casts to one or all workers, according to `:route`, and does not confirm delivery. While the pool's
-  nodes have no worker, as in a move, it waits for one up to 5 seconds. Returns
-  `{:error, :no_worker}` if there is none then, or no node that could run one.
+  only worker moves or starts, it waits up to 5 seconds, and then returns `{:error, :no_worker}`. It
+  returns that immediately if no node could run a worker, if the workers are failing, or if the
+  caller is that worker.
 
   Casts from one process to one worker arrive in order. When a key moves, its new worker does not
   wait for the old one, whereas the owners of a `Tiebeam.Ring` do.
@@ -332,7 +333,7 @@ defmodule Tiebeam.Pool do
          do: Forwarder.cast(worker, request)
   end
 
-  defp await_worker({cluster, name} = pool, route, deadline, attempt) do
+  defp await_worker(pool, route, deadline, attempt) do
     remaining = max(deadline - System.monotonic_time(:millisecond), 0)
     delay = Native.call_retry(:not_delivered, attempt)
 
@@ -341,10 +342,7 @@ defmodule Tiebeam.Pool do
         {:ok, worker}
 
       nil when delay < remaining ->
-        connected = [node() | Node.list(:connected)]
-        successor? = Enum.any?(Manager.nodes(cluster, :pool, name), &(&1 in connected))
-
-        if Native.cast_route(:pending, successor?) == :wait do
+        if Native.cast_route(:pending, expects_worker?(pool)) == :wait do
           Process.sleep(delay)
           await_worker(pool, route, deadline, attempt + 1)
         else
@@ -354,6 +352,13 @@ defmodule Tiebeam.Pool do
       _late_or_no_quorum ->
         {:error, :no_worker}
     end
+  end
+
+  # A worker that starts or stops would wait for itself.
+  defp expects_worker?({cluster, name} = pool) do
+    failing = for {:pool, ^name, _slot, node, _metadata} <- Scan.failing_work(cluster), do: node
+    able = [node() | Node.list(:connected)] -- failing
+    Enum.any?(members(pool), &(&1 in able)) and not Worker.in_pool?(self(), pool)
   end
 
   # Prefers the workers on connected nodes. A connection can close long before its node is

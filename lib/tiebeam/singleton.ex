@@ -31,7 +31,8 @@ defmodule Tiebeam.Singleton do
   A node becomes active only after it is granted the claim. In a graceful transition (supervisor
   shutdown, `step_down/2`, or an exit of the child), the child first handles the requests
   that it has accepted. It is then stopped according to its `:shutdown`, and the claim is released.
-  The cluster's `:shutdown_grace_period` bounds all of that.
+  The cluster's `:shutdown_grace_period` bounds all of that. A `:shutdown` below 5 seconds also
+  limits the wait for a child that makes no progress.
 
   `call/3` and `cast/3` reach the child, and replies
   their callers, only while the node's lease is valid. Messages to the child's pid or `:via` name

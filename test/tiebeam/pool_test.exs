@@ -118,6 +118,23 @@ defmodule Tiebeam.PoolTest do
     assert Tiebeam.Loss.total(@cluster, :casts) == before + 7
   end
 
+  test "a starting worker's cast does not wait for itself" do
+    test = self()
+    start(child: {Agent, fn -> send(test, :timer.tc(Pool, :cast, [@pool, :any])) end})
+    assert_receive {microseconds, {:error, :no_worker}}
+    assert microseconds < 4_000_000
+  end
+
+  test "a short shutdown limits the wait for a singleton's hung child" do
+    child = Supervisor.child_spec({Agent, fn -> :state end}, shutdown: 300)
+    start_supervised!({Singleton, cluster: @cluster, name: "s", child: child})
+
+    :ok =
+      Singleton.cast({@cluster, "s"}, {:cast, fn _state -> Process.sleep(:infinity) end}, 30_000)
+
+    assert Singleton.step_down(@cluster, "s", 15_000) == :ok
+  end
+
   test "a cast waits for a worker that is starting" do
     test = self()
     init = fn -> send(test, {:starting, self()}) && receive(do: (:go -> :state)) end

@@ -14,6 +14,7 @@ defmodule Tiebeam.Placement.Worker do
 
   @behaviour Tiebeam.Placement.Runner
 
+  alias Tiebeam.Descendants
   alias Tiebeam.Placement.{Gate, Lease, Runner}
 
   # OTP's default `:shutdown` for a worker, in milliseconds.
@@ -47,8 +48,22 @@ defmodule Tiebeam.Placement.Worker do
   @spec start_link(t, slot :: non_neg_integer, token :: pos_integer | nil) :: pid
   def start_link(worker, slot, token), do: Runner.start_link(__MODULE__, {worker, slot, token})
 
+  @doc "Returns whether a local process is a worker of this pool, or descends from one."
+  @spec in_pool?(pid | term, Tiebeam.Pool.t()) :: boolean
+  def in_pool?(pid, {cluster, name} = pool) do
+    case is_pid(pid) and node(pid) == node() and Process.info(pid, :parent) do
+      {:parent, parent} ->
+        Descendants.dictionary_value(pid, __MODULE__) == {cluster, :pool, name} or
+          in_pool?(parent, pool)
+
+      _no_local_process ->
+        false
+    end
+  end
+
   @impl true
   def start(runner, {worker, slot, token}) do
+    Process.put(__MODULE__, {worker.cluster, worker.kind, worker.name})
     lease = Lease.new(worker.cluster, token)
     Lease.notify_on_loss(lease, {:release, :lost})
     context = %{on_passive: nil, token: token, metadata: %{}}
@@ -71,7 +86,7 @@ defmodule Tiebeam.Placement.Worker do
       | pid: pid,
         gate: gate,
         spec: %{spec | shutdown: shutdown(worker, spec.shutdown)},
-        release_timeout: worker.release_timeout,
+        release_timeout: release_timeout(worker, spec.shutdown),
         direct_casts?: worker.kind == :pool
     }
   end
@@ -150,6 +165,11 @@ defmodule Tiebeam.Placement.Worker do
     exit(exit)
   end
 
+  # A singleton has no such option, so a short `:shutdown` stands for it.
+  defp release_timeout(%{kind: :singleton}, shutdown) when shutdown < @shutdown, do: shutdown
+  defp release_timeout(%{kind: :singleton}, :brutal_kill), do: @shutdown
+  defp release_timeout(worker, _shutdown), do: worker.release_timeout
+
   # Any number is less than an atom.
   defp shutdown(%{kind: :singleton}, shutdown), do: shutdown
   defp shutdown(%{release_timeout: nil}, :brutal_kill), do: @shutdown
@@ -164,7 +184,8 @@ defmodule Tiebeam.Placement.Worker do
 
   @impl true
   def exited(%{context: %{on_passive: on_passive, token: token}} = runner, reason) do
-    with [_ | _] = casts <- runner.left_casts, do: send(runner.owner, {:casts_left, self(), casts})
+    with [_ | _] = casts <- runner.left_casts,
+         do: send(runner.owner, {:casts_left, self(), casts})
 
     case runner.cause do
       :lease_expired -> send(runner.owner, {:interrupted, self()})
