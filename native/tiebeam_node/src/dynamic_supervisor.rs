@@ -174,9 +174,10 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// lease returns, the factory builds the server from its state, and `init` runs again in the same
 /// process. If that fails, the child restarts from that state.
 ///
-/// A local process that is linked to a child, and is not itself placed by the cluster, cannot be
-/// suspended. It gets the exit signal `{shutdown, killed}` instead, and a child without a handoff
-/// is killed with it. A suspended child's callbacks and
+/// A child without a handoff is suspended with the local processes that are linked to it, including
+/// their supervision trees. It is killed if one of them is a [`ThreadProcess`](crate::ThreadProcess).
+/// The local links of a parked child get the exit signal `{shutdown, killed}` instead, because its
+/// `init` starts them again, unless the cluster has placed them. A suspended child's callbacks and
 /// [concurrent calls](Process::reply_concurrently) are not polled, but the tasks and threads that
 /// it has spawned run on. So does code between two `await`s, which after a pause may run beside the
 /// child's successor. Send the [`token`](Self::token) with writes to other systems, so that they

@@ -63,8 +63,8 @@ pub(super) struct Instance {
     /// Closes when the first attempt to register the child's name has finished.
     pub(super) registered: Option<oneshot::Receiver<()>>,
     tasks: Vec<Work<()>>,
-    /// Parks the child after its callback, while the lease is invalid.
-    parking: Option<Work<()>>,
+    /// Parks the child, or suspends its helpers, while the lease is invalid.
+    suspension: Option<Work<()>>,
 }
 
 struct Shared {
@@ -168,7 +168,7 @@ impl Instance {
             commands,
             registered: None,
             tasks,
-            parking: None,
+            suspension: None,
         })
     }
 

@@ -7,6 +7,7 @@
 
 mod caller;
 mod gated;
+mod helpers;
 mod release;
 mod server;
 mod value;

@@ -85,6 +85,7 @@ impl Driver {
         random: Random,
     ) -> Result<(), Term> {
         process.trap_exit(true);
+        process.entry().state().parent = startup.parent.clone().map(Box::new);
         let children: BTreeMap<_, _> = (0_u64..)
             .zip(specs)
             .map(|(key, spec)| (Key(key), Child::new(spec)))
@@ -509,6 +510,7 @@ impl Driver {
         self.process.link(&pid);
         self.process.monitor(&pid);
         let parent = self.process.pid().clone();
+        process.entry().state().parent = Some(Box::new(parent.clone()));
         let (startup, started) = Startup::new(Some(parent), child.spec.local_name().cloned());
         let (held, dropped) = oneshot::channel::<()>();
         let spec = &child.spec;

@@ -1,7 +1,8 @@
 //! What becomes of a child when its lease runs out.
 //!
 //! A suspension does not stop the tasks that a child owns. So one that can be rebuilt from its
-//! state is *parked*: its server is dropped, and its process stays.
+//! state is *parked*: its server is dropped, and its process stays. Any other is suspended with the
+//! processes that are linked to it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,11 +23,18 @@ impl Instance {
     /// Handles the end of the lease.
     pub(in crate::dynamic_supervisor) fn suspend(&mut self) {
         let shared = &self.shared;
-        let has_unleased_links = || !shared.server.unleased_links(&shared.parent).is_empty();
-        if shared.handoff.is_some() && shared.is_suspendable {
-            let runtime = shared.context.partitions.settings.node().runtime();
-            self.parking = Some(runtime.work(Arc::clone(shared).park()));
-        } else if !shared.is_suspendable || has_unleased_links() {
+        let runtime = shared.context.partitions.settings.node().runtime();
+        if shared.is_suspendable && shared.handoff.is_some() {
+            self.suspension = Some(runtime.work(Arc::clone(shared).park()));
+        } else if shared.is_suspendable
+            && let Some(helpers) = shared.server.suspend_helpers(&shared.parent)
+        {
+            let lease = Arc::clone(&shared.context.lease);
+            self.suspension = Some(runtime.work(async move {
+                lease.valid().await;
+                drop(helpers);
+            }));
+        } else {
             if shared.handoff.is_some() {
                 shared.gate.keep_final_state();
             }

@@ -128,12 +128,9 @@ impl Process {
         // Reap finished jobs, so that they do not accumulate. The new call holds one of the taken
         // permits.
         while jobs.len() >= self.permits().in_use() && jobs.join_next().await.is_some() {}
-        if self.entry.leases.is_empty() {
-            jobs.spawn(task);
-        } else {
-            let entry = Arc::clone(&self.entry);
-            jobs.spawn(async move { entry.leases.run(pin!(task)).await });
-        }
+        // The process may be suspended later, even if it has no lease now.
+        let entry = Arc::clone(&self.entry);
+        jobs.spawn(async move { entry.leases.run(pin!(task)).await });
         Answer::Later
     }
 

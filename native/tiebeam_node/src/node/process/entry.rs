@@ -52,6 +52,8 @@ pub(crate) struct State {
     pub(crate) exited: Option<Term>,
     pub(crate) trap_exit: bool,
     pub(crate) links: Links,
+    /// Its supervisor, or the owner of a supervision tree.
+    pub(crate) parent: Option<Box<Pid>>,
     /// The processes and names that it monitors.
     pub(crate) monitoring: HashMap<Reference, (Target, Atom), FastHash>,
     pub(crate) watched_by: Watchers,
@@ -70,6 +72,7 @@ impl Entry {
             exited: None,
             trap_exit: false,
             links: Links::default(),
+            parent: None,
             monitoring: HashMap::default(),
             watched_by: Watchers::default(),
             names: Vec::new(),

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
+use tokio::sync::watch;
+
 /// Runs exclusive work, and checks its lease before each poll. Returns `None` as soon as the check
 /// fails; the caller then drops the work, or resumes it later.
 ///
@@ -36,6 +38,29 @@ pub(crate) trait ProcessLease: Any + Debug + Send + Sync {
     fn confirmed(&self) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
 }
 
+/// The number of suspended processes that have suspended this one with them.
+#[derive(Debug, Default)]
+struct Suspensions(watch::Sender<usize>);
+
+impl ProcessLease for Suspensions {
+    fn token(&self) -> Option<u64> {
+        None
+    }
+
+    fn has_claim(&self) -> bool {
+        false
+    }
+
+    fn is_valid(&self) -> bool {
+        *self.0.borrow() == 0
+    }
+
+    fn confirmed(&self) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        let mut count = self.0.subscribe();
+        Box::pin(async move { count.wait_for(|count| *count == 0).await.is_ok() })
+    }
+}
+
 /// The leases of a process, which runs only while all are valid. It may get one at any time.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
@@ -45,9 +70,22 @@ pub(crate) struct Leases {
     token_floor: AtomicU64,
     /// The lease of its strong names.
     pub(crate) names: OnceLock<Arc<dyn ProcessLease>>,
+    suspensions: OnceLock<Suspensions>,
 }
 
 impl Leases {
+    /// Suspends the process until the matching [`Leases::resume`].
+    pub(crate) fn suspend(&self) {
+        let suspensions = self.suspensions.get_or_init(Suspensions::default);
+        suspensions.0.send_modify(|count| *count += 1);
+    }
+
+    pub(crate) fn resume(&self) {
+        if let Some(suspensions) = self.suspensions.get() {
+            suspensions.0.send_modify(|count| *count -= 1);
+        }
+    }
+
     /// The fencing token of placed work.
     pub(crate) fn token(&self) -> Option<u64> {
         let floor = self.token_floor.load(Ordering::Relaxed);
@@ -61,7 +99,9 @@ impl Leases {
 
     fn find(&self, matches: impl Fn(&dyn ProcessLease) -> bool) -> Option<&dyn ProcessLease> {
         let leases = self.slot.get().into_iter().chain(self.names.get());
-        leases.map(|lease| &**lease).find(|lease| matches(*lease))
+        let suspensions = self.suspensions.get().map(|it| it as &dyn ProcessLease);
+        let mut leases = leases.map(|lease| &**lease).chain(suspensions);
+        leases.find(|lease| matches(*lease))
     }
 
     fn invalid(&self) -> Option<&dyn ProcessLease> {
@@ -114,8 +154,6 @@ impl Leases {
 mod tests {
     use std::pin::pin;
     use std::task::{Context, Waker};
-
-    use tokio::sync::watch;
 
     use super::*;
 

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use tiebeam_wire::{Pid, Term};
 
 use super::gated::WAKE;
+use super::helpers::SuspendedHelpers;
 use crate::node::Node;
 use crate::node::process::entry::Entry;
 use crate::node::process::{Process, Signal};
@@ -89,8 +90,13 @@ impl ServerProcess {
         }
     }
 
+    /// See [`SuspendedHelpers::new`].
+    pub(crate) fn suspend_helpers(&self, parent: &Pid) -> Option<SuspendedHelpers> {
+        SuspendedHelpers::new(&self.node, &self.entry, parent)
+    }
+
     /// The linked local processes, other than `parent`, that have no lease to suspend them.
-    pub(crate) fn unleased_links(&self, parent: &Pid) -> Vec<Pid> {
+    fn unleased_links(&self, parent: &Pid) -> Vec<Pid> {
         let mut links: Vec<Pid> = self.entry.state().links.active().cloned().collect();
         let is_unleased = |entry: Arc<Entry>| !entry.leases.has_claim();
         links.retain(|pid| {

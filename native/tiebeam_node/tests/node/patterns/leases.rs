@@ -169,6 +169,36 @@ async fn extended_parked_child_keeps_its_state_through_failed_starts() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
+async fn linked_processes_are_suspended_with_their_child() {
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (supervisor, control) = probes(&fixture.clusters[2], "helped");
+    supervisor.start().unwrap();
+    add(&supervisor, 0, "stateless", Restart::Permanent).await;
+    for request in [Request::LinkHelper, Request::LinkPool] {
+        call(&supervisor, 0, request).await;
+    }
+    let jobs = || control.jobs.load(SeqCst);
+    expire(&fixture, "helped").await;
+    let before = jobs();
+    fixture.heal().await;
+    assert_eq!(increment(&supervisor, 0).await, 2);
+    until("more jobs", || jobs() > before + 1).await;
+
+    let child = supervisor.whereis(0).unwrap();
+    expire(&fixture, "helped").await;
+    let before = jobs();
+    let (successor, _) = probes(&fixture.clusters[0], "helped");
+    successor.start().unwrap();
+    assert_eq!(increment(&successor, 0).await, 1);
+    fixture.heal().await;
+    with_deadline("the exit", fixture.nodes[2].wait_for_exit(&child)).await;
+    fixture.clusters[2].kv().put("barrier", &()).await.unwrap();
+    assert_eq!(jobs(), before);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn former_owner_redirects_calls_without_acknowledging() {
     crate::logs::capture();
     let fixture = Fixture::with_session(SHORT_SESSION).await;

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{
-    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Process, ReplyTo,
-    Restart,
+    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, PoolSettings,
+    Process, ReplyTo, Restart, WorkerPool,
 };
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
@@ -24,6 +24,8 @@ pub(super) enum Request {
     /// Links to a new process.
     LinkHelper,
     LinkChild(u32),
+    /// Starts a linked worker pool, and queues casts that keep it busy.
+    LinkPool,
     /// Increments before and after a short wait in the callback.
     Query,
     /// Spawns a task that the child owns.
@@ -45,6 +47,8 @@ pub(super) struct Control {
     pub(super) spawns_in_init: AtomicBool,
     /// The number of requests that are blocked.
     pub(super) blocked: AtomicUsize,
+    /// The number of casts that linked pools have begun.
+    pub(super) jobs: AtomicUsize,
     unblock: Semaphore,
     /// Each task of a child has a clone.
     tasks: Arc<()>,
@@ -68,6 +72,20 @@ impl Control {
 
     pub(super) async fn await_blocked(&self, count: usize) {
         until("blocked requests", || self.blocked.load(SeqCst) == count).await;
+    }
+}
+
+struct Job(Arc<Control>);
+
+impl GenServer for Job {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        self.0.jobs.fetch_add(1, SeqCst);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        Flow::Continue
     }
 }
 
@@ -130,6 +148,12 @@ impl GenServer for Probe {
                     .pid(),
             ),
             Request::LinkChild(id) => process.link(&self.supervisor.whereis(id).unwrap()),
+            Request::LinkPool => {
+                let control = Arc::clone(&self.control);
+                let pool = WorkerPool::new(PoolSettings::new(1), move || Job(Arc::clone(&control)));
+                pool.supervisor().start_linked(process).await.unwrap();
+                (0..1_000).for_each(|_| pool.cast(&()).unwrap());
+            }
             Request::Query => {
                 self.count += 1;
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -162,6 +186,7 @@ pub(super) fn probes(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor,
         fails_starts: AtomicBool::new(false),
         spawns_in_init: AtomicBool::new(false),
         blocked: AtomicUsize::new(0),
+        jobs: AtomicUsize::new(0),
         unblock: Semaphore::new(0),
         tasks: Arc::default(),
     });
