@@ -11,9 +11,9 @@
 //! | `Stop` | it is awaited within the [plan](crate::shutdown) | the release gives up |
 //!
 //! A held request must not time out because of a slow neighbour, such as a long poll. So a unit
-//! that could serve does, until the requests that were open have ended. It is then held once more,
-//! and only deferred replies that outlast that hold are abandoned. A callback is never cut short,
-//! unless a stop gives up.
+//! that could serve does, until the requests that were open have ended or count as stalled. It is
+//! then held once more, and only deferred replies that outlast that hold are abandoned. A callback
+//! is never cut short, unless a stop gives up.
 //!
 //! # The host's contract
 //!
@@ -285,18 +285,20 @@ impl Release {
         self.timer = Some((now + self.wait(wait), timer));
     }
 
-    /// A stop leaves the last hold a third of the time that it waits for progress. By default all
-    /// its units share the rest, so that their long polls do not add up.
+    /// A reply may be deferred forever, so even a drain goes on to the last hold. A stop leaves that
+    /// hold a third of the time that it waits for progress. By default all its units share the rest,
+    /// so that their long polls do not add up.
     fn limit_serving(&mut self, now: Instant) {
-        self.timer = self.progress.map(|progress| {
-            let waited = match self.settings.timeout {
-                Some(_) => now.since(self.held_at),
-                None => progress.plan(now).elapsed,
-            };
-            let left = progress.stall_timeout().divided(3).times(2).minus(waited);
-            let at = now + left.max(MIN_SERVING);
-            (at.min(self.shed_at.unwrap_or(now)), Timer::Hold)
-        });
+        let held = now.since(self.held_at);
+        let left = match (self.progress, self.settings.timeout) {
+            (None, timeout) => timeout.unwrap_or(STALL_TIMEOUT).minus(held),
+            (Some(progress), timeout) => {
+                let waited = timeout.map_or(progress.plan(now).elapsed, |_| held);
+                let left = progress.stall_timeout().divided(3).times(2).minus(waited);
+                left.min(self.shed_at.unwrap_or(now).since(now))
+            }
+        };
+        self.timer = Some((now + left.max(MIN_SERVING), Timer::Hold));
     }
 
     fn save(&mut self, now: Instant, phase: Phase) {

@@ -97,10 +97,12 @@ fn an_escalated_move_is_not_declined() {
 
 #[test]
 fn a_long_poll_holds_no_request_for_its_default_timeout() {
-    let drain = play(CHILD, Mode::Drain, &[(1, Waiting), (60_000, Finished)]);
+    let drain = play(CHILD, Mode::Drain, &[(1, Waiting), (9000, Finished)]);
     let first = [(0, Hold), (2000, PassOn), (3500, Admit)];
-    let last = [(60_000, Hold), (60_000, PassOn), (62_000, Abandon)];
+    let last = [(9000, Hold), (9000, PassOn), (11_000, Abandon)];
     assert_eq!(drain, [first, last].concat());
+    let endless = play(CHILD, Mode::Drain, &[(1, Waiting)]);
+    assert_eq!(endless.last(), Some(&(20_000, Abandon)));
 
     let stop = play(CHILD, STOP, &[(1, Waiting)]);
     assert_eq!(stop[..3], first);
