@@ -110,7 +110,7 @@ impl Group {
         let until = until.min(progress.limit());
         me.leave = Some(GracefulLeave {
             since: now,
-            until,
+            until: until.min(progress.deadline()),
             quorum_until: until.max(progress.deadline()),
             progress,
             last_leader_contact: now,
