@@ -8,6 +8,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   alias Tiebeam.DynamicSupervisor.{Config, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Effects, Peers, Processes, Requests, State}
+  alias Tiebeam.Loss
   alias Tiebeam.Placement.Lease
 
   # In words. Saves garbage collections while children start.
@@ -81,6 +82,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   defp handle({:drained, runner, handoff}, %{runners: runners} = state)
        when is_map_key(runners, runner) do
+    state = put_in(state.processes[runners[runner]].drained?, not match?({:kept, _}, handoff))
+
     case handoff do
       {:failed, text} ->
         step(state, {:drained, runners[runner], :failed}, text)
@@ -231,9 +234,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   end
 
   @impl true
-  def terminate(reason, state) do
+  def terminate(reason, %{config: config} = state) do
+    casts = Processes.count_casts(state)
     Processes.kill_all(state)
     Requests.reject_all(state)
+    Loss.report(config.cluster, {:dynamic_supervisor, config.name}, :casts, casts, loss(state))
     if not state.exited?, do: Report.crashed(state.config, Processes.stateful(state), reason)
   end
+
+  defp loss(%{exited?: false}), do: :crash
+  defp loss(%{shutting_down?: true}), do: :shutdown
+  defp loss(%{config: %{consistency: :eventual}}), do: :conflict
+  defp loss(_state), do: :lease_lost
 end

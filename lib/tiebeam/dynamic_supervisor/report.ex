@@ -22,6 +22,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   notices of a kind. One fault can affect thousands of children.
   """
   @spec notify(Config.t(), manager :: pid, Registry.name(), notice, cause) :: term
+  def notify(config, _manager, _id, :crashed_with_state, _cause),
+    do: count(config, :states, 1, :crash)
+
   def notify(config, manager, id, notice, cause) do
     case {notice, cause} do
       {:gave_up, {_exit, reason}} -> emit(config, :gave_up, id, reason)

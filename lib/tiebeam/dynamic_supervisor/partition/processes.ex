@@ -5,6 +5,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   alias Tiebeam.{Descendants, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Names, Runner}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
+  alias Tiebeam.Placement.Gate.Mailbox
   alias Tiebeam.Placement.Manager.Tree
 
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
@@ -17,6 +18,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
       kind: nil,
       registrar: nil,
       hands_off?: false,
+      drained?: false,
       facts: %{}
     }
 
@@ -46,6 +48,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   @spec stateful(State.t()) :: [Tiebeam.DynamicSupervisor.id()]
   def stateful(state),
     do: for({id, %{hands_off?: true}} <- state.processes, do: Child.decode_id(id))
+
+  @doc "Counts the casts in the children's mailboxes. A runner reports those of a drained child."
+  @spec count_casts(State.t()) :: non_neg_integer
+  def count_casts(state) do
+    for {_id, %{drained?: false, pid: pid}} <- state.processes,
+        reduce: 0,
+        do: (count -> count + Mailbox.count_casts(pid))
+  end
 
   @spec register(State.t(), Core.id()) :: State.t()
   def register(state, id) do

@@ -32,6 +32,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           kind: kind | nil,
           registrar: :ok | pid | nil,
           hands_off?: boolean,
+          drained?: boolean,
           facts: map
         }
 

@@ -83,7 +83,7 @@ pub struct Settings {
     pub seed: u64,
     /// Whether the supervisor runs without voters. Default: `false`.
     pub eventual: bool,
-    /// Whether a child that has failed on every node is deleted. Default: `false`.
+    /// Whether a child that has failed on every node is deleted, unless it has a state. Default: `false`.
     pub delete_failing: bool,
     /// Whether children without a handoff move for balance. Default: `false`.
     pub moves_stateless: bool,

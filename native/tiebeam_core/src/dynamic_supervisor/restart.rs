@@ -112,8 +112,6 @@ pub struct Context<'a> {
     pub uptime: Duration,
     /// Whether other children of the partition are healthy.
     pub has_siblings: bool,
-    /// Whether the start used a handed-off state.
-    pub has_state: bool,
     /// Whether the child is retried after [`Verdict::GiveUp`]. It then need not be tried on every
     /// node first, which spares its siblings the moves.
     pub keeps_failing: bool,
@@ -130,7 +128,6 @@ impl<'a> Context<'a> {
             ownership: Ownership::Owned,
             uptime: Duration::ZERO,
             has_siblings: false,
-            has_state: false,
             keeps_failing: false,
         }
     }
@@ -146,8 +143,6 @@ pub enum Verdict {
     /// Like `BackOff`, but first store [`History::failed_on`] with the specification and
     /// [hand the partition on](crate::placement::reconciler::Reconciler::hand_on).
     HandOn(Duration),
-    /// No node can start it with its handed-off state. Drop that, and start it without.
-    DropState,
     /// Leave it to the partition's next owner.
     Keep,
     /// It has finished. Delete it.
@@ -291,9 +286,6 @@ impl History {
         // All nodes may be waiting for the same database, or for the next release.
         if exit == Exit::MissingCode || !(has_run || overdue) {
             Verdict::BackOff(delay)
-        } else if context.has_state {
-            *self = Self::default();
-            Verdict::DropState
         } else {
             Verdict::GiveUp
         }

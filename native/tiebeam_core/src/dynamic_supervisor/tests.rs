@@ -171,16 +171,6 @@ fn healthy_run_clears_history() {
 }
 
 #[test]
-fn unusable_state_is_dropped_before_child() {
-    let [me] = nodes(["a@h"]);
-    let (mut history, mut context) = (History::default(), context(&me, &[]));
-    context.has_state = true;
-    let outcome = repeat(&mut history, Exit::StartFailed, &context);
-    assert_eq!(outcome, Some((Verdict::DropState, 35)));
-    assert_eq!(history, History::default());
-}
-
-#[test]
 fn older_copy_stays() {
     assert!(replaces(Some(SECOND), Duration::ZERO));
     assert!(!replaces(Some(SECOND), SECOND));

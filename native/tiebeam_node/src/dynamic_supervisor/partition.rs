@@ -25,6 +25,7 @@ use super::requests::Requests;
 use super::store::{Store, is_rejection};
 use super::warnings::Cause;
 use crate::cluster::raft::{LeadershipError, Token, lost_claim};
+use crate::node::loss::Loss;
 use crate::node::process::{Process, Signal};
 use crate::placement::failing::{FailingEntry, reason_text};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
@@ -394,6 +395,7 @@ impl Driver {
                 return entry.record(reason, failures, missing_code);
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
+            Notice::CrashedWithState => return settings.node().losses().count(Loss::States(1)),
             Notice::HandingOn => Cause::Relocating,
             Notice::GaveUp => Cause::GaveUp {
                 is_deleted: settings.delete_failing,

@@ -75,7 +75,7 @@ const RELEASE_MUTANTS: &[Pinned] = &[
     (mutant!(partition, DrainHasDeadline), Rule::Handoff, 2),
     (mutant!(partition, IgnoresProgress), Rule::Handoff, 103),
     (mutant!(partition, IgnoresStalls), Rule::Liveness, 5),
-    (mutant!(partition, DropsUnreadable), Rule::Handoff, 6),
+    (mutant!(partition, DropsUnreadable), Rule::Retention, 6),
     (mutant!(partition, SkipsParts), Rule::Durability, 0),
     (mutant!(partition, NeverForwards), Rule::Handoff, 61),
     (mutant!(partition, ForgetsCasts), Rule::Handoff, 2),

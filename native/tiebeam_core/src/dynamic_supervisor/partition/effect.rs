@@ -138,6 +138,8 @@ pub enum Notice {
     NotDeleted,
     /// Its state was dropped.
     StateDropped(DropCause),
+    /// It crashed, and its state with it. Count that loss; the crash is logged already.
+    CrashedWithState,
     /// It is killed while it stops, because its release timeout or the stop's time has run out.
     ShutdownCutShort,
     /// The store had no room for its state, so it restarts here with that, and moves later.

@@ -41,6 +41,7 @@ impl Partition {
                 match exit {
                     Exit::Interrupted if had_state => self.drop_state(id, DropCause::Interrupted),
                     Exit::Displaced if had_state => self.drop_state(id, DropCause::Conflict),
+                    Exit::Crashed if had_state => self.notify(id, Notice::CrashedWithState),
                     _ => {}
                 }
                 // A job may complete its work instead of obeying a request to stop.
@@ -104,7 +105,6 @@ impl Partition {
         };
         let mut context = Context::new(restart, self.settings.limits, &self.settings.me);
         context.uptime = uptime;
-        context.has_state = child.state.is_some();
         context.keeps_failing = self.keeps_failing(child);
         let is_finished = restart != Restart::Permanent && exit == Exit::Normal;
         if self.is_active() && !is_finished && !self.is_immovable() {
@@ -116,9 +116,12 @@ impl Partition {
         context
     }
 
+    /// A child that has a state is never deleted for failing, because a rollback may read it.
     fn keeps_failing(&self, child: &Child) -> bool {
-        let drops = child.state.is_some() && self.has_mutation(Mutation::DropsUnreadable);
-        !(self.settings.delete_failing || self.has_mutation(Mutation::DeletesFailing) || drops)
+        match child.state {
+            Some(_) => !self.has_mutation(Mutation::DropsUnreadable),
+            None => !self.settings.delete_failing && !self.has_mutation(Mutation::DeletesFailing),
+        }
     }
 
     fn apply(&mut self, id: &ChildId, exit: Exit, age: Duration, verdict: Verdict) {
@@ -155,7 +158,6 @@ impl Partition {
                 self.back_off(id, exit, Health::Relocating, delay);
                 self.effects.push(Effect::HandOn);
             }
-            Verdict::DropState => self.drop_state(id, DropCause::StartFailed),
             Verdict::GiveUp if self.keeps_failing(&self.children[id]) => {
                 let delay = self.children[id].history.retry_delay(self.now);
                 self.back_off(id, exit, Health::GaveUp, delay);

@@ -39,7 +39,11 @@ fn children_stay_until_a_release_that_is_not_for_balance() {
 fn child_that_stayed_leaves_when_it_exits_or_is_terminated() {
     let mut host = settled();
     let reserve = Effect::Store(StoreRequest::Reserve(vec![id(1)]));
-    assert_eq!(host.send(Event::Exited(id(0), Exit::Crashed)), [reserve]);
+    let loss = Effect::Notify(id(0), Notice::CrashedWithState);
+    assert_eq!(
+        host.send(Event::Exited(id(0), Exit::Crashed)),
+        [loss, reserve]
+    );
     host.send(Event::Store(StoreReply::Done));
     let refusal = Effect::Reply(1, id(0), Reply::NotOwner);
     assert_eq!(

@@ -5,6 +5,7 @@ use super::*;
 /// Child 0 has failed to start with its state for an hour, and is starting again.
 fn failing() -> Host {
     let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
+    host.partition.settings.delete_failing = true;
     let mut is_listed = false;
     while host.now < Instant::from_millis(3_600_000) {
         let effects = host.fail(Exit::StartFailed);
