@@ -26,7 +26,7 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// The time that all steps together may waste. It leaves a stop without progress enough room to end
 /// within 25 s, before a platform's default of 30 s.
-const MAX_STALLED: Duration = Duration::from_secs(23);
+const MAX_STALLED: Duration = Duration::from_secs(22);
 
 /// A step waits at least this long for progress, so that a healthy one can still complete.
 const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(250);

@@ -145,7 +145,7 @@ fn a_stop_awaits_a_long_callback_but_not_a_hung_one() {
     assert_eq!(time_of(&log, Store), Some(24_000));
     let log = play(CHILD, STOP, &[]);
     assert_eq!(time_of(&log, GiveUp), Some(18_000));
-    assert_eq!(time_of(&log, Kill), Some(18_625));
+    assert_eq!(time_of(&log, Kill), Some(18_500));
 }
 
 #[test]
