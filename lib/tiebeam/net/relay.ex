@@ -46,7 +46,7 @@ defmodule Tiebeam.Net.Relay do
 
     cond do
       peer == nil -> :ok
-      node(peer) in Node.list(:connected) -> Process.monitor(peer)
+      node(peer) in [node() | Node.list(:connected)] -> Process.monitor(peer)
       true -> report(state, :failed, {:down, :noconnection})
     end
 
