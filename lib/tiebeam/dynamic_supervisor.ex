@@ -371,7 +371,8 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:extra_arguments` - prepended to the arguments of each child that starts on this node, also
     to those from `c:handoff/1`. They are not stored, and may differ between nodes. Default: `[]`.
   - `:on_give_up` - `:retry`, or `:delete` to try a failing child on every node and then delete
-    it, unless its code is missing or its name is taken. Default: `:retry`.
+    it, unless its code is missing, its name is taken, or it fails with its handoff state.
+    Default: `:retry`.
   """
 
   alias Tiebeam.{Arguments, Leader, Placement, Registry, Ring, Telemetry}

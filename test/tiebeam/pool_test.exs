@@ -138,10 +138,12 @@ defmodule Tiebeam.PoolTest do
   test "a cast waits for a worker that is starting" do
     test = self()
     init = fn -> send(test, {:starting, self()}) && receive(do: (:go -> :state)) end
-    start(child: {Agent, init})
+    # Earlier tests leave "p" listed as failing.
+    pool = {@cluster, "starting"}
+    start(name: "starting", child: {Agent, init})
     assert_receive {:starting, worker}
-    eventually(fn -> Pool.members(@pool) == [node()] end)
-    cast = Task.async(fn -> Pool.cast(@pool, {:cast, fn _state -> send(test, :handled) end}) end)
+    eventually(fn -> Pool.members(pool) == [node()] end)
+    cast = Task.async(fn -> Pool.cast(pool, {:cast, fn _state -> send(test, :handled) end}) end)
     eventually(fn -> Tiebeam.Descendants.FencedCall.inside?(cast.pid) end)
     send(worker, :go)
     assert Task.await(cast, :infinity) == :ok
