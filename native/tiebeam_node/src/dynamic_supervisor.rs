@@ -323,7 +323,8 @@ impl DynamicSupervisor {
     }
 
     /// Deletes a child when the supervisor [gives up](Self#failures) on it, instead of retrying it.
-    /// An outage of something that all children need then deletes all of them.
+    /// An outage of something that all children need then deletes all of them. A child that fails to
+    /// start with its [handoff](Self::handoff) state is not deleted.
     pub fn delete_on_give_up(mut self) -> Self {
         self.settings.delete_failing = true;
         self
