@@ -8,7 +8,6 @@ use tiebeam_core::dynamic_supervisor::partition::DropCause;
 use tiebeam_wire::Term;
 use tokio::runtime::Handle;
 
-
 use crate::node::Node;
 use crate::node::loss::{self, Loss, Losses};
 use crate::placement::failing::reason_text;
