@@ -141,7 +141,10 @@ defmodule Tiebeam.Descendants.Suspender do
   end
 
   def handle_call({:unpin, pid}, _from, table) do
-    if :ets.member(__MODULE__, pid), do: put_status(table, pid, :suspended), else: wake(table, pid)
+    if :ets.member(__MODULE__, pid),
+      do: put_status(table, pid, :suspended),
+      else: wake(table, pid)
+
     {:reply, :ok, table}
   end
 

@@ -113,9 +113,13 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @impl true
   def exited(%{gate: gate, left_casts: left} = runner, reason) do
     casts =
-      if left, do: for(cast <- left, do: {cast, gate.casts != nil}), else: Gate.unhandled_casts(gate)
+      if left,
+        do: for(cast <- left, do: {cast, gate.casts != nil}),
+        else: Gate.unhandled_casts(gate)
 
-    if casts != [], do: send(runner.owner, {:casts_left, self(), casts, left != nil or gate.taken > 0})
+    if casts != [],
+      do: send(runner.owner, {:casts_left, self(), casts, left != nil or gate.taken > 0})
+
     send(runner.owner, {:facts, self(), facts(runner, reason)})
   end
 

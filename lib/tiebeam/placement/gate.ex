@@ -270,7 +270,8 @@ defmodule Tiebeam.Placement.Gate do
 
   @doc "Returns how many of the calls up to number `last` have no reply yet."
   @spec open_calls(t, last :: non_neg_integer) :: non_neg_integer
-  def open_calls(gate, last), do: Enum.count(gate.pending, fn {number, _call} -> number <= last end)
+  def open_calls(gate, last),
+    do: Enum.count(gate.pending, fn {number, _call} -> number <= last end)
 
   @doc "Returns whether no caller is waiting for the reply to a forwarded call."
   @spec idle?(t) :: boolean
