@@ -175,6 +175,8 @@ pub struct Process {
     /// The peer that delivered the last signal, if it was a remote message.
     last_peer: Option<Atom>,
     last_bytes: usize,
+    /// The timer that sent the last signal, if it was an [`Item::Tick`], or else 0.
+    last_timer: u64,
     /// Whether the process exits when its task finishes, instead of on drop.
     managed: bool,
     refuses_system_messages: bool,
@@ -190,6 +192,7 @@ impl Process {
             concurrent_calls: ConcurrentCalls::default(),
             last_peer: None,
             last_bytes: 0,
+            last_timer: 0,
             managed,
             refuses_system_messages: false,
             on_unhandled_casts: None,
@@ -244,6 +247,10 @@ impl Process {
     fn received(&mut self, mut item: Item) -> Option<Signal> {
         self.entry.mailbox.on_dequeue(&item);
         self.last_bytes = item.bytes();
+        self.last_timer = match item {
+            Item::Tick { timer, .. } => timer,
+            _ => 0,
+        };
         self.last_peer = match &mut item {
             Item::Message { peer, .. } => peer.take(),
             _ => None,
@@ -586,6 +593,7 @@ fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {
             }
             signal
         }
+        Item::Tick { message, .. } => message_signal(node, entry, message, false, None),
         Item::Exit { from, reason } => Signal::Exit { from, reason },
         Item::Down {
             reference,

@@ -30,6 +30,8 @@ pub(crate) enum Item {
         /// Holds up a drain, if the message is a call to a server.
         permit: Option<Arc<Permit>>,
     },
+    /// A message from a placed process's own timer.
+    Tick { message: Term, timer: u64 },
     /// An exit signal for a process that traps exits.
     Exit { from: Pid, reason: Term },
     Down {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::node::error::SendError;
 use crate::node::process::entry::Entry;
+use crate::node::process::mailbox::Item;
 use crate::node::process::{Destination, Process, Sender, encoded};
 use crate::util::log::{debug, warn};
 use crate::util::sync::Mutex;
@@ -97,11 +98,10 @@ impl Process {
         Ok(self.send_interval(to, encoded(message)?, period))
     }
 
-    /// Whether a timer will send this message to the process itself.
-    pub(crate) fn has_timer(&self, message: &Term) -> bool {
-        let (timers, to) = (self.entry.state().timers.clone(), self.pid().into());
-        let matches = |timer: &Pending| timer.to == to && timer.message == *message;
-        timers.is_some_and(|timers| timers.queue.lock().pending.values().any(matches))
+    /// Whether the last signal came from a timer that [`Entry::cancel_timers`] has since revoked.
+    pub(crate) fn has_revoked_tick(&self) -> bool {
+        let timers = (self.last_timer > 0).then(|| self.entry.state().timers.clone());
+        (timers.flatten()).is_some_and(|timers| self.last_timer <= timers.queue.lock().revoked_id)
     }
 
     fn start_timer(&self, pending: Pending) -> Timer {
@@ -135,7 +135,7 @@ impl Process {
 }
 
 impl Entry {
-    /// Cancels all timers of the process.
+    /// Cancels all timers of the process, and revokes the messages that they have sent to it.
     pub(crate) fn cancel_timers(&self) {
         let Some(timers) = self.state().timers.clone() else {
             return;
@@ -143,6 +143,7 @@ impl Entry {
         let mut queue = timers.queue.lock();
         queue.pending.clear();
         queue.deadlines.clear();
+        queue.revoked_id = queue.last_id;
     }
 }
 
@@ -185,6 +186,8 @@ struct Queue {
     pending: HashMap<u64, Pending>,
     deadlines: BTreeSet<(Instant, u64)>,
     last_id: u64,
+    /// The highest ID of a revoked timer.
+    revoked_id: u64,
 }
 
 #[derive(Debug)]
@@ -193,6 +196,27 @@ struct Pending {
     message: Term,
     deadline: Instant,
     period: Option<Duration>,
+}
+
+impl Pending {
+    /// A placed process must be able to recognize the messages of its own timers.
+    fn send(&self, id: u64, owner: &Sender) -> Result<(), SendError> {
+        let is_tick = owner.entry.leases.slot.get().is_some()
+            && match &self.to {
+                Destination::Pid(pid) => pid == owner.pid(),
+                Destination::Local(name) => owner.entry.state().names.contains(name),
+                _ => false,
+            };
+        let tick = || Item::Tick {
+            message: self.message.clone(),
+            timer: id,
+        };
+        // The router handles a full mailbox.
+        if is_tick && owner.entry.mailbox.push(tick()).is_ok() {
+            return Ok(());
+        }
+        owner.send_term(self.to.clone(), self.message.clone())
+    }
 }
 
 impl Timers {
@@ -250,7 +274,7 @@ impl Queue {
         {
             return;
         }
-        match owner.send_term(timer.to.clone(), timer.message.clone()) {
+        match timer.send(id, owner) {
             Ok(()) | Err(SendError::Stopping) => {}
             Err(error @ SendError::NotRegistered(_)) => debug!("dropped a timer message: {error}"),
             Err(error) => warn!(pid = ?owner.pid(), "dropped a timer message: {error}"),

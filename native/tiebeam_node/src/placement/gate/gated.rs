@@ -138,7 +138,6 @@ impl<S: GenServer> Gated<S> {
             server: Some(server),
             is_idle: false,
             parked: None,
-            has_old_ticks: false,
         }));
         gate.value.get_or_init(|| value.clone());
         Self {
@@ -182,7 +181,7 @@ impl<S: GenServer> Gated<S> {
         };
         let server = rebuild(state).map_err(|error| exit_reason(error.to_string()))?;
         value.server.insert(server).init(process).await?;
-        (value.parked, value.has_old_ticks) = (None, true);
+        value.parked = None;
         Ok(())
     }
 }
@@ -229,6 +228,8 @@ impl<S: GenServer> GenServer for Gated<S> {
         let flow = if self.gate.is_shedding() {
             self.gate.shed.fetch_add(1, Ordering::Relaxed);
             Flow::Continue
+        } else if process.has_revoked_tick() {
+            Flow::Continue
         } else {
             callback.server().handle_cast(message, process).await
         };
@@ -242,16 +243,9 @@ impl<S: GenServer> GenServer for Gated<S> {
             Err(reason) => return Flow::Stop(reason),
         };
         let flow = match &signal {
-            Signal::Message(message) if message.is_atom(WAKE) => {
-                callback.value.has_old_ticks = false;
-                Flow::Continue
-            }
-            // `init` has started this timer again. A handler that restarts it would double it.
-            Signal::Message(message)
-                if callback.value.has_old_ticks && process.has_timer(message) =>
-            {
-                Flow::Continue
-            }
+            Signal::Message(message) if message.is_atom(WAKE) => Flow::Continue,
+            // `init` has started the timers again, so a handler that restarts one would double it.
+            _ if process.has_revoked_tick() => Flow::Continue,
             _ => callback.server().handle_info(signal, process).await,
         };
         callback.end(matches!(flow, Flow::Stop(_)));

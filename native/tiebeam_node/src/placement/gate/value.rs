@@ -17,8 +17,6 @@ pub(super) struct Value<S> {
     pub(super) is_idle: bool,
     /// The state of a server that was dropped, until its successor's `init` has returned.
     pub(super) parked: Option<Term>,
-    /// Whether the mailbox may hold messages from the timers of the server that was dropped.
-    pub(super) has_old_ticks: bool,
 }
 
 /// A [`Value`] of any type.

@@ -152,6 +152,25 @@ async fn extended_parked_children_keep_their_processes_and_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn extended_parked_child_gets_no_tick_of_its_old_timers() {
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (supervisor, control) = probes(&fixture.clusters[2], "ticking");
+    supervisor.start().unwrap();
+    add(&supervisor, 0, "stateful", Restart::Permanent).await;
+    // The open reply delays the parking, so a tick fires without a lease.
+    let _open = spawn_call(&supervisor, 0, Request::BlockInTask);
+    control.await_blocked(1).await;
+    call(&supervisor, 0, Request::Tick).await;
+    expire(&fixture, "ticking").await;
+    fixture.heal().await;
+    // Each query adds 2, and outlasts a tick.
+    let count = call(&supervisor, 0, Request::Query).await;
+    call(&supervisor, 0, Request::Query).await;
+    assert_eq!(call(&supervisor, 0, Request::Query).await, count + 4);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn extended_parked_child_keeps_its_state_through_failed_starts() {
     let fixture = Fixture::with_session(SHORT_SESSION).await;
     let (supervisor, control) = probes(&fixture.clusters[2], "unparked");

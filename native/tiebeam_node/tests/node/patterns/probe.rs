@@ -26,6 +26,8 @@ pub(super) enum Request {
     LinkChild(u32),
     /// Starts a linked worker pool, and queues casts that keep it busy.
     LinkPool,
+    /// Starts a timer that increments, and restarts itself.
+    Tick,
     /// Increments before and after a short wait in the callback.
     Query,
     /// Spawns a task that the child owns.
@@ -73,6 +75,10 @@ impl Control {
     pub(super) async fn await_blocked(&self, count: usize) {
         until("blocked requests", || self.blocked.load(SeqCst) == count).await;
     }
+}
+
+fn tick(process: &Process) {
+    process.send_after(process.pid(), Term::atom("tick"), Duration::from_millis(20));
 }
 
 struct Job(Arc<Control>);
@@ -123,6 +129,12 @@ impl GenServer for Probe {
         }
     }
 
+    async fn handle_info(&mut self, _: tiebeam_node::Signal, process: &Process) -> Flow {
+        self.count += 1;
+        tick(process);
+        Flow::Continue
+    }
+
     /// Increments.
     async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
         self.count += 1;
@@ -148,6 +160,7 @@ impl GenServer for Probe {
                     .pid(),
             ),
             Request::LinkChild(id) => process.link(&self.supervisor.whereis(id).unwrap()),
+            Request::Tick => tick(process),
             Request::LinkPool => {
                 let control = Arc::clone(&self.control);
                 let pool = WorkerPool::new(PoolSettings::new(1), move || Job(Arc::clone(&control)));
