@@ -161,13 +161,14 @@ defmodule Tiebeam.Descendants.Suspension do
   def handle(%{status: status} = suspension, message) when status != :held,
     do: wind_down(suspension, message)
 
-  def handle(%{early?: true, child: child} = suspension, {{:suspension, monitor}, :ok})
-      when elem(:erlang.map_get(monitor, suspension.pending), 0) == child,
-      do: give_up(%{suspension | pending: Map.delete(suspension.pending, monitor)}, :busy)
-
   def handle(suspension, {{:suspension, monitor}, :ok})
-      when is_map_key(suspension.pending, monitor),
-      do: {:ok, settle(suspension, [monitor])}
+      when is_map_key(suspension.pending, monitor) do
+    {{pid, _kind}, pending} = Map.pop!(suspension.pending, monitor)
+
+    if suspension.early? && pid == suspension.child,
+      do: give_up(%{suspension | pending: pending}, :busy),
+      else: {:ok, settle(suspension, [monitor])}
+  end
 
   def handle(suspension, {:suspension, monitor, :process, _pid, _reason})
       when is_map_key(suspension.pending, monitor),
