@@ -17,7 +17,7 @@ defmodule Tiebeam.Raft.TimedCallTest do
     acquire = &[Lock, :acquire, [@cluster, "lock", [timeout: &1]]]
     assert {_holder, {:ok, _token}} = call(node, Holder, :start, acquire.(30_000))
     waiter = call(node, Holder, :start_async, acquire.(3_000))
-    eventually(fn -> call(node, FencedCall, :expiry, [waiter]) end)
+    eventually(fn -> call(node, FencedCall, :inside?, [waiter]) end)
 
     # The caller wakes before the server, as it may on a busy node.
     call(node, :sys, :suspend, [:tiebeam])
