@@ -169,10 +169,11 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// | has no handoff | is suspended |
 /// | is [`unsuspendable`](Self::unsuspendable) | is killed immediately |
 ///
-/// A parked child keeps its process, with its pid, mailbox, links and monitors. Its server is
-/// dropped without `terminate`, with the tasks that it owns, and its timers are cancelled. When the
-/// lease returns, the factory builds the server from its state, and `init` runs again in the same
-/// process. If that fails, the child restarts from that state.
+/// A parked child keeps its process, with its pid, mailbox and links. Its server is dropped without
+/// `terminate`, with the tasks that it owns, and its timers are cancelled. When the lease returns,
+/// the factory builds the server from its state, and `init` runs again in the same process. As after
+/// a move, it finds no monitors and no [`pg`](crate::Pg) memberships. If it fails, the child restarts
+/// from that state.
 ///
 /// A child without a handoff is suspended with the local processes that are linked to it, including
 /// their supervision trees. It is killed if one of them is a [`ThreadProcess`](crate::ThreadProcess).

@@ -313,6 +313,12 @@ impl Node {
 }
 
 impl Node {
+    /// Removes a local process from its groups in all scopes.
+    pub(crate) fn leave_pg_groups(&self, pid: &Pid) {
+        let scopes: Vec<_> = self.pg_scopes().0.lock().values().cloned().collect();
+        scopes.iter().for_each(|scope| scope.leave_all(pid));
+    }
+
     /// Returns a handle to a scope, if it was already started.
     fn running_pg_scope(&self, name: &Atom) -> Option<Pg> {
         let scopes = self.pg_scopes().0.lock();

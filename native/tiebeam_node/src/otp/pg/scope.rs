@@ -126,6 +126,13 @@ impl Scope {
         MEMBERSHIPS_MAX.saturating_sub(self.memberships)
     }
 
+    /// The groups of a local process, each as often as it has joined.
+    pub(super) fn groups_of(&self, pid: &Pid) -> Vec<Term> {
+        let groups = self.local.get(pid).into_iter().flatten();
+        let repeated = groups.flat_map(|(group, times)| std::iter::repeat_n(group, *times));
+        repeated.cloned().collect()
+    }
+
     /// Handles an event, and returns the resulting actions. A leave by non-members returns none.
     pub(super) fn step(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();

@@ -126,6 +126,16 @@ impl Server {
         }
     }
 
+    pub(super) fn leave_all(&self, pid: &Pid) {
+        let Ok(mut state) = self.running() else {
+            return;
+        };
+        for group in state.scope.groups_of(pid) {
+            let pids = vec![pid.clone()];
+            self.step(&mut state, Event::Leave { group, pids });
+        }
+    }
+
     /// Checks that all pids belong to this node instance.
     fn check(&self, pids: &[Pid]) -> Result<(), PgError> {
         match pids.iter().find(|pid| !self.is_own(pid)) {

@@ -180,6 +180,10 @@ impl<S: GenServer> Gated<S> {
             return Err(super::killed());
         };
         let server = rebuild(state).map_err(|error| exit_reason(error.to_string()))?;
+        // `init` expects a new process, and would double these.
+        process.node().leave_pg_groups(process.pid());
+        let monitors: Vec<_> = process.entry().state().monitoring.keys().cloned().collect();
+        monitors.iter().for_each(|it| process.demonitor(it));
         value.server.insert(server).init(process).await?;
         value.parked = None;
         Ok(())

@@ -148,6 +148,7 @@ async fn extended_parked_children_keep_their_processes_and_messages() {
         assert_eq!(increment(&supervisor, id).await, 12, "child {id}");
     }
     assert_eq!((pids(), control.running_tasks()), (before, 4));
+    assert_eq!(fixture.nodes[2].pg().unwrap().members("probes").len(), 4);
     fixture.stop().await;
 }
 

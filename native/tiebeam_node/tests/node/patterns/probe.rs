@@ -45,7 +45,7 @@ pub(super) enum Request {
 /// Controls and observes the children of one node.
 pub(super) struct Control {
     pub(super) fails_starts: AtomicBool,
-    /// Whether `init` spawns a task.
+    /// Whether `init` spawns a task, and joins the `pg` group "probes".
     pub(super) spawns_in_init: AtomicBool,
     /// The number of requests that are blocked.
     pub(super) blocked: AtomicUsize,
@@ -119,9 +119,11 @@ impl GenServer for Probe {
     type Cast = ();
     type Reply = u64;
 
-    async fn init(&mut self, _: &Process) -> Result<(), Term> {
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
         if self.control.spawns_in_init.load(SeqCst) {
             self.spawn();
+            let pg = process.node().pg().unwrap();
+            pg.join("probes", process.pid()).unwrap();
         }
         match self.control.fails_starts.load(SeqCst) {
             true => Err(Term::atom("no_database")),
