@@ -94,7 +94,12 @@ defmodule Tiebeam.DynamicSupervisor.BalanceTest do
         Enum.map(current -- Map.values(agents), &(&1 && node(&1))) == owners
       end)
 
-      assert Beam.on(two, Placement, :drain, [{@cluster, {:supervisor, "s"}}, one.node]) == :ok
+      # It waits for the children whose handoffs fail, until they are terminated.
+      drain = &Beam.on(two, Placement, :drain, [{@cluster, {:supervisor, "s"}}, one.node | &1])
+      assert drain.([1_000]) == {:error, :timeout}
+      assert pids(two, failing) == Map.take(counters, failing)
+      for id <- failing, do: assert(on(two, :terminate_child, [id]) == :ok)
+      assert drain.([]) == :ok
       for id <- busy, do: assert(call(two, id, :get) == {:ok, 2})
       eventually(fn -> Enum.all?(on(two, :children, []), &on_other_node?(&1, one)) end)
     end
