@@ -498,9 +498,10 @@ fn leaving_leader_transfers_leadership() {
         command: Command::Leave,
     };
     net.step(&before, leave);
+    net.run(200);
+    assert_ne!(leader_of(&net), before);
+    // It stays for three heartbeats, in case another voter is leaving too.
     net.run(150);
     let left = group::Report::Stopped(group::Stopped::Left);
-    assert!(net.reports.contains(&(before.clone(), left)));
-    net.run(50);
-    assert_ne!(leader_of(&net), before);
+    assert!(net.reports.contains(&(before, left)));
 }

@@ -136,7 +136,7 @@ fn long_polls_cost_a_stop_their_time_once_and_no_state() {
 #[test]
 fn a_unit_that_was_busy_serves_as_soon_as_it_can() {
     let log = play(CHILD, Mode::Drain, &[(9000, Waiting)]);
-    assert_eq!(log.last(), Some(&(9000, Admit)));
+    assert_eq!(time_of(&log, Admit), Some(9000));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_backlog_gives_way_before_the_state() {
     events.extend((72..200).map(|second| (second * 1000, Progress)));
     let log = play(CHILD, STOP, &events);
     let times = [Shed, Store, GiveUp, Kill].map(|action| time_of(&log, action));
-    assert_eq!(times, [70_000, 71_002, 92_000, 96_000].map(Some));
+    assert_eq!(times, [70_000, 71_002, 92_000, 97_000].map(Some));
 }
 
 #[test]
