@@ -501,7 +501,7 @@ fn leaving_leader_transfers_leadership() {
     net.run(200);
     assert_ne!(leader_of(&net), before);
     // It stays for three heartbeats, in case another voter is leaving too.
-    net.run(150);
+    net.run(50);
     let left = group::Report::Stopped(group::Stopped::Left);
     assert!(net.reports.contains(&(before, left)));
 }
