@@ -155,7 +155,8 @@ enum Timer {
     PassOn,
     Admit,
     Hold,
-    Abandon,
+    Abandon { may_serve: bool },
+    ServeAgain,
     Kill { has_stalled: bool },
 }
 
@@ -212,6 +213,7 @@ impl Release {
                 self.is_waiting = true;
                 self.timer.get_or_insert((now, Timer::Admit));
             }
+            (Event::Waiting, HoldingAgain) => self.is_waiting = true,
             (Event::Finished, Serving) => {
                 self.progress.iter_mut().for_each(|it| it.record(now));
                 self.hold(now, HoldingAgain, actions);
@@ -277,7 +279,8 @@ impl Release {
         let (wait, timer) = match phase {
             Phase::HoldingAgain => {
                 actions.push(Action::PassOn);
-                (self.settings.timeout.unwrap_or(MAX_FINISH), Timer::Abandon)
+                let timer = Timer::Abandon { may_serve: false };
+                (self.settings.timeout.unwrap_or(MAX_FINISH), timer)
             }
             _ if self.is_optional => (MAX_FINISH, Timer::Decline),
             _ => (MAX_FINISH, Timer::PassOn),
@@ -412,8 +415,20 @@ impl Release {
                     progress.record(now);
                 }
                 self.hold(now, Phase::HoldingAgain, actions);
+                let timer = Timer::Abandon { may_serve: true };
+                self.timer = self.timer.map(|(at, _)| (at, timer));
             }
-            Timer::Abandon => actions.push(Action::Abandon),
+            Timer::Abandon { may_serve } => {
+                let at = now + self.wait(MAX_HOLD.minus(MAX_FINISH));
+                self.timer = may_serve.then_some((at, Timer::ServeAgain));
+                actions.push(Action::Abandon);
+            }
+            // What is still open is a running handler, which a drain awaits however long it takes.
+            Timer::ServeAgain if self.is_waiting && self.progress.is_none() => {
+                self.phase = Phase::Serving;
+                actions.push(Action::Admit);
+            }
+            Timer::ServeAgain => {}
             Timer::Kill { has_stalled } => {
                 if has_stalled {
                     self.record_stall(now, actions);

@@ -103,6 +103,8 @@ fn a_long_poll_holds_no_request_for_its_default_timeout() {
     assert_eq!(drain, [first, last].concat());
     let endless = play(CHILD, Mode::Drain, &[(1, Waiting)]);
     assert_eq!(endless.last(), Some(&(20_000, Abandon)));
+    let handler = play(CHILD, Mode::Drain, &[(1, Waiting), (18_001, Waiting)]);
+    assert_eq!(handler.last(), Some(&(21_500, Admit)));
 
     let stop = play(CHILD, STOP, &[(1, Waiting)]);
     assert_eq!(stop[..3], first);
