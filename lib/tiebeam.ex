@@ -96,9 +96,8 @@ defmodule Tiebeam do
   states at 92%, which leaves time to give up the vote.
 
   Your own children use up at most half of the period, however long they take. A
-  `Tiebeam.RustService` and a `Tiebeam.Command` count among them, and keep their own timeouts. A
-  supervisor with `consistency: :eventual` adds up to 10 s for its last sync. On a VM that is not
-  stopping, each supervisor, ring or pool that you stop has a whole period.
+  `Tiebeam.RustService` and a `Tiebeam.Command` count among them, and keep their own timeouts. On a
+  VM that is not stopping, each supervisor, ring or pool that you stop has a whole period.
 
   A voter whose exit would end the quorum waits for the members that are stopping: while one stops
   its supervisors or rings, and otherwise for 18 s. So if all nodes stop together, a node whose own

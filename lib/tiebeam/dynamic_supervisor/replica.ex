@@ -9,11 +9,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   import Tiebeam.OTP, only: :macros
 
-  alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.{Group, Registry, Shutdown, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Pacer, Wire}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Policy, Strong}
+  alias Tiebeam.Shutdown.Progress
 
   # Retry delay while the cluster is down, in milliseconds.
   @retry_delay 100
@@ -244,7 +245,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
     if orphaned? or (reason == :shutdown and manager == nil) do
       driver = if manager, do: await_exit(driver, Process.monitor(manager)), else: driver
-      :changed |> handle(driver) |> Driver.stop() |> await_sync()
+      Shutdown.run(config.cluster, fn -> sync(driver) end)
       Mirror.unpublish(config.cluster, config.name)
     end
   end
@@ -257,13 +258,22 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end
   end
 
-  defp await_sync(%{stopped?: true}), do: :ok
+  # The core gives up on silent peers, so only the stop's limit applies.
+  defp sync(driver) do
+    plan = Shutdown.plan(driver.config.cluster)
+    progress = Progress.watch(plan, :state, plan.grace_period)
+    :changed |> handle(driver) |> Driver.stop() |> await_sync(progress)
+  end
 
-  defp await_sync(driver) do
+  defp await_sync(%{stopped?: true}, _progress), do: :ok
+
+  defp await_sync(driver, progress) do
     receive do
       # The group may not list all the peers of the final sync.
-      message when message in [:changed, :join] -> await_sync(driver)
-      message -> message |> serve(driver) |> await_sync()
+      message when message in [:changed, :join] -> await_sync(driver, progress)
+      message -> message |> serve(driver) |> await_sync(progress)
+    after
+      Progress.timeout(progress) -> Driver.give_up(driver)
     end
   end
 

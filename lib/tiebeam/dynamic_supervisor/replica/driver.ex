@@ -97,6 +97,18 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     |> step(:stop)
   end
 
+  @doc "Ends the final sync at the deadline of the node's stop."
+  @spec give_up(t) :: :ok
+  def give_up(driver) do
+    warn(
+      driver,
+      "failed to sync before stopping, so changes that no other node has are lost; " <>
+        "raise :shutdown_grace_period"
+    )
+
+    :ok
+  end
+
   # ---- peers
 
   @doc "Sets the replicas on other nodes."
