@@ -177,11 +177,10 @@ async fn extended_drain_holds_across_a_restart() {
             // On a slow machine, the restart can interrupt a request.
             testing::eventually("the drain", drain).await;
         }
+        // The killed instance and the stand-in may still be listed.
         let rejoined = || {
-            operator
-                .participants()
-                .into_iter()
-                .find(|it| it.pid == *member.pid())
+            let [only] = <[_; 1]>::try_from(operator.participants()).ok()?;
+            (only.pid != first && only.pid == *member.pid()).then_some(only)
         };
         assert!(
             eventually("the restart", rejoined)
