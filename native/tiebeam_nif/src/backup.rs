@@ -25,6 +25,7 @@ struct PlanMap<'a> {
     deleted: Vec<Binary<'a>>,
     unordered: Vec<(Binary<'a>, Binary<'a>)>,
     ordered: Vec<(Binary<'a>, Binary<'a>)>,
+    sweep: Vec<Binary<'a>>,
     resume: Vec<(Binary<'a>, Binary<'a>)>,
 }
 
@@ -53,6 +54,7 @@ fn backup_plan<'a>(
             deleted: keys(&plan.deleted),
             unordered: puts(&plan.unordered),
             ordered: puts(&plan.ordered),
+            sweep: keys(&plan.sweep),
             resume: puts(&plan.resume),
         }),
         Err(ImportError::Conflict(key)) => Err((atoms::conflict(), binary(env, &key)).encode(env)),

@@ -13,6 +13,17 @@
 //!
 //! While a state machine's keys are being written, they hold only a part of its history. Its key
 //! `reset` then has the value `restoring`, and its replicas refuse all requests.
+//!
+//! # Writes in flight
+//!
+//! What a replica has sent before it saw that value can be stored at any later time:
+//!
+//! - A deletion expects the key's revision, so a restore rewrites all keys of the machine.
+//! - A snapshot's commit expects the revision of the `snapshot` key, which the restore changes. That
+//!   leaves the first snapshot, if the backup has none. Its writer has stored all chunks before the
+//!   suspension, so the plan sees them, and first writes a value that stands for no snapshot.
+//! - A batch of commands could land between the restored ones, and change their results. It is
+//!   deleted at the end: see [`Plan::sweep`].
 
 #[cfg(test)]
 mod tests;
@@ -20,6 +31,7 @@ mod tests;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use super::engine::entry::Index;
 use super::fsm::{MAX_KEY_BYTES, MAX_VALUE_BYTES, Operation, Store};
@@ -43,6 +55,9 @@ const RESET: &[u8] = b"reset";
 /// `restoring`, and an empty list.
 const RESTORING: &[u8] = b"\x83\x77\x09restoring";
 const RESTORED: &[u8] = &[131, 106];
+
+/// The value of [`SNAPSHOT`] that only fences its writers: `{2}` in the external term format.
+pub(crate) const NO_SNAPSHOT: &[u8] = &[131, 104, 1, 97, 2];
 
 /// Key prefix of handed-off states. If a child has two, the later one wins.
 const HANDOFFS: &[u8] = b"tiebeam/handoff/";
@@ -90,7 +105,7 @@ pub struct Plan {
     pub written: usize,
     /// The existing keys that lose their values, in order. A state machine is listed by its prefix.
     pub replaced: Vec<Vec<u8>>,
-    /// The writes that suspend state machines, before any other change. They replace any value.
+    /// The writes that suspend and fence state machines, before any other change. They replace any value.
     pub suspend: Vec<Put>,
     /// The keys to delete next.
     pub deleted: Vec<Vec<u8>>,
@@ -98,6 +113,8 @@ pub struct Plan {
     pub unordered: Vec<Put>,
     /// The writes that follow, each after the previous one has completed.
     pub ordered: Vec<Put>,
+    /// The key prefixes to list next. Each key there that is not among the ordered writes is deleted.
+    pub sweep: Vec<Vec<u8>>,
     /// The writes that resume the state machines, once all others have succeeded. They replace any
     /// value.
     pub resume: Vec<Put>,
@@ -181,7 +198,7 @@ fn decode(backup: &[u8]) -> Result<Keys<'_>, ImportError> {
 /// The backup is invalid, or the import would overwrite a key or mix two histories of a state
 /// machine.
 pub fn plan(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError> {
-    plan_with(backup, current, |keys, current| {
+    plan_with(backup, current, |keys, current, _suspended| {
         let has_machines = keys.keys().any(|key| key.starts_with(MACHINES));
         for (key, (_, existing)) in current {
             let conflicts = match keys.remove(key) {
@@ -199,45 +216,88 @@ pub fn plan(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError> {
 /// Like [`plan`], but the backup's keys replace existing ones, and each of its state machines
 /// replaces the whole history of that name. All other keys stay.
 ///
-/// A machine accepts commands until it is suspended, so plan again after [`Plan::suspend`].
+/// A machine changes its keys until it is suspended. So while a plan has [`Plan::suspend`], perform
+/// only those writes, and plan again.
 ///
 /// # Errors
 ///
 /// The backup is invalid.
 pub fn plan_overwrite(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError> {
-    plan_with(backup, current, |keys, current| {
+    plan_with(backup, current, |keys, current, suspended| {
         let mut plan = Plan::default();
-        let machines: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
-        let is_same = |keys: &Keys<'_>, key: &[u8], value: &[u8]| {
+        let is_in = |keys: &Keys<'_>, key: &[u8], value: &[u8]| {
             keys.get(key).is_some_and(|own| own.1 == value)
         };
-        // A history that is only incomplete gets its remaining commands.
-        let diverged: BTreeSet<&[u8]> = (current.iter())
-            .filter(|(key, (_, value))| !is_same(keys, key, value))
-            .filter_map(|(key, _)| machine_of(key))
-            .filter(|machine| machines.contains(machine))
-            .collect();
-        for (&key, &(_, existing)) in current {
-            if let Some(machine) = machine_of(key).filter(|machine| diverged.contains(machine)) {
-                plan.deleted.push(key.to_vec());
+        let mut current = current.clone();
+        let machines: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
+        for machine in machines {
+            let [saved, existing] = [&*keys, &current].map(|keys| keys_of(machine, keys));
+            let has_diverged = (existing.iter())
+                .any(|(key, (_, value))| key.starts_with(MACHINES) && !is_in(&saved, key, value));
+            let is_complete = (saved.iter()).all(|(key, (_, value))| is_in(&existing, key, value));
+            if has_diverged {
                 plan.replaced.push(machine.to_vec());
-            } else if is_same(keys, key, existing) {
+            } else if is_complete && !suspended.contains(machine) {
+                continue;
+            }
+            let snapshot = [machine, SNAPSHOT].concat();
+            let lacks_snapshot = !saved.contains_key(&snapshot[..]);
+            let is_fenced = lacks_snapshot && is_in(&existing, &snapshot, NO_SNAPSHOT);
+            let needs_fence = lacks_snapshot && !is_fenced && has_writer(&snapshot, &existing);
+            if needs_fence && suspended.contains(machine) {
+                plan.suspend.push((snapshot.clone(), NO_SNAPSHOT.to_vec()));
+            }
+            for key in existing.into_keys() {
+                current.remove(key);
+                if !is_fenced || key != snapshot {
+                    plan.deleted.push(key.to_vec());
+                }
+            }
+            plan.sweep.push([machine, b"c/"].concat());
+        }
+        for (key, (_, existing)) in current {
+            if is_in(keys, key, existing) {
                 keys.remove(key);
             } else if keys.contains_key(key) {
                 plan.replaced.push(key.to_vec());
             }
         }
         plan.replaced.sort();
-        plan.replaced.dedup();
         Ok(plan)
     })
 }
 
-/// Plans the writes of the keys that `select` leaves in the backup, after those that it returns.
+/// The keys of a state machine, including the chunks of its snapshots.
+fn keys_of<'a>(machine: &[u8], keys: &Keys<'a>) -> Keys<'a> {
+    let chunks = [CHUNKS, &machine[MACHINES.len()..]].concat();
+    let is_chunk = |key: &[u8]| {
+        let rest = key.strip_prefix(&chunks[..]);
+        rest.is_some_and(|rest| rest.iter().filter(|byte| **byte == b'/').count() == 1)
+    };
+    let under = |prefix: &[u8]| -> Vec<_> {
+        let from = keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(|(key, _)| key.starts_with(prefix))
+            .collect()
+    };
+    (under(machine).into_iter().chain(under(&chunks)))
+        .filter(|(key, _)| machine_of(key) == Some(machine) || is_chunk(key))
+        .map(|(key, stored)| (*key, *stored))
+        .collect()
+}
+
+/// Whether a machine's keys include the chunks of a snapshot other than the committed one.
+fn has_writer(snapshot: &[u8], keys: &Keys<'_>) -> bool {
+    let chunks = keys.keys().filter(|key| key.starts_with(CHUNKS));
+    let ids = chunks.filter_map(|key| key.rsplit(|byte| *byte == b'/').nth(1));
+    ids.collect::<BTreeSet<_>>().len() > usize::from(keys.contains_key(snapshot))
+}
+
+/// Plans the writes of the keys that `select` leaves in the backup, after those that it returns. It
+/// also gets the current keys, and the machines that are suspended.
 fn plan_with(
     backup: &[u8],
     current: &[u8],
-    select: impl for<'a> FnOnce(&mut Keys<'a>, &Keys<'a>) -> Result<Plan, ImportError>,
+    select: impl for<'a> FnOnce(&mut Keys<'a>, &Keys<'a>, &BTreeSet<&[u8]>) -> Result<Plan, ImportError>,
 ) -> Result<Plan, ImportError> {
     let mut keys = decode(backup)?;
     let mut current = decode(current)?;
@@ -247,7 +307,7 @@ fn plan_with(
     let snapshots = rebase_snapshots(&mut keys);
     let snapshots = snapshots.iter().map(|(key, value)| (*key, (0, &value[..])));
     let mut keys: Keys<'_> = keys.into_iter().chain(snapshots).collect();
-    let mut plan = select(&mut keys, &current)?;
+    let mut plan = select(&mut keys, &current, &suspended)?;
 
     let changed: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
     let reset = |machine: &[u8], value: &[u8]| ([machine, RESET].concat(), value.to_vec());

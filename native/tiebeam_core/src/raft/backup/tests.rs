@@ -1,6 +1,6 @@
 use alloc::vec::Vec;
 
-use super::{ImportError, Plan, Put, RESTORED, RESTORING, plan, plan_overwrite};
+use super::{ImportError, NO_SNAPSHOT, Plan, Put, RESTORED, RESTORING, plan, plan_overwrite};
 use crate::hash::siphash;
 
 /// Writes a backup in format 1, independently of the encoder.
@@ -64,8 +64,50 @@ fn overwrite_replaces_a_whole_history() {
 
     let interrupted = backup(&[(5, "tiebeam/machine/a/b/reset", b""), (6, first, b"1")]);
     let planned = plan_overwrite(&saved, &interrupted).unwrap();
-    assert_eq!(planned.ordered, [put(second, b"2")]);
+    assert_eq!(planned.deleted, [first.as_bytes()]);
+    assert_eq!(planned.ordered, [put(first, b"1"), put(second, b"2")]);
+    assert_eq!(planned.sweep, [b"tiebeam/machine/a/b/c/"]);
     assert!(planned.replaced.is_empty());
+}
+
+const COMMAND: (u64, &str, &[u8]) = (7, "tiebeam/machine/m/c/x/1", b"1");
+const SUSPENDED: (u64, &str, &[u8]) = (9, "tiebeam/machine/m/reset", RESTORING);
+const SNAPSHOT: &str = "tiebeam/machine/m/snapshot";
+
+#[test]
+fn overwrite_rewrites_or_deletes_every_chunk() {
+    let [kept, replaced] = ["tiebeam/snapshot/m/a/0000", "tiebeam/snapshot/m/b/0000"];
+    let others = ["tiebeam/snapshot/m/n/a/0000", "tiebeam/snapshot/mm/a/0000"];
+    let saved = backup(&[(2, SNAPSHOT, b"a"), (1, kept, b"")]);
+    let chunks = [kept, replaced, others[0], others[1]].map(|key| (1, key, &b""[..]));
+    let current = backup(&[&chunks[..], &[(5, SNAPSHOT, b"b"), SUSPENDED]].concat());
+    let planned = plan_overwrite(&saved, &current).unwrap();
+    assert_eq!(
+        planned.deleted,
+        [SNAPSHOT, kept, replaced].map(str::as_bytes)
+    );
+    assert_eq!(planned.unordered, [put(kept, b"")]);
+    assert!(planned.suspend.is_empty());
+}
+
+#[test]
+fn overwrite_fences_a_writer_if_the_backup_has_no_snapshot() {
+    let chunk = |key| (8, key, &b""[..]);
+    let [first, second] = ["tiebeam/snapshot/m/a/0000", "tiebeam/snapshot/m/b/0000"].map(chunk);
+    let committed = (8, SNAPSHOT, &b"a"[..]);
+    let plan = |keys: &[_]| {
+        let current = backup(&[keys, &[COMMAND, SUSPENDED]].concat());
+        plan_overwrite(&backup(&[COMMAND]), &current).unwrap()
+    };
+    for keys in [&[first][..], &[first, second, committed]] {
+        assert_eq!(plan(keys).suspend, [put(SNAPSHOT, NO_SNAPSHOT)]);
+    }
+    for keys in [&[][..], &[first, committed]] {
+        assert!(plan(keys).suspend.is_empty());
+    }
+    let fenced = plan(&[first, (10, SNAPSHOT, NO_SNAPSHOT)]);
+    assert!(fenced.suspend.is_empty());
+    assert_eq!(fenced.deleted, [COMMAND.1, first.1].map(str::as_bytes));
 }
 
 #[test]
@@ -81,7 +123,8 @@ fn machine_is_suspended_until_its_history_is_complete() {
         assert_eq!(planned.resume, resume);
 
         let repeated = plan(&saved, &interrupted).unwrap();
-        assert!(repeated.suspend.is_empty() && repeated.ordered.is_empty());
+        assert!(repeated.suspend.is_empty());
+        assert_eq!(repeated.ordered.len(), repeated.deleted.len());
         assert_eq!(repeated.resume, resume);
 
         let partial = plan(&interrupted, &backup(&[])).unwrap();

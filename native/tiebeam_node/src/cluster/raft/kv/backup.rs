@@ -1,5 +1,6 @@
 //! Exports and imports the keys. The format and the rules are in [`backup`].
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -158,30 +159,26 @@ impl Kv {
         };
         let replace = |(key, value)| self.clone().put_key(key, value, Expect::Anything);
         let mut plan = make_plan().await?;
-        if expect == Expect::Anything && !plan.suspend.is_empty() {
+        while expect == Expect::Anything && !plan.suspend.is_empty() {
             run_all(plan.suspend, MAX_CONCURRENCY, replace).await?;
             plan = make_plan().await?;
         }
         let delete = |key| self.clone().delete_key(key);
         let put = |(key, value)| self.clone().put_key(key, value, expect.clone());
+        let restored: BTreeSet<_> = plan.ordered.iter().map(|(key, _)| key.clone()).collect();
         let written = async {
             run_all(plan.suspend, MAX_CONCURRENCY, replace).await?;
             run_all(plan.deleted, MAX_CONCURRENCY, delete).await?;
             run_all(plan.unordered, MAX_CONCURRENCY, put).await?;
             run_all(plan.ordered, 1, put).await?;
-            // A snapshot that was being written at the suspension may have been stored since the
-            // plan. The commands that it covers would apply twice.
-            if expect == Expect::Anything && !plan.resume.is_empty() {
-                let is_machine = |key: &[u8]| {
-                    key.starts_with(b"tiebeam/machine/") || key.starts_with(b"tiebeam/snapshot/")
-                };
-                let mut repair = make_plan().await?;
-                repair.deleted.retain(|key| is_machine(key));
-                repair.unordered.retain(|(key, _)| is_machine(key));
-                repair.ordered.retain(|(key, _)| is_machine(key));
-                run_all(repair.deleted, MAX_CONCURRENCY, delete).await?;
-                run_all(repair.unordered, MAX_CONCURRENCY, put).await?;
-                run_all(repair.ordered, 1, put).await?;
+            for prefix in plan.sweep {
+                let rows = self
+                    .consistency(Consistency::Linearizable)
+                    .list(prefix)
+                    .await?;
+                let keys = rows.into_iter().map(|row| row.key);
+                let strays = keys.filter(|key| !restored.contains(key)).collect();
+                run_all(strays, MAX_CONCURRENCY, delete).await?;
             }
             run_all(plan.resume, MAX_CONCURRENCY, replace).await
         };
