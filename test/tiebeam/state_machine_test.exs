@@ -53,7 +53,17 @@ defmodule Tiebeam.StateMachineTest do
              Enum.find(Stream.map(1..200, fn _ -> resize.(100) end), &(&1 != {:ok, :ok}))
 
     assert {:error, {:busy, _}} = Pages.command(:raises)
+
+    # A stream of commands that grow the state crowds out neither queries nor one that shrinks it.
+    grow = fn -> Stream.repeatedly(fn -> Pages.command({200, :binary.copy("y", 99_000)}) end) end
+    busy? = &match?({:error, {:busy, _}}, &1)
+
+    growers =
+      for _ <- 1..8, do: Task.async(fn -> grow.() |> Enum.take(20) |> Enum.all?(busy?) end)
+
+    assert Pages.query(:count) == {:ok, 100}
     assert resize.(95) == {:ok, :ok}
+    assert Enum.all?(Task.await_many(growers, 60_000))
 
     stop_supervised!(:pages)
     start.()
@@ -127,17 +137,6 @@ defmodule Tiebeam.StateMachineTest do
     bank(name, snapshot_every: 1)
     assert {:ok, %{"filled" => filled}} = Bank.query(:all)
     assert byte_size(filled) == 600_000
-  end
-
-  @tag capture_log: true
-  test "a poison command crashes every replay", %{name: name} do
-    Process.flag(:trap_exit, true)
-    options = [cluster: @cluster, name: name]
-    {:ok, pid} = Bank.start_link(options)
-    {:ok, :ok} = Bank.command({:deposit, "a", 1})
-    assert {{%RuntimeError{message: "on purpose"}, _}, _} = catch_exit(Bank.command(:poison))
-    assert_receive {:EXIT, ^pid, _}
-    assert {:error, {%RuntimeError{}, _}} = Bank.start_link(options)
   end
 
   test "a diverged replica reloads in place", %{name: name} do

@@ -38,7 +38,7 @@ defmodule Tiebeam.StateMachine.Core do
 
   @type effect ::
           {:request, id, request, timeout :: non_neg_integer}
-          | {:apply, revision :: pos_integer, commands :: binary, callers :: [id]}
+          | {:apply, batch :: non_neg_integer | nil, commands :: binary, callers :: [id]}
           | {:query, id}
           | {:refuse_commands | :refuse_queries, [id], refusal}
           | {:warn | :error, String.t()}
@@ -56,17 +56,22 @@ defmodule Tiebeam.StateMachine.Core do
           (:unknown | :restoring | :unreadable)
           | {:store, error :: binary}
           | {:busy, limit :: pos_integer}
+          | {:failed | :halted, String.t()}
           | {:expired, deadline :: non_neg_integer}
 
   @type question ::
-          (:initialize | :encode | :observe)
+          (:initialize | :encode | :estimate | :observe)
           | {:restore, state :: binary, digest :: binary}
+          | {:check, batch :: non_neg_integer, commands :: [binary],
+             preceding :: [non_neg_integer]}
           | {:try, command :: binary}
 
   @type answer ::
-          {:encoded, state :: binary, digest :: binary}
+          :applied
+          | {:encoded, state :: binary, digest :: binary}
           | {:restored, reproduced? :: boolean}
-          | {:tried, size :: pos_integer | nil}
+          | {:checked, [{index :: non_neg_integer, String.t()}]}
+          | {:estimated, size :: pos_integer | nil}
           | {:observed, store_bytes :: non_neg_integer}
           | {:failed, String.t()}
 
@@ -78,6 +83,7 @@ defmodule Tiebeam.StateMachine.Core do
           size: non_neg_integer,
           reloads: non_neg_integer,
           last_error: String.t() | nil,
+          failure: String.t() | nil,
           loading: boolean,
           unreadable: boolean,
           serves_local: boolean,

@@ -9,7 +9,7 @@ defmodule Tiebeam.StateMachine.Encoding do
   # encode a list as a string; sort map entries by their encoded keys. Functions and ports are
   # unsupported. The VM applies the first two rules, and the NIF the others.
 
-  alias Tiebeam.Native
+  alias Tiebeam.{Native, Portable}
 
   # Maximum size for a normal scheduler, in bytes.
   @max_short 16 * 1024
@@ -17,6 +17,7 @@ defmodule Tiebeam.StateMachine.Encoding do
   @doc "Encodes a term. Raises `ArgumentError` if it is not plain data."
   @spec encode(term) :: binary
   def encode(term) do
+    Portable.check!(term, "the state machine's state")
     bytes = :erlang.term_to_binary(term, minor_version: 2)
 
     result =

@@ -3,14 +3,14 @@ defmodule Tiebeam.Table.Machines do
   # The state machine replicas on this node. Each publishes its progress, so that reading it never
   # waits for a callback. The node's `cluster/status/machines.rs` is the Rust counterpart.
 
-  alias Tiebeam.{Codec, Table}
+  alias Tiebeam.{Codec, Native, Table}
 
   # Maximum length of an error, in characters.
   @max_error 500
 
   @typedoc """
   `bytes` is the size of the state when it was last encoded or loaded, or 0. `error_at` is in
-  milliseconds since the Unix epoch. A replica that has `failed?` stays listed after its exit.
+  milliseconds since the Unix epoch. `failure` says why the replica needs an operator.
   """
   @type status :: %{
           name: binary,
@@ -20,20 +20,29 @@ defmodule Tiebeam.Table.Machines do
           reloads: non_neg_integer,
           error: String.t() | nil,
           error_at: integer | nil,
-          failed?: boolean
+          failure: String.t() | nil
         }
 
   @spec new(name :: binary) :: status
   def new(name) do
     progress = %{revision: 0, commands: 0, bytes: 0, reloads: 0}
-    Map.merge(progress, %{name: name, error: nil, error_at: nil, failed?: false})
+    Map.merge(progress, %{name: name, error: nil, error_at: nil, failure: nil})
   end
 
   @doc "Records an error that has just occurred."
   @spec put_error(status, String.t()) :: status
-  def put_error(status, text) do
-    text = if String.valid?(text), do: text, else: inspect(text)
-    %{status | error: String.slice(text, 0, @max_error), error_at: System.os_time(:millisecond)}
+  def put_error(status, text),
+    do: %{status | error: printable(text), error_at: System.os_time(:millisecond)}
+
+  @spec put_failure(status, String.t() | nil) :: status
+  def put_failure(status, text), do: %{status | failure: text && printable(text)}
+
+  defp printable(text) do
+    for chunk <- text |> String.slice(0, @max_error) |> String.chunk(:valid), into: "" do
+      if String.valid?(chunk),
+        do: chunk,
+        else: for(<<byte <- chunk>>, into: "", do: "\\x" <> Base.encode16(<<byte>>))
+    end
   end
 
   @doc "Publishes the status of the calling replica, if the cluster is running."
@@ -44,26 +53,103 @@ defmodule Tiebeam.Table.Machines do
     end)
   end
 
+  @doc "Returns the time for `crashed/5`, in milliseconds."
+  @spec now :: non_neg_integer
+  def now do
+    since_start = System.monotonic_time() - :erlang.system_info(:start_time)
+    System.convert_time_unit(since_start, :native, :millisecond)
+  end
+
+  @doc "Records a replica's crash. It stays listed until a successor has taken its name."
+  @spec crashed(Tiebeam.name(), GenServer.name(), pid, started :: non_neg_integer, term) ::
+          boolean
+  def crashed(cluster, process, pid, started, reason) do
+    Table.if_running(false, fn ->
+      members = Table.members_of(cluster)
+      loop = with %{loop: loop} <- last_crash(members, process), do: loop
+      loop = Native.crash_loop_step(loop, started, :started, 0)
+      now = now()
+
+      crash = %{
+        pid: pid,
+        at: now,
+        loop: Native.crash_loop_step(loop, now, :failed, 0),
+        text: printable("the replica has crashed: #{format_exit(reason)}")
+      }
+
+      :ets.insert(members, {{:machine_crash, process}, crash})
+    end)
+  end
+
+  defp format_exit({:unreadable, text}) when is_binary(text), do: text
+
+  defp format_exit({%{__exception__: true} = exception, stacktrace}) when is_list(stacktrace),
+    do: Exception.format_banner(:error, exception)
+
+  defp format_exit(reason), do: Exception.format_exit(reason)
+
+  @doc "Forgets a replica that was stopped on purpose, unless a successor has its name."
+  @spec stopped(Tiebeam.name(), GenServer.name(), pid) :: term
+  def stopped(cluster, process, pid) do
+    Table.if_running(false, fn ->
+      members = Table.members_of(cluster)
+      :ets.delete(members, {:machine_crash, process})
+
+      for {_key, {^pid, _status}} = row <- :ets.lookup(members, {:machine, process}),
+          do: :ets.delete_object(members, row)
+    end)
+  end
+
+  defp last_crash(members, process) do
+    case :ets.lookup(members, {:machine_crash, process}) do
+      [{_key, crash}] -> crash
+      [] -> nil
+    end
+  end
+
+  @doc "Returns the name and the failure of each machine that is down or keeps crashing."
+  @spec failing(Tiebeam.name()) :: [{name :: binary, String.t()}]
+  def failing(cluster),
+    do: for(%{failure: text} = status <- statuses(cluster), text != nil, do: {status.name, text})
+
   @doc """
-  Returns one row per machine, sorted by name. Of several replicas, it shows the least advanced.
+  Returns one row per machine, sorted by name. Of several replicas, it shows one that has failed,
+  or else the least advanced.
   `:lag` is the number of commands in this node's store that the replica has not applied.
   """
   @spec list(Tiebeam.name()) :: [map]
   def list(cluster) do
     keys = Table.raft_of(cluster)
+    for status <- statuses(cluster), do: Map.put(status, :lag, lag(keys, status))
+  end
+
+  defp statuses(cluster) do
     members = Table.members_of(cluster)
 
-    {listed, stopped} =
-      members
-      |> :ets.match_object({{:machine, :_}, :_})
-      |> Enum.split_with(fn {_key, {pid, status}} -> status.failed? or Process.alive?(pid) end)
+    members
+    |> :ets.match_object({{:machine, :_}, :_})
+    |> Enum.flat_map(fn {{:machine, process}, {pid, status}} ->
+      crash = last_crash(members, process)
 
-    for row <- stopped, do: :ets.delete_object(members, row)
+      cond do
+        crash != nil and (crash.pid == pid or looping?(crash)) ->
+          [%{status | failure: crash.text}]
 
-    for({_key, {_pid, status}} <- listed, do: Map.delete(status, :failed?))
-    |> Enum.sort_by(&{&1.name, &1.revision})
+        Process.alive?(pid) ->
+          [status]
+
+        true ->
+          []
+      end
+    end)
+    |> Enum.sort_by(&{&1.name, &1.failure == nil, &1.revision})
     |> Enum.dedup_by(& &1.name)
-    |> Enum.map(&Map.put(&1, :lag, lag(keys, &1)))
+  end
+
+  # A supervisor starts the successor at once.
+  defp looping?(crash) do
+    loop = Native.crash_loop_step(crash.loop, crash.at, :started, 0)
+    match?(%{is_failing: true}, Native.crash_loop_step(loop, now(), :woke, 0))
   end
 
   defp lag(keys, %{name: name} = status) do

@@ -14,6 +14,12 @@
 //! up to the snapshot's count of commands, and loads that snapshot. The cluster reports all such
 //! changes before any later reply, so the replica applies batches only after a reply.
 //!
+//! # Commands that fail
+//!
+//! The host checks a command before it is logged. One that fails all the same halts the replica,
+//! because skipping it would let the replicas of two releases diverge. A halted replica refuses all
+//! requests, and loads again after a backoff, a snapshot or a reset.
+//!
 //! # Checkpoints
 //!
 //! At a checkpoint, all replicas digest their state, and one writes it as the next snapshot. A
@@ -26,7 +32,7 @@
 //!
 //! 1. Pass any number of events to [`Replica::handle`]. Then perform the effects of
 //!    [`Replica::poll`] in order, until it returns `None`. Poll again at [`Replica::deadline`].
-//! 2. Reply to each [`Question`] with [`Replica::answer`], and poll again.
+//! 2. Reply to each [`Question`] and [`Effect::Apply`] with [`Replica::answer`], and poll again.
 //! 3. Reply once to each [`Request`].
 //! 4. Pass changes and replies in the order in which the cluster sent them. The replies to
 //!    listings may come at any time, and that to a watch may follow its first changes.
@@ -34,8 +40,8 @@
 //! # Reading path
 //!
 //! `event` and `effect` define the inputs and outputs, and `keys` what is stored. `replica` joins
-//! the parts: `batches` and `queries` hold the callers, `log` tracks the position, `spacing` and
-//! `priority` decide when and by whom a snapshot is written, and `writer` writes it.
+//! the parts: `batches`, `trials` and `queries` hold the callers, `log` tracks the position,
+//! `spacing` and `priority` decide when and by whom a snapshot is written, and `writer` writes it.
 
 mod batches;
 mod diagnostic;
@@ -51,6 +57,7 @@ mod settings;
 mod spacing;
 #[cfg(test)]
 mod tests;
+mod trials;
 mod writer;
 
 pub use effect::{Effect, Question, Refusal, Request};

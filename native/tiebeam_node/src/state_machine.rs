@@ -5,6 +5,7 @@ mod replica;
 mod request;
 mod state;
 mod store;
+mod trial;
 
 use std::fmt;
 use std::sync::Arc;
@@ -106,11 +107,17 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// fixed hasher, such as `FxHashSet`, that your own `Serialize` code iterates, or that Elixir
 /// replicas keep as a sorted list: use a `BTreeSet`.
 ///
-/// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
-/// on all nodes. Its revision is logged. Return errors as replies instead.
+/// A command that cannot be decoded is refused with [`LeadershipError::Failed`], and is not logged.
+/// Unlike an Elixir replica, a Rust replica cannot run a command in advance, because it would need
+/// a copy of the state. So **return errors as replies, and do not panic.**
 ///
-/// A replica that fails [restarts](crate::TaskMember#recovery) from the latest snapshot. Until
-/// then, its calls fail with [`LeadershipError::Ended`].
+/// A logged command that panics or cannot be decoded halts the replica, and fails its node's health
+/// check. Commands that were in flight fail with [`LeadershipError::Unknown`], and later calls with
+/// [`LeadershipError::Halted`], which names the command. The replica resumes once a release can
+/// apply it, or from another replica's next snapshot.
+///
+/// A replica whose process exits [restarts](crate::TaskMember#recovery) from the latest snapshot.
+/// Until then, its calls fail with [`LeadershipError::Ended`].
 ///
 /// A replica whose state differs from a snapshot logs an error, and loads that snapshot in place.
 /// If it cannot decode it, calls fail with [`LeadershipError::Unreadable`] until it can load a
@@ -121,7 +128,7 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 ///
 /// A state above 8 MiB gets no snapshot. After 16 MiB of commands without one, each command is
 /// tried on a copy, and fails with [`LeadershipError::Busy`] unless it shrinks the state.
-/// The machine recovers as soon as the state fits.
+/// Queries keep working, and the machine recovers as soon as the state fits.
 pub trait StateMachine: Serialize + DeserializeOwned + Send + 'static {
     /// The commands that change the state.
     type Command: Serialize + DeserializeOwned + Send;
@@ -285,8 +292,13 @@ impl<M: StateMachine> Child for Spec<M> {
             Arc::clone(&self.init),
             Arc::clone(&self.status),
         );
+        self.status.lock().started();
         node.run(process, |process| replica.run(process, request_rx));
         Ok(requests)
+    }
+
+    fn failed(&self, reason: &Term) {
+        self.status.lock().crashed(reason);
     }
 }
 
@@ -330,7 +342,7 @@ impl<M: StateMachine> MachineHandle<M> {
         }
     }
 
-    /// Returns the replica's pid. The process exits if a command fails, and restarts with a new pid.
+    /// Returns the replica's pid. A replica that restarts gets a new pid.
     pub fn pid(&self) -> &Pid {
         self.replica.pid()
     }

@@ -37,9 +37,13 @@ defmodule Tiebeam.StateMachine.EncodingTest do
   end
 
   test "names what is not plain data" do
-    for term <- [fn -> 1 end, &Map.new/0, hd(Port.list())] do
+    for term <- [fn -> 1 end, &Map.new/0] do
       error = assert_raise ArgumentError, fn -> Encoding.encode(%{a: [1, term], b: 2}) end
       assert error.message =~ "#{inspect(term)} is not plain data"
+    end
+
+    assert_raise ArgumentError, ~r/a port or socket at path \[:a, 1\]/, fn ->
+      Encoding.encode(%{a: [1, hd(Port.list())], b: 2})
     end
   end
 

@@ -23,6 +23,10 @@ pub(super) enum Diagnostic {
     Lossy,
     /// The replica cannot load the snapshot, for this reason.
     Unreadable(String),
+    /// The batch at this revision cannot be applied, for this reason.
+    Halted(u64, String),
+    /// The state cannot be encoded, for this reason.
+    Unencodable(String),
     /// The state has this size, which is too large for a snapshot.
     Oversized(usize),
     /// A snapshot was not written, for this reason.
@@ -30,7 +34,7 @@ pub(super) enum Diagnostic {
 }
 
 impl Diagnostic {
-    fn text(&self, settings: &Settings) -> String {
+    pub(super) fn text(&self, settings: &Settings) -> String {
         let name = String::from_utf8_lossy(&settings.name);
         let (iteration, option) = match settings.kind {
             Kind::Rust => (
@@ -69,6 +73,15 @@ impl Diagnostic {
                  rejects requests until it can load a later one, so deploy a release that can read \
                  the state, or restore a backup"
             ),
+            Self::Halted(revision, reason) => format!(
+                "state machine {name} has halted at revision {revision}: {reason}; deploy a release \
+                 that can apply this command, as \"A halted state machine\" in the Recovery guide \
+                 describes"
+            ),
+            Self::Unencodable(reason) => format!(
+                "state machine {name} gets no snapshot: {reason}; it keeps its commands, and rejects \
+                 new ones once they fill its log"
+            ),
             Self::Oversized(bytes) => format!(
                 "state machine {name} is too large for a snapshot: {bytes} bytes, the limit is {}; \
                  commands that do not shrink it will soon be rejected",
@@ -82,7 +95,11 @@ impl Diagnostic {
 
     fn is_error(&self, settings: &Settings) -> bool {
         match self {
-            Self::Diverged(_) | Self::Unreadable(_) | Self::Oversized(_) => true,
+            Self::Diverged(_)
+            | Self::Unreadable(_)
+            | Self::Halted(..)
+            | Self::Unencodable(_)
+            | Self::Oversized(_) => true,
             Self::Lossy => !settings.allow_data_loss,
             Self::UnexpectedSnapshot(_) | Self::WriteFailed(_) => false,
         }

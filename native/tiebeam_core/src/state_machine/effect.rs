@@ -22,10 +22,12 @@ pub enum Effect<C, Q, E> {
         /// Its timeout.
         timeout: Duration,
     },
-    /// Apply a batch to the state.
+    /// Apply a batch to the state, and answer [`Applied`](super::Answer::Applied). If a command
+    /// fails, answer [`Failed`](super::Answer::Failed) with a text that names it. The remaining
+    /// callers then get [`Refusal::Unknown`], because their commands stay in the log.
     Apply {
-        /// The batch's position in the total order.
-        revision: u64,
+        /// The number that [`Question::Check`] gave the batch, if callers wait here.
+        batch: Option<u64>,
         /// The commands.
         commands: Commands,
         /// Who gets the replies, in the order of the commands. Empty if no caller waits here.
@@ -113,6 +115,10 @@ pub enum Refusal<E> {
     Restoring,
     /// The replica cannot load the latest snapshot.
     Unreadable,
+    /// The command has failed its check, for this reason. It was not logged.
+    Failed(String),
+    /// The replica cannot apply a logged command, which this text names.
+    Halted(String),
 }
 
 /// A question, which names its [`Answer`](super::Answer).
@@ -128,15 +134,25 @@ pub enum Question {
         /// The digest that it must have.
         digest: Digest,
     },
-    /// Encode the state. `Encoded`.
+    /// Encode the state. `Encoded`, or `Failed` if it has no encoding.
     Encode,
-    /// Apply a command to a copy of the state. `Tried`.
-    Try {
-        /// The command, in the external term format.
-        command: Vec<u8>,
-        /// The encoding of the current state, for a host that has no cheaper way to copy it.
-        state: Arc<[u8]>,
+    /// Find the commands that would fail, without changing the state. `Checked`.
+    ///
+    /// Each follows the earlier ones that pass. The preceding batches may or may not be written, so
+    /// a command must pass both after them and without them.
+    Check {
+        /// The number of the batch that the passing commands will form.
+        batch: u64,
+        /// The commands, each in the external term format.
+        commands: Vec<Vec<u8>>,
+        /// The numbers of this replica's batches that are sent but not applied, in order.
+        preceding: Vec<u64>,
     },
+    /// Estimate the size of the encoded state, as cheaply as possible. `Estimated`.
+    Estimate,
+    /// Estimate that size after this command, without changing the state. `Estimated`. The state
+    /// has not changed since the last `Estimate`.
+    Try(Vec<u8>),
     /// Describe the cluster. `Observed`.
     Observe,
 }

@@ -80,7 +80,7 @@ pub enum Failure {
     Other,
 }
 
-/// The answer to a [`Question`](super::Question).
+/// The answer to a [`Question`](super::Question), or to [`Apply`](super::Effect::Apply).
 #[derive(Debug)]
 pub enum Answer {
     /// The current state.
@@ -95,8 +95,13 @@ pub enum Answer {
         /// Whether encoding it again would lose nothing.
         is_reproduced: bool,
     },
-    /// The size of the state after the command, or `None` if the host cannot tell.
-    Tried(Option<usize>),
+    /// The host has applied the batch.
+    Applied,
+    /// The indexes of the commands that fail, in ascending order, and the reasons.
+    Checked(Vec<(usize, String)>),
+    /// The size in the external term format, which need not be canonical. `None` if the host cannot
+    /// tell.
+    Estimated(Option<usize>),
     /// What the host knows of the cluster.
     Observed {
         /// How much of the store is in use.
@@ -104,6 +109,6 @@ pub enum Answer {
         /// Whether any member is a BEAM node.
         has_beam: bool,
     },
-    /// The state cannot be encoded or restored, for this reason.
+    /// The state cannot be encoded or restored, or the batch not applied, for this reason.
     Failed(String),
 }

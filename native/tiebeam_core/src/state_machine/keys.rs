@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch: a binary that encodes a list of commands |
-//! | `tiebeam/machine/NAME/snapshot` | `{1, Revision, Count, Id, Parts, Bytes, Digest}` |
+//! | `tiebeam/machine/NAME/snapshot` | `{1, Revision, Count, Id, Parts, Bytes, Digest}`, or `{2}` for no snapshot: a restore has fenced the writers that expect the key to be absent |
 //! | `tiebeam/machine/NAME/reset` | `restoring` while a restore writes the other keys, and otherwise anything. Any change makes the replicas reload. The cluster reports its deletion after a forced recovery |
 //! | `tiebeam/snapshot/NAME/ID/PART` | a binary with one chunk of a snapshot's state |
 
@@ -13,6 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::bytes::{Reader, Writer};
+use crate::raft::backup::NO_SNAPSHOT;
 use crate::raft::fsm::Stored;
 
 const VERSION: u8 = 131;
@@ -137,6 +138,8 @@ impl Snapshot {
 pub(super) enum Record {
     Batch(Batch),
     Snapshot(Snapshot),
+    /// There is no snapshot, although the key exists.
+    NoSnapshot,
     /// A snapshot in the format of a later release.
     Unsupported,
     /// A restore or a forced recovery has replaced the history, or a restore has begun to.
@@ -193,6 +196,7 @@ impl Keys {
             (b"reset", value) => Some(Record::Reset {
                 is_restoring: value.as_deref().and_then(as_atom) == Some(b"restoring"),
             }),
+            (b"snapshot", Some(value)) if *value == *NO_SNAPSHOT => Some(Record::NoSnapshot),
             (b"snapshot", Some(value)) => {
                 let snapshot = Snapshot::decode(revision, &value);
                 Some(snapshot.map_or(Record::Unsupported, Record::Snapshot))

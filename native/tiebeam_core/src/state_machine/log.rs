@@ -34,6 +34,8 @@ pub(super) struct Log {
     snapshot_every: u64,
     limits: Limits,
     pub(super) snapshot: Option<Snapshot>,
+    /// The revision of the `snapshot` key while it holds no snapshot, or 0 if it is absent.
+    pub(super) fenced_at: u64,
     /// The revision of the last applied batch.
     pub(super) revision: u64,
     /// The number of applied commands.
@@ -54,11 +56,19 @@ impl Log {
             revision: snapshot.as_ref().map_or(0, |snapshot| snapshot.revision),
             count: snapshot.as_ref().map_or(0, |snapshot| snapshot.count),
             snapshot,
+            fenced_at: 0,
             recent_count: 0,
             recent_bytes: 0,
             checkpoints: Vec::new(),
             checkpoint_bytes: 0,
         }
+    }
+
+    /// Records that the `snapshot` key holds no snapshot. Release 0.2.0 cannot read that, so a
+    /// checkpoint follows the first batch.
+    pub(super) fn fence(&mut self, revision: u64) {
+        self.fenced_at = revision;
+        self.recent_count = self.snapshot_every;
     }
 
     /// Returns the batches to apply next, in order.

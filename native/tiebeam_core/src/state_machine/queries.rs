@@ -1,4 +1,4 @@
-//! Holds queries until the state is recent enough for them.
+//! Holds queries, and the checks of commands, until the state is recent enough for them.
 //!
 //! One linearizable read is in flight at a time. It serves all queries that arrived before it
 //! began, and lasts until the last of their deadlines.
@@ -8,17 +8,24 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::mem::take;
 
-use super::effect::{Effects, Refusal, Request};
+use super::effect::{Effects, Request};
 use super::keys::Keys;
 use crate::raft::group::Read;
 use crate::time::Instant;
 
 /// Maximum number of queries that wait for their read to begin, and of reads in flight.
-const MAX_WAITING: usize = 65_536;
+pub(super) const MAX_WAITING: usize = 65_536;
+
+#[derive(Debug)]
+pub(super) enum Waiter<Q> {
+    Query(Q),
+    /// The id of a deferred command.
+    Command(u64),
+}
 
 #[derive(Debug)]
 pub(super) struct Query<Q> {
-    pub(super) query: Q,
+    pub(super) waiter: Waiter<Q>,
     pub(super) read: Read,
     pub(super) deadline: Instant,
 }
@@ -51,12 +58,13 @@ impl<Q> Queries<Q> {
         }
     }
 
-    pub(super) fn add<C, E>(&mut self, query: Query<Q>, effects: &mut Effects<C, Q, E>) {
-        let limit = MAX_WAITING;
-        if self.arrived.len() + self.next.len() + self.reading.len() >= limit {
-            return effects.refuse_queries(vec![query.query], Refusal::Busy { limit });
+    /// Returns the waiter if too many wait.
+    pub(super) fn add(&mut self, query: Query<Q>) -> Result<(), Waiter<Q>> {
+        if self.arrived.len() + self.next.len() + self.reading.len() >= MAX_WAITING {
+            return Err(query.waiter);
         }
         self.arrived.push(query);
+        Ok(())
     }
 
     /// Lets the local queries run without a read.
@@ -69,8 +77,13 @@ impl<Q> Queries<Q> {
         !self.arrived.is_empty()
     }
 
-    /// Starts the reads that the queries need.
-    pub(super) fn send<C, E>(&mut self, now: Instant, keys: &Keys, effects: &mut Effects<C, Q, E>) {
+    /// Starts the reads that the queries need. Returns the queries that have expired.
+    pub(super) fn send<C, E>(
+        &mut self,
+        now: Instant,
+        keys: &Keys,
+        effects: &mut Effects<C, Q, E>,
+    ) -> Vec<Query<Q>> {
         let read = |read, deadline: Instant, effects: &mut Effects<C, Q, E>| {
             let key = keys.snapshot.clone();
             effects.request(Request::Read { key, read }, deadline.since(now))
@@ -84,7 +97,7 @@ impl<Q> Queries<Q> {
                 self.next.push(query);
             }
         }
-        self.expire(now, effects);
+        let expired = self.expire(now);
         if self.linear.is_none()
             && let Some(deadline) = last_deadline(&self.next)
         {
@@ -92,21 +105,20 @@ impl<Q> Queries<Q> {
             self.reading.insert(request, take(&mut self.next));
             self.linear = Some(request);
         }
+        expired
     }
 
-    /// Refuses the queries whose deadlines have passed. Those that expire together with their read
+    /// Takes the queries whose deadlines have passed. Those that expire together with their read
     /// get its error instead, which says more.
-    fn expire<C, E>(&mut self, now: Instant, effects: &mut Effects<C, Q, E>) {
+    fn expire(&mut self, now: Instant) -> Vec<Query<Q>> {
+        let mut expired = Vec::new();
         if self.expiry.is_none_or(|expiry| now < expiry) {
-            return;
+            return expired;
         }
         let mut expiry = None;
         let mut sweep = |queries: &mut Vec<Query<Q>>, exempt: Option<Instant>| {
             let is_timed = |query: &Query<Q>| Some(query.deadline) != exempt;
-            for query in queries.extract_if(.., |it| is_timed(it) && it.deadline <= now) {
-                let deadline = query.deadline;
-                effects.refuse_queries(vec![query.query], Refusal::Expired { deadline });
-            }
+            expired.extend(queries.extract_if(.., |it| is_timed(it) && it.deadline <= now));
             let deadlines = queries.iter().filter(|it| is_timed(it));
             expiry = deadlines.map(|it| it.deadline).chain(expiry).min();
         };
@@ -116,6 +128,7 @@ impl<Q> Queries<Q> {
             sweep(queries, exempt);
         }
         self.expiry = expiry;
+        expired
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -137,7 +150,7 @@ impl<Q> Queries<Q> {
         self.ready.extend(queries);
     }
 
-    pub(super) fn read_failed(&mut self, request: u64) -> Vec<Q> {
+    pub(super) fn read_failed(&mut self, request: u64) -> Vec<Waiter<Q>> {
         unwrap(self.complete(request))
     }
 
@@ -151,11 +164,11 @@ impl<Q> Queries<Q> {
         self.expiry = None;
     }
 
-    pub(super) fn take_ready(&mut self) -> Vec<Q> {
+    pub(super) fn take_ready(&mut self) -> Vec<Waiter<Q>> {
         unwrap(take(&mut self.ready))
     }
 
-    pub(super) fn take_arrived(&mut self) -> Vec<Q> {
+    pub(super) fn take_arrived(&mut self) -> Vec<Waiter<Q>> {
         unwrap(take(&mut self.arrived))
     }
 }
@@ -164,6 +177,6 @@ fn last_deadline<Q>(queries: &[Query<Q>]) -> Option<Instant> {
     queries.iter().map(|query| query.deadline).max()
 }
 
-fn unwrap<Q>(queries: Vec<Query<Q>>) -> Vec<Q> {
-    queries.into_iter().map(|it| it.query).collect()
+fn unwrap<Q>(queries: Vec<Query<Q>>) -> Vec<Waiter<Q>> {
+    queries.into_iter().map(|it| it.waiter).collect()
 }

@@ -1,33 +1,34 @@
 //! One node's replica. This file dispatches its inputs: `load` starts from the stored keys, `apply`
-//! follows their changes, and `snapshots` decides when to write the state.
+//! follows their changes, `commands` decides what is logged, and `snapshots` when to write the state.
 
 mod apply;
+mod commands;
 mod load;
 mod snapshots;
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Display;
 
-use super::batches::{Batches, Command};
+use super::batches::{Batches, Command, Unsent};
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::effect::{Effect, Effects, Question, Refusal, Request};
 use super::event::{Answer, Event, Failure, Reply};
 use super::keys::{Digest, Keys, Record};
 use super::log::Log;
 use super::mutation::{Mutation, Mutations};
-use super::priority::{Priority, batch_label};
-use super::queries::{Queries, Query};
+use super::priority::Priority;
+use super::queries::{MAX_WAITING, Queries, Query, Waiter};
 use super::settings::Settings;
 use super::spacing::Spacing;
+use super::trials::Trials;
 use super::writer::{Draft, Writer};
 use crate::raft::group::Read;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
-use apply::Pass;
+use apply::{Applying, Pass};
 use load::Load;
 
 /// The timeout of the requests for which no caller waits.
@@ -42,7 +43,7 @@ pub struct Status {
     pub commands: u64,
     /// The number of commands in the latest snapshot.
     pub snapshot: Option<u64>,
-    /// The size of the state when it was last encoded or loaded, in bytes.
+    /// The size of the state when it was last encoded, estimated or loaded, in bytes.
     pub size: u64,
     /// The size of the commands that no snapshot covers, in bytes.
     pub log_bytes: u64,
@@ -50,6 +51,8 @@ pub struct Status {
     pub reloads: u64,
     /// The last warning or error, even if it was too frequent to be logged.
     pub last_error: Option<String>,
+    /// Why the replica needs an operator: it has halted, or cannot load or encode its state.
+    pub failure: Option<String>,
 }
 
 /// How a replica relates to the stored keys.
@@ -69,7 +72,11 @@ enum Asked<C> {
     Observation,
     /// The state at a checkpoint.
     Checkpoint,
-    /// The size of an oversized state.
+    Apply(Applying),
+    Check(Unsent<C>),
+    /// The estimated size of an oversized state.
+    Estimate,
+    /// Its exact size.
     Size,
     /// The effect of a command on that size.
     Trial(Command<C>),
@@ -99,6 +106,11 @@ pub struct Replica<C, Q, E> {
     failed_loads: u32,
     /// Why the replica refuses all requests until its next load.
     refusal: Option<Refusal<E>>,
+    /// Why it has halted or could not load. This outlasts the attempts that fail again.
+    failure: Option<String>,
+    /// The number of halts in a row, and when to replay the log after the last.
+    halts: u32,
+    replay_at: Option<Instant>,
     /// Whether the state may lack commands that were acknowledged on this node.
     is_catching_up: bool,
     /// Whether that will be so after the next load.
@@ -114,6 +126,9 @@ pub struct Replica<C, Q, E> {
     barrier: Option<u64>,
     pass: Option<Pass>,
     batches: Batches<C>,
+    /// How many of the last applied batches were this replica's.
+    own_batches: u32,
+    trials: Trials<C>,
     queries: Queries<Q>,
 
     /// The digest of the initial state.
@@ -127,8 +142,10 @@ pub struct Replica<C, Q, E> {
     is_draft_due: bool,
     /// When to write it otherwise.
     takeover: Option<Instant>,
-    /// The encoding of a state that has outgrown its snapshots, until the log has room again.
-    oversized: Option<Arc<[u8]>>,
+    /// The estimated size of a state that has outgrown its snapshots, until the log has room again.
+    oversized: Option<usize>,
+    /// Why the state could not be encoded at the last attempt.
+    unencodable: Option<String>,
     writer: Option<Writer<E>>,
     /// The key revision of the snapshot whose leftovers this replica has deleted.
     cleaned_up: Option<u64>,
@@ -152,6 +169,9 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             loads: 0,
             failed_loads: 0,
             refusal: None,
+            failure: None,
+            halts: 0,
+            replay_at: None,
             is_catching_up: true,
             has_new_server: false,
             probe: None,
@@ -161,6 +181,8 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             barrier: None,
             pass: None,
             batches: Batches::new(random.bits()),
+            own_batches: 0,
+            trials: Trials::new(),
             queries: Queries::new(),
             initial: None,
             size: 0,
@@ -170,6 +192,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             is_draft_due: false,
             takeover: None,
             oversized: None,
+            unencodable: None,
             writer: None,
             cleaned_up: None,
             random,
@@ -189,7 +212,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.events.push_back(event);
     }
 
-    /// Answers the last [`Question`].
+    /// Answers the last [`Question`] or [`Effect::Apply`].
     pub fn answer(&mut self, answer: Answer) {
         self.answer = self.asked.is_some().then_some(answer);
     }
@@ -225,6 +248,8 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 .deadline()
                 .into_iter()
                 .chain(self.takeover)
+                .chain(self.replay_at)
+                .chain(self.trials.deadline())
                 .min(),
         }
     }
@@ -239,6 +264,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             log_bytes: self.log.bytes() as u64,
             reloads: self.loads.saturating_sub(1),
             last_error: self.diagnostics.last.clone(),
+            failure: self.failure.as_ref().or(self.unencodable.as_ref()).cloned(),
         }
     }
 
@@ -272,6 +298,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 caller,
                 bytes,
                 deadline,
+                is_check_final: false,
             }),
             Event::Query {
                 query,
@@ -279,12 +306,11 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 deadline,
             } => {
                 let is_local = self.mutations.contains(Mutation::QueriesLocally);
-                let query = Query {
-                    query,
+                self.wait(Query {
+                    waiter: Waiter::Query(query),
                     read: if is_local { Read::Local } else { read },
                     deadline,
-                };
-                self.queries.add(query, &mut self.effects);
+                });
             }
             Event::Changed {
                 key,
@@ -305,29 +331,24 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         }
     }
 
-    /// A full log accepts only the commands that shrink an oversized state.
-    fn submit(&mut self, command: Command<C>) {
-        if !self.log.is_full() || self.refusal.is_some() {
-            return self.batches.add(command, &mut self.effects);
-        }
-        match &self.oversized {
-            Some(state) if self.now < command.deadline => {
-                let question = Question::Try {
-                    command: command.bytes.clone(),
-                    state: Arc::clone(state),
-                };
-                self.ask(Asked::Trial(command), question);
-            }
-            _ => self.tried(command, None),
+    fn wait(&mut self, query: Query<Q>) {
+        if let Err(waiter) = self.queries.add(query) {
+            self.refuse(vec![waiter], Refusal::Busy { limit: MAX_WAITING });
         }
     }
 
-    fn tried(&mut self, command: Command<C>, size: Option<usize>) {
-        if size.is_some_and(|size| self.log.accepts(self.size, size)) {
-            return self.batches.add(command, &mut self.effects);
+    fn refuse(&mut self, waiters: Vec<Waiter<Q>>, refusal: Refusal<E>) {
+        let (mut queries, mut callers) = (Vec::new(), Vec::new());
+        for waiter in waiters {
+            match waiter {
+                Waiter::Query(query) => queries.push(query),
+                Waiter::Command(id) => {
+                    callers.extend(self.batches.take_deferred(id).map(|it| it.caller));
+                }
+            }
         }
-        let limit = self.settings.limits.log;
-        (self.effects).refuse_commands(vec![command.caller], Refusal::Busy { limit });
+        self.effects.refuse_queries(queries, refusal.clone());
+        self.effects.refuse_commands(callers, refusal);
     }
 
     fn replied(&mut self, request: u64, reply: Reply<E>) {
@@ -349,10 +370,10 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 // The host may have made the failure up, so it is no barrier.
                 self.needs_barrier = !self.received.is_empty();
                 let refusal = Refusal::Store(error.clone());
-                let queries = self.queries.read_failed(request);
-                self.effects.refuse_queries(queries, refusal.clone());
+                let waiters = self.queries.read_failed(request);
+                self.refuse(waiters, refusal.clone());
                 if let Some(key) = batch {
-                    let callers = self.batches.take_callers(&key);
+                    let (_, callers) = self.batches.take_callers(&key).unwrap_or_default();
                     self.effects.refuse_commands(callers, refusal);
                     if *failure == Failure::Full {
                         self.clean_up();
@@ -379,15 +400,29 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 self.checkpoint(state, digest);
             }
             (Asked::Size, Answer::Encoded { state, digest }) => self.measured(state, digest),
-            (Asked::Checkpoint, _) => self.log.add_checkpoint(None),
+            (Asked::Checkpoint, answer) => {
+                self.log.add_checkpoint(None);
+                if let Answer::Failed(reason) = answer {
+                    self.failed_to_encode(reason);
+                }
+            }
+            (Asked::Size, Answer::Failed(reason)) => self.failed_to_encode(reason),
             (Asked::Size, _) => {}
-            (Asked::Trial(command), Answer::Tried(size)) => self.tried(command, size),
+            (Asked::Apply(batch), answer) => self.applied(batch, answer),
+            (Asked::Check(batch), Answer::Checked(failures)) => self.checked(batch, failures),
+            (Asked::Check(batch), _) => self.checked(batch, Vec::new()),
+            (Asked::Estimate, Answer::Estimated(size)) => self.estimated(size),
+            (Asked::Estimate, _) => self.estimated(None),
+            (Asked::Trial(command), Answer::Estimated(size)) => self.tried(command, size),
             (Asked::Trial(command), _) => self.tried(command, None),
         }
     }
 
     /// Starts whatever the events have made possible.
     fn flush(&mut self) {
+        if self.replay_at.is_some_and(|at| at <= self.now) {
+            self.load();
+        }
         if matches!(self.phase, Phase::Watching) {
             self.write_if_due();
         }
@@ -395,12 +430,14 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         if self.is_loading() {
             return;
         }
+        self.release_trials();
         self.run_queries();
         // A written batch is reported before its reply. If it was not applied, a snapshot had it.
         let callers = self.batches.take_completed();
         self.effects.refuse_commands(callers, Refusal::Unknown);
         if let Phase::Detached(retry) = self.phase {
-            if retry <= self.now || self.batches.has_queued() || self.queries.has_arrived() {
+            let has_commands = self.batches.has_queued() || self.trials.deadline().is_some();
+            if retry <= self.now || has_commands || self.queries.has_arrived() {
                 self.load();
             }
             return;
@@ -408,31 +445,41 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         if self.needs_barrier && self.barrier.is_none() {
             self.barrier = Some(self.effects.request(Request::Barrier, TIMEOUT));
         }
-        self.queries.send(self.now, &self.keys, &mut self.effects);
-        self.send_batches();
+        for query in self.queries.send(self.now, &self.keys, &mut self.effects) {
+            let deadline = query.deadline;
+            self.refuse(vec![query.waiter], Refusal::Expired { deadline });
+        }
+        self.check_next_batch();
+        if self.asked.is_none() {
+            self.begin_trial();
+        }
     }
 
     fn run_queries(&mut self) {
         if !self.is_catching_up {
             self.queries.admit_local();
         }
-        let queries = self.queries.take_ready();
-        match &self.refusal {
-            Some(refusal) => self.effects.refuse_queries(queries, refusal.clone()),
-            None => (self.effects.queue).extend(queries.into_iter().map(Effect::Query)),
+        let waiters = self.queries.take_ready();
+        if let Some(refusal) = self.refusal.clone() {
+            return self.refuse(waiters, refusal);
+        }
+        for waiter in waiters {
+            match waiter {
+                Waiter::Query(query) => self.effects.push(Effect::Query(query)),
+                Waiter::Command(id) => {
+                    if let Some(mut command) = self.batches.take_deferred(id) {
+                        command.is_check_final = true;
+                        self.batches.enqueue(command);
+                    }
+                }
+            }
         }
     }
 
-    fn send_batches(&mut self) {
-        if let Some(refusal) = &self.refusal {
-            let callers = self.batches.take_queued();
-            return self.effects.refuse_commands(callers, refusal.clone());
-        }
-        let label = match self.log.count {
-            0 => batch_label(self.settings.kind, self.initial),
-            _ => String::new(),
-        };
-        (self.batches).send(self.now, &self.keys, &label, &mut self.effects);
+    /// Reports a diagnostic, and returns its text.
+    fn report_failure(&mut self, diagnostic: &Diagnostic) -> String {
+        self.report(diagnostic);
+        diagnostic.text(&self.settings)
     }
 
     fn report(&mut self, diagnostic: &Diagnostic) {

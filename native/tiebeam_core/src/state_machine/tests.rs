@@ -5,13 +5,15 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::batches::Command;
 use super::keys::{Batch, Commands, Keys, Record, Snapshot, binary};
 use super::log::{Comparison, Log};
 use super::priority::{Priority, batch_label, snapshot_id};
 use super::spacing::Spacing;
+use super::trials::Trials;
 use super::writer::fate;
 use super::{Limits, Settings};
-use crate::Kind;
+use crate::{Instant, Kind};
 
 /// Calls `step` with the words of each `operation = result` line, and checks its result. Where the
 /// hosts have different roles, the result is `BEAM | RUST`.
@@ -207,6 +209,8 @@ fn only_a_machine_s_records_are_read() {
         Some(Record::Batch(_))
     ));
     assert!(read("c/a/1", &[131, 97, 1]).is_none());
+    let record = read("snapshot", b"\x83h\x01a\x02");
+    assert!(matches!(record, Some(Record::NoSnapshot)));
     assert!(read("d", &binary(b"b")).is_none());
     for (value, expected) in [
         (&b"\x83\x77\x09restoring"[..], true),
@@ -216,6 +220,28 @@ fn only_a_machine_s_records_are_read() {
         let record = read("reset", value);
         assert!(matches!(record, Some(Record::Reset { is_restoring }) if is_restoring == expected));
     }
+}
+
+#[test]
+fn trials_favor_another_kind_of_command_and_refuse_the_rest_soon() {
+    let at = Instant::from_millis;
+    let mut trials = Trials::new();
+    for (caller, text) in ["put 1", "put 2", "put 3", "delete 1"].iter().enumerate() {
+        let command = Command {
+            caller,
+            bytes: text.as_bytes().into(),
+            deadline: at(5_000),
+            is_check_final: false,
+        };
+        trials.add(at(0), command).unwrap();
+    }
+    let (first, late) = trials.begin(at(0)).unwrap();
+    assert!(late.is_empty());
+    trials.end(at(200), first.as_ref());
+    assert!(trials.begin(at(299)).is_none(), "queries get their turn");
+    let (second, late) = trials.begin(at(300)).unwrap();
+    assert_eq!((second.unwrap().caller, late), (3, vec![1, 2]));
+    assert_eq!(trials.deadline(), None);
 }
 
 /// Returns how many bytes are encoded per command, and the largest log, if each encoded state

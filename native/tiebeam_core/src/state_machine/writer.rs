@@ -7,6 +7,9 @@
 //! older than the `snapshot` key is safe to delete, because its writer cannot win that key any
 //! more. Rewriting the key therefore fences all current writers. Before the first snapshot there is
 //! no key to rewrite, so abandoned chunks stay until that snapshot is written.
+//!
+//! A restore fences all writers too. Those that are still storing chunks see its reset before they
+//! commit, and cancel. For the others it changes the key: see [`crate::raft::backup`].
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -16,6 +19,7 @@ use core::mem::take;
 use super::effect::{Effects, Request};
 use super::event::{Failure, Reply};
 use super::keys::{self, Digest, Keys, Snapshot};
+use super::log::Log;
 use super::mutation::{Mutation, Mutations};
 use super::priority::snapshot_id;
 use super::settings::Settings;
@@ -100,6 +104,8 @@ pub(super) struct Writer<E> {
     /// The state that has yet to be committed.
     draft: Option<Draft>,
     latest: Option<Snapshot>,
+    /// The revision that the `snapshot` key has without `latest`.
+    fenced_at: u64,
     /// Whether the writer may still make room in a full store.
     may_fence: bool,
     is_cancelled: bool,
@@ -115,9 +121,12 @@ pub(super) struct Writer<E> {
 }
 
 impl<E> Writer<E> {
-    /// Writes a draft as the new snapshot, if `latest` is still current.
-    pub(super) fn write(draft: Draft, latest: Option<Snapshot>) -> Self {
-        Self::new(Some(draft), latest)
+    /// Writes a draft as the new snapshot, if the log's snapshot is still current.
+    pub(super) fn write(draft: Draft, log: &Log) -> Self {
+        Self {
+            fenced_at: log.fenced_at,
+            ..Self::new(Some(draft), log.snapshot.clone())
+        }
     }
 
     /// Deletes what `latest` supersedes, in case its writer has crashed. Disturbs no other writer.
@@ -132,6 +141,7 @@ impl<E> Writer<E> {
             step: Step::Begin,
             draft,
             latest,
+            fenced_at: 0,
             may_fence: true,
             is_cancelled: false,
             queue: VecDeque::new(),
@@ -306,7 +316,7 @@ impl<E> Writer<E> {
     }
 
     fn swap(&mut self, cx: &Context<'_>, snapshot: &Snapshot) {
-        let expected = self.latest.as_ref().map_or(0, |latest| latest.at);
+        let expected = self.latest.as_ref().map_or(self.fenced_at, |it| it.at);
         self.queue.push_back(Request::Put {
             key: cx.keys.snapshot.clone(),
             value: snapshot.encode(),

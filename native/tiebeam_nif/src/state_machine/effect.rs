@@ -13,8 +13,8 @@ use crate::terms::binary;
 pub(super) enum EffectTerm<'a> {
     /// `{request, id, request, timeout}`
     Request(u64, RequestTerm<'a>, u64),
-    /// `{apply, revision, commands, callers}`
-    Apply(u64, Binary<'a>, Vec<u64>),
+    /// `{apply, batch, commands, callers}`
+    Apply(Option<u64>, Binary<'a>, Vec<u64>),
     Query(u64),
     RefuseCommands(Vec<u64>, RefusalTerm<'a>),
     RefuseQueries(Vec<u64>, RefusalTerm<'a>),
@@ -43,6 +43,8 @@ pub(super) enum RefusalTerm<'a> {
     Expired(u64),
     Restoring,
     Unreadable,
+    Failed(String),
+    Halted(String),
 }
 
 #[derive(NifTaggedEnum)]
@@ -51,6 +53,9 @@ pub(super) enum QuestionTerm<'a> {
     /// `{restore, state, digest}`
     Restore(Binary<'a>, Binary<'a>),
     Encode,
+    /// `{check, batch, commands, preceding}`
+    Check(u64, Vec<Binary<'a>>, Vec<u64>),
+    Estimate,
     Try(Binary<'a>),
     Observe,
 }
@@ -81,10 +86,10 @@ pub(super) fn encode_effect(
             EffectTerm::Request(id, request, millis(timeout.as_micros()))
         }
         Effect::Apply {
-            revision,
+            batch,
             commands,
             callers,
-        } => EffectTerm::Apply(revision, binary(env, commands.as_bytes()), callers),
+        } => EffectTerm::Apply(batch, binary(env, commands.as_bytes()), callers),
         Effect::Query(query) => EffectTerm::Query(query),
         Effect::RefuseCommands(callers, refusal) => {
             EffectTerm::RefuseCommands(callers, encode_refusal(env, refusal))
@@ -100,7 +105,16 @@ pub(super) fn encode_effect(
                 QuestionTerm::Restore(shared_binary(env, &state), binary(env, &digest))
             }
             Question::Encode => QuestionTerm::Encode,
-            Question::Try { command, .. } => QuestionTerm::Try(binary(env, &command)),
+            Question::Check {
+                batch,
+                commands,
+                preceding,
+            } => {
+                let commands = commands.iter().map(|command| binary(env, command));
+                QuestionTerm::Check(batch, commands.collect(), preceding)
+            }
+            Question::Estimate => QuestionTerm::Estimate,
+            Question::Try(command) => QuestionTerm::Try(binary(env, &command)),
             Question::Observe => QuestionTerm::Observe,
         }),
     })
@@ -145,5 +159,7 @@ fn encode_refusal(env: Env<'_>, refusal: Refusal<StoreError>) -> RefusalTerm<'_>
         Refusal::Expired { deadline } => RefusalTerm::Expired(millis(deadline.as_micros())),
         Refusal::Restoring => RefusalTerm::Restoring,
         Refusal::Unreadable => RefusalTerm::Unreadable,
+        Refusal::Failed(text) => RefusalTerm::Failed(text),
+        Refusal::Halted(text) => RefusalTerm::Halted(text),
     }
 }

@@ -37,7 +37,9 @@ pub(super) enum AnswerTerm<'a> {
     /// `{encoded, state, digest}`
     Encoded(Binary<'a>, Binary<'a>),
     Restored(bool),
-    Tried(Option<usize>),
+    Applied,
+    Checked(Vec<(usize, Binary<'a>)>),
+    Estimated(Option<usize>),
     Observed(usize),
     Failed(Binary<'a>),
 }
@@ -88,6 +90,14 @@ impl From<ReplyTerm<'_>> for Reply<StoreError> {
     }
 }
 
+/// An exception's message need not be UTF-8.
+fn text(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks
+        .map(|chunk| [chunk.valid(), &chunk.invalid().escape_ascii().to_string()].concat())
+        .collect()
+}
+
 impl TryFrom<AnswerTerm<'_>> for Answer {
     type Error = Error;
 
@@ -98,12 +108,19 @@ impl TryFrom<AnswerTerm<'_>> for Answer {
                 digest: digest.as_slice().try_into().map_err(|_| Error::BadArg)?,
             },
             AnswerTerm::Restored(is_reproduced) => Self::Restored { is_reproduced },
-            AnswerTerm::Tried(size) => Self::Tried(size),
+            AnswerTerm::Applied => Self::Applied,
+            AnswerTerm::Checked(failures) => {
+                let failures = failures
+                    .iter()
+                    .map(|(index, reason)| (*index, text(reason)));
+                Self::Checked(failures.collect())
+            }
+            AnswerTerm::Estimated(size) => Self::Estimated(size),
             AnswerTerm::Observed(store_bytes) => Self::Observed {
                 store_bytes,
                 has_beam: true,
             },
-            AnswerTerm::Failed(text) => Self::Failed(String::from_utf8_lossy(&text).into()),
+            AnswerTerm::Failed(reason) => Self::Failed(text(&reason)),
         })
     }
 }

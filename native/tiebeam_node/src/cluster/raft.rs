@@ -300,6 +300,10 @@ pub enum LeadershipError {
     Restoring,
     /// The local replica cannot load the state machine's latest snapshot. Nothing was changed.
     Unreadable,
+    /// The state machine cannot decode the command, for this reason. Nothing was changed.
+    Failed(String),
+    /// The local replica cannot apply a logged command, which this text names. Nothing was changed.
+    Halted(String),
 }
 
 impl LeadershipError {
@@ -327,6 +331,8 @@ impl LeadershipError {
             Self::Left => Term::atom("left"),
             Self::Restoring => Term::atom("restoring"),
             Self::Unreadable => Term::atom("unreadable"),
+            Self::Failed(text) => pair("failed", Term::from(text.clone())),
+            Self::Halted(text) => pair("halted", Term::from(text.clone())),
             Self::TooLong { .. }
             | Self::Node(_)
             | Self::Refused(_)
@@ -391,7 +397,7 @@ impl fmt::Display for LeadershipError {
             ),
             Self::Node(error) => error.fmt(f),
             Self::Refused(reason) => f.write_str(reason),
-            Self::Unsafe(reason) => f.write_str(reason),
+            Self::Unsafe(text) | Self::Failed(text) | Self::Halted(text) => f.write_str(text),
             Self::Stopped => {
                 f.write_str("this node no longer participates in the Raft group; see its log")
             }
@@ -443,7 +449,12 @@ impl Failure for LeadershipError {
         self.is_retryable()
             || matches!(
                 self,
-                Self::Unknown | Self::Lost | Self::Unreadable | Self::Stopped | Self::Ended
+                Self::Unknown
+                    | Self::Lost
+                    | Self::Unreadable
+                    | Self::Halted(_)
+                    | Self::Stopped
+                    | Self::Ended
             )
     }
 }

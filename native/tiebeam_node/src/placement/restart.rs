@@ -37,6 +37,9 @@ pub(crate) trait Child: Send + 'static {
 
     fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError>;
 
+    /// Called when an instance has failed, with its exit reason.
+    fn failed(&self, _reason: &Term) {}
+
     /// Waits between two instances.
     fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
         sleep(delay)
@@ -125,6 +128,7 @@ impl<C: Clone + Send + 'static> Supervised<C> {
                 Signal::Down { reason, .. } => reason,
                 _ => continue,
             };
+            child.failed(&reason);
             if started.elapsed() >= STABLE_AFTER {
                 delays = BACKOFF.start();
             }

@@ -1,6 +1,6 @@
 //! The replica process. It owns the state, and drives the rules of [`tiebeam_core::state_machine`].
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,13 @@ use tiebeam_core::state_machine::{
     Settings,
 };
 use tiebeam_wire::Term;
+use tiebeam_wire::value::storing;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, sleep_until};
 
 use super::request::{Caller, Query, ReplicaRequest};
+use super::trial::{self, Scratch};
 use super::{BUSY, MachineInfo, StateMachine, state, store};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::{Kv, KvChange, KvChanges, LeadershipError, Overflow};
@@ -44,6 +46,7 @@ pub(super) struct Replica<M: StateMachine> {
     started: Instant,
     /// `None` until the first load, and while a backup is restored from the start.
     state: Option<M>,
+    scratch: Option<Scratch<M>>,
     changes: Option<KvChanges>,
     /// The pending requests to the cluster.
     jobs: Jobs<(u64, Reply<LeadershipError>)>,
@@ -69,6 +72,7 @@ impl<M: StateMachine> Replica<M> {
             rules: rules::Replica::new(settings),
             started: Instant::now(),
             state: None,
+            scratch: None,
             changes: None,
             slow_until: None,
         }
@@ -210,10 +214,11 @@ impl<M: StateMachine> Replica<M> {
                     timeout,
                 } => self.request(id, request, std_duration(timeout)).await?,
                 Effect::Apply {
-                    revision,
-                    commands,
-                    callers,
-                } => self.apply(revision, commands.as_bytes(), callers)?,
+                    commands, callers, ..
+                } => {
+                    let answer = self.apply(commands.as_bytes(), callers)?;
+                    self.rules.answer(answer);
+                }
                 Effect::Query(query) => self.query(query),
                 Effect::RefuseCommands(callers, refusal) => {
                     if matches!(refusal, Refusal::Store(_)) {
@@ -255,6 +260,7 @@ impl<M: StateMachine> Replica<M> {
         status.commands = figures.commands;
         status.bytes = figures.size as usize;
         status.reloads = figures.reloads;
+        status.set_failure(figures.failure.as_deref());
     }
 
     fn log_error(&self, text: &str) {
@@ -302,34 +308,22 @@ impl<M: StateMachine> Replica<M> {
             Refusal::Expired { .. } => LeadershipError::NoQuorum,
             Refusal::Restoring => LeadershipError::Restoring,
             Refusal::Unreadable => LeadershipError::Unreadable,
+            Refusal::Failed(text) => LeadershipError::Failed(text),
+            Refusal::Halted(text) => LeadershipError::Halted(text),
         }
     }
 
-    fn apply(&mut self, revision: u64, batch: &[u8], callers: Vec<Caller<M>>) -> Result<(), Term> {
-        let commands = state::decode::<Vec<M::Command>>(batch).map_err(|reason| {
-            self.log_poisoned(revision, &reason);
-            Term::tuple([Term::atom("bad_command"), revision.into(), reason.into()])
-        })?;
+    fn apply(&mut self, batch: &[u8], callers: Vec<Caller<M>>) -> Result<Answer, Term> {
+        self.scratch = None;
+        let state = self.state.as_mut().ok_or_else(no_state)?;
         let mut callers = callers.into_iter();
-        for command in commands {
-            let state = self.state.as_mut().ok_or_else(no_state)?;
-            let reply = catch_unwind(AssertUnwindSafe(|| state::apply(state, command)));
-            let reply = reply.unwrap_or_else(|panic| {
-                self.log_poisoned(revision, "the handler panicked");
-                resume_unwind(panic)
-            });
+        let applied = state::apply_batch(state, batch, |reply| {
             if let Some(caller) = callers.next() {
                 caller.reply(Ok(reply));
             }
-        }
-        Ok(())
-    }
-
-    fn log_poisoned(&self, revision: u64, reason: &str) {
-        self.log_error(&format!(
-            "failed to apply the command at revision {revision}: {reason}; the state machine \
-             stops on every node until its code can handle the command"
-        ));
+        });
+        callers.for_each(|caller| caller.reply(Err(LeadershipError::Unknown)));
+        Ok(applied.map_or_else(Answer::Failed, |()| Answer::Applied))
     }
 
     /// A panicking query must not crash the replica. Its caller gets [`LeadershipError::Ended`].
@@ -341,31 +335,40 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn answer(&mut self, question: Question) -> Result<Answer, Term> {
-        let encoded = |state: Arc<[u8]>| Answer::Encoded {
-            digest: state::digest(&state),
-            state,
+        let encode = |state: &M| match state::encode(state) {
+            Ok(state) => Answer::Encoded {
+                digest: state::digest(&state),
+                state,
+            },
+            Err(reason) => Answer::Failed(format!("failed to encode the state: {reason}")),
         };
         Ok(match question {
             Question::Initialize => {
-                let initial = self.state.insert(state::initial(&**self.init.lock()));
-                let failed = |reason: Term| Answer::Failed(reason.to_string());
-                state::encode(initial).map_or_else(failed, encoded)
+                self.scratch = None;
+                encode(self.state.insert(state::initial(&**self.init.lock())))
             }
             Question::Restore { state, digest } => match state::restore(&state, digest) {
                 Ok((restored, is_reproduced)) => {
+                    self.scratch = None;
                     self.state = Some(restored);
                     Answer::Restored { is_reproduced }
                 }
                 Err(reason) => Answer::Failed(reason),
             },
-            Question::Encode => {
-                let bytes = state::encode(self.state.as_ref().ok_or_else(no_state)?);
-                encoded(bytes.inspect_err(|reason| {
-                    self.log_error(&format!("failed to encode the state: {reason}"));
-                })?)
+            Question::Encode => encode(self.state.as_ref().ok_or_else(no_state)?),
+            Question::Check { commands, .. } => {
+                let check = |command| storing(|| state::check::<M>(command));
+                let failures = (commands.iter().enumerate())
+                    .filter_map(|(index, command)| Some((index, check(command).err()?)));
+                Answer::Checked(failures.collect())
             }
-            Question::Try { command, state } => {
-                Answer::Tried(state::size_after::<M>(&state, &command))
+            Question::Estimate => {
+                let bytes = self.state.as_ref().and_then(state::encode_plain);
+                Answer::Estimated(bytes.map(|bytes| bytes.len()))
+            }
+            Question::Try(command) => {
+                let state = self.state.as_ref().ok_or_else(no_state)?;
+                Answer::Estimated(trial::size_after(state, &mut self.scratch, &command))
             }
             Question::Observe => Answer::Observed {
                 store_bytes: self.cluster.store_bytes().unwrap_or(0),

@@ -12,21 +12,80 @@ use md5::Digest as _;
 use serde::de::DeserializeOwned;
 use tiebeam_core::state_machine::Digest;
 use tiebeam_wire::Term;
-use tiebeam_wire::value::{from_bytes, stored};
+use tiebeam_wire::elixir::inspect;
+use tiebeam_wire::value::{from_bytes, stored, to_vec};
 
 use super::{StateMachine, encoding};
+
+/// Maximum length of a command in an error, in bytes.
+const MAX_COMMAND_TEXT: usize = 200;
+
+/// The external term format of a list with one element, before and after that element.
+const LIST_START: &[u8] = &[131, 108, 0, 0, 0, 1];
+const LIST_END: &[u8] = &[106];
 
 pub(super) fn initial<M>(init: &(dyn Fn() -> M + Send)) -> M {
     stored(init)
 }
 
-pub(super) fn apply<M: StateMachine>(state: &mut M, command: M::Command) -> M::Reply {
-    stored(|| state.handle_command(command))
+/// Runs the user's code, and turns its panic into an error.
+fn guarded<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(|| stored(work))).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+        Err(format!("panicked: {}", text.unwrap_or("no message")))
+    })
+}
+
+/// After an error, the state may be partly changed.
+pub(super) fn apply<M: StateMachine>(
+    state: &mut M,
+    command: M::Command,
+) -> Result<M::Reply, String> {
+    guarded(|| Ok(state.handle_command(command)))
 }
 
 /// Decodes a stored state or command.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    stored(|| from_bytes(bytes)).map_err(|error| error.to_string())
+    guarded(|| from_bytes(bytes).map_err(|error| error.to_string()))
+}
+
+/// Checks that a command can be decoded as part of a batch. The error names it.
+pub(super) fn check<M: StateMachine>(command: &[u8]) -> Result<(), String> {
+    let batch = [LIST_START, command.get(1..).unwrap_or_default(), LIST_END].concat();
+    let decoded = decode::<Vec<M::Command>>(&batch);
+    decoded
+        .map(drop)
+        .map_err(|reason| describe_failure(&batch, 0, &reason))
+}
+
+/// Applies a batch, and passes on each reply. The error names the command that has failed.
+pub(super) fn apply_batch<M: StateMachine>(
+    state: &mut M,
+    batch: &[u8],
+    mut reply: impl FnMut(M::Reply),
+) -> Result<(), String> {
+    let commands = decode::<Vec<M::Command>>(batch).map_err(|reason| {
+        let terms = decode::<Vec<Term>>(batch).unwrap_or_default();
+        let mut commands = terms.iter().filter_map(|term| to_vec(term).ok());
+        let failure = commands.find_map(|command| check::<M>(&command).err());
+        failure.unwrap_or_else(|| format!("failed to decode a command: {reason}"))
+    })?;
+    for (index, command) in commands.into_iter().enumerate() {
+        reply(apply(state, command).map_err(|reason| describe_failure(batch, index, &reason))?);
+    }
+    Ok(())
+}
+
+fn describe_failure(batch: &[u8], index: usize, reason: &str) -> String {
+    let terms = decode::<Vec<Term>>(batch).unwrap_or_default();
+    match terms
+        .get(index)
+        .map(|term| inspect(term).limit(MAX_COMMAND_TEXT))
+    {
+        Some(command) => format!("failed to apply the command {command}: {reason}"),
+        None => format!("failed to decode a command: {reason}"),
+    }
 }
 
 /// Encodes a state canonically, for snapshots and digests.
@@ -54,14 +113,9 @@ pub(super) fn restore<M: StateMachine>(
     Ok((state, is_reproduced))
 }
 
-/// Returns the size of an encoded state after a command, or `None` if that fails.
-pub(super) fn size_after<M: StateMachine>(state: &[u8], command: &[u8]) -> Option<usize> {
-    let trial = || {
-        let mut copy: M = decode(state).ok()?;
-        apply(&mut copy, decode(command).ok()?);
-        Some(encode(&copy).ok()?.len())
-    };
-    catch_unwind(AssertUnwindSafe(trial)).ok()?
+/// Encodes a state as cheaply as possible, which is not canonical.
+pub(super) fn encode_plain<M: StateMachine>(state: &M) -> Option<Vec<u8>> {
+    guarded(|| to_vec(state).map_err(|error| error.to_string())).ok()
 }
 
 /// Whether `own` equals `stored`, except for keys that it adds to maps.

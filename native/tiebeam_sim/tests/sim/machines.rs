@@ -70,6 +70,7 @@ fn check_seeds(count: u64) {
         "crashes in a snapshot",
         "ended watches",
         "forced groups",
+        "halts",
         "linearizable queries",
         "loaded snapshots",
         "merges",

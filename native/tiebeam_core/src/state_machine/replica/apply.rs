@@ -1,6 +1,7 @@
 //! Applies the batches that the watch reports, and compares the state with each new snapshot.
 
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt::Display;
@@ -31,6 +32,14 @@ pub(super) struct Pass {
     is_at_checkpoint: bool,
     is_measured: bool,
     observation: Option<Observation>,
+}
+
+/// The batch that the host is applying.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Applying {
+    revision: u64,
+    count: u64,
+    bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,7 +83,10 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             match record {
                 Record::Batch(batch) => batches.push(batch),
                 Record::Snapshot(snapshot) if self.refusal.is_none() => latest = Some(snapshot),
-                Record::Snapshot(_) | Record::Unsupported | Record::Reset { .. } => {
+                Record::Snapshot(_)
+                | Record::NoSnapshot
+                | Record::Unsupported
+                | Record::Reset { .. } => {
                     return self.load();
                 }
             }
@@ -123,7 +135,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         } else if self.oversized.is_some() && self.log.is_full() && !pass.is_measured {
             pass.is_measured = true;
             pass.is_own = pass.has_own;
-            self.ask(Asked::Size, Question::Encode);
+            self.ask(Asked::Estimate, Question::Estimate);
         } else {
             return self.finish_pass();
         }
@@ -157,27 +169,45 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     }
 
     fn apply(&mut self, pass: &mut Pass, batch: Batch) {
-        let callers = self.batches.take_callers(&batch.key);
-        let count = batch.commands.count();
-        let bytes = batch.commands.as_bytes().len();
-        pass.is_own = !callers.is_empty();
+        let (number, callers) = self.batches.take_callers(&batch.key).unzip();
+        pass.is_own = number.is_some();
         pass.has_own |= pass.is_own;
-        pass.is_at_checkpoint = self.log.applied(batch.revision, count, bytes);
-        self.effects.push(Effect::Apply {
+        self.own_batches = number.map_or(0, |_| self.own_batches.saturating_add(1));
+        self.asked = Some(Asked::Apply(Applying {
             revision: batch.revision,
+            count: batch.commands.count(),
+            bytes: batch.commands.as_bytes().len(),
+        }));
+        self.effects.push(Effect::Apply {
+            batch: number,
             commands: batch.commands,
-            callers,
+            callers: callers.unwrap_or_default(),
         });
+    }
+
+    pub(super) fn applied(&mut self, batch: Applying, answer: Answer) {
+        if let Answer::Failed(reason) = answer {
+            self.halt(batch.revision, reason);
+        } else if let Some(pass) = &mut self.pass {
+            pass.is_at_checkpoint = self.log.applied(batch.revision, batch.count, batch.bytes);
+        }
+    }
+
+    /// The commands still determine the state, so the replica goes on without a snapshot.
+    pub(super) fn failed_to_encode(&mut self, reason: String) {
+        self.unencodable = Some(self.report_failure(&Diagnostic::Unencodable(reason)));
     }
 
     /// Places a checkpoint with this state after the last batch.
     pub(super) fn checkpoint(&mut self, state: Arc<[u8]>, digest: Digest) {
         self.log.add_checkpoint(Some(digest));
+        self.unencodable = None;
         self.size = state.len();
         self.spacing.encoded(self.size);
         if self.size > self.settings.limits.state {
             self.draft = None;
-            self.oversized = Some(state);
+            // A full log estimates the size at the end of the pass, before any trial.
+            self.oversized.get_or_insert(self.size);
             return self.report(&Diagnostic::Oversized(self.size));
         }
         self.draft = Some(Draft {
@@ -193,10 +223,19 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         }
     }
 
+    /// Encoding takes many times as long as an estimate, so it waits until the state may fit.
+    pub(super) fn estimated(&mut self, estimate: Option<usize>) {
+        self.oversized = estimate;
+        self.size = estimate.unwrap_or(self.size);
+        let limit = self.settings.limits.state;
+        if self.size <= limit + limit / 16 {
+            self.ask(Asked::Size, Question::Encode);
+        }
+    }
+
     /// A full log may never reach its next checkpoint, so one is added when the state fits again.
     pub(super) fn measured(&mut self, state: Arc<[u8]>, digest: Digest) {
         self.size = state.len();
-        self.oversized = Some(Arc::clone(&state));
         if self.draft.is_none() && self.size <= self.settings.limits.state {
             self.checkpoint(state, digest);
         }
@@ -231,6 +270,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     }
 
     fn finish_pass(&mut self) {
+        self.clear_failure();
         if !self.log.is_full() && self.log.checkpoints() == 0 {
             self.oversized = None;
         }

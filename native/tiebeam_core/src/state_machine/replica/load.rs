@@ -26,6 +26,9 @@ use crate::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The longest wait before a halted replica replays its log again.
+const MAX_REPLAY_DELAY: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Clone, Copy, Default)]
 enum Step {
     #[default]
@@ -44,6 +47,8 @@ pub(super) struct Load {
     snapshot: Option<Snapshot>,
     /// The snapshot's state, unless a chunk is missing.
     state: Option<Arc<[u8]>>,
+    /// The revision of a `snapshot` key that holds no snapshot.
+    fenced_at: Option<u64>,
     is_unsupported: bool,
     is_restoring: bool,
 }
@@ -71,6 +76,8 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     pub(super) fn load(&mut self) {
         self.barrier = None;
         self.since = 0;
+        self.own_batches = 0;
+        self.replay_at = None;
         self.received.clear();
         let prefix = self.keys.machine.clone();
         self.request_for(Load::default(), Step::Watch, Request::Watch { prefix });
@@ -90,9 +97,10 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.leave_history();
         self.run_queries();
         let refusal = Refusal::Store(error);
-        let queries = self.queries.take_arrived();
-        self.effects.refuse_queries(queries, refusal.clone());
-        let callers = self.batches.take_queued();
+        let waiters = self.queries.take_arrived();
+        self.refuse(waiters, refusal.clone());
+        let mut callers = self.batches.take_queued();
+        callers.extend(self.trials.take_all().into_iter().map(|it| it.caller));
         self.effects.refuse_commands(callers, refusal);
     }
 
@@ -136,6 +144,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             match self.keys.read(key, Some(stored.value), stored.revision) {
                 Some(Record::Batch(batch)) => load.batches.push(batch),
                 Some(Record::Snapshot(snapshot)) => load.snapshot = Some(snapshot),
+                Some(Record::NoSnapshot) => load.fenced_at = Some(stored.revision),
                 Some(Record::Unsupported) => load.is_unsupported = true,
                 Some(Record::Reset { is_restoring }) => load.is_restoring = is_restoring,
                 None => {}
@@ -186,16 +195,40 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         }
         self.loads += 1;
         self.log = Log::new(&self.settings, load.snapshot);
+        if let Some(revision) = load.fenced_at {
+            self.log.fence(revision);
+        }
+        self.unencodable = None;
         self.spacing = Spacing::new(self.settings.limits, stored);
         self.watch(None);
         let batches = load.batches.into_iter();
         (self.received).extend(batches.map(|batch| (batch.revision, Record::Batch(batch))));
         self.catch_up();
+        if self.pass.is_none() && !self.is_loading() {
+            self.clear_failure();
+        }
     }
 
     fn give_up(&mut self, reason: String) {
-        self.report(&Diagnostic::Unreadable(reason));
+        self.failure = Some(self.report_failure(&Diagnostic::Unreadable(reason)));
         self.suspend(Refusal::Unreadable);
+    }
+
+    /// Stops at a batch that cannot be applied. The cause may pass, as in a hot upgrade, so the
+    /// replica replays its log after a backoff.
+    pub(super) fn halt(&mut self, revision: u64, reason: String) {
+        let text = self.report_failure(&Diagnostic::Halted(revision, reason));
+        self.failure = Some(text.clone());
+        self.pass = None;
+        self.suspend(Refusal::Halted(text));
+        self.replay_at = Some(self.now + RETRY_DELAY.doubled(self.halts, MAX_REPLAY_DELAY));
+        self.halts = self.halts.saturating_add(1);
+    }
+
+    /// Records that the replica has applied all batches that it knows of.
+    pub(super) fn clear_failure(&mut self) {
+        self.failure = None;
+        self.halts = 0;
     }
 
     /// Refuses requests until the next snapshot or reset. A batch in flight may still be written.

@@ -63,8 +63,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         let may_write =
             self.priority != Priority::Never || self.mutations.contains(Mutation::WritesLossy);
         if self.writer.is_none() && take(&mut self.is_draft_due) && may_write {
-            let latest = self.log.snapshot.clone();
-            self.writer = (self.draft.clone()).map(|draft| Writer::write(draft, latest));
+            self.writer = (self.draft.clone()).map(|draft| Writer::write(draft, &self.log));
         }
     }
 

@@ -5,11 +5,15 @@ use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
 use tiebeam_wire::Term;
+use tiebeam_wire::elixir::inspect;
+use tokio::time::Instant;
 
 use crate::cluster::membership::ClusterHandle;
 use crate::term::name::term_of;
 use crate::util::sync::Mutex;
+use crate::util::time::core_instant;
 
 /// Maximum length of an error, in characters.
 const MAX_ERROR: usize = 500;
@@ -25,18 +29,76 @@ pub(crate) struct MachineStatus {
     pub(crate) bytes: usize,
     /// Number of loads after the first.
     pub(crate) reloads: u64,
-    error: Option<String>,
+    pub(in crate::cluster) error: Option<String>,
     /// In milliseconds since the Unix epoch.
     pub(in crate::cluster) error_at: Option<u64>,
+    /// Why the replica needs an operator.
+    pub(in crate::cluster) failure: Option<String>,
+    #[serde(skip)]
+    crashes: Option<Crashes>,
+}
+
+#[derive(Debug, Clone)]
+struct Crashes {
+    /// The time of the first, from which `rule` counts.
+    origin: Instant,
+    rule: CrashLoop,
+    /// Describes the last.
+    text: String,
+}
+
+impl Crashes {
+    fn step(&mut self, event: Event) {
+        let now = core_instant(self.origin.elapsed());
+        self.rule.step(now, event, tiebeam_core::Duration::ZERO);
+    }
 }
 
 impl MachineStatus {
     /// Records an error that has just occurred.
     pub(crate) fn set_error(&mut self, text: impl AsRef<str>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        self.error = Some(text.as_ref().chars().take(MAX_ERROR).collect());
+        self.error = Some(truncate(text.as_ref()));
         self.error_at = Some(now.map_or(0, |since| since.as_millis() as u64));
     }
+
+    /// Records what a running replica reports.
+    pub(crate) fn set_failure(&mut self, text: Option<&str>) {
+        self.failure = text.map(truncate);
+    }
+
+    /// Records that the replica has exited, and waits for its restart.
+    pub(crate) fn crashed(&mut self, reason: &Term) {
+        let text = truncate(&format!("the replica has crashed: {}", inspect(reason)));
+        self.failure.get_or_insert_with(|| text.clone());
+        let crashes = self.crashes.get_or_insert_with(|| Crashes {
+            origin: Instant::now(),
+            rule: CrashLoop::default(),
+            text: String::new(),
+        });
+        crashes.text = text;
+        crashes.step(Event::Failed);
+    }
+
+    /// Records a start. The last failure stays until the new replica has loaded its state.
+    pub(crate) fn started(&mut self) {
+        if let Some(crashes) = &mut self.crashes {
+            crashes.step(Event::Started);
+        }
+    }
+
+    /// Also counts it as a failure if the replica keeps crashing.
+    fn current(mut self) -> Self {
+        if let Some(mut crashes) = self.crashes.take() {
+            crashes.step(Event::Woke);
+            self.failure = (self.failure).or(crashes.rule.is_failing.then_some(crashes.text));
+        }
+        self
+    }
+}
+
+fn truncate(text: &str) -> String {
+    text.chars().take(MAX_ERROR).collect()
 }
 
 #[derive(Debug, Serialize)]
@@ -63,18 +125,31 @@ impl ClusterHandle {
     }
 }
 
-/// Returns one row per machine, sorted by name. Of several replicas, it shows the least advanced.
+/// Returns one row per machine, sorted by name. Of several replicas, it shows one that has failed,
+/// or else the least advanced.
 pub(in crate::cluster) fn read(cluster: &ClusterHandle) -> Vec<MachineRow> {
-    let machines = cluster.node().extension::<Machines>().0.lock().clone();
-    let row = |(name, status): (String, Weak<Mutex<MachineStatus>>)| {
-        let status = status.upgrade()?.lock().clone();
+    let row = |(name, status): (String, MachineStatus)| {
         let lag = lag(cluster, &name, &status);
-        Some(MachineRow { name, lag, status })
+        MachineRow { name, lag, status }
     };
-    let mut rows: Vec<_> = machines.into_iter().filter_map(row).collect();
-    rows.sort_by_cached_key(|row| (row.name.clone(), row.status.revision));
-    rows.dedup_by(|next, first| next.name == first.name);
-    rows
+    statuses(cluster).into_iter().map(row).collect()
+}
+
+/// Returns the name and the failure of each machine that is down or keeps crashing.
+pub(in crate::cluster) fn failing(cluster: &ClusterHandle) -> Vec<(String, String)> {
+    let failure = |(name, status): (String, MachineStatus)| Some((name, status.failure?));
+    statuses(cluster).into_iter().filter_map(failure).collect()
+}
+
+fn statuses(cluster: &ClusterHandle) -> Vec<(String, MachineStatus)> {
+    let machines = cluster.node().extension::<Machines>().0.lock().clone();
+    let current = |(name, status): (String, Weak<Mutex<MachineStatus>>)| {
+        Some((name, status.upgrade()?.lock().clone().current()))
+    };
+    let mut statuses: Vec<_> = machines.into_iter().filter_map(current).collect();
+    statuses.sort_by_cached_key(|(name, it)| (name.clone(), it.failure.is_none(), it.revision));
+    statuses.dedup_by(|next, first| next.0 == first.0);
+    statuses
 }
 
 fn lag(cluster: &ClusterHandle, name: &str, status: &MachineStatus) -> u64 {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::{Consistency, MachineHandle, MachineInfo, StateMachine};
+use tiebeam_node::{Consistency, MachineHandle, MachineInfo, StateMachine, Term};
 use tracing::Level;
 
 use super::*;
@@ -78,7 +78,7 @@ async fn running_replicas_follow_a_restore() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_refuse_requests_until_a_restore_is_complete() {
-    use tiebeam_node::{LeadershipError::Restoring, Term};
+    use tiebeam_node::LeadershipError::Restoring;
 
     let fixture = Fixture::start().await;
     let kv = fixture.clusters[0].kv().timeout(DEADLINE);
@@ -171,17 +171,19 @@ async fn replicas_converge_and_restart_from_snapshot() {
     assert_eq!(done.await.unwrap(), 210);
     new.stop().await;
 
-    // A panicking command stops every replica, and does so again after a restart.
+    // A panicking command halts every replica, and does so again after a restart.
     let poisoned = machines[0].command(&Count::Panic).await;
-    assert!(matches!(
-        poisoned,
-        Err(LeadershipError::Ended | LeadershipError::Unknown)
-    ));
-    for (at, machine) in machines.iter().enumerate() {
-        with_deadline("its end", fixture.nodes[at].wait_for_exit(machine.pid())).await;
+    assert!(matches!(poisoned, Err(LeadershipError::Unknown)));
+    machines.push(counters(&fixture.clusters[1]));
+    for machine in &machines {
+        let query = machine.query(|_| ()).await.map(|()| 0);
+        for result in [query, machine.command(&add("refused")).await] {
+            let Err(LeadershipError::Halted(text)) = result else {
+                panic!("not halted: {result:?}");
+            };
+            assert!(text.contains(":panic: panicked: on purpose"), "{text}");
+        }
     }
-    let restarted = counters(&fixture.clusters[1]);
-    with_deadline("its end", fixture.nodes[1].wait_for_exit(restarted.pid())).await;
     fixture.stop().await;
 }
 
@@ -490,6 +492,80 @@ async fn replica_outlasts_a_snapshot_that_it_cannot_decode() {
     node.stop().await;
 }
 
+/// A release of [`Partial`] with one more command.
+#[derive(Default, Serialize, Deserialize)]
+struct Lenient {
+    done: u64,
+}
+
+impl StateMachine for Lenient {
+    type Command = Term;
+    type Reply = ();
+
+    fn handle_command(&mut self, _: Term) {
+        self.done += 1;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_command_halts_a_replica_until_the_next_snapshot() {
+    let (node, cluster) = single_node().await;
+    let old = cluster.machine("lenient").snapshot_every(2);
+    let old = old.start(Partial::default).unwrap().timeout(DEADLINE);
+    let new = cluster.machine("lenient").snapshot_every(2);
+    let new = new.start(Lenient::default).unwrap().timeout(DEADLINE);
+    let pid = old.pid().clone();
+
+    new.command(&Term::atom("clear")).await.unwrap();
+    let error = old.query(|_| ()).await.unwrap_err();
+    assert!(matches!(&error, LeadershipError::Halted(text) if text.contains("command :clear")));
+    testing::eventually("the failed check", async || cluster.check_health().is_err()).await;
+
+    new.command(&Term::atom("clear")).await.unwrap();
+    await_snapshot(&new, 2).await;
+    assert_eq!(old.query(|state| state.done).await.unwrap(), 2);
+    testing::eventually("the health", async || cluster.check_health().is_ok()).await;
+    assert_eq!(*old.pid(), pid);
+    node.stop().await;
+}
+
+/// Has a command that it can encode, but not decode.
+#[derive(Default, Serialize, Deserialize)]
+struct OneWay(u64);
+
+#[derive(Serialize, Deserialize)]
+enum OneWayCommand {
+    Add,
+    #[serde(skip_deserializing)]
+    Lost,
+}
+
+impl StateMachine for OneWay {
+    type Command = OneWayCommand;
+    type Reply = u64;
+
+    fn handle_command(&mut self, _: OneWayCommand) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undecodable_command_fails_only_its_caller() {
+    let (node, cluster) = single_node().await;
+    let machine = cluster.machine("one_way").start(OneWay::default);
+    let machine = machine.unwrap().timeout(DEADLINE);
+    let (before, lost, after) = tokio::join!(
+        machine.command(&OneWayCommand::Add),
+        machine.command(&OneWayCommand::Lost),
+        machine.command(&OneWayCommand::Add),
+    );
+    assert!(matches!(lost, Err(LeadershipError::Failed(text)) if text.contains("Lost")));
+    assert_eq!(before.unwrap() + after.unwrap(), 3);
+    assert_eq!(machine.info().await.unwrap().commands, 2);
+    node.stop().await;
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Pages(Vec<String>);
 
@@ -523,6 +599,11 @@ async fn oversized_machine_shrinks_in_steps_and_recovers() {
 
     let (second, linear) = (start(1), Consistency::Linearizable);
     second.query_with(linear, |_| ()).await.unwrap();
+    // The second is below the first, but above the real state.
+    for count in [count + 20, count + 10] {
+        let refused = second.command(&(count, "x".to_owned())).await;
+        assert!(matches!(refused, Err(LeadershipError::Busy { .. })));
+    }
     for count in [150, 1, 2] {
         second.command(&(count, String::new())).await.unwrap();
     }

@@ -20,6 +20,12 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time for which a callback delays the replica's messages.
 const MAX_DELAY: Duration = Duration::from_millis(30);
 
+/// One in this many commands fails its check.
+const BAD_COMMANDS: u64 = 23;
+
+/// One in this many commands fails once on each replica, after it was logged.
+const FLAKY_COMMANDS: u64 = 401;
+
 /// The code that a replica runs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Release {
@@ -58,6 +64,8 @@ pub(in crate::platform) struct Host {
     acknowledged: Position,
     /// The number of its callers that have no reply yet.
     pub(super) waiting: usize,
+    /// The highest command that has halted it.
+    halted_on: u64,
     watch: WatchId,
     /// When it has handled the messages that are on their way.
     busy_until: Instant,
@@ -99,6 +107,7 @@ impl World {
             acknowledged: (previous.as_ref())
                 .map_or_else(Position::default, |host| host.acknowledged),
             waiting: 0,
+            halted_on: 0,
             watch: WatchId::internal(self.random.below(1 << 62)),
             busy_until: self.now,
             wakes_at: None,
@@ -265,7 +274,7 @@ impl World {
             }
         }
         let host = self.host(id);
-        let is_readable = host.replica.refusal().is_none();
+        let is_readable = host.replica.refusal() != Some(&Refusal::Unreadable);
         let deadline = host.replica.deadline();
         if let Some(at) = deadline.filter(|at| host.wakes_at.is_none_or(|set| *at < set)) {
             host.wakes_at = Some(at);
@@ -341,6 +350,19 @@ impl World {
             is_matched,
             "a caller got another's reply",
         )?;
+        let is_checked = commands.iter().all(|command| command % BAD_COMMANDS != 0);
+        self.require(Rule::Replication, is_checked, "a bad command was logged")?;
+        let host = self.host(id);
+        let is_flaky =
+            |command: &&u64| **command > host.halted_on && command.is_multiple_of(FLAKY_COMMANDS);
+        if let Some(&command) = commands.iter().find(is_flaky) {
+            host.halted_on = command;
+            host.waiting -= callers.len();
+            host.replica.answer(Answer::Failed("on purpose".to_owned()));
+            self.counters.count("halts");
+            return Ok(());
+        }
+        host.replica.answer(Answer::Applied);
         for command in commands {
             let before = self.host(id).state.position;
             let after = self.ledger.apply(before, command);
@@ -395,7 +417,14 @@ impl World {
                 return Answer::Restored { is_reproduced };
             }
             Question::Encode => {}
-            Question::Try { .. } => return Answer::Tried(None),
+            Question::Check { commands, .. } => {
+                let id =
+                    |command: &[u8]| command.last_chunk().copied().map_or(0, u64::from_be_bytes);
+                let bad = (0..commands.len())
+                    .filter(|&at| id(&commands[at]).is_multiple_of(BAD_COMMANDS));
+                return Answer::Checked(bad.map(|at| (at, "on purpose".to_owned())).collect());
+            }
+            Question::Estimate | Question::Try(_) => return Answer::Estimated(None),
             Question::Observe => {
                 let has_beam = self.nodes.iter().any(|it| it.machine.kind == Kind::Beam);
                 return Answer::Observed {

@@ -1,0 +1,170 @@
+# A command that fails harms only its caller or, once it is logged, only its machine.
+defmodule Tiebeam.StateMachine.FailureTest do
+  use ExUnit.Case
+
+  import Support.Eventually
+
+  alias Support.Replicas
+  alias Tiebeam.{KV, StateMachine}
+
+  @moduletag :capture_log
+
+  @cluster __MODULE__.Cluster
+
+  defmodule Stock do
+    use StateMachine
+
+    @impl true
+    def handle_command({:add, count}, stock), do: {:reply, :ok, stock + count}
+    def handle_command(:take, stock) when stock > 0, do: {:reply, stock - 1, stock - 1}
+    def handle_command({:set, stock}, _stock), do: {:reply, :ok, stock}
+    def handle_command(:closure, stock), do: {:reply, :ok, fn -> stock end}
+    def handle_command({:raise, text}, _stock), do: raise(text)
+    def handle_command(:throw, stock), do: throw(stock)
+    def handle_command(:exit, _stock), do: exit(:normal)
+    def handle_command(:no_reply, stock), do: stock
+
+    def handle_command(:clear, _stock),
+      do: {:reply, :persistent_term.get({__MODULE__, :fixed}), 0}
+
+    @impl true
+    def handle_query(:count, stock), do: stock
+  end
+
+  setup do
+    Support.SingleVoter.start(@cluster)
+    on_exit(fn -> :persistent_term.erase({Stock, :fixed}) end)
+  end
+
+  defp start(options \\ []) do
+    child = {Stock, [cluster: @cluster, name: "stock", argument: 0] ++ options}
+    start_supervised!(child, restart: :temporary)
+  end
+
+  defp failure, do: Replicas.status(@cluster, "stock").failure
+
+  defp healthy? do
+    options = Tiebeam.Plug.Health.init(cluster: @cluster)
+    elem(Tiebeam.Plug.Health.answer(options, ["health"]), 0) == 200
+  end
+
+  # A replica that has long been the only sender checks commands without a read.
+  for sent <- [1, 120] do
+    test "a failing command is refused and not logged, after #{sent} commands" do
+      start()
+      for _ <- 1..unquote(sent), do: {:ok, :ok} = Stock.command({:add, 1}, 30_000)
+
+      for command <- [{:add, "7"}, :unknown, :throw, :exit, :no_reply, {:raise, <<255>>}] do
+        assert {:error, {:failed, text}} = Stock.command(command, 30_000)
+        assert text =~ inspect(command) and String.valid?(text)
+      end
+
+      assert {:error, {:failed, _text}} = Stock.command({:set, :atomics.new(1, [])})
+      assert StateMachine.info(Stock).commands == unquote(sent)
+      assert Stock.query(:count) == {:ok, unquote(sent)}
+    end
+
+    test "concurrent commands are checked after each other, after #{sent} commands" do
+      start()
+      for _ <- 1..unquote(sent), do: {:ok, :ok} = Stock.command({:set, 5}, 30_000)
+      tasks = for _ <- 1..40, do: Task.async(Stock, :command, [:take, 30_000])
+
+      {taken, refused} =
+        tasks |> Task.await_many(60_000) |> Enum.split_with(&match?({:ok, _}, &1))
+
+      assert Enum.sort(taken) == for(left <- 0..4, do: {:ok, left})
+      assert Enum.all?(refused, &match?({:error, {:failed, _}}, &1))
+      assert Stock.query(:count) == {:ok, 0}
+    end
+  end
+
+  test "a lagging replica checks a command on the current state" do
+    [lagging, other] = [start(), start(process: :other)]
+
+    for {stock, expected} <- [{2, :ok}, {0, :error}] do
+      {:ok, _stock} = Stock.query(:count, 30_000)
+      :sys.suspend(lagging)
+      request = {:command, :erlang.term_to_binary(:take), 30_000}
+      request = :gen_server.send_request(lagging, request)
+      {:ok, :ok} = StateMachine.command(other, {:set, stock}, 30_000)
+      :sys.resume(lagging)
+      assert {:reply, {^expected, _reply}} = :gen_server.receive_response(request, 30_000)
+    end
+
+    assert failure() == nil
+  end
+
+  test "replicas that send at the same time give each command its own position" do
+    replicas = [start(), start(process: :other)]
+    {:ok, :ok} = Stock.command({:set, 400}, 30_000)
+    take = &StateMachine.command(Enum.at(replicas, rem(&1, 2)), :take, 30_000)
+    replies = Task.async_stream(1..400, take, max_concurrency: 16, timeout: :infinity)
+    assert Enum.sort(replies) == for(left <- 0..399, do: {:ok, {:ok, left}})
+  end
+
+  test "a logged command halts the machine until its code can apply it" do
+    replica = start()
+    batch = :erlang.term_to_binary([{:add, 1}, :clear, {:add, 2}])
+    {:ok, _revision} = KV.put(@cluster, "tiebeam/machine/stock/c/0/0", batch, timeout: 30_000)
+
+    assert_halted = fn ->
+      assert {:error, {:halted, text}} = Stock.query(:count, 30_000)
+      assert text =~ "the command :clear"
+      assert Stock.query(:count, consistency: :local) == {:error, {:halted, text}}
+      assert Stock.command({:add, 100}) == {:error, {:halted, text}}
+      eventually(fn -> (failure() || "") =~ "the command :clear" end)
+      refute healthy?()
+    end
+
+    assert_halted.()
+    assert Process.alive?(replica)
+    stop_supervised!(Stock)
+    replica = start()
+    assert_halted.()
+
+    :persistent_term.put({Stock, :fixed}, true)
+    Replicas.advance(replica, 30_000)
+    assert Stock.query(:count, 30_000) == {:ok, 2}
+    eventually(&healthy?/0)
+  end
+
+  test "a state without an encoding gets no snapshot, and keeps working" do
+    start(snapshot_every: 1)
+    assert Stock.command(:closure, 30_000) == {:ok, :ok}
+    eventually(fn -> (failure() || "") =~ "not plain data" end)
+    assert {:error, {:failed, _text}} = StateMachine.info(Stock)
+    assert Stock.command({:set, 1}) == {:ok, :ok}
+    eventually(fn -> failure() == nil and StateMachine.info(Stock).snapshot == 2 end)
+  end
+
+  test "a replica is failing while it is down, and after three crashes" do
+    for crashes <- 1..3 do
+      replica = start()
+      assert failure() == nil
+      Process.exit(replica, {:crash, crashes})
+      eventually(fn -> (Replicas.status(@cluster, "stock")[:failure] || "") =~ "#{crashes}" end)
+      refute healthy?()
+    end
+
+    start()
+    assert failure() =~ "{:crash, 3}"
+    stop_supervised!(Stock)
+    eventually(&healthy?/0)
+  end
+
+  test "a replica that exits with its owner is not down" do
+    test = self()
+
+    owner =
+      spawn(fn ->
+        send(test, Stock.start_link(cluster: @cluster, name: "stock", argument: 0))
+        Process.sleep(:infinity)
+      end)
+
+    assert_receive {:ok, _replica}, 30_000
+    Process.exit(owner, :crash)
+    table = Tiebeam.Table.members_of(@cluster)
+    eventually(fn -> not :ets.member(table, {:machine, Stock}) end)
+    assert Tiebeam.Table.Machines.failing(@cluster) == []
+  end
+end
