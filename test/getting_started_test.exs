@@ -17,6 +17,9 @@ defmodule GettingStartedTest do
     libs = {"ERL_LIBS", Path.dirname(Mix.Project.app_path())}
     env = Map.new(UserShell.clean_env() ++ [libs, {"ERL_EPMD_PORT", "#{port}"}])
 
+    unnamed = "mix run -e 'IO.inspect(MyApp.Scheduler.where())'"
+    assert UserShell.run!(unnamed, project, env: [libs]) =~ "{:ok, :nonode@nohost}"
+
     shells =
       for [_, block] <- Regex.scan(~r/^```iex\n(.*?)^```/ms, section),
           step <- String.split(block, ~r/\n(?=iex\()/),
@@ -99,6 +102,7 @@ defmodule GettingStartedTest do
 
     for [_, file, code] <- Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, section) do
       path = Path.join(project, file)
+      File.mkdir_p!(Path.dirname(path))
 
       case File.read(path) do
         {:ok, text} -> File.write!(path, String.replace(text, ~r/children = \[.*?\]\n/s, code))

@@ -34,7 +34,7 @@ if System.get_env("TIEBEAM_TEST_VM") == nil do
   System.halt(status)
 end
 
-Application.put_env(:tiebeam, :data_dir, :memory, persistent: true)
+Application.put_all_env([tiebeam: [data_dir: :memory, test_node: true]], persistent: true)
 
 Support.FailureLog.open()
 Support.ServiceLog.install()

@@ -20,7 +20,8 @@ defmodule Tiebeam.Discovery do
   | `Tiebeam.Discovery.Gossip` | nodes that multicast their name, like libcluster's `Cluster.Strategy.Gossip` |
 
   Rust nodes have the same strategies (`tiebeam node --discover`). Nodes connected by other means,
-  such as libcluster or `dns_cluster`, also become members and need no discovery.
+  such as libcluster or `dns_cluster`, also become members, but a node that could bootstrap a Raft
+  group alone [still needs a list](discovery.md#with-libcluster).
   `Cluster.Strategy.Tiebeam` runs a cluster with these strategies as a libcluster topology.
 
   ## Common options

@@ -26,7 +26,8 @@ defmodule Tiebeam.Test do
 
   Each node is a separate OS process on the loopback interface, and stops when the test ends. The
   kit uses its own epmd and cookie, which isolates its nodes from other local nodes and from other
-  test runs. Cluster tests can be `async: true`. A node without a data directory uses memory.
+  test runs. Cluster tests can be `async: true`. A node without a data directory uses memory, and
+  the first node needs no `join:`.
 
   The test VM is not a member, and need not be distributed. It controls BEAM nodes over standard
   I/O (OTP's `:peer`), even while they are partitioned. Code that runs on a node must be compiled
@@ -174,7 +175,7 @@ defmodule Tiebeam.Test do
     os_pid = peer |> :peer.call(:os, :getpid, []) |> List.to_integer()
     node = %Node{node: name, kind: :beam, cookie: cookie, process: peer, os_pid: os_pid}
 
-    configure(node, tiebeam: [data_dir: :memory])
+    configure(node, tiebeam: [data_dir: :memory, test_node: true])
 
     configure(
       node,
@@ -249,7 +250,7 @@ defmodule Tiebeam.Test do
 
     env =
       variables(name: name, cookie: cookie, join: Enum.join(names(options.join), ","))
-      |> Map.merge(default_storage(own_env))
+      |> Map.merge(cluster_defaults(name, options.join, args, own_env))
       |> Map.merge(own_env)
       |> Map.put("ERL_EPMD_PORT", "#{Epmd.port()}")
 
@@ -309,12 +310,22 @@ defmodule Tiebeam.Test do
       (is_function(options.args) and args != []) or is_map_key(env, "TIEBEAM_NAME")
   end
 
-  defp default_storage(%{"TIEBEAM_NO_CLUSTER" => _flag}), do: %{}
-  defp default_storage(_env), do: variables(data_dir: ":memory:")
+  defp cluster_defaults(_name, _join, _args, %{"TIEBEAM_NO_CLUSTER" => _flag}), do: %{}
+
+  # A node that would bootstrap alone, and has no source of nodes, lists itself.
+  defp cluster_defaults(name, join, args, env) do
+    settings = Enum.join(args ++ for({key, value} <- env, do: "#{key}=#{value}"), " ")
+
+    first? =
+      names(join) == [] and settings =~ ~r/(--expect[ =]|TIEBEAM_EXPECT=)1\b/ and
+        not (settings =~ ~r/--discover|--no-vote|TIEBEAM_(DISCOVER|NO_VOTE)/)
+
+    variables(data_dir: ":memory:", join: if(first?, do: name))
+  end
 
   defp variables(settings) do
     for {key, value} <- settings,
-        value != "",
+        value not in [nil, ""],
         into: %{},
         do: {String.upcase("tiebeam_#{key}"), "#{value}"}
   end

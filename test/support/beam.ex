@@ -108,7 +108,7 @@ defmodule Support.Beam do
         "net_ticktime",
         "#{opts[:net_ticktime] || 60}"
       ] ++
-        ["-tiebeam", "data_dir", "memory"] ++
+        ["-tiebeam", "data_dir", "memory", "test_node", "true"] ++
         ["-logger", "level", opts[:logger_level] || "emergency"] ++
         ["-kernel", "logger_level", opts[:logger_level] || "emergency", "-pa", ebin()] ++
         Enum.flat_map(:code.get_path(), &elixir_path(to_string(&1))) ++

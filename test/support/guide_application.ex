@@ -52,7 +52,7 @@ defmodule Support.GuideApplication do
     Application.put_env(
       :tiebeam,
       :standalone,
-      Enum.any?([:voters, :expect, :discovery], &options[&1])
+      Enum.any?([:voters, :expect, :join, :discovery], &options[&1])
     )
 
     {:ok, supervisor} =

@@ -380,15 +380,16 @@ defmodule Tiebeam.DiscoveryTest do
     end
   end
 
-  test "an epmd lookup without peers fails on unreachable hosts" do
+  test "an epmd lookup lists a node for each host, and is partial if one is unreachable" do
     [alive, host] = node() |> Atom.to_string() |> String.split("@")
     find = fn hosts -> Epmd.find(Epmd.init(hosts: hosts, matching: alive)) end
     local = Atom.to_string(node())
     assert {:ok, [^local], _} = find.([host])
-    assert {:error, {:no_epmd, [{"no\x01host", _}]} = failure, _} = find.([host, "no\x01host"])
-    refute Epmd.no_nodes?(failure)
+    assert {:some, [^local, _unreachable], _} = find.([host, "no\x01host"])
     # The host does not resolve yet, like a pod that is not running.
-    assert {:some, [^local], _} = find.([host, String.duplicate("a", 64)])
+    pending = String.duplicate("a", 64)
+    assert {:ok, names, _} = find.([pending])
+    assert names == ["#{alive}@#{pending}", local]
   end
 
   describe "hosts file" do

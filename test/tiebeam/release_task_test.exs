@@ -1,4 +1,4 @@
-# A VM without a node name under `bin/my_app eval`, with the options of production.
+# A VM without a node name under `bin/my_app eval` or `mix run`, with the options of production.
 defmodule Tiebeam.ReleaseTaskTest do
   use Support.NodeCase, async: true
 
@@ -98,6 +98,30 @@ defmodule Tiebeam.ReleaseTaskTest do
     assert {:error, {:no_group, _text}} = Beam.on(peer, Singleton, :call, [{D, "job"}, :request])
   end
 
+  test "with a list or a discovery, any VM without a name is a script", %{peer: peer} do
+    put_env(peer, %{"RELEASE_COMMAND" => "start"})
+    static = {Tiebeam.Discovery.Static, nodes: [:a@h]}
+
+    for {cluster, distribution, list} <- [
+          {A, "name", join: [:a@h]},
+          {B, "name", discovery: [static]},
+          {C, "none", join: [:a@h, :b@h]}
+        ] do
+      put_env(peer, %{"RELEASE_DISTRIBUTION" => distribution})
+      assert %{singletons: []} = start_tree(peer, cluster, [expect: 1..3] ++ list)
+      assert {:error, {:no_group, text}} = Beam.on(peer, Lock, :try_acquire, [cluster, "lock"])
+      assert text =~ "`config :tiebeam, standalone: true` to config/test.exs"
+    end
+
+    # A single machine without distribution lists itself.
+    assert %{singletons: [:strong, :eventual]} = start_tree(peer, D, expect: 1..3, join: [:a@h])
+
+    # No other node can connect to the name that a service gives the VM.
+    name = Beam.on(peer, Tiebeam.Net.Naming, :private_name, ["a"])
+    {:ok, _pid} = Beam.on(peer, Node, :start, [name, :longnames])
+    assert {:error, {:no_group, _text}} = Beam.on(peer, KV, :get, [C, "key"])
+  end
+
   test "it runs singletons once it has a name", %{peer: peer} do
     assert %{singletons: []} = start_tree(peer, C, expect: 1..3)
     {:ok, _pid} = Beam.on(peer, Node, :start, [Net.name("a"), :longnames])
@@ -117,6 +141,6 @@ defmodule Tiebeam.ReleaseTaskTest do
       assert %{singletons: [:strong, :eventual]} = start_tree(peer, cluster, expect: 1..3)
     end
 
-    refute File.read!(log) =~ "eval"
+    refute File.read!(log) =~ "node name"
   end
 end

@@ -1,4 +1,4 @@
-# A named node that may vote needs a data directory, or an explicit request for memory.
+# A node that may vote needs a data directory, or an explicit request for memory.
 defmodule Tiebeam.StorageChoiceTest do
   use ExUnit.Case, async: true
 
@@ -48,14 +48,24 @@ defmodule Tiebeam.StorageChoiceTest do
     setup do
       peer = BeamMember.start_node(nil)
       :ok = Beam.on(peer, Application, :delete_env, [:tiebeam, :data_dir])
-      BeamMember.start_cluster(peer, expect: 1..3)
-      put = fn -> Beam.on(peer, KV, :put, [BeamMember.cluster(), "key", 1]) end
-      assert {:ok, _revision} = put.()
-      %{peer: peer, put: put}
+      %{peer: peer, put: fn -> Beam.on(peer, KV, :put, [BeamMember.cluster(), "key", 1]) end}
+    end
+
+    test "must choose too, unless it gets no keys", %{peer: peer} do
+      for alone <- [
+            [expect: 1..3],
+            [expect: 1, join: [:nonode@nohost]],
+            [voters: [:nonode@nohost]]
+          ] do
+        start = fn -> Beam.on(peer, Tiebeam, :start_link, [[name: Refused] ++ alone]) end
+        assert_raise ArgumentError, ~r"data_dir: :memory.*config/test.exs", start
+      end
     end
 
     test "accepts no write once it has one", %{peer: peer, put: put} do
-      {:ok, _pid} = Beam.on(peer, Node, :start, [Net.name("a"), :longnames])
+      name = Net.name("a")
+      BeamMember.start_cluster(peer, expect: 1..3, join: [name])
+      {:ok, _pid} = Beam.on(peer, Node, :start, [name, :longnames])
       group = fn -> Beam.on(peer, Tiebeam, :health, [BeamMember.cluster()]).group end
       eventually(fn -> match?({:stopped, _text}, group.()) end)
       assert elem(group.(), 1) =~ "data_dir: :memory"
@@ -63,6 +73,8 @@ defmodule Tiebeam.StorageChoiceTest do
     end
 
     test "keeps working under a name for its own services", %{peer: peer, put: put} do
+      :ok = Beam.on(peer, Application, :delete_env, [:tiebeam, :test_node])
+      BeamMember.start_cluster(peer, expect: 1..3, data_dir: :memory)
       name = Beam.on(peer, Tiebeam.Net.Naming, :private_name, ["a"])
       {:ok, _pid} = Beam.on(peer, Node, :start, [name, :longnames])
       eventually(fn -> match?({:ok, ^name, _term}, BeamMember.leader(peer)) end)

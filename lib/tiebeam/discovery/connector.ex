@@ -12,7 +12,7 @@ defmodule Tiebeam.Discovery.Connector do
   require Logger
 
   alias Tiebeam.{Discovery, Native, Table}
-  alias Tiebeam.Discovery.{Epmd, Identify, Name}
+  alias Tiebeam.Discovery.{Identify, Name}
   alias Tiebeam.Net.{Diagnosis, Naming}
   alias Tiebeam.Server.Contacts
   alias Tiebeam.Telemetry.Emitter
@@ -106,7 +106,7 @@ defmodule Tiebeam.Discovery.Connector do
       )
     end
 
-    {state, searching?} = list(state, if(Epmd.no_nodes?(reason), do: :no_nodes, else: :failed))
+    {state, searching?} = list(state, :failed)
     status = if searching?, do: :pending, else: :complete
     {:reply, :ok, put_status(%{state | last_error: reason, crashes: 0}, status)}
   end

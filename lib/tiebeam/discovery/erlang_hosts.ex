@@ -17,9 +17,6 @@ defmodule Tiebeam.Discovery.ErlangHosts do
   for which nodes are discovered on a host. Discovering an unrelated node keeps the first node
   from becoming ready.
 
-  Start the machines of the initial voters together: while a listed machine is down, a node that
-  finds no peers is not ready.
-
   ## Options
 
   - `:path` (a string) - The file path. Default: the file that `:net_adm.host_file/0` finds in the
@@ -46,9 +43,6 @@ defmodule Tiebeam.Discovery.ErlangHosts do
   @impl true
   def find(state) do
     case read(state.path) do
-      {:ok, []} ->
-        {:ok, [], state}
-
       {:ok, hosts} ->
         {status, found, _epmd} = Epmd.find(%{hosts: hosts, matching: state.matching})
         {status, found, state}

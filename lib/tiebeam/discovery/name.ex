@@ -79,23 +79,6 @@ defmodule Tiebeam.Discovery.Name do
   end
 
   @doc """
-  Returns whether a pattern matches the name before the `@`. `app` matches exactly, and `app*` by
-  prefix.
-
-      iex> for {pattern, alive} <-
-      ...>       [{"app", "app"}, {"app", "app1"}, {"app*", "app1"}, {"app*", "ap"}, {"*", "x"}],
-      ...>     do: Tiebeam.Discovery.Name.matches?(pattern, alive)
-      [true, false, true, false, true]
-  """
-  @spec matches?(String.t(), String.t()) :: boolean
-  def matches?(pattern, alive) do
-    case String.split_at(pattern, -1) do
-      {prefix, "*"} -> String.starts_with?(alive, prefix)
-      _exact -> alive == pattern
-    end
-  end
-
-  @doc """
   Returns whether a term is valid before the `@`, or is such a prefix followed by `*`. `nil` is
   valid, and means this node's basename.
   """

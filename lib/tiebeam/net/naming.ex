@@ -19,8 +19,14 @@ defmodule Tiebeam.Net.Naming do
 
   @doc "Returns whether this node has no name, or one from `private_name/1`."
   @spec private?() :: boolean
-  def private?,
-    do: node() == :nonode@nohost or String.starts_with?(Atom.to_string(node()), private_prefix())
+  def private? do
+    # Requests for keys call this, so most names must be ruled out cheaply.
+    case Atom.to_string(node()) do
+      "nonode@nohost" -> true
+      "local-" <> _rest = name -> String.starts_with?(name, private_prefix())
+      _other -> false
+    end
+  end
 
   defp private_prefix, do: "local-#{System.pid()}-"
 
@@ -76,6 +82,7 @@ defmodule Tiebeam.Net.Naming do
       else: "Start both with --name, or both with --sname"
   end
 
-  # The start script of `mix release` exports it.
-  defp release?, do: System.get_env("RELEASE_ROOT") != nil
+  @doc "Returns whether this VM was started by the script of `mix release`."
+  @spec release?() :: boolean
+  def release?, do: System.get_env("RELEASE_ROOT") != nil
 end

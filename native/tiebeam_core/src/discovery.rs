@@ -5,7 +5,7 @@
 //! poll. [`PodNaming`] converts Kubernetes responses to node names, and [`full_names`] expands a
 //! name with the DNS search list. [`Basename`] selects an application's nodes among those that
 //! epmd lists on a host. [`Outage`] decides when failed dials are logged as a fault, and
-//! [`Lookup`] what a failed lookup lists.
+//! [`Lookup`] what a failed lookup lists. [`Sources`] refuses the start of a node that has no list.
 
 mod backoff;
 mod basename;
@@ -15,6 +15,7 @@ mod lookup;
 mod outage;
 mod pods;
 mod search_list;
+mod sources;
 
 pub use backoff::pause;
 pub use basename::{Basename, Identified};
@@ -25,3 +26,4 @@ pub(crate) use outage::STARTUP_GRACE;
 pub use outage::{DialFailure, Outage};
 pub use pods::{Json, PodNames, PodNaming, pod_address};
 pub use search_list::full_names;
+pub use sources::Sources;

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustler::{Atom, Error, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term};
+use rustler::{Atom, Error, NifMap, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term};
 use tiebeam_core::discovery::{
-    self, Basename, Candidates, DialFailure, Json, Lookup, Outage, PodNames, PodNaming,
+    self, Basename, Candidates, DialFailure, Json, Lookup, Outage, PodNames, PodNaming, Sources,
 };
-use tiebeam_core::{Duration, Instant};
+use tiebeam_core::{Duration, Instant, Kind};
 
 use crate::dynamic_supervisor::mirror;
 
@@ -48,7 +48,6 @@ fn discovery_found(
 #[derive(NifTaggedEnum)]
 enum LookupTerm<'a> {
     Found(Term<'a>),
-    NoNodes,
     Failed,
 }
 
@@ -57,7 +56,6 @@ enum LookupTerm<'a> {
 fn discovery_listing<'a>(lookup: LookupTerm<'a>, previous: Term<'a>) -> (Term<'a>, bool) {
     let lookup = match lookup {
         LookupTerm::Found(nodes) => Lookup::Found(nodes),
-        LookupTerm::NoNodes => Lookup::NoNodes,
         LookupTerm::Failed => Lookup::Failed,
     };
     lookup.listing(previous)
@@ -88,6 +86,28 @@ fn discovery_identify(
 ) -> Option<(Vec<String>, Vec<String>)> {
     let identified = Basename::parse(basename, own)?.identify(registered);
     Some((identified.nodes, identified.unknown))
+}
+
+#[derive(NifMap)]
+struct SourcesTerm {
+    expect: usize,
+    may_vote: bool,
+    has_list: bool,
+    has_witness: bool,
+    has_data: bool,
+}
+
+/// `discovery_refusal(node, sources) :: message | nil`
+#[rustler::nif]
+fn discovery_refusal(node: &str, term: SourcesTerm) -> Option<String> {
+    let sources = Sources {
+        expect: term.expect,
+        may_vote: term.may_vote,
+        has_list: term.has_list,
+        has_witness: term.has_witness,
+        has_data: term.has_data,
+    };
+    (!sources.suffice()).then(|| Sources::refusal(Kind::Beam, node))
 }
 
 /// `discovery_reached(discovered, name) :: :ok`

@@ -48,6 +48,13 @@ fn store_open(
     ))
 }
 
+/// `store_is_empty(loaded) :: boolean`
+#[rustler::nif]
+fn store_is_empty(loaded: ResourceArc<Loaded>) -> bool {
+    let loaded = loaded.0.lock().unwrap_or_else(PoisonError::into_inner);
+    loaded.as_ref().is_some_and(|(_, stored)| stored.is_empty())
+}
+
 /// `store_warnings(store) :: [String.t()]`
 #[rustler::nif(schedule = "DirtyIo")]
 fn store_warnings(store: ResourceArc<Disk>) -> Vec<String> {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::application::Settings;
+use tiebeam_node::discovery::{Discovery, DiscoveryError, Found};
 use tiebeam_node::leadership::{Consistency, Expected, Kv, KvChange, LeadershipError};
 use tiebeam_node::placement::{
     ClusterChild, DynamicSupervisor, MachineHandle, Standby, StateMachine,
@@ -148,6 +149,23 @@ fn start_machines(cluster: &ClusterHandle) -> Outcome<Machines> {
 async fn stop_machines(machines: &Machines) {
     for machine in machines.values() {
         machine.stop().await;
+    }
+}
+
+/// A discovery that only listens. Unlike a list, it lets the Raft group yield to any other.
+struct ConnectedByTest;
+
+impl Discovery for ConnectedByTest {
+    fn describe(&self) -> String {
+        "test".to_owned()
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    async fn find(&mut self, _node: &Node) -> Result<Found, DiscoveryError> {
+        std::future::pending().await
     }
 }
 
@@ -305,6 +323,9 @@ async fn main() -> Outcome<()> {
     }
     // The application does not own the cluster, because a crash replaces that.
     let app = Application::start(settings).await?;
+    if config.join.is_empty() && std::env::args().len() == 1 {
+        app.node().discover(ConnectedByTest).detach();
+    }
     let features = Features::start(app.node().clone(), config).await?;
     let features = Arc::new(Mutex::new(features));
 

@@ -82,6 +82,7 @@ mod term;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tiebeam_core::discovery::Sources;
 use tiebeam_core::raft::group;
 use tiebeam_core::{Cluster, Config, Event, Kind, Member, NodeName};
 use tiebeam_wire::{Atom, Pid, Term};
@@ -312,6 +313,16 @@ impl Node {
             Some(directory) => Writer::open(directory, own.clone(), cluster.clone()).await?,
         };
         let (member, stored, writer) = (opened.member, opened.stored, opened.writer);
+        let sources = Sources {
+            expect: match voters {
+                Some(group::Voters::Expect(count)) => count,
+                _ => 0,
+            },
+            may_vote: !policy.declines_vote,
+            has_list: !join.is_empty() || self.transport().contacts().borrow().has_discovery(),
+            has_witness: witness.is_some(),
+            has_data: !stored.is_empty(),
+        };
         let leadership = voters.map(|voters| group::Config {
             member,
             voters,
@@ -334,9 +345,13 @@ impl Node {
             ..Config::new(own, self.creation(), Kind::Rust)
         })
         .map_err(ClusterError::Config)?;
+        let core = core.with_policy(policy).map_err(ClusterError::Policy)?;
+        if !sources.suffice() {
+            return Err(ClusterError::NoNodeList(self.name().as_str().to_owned()));
+        }
         self.set_grace_period(core_duration(shutdown_grace_period));
         Ok(OpenedCore {
-            core: core.with_policy(policy).map_err(ClusterError::Policy)?,
+            core,
             is_participant,
             writer,
             dials,

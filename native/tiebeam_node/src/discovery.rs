@@ -122,6 +122,12 @@ pub trait Discovery: Send + 'static {
         true
     }
 
+    /// Whether there is anything to look up. An empty list is none.
+    #[doc(hidden)]
+    fn has_source(&self) -> bool {
+        true
+    }
+
     /// Looks up the current candidate peers of `node`.
     ///
     /// The lookup may take any amount of time, and is never run concurrently. Invalid names and the
@@ -213,7 +219,8 @@ impl Node {
     /// or the node stops. See [`discovery`](crate::discovery).
     ///
     /// Call it before [`Node::cluster`], so that the node waits for the result before it bootstraps
-    /// a Raft group.
+    /// a Raft group. Otherwise a first start may fail with
+    /// [`NoNodeList`](crate::ClusterError::NoNodeList).
     pub fn discover<D: Discovery>(&self, search: impl Into<Search<D>>) -> DiscoveryHandle {
         let search = || {
             self.runtime()

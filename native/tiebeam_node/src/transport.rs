@@ -277,9 +277,9 @@ impl Transport {
         DiscoveryPending::new(&self.inner.contacts)
     }
 
-    /// Returns the place for the results of a polled discovery.
-    pub(crate) fn listing(&self) -> Listing {
-        Listing::new(&self.inner.contacts)
+    /// Registers a discovery, and returns the place for its results.
+    pub(crate) fn listing(&self, has_source: bool) -> Listing {
+        Listing::new(&self.inner.contacts, has_source)
     }
 
     /// Whether the port of `peer` is looked up in its host's epmd.

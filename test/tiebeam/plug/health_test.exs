@@ -267,9 +267,7 @@ defmodule Tiebeam.Plug.HealthTest do
     [connector] =
       for {{Connector, 0}, pid, _, _} <- on.(Supervisor, :which_children, [ByEpmd]), do: pid
 
-    eventually(fn ->
-      match?({:no_epmd, [{"127.0.0.9", _}]}, on.(:sys, :get_state, [connector]).last_error)
-    end)
+    eventually(fn -> "node@127.0.0.9" in on.(:sys, :get_state, [connector]).found end)
 
     await_alone(ByEpmd, on)
 

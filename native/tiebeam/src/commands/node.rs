@@ -62,6 +62,7 @@ fn not_started(error: ApplicationError) -> Failure {
             | ClusterError::Config(_)
             | ClusterError::Policy(_)
             | ClusterError::NoDataDir
+            | ClusterError::NoNodeList(_)
             | ClusterError::NothingToKeep,
         ) => Failure::usage(error),
         error => error.into(),

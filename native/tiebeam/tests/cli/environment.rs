@@ -92,6 +92,8 @@ fn voter_needs_a_directory_or_a_request_for_memory() {
         "a@127.0.0.1",
         "--expect",
         "1..3",
+        "--join",
+        "a@127.0.0.1",
     ];
     for variables in [
         &[][..],
@@ -108,6 +110,18 @@ fn voter_needs_a_directory_or_a_request_for_memory() {
         Running::start(command(&host, &[&node[..], &[flag]].concat(), &[]));
     }
     assert!(!std::path::Path::new(":memory:").exists());
+}
+
+#[test]
+fn node_that_could_bootstrap_alone_needs_a_list() {
+    let node = ["node", "--cookie", "secret", "--name", "a@127.0.0.1"];
+    let variables = [
+        ("TIEBEAM_EXPECT", "1..3"),
+        ("TIEBEAM_DATA_DIR", ":memory:"),
+        ("TIEBEAM_JOIN", ""),
+    ];
+    let refused = output(&Host::new(), &node, &variables);
+    assert_usage_error(&refused, &["--join a@127.0.0.1", "--discover"]);
 }
 
 #[test]

@@ -7,6 +7,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// Stands for the node of a host that runs none, if any name would match.
+const ANY_NODE: &str = "node";
+
 /// The part of an application's node names before the `@`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Basename<'a> {
@@ -45,28 +48,20 @@ impl<'a> Basename<'a> {
         }
     }
 
-    /// Selects among the basenames that a host's epmd lists. If none matches, this node's own is
-    /// dialled all the same, in case that node is about to start. On a host without any node, so is
-    /// a prefix.
+    /// Selects among the basenames that a host's epmd lists.
+    ///
+    /// The result always has a node. A listed host without a matching one may hold the data, so it
+    /// counts as a node that is down, under this node's own basename or the prefix.
     pub fn identify(self, registered: Vec<String>) -> Identified {
         let (nodes, others): (Vec<_>, _) =
             registered.into_iter().partition(|name| self.matches(name));
-        match self {
-            Self::Own(own) if nodes.is_empty() => Identified {
-                nodes: Vec::from([own.into()]),
-                unknown: others,
-            },
-            Self::Prefix(prefix) if nodes.is_empty() && others.is_empty() && !prefix.is_empty() => {
-                Identified {
-                    nodes: Vec::from([prefix.into()]),
-                    unknown: others,
-                }
-            }
-            _ => Identified {
-                nodes,
-                unknown: Vec::new(),
-            },
-        }
+        let (nodes, unknown) = match self {
+            _ if !nodes.is_empty() => (nodes, Vec::new()),
+            Self::Own(own) => (Vec::from([own.into()]), others),
+            Self::Prefix("") => (Vec::from([ANY_NODE.into()]), Vec::new()),
+            Self::Prefix(prefix) => (Vec::from([prefix.into()]), Vec::new()),
+        };
+        Identified { nodes, unknown }
     }
 }
 
@@ -146,8 +141,10 @@ mod tests {
             identify(prefix, &["rabbit", "blue"]),
             ("blue".into(), "".into())
         );
-        assert_eq!(identify(prefix, &["rabbit"]), ("".into(), "".into()));
+        assert_eq!(identify(prefix, &["rabbit"]), ("b".into(), "".into()));
         assert_eq!(identify(prefix, &[]), ("b".into(), "".into()));
+        let any = Basename::parse("*", None).unwrap();
+        assert_eq!(identify(any, &[]), ("node".into(), "".into()));
         assert_eq!(Basename::parse("app", None), None);
     }
 }

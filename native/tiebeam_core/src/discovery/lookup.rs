@@ -5,8 +5,6 @@
 pub enum Lookup<T> {
     /// The source listed these nodes.
     Found(T),
-    /// No host that was asked runs a node, or exists yet. The first node of a cluster gets this.
-    NoNodes,
     /// The source did not respond, or reported an error.
     Failed,
 }
@@ -21,7 +19,6 @@ impl<T> Lookup<T> {
     pub fn listing(self, previous: T) -> (T, bool) {
         match self {
             Self::Found(nodes) => (nodes, false),
-            Self::NoNodes => (previous, false),
             Self::Failed => (previous, true),
         }
     }
@@ -34,7 +31,6 @@ mod tests {
     #[test]
     fn only_a_result_replaces_the_list() {
         assert_eq!(Lookup::Found("b@h").listing("a@h"), ("b@h", false));
-        assert_eq!(Lookup::NoNodes.listing("a@h"), ("a@h", false));
         assert_eq!(Lookup::Failed.listing("a@h"), ("a@h", true));
     }
 }

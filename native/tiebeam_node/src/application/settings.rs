@@ -133,7 +133,7 @@ impl Settings {
         peers.retain(|peer| peer != node.name().as_str());
         let cluster = match self.cluster.clone() {
             Some(mut config) => {
-                config.join.extend_from_slice(&peers);
+                config.join.extend_from_slice(&self.join);
                 Some(node.cluster(config).await?)
             }
             None => None,

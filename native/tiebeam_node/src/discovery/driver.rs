@@ -10,11 +10,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
 
-use super::epmd_hosts::NoEpmd;
 use super::identify::{EPMD, identify};
 use super::{Discovery, Found, Search};
 use crate::node::Node;
-use crate::transport::{ConnectError, DialReason, DiscoveryPending};
+use crate::transport::{ConnectError, DialReason, DiscoveryPending, Listing};
 use crate::util::log::{debug, info, warn};
 use crate::util::panic::caught;
 use crate::util::time::{core_duration, core_instant, std_duration};
@@ -35,10 +34,16 @@ const LISTEN: Duration = Duration::from_secs(1);
 /// this call on, so that it does not bootstrap a Raft group before the future is first polled.
 pub(super) fn run<D: Discovery>(node: Node, search: Search<D>) -> impl Future<Output = ()> {
     let pending = node.transport().discovery_pending();
-    search_nodes(node, search, pending)
+    let listing = node.transport().listing(search.discovery.has_source());
+    search_nodes(node, search, pending, listing)
 }
 
-async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, pending: DiscoveryPending) {
+async fn search_nodes<D: Discovery>(
+    node: Node,
+    search: Search<D>,
+    pending: DiscoveryPending,
+    listing: Listing,
+) {
     let label = search.discovery.describe();
     let interval = search
         .interval
@@ -57,13 +62,13 @@ async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, pending: Disc
     };
     tokio::select! {
         () = listen => {}
-        () = poll_loop(&node, search.discovery, interval, &label, results) => {}
+        () = poll_loop(&node, search.discovery, interval, &label, listing, results) => {}
         () = connect(&node, &label, search.disconnect_vanished, pending, received) => {}
     }
 }
 
-/// The result of a lookup, if it has one, and whether undiscovered peers may exist.
-type Polled = (Option<Found>, bool);
+/// The result of a lookup. After a failure there is none, and undiscovered peers may exist.
+type Polled = Option<Found>;
 
 /// Polls the strategy in a loop, waiting for each result to be consumed.
 async fn poll_loop<D: Discovery>(
@@ -71,12 +76,12 @@ async fn poll_loop<D: Discovery>(
     mut discovery: D,
     interval: Duration,
     label: &str,
+    listing: Listing,
     results: mpsc::Sender<Polled>,
 ) {
     let mut failures = 0_u32;
     // The last logged failure, used to suppress repeats.
     let mut last_logged = None;
-    let listing = node.transport().listing();
     let (mut listed, mut last_unknown) = (Vec::new(), Vec::new());
     loop {
         // Catch the call too: it may panic before returning a future.
@@ -113,18 +118,14 @@ async fn poll_loop<D: Discovery>(
                     );
                     last_logged = Some(reason);
                 }
-                match error.is::<NoEpmd>() {
-                    true => Lookup::NoNodes,
-                    false => Lookup::Failed,
-                }
+                Lookup::Failed
             }
         };
-        let is_searching;
-        (listed, is_searching) = lookup.listing(listed);
+        (listed, _) = lookup.listing(listed);
         if !interval.is_zero() {
             listing.set(listed.clone(), discovery.is_static());
         }
-        if results.send((found.ok(), is_searching)).await.is_err() {
+        if results.send(found.ok()).await.is_err() {
             return;
         }
         let delay = pause(core_duration(interval), failures, rand::random());
@@ -163,12 +164,11 @@ async fn connect(
         tokio::select! {
             looked = received.recv() => match looked {
                 None => return,
-                Some((None, false)) => has_result = true,
-                Some((None, true)) => {
+                Some(None) => {
                     has_result = false;
                     pending = pending.or_else(|| Some(node.transport().discovery_pending()));
                 }
-                Some((Some(found), _)) => {
+                Some(Some(found)) => {
                     has_result = true;
                     let nodes = names(found.nodes, label, &mut refused);
                     let known = std::mem::replace(&mut last, nodes.iter().cloned().collect());

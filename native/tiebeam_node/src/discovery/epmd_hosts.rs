@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use tiebeam_core::discovery::Basename;
 use tiebeam_wire::epmd::NamesResponse;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -24,10 +25,9 @@ const MAX_ADDRESSES: usize = 4;
 /// applications such as RabbitMQ are found too, unless [`EpmdHosts::matching`] filters them out. An
 /// unrelated node in the result keeps the first node unready.
 ///
-/// A host with no epmd or no address has no nodes. If a host does not respond and no peers are
-/// found on the others, the lookup fails, because this node may be cut off. Start the machines of
-/// the initial voters together: while a listed machine is down, a node that finds no peers is not
-/// ready.
+/// A host without a matching node counts as a node that is down, and one that does not respond as
+/// a node that cannot be reached. [Bootstrap](crate::guide::bootstrap) waits for both, as it does
+/// with a [`NodeList`](super::NodeList).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct EpmdHosts {
@@ -73,6 +73,10 @@ impl Discovery for EpmdHosts {
         format!("epmd {}", self.hosts.join(","))
     }
 
+    fn has_source(&self) -> bool {
+        !self.hosts.is_empty()
+    }
+
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let port = self.port.unwrap_or_else(|| node.epmd_port());
         let mut queries = JoinSet::new();
@@ -83,31 +87,30 @@ impl Discovery for EpmdHosts {
             });
         }
         let mut found = Found::all(Vec::<String>::new());
-        let (mut not_running, mut failure) = (None, None);
+        let own = node.name().as_str();
         for (host, reply) in queries.join_all().await {
-            match reply {
-                Ok(reply) => {
-                    let alive = reply.nodes.into_iter().map(|entry| entry.name);
-                    let matching = alive.filter(|alive| names::matches(&self.pattern, alive));
-                    found
-                        .nodes
-                        .extend(matching.map(|alive| names::at_host(&alive, &host)));
-                }
-                Err(error) if error.is::<NoEpmd>() => not_running = Some(error),
-                Err(error) => failure = Some(error),
+            found.complete &= !reply.as_ref().is_err_and(|error| !error.is::<NoEpmd>());
+            let entries = reply.into_iter().flat_map(|reply| reply.nodes);
+            let mut registered: Vec<_> = entries.map(|entry| entry.name).collect();
+            // This node need not be registered.
+            if names::at_host(node.alive(), &host) == own {
+                registered.push(node.alive().to_owned());
             }
+            let basenames = match Basename::parse(&self.pattern, None) {
+                Some(prefix) => prefix.identify(registered).nodes,
+                None => vec![self.pattern.clone()],
+            };
+            let on_host = basenames.iter().map(|alive| names::at_host(alive, &host));
+            found.nodes.extend(on_host);
         }
-        found.complete = not_running.is_none() && failure.is_none();
-        // A host that is down hides only its own nodes. If no peers were found at all, though, this
-        // node may be the one cut off.
-        if found.nodes.iter().any(|name| name != node.name().as_str()) {
-            return Ok(found);
+        // The result accounts for each host, so it cannot be stale. It shows that by including this
+        // node.
+        if !self.hosts.is_empty() {
+            found.nodes.push(own.to_owned());
         }
-        match (failure, not_running) {
-            (Some(error), _) => Err(error),
-            (None, Some(error)) if found.nodes.is_empty() => Err(error),
-            _ => Ok(found),
-        }
+        found.nodes.sort();
+        found.nodes.dedup();
+        Ok(found)
     }
 }
 

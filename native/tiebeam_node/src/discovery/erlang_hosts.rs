@@ -17,9 +17,6 @@ const NAME: &str = ".hosts.erlang";
 ///
 /// The file has one host per line, as a dot-terminated Erlang term: `'h1.example.org'.` It is
 /// reread on every lookup, so hosts can be added at run time. Any other term fails the lookup.
-///
-/// Start the machines of the initial voters together: while a listed machine is down, a node that
-/// finds no peers is not ready.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ErlangHosts {

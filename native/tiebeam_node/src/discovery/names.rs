@@ -15,15 +15,6 @@ pub(super) fn at_host(basename: &str, host: &str) -> String {
     format!("{basename}@{}", host.strip_suffix('.').unwrap_or(host))
 }
 
-/// Whether the pattern matches `alive`, the name before the `@`. `app` is an exact match, and
-/// `app*` a prefix match.
-pub(super) fn matches(pattern: &str, alive: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(prefix) => alive.starts_with(prefix),
-        None => alive == pattern,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,12 +46,5 @@ mod tests {
     fn trailing_dot_is_stripped() {
         assert_eq!(at_host("app", "a.example."), "app@a.example");
         assert_eq!(at_host("app", "a.example"), "app@a.example");
-    }
-
-    #[test]
-    fn pattern_matches_name_or_prefix() {
-        assert!(matches("app", "app") && !matches("app", "app1") && !matches("app", "ap"));
-        assert!(matches("app*", "app") && matches("app*", "app1") && !matches("app*", "ap"));
-        assert!(matches("*", "anything"));
     }
 }

@@ -28,6 +28,10 @@ impl Discovery for NodeList {
         "static".to_owned()
     }
 
+    fn has_source(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         // A fixed list cannot be stale, which a list shows by including this node. One with a
         // malformed name may hide a running node, so it is no reason to bootstrap a Raft group.

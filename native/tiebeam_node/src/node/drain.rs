@@ -116,7 +116,7 @@ impl Node {
     /// # async fn start(node: Node) -> Result<(), ClusterError> {
     /// node.set_starting(true);
     /// let config = ClusterConfig::lan().expect_range(1..=3).data_dir("/var/lib/app");
-    /// let cluster = node.cluster(config).await?;
+    /// let cluster = node.cluster(config.join(["app@h1", "app@h2", "app@h3"])).await?;
     /// warm_caches().await;
     /// node.set_starting(false);
     /// # Ok(())

@@ -13,6 +13,8 @@ const MAX_PEERS: usize = 4096;
 pub(crate) struct Contacts {
     /// The number of live [`DiscoveryPending`] guards.
     searches: usize,
+    /// The number of running discoveries that have a source of nodes.
+    sources: usize,
     peers: BTreeMap<String, Outcome>,
     /// The latest result of each polled discovery. A [`Listing`] owns one.
     listings: BTreeMap<u64, Listed>,
@@ -37,6 +39,10 @@ pub(crate) enum Outcome {
 impl Contacts {
     pub(crate) fn is_searching(&self) -> bool {
         self.searches > 0
+    }
+
+    pub(crate) fn has_discovery(&self) -> bool {
+        self.sources > 0
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = (&str, Outcome)> {
@@ -88,18 +94,21 @@ impl Drop for DiscoveryPending {
     }
 }
 
-/// The latest result of one polled discovery. It is withdrawn on drop.
+/// A running discovery, and its latest result if it is polled. Both are withdrawn on drop.
 #[must_use]
 pub(crate) struct Listing {
     contacts: watch::Sender<Contacts>,
     key: u64,
+    has_source: bool,
 }
 
 impl Listing {
-    pub(super) fn new(contacts: &watch::Sender<Contacts>) -> Self {
+    pub(super) fn new(contacts: &watch::Sender<Contacts>, has_source: bool) -> Self {
+        contacts.send_modify(|contacts| contacts.sources += usize::from(has_source));
         Self {
             contacts: contacts.clone(),
             key: rand::random(),
+            has_source,
         }
     }
 
@@ -113,8 +122,10 @@ impl Listing {
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        self.contacts
-            .send_modify(|contacts| drop(contacts.listings.remove(&self.key)));
+        self.contacts.send_modify(|contacts| {
+            contacts.sources -= usize::from(self.has_source);
+            contacts.listings.remove(&self.key);
+        });
     }
 }
 

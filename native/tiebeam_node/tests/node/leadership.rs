@@ -464,6 +464,7 @@ async fn disk_failure_clears_known_leader() {
     let node = start(NAMES[0]).await;
     let config = ClusterConfig::lan()
         .expect(1)
+        .join([node.name().as_str()])
         .in_memory()
         .data_dir(directory.node_dir("a"));
     let cluster = node.cluster(config).await.unwrap();
@@ -626,7 +627,7 @@ async fn sole_voter_resumes_under_another_name() {
     let mut last = None;
     for (name, value) in NAMES.into_iter().zip(1..) {
         let node = start(name).await;
-        let config = config.clone().data_dir(&directory.0);
+        let config = config.clone().join([name]).data_dir(&directory.0);
         let cluster = node.cluster(config).await.unwrap();
         assert_eq!(get(&cluster, "k").await, last);
         put(&cluster, "k", value).await;
@@ -641,8 +642,8 @@ async fn tokens_rise_across_bootstraps_and_advances() {
     for (name, has_range) in NAMES.into_iter().zip([true, false, false]) {
         let node = start(name).await;
         let config = match has_range {
-            true => ClusterConfig::lan().expect_range(1..=3),
-            false => ClusterConfig::lan().expect(1),
+            true => ClusterConfig::lan().expect_range(1..=3).join([name]),
+            false => ClusterConfig::lan().expect(1).join([node.name().as_str()]),
         }
         .in_memory();
         let cluster = node.cluster(config).await.unwrap();
@@ -1158,6 +1159,7 @@ async fn single_node_elects_itself() {
     let directory = Directory::new();
     let config = ClusterConfig::lan()
         .expect(1)
+        .join([node.name().as_str()])
         .in_memory()
         .data_dir(directory.node_dir("a"));
     let cluster = node.cluster(config.clone()).await.unwrap();

@@ -143,6 +143,7 @@ async fn single_node() -> (Node, ClusterHandle) {
     let node = start(NAMES[0], &[]).await;
     let config = ClusterConfig::lan()
         .expect(1)
+        .join([node.name().as_str()])
         .in_memory()
         .session(LONG_SESSION);
     let cluster = node.cluster(config).await.unwrap();

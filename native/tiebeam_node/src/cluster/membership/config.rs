@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tiebeam_core::discovery::Sources;
 use tiebeam_core::raft::group;
 use tiebeam_core::registry::Limits;
 use tiebeam_core::shutdown::DEFAULT_GRACE_PERIOD;
-use tiebeam_core::{ConfigError, NodeNameError, SettingError, Timing};
+use tiebeam_core::{ConfigError, Kind, NodeNameError, SettingError, Timing};
 #[cfg(feature = "store")]
 use tiebeam_store::StoreError;
 
@@ -30,7 +31,8 @@ pub struct ClusterConfig {
     #[doc(alias = "cluster_id")]
     pub cluster: String,
     /// Up to 64 seed nodes, retried until they are reached. This node's own name is skipped, so all
-    /// nodes can share one list. Empty by default.
+    /// nodes can share one list. Empty by default. A node that could bootstrap a Raft group alone
+    /// [needs a list](ClusterError::NoNodeList), so a single machine lists itself.
     pub join: Vec<String>,
     /// Registered name of the cluster server. Must be the same on all nodes, and differ between
     /// clusters on one node. Defaults to `"tiebeam"`.
@@ -351,6 +353,10 @@ pub enum ClusterError {
     Setting(SettingError),
     /// This node may vote, but has neither a data directory nor [`ClusterConfig::in_memory`].
     NoDataDir,
+    /// The node with this name could bootstrap a Raft group alone, but cannot look for a running
+    /// one: it has no data, no [`ClusterConfig::join`], no [discovery](crate::Node::discover) and
+    /// no witness.
+    NoNodeList(String),
 }
 
 impl ClusterError {
@@ -404,6 +410,7 @@ impl fmt::Display for ClusterError {
                  nodes with disks, a node with --expect should set --no-vote, TIEBEAM_NO_VOTE or \
                  ClusterConfig::voter(false) instead",
             ),
+            Self::NoNodeList(node) => f.write_str(&Sources::refusal(Kind::Rust, node)),
             Self::WitnessWithoutVoters => f.write_str(
                 "a witness requires voters; list the voters or set their expected count",
             ),

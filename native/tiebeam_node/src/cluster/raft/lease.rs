@@ -108,7 +108,11 @@ mod tests {
 
     async fn leader() -> ClusterHandle {
         let config = ClusterConfig::fast().expect(1).in_memory().session(SESSION);
-        let cluster = start("a", None).await.cluster(config).await.unwrap();
+        let node = start("a", None).await;
+        let cluster = node
+            .cluster(config.join([node.name().as_str()]))
+            .await
+            .unwrap();
         cluster.kv().timeout(TIMEOUT).put("key", "").await.unwrap();
         cluster
     }

@@ -434,6 +434,7 @@ async fn queue_has_the_limits_of_a_mailbox() {
     let node = Node::start(config).await.unwrap();
     let config = ClusterConfig::lan()
         .expect(1)
+        .join([node.name().as_str()])
         .in_memory()
         .session(LONG_SESSION);
     let ring = node.cluster(config).await.unwrap().ring("full", 1);

@@ -169,7 +169,12 @@ async fn leaving_node_starts_nothing() {
     assert!(matches!(second, Err(LeadershipError::Left)), "{second:?}");
 
     let restarted = node
-        .cluster(ClusterConfig::lan().expect(1).in_memory())
+        .cluster(
+            ClusterConfig::lan()
+                .expect(1)
+                .join([node.name().as_str()])
+                .in_memory(),
+        )
         .await
         .unwrap();
     let third = restarted.singleton("first");

@@ -158,6 +158,7 @@ async fn former_holder_uses_the_lease_of_a_restarted_cluster_server() {
     .await;
     let config = ClusterConfig::lan()
         .expect(1)
+        .join([node.name().as_str()])
         .in_memory()
         .session(LONG_SESSION);
     let cluster = node.cluster(config).await.unwrap();

@@ -415,7 +415,10 @@ async fn children_survive_node_stop() {
     let directory = tempfile::tempdir().unwrap();
     let begin = async || {
         let node = start(NAMES[0], &[]).await;
-        let config = ClusterConfig::lan().expect(1).data_dir(directory.path());
+        let config = ClusterConfig::lan()
+            .expect(1)
+            .join([node.name().as_str()])
+            .data_dir(directory.path());
         let cluster = node.cluster(config).await.unwrap();
         let tracker = Arc::new(DeviceTracker::default());
         let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));

@@ -28,7 +28,10 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 async fn voter(session: Duration) -> (Node, ClusterHandle) {
     let node = start("a", None).await;
     let config = ClusterConfig::fast().expect(1).in_memory().session(session);
-    let cluster = node.cluster(config).await.unwrap();
+    let cluster = node
+        .cluster(config.join([node.name().as_str()]))
+        .await
+        .unwrap();
     (node, cluster)
 }
 

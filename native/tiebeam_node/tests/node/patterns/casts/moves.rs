@@ -67,7 +67,10 @@ impl RingHandler for Quick {
 async fn extended_last_node_handles_a_backlog_within_the_grace_period() {
     logs::capture();
     let node = start(NAMES[0], &[]).await;
-    let config = ClusterConfig::lan().expect(1).in_memory();
+    let config = ClusterConfig::lan()
+        .expect(1)
+        .join([node.name().as_str()])
+        .in_memory();
     let config = config.shutdown_grace_period(Duration::from_secs(8));
     let cluster = node.cluster(config.session(LONG_SESSION)).await.unwrap();
     let ring = cluster.ring("last", 1).release_timeout(RELEASE_TIMEOUT);
