@@ -54,6 +54,57 @@ defmodule Support.CargoSettings do
     [{"PATH", "#{bin}:#{System.get_env("PATH")}"}, {"RUSTC_WRAPPER", "#{bin}/rustc-wrapper"}]
   end
 
+  @doc "Returns the ways to configure the compiler, which `compiler/2` knows."
+  def compilers, do: ~w(variables file sccache)a
+
+  @doc "Returns why a way to configure the compiler cannot be tested, or `false`."
+  def skip(:sccache), do: System.find_executable("sccache") == nil and "needs sccache"
+  def skip(_way), do: false
+
+  @doc """
+  Configures wrappers and flags in and below a directory. Returns the variables for them, and the
+  names that the build must see as `cfg`.
+  """
+  def compiler(:variables, dir) do
+    {outer, _inner} = strict_wrappers(dir)
+    {[{"RUSTC_WRAPPER", outer}, {"RUSTFLAGS", "--cfg flags"}], ~w(outer flags)}
+  end
+
+  def compiler(:file, dir) do
+    {_outer, inner} = strict_wrappers(dir)
+    toml = ~s([build]\nrustc-workspace-wrapper = "#{inner}"\nrustflags = ["--cfg", "flags"])
+    {configure(dir, toml), ~w(inner flags)}
+  end
+
+  def compiler(:sccache, dir) do
+    server = [
+      {"SCCACHE_DIR", Path.join(dir, "sccache")},
+      {"SCCACHE_SERVER_PORT", "#{Support.Net.free_port()}"}
+    ]
+
+    ExUnit.Callbacks.on_exit(fn ->
+      System.cmd("sccache", ["--stop-server"], env: server, stderr_to_stdout: true)
+    end)
+
+    {[{"RUSTC_WRAPPER", System.find_executable("sccache")} | server], []}
+  end
+
+  # Like a compiler cache, they accept only a compiler that they know.
+  defp strict_wrappers(dir) do
+    for name <- ~w(outer inner) do
+      UserShell.program(Path.join(dir, "wrappers"), name, """
+      [ "${1##*/}" = rustc ] || exit 9
+      exec "$@" --cfg #{name}
+      """)
+    end
+
+    {Path.join(dir, "wrappers/outer"), Path.join(dir, "wrappers/inner")}
+  end
+
+  @doc "Returns Rust code that compiles only with these `cfg` names."
+  def require_cfg(names),
+    do: Enum.map_join(names, &~s|#[cfg(not(#{&1}))]\ncompile_error!("no #{&1}");\n|)
+
   @doc "Returns directories with a Cargo whose `clean` does not work, each with Mix's message."
   def broken_cleans(dir) do
     for {status, message} <- [{101, "cargo clean failed: refused"}, {0, "did not remove"}] do

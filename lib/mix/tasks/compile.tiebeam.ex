@@ -14,7 +14,11 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   Each Mix environment runs its own build, from `_build`. A copy in `priv/native` is for releases.
   A service that runs in this VM is restarted if it was started from another build. All services,
   also those of dependencies, share the target directory `_build/cargo`, unless Cargo is configured
-  with another.
+  with another. Services from different workspaces build their common dependencies once, unless
+  their own crates have the same names.
+
+  Cargo runs in the crate's directory, with your environment and its usual configuration files. So
+  `RUSTFLAGS`, compiler wrappers and caches such as sccache apply as they do without Mix.
 
   A build of a service or of the NIF matches the content of its sources, or it fails. Cargo misses a
   file that tar or `rsync -a` has replaced by an older one, so Mix cleans that crate. It also cleans

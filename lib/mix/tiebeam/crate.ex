@@ -2,19 +2,17 @@ defmodule Mix.Tiebeam.Crate do
   @moduledoc false
   # Describes a service's crate to Cargo, and interprets the messages of its build.
 
-  alias Mix.Tiebeam.{Build, Cargo, Diagnostics, Files, Project}
+  alias Mix.Tiebeam.{Build, BuildDirectory, Cargo, Diagnostics, Project}
   alias Tiebeam.Discovery.JSON
 
-  @wrapper ~s(#!/bin/sh\nexec ${TIEBEAM_WRAPPER:+"$TIEBEAM_WRAPPER"} "$@"\n)
-
   @typedoc """
-  `:build` has the intermediate files, and is `:target` unless Cargo's `build-dir` is set.
+  `:build` has the intermediate files, and is usually `:target`. See `BuildDirectory`.
   `:own_packages` are the packages that have an executable of the service's name.
   """
   @type workspace :: %{
           root: Path.t(),
           target: Path.t(),
-          build: Path.t(),
+          build: BuildDirectory.t(),
           own_packages: [String.t()]
         }
 
@@ -41,8 +39,9 @@ defmodule Mix.Tiebeam.Crate do
           do: target,
           else: metadata["build_directory"]
 
+      build = BuildDirectory.choose(Path.expand(build), metadata)
       own = own_packages(metadata, "#{service.name}")
-      {:ok, %{root: root, target: target, build: Path.expand(build), own_packages: own}}
+      {:ok, %{root: root, target: target, build: build, own_packages: own}}
     else
       {:unavailable, reason} ->
         {:unavailable, reason}
@@ -81,16 +80,20 @@ defmodule Mix.Tiebeam.Crate do
   @spec build(Build.service(), workspace) ::
           {:ok, Cargo.output(), [Diagnostics.t()]} | {:error, [Diagnostics.t()]}
   def build(service, workspace) do
+    build_dir = BuildDirectory.claim(workspace.build)
+    command = command(service)
+
     arguments =
       ~w(--bin #{service.name} --message-format json-diagnostic-rendered-ansi) ++
-        overflow_checks(service, workspace) ++ service.cargo_args
+        overflow_checks(service, workspace) ++ service.cargo_args ++ build_dir
 
     job =
-      Map.merge(command(service), %{
-        env: env(workspace),
+      Map.merge(command, %{
+        env: [CARGO_TARGET_DIR: workspace.target],
+        flags: command.flags ++ build_dir,
         profile: "#{service.profile}",
         arguments: arguments,
-        outputs: Enum.uniq([workspace.target, workspace.build]),
+        outputs: Enum.uniq([workspace.target, workspace.build.path]),
         product: ~r/\A#{service.name}\z/,
         announcement: nil
       })
@@ -142,27 +145,6 @@ defmodule Mix.Tiebeam.Crate do
     Enum.flat_map(workspace.own_packages, fn package ->
       ["--config", ~s(profile.#{service.profile}.package."#{package}".overflow-checks=true)]
     end)
-  end
-
-  # Cargo tells the members of a workspace apart by their relative paths, so in a shared target
-  # directory it would mistake one workspace's crate for another's of the same name. It does keep
-  # them apart by the path of their compiler wrapper, and still shares their dependencies.
-  defp env(workspace) do
-    # Cargo marks the directory as a cache only if it creates it.
-    unless File.exists?(workspace.target) do
-      tag = "Signature: 8a477f597d28d172789f06886806bc55\n"
-      Files.write(Path.join(workspace.target, "CACHEDIR.TAG"), tag)
-    end
-
-    id = :erlang.phash2(Files.relative(workspace.root, File.cwd!()))
-    wrapper = Path.join(workspace.target, ".tiebeam/#{Mix.Project.config()[:app]}-#{id}/wrapper")
-    Files.install(wrapper, @wrapper)
-
-    [
-      CARGO_TARGET_DIR: workspace.target,
-      RUSTC_WORKSPACE_WRAPPER: wrapper,
-      TIEBEAM_WRAPPER: System.get_env("RUSTC_WORKSPACE_WRAPPER", "")
-    ]
   end
 
   # Returns these flags of `:cargo_args`, each followed by its value.

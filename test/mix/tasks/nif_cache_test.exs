@@ -92,6 +92,17 @@ defmodule Mix.Tasks.NifCacheTest do
     assert build(dir) == []
   end
 
+  for way <- CargoSettings.compilers() do
+    @tag full: true, skip: CargoSettings.skip(way)
+    test "wrappers and flags apply as with Cargo (#{way})", %{dir: dir} do
+      {env, names} = CargoSettings.compiler(unquote(way), dir)
+      replace(dir, "#{@crate}/src/lib.rs", ~r/\z/, CargoSettings.require_cfg(names))
+      build(dir, env)
+      backdate(dir, "store", 2)
+      assert build(dir, env) == ~w(nif store)
+    end
+  end
+
   # IEx unloads the modules that another process has compiled, and a NIF cannot be loaded again.
   @tag :full
   test "an edit of Rust code recompiles only the module with the digest", %{dir: dir} do

@@ -44,6 +44,15 @@ defmodule Mix.Tasks.ServiceCacheTest do
     end
   end
 
+  for way <- CargoSettings.compilers() do
+    @tag full: true, skip: CargoSettings.skip(way)
+    test "wrappers and flags apply as with Cargo (#{way})", %{dir: dir, project: project} do
+      {env, names} = CargoSettings.compiler(unquote(way), dir)
+      replace(project, "native/lab/src/main.rs", ~r/\z/, CargoSettings.require_cfg(names))
+      roll_back(project, env)
+    end
+  end
+
   for arguments <- [
         ~w(--target-dir out),
         ~w(--target-dir=../../../out --target host-tuple -vv),

@@ -48,7 +48,8 @@ defmodule Mix.Tiebeam.LibraryTest do
       assert error.reason == {:bad_handle, :other_instance}
       """)
 
-    assert length(:binary.matches(output, "Compiling tiebeam_node")) == 1
+    assert length(:binary.matches(output, "Compiling helper")) == 2
+    refute run!(site, "mix deps.compile geo maps") =~ ~r/Compiling helper|Rebuilding/
     assert File.dir?(Path.join(site, "_build/cargo/debug"))
 
     run!(site, "mix release")
@@ -60,6 +61,23 @@ defmodule Mix.Tiebeam.LibraryTest do
 
     set_version(geo, "2")
     script!(site, ~s[assert {Geo.version(), Maps.version()} == {"2", "mapsdata"}])
+  end
+
+  test "libraries build their common dependencies once", %{folder: dir, site: site} do
+    library(maps = Path.join(dir, "maps"), :maps, "../one")
+
+    replace(maps, "native/lab/Cargo.toml", ~s(name = "lab"), ~s(name = "maps"))
+
+    replace(
+      maps,
+      "native/lab/Cargo.toml",
+      ~r/\z/,
+      ~s([[bin]]\nname = "lab"\npath = "src/main.rs")
+    )
+
+    application(site, [:geo, :maps])
+    output = script!(site, ~s[assert {Geo.version(), Maps.version()} == {"1", "1"}])
+    assert length(:binary.matches(output, "Compiling tiebeam_node")) == 1
   end
 
   test "a backdated file rebuilds a library's service, whatever reads it", context do

@@ -143,15 +143,7 @@ fn documented_options_exist() {
 #[test]
 fn documented_variables_exist() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
-    let others = [
-        "BUILD",
-        "NIF",
-        "NIF_DIGEST",
-        "NIF_FROM",
-        "WRAPPER",
-        "TOKEN",
-        "PORT",
-    ];
+    let others = ["BUILD", "NIF", "NIF_DIGEST", "NIF_FROM", "TOKEN", "PORT"];
     let without_option = [
         "THREADS",
         "MAX_CALLS",

@@ -15,7 +15,7 @@ const INTERNAL: &str = "CHANNEL CLUSTER INIT_ARG_FOLLOWS OWN_LOGGER PARENT SERVI
 
 /// The variables of the Mix compilers, and of the scripts that test and release Tiebeam.
 const BUILD: &str = "\
-    BUILD NIF NIF_FROM WRAPPER \
+    BUILD NIF NIF_FROM \
     BIN CHAOS_EBIN FULL FUZZ_SECONDS PATHS RELEASES RELEASES_DIR REPEAT REPORT REPOSITORY TARGETS \
     TEST_VM";
 
