@@ -2,13 +2,14 @@
 //! takes its name from a small shared pool.
 
 use std::fmt;
-use std::io::Write;
+use std::io::{self, ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_node::wire::handshake::NodeName;
 use tiebeam_node::{CallError, ConnectError, Cookie, EpmdMode, HandshakeFailure, Node, StartError};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +20,9 @@ use crate::failure::Failure;
 /// which a BEAM never collects. With a new name per request, polling every ten seconds would fill
 /// the atom table within months and crash the node.
 const NAMES: u32 = 32;
+
+/// Notified when a write to stdout finds its pipe closed.
+static READER_GONE: Notify = Notify::const_new();
 
 /// Retry delay after finding all names in use.
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -142,18 +146,52 @@ pub(crate) fn not_started(error: StartError) -> Failure {
     }
 }
 
-/// Prints a line to stdout. Returns an error instead of panicking if stdout is closed.
+/// Prints a line to stdout. See [`write`].
 pub(crate) fn print(line: fmt::Arguments<'_>) -> Result<(), Failure> {
     write(format!("{line}\n").as_bytes())
 }
 
-/// Writes exactly these bytes to stdout.
+/// Writes exactly these bytes to stdout, or discards them if the reader of its pipe has left.
+///
+/// The command then still finishes its work, and its exit code reports that work.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
-    let mut stdout = std::io::stdout().lock();
-    stdout
-        .write_all(bytes)
-        .and_then(|()| stdout.flush())
-        .map_err(|error| Failure::new(format!("failed to write to stdout: {error}")))
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+            READER_GONE.notify_one();
+            Ok(())
+        }
+        result => {
+            result.map_err(|error| Failure::new(format!("failed to write to stdout: {error}")))
+        }
+    }
+}
+
+/// Completes once nothing reads stdout any more. For commands that exist only for their output.
+pub(crate) async fn reader_gone() {
+    tokio::select! {
+        () = READER_GONE.notified() => {}
+        Ok(()) = stdout_closed() => {}
+    }
+}
+
+/// Notices a closed pipe without a write, for which an idle cluster may give no occasion. Only
+/// Linux reports it. Fails if stdout cannot be polled, as for a regular file.
+#[cfg(unix)]
+async fn stdout_closed() -> io::Result<()> {
+    use std::os::fd::AsFd;
+
+    use tokio::io::Interest;
+    use tokio::net::unix::pipe::Sender;
+
+    // The checked constructor would make stdout non-blocking.
+    let stdout = Sender::from_owned_fd_unchecked(io::stdout().as_fd().try_clone_to_owned()?)?;
+    stdout.ready(Interest::ERROR).await.map(drop)
+}
+
+#[cfg(not(unix))]
+async fn stdout_closed() -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
 }
 
 /// Prints a value as one line of JSON.

@@ -1,7 +1,7 @@
 //! Output on stderr: logs and the final error message.
 
 use std::fmt::{self, Debug};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 
 use clap::ValueEnum;
 use tracing::field::Field;
@@ -33,7 +33,10 @@ pub(crate) fn start(format: Format, default: LevelFilter) {
         Ok(_) => (Targets::new().with_default(default), None),
         Err(error) => (Targets::new().with_default(LevelFilter::WARN), Some(error)),
     };
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    // The layer would report a failed write with `eprintln!`, which panics if stderr is closed.
+    let lines = tracing_subscriber::fmt::layer()
+        .log_internal_errors(false)
+        .with_writer(std::io::stderr);
     let lines = match format {
         Format::Text => lines
             .with_ansi(std::io::stderr().is_terminal())
@@ -64,7 +67,12 @@ fn field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Resu
 pub(crate) fn failure(format: Format, failure: &Failure) {
     match failure.line() {
         Some(line) if format == Format::Json && tracing::enabled!(Level::ERROR) => error!("{line}"),
-        Some(line) => eprintln!("tiebeam: {}", plain(line)),
+        Some(line) => note(format_args!("tiebeam: {}", plain(line))),
         None => {}
     }
+}
+
+/// Prints a line to stderr. Unlike `eprintln!`, it does not panic if the reader has left.
+pub(crate) fn note(line: fmt::Arguments<'_>) {
+    let _ = writeln!(std::io::stderr(), "{line}");
 }

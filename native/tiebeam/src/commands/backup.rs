@@ -1,6 +1,6 @@
 //! `tiebeam kv export` and `import`: backups of the keys, through any member.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -32,7 +32,19 @@ pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
     let reply = call(arguments, Term::tuple(request)).await?;
     let backup = reply.as_binary();
     let backup = backup.ok_or_else(|| registry::unexpected(&arguments.member.node, &reply))?;
-    write(path, backup.as_slice()).map_err(|error| {
+    if path == STDIO || path == "/dev/stdout" {
+        client::write(backup.as_slice())?;
+    } else {
+        save(path, backup.as_slice())?;
+    }
+    match arguments.json {
+        true => client::print_json(&json!({ "bytes": backup.as_slice().len() })),
+        false => Ok(()),
+    }
+}
+
+fn save(path: &Path, backup: &[u8]) -> Result<(), Failure> {
+    write(path, backup).map_err(|error| {
         let message = format!("failed to write {}: {error}", path.display());
         match error.kind() {
             ErrorKind::NotFound
@@ -41,11 +53,7 @@ pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
             | ErrorKind::NotADirectory => Failure::usage(message),
             _ => Failure::new(message),
         }
-    })?;
-    match arguments.json {
-        true => client::print_json(&json!({ "bytes": backup.as_slice().len() })),
-        false => Ok(()),
-    }
+    })
 }
 
 /// Restores a backup, and prints the number of keys written.
@@ -144,13 +152,9 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes to standard output, a pipe or a device in place, and replaces a regular file. Follows
+/// Writes to a pipe or a device in place, and replaces a regular file. Follows
 /// symbolic links, including dangling ones.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    if path == STDIO {
-        let mut stdout = io::stdout().lock();
-        return stdout.write_all(bytes).and_then(|()| stdout.flush());
-    }
     // `/dev/stdout` and `/dev/fd/N` name open descriptors, even if those are regular files.
     let is_descriptor = path.starts_with("/proc") || path.starts_with("/dev/fd");
     match path.metadata() {

@@ -1,10 +1,9 @@
 //! `tiebeam completions`: prints a shell completion script.
 
-use std::io::Write;
-
 use clap::CommandFactory;
 
 use crate::arguments::{Arguments, CompletionsArguments};
+use crate::client;
 use crate::failure::Failure;
 
 pub(crate) fn run(arguments: CompletionsArguments) -> Result<(), Failure> {
@@ -15,7 +14,5 @@ pub(crate) fn run(arguments: CompletionsArguments) -> Result<(), Failure> {
         "tiebeam",
         &mut script,
     );
-    std::io::stdout()
-        .write_all(&script)
-        .map_err(|error| Failure::new(format!("failed to write to stdout: {error}")))
+    client::write(&script)
 }

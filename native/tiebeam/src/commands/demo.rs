@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use self::child::{Common, Started};
 use self::page::Page;
 use crate::arguments::DemoArguments;
+use crate::client;
 use crate::failure::Failure;
 
 /// The in-process node, which hosts the services.
@@ -41,6 +42,7 @@ pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
             Ok(result) => result,
             Err(_) => Err(Failure::new(format!("the demo timed out after {DEADLINE:?}"))),
         },
+        () = client::reader_gone() => Ok(()),
         signal = shutdown => Err(Failure::new(format!("the demo was interrupted by {signal}"))),
     }
 }

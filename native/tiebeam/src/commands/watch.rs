@@ -46,6 +46,7 @@ pub(crate) async fn run(arguments: WatchArguments) -> Result<(), Failure> {
     let result = tokio::select! {
         result = watch.run() => result,
         _ = shutdown => Ok(()),
+        () = client::reader_gone() => Ok(()),
     };
     // Stopping the client node also removes the subscription.
     client.leave().await;

@@ -9,6 +9,7 @@ mod environment;
 mod epmd;
 mod kv_input;
 mod log;
+mod pipeline;
 #[path = "../../../tiebeam_node/tests/ports/mod.rs"]
 mod ports;
 mod rpc;

@@ -1,8 +1,9 @@
 //! Demo output: numbered headings, code with a language prompt, and checked values.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use crate::client;
 use crate::failure::Failure;
 
 const BOLD: &str = "1";
@@ -34,32 +35,32 @@ impl Page {
     }
 
     /// Prints the title or the closing line.
-    pub(super) fn title(&self, text: &str) -> io::Result<()> {
+    pub(super) fn title(&self, text: &str) -> Result<(), Failure> {
         self.line(&self.colorize(BOLD, text))
     }
 
     /// Prints a numbered heading.
-    pub(super) fn heading(&mut self, text: &str) -> io::Result<()> {
+    pub(super) fn heading(&mut self, text: &str) -> Result<(), Failure> {
         self.headings += 1;
         let text = format!("{}. {text}", self.headings);
         self.line(&format!("\n{}", self.colorize(BOLD, &text)))
     }
 
-    pub(super) fn note(&self, text: &str) -> io::Result<()> {
+    pub(super) fn note(&self, text: &str) -> Result<(), Failure> {
         self.line(&format!("   {}", self.colorize(DIM, text)))
     }
 
     /// Prints Elixir code that is about to run on the BEAM.
-    pub(super) fn elixir(&self, code: &str) -> io::Result<()> {
+    pub(super) fn elixir(&self, code: &str) -> Result<(), Failure> {
         self.code("iex>", "...>", code)
     }
 
     /// Prints Rust code that is about to run in this process.
-    pub(super) fn rust(&self, code: &str) -> io::Result<()> {
+    pub(super) fn rust(&self, code: &str) -> Result<(), Failure> {
         self.code("rust>", "....>", code)
     }
 
-    fn code(&self, first: &str, next: &str, code: &str) -> io::Result<()> {
+    fn code(&self, first: &str, next: &str, code: &str) -> Result<(), Failure> {
         for (number, line) in code.lines().enumerate() {
             let prompt = if number == 0 { first } else { next };
             self.line(&format!(
@@ -94,9 +95,7 @@ impl Page {
         }
     }
 
-    fn line(&self, text: &str) -> io::Result<()> {
-        let mut stdout = io::stdout().lock();
-        writeln!(stdout, "{text}")?;
-        stdout.flush()
+    fn line(&self, text: &str) -> Result<(), Failure> {
+        client::print(format_args!("{text}"))
     }
 }
