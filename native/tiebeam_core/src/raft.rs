@@ -42,7 +42,9 @@ pub mod group;
 pub use engine::chunks::MAX_SNAPSHOT_BYTES;
 pub use engine::codec::{DecodeError, MAX_MESSAGE_BYTES};
 pub use engine::configuration::{Configuration, ConfigurationError, MAX_MEMBERS, MAX_VOTERS};
-pub use engine::consensus::{Consensus, Effect, Refusal, RequestId, Role, Standing, Status};
+pub use engine::consensus::{
+    Consensus, Effect, Refusal, RequestId, Requester, Role, Standing, Status,
+};
 pub use engine::entry::{
     Entry, HardState, Index, MAX_COMMAND_BYTES, MemberId, Payload, PersistToken, RaftTerm,
 };

@@ -15,6 +15,15 @@ use crate::time::Instant;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
+/// Another member that requests a read index from the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Requester {
+    /// The member.
+    pub member: MemberId,
+    /// Its term at some time after the read began.
+    pub term: RaftTerm,
+}
+
 /// One member of one Raft group. See [the module](crate::raft) for the contract.
 ///
 /// Implemented by [`Replica`](crate::raft::Replica), and in the simulator by a third-party
@@ -54,6 +63,23 @@ pub trait Consensus {
     ///
     /// This member cannot serve the read.
     fn read(&mut self, now: Instant, request: RequestId) -> Result<(), Refusal>;
+
+    /// Like [`Consensus::read`], for a read that began on another member. It completes once the
+    /// state machine has applied everything committed before then. An engine may count the request
+    /// as that member's confirmation.
+    ///
+    /// # Errors
+    ///
+    /// This member cannot serve the read.
+    fn read_for(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        requester: Requester,
+    ) -> Result<(), Refusal> {
+        let _ = requester;
+        self.read(now, request)
+    }
 
     /// Transfers leadership to `to`, or to the most up-to-date voter (3.10). Proposals are rejected
     /// meanwhile. If no other member has taken over after an election timeout, this member resumes

@@ -20,6 +20,10 @@ pub enum Mutation {
     LocalReads,
     /// A read is confirmed by replies to messages that predate it (6.4).
     ReadReusesRound,
+    /// A member's request confirms its read although the member is in a later term.
+    ReadIgnoresTerm,
+    /// A member's request confirms its read although it forms no quorum with the leader.
+    AnyRequesterIsQuorum,
     /// The leader role alone counts as a lease (6.4.1).
     RoleIsLease,
     /// A lease starts when the acknowledgement arrives, not when the message was sent (6.4.1).
@@ -217,12 +221,14 @@ pub enum Mutation {
 #[cfg(feature = "mutants")]
 impl Mutation {
     /// The mutations of the engine.
-    pub const ENGINE: [Self; 28] = [
+    pub const ENGINE: [Self; 30] = [
         Self::VoteNotPersisted,
         Self::AckBeforePersist,
         Self::VoteBeforePersist,
         Self::LocalReads,
         Self::ReadReusesRound,
+        Self::ReadIgnoresTerm,
+        Self::AnyRequesterIsQuorum,
         Self::RoleIsLease,
         Self::LeaseFromArrival,
         Self::NoLeaseWait,

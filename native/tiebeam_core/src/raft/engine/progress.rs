@@ -40,6 +40,8 @@ pub(super) struct Progress {
     pub(super) state: ProgressState,
     /// The latest commit index that was sent to the member.
     pub(super) sent_commit: Index,
+    /// Whether a read on the member needs the current commit index.
+    pub(super) awaits_commit: bool,
     /// Set once the member is removed from the configuration.
     pub(super) leaving: Option<Leaving>,
     /// The latest round that it replied to, and that round's send time.
@@ -84,6 +86,7 @@ impl Progress {
             next: last + 1,
             state: ProgressState::Probe { waiting: false },
             sent_commit: 0,
+            awaits_commit: false,
             leaving: None,
             acked_round: 0,
             acked_round_sent_at: None,

@@ -8,7 +8,7 @@ use crate::raft::engine::codec::decode;
 use crate::raft::engine::message::{Message, Packet};
 use crate::raft::{
     Configuration, Consensus, Effect, Entry, MemberId, Payload, PersistToken, Refusal, Replica,
-    RequestId, Restored, Role, Settings, Write,
+    RequestId, Requester, Restored, Role, Settings, Write,
 };
 use crate::time::{Duration, Instant};
 
@@ -276,6 +276,18 @@ impl Group {
         let (request, now) = (RequestId(self.requests), self.now);
         self.replica(id).read(now, request)?;
         Ok(request)
+    }
+
+    /// Starts a read on `id` for one that begins on `member`.
+    pub(super) fn read_for(&mut self, id: u64, member: u64) -> RequestId {
+        self.requests += 1;
+        let (request, now) = (RequestId(self.requests), self.now);
+        let requester = Requester {
+            member: MemberId(member),
+            term: self.term(member),
+        };
+        self.replica(id).read_for(now, request, requester).unwrap();
+        request
     }
 
     /// The commands that `id` applied since it started, in order, including those in its snapshot.

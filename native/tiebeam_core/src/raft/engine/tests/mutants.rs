@@ -12,7 +12,7 @@ thread_local! {
     pub(super) static SWITCHED: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 
-const CAUGHT: [(Mutation, fn()); 19] = [
+const CAUGHT: [(Mutation, fn()); 21] = [
     (
         Mutation::FirstWordCounts,
         stale_disks::disk_rollback_is_detected_and_repaired,
@@ -30,6 +30,14 @@ const CAUGHT: [(Mutation, fn()); 19] = [
         elections::vote_is_persisted_before_reply,
     ),
     (Mutation::ReadReusesRound, reads::stale_ack_confirms_no_read),
+    (
+        Mutation::ReadIgnoresTerm,
+        reads::request_from_later_term_confirms_no_read,
+    ),
+    (
+        Mutation::AnyRequesterIsQuorum,
+        reads::request_from_minority_confirms_no_read,
+    ),
     (
         Mutation::RestartForgetsLease,
         leases::restarted_voter_honors_earlier_lease,
