@@ -67,7 +67,10 @@ defmodule Tiebeam.Command do
   - `:log` - how output is logged, one entry per line. `:auto` (the default) detects the level in
     `tracing`, `env_logger`, JSON and logfmt output and in Rust panics, and falls back to `:info`.
     Also accepts a fixed level, a function that is called with each line in the child process, or
-    `false`. If the logger falls behind, lines are dropped and their count is logged.
+    `false`. If the logger falls 1,000 lines or 4 MiB behind, the oldest lines are dropped and their
+    count is logged, so the last lines before an exit are kept. If a program prints faster than its
+    output can be split into lines, all but the newest 8 MiB are dropped unread. Their line count
+    is an estimate, and `:ready` is not matched against them.
   - `:max_line` - the maximum line length, in bytes. Longer lines are split. Default: 4,096.
   - `:name` - an atom to register the child process under. Default: none.
 
@@ -85,7 +88,7 @@ defmodule Tiebeam.Command do
   require Logger
 
   alias Tiebeam.Arguments
-  alias Tiebeam.Command.{Env, Level, Shell, Signals}
+  alias Tiebeam.Command.{Env, Level, Output, Reader, Shell, Signals}
 
   @typedoc "A program with its arguments, or a shell command string."
   @type command :: [String.t(), ...] | String.t()
@@ -115,14 +118,18 @@ defmodule Tiebeam.Command do
 
   @levels [:emergency, :alert, :critical, :error, :warning, :notice, :info, :debug]
 
-  # The shell's status lines must not be split, and the port allocates a buffer of this size.
   @max_line 256..1_048_576
 
-  # Ports have no backpressure.
+  # Maximum number of lines that wait for the logger. An embedded program's owner has a queue of
+  # its own, so its lines wait only during a burst.
   @max_queued_lines 1_000
+  @max_embedded_lines 20_000
 
   # A port whose executable cannot be run exits with the error number.
   @e2big 7
+
+  # The events of `Reader` after which the shell is done.
+  @exits [:ended, :exit_status, :closed]
 
   # A day.
   @max_timeout 86_400_000
@@ -154,10 +161,11 @@ defmodule Tiebeam.Command do
 
   @doc false
   # For a caller that reports the program's exit itself, and whose `:log` function never blocks.
-  # Also returns the OS pid.
-  @spec start_embedded(keyword) :: {:ok, pid, pos_integer | nil} | {:error, term}
-  def start_embedded(options) do
-    options = Map.put(options!(options), :owner, self())
+  # `dropped` is called with each count of dropped lines. Also returns the OS pid.
+  @spec start_embedded(keyword, (pos_integer -> term)) ::
+          {:ok, pid, pos_integer | nil} | {:error, term}
+  def start_embedded(options, dropped) do
+    options = Map.merge(options!(options), %{owner: self(), dropped: dropped})
 
     with {:ok, command} <- GenServer.start_link(__MODULE__, options) do
       receive do: ({:os_pid, ^command, os_pid} -> {:ok, command, os_pid})
@@ -261,9 +269,6 @@ defmodule Tiebeam.Command do
     # `terminate/2` must run, because it stops the program.
     Process.flag(:trap_exit, true)
 
-    # The marker is random, so that program output cannot forge the shell's status lines.
-    marker = "tiebeam #{Base.encode16(:crypto.strong_rand_bytes(8))} "
-
     # An embedded program is a service, which resets the signals for its own subprocesses.
     options = Map.put(options, :signals, if(!options[:owner], do: Signals.tool()))
 
@@ -271,14 +276,13 @@ defmodule Tiebeam.Command do
       options: options,
       label: label(options.run || options.start),
       port: nil,
+      output: nil,
       os_pid: nil,
-      marker: marker,
       checker: nil,
       timer: nil,
       failures: 0,
       continuation: "",
-      next_level: nil,
-      dropped: 0
+      next_level: nil
     }
 
     env = environment(options)
@@ -291,10 +295,13 @@ defmodule Tiebeam.Command do
       )
     end
 
-    case open(script(options, marker, env), options, env) do
-      {:ok, port} ->
+    marker = Reader.marker()
+    script = script(options, marker, env)
+
+    case Output.start_link(marker, fn -> open(script, options, env) end, limits(options)) do
+      {:ok, output, port} ->
         unless options.signals || options[:owner], do: warn_of_ignored_signals(state)
-        await_start(%{state | port: port}, now() + options.start_timeout)
+        await_start(%{state | port: port, output: output}, now() + options.start_timeout)
 
       {:error, reason} ->
         {:stop, reason}
@@ -308,21 +315,21 @@ defmodule Tiebeam.Command do
     )
   end
 
-  defp await_start(%{port: port, marker: marker} = state, deadline) do
+  defp limits(%{owner: _pid} = options),
+    do: %{max_line: options.max_line, max_lines: @max_embedded_lines, keep?: &Level.error?/1}
+
+  defp limits(%{ready: ready} = options) do
+    keep? = if ready, do: &ready?(ready, &1)
+    %{max_line: options.max_line, max_lines: @max_queued_lines, keep?: keep?}
+  end
+
+  defp await_start(%{output: output} = state, deadline) do
     receive do
-      {^port, {:data, data}} ->
-        case parse_status(data, marker) do
-          {:started, os_pid} -> started(%{state | os_pid: os_pid}, deadline)
-          {:ended, status} -> {:stop, {:start_failed, status}}
-          :orphans -> state |> kill_orphans() |> await_start(deadline)
-          nil -> startup_output(state, data, deadline)
-        end
-
-      {^port, {:exit_status, @e2big}} ->
-        {:stop, {:spawn_failed, :e2big}}
-
-      {^port, {:exit_status, status}} ->
-        {:stop, {:start_failed, status}}
+      {^output, {:started, os_pid}} -> started(%{state | os_pid: os_pid}, deadline)
+      {^output, {:exit_status, @e2big}} -> {:stop, {:spawn_failed, :e2big}}
+      {^output, {kind, status}} when kind in @exits -> {:stop, {:start_failed, status}}
+      {^output, :orphans} -> state |> kill_orphans() |> await_start(deadline)
+      {^output, message} -> startup_output(state, message, deadline)
     after
       max(deadline - now(), 0) -> start_timed_out(state)
     end
@@ -347,19 +354,25 @@ defmodule Tiebeam.Command do
         else: {:ok, schedule_check(state)}
       )
 
-  # Without an OS pid the output is that of `:start`. The ready line is never dropped.
-  defp startup_output(state, {line_end, text} = data, deadline) do
+  # Without an OS pid the output is that of `:start`.
+  defp startup_output(state, message, deadline) do
+    state = output(state, message)
+
     cond do
-      state.os_pid && ready?(state.options.ready, text) ->
-        {:ok, state |> log(line_end, text) |> schedule_check()}
+      state.os_pid && ready_line?(state.options.ready, message) ->
+        Output.keep_none(state.output)
+        {:ok, schedule_check(state)}
 
       now() > deadline ->
         start_timed_out(state)
 
       true ->
-        state |> output(data) |> await_start(deadline)
+        await_start(state, deadline)
     end
   end
+
+  defp ready_line?(ready, {:line, _line_end, text}), do: ready?(ready, text)
+  defp ready_line?(_ready, _message), do: false
 
   # A Unicode regex raises on invalid UTF-8.
   defp ready?(ready, text) do
@@ -380,20 +393,20 @@ defmodule Tiebeam.Command do
   end
 
   @impl true
-  def handle_info({port, {:data, data}}, %{port: port} = state) do
-    case parse_status(data, state.marker) do
-      {:ended, status} -> handle_info({port, {:exit_status, status}}, state)
-      :orphans -> {:noreply, kill_orphans(state)}
-      _output -> {:noreply, output(state, data)}
-    end
+  def handle_info({output, :orphans}, %{output: output} = state),
+    do: {:noreply, kill_orphans(state)}
+
+  def handle_info({output, {:closed, reason}}, %{output: output} = state),
+    do: {:stop, reason, %{state | port: nil}}
+
+  def handle_info({output, {kind, status}}, %{output: output} = state) when kind in @exits do
+    if status == 0 or is_map_key(state.options, :owner),
+      do: {:stop, {:shutdown, {:exited, status}}, %{state | port: nil}},
+      else: {:stop, {:exited, status}, %{state | port: nil}}
   end
 
-  def handle_info({port, {:exit_status, status}}, %{port: port} = state)
-      when status == 0 or is_map_key(state.options, :owner),
-      do: {:stop, {:shutdown, {:exited, status}}, %{state | port: nil}}
-
-  def handle_info({port, {:exit_status, status}}, %{port: port} = state),
-    do: {:stop, {:exited, status}, %{state | port: nil}}
+  def handle_info({output, message}, %{output: output} = state),
+    do: {:noreply, output(state, message)}
 
   def handle_info({:timeout, timer, :check}, %{timer: timer, options: options} = state),
     do: {:noreply, %{state | checker: spawn_link(fn -> exit({:checked, check(options)}) end)}}
@@ -404,7 +417,7 @@ defmodule Tiebeam.Command do
   def handle_info({:EXIT, checker, reason}, %{checker: checker} = state),
     do: handle_check_result(state, reason)
 
-  def handle_info({:EXIT, port, reason}, %{port: port} = state),
+  def handle_info({:EXIT, output, reason}, %{output: output} = state),
     do: {:stop, reason, %{state | port: nil}}
 
   def handle_info(_message, state), do: {:noreply, state}
@@ -435,35 +448,19 @@ defmodule Tiebeam.Command do
 
   defp await_exit(state, timeout), do: await_exit_until(state, now() + timeout)
 
-  defp await_exit_until(%{port: port} = state, deadline) do
+  defp await_exit_until(%{output: output} = state, deadline) do
     receive do
-      {^port, {:exit_status, _status}} ->
+      {^output, {kind, _status}} when kind in @exits ->
         :ended
 
-      {^port, {:data, data}} ->
-        case parse_status(data, state.marker) do
-          {:ended, _status} -> :ended
-          :orphans -> await_exit_until(state, deadline)
-          _output -> state |> output(data) |> await_exit_until(deadline)
-        end
+      {^output, message} ->
+        state = output(state, message)
+        if now() > deadline, do: :running, else: await_exit_until(state, deadline)
 
-      {:EXIT, ^port, _reason} ->
+      {:EXIT, ^output, _reason} ->
         :ended
     after
       max(deadline - now(), 0) -> :running
-    end
-  end
-
-  # Parses a status line from the shell, which starts with the marker. Returns `nil` for program
-  # output. The shell reports its own exit, because the port does so only once the output pipe is
-  # closed, and orphaned processes may hold it open.
-  defp parse_status({_line_end, text}, marker) do
-    case String.split(text, marker) do
-      ["", "ended " <> status] -> {:ended, String.to_integer(status)}
-      ["", "orphans"] -> :orphans
-      ["", "0"] -> {:started, nil}
-      ["", os_pid] -> {:started, String.to_integer(os_pid)}
-      _output -> nil
     end
   end
 
@@ -526,27 +523,25 @@ defmodule Tiebeam.Command do
 
   # ---- output
 
-  defp output(state, {line_end, text}) do
-    {:message_queue_len, queued} = Process.info(self(), :message_queue_len)
-
-    if queued > max_queued_lines(state.options, text),
-      do: %{state | dropped: state.dropped + 1, continuation: continuation(line_end)},
-      else: log(state, line_end, text)
+  defp output(state, {:line, line_end, text}) do
+    Output.ack(state.output)
+    log(state, line_end, text)
   end
 
-  # The owner has its own queue, so lines wait here only during a burst.
-  defp max_queued_lines(%{owner: _pid}, text),
-    do: @max_queued_lines * if(Level.error?(text), do: 1_000, else: 20)
+  defp output(state, {:dropped, count}) do
+    report_dropped(state, count)
+    %{state | continuation: "", next_level: nil}
+  end
 
-  defp max_queued_lines(_options, _text), do: @max_queued_lines
+  defp output(state, _event), do: state
+
+  defp report_dropped(%{options: %{dropped: report}}, count), do: report.(count)
+  defp report_dropped(%{options: %{log: false}}, _count), do: :ok
+
+  defp report_dropped(state, count),
+    do: Logger.warning("#{state.label}: #{count} lines were not logged: the log was too slow")
 
   defp log(state, line_end, text) do
-    if state.dropped > 0,
-      do:
-        Logger.warning(
-          "#{state.label}: #{state.dropped} lines were not logged: the log was too slow"
-        )
-
     # The shell writes a newline before each status line. After a complete line of output this
     # produces an empty line, which is not logged.
     {log, next_level} = level(state, line_end, text)
@@ -554,7 +549,7 @@ defmodule Tiebeam.Command do
     unless text == "" and state.continuation == "",
       do: write(log, text, state.label)
 
-    %{state | dropped: 0, continuation: continuation(line_end), next_level: next_level}
+    %{state | continuation: continuation(line_end), next_level: next_level}
   end
 
   # The rest of a split line, and the message of a panic, keep the level of what came before.
@@ -609,7 +604,6 @@ defmodule Tiebeam.Command do
         :binary,
         :exit_status,
         :stderr_to_stdout,
-        line: options.max_line,
         # Under this name, bash follows POSIX and reads no startup file.
         arg0: "/bin/sh",
         args: ["-c", IO.iodata_to_binary([exports, prelude, script])],

@@ -98,7 +98,8 @@ defmodule Tiebeam.RustService do
   | nesting of a typed reply | 1,024 levels | each list, map and tuple counts. The call fails with `{:bad_reply, text}` |
   | requests that a local instance has not read | 1 GiB | further calls fail with `:overloaded` |
   | queued log entries | 4 MiB each for errors, other events and output | further entries are dropped and counted |
-  | delayed log entries | 2,000 each for errors and other levels | the last 500 are reserved for warnings. Further entries are dropped and counted |
+  | output that is not yet queued | 8 MiB, and then 20,000 lines or 4 MiB | the oldest is dropped and counted, so the last lines explain an exit |
+  | delayed log entries | 2,000 or 16 MiB each for errors and other levels | the last quarter is reserved for warnings. Further entries are dropped and counted |
 
   ## Handles and failures
 

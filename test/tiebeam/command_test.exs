@@ -189,8 +189,7 @@ defmodule Tiebeam.CommandTest do
   describe "unit-wide SIGTERM" do
     # The wrapper shell between the VM and the program has its own process group.
     defp shell(command) do
-      {:links, links} = Process.info(command, :links)
-      {:os_pid, shell} = links |> Enum.find(&is_port/1) |> Port.info(:os_pid)
+      {:os_pid, shell} = Port.info(:sys.get_state(command).port, :os_pid)
       shell
     end
 

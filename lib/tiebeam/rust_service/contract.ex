@@ -10,6 +10,9 @@ defmodule Tiebeam.RustService.Contract do
 
   @version 2
 
+  # Maximum size of the output that may contain a contract.
+  @max_output 16 * 1_048_576
+
   @type t :: %{version: pos_integer, name: String.t(), functions: [map]}
 
   @spec digest(t) :: integer
@@ -84,10 +87,37 @@ defmodule Tiebeam.RustService.Contract do
 
   defp run(executable) do
     env = Executable.put_library_path(%{}, executable)
-    System.cmd(executable, ["--contract"], env: env, stderr_to_stdout: true)
+    env = for {name, value} <- env, do: {to_charlist(name), value && to_charlist(value)}
+    options = [:binary, :exit_status, :stderr_to_stdout, args: ["--contract"], env: env]
+    collect(Port.open({:spawn_executable, Path.expand(executable)}, options), "")
   rescue
     error in ErlangError -> {Exception.message(error), :not_started}
   end
+
+  defp collect(port, output) when byte_size(output) > @max_output do
+    Process.unlink(port)
+    Process.exit(port, :kill)
+    flush(port)
+    {binary_part(output, 0, 1_000), :too_much_output}
+  end
+
+  defp collect(port, output) do
+    receive do
+      {^port, {:data, data}} -> collect(port, output <> data)
+      {^port, {:exit_status, status}} -> {output, status}
+    end
+  end
+
+  defp flush(port) do
+    receive do
+      {^port, _message} -> flush(port)
+    after
+      0 -> :ok
+    end
+  end
+
+  defp failure(_output, :too_much_output),
+    do: "it prints without end; `main` must call tiebeam_node::service::run before any other work"
 
   defp failure(_output, :not_started), do: "it failed to start; check that it is executable"
 

@@ -91,6 +91,10 @@ defmodule Tiebeam.RustService.Log do
     end
   end
 
+  @doc "Counts lines that were dropped before they reached `line/2`."
+  @spec dropped(t, pos_integer) :: :ok
+  def dropped(log, count), do: :atomics.add(log.counters, @dropped, count)
+
   @doc "Returns the last lines of output."
   @spec tail(t) :: [String.t()]
   def tail(log), do: Enum.map(Tail.lines(log.tail), &printable/1)

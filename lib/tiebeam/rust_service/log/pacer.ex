@@ -18,13 +18,23 @@ defmodule Tiebeam.RustService.Log.Pacer do
   @max_delayed 2_000
   @max_delayed_below_warning 1_500
 
+  # The average size that these limits allow, in bytes. Larger entries reach them sooner.
+  @average_bytes 8_192
+
   # The shared counters of a class: entries logged, and busy pacers in even and odd windows.
   @logged 1
   @busy 2
 
   # `total` is the budget of the class per window, and `budget` what this pacer may still use.
   @enforce_keys [:class]
-  defstruct [:class, total: :infinity, budget: :infinity, delayed: :queue.new(), size: 0]
+  defstruct [
+    :class,
+    total: :infinity,
+    budget: :infinity,
+    delayed: :queue.new(),
+    size: 0,
+    bytes: 0
+  ]
 
   @type class :: :errors | :others | :drops | :final
   @type entry :: {Logger.level(), binary, metadata :: keyword}
@@ -33,7 +43,8 @@ defmodule Tiebeam.RustService.Log.Pacer do
           total: pos_integer | :infinity,
           budget: non_neg_integer | :infinity,
           delayed: :queue.queue(entry),
-          size: non_neg_integer
+          size: non_neg_integer,
+          bytes: non_neg_integer
         }
 
   @doc "Returns a pacer for each class."
@@ -48,9 +59,14 @@ defmodule Tiebeam.RustService.Log.Pacer do
   @spec log(t, entry) :: t | :full
   def log(pacer, {level, _message, _metadata} = entry) do
     cond do
-      Logger.compare_levels(level, Logger.level()) == :lt -> pacer
-      pacer.size < max_delayed(level) -> log_or_delay(pacer, entry)
-      true -> :full
+      Logger.compare_levels(level, Logger.level()) == :lt ->
+        pacer
+
+      max(pacer.size, div(pacer.bytes, @average_bytes)) < max_delayed(level) ->
+        log_or_delay(pacer, entry)
+
+      true ->
+        :full
     end
   end
 
@@ -65,8 +81,13 @@ defmodule Tiebeam.RustService.Log.Pacer do
         %{pacer | budget: pacer.budget - 1}
 
       true ->
-        %{pacer | budget: 0, delayed: :queue.in(entry, pacer.delayed), size: pacer.size + 1}
+        delay(%{pacer | budget: 0}, entry)
     end
+  end
+
+  defp delay(%{delayed: delayed, size: size, bytes: bytes} = pacer, entry) do
+    bytes = bytes + :erlang.external_size(entry)
+    %{pacer | delayed: :queue.in(entry, delayed), size: size + 1, bytes: bytes}
   end
 
   defp max_delayed(level) do
@@ -82,7 +103,7 @@ defmodule Tiebeam.RustService.Log.Pacer do
   @doc "Replaces the delayed entries."
   @spec put_delayed(t, [entry]) :: t
   def put_delayed(pacer, entries),
-    do: %{pacer | delayed: :queue.from_list(entries), size: length(entries)}
+    do: Enum.reduce(entries, %{pacer | delayed: :queue.new(), size: 0, bytes: 0}, &delay(&2, &1))
 
   @doc "Begins a window, and logs the delayed entries that fit."
   @spec refill(t) :: t
