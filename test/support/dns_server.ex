@@ -10,8 +10,8 @@ defmodule Support.DnsServer do
 
   @doc """
   Options: `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free one), `:zone` (see
-  `replace/2`), `:default` (the records of all other names), and `:delay` (of UDP responses, in
-  milliseconds).
+  `replace/2`), `:default` (the records of all other names), `:delay` (of UDP responses, in
+  milliseconds), and `:only` (`:tcp`, or `:udp` without truncation).
   """
   def start_link(opts \\ []), do: GenServer.start_link(__MODULE__, opts)
 
@@ -32,18 +32,31 @@ defmodule Support.DnsServer do
   def init(opts) do
     {udp, tcp} = sockets(opts[:ip] || {127, 0, 0, 1}, opts[:port] || 0, 100)
     server = self()
-    spawn_link(fn -> accept(tcp, server) end)
+
+    if opts[:only] == :udp,
+      do: :gen_tcp.close(tcp),
+      else: spawn_link(fn -> accept(tcp, server) end)
+
+    if opts[:only] == :tcp, do: :inet.setopts(udp, active: false)
     zone = opts[:zone] || %{}
 
     {:ok,
-     %{socket: udp, zone: zone, default: opts[:default], delay: opts[:delay] || 0, answers: %{}}}
+     %{
+       socket: udp,
+       zone: zone,
+       default: opts[:default],
+       delay: opts[:delay] || 0,
+       answers: %{},
+       max_datagram: if(opts[:only] == :udp, do: @tcp, else: @udp)
+     }}
   end
 
   # UDP and TCP must have the same port.
   defp sockets(ip, port, attempts) do
-    {:ok, udp} = :gen_udp.open(port, [:binary, active: true, ip: ip])
+    address = if tuple_size(ip) == 8, do: [ip: ip, ipv6_v6only: true], else: [ip: ip]
+    {:ok, udp} = :gen_udp.open(port, [:binary, active: true, sndbuf: 2 * @tcp] ++ address)
     {:ok, same} = :inet.port(udp)
-    options = [:binary, active: false, packet: 2, ip: ip, reuseaddr: true]
+    options = [:binary, active: false, packet: 2, reuseaddr: true] ++ address
 
     case :gen_tcp.listen(same, options) do
       {:ok, tcp} ->
@@ -75,7 +88,7 @@ defmodule Support.DnsServer do
 
   @impl true
   def handle_info({:udp, _socket, address, port, packet}, state) do
-    {response, state} = cached(packet, @udp, state)
+    {response, state} = cached(packet, state.max_datagram, state)
     if response, do: Process.send_after(self(), {:send, address, port, response}, state.delay)
     {:noreply, state}
   end

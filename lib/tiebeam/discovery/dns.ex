@@ -6,6 +6,9 @@ defmodule Tiebeam.Discovery.DNS do
       {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.DNS, query: "app.internal"}]}
 
   The name servers are asked in order, and the next one only if a server fails or does not respond.
+  By default they come from `/etc/resolv.conf`, with its search domains, `ndots`, `timeout` and
+  `use-vc`. `RES_OPTIONS` and `LOCALDOMAIN` override it.
+
   If the system's servers deny the name, its resolver is asked, which also knows `/etc/hosts`. That
   result is ignored if it lists only this machine, as it does in a container named like its service.
 

@@ -12,7 +12,7 @@ defmodule Tiebeam.Discovery.Resolver do
   # that finds itself alone may bootstrap.
 
   alias Tiebeam.Discovery.Name
-  alias Tiebeam.Discovery.Resolver.TCP
+  alias Tiebeam.Discovery.Resolver.{Conf, Exchange}
   alias Tiebeam.Native
 
   # Timeout per query for a server in `:nameservers`, in milliseconds.
@@ -111,15 +111,16 @@ defmodule Tiebeam.Discovery.Resolver do
     # The system configuration may have changed since the last lookup.
     Tiebeam.OTP.refresh_resolver()
     settings = :inet.get_rc()
-    conf = read(settings[:resolv_conf])
-    search = for domain <- settings[:search] || [settings[:domain] || ""], do: to_string(domain)
-    names = Native.discovery_full_names(name, search, option(conf, "ndots", 1))
+    conf = Conf.read(settings[:resolv_conf])
+    domains = Conf.domains(conf) || settings[:search] || [settings[:domain] || ""]
+    domains = Enum.map(domains, &to_string/1)
+    names = Native.discovery_full_names(name, domains, Conf.number(conf, "ndots", 1))
     trust = if hd(names) == name, do: :first, else: trust
-    seconds = conf |> option("timeout", @max_timeout) |> max(1) |> min(@max_timeout)
-    servers = if Tiebeam.OTP.nameservers() == [], do: [nameservers: [@local_server]], else: []
+    seconds = conf |> Conf.number("timeout", @max_timeout) |> max(1) |> min(@max_timeout)
     # An inetrc file overrides resolv.conf.
     timing = for {key, value} <- timing(1_000 * seconds), do: {key, settings[key] || value}
-    search(names, types, servers ++ timing, trust)
+    tcp = [usevc: settings[:usevc] || Conf.tcp?(conf)]
+    search(names, types, system_servers(conf) ++ tcp ++ timing, trust)
   end
 
   defp lookup(name, types, servers, trust) do
@@ -127,24 +128,17 @@ defmodule Tiebeam.Discovery.Resolver do
     search([String.trim_trailing(name, ".")], types, options, trust)
   end
 
+  defp system_servers(conf) do
+    cond do
+      servers = Conf.scoped_servers(conf) -> [nameservers: servers]
+      Tiebeam.OTP.nameservers() == [] -> [nameservers: [@local_server]]
+      true -> []
+    end
+  end
+
   # In its first round, inet gives each server `timeout / retry`.
   defp timing(timeout),
     do: [timeout: @rounds * timeout, retry: @rounds, servfail_retry_timeout: 0]
-
-  defp read(file) do
-    case file && File.read(file) do
-      {:ok, text} -> text
-      _none -> ""
-    end
-  end
-
-  # inet does not read the options of resolv.conf. In pods, `ndots` is 5.
-  defp option(conf, name, default) do
-    case Regex.scan(~r/^options\s.*\b#{name}:(\d+)/m, conf, capture: :all_but_first) do
-      [] -> default
-      values -> values |> List.last() |> hd() |> String.to_integer()
-    end
-  end
 
   # Returns the records of the first candidate that has any. If an earlier candidate failed, it
   # may have records too, so the result is `:some`. If no candidate has records, returns the
@@ -205,10 +199,16 @@ defmodule Tiebeam.Discovery.Resolver do
   defp query(name, type, options, deadline) do
     name = to_charlist(name)
 
+    direct = Keyword.put_new_lazy(options, :nameservers, &Tiebeam.OTP.nameservers/0)
+    link_local? = Enum.any?(direct[:nameservers], &(tuple_size(&1) == 3))
+
     reply =
-      with {:error, :formerr} <- :inet_res.resolve(name, :in, type, options, remaining(deadline)) do
-        servers = options[:nameservers] || Tiebeam.OTP.nameservers()
-        TCP.resolve(name, type, servers, remaining(deadline))
+      case link_local? or :inet_res.resolve(name, :in, type, options, remaining(deadline)) do
+        unsupported when unsupported in [true, {:error, :formerr}] ->
+          Exchange.resolve(name, type, direct, deadline)
+
+        reply ->
+          reply
       end
 
     case reply do

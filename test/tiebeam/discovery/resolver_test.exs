@@ -10,6 +10,14 @@ defmodule Tiebeam.Discovery.ResolverTest do
   @records [a: {10, 0, 0, 5}, srv: {0, 0, 4369, ~c"web_1.shop_net"}]
   @other [a: {10, 0, 0, 6}, srv: {0, 0, 4369, ~c"other"}]
 
+  # Creates the interface of a link-local server.
+  @link """
+  ip link add lan type veth peer name other
+  ip address add fe80::53/64 dev lan nodad
+  ip link set other up
+  ip link set lan up
+  """
+
   # The options of a name server. Nothing listens at a `:closed` one.
   knows = [zone: %{"app.internal" => @records}]
   denies = []
@@ -18,6 +26,9 @@ defmodule Tiebeam.Discovery.ResolverTest do
   pod = "search a b c shop_net\noptions ndots:5 timeout:1"
   hosts = "10.0.0.5 app.internal"
   alone = "10.0.0.7 app.internal app\n127.0.1.1 app.internal"
+  # The same records many times, which some servers do not truncate.
+  long = &[only: :udp, zone: %{"app.internal" => Enum.concat(List.duplicate(@records, &1))}]
+  malformed = "search a..b -- a,b büro #{String.duplicate("x", 64)} shop_net"
   own = to_string(elem(:inet.gethostname(), 1))
 
   # A row with `:conf` or `:hosts` is about those files. The default `:name` is "app.internal".
@@ -37,6 +48,16 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"the first server refuses", {:ok, :found}, servers: [refuses, knows]},
     {"only the third server works", {:ok, :found}, servers: [silent, refuses, knows]},
     {"all servers fail", :error, servers: [broken, refuses]},
+    {"a datagram above 512 bytes", {:ok, :found}, servers: [long.(35)]},
+    {"a datagram above 4,096 bytes", {:ok, :found}, servers: [long.(300)]},
+    {"only TCP works", {:ok, :found}, conf: "options use-vc", servers: [[only: :tcp] ++ knows]},
+    {"a link-local server", {:ok, :found}, conf: "", servers: [[link_local: true] ++ knows]},
+    {"a link-local server over TCP", {:ok, :found},
+     conf: "options use-vc", servers: [:closed, [link_local: true, only: :tcp] ++ knows]},
+    {"a link-local server is unreachable", {:ok, :found},
+     conf: "nameserver fe80::1%absent", servers: [knows]},
+    {"malformed search domains", {:ok, :found},
+     name: "app", conf: malformed, servers: [in_domain]},
     {"search domains", {:ok, :found}, name: "app", conf: pod, servers: [in_domain]},
     {"search domains behind a silent server", {:ok, :found},
      name: "app", conf: pod, servers: [silent, in_domain]},
@@ -114,7 +135,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
     listed =
       for {options, ip} <- servers,
           options == :closed or !options[:unlisted],
-          do: "nameserver #{:inet.ntoa(ip)}\n"
+          do: "nameserver #{if link_local?(options), do: "fe80::53%lan", else: :inet.ntoa(ip)}\n"
 
     conf = Scratch.file("#{listed}#{row[:conf]}\n")
     hosts = Scratch.file("127.0.0.1 localhost\n#{row[:hosts]}\n")
@@ -127,6 +148,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
     set -e
     ip link set lo up
     ip address add 10.0.0.7/32 dev lo
+    #{if Enum.any?(row[:servers], &link_local?/1), do: @link}
     mount --bind "#{conf}" /etc/resolv.conf
     mount --bind "#{hosts}" /etc/hosts
     "#{RustPeer.program()}" node #{node} > "#{log}" 2>&1 &
@@ -137,6 +159,8 @@ defmodule Tiebeam.Discovery.ResolverTest do
     peer = Beam.start_peer(nil, wrapper: unshare ++ ["sh", "-c", script, "machine"])
 
     for {options, ip} <- servers, options != :closed do
+      # A socket that is bound to a link-local address needs its interface.
+      ip = if link_local?(options), do: {0, 0, 0, 0, 0, 0, 0, 0}, else: ip
       spec = Supervisor.child_spec({DnsServer, [ip: ip, port: 53] ++ options}, id: ip)
       {:ok, _server} = Beam.start_child(peer, spec)
     end
@@ -145,6 +169,8 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {:ok, _net_kernel} = Beam.on(peer, Node, :start, [:"beam@127.0.0.1"])
     {peer, :"rust@#{host}"}
   end
+
+  defp link_local?(options), do: options != :closed and options[:link_local] == true
 
   # Looks the name up with each strategy in each language. `run` applies a function.
   defp check(run, rust, servers, row, expected) do
@@ -176,6 +202,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
 
   defp outcome(:error, _reason, _node), do: :error
   defp outcome(status, [], _node), do: {status, :none}
-  defp outcome(status, [node], node), do: {status, :found}
-  defp outcome(status, nodes, _node), do: {status, nodes}
+
+  defp outcome(status, nodes, node),
+    do: {status, if(Enum.uniq(nodes) == [node], do: :found, else: nodes)}
 end

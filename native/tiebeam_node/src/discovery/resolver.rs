@@ -5,6 +5,7 @@
 //! container that is named like its service finds only itself. So it serves the names that DNS
 //! denies, and only if it lists another machine: a node that finds itself alone may bootstrap.
 
+mod conf;
 mod name_servers;
 
 use std::io::ErrorKind;
@@ -35,9 +36,9 @@ const SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name servers to query, in order. The next one is asked if a server fails or does not
 /// respond. Nothing is cached, because the records are expected to change.
 ///
-/// Defaults to the system's: on Unix, `/etc/resolv.conf` with its search domains, `ndots` and
-/// `timeout`, reread on every lookup. If they deny the name, the system's resolver is asked, which
-/// also knows `/etc/hosts`. Its result is ignored if it lists only this machine.
+/// Defaults to the system's: on Unix, `/etc/resolv.conf` with its search domains, `ndots`,
+/// `timeout` and `use-vc`, reread on every lookup. If they deny the name, the system's resolver is
+/// asked, which also knows `/etc/hosts`. Its result is ignored if it lists only this machine.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver {
     name_servers: Vec<SocketAddr>,
@@ -178,11 +179,11 @@ impl Resolver {
     ) -> Result<(NameServers, Vec<Name>, Trust), DiscoveryError> {
         let servers = match self.name_servers.as_slice() {
             [] => NameServers::of_system()?,
-            addresses => NameServers::at(addresses)?,
+            addresses => NameServers::at(addresses),
         };
         // Validate the name itself, so that only overlong expansions are skipped below.
         fqdn(name)?;
-        let (names, trust) = expansions(name, &servers.search, servers.ndots, trust);
+        let (names, trust) = expansions(name, &servers.conf.search, servers.conf.ndots, trust);
         let names = names.iter().filter_map(|name| fqdn(name).ok());
         Ok((servers, names.collect(), trust))
     }

@@ -1,16 +1,18 @@
 //! Queries name servers one after another, as the C library does.
+//!
+//! Hickory only encodes and decodes. Its resolver would cut a long datagram, lose the interface of a
+//! link-local server, wait for a closed port, and give up at the first SERVFAIL.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::op::{Message, Query};
+use hickory_resolver::proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::net::UdpSocket;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
 
+use super::conf::Conf;
 use crate::discovery::DiscoveryError;
 
 /// Timeout per query for a server that the application names.
@@ -20,130 +22,146 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a server may take before its port is probed. Most responses arrive sooner.
-const PROBE_DELAY: Duration = Duration::from_millis(100);
-
 /// Number of times that a query is sent to each server.
 const ROUNDS: usize = 2;
 
+/// Maximum number of queries along a chain of aliases, for a server that does not follow it.
+const MAX_QUERIES: usize = 8;
+
+/// Size of the receive buffer. Some servers exceed the 512 bytes of RFC 1035 instead of truncating.
+const MAX_DATAGRAM: usize = 65_535;
+
 /// A list of name servers, and the search list that goes with it.
 pub(super) struct NameServers {
-    /// One resolver per server. With several servers, hickory would race them under one deadline,
-    /// and give up at the first SERVFAIL.
-    resolvers: Vec<(SocketAddr, TokioResolver)>,
-    pub(super) search: Vec<String>,
-    pub(super) ndots: usize,
+    pub(super) conf: Conf,
 }
 
 impl NameServers {
     /// Reads the system's configuration.
     pub(super) fn of_system() -> Result<Self, DiscoveryError> {
-        let (config, options) = system_config()?;
-        Self::new(&config, options)
+        let mut conf = Conf::of_system()?;
+        conf.timeout = conf.timeout.clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+        Ok(Self { conf })
     }
 
     /// Uses these servers, without search domains.
-    pub(super) fn at(addresses: &[SocketAddr]) -> Result<Self, DiscoveryError> {
-        let servers = addresses.iter().map(|address| {
-            let mut server = NameServerConfig::udp_and_tcp(address.ip());
-            for connection in &mut server.connections {
-                connection.port = address.port();
-            }
-            server
-        });
-        let config = ResolverConfig::from_name_servers(servers.collect());
-        let mut options = ResolverOpts::default();
-        options.timeout = QUERY_TIMEOUT;
-        Self::new(&config, options)
-    }
-
-    fn new(config: &ResolverConfig, mut options: ResolverOpts) -> Result<Self, DiscoveryError> {
-        options.cache_size = 0;
-        options.use_hosts_file = ResolveHosts::Never;
-        options.timeout = options.timeout.clamp(MIN_TIMEOUT, MAX_TIMEOUT);
-        options.attempts = 0;
-        let resolvers = config.name_servers().iter().map(|server| {
-            let config = ResolverConfig::from_name_servers(vec![server.clone()]);
-            let port = server.connections.first().map_or(53, |first| first.port);
-            TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-                .with_options(options.clone())
-                .build()
-                .map(|resolver| (SocketAddr::new(server.ip, port), resolver))
-        });
-        let search = match config.search() {
-            [] => config.domain().into_iter().map(Name::to_ascii).collect(),
-            domains => domains.iter().map(Name::to_ascii).collect(),
+    pub(super) fn at(addresses: &[SocketAddr]) -> Self {
+        let conf = Conf {
+            servers: addresses.to_vec(),
+            timeout: QUERY_TIMEOUT,
+            ..Conf::default()
         };
-        Ok(Self {
-            resolvers: resolvers.collect::<Result<_, _>>()?,
-            search,
-            ndots: options.ndots,
-        })
+        Self { conf }
     }
 
-    /// Queries one record type. The first server with an answer decides, and a negative answer
-    /// yields an empty list.
+    /// Queries one record type. A negative answer yields an empty list.
     pub(super) async fn query<T>(
         &self,
         name: &Name,
         kind: RecordType,
         read: impl Fn(&RData) -> Option<T>,
     ) -> Result<Vec<T>, DiscoveryError> {
-        let mut failure = None;
-        for (address, resolver) in (0..ROUNDS).flat_map(|_| &self.resolvers) {
-            let response = tokio::select! {
-                response = resolver.lookup(name.clone(), kind) => response,
-                Ok(Err(closed)) = probe(*address, name, kind) => Err(closed.into()),
+        // RFC 6761, section 6.3.
+        if name.is_localhost() {
+            let loopback = match kind {
+                RecordType::AAAA => RData::from(Ipv6Addr::LOCALHOST),
+                _ => RData::from(Ipv4Addr::LOCALHOST),
             };
-            match response {
-                Ok(found) => {
-                    let records = found.answers().iter();
-                    return Ok(records.filter_map(|record| read(&record.data)).collect());
+            return Ok(read(&loopback).into_iter().collect());
+        }
+        let mut query = Query::query(name.clone(), kind);
+        for _ in 0..MAX_QUERIES {
+            let response = self.first_response(&query).await?;
+            let data = || response.answers.iter().map(|record| &record.data);
+            let records: Vec<_> = data().filter_map(&read).collect();
+            // A recursive server has followed the aliases already.
+            let is_final = !records.is_empty() || response.metadata.recursion_available;
+            match data().next_back() {
+                Some(RData::CNAME(alias)) if !is_final => {
+                    query = Query::query(alias.0.clone(), kind);
                 }
-                Err(error) if error.is_no_records_found() => return Ok(Vec::new()),
-                Err(error) => failure = failure.or(Some(format!("{address}: {error}"))),
+                _ => return Ok(records),
+            }
+        }
+        Err(format!("DNS query failed for {name} {kind}: too many aliases").into())
+    }
+
+    /// The first server with an answer decides.
+    async fn first_response(&self, query: &Query) -> Result<Message, DiscoveryError> {
+        let mut failure = None;
+        for &server in (0..ROUNDS).flat_map(|_| &self.conf.servers) {
+            match self.exchange(server, query).await {
+                Ok(response) => return Ok(response),
+                Err(error) => failure = failure.or(Some(format!("{server}: {error}"))),
             }
         }
         let reason = failure.as_deref().unwrap_or("no name server is configured");
+        let (name, kind) = (query.name(), query.query_type());
         Err(format!("DNS query failed for {name} {kind}: {reason}").into())
+    }
+
+    async fn exchange(&self, server: SocketAddr, query: &Query) -> Result<Message, DiscoveryError> {
+        let mut request = Message::query();
+        request.metadata.recursion_desired = true;
+        request.add_query(query.clone());
+        let limit = self.conf.timeout;
+        let timed_out = |_| "request timed out";
+        let datagram = match self.conf.tcp {
+            true => None,
+            false => (timeout(limit, udp(server, &request)).await).map_err(timed_out)??,
+        };
+        let response = match datagram {
+            Some(response) => response,
+            None => (timeout(limit, tcp(server, &request)).await).map_err(timed_out)??,
+        };
+        match response.metadata.response_code {
+            _ if response.metadata.truncation => Err("the response is truncated".into()),
+            ResponseCode::NoError | ResponseCode::NXDomain => Ok(response),
+            code => Err(code.to_string().into()),
+        }
     }
 }
 
-/// Repeats a slow query on a connected socket, and returns the result of its receive. Hickory's
-/// sockets are not connected, so a closed port would cost the whole timeout for every name.
-async fn probe(
-    server: SocketAddr,
-    name: &Name,
-    kind: RecordType,
-) -> Result<io::Result<usize>, DiscoveryError> {
-    tokio::time::sleep(PROBE_DELAY).await;
+/// Returns `None` if the response is truncated or malformed, so that TCP is worth a try.
+async fn udp(server: SocketAddr, request: &Message) -> Result<Option<Message>, DiscoveryError> {
     let local: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((local, 0)).await?;
     socket.connect(server).await?;
-    let mut query = Message::query();
-    query.add_query(Query::query(name.clone(), kind));
-    let query = query.to_vec()?;
-    socket.send(&query).await?;
-    Ok(socket.recv(&mut [0; 512]).await)
+    let bytes = request.to_vec()?;
+    socket.send(&bytes).await?;
+    let mut buffer = vec![0; MAX_DATAGRAM];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        let datagram = &buffer[..length];
+        if datagram.starts_with(&request.metadata.id.to_be_bytes()) {
+            let response = decode(datagram, request).ok();
+            return Ok(response.filter(|response| !response.metadata.truncation));
+        }
+    }
 }
 
-/// Without a file, or a server in it, the C library queries this machine: see resolv.conf(5).
-#[cfg(target_os = "linux")]
-fn system_config() -> Result<(ResolverConfig, ResolverOpts), DiscoveryError> {
-    use hickory_resolver::system_conf::parse_resolv_conf;
-
-    let text = match std::fs::read("/etc/resolv.conf") {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-        read => read.map_err(|error| format!("failed to read /etc/resolv.conf: {error}"))?,
-    };
-    let with_local_server = |_| parse_resolv_conf([b"nameserver 127.0.0.1\n", &text[..]].concat());
-    Ok(parse_resolv_conf(&text).or_else(with_local_server)?)
+async fn tcp(server: SocketAddr, request: &Message) -> Result<Message, DiscoveryError> {
+    let bytes = request.to_vec()?;
+    let frame = [&u16::try_from(bytes.len())?.to_be_bytes()[..], &bytes].concat();
+    let mut stream = TcpStream::connect(server).await?;
+    stream.write_all(&frame).await?;
+    let mut buffer = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut buffer).await?;
+    decode(&buffer, request)
 }
 
-#[cfg(not(target_os = "linux"))]
-fn system_config() -> Result<(ResolverConfig, ResolverOpts), DiscoveryError> {
-    Ok(hickory_resolver::system_conf::read_system_conf()?)
+/// Decodes the response to a request. An error response need not repeat the question.
+fn decode(bytes: &[u8], request: &Message) -> Result<Message, DiscoveryError> {
+    let response = Message::from_vec(bytes)?;
+    let matches = response.metadata.id == request.metadata.id
+        && response.metadata.message_type == MessageType::Response
+        && (response.queries == request.queries
+            || response.queries.is_empty() && response.answers.is_empty());
+    match matches {
+        true => Ok(response),
+        false => Err("the response does not match the query".into()),
+    }
 }
