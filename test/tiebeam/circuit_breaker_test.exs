@@ -127,6 +127,23 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :closed
   end
 
+  @tag :extended
+  test "a trial that never ends is followed by another" do
+    breaker = start(failures: 1, cooldown: 0)
+    fail(breaker)
+    parent = self()
+
+    hang = fn ->
+      send(parent, :tried)
+      Process.sleep(:infinity)
+    end
+
+    start_supervised!({Task, fn -> CircuitBreaker.call(breaker, hang) end})
+    assert_receive :tried
+    eventually(fn -> CircuitBreaker.call(breaker, fn -> :pong end) == :pong end)
+    assert CircuitBreaker.state(breaker) == :closed
+  end
+
   test "retries stop when the breaker opens" do
     breaker = start(failures: 3)
     {:ok, attempts} = Agent.start_link(fn -> 0 end)

@@ -6,8 +6,14 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   # `phase` is `{:closed, consecutive_failures}`, `{:open, until}` or
   # `{:half_open, running, successes}`, which counts trial calls. `epoch` counts phase changes. It
   # doubles as a call's permit, because a result counts only in the phase that admitted the call.
+  #
+  # At `overdue_at`, the running trials start another cooldown. Their results still count, or a slow
+  # service could never close the breaker.
   @enforce_keys [:failures, :cooldown, :trials]
-  defstruct @enforce_keys ++ [phase: {:closed, 0}, epoch: 0]
+  defstruct @enforce_keys ++ [phase: {:closed, 0}, epoch: 0, overdue_at: 0]
+
+  # Minimum time that a trial gets, so that a short cooldown does not pile up slow calls.
+  @min_trial_time 1_000
 
   @type epoch :: non_neg_integer
   @type phase ::
@@ -19,24 +25,43 @@ defmodule Tiebeam.CircuitBreaker.Machine do
           cooldown: non_neg_integer,
           trials: pos_integer,
           phase: phase,
-          epoch: epoch
+          epoch: epoch,
+          overdue_at: integer
         }
 
   @doc "Admits a call, or returns the remaining cooldown."
   @spec admit(t, now :: integer) :: {:ok, epoch, t} | {:error, milliseconds :: non_neg_integer, t}
   def admit(%{phase: {:closed, _failures}} = machine, _now), do: {:ok, machine.epoch, machine}
 
-  def admit(%{phase: {:open, deadline}} = machine, now) when now < deadline,
-    do: {:error, deadline - now, machine}
+  def admit(machine, now) do
+    case {machine.phase, cooldown_end(machine, now)} do
+      {_phase, nil} ->
+        admit_trial(machine, now)
 
-  def admit(%{phase: {:open, _deadline}} = machine, now),
-    do: machine |> transition({:half_open, 0, 0}) |> admit(now)
+      {_phase, deadline} when now < deadline ->
+        {:error, deadline - now, machine}
 
-  def admit(%{phase: {:half_open, running, successes}, trials: trials} = machine, _now)
-      when running + successes < trials,
-      do: {:ok, machine.epoch, %{machine | phase: {:half_open, running + 1, successes}}}
+      {{:open, _deadline}, _over} ->
+        machine |> transition({:half_open, 0, 0}) |> admit_trial(now)
 
-  def admit(machine, _now), do: {:error, 0, machine}
+      {{:half_open, _overdue, n}, _over} ->
+        admit_trial(%{machine | phase: {:half_open, 0, n}}, now)
+    end
+  end
+
+  defp admit_trial(%{phase: {:half_open, running, n}, trials: trials} = machine, now)
+       when running + n < trials do
+    overdue_at = now + max(machine.cooldown, @min_trial_time)
+    {:ok, machine.epoch, %{machine | phase: {:half_open, running + 1, n}, overdue_at: overdue_at}}
+  end
+
+  defp admit_trial(machine, _now), do: {:error, 0, machine}
+
+  # The end of the cooldown that follows a failure or an overdue trial.
+  defp cooldown_end(%{phase: {:open, deadline}}, _now), do: deadline
+
+  defp cooldown_end(%{phase: {:half_open, running, _successes}} = machine, now),
+    do: if(running > 0 and now >= machine.overdue_at, do: machine.overdue_at + machine.cooldown)
 
   @doc "Records the result of a call; `:abandoned` says nothing about the service."
   @spec record_outcome(t, epoch, :succeeded | :failed | :abandoned, now :: integer) :: t
@@ -55,13 +80,13 @@ defmodule Tiebeam.CircuitBreaker.Machine do
         transition(machine, {:closed, 0})
 
       {{:half_open, running, n}, :succeeded} ->
-        %{machine | phase: {:half_open, running - 1, n + 1}}
+        %{machine | phase: {:half_open, max(running - 1, 0), n + 1}}
 
       {{:half_open, _, _}, :failed} ->
         open(machine, now)
 
       {{:half_open, running, n}, :abandoned} ->
-        %{machine | phase: {:half_open, running - 1, n}}
+        %{machine | phase: {:half_open, max(running - 1, 0), n}}
 
       _no_change ->
         machine
@@ -73,8 +98,9 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   @doc "Returns the state. An open breaker is half-open once the cooldown has elapsed."
   @spec state(t, now :: integer) :: Tiebeam.CircuitBreaker.state()
   def state(%{phase: {:closed, _}}, _now), do: :closed
-  def state(%{phase: {:open, deadline}}, now) when now < deadline, do: :open
-  def state(_machine, _now), do: :half_open
+
+  def state(machine, now),
+    do: if(now < (cooldown_end(machine, now) || now), do: :open, else: :half_open)
 
   defp open(machine, now), do: transition(machine, {:open, now + machine.cooldown})
 

@@ -26,6 +26,9 @@ pub struct BreakerSettings {
     pub pause: Duration,
     /// Number of trial calls allowed after the cooldown. The breaker closes if all succeed, and
     /// reopens if any fails. 0 is treated as 1. Default 1.
+    ///
+    /// A trial that outlasts the cooldown, and at least a second, starts another cooldown. It keeps
+    /// running, and its outcome still counts.
     pub trials: u32,
 }
 

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use super::BreakerSettings;
 
+/// Minimum time that a trial call gets, so that a short cooldown does not pile up slow calls.
+const MIN_TRIAL_TIME: Duration = Duration::from_secs(1);
+
 /// The state of a circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakerState {
@@ -36,6 +39,9 @@ enum State {
         running: u32,
         /// Trial calls that succeeded.
         successes: u32,
+        /// When the calls in progress are overdue, and another cooldown begins. Their outcomes
+        /// still count, or a slow peer could never close the breaker.
+        deadline: Duration,
     },
 }
 
@@ -59,20 +65,30 @@ impl Machine {
 
     /// Admits a call, or returns the remaining cooldown.
     pub(super) fn admit(&mut self, now: Duration) -> Result<Permit, Duration> {
-        if let State::Open { until } = self.state {
+        if let Some(until) = self.cooldown_end(now) {
             if now < until {
                 return Err(until - now);
             }
-            self.change(State::HalfOpen {
-                running: 0,
-                successes: 0,
-            });
+            match &mut self.state {
+                State::HalfOpen { running, .. } => *running = 0,
+                _ => self.change(State::HalfOpen {
+                    running: 0,
+                    successes: 0,
+                    deadline: now,
+                }),
+            }
         }
-        if let State::HalfOpen { running, successes } = &mut self.state {
+        if let State::HalfOpen {
+            running,
+            successes,
+            deadline,
+        } = &mut self.state
+        {
             if *running + *successes >= self.settings.trials {
                 return Err(Duration::ZERO);
             }
             *running += 1;
+            *deadline = now.saturating_add(self.settings.pause.max(MIN_TRIAL_TIME));
         }
         Ok(Permit { epoch: self.epoch })
     }
@@ -84,8 +100,10 @@ impl Machine {
         }
         match &mut self.state {
             State::Closed { failures } => *failures = 0,
-            State::HalfOpen { running, successes } => {
-                *running -= 1;
+            State::HalfOpen {
+                running, successes, ..
+            } => {
+                *running = running.saturating_sub(1);
                 *successes += 1;
                 if *successes >= self.settings.trials {
                     self.change(State::Closed { failures: 0 });
@@ -119,15 +137,28 @@ impl Machine {
         if permit.epoch == self.epoch
             && let State::HalfOpen { running, .. } = &mut self.state
         {
-            *running -= 1;
+            *running = running.saturating_sub(1);
         }
     }
 
     pub(super) fn state(&self, now: Duration) -> BreakerState {
+        match (&self.state, self.cooldown_end(now)) {
+            (State::Closed { .. }, _) => BreakerState::Closed,
+            (_, Some(until)) if now < until => BreakerState::Open,
+            _ => BreakerState::HalfOpen,
+        }
+    }
+
+    /// Returns the end of the cooldown that follows a failure or an overdue trial.
+    fn cooldown_end(&self, now: Duration) -> Option<Duration> {
         match self.state {
-            State::Closed { .. } => BreakerState::Closed,
-            State::Open { until } if now < until => BreakerState::Open,
-            State::Open { .. } | State::HalfOpen { .. } => BreakerState::HalfOpen,
+            State::Open { until } => Some(until),
+            State::HalfOpen {
+                running: 1..,
+                deadline,
+                ..
+            } if now >= deadline => Some(deadline.saturating_add(self.settings.pause)),
+            _ => None,
         }
     }
 
@@ -184,7 +215,7 @@ mod tests {
     }
 
     /// Under random events, no call is admitted during the cooldown, and a half-open breaker never
-    /// exceeds its trial limit.
+    /// exceeds its trial limit until a trial is overdue.
     #[test]
     fn invariants_hold_under_random_events() {
         for seed in 0..200 {
@@ -192,9 +223,13 @@ mod tests {
             let mut machine = Machine::new(SETTINGS);
             let mut now = Duration::ZERO;
             let mut running: Vec<(Permit, BreakerState)> = Vec::new();
+            let mut overdue_epoch = None;
             for step in 0..400 {
                 now += Duration::from_millis(random.below(4_000));
                 let before = machine.state(now);
+                if matches!(machine.state, State::HalfOpen { .. }) && before == BreakerState::Open {
+                    overdue_epoch = Some(machine.epoch);
+                }
                 let context = format!("seed {seed}, step {step}");
                 match random.below(5) {
                     0 | 1 => match machine.admit(now) {
@@ -224,7 +259,11 @@ mod tests {
                         permit.epoch == machine.epoch && *state == BreakerState::HalfOpen
                     })
                     .count();
-                assert!(trials <= SETTINGS.trials as usize, "{context}");
+                let is_overdue = overdue_epoch == Some(machine.epoch);
+                assert!(
+                    is_overdue || trials <= SETTINGS.trials as usize,
+                    "{context}"
+                );
             }
         }
     }
