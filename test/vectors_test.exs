@@ -52,6 +52,17 @@ defmodule VectorsTest do
     end)
   end
 
+  test "a comment in a hosts file hides no host behind a carriage return" do
+    read = &ErlangHosts.read(Support.Scratch.file(&1))
+    assert read.("'h1'.\r'h2'.\r% the\r% end\r") == {:ok, ["h1", "h2"]}
+    assert read.("% hosts\r\n'h1'.\r\n") == {:ok, ["h1"]}
+
+    for text <- ["% hosts\r'h1'.\r", "'h1'. % first\r'h2'.\r"] do
+      assert {:error, message} = read.(text)
+      assert message =~ "LF line ends"
+    end
+  end
+
   test "the backoff of polling matches the shared vectors" do
     replay("busy_poll.txt", fn [hits], poll ->
       polls = Stream.iterate(poll || %BusyPoll{}, &BusyPoll.received(BusyPoll.sent(&1)))

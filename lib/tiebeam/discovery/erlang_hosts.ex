@@ -61,10 +61,21 @@ defmodule Tiebeam.Discovery.ErlangHosts do
   end
 
   defp consult(nil) do
-    with terms when is_list(terms) <- :net_adm.host_file(), do: {:ok, terms}
+    homes = for {:ok, [home]} <- [:init.get_argument(:home)], directory <- home, do: directory
+
+    with {:ok, _terms, path} <-
+           :file.path_consult([~c"."] ++ homes ++ [:code.root_dir()], ~c".hosts.erlang"),
+         do: consult(path)
   end
 
-  defp consult(path), do: :file.consult(path)
+  # Only a line feed ends a comment.
+  defp consult(path) do
+    with {:ok, text} <- File.read(path) do
+      if text =~ ~r/%[^\n]*\r[ \t]*[^\s%]/,
+        do: {:error, "a comment hides the lines after it; save the file with LF line ends"},
+        else: :file.consult(path)
+    end
+  end
 
   defp check(term) do
     if problem = problem(term) do

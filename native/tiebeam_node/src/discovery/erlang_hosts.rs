@@ -90,10 +90,20 @@ impl ErlangHosts {
 /// not matter. The file is small, so a blocking read is acceptable.
 fn consult(path: &Path) -> Result<Vec<Term>, DiscoveryError> {
     let text = String::from_utf8_lossy(&std::fs::read(path)?).into_owned();
+    if text.lines().any(comment_hides_line) {
+        return Err("a comment hides the lines after it; save the file with LF line ends".into());
+    }
     Term::consult(&text).map_err(|error| match text.is_ascii() {
         true => error.into(),
         false => format!("{error}; save the file as UTF-8 without a byte-order mark").into(),
     })
+}
+
+/// Whether a comment runs past a carriage return into more than comments. Only a line feed ends it.
+fn comment_hides_line(line: &str) -> bool {
+    let comment = line.split_once('%').map_or("", |(_, comment)| comment);
+    let mut hidden = comment.split('\r').skip(1).map(str::trim_start);
+    hidden.any(|line| !line.is_empty() && !line.starts_with('%'))
 }
 
 /// Converts a term to a host name, or says why it is none.
@@ -166,6 +176,7 @@ mod tests {
         for same in [
             "'h1'.\n'h2'.\n",
             "'h1'.\r\n'h2'.\r\n",
+            "'h1'.\r'h2'.\r% the\r% end\r",
             "\n  'h1' .\n\n'h2'.",
             "'h1'.% the first\nh2.",
         ] {
@@ -183,6 +194,10 @@ mod tests {
             (b"\xef\xbb\xbf'h1'.\n", "byte-order mark"),
             // {1,file_io_server,invalid_unicode}
             (b"\xff\xfe'\0h\0", "UTF-8"),
+            // {ok,[]}
+            (b"% hosts\r'h1'.\r", "LF line ends"),
+            // {ok,[h1]}
+            (b"'h1'. % first\r'h2'.\r", "LF line ends"),
             // {ok,[[h1,h2]]}
             (b"['h1', 'h2'].\n", "is a list; write one host per line"),
         ] {
