@@ -35,8 +35,8 @@ mirror!(FailureTerm, CallFailure: NotDelivered, NoReceipt, Exited, Killed, Disco
 mirror!(PhaseTerm, Phase: Start, Continue, Run);
 mirror!(
     ExitTerm,
-    Exit: Normal, Shutdown, Crashed, Displaced, NameTaken, Ignored, StartFailed, MissingCode,
-    Interrupted
+    Exit: Normal, Shutdown, Aborted, Crashed, Displaced, NameTaken, Ignored, StartFailed,
+    MissingCode, Interrupted
 );
 
 /// Maximum depth of the supervision tree in which a failed start's cause is looked for.
@@ -76,6 +76,7 @@ fn classify_exit(reason: Term<'_>, term: FactsTerm) -> ExitTerm {
     match facts.classify() {
         Exit::Normal => ExitTerm::Normal,
         Exit::Shutdown => ExitTerm::Shutdown,
+        Exit::Aborted => ExitTerm::Aborted,
         Exit::Crashed => ExitTerm::Crashed,
         Exit::Displaced => ExitTerm::Displaced,
         Exit::NameTaken => ExitTerm::NameTaken,

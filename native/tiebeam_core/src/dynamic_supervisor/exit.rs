@@ -2,6 +2,17 @@
 
 use super::Exit;
 
+/// The details of `{shutdown, Detail}` that report success. A command exits with `{exited, 0}`.
+const DONE: [&str; 7] = [
+    "normal",
+    "ok",
+    "done",
+    "finished",
+    "complete",
+    "completed",
+    "exited",
+];
+
 /// The shape of an exit reason. The default is that of any other term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ExitReason<'a> {
@@ -70,7 +81,9 @@ impl<'a> ExitFacts<'a> {
             (_, Atom("shutdown" | "killed")) if self.is_link_warned => Exit::Interrupted,
             (_, Tagged("shutdown", "name_conflict")) => Exit::Displaced,
             (_, Tagged("shutdown", "registry_stopped" | "cluster_stopped")) => Exit::Interrupted,
-            (_, Atom("shutdown") | Tagged("shutdown", _)) => Exit::Shutdown,
+            (_, Atom("shutdown")) => Exit::Shutdown,
+            (_, Tagged("shutdown", detail)) if DONE.contains(&detail) => Exit::Shutdown,
+            (_, Tagged("shutdown", _)) => Exit::Aborted,
             _ => self.failure(),
         }
     }
@@ -98,7 +111,11 @@ mod tests {
             (Atom("ignore"), [Ignored, StartFailed, Crashed]),
             (Atom("killed"), [StartFailed, StartFailed, Crashed]),
             (Tagged("normal", ""), [StartFailed, StartFailed, Crashed]),
-            (Tagged("shutdown", ""), [StartFailed, Shutdown, Shutdown]),
+            (Tagged("shutdown", ""), [StartFailed, Aborted, Aborted]),
+            (
+                Tagged("shutdown", "done"),
+                [StartFailed, Shutdown, Shutdown],
+            ),
             (Tagged("shutdown", "killed"), [Interrupted; 3]),
             (
                 Tagged("shutdown", "name_conflict"),
@@ -127,7 +144,7 @@ mod tests {
             (Atom("shutdown"), Exit::Interrupted),
             (Atom("killed"), Exit::Interrupted),
             (Atom("normal"), Exit::Normal),
-            (Tagged("shutdown", "game_over"), Exit::Shutdown),
+            (Tagged("shutdown", "game_over"), Exit::Aborted),
             (Other, Exit::Crashed),
         ];
         for (reason, expected) in cases {

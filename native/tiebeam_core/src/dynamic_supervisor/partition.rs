@@ -153,6 +153,8 @@ enum Timer {
     Backoff(ChildId),
     /// A child that was failing has run for the restart period.
     Healthy(ChildId),
+    /// A child that was in a crash loop has had a stable run.
+    Stable(ChildId),
     RetryStore,
     /// A write has waited long enough for further changes.
     Flush(Job),
@@ -260,6 +262,7 @@ impl Partition {
         match timer {
             Timer::Backoff(id) => self.on_backoff(&id),
             Timer::Healthy(id) => self.on_healthy(&id),
+            Timer::Stable(id) => self.end_crash_loop(&id),
             Timer::RetryStore => self.retry_store_request(),
             Timer::Flush(job) => self.store.push_once(job),
             Timer::ReadReservation => self.store.push_once(Job::ReadReservation),

@@ -45,8 +45,11 @@ pub enum Restart {
 pub enum Exit {
     /// It exited with `normal`.
     Normal,
-    /// It exited with `shutdown` or `{shutdown, _}`.
+    /// It exited with `shutdown`, or with `{shutdown, Detail}` whose detail says that it is done.
     Shutdown,
+    /// It exited with any other `{shutdown, Detail}`, such as `{shutdown, econnrefused}`. It is
+    /// restarted as after `Shutdown`, but counts towards a crash loop.
+    Aborted,
     /// It exited with any other reason.
     Crashed,
     /// It was stopped because it lost a name conflict.
@@ -203,7 +206,7 @@ impl History {
             (Exit::Displaced | Exit::Interrupted, Restart::Temporary) => Verdict::Abandon,
             (_, Restart::Temporary) | (Exit::Normal, Restart::Transient) => Verdict::Delete,
             _ if releasing => Verdict::Keep,
-            (Exit::Shutdown, Restart::Transient) => Verdict::Delete,
+            (Exit::Shutdown | Exit::Aborted, Restart::Transient) => Verdict::Delete,
             (Exit::Ignored, _) if self.exited_here => Verdict::Abandon,
             (Exit::Displaced | Exit::Interrupted | Exit::NameTaken | Exit::Ignored, _) => {
                 self.conflicted(now, exit, context)

@@ -6,9 +6,10 @@ use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
-const EXITS: [Exit; 8] = [
+const EXITS: [Exit; 9] = [
     Exit::Normal,
     Exit::Shutdown,
+    Exit::Aborted,
     Exit::Crashed,
     Exit::Displaced,
     Exit::NameTaken,

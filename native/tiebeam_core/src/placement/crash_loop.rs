@@ -6,11 +6,11 @@
 use crate::time::{Duration, Instant};
 
 /// Work is failing after this many failures, without a stable run between them.
-const FAILURES: u32 = 3;
+pub(crate) const FAILURES: u32 = 3;
 
 /// A run of this length is stable, as for a supervised child. A singleton is down for its cooldown
 /// after each failure, so it needs up to twice as long.
-const STABLE_RUN: Duration = Duration::from_secs(5);
+pub(crate) const STABLE_RUN: Duration = Duration::from_secs(5);
 
 /// How long a report outlasts the time at which the work was due to start here. It may run on
 /// another node, which reports its own failures.
@@ -33,7 +33,8 @@ pub enum Event {
     Exceeded,
     /// Its next start is delayed by this time.
     Postponed(Duration),
-    /// It has exited on purpose, with `normal`, `shutdown` or `{shutdown, _}`.
+    /// It has exited on purpose: with `normal`, or as in
+    /// [`Exit::Shutdown`](crate::dynamic_supervisor::Exit::Shutdown).
     Finished,
     /// It was released or interrupted.
     Stopped,

@@ -52,7 +52,7 @@ impl Partition {
             self.on_child_left(id);
             return false;
         }
-        let restarts = matches!(exit, Exit::Normal | Exit::Shutdown)
+        let restarts = matches!(exit, Exit::Normal | Exit::Shutdown | Exit::Aborted)
             && child.futile_starts < MAX_FUTILE_STARTS
             && !forgets;
         if !restarts {

@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use super::casts::Casts;
 use super::{Reply, RequestId, Spec, State};
 use crate::dynamic_supervisor::{History, Restart};
+use crate::placement::crash_loop::FAILURES;
 use crate::time::{Duration, Instant};
 
 #[derive(Debug)]
@@ -47,6 +48,8 @@ pub(super) struct Child {
     pub(super) futile_starts: u8,
     pub(super) history: History,
     pub(super) health: Health,
+    /// Number of failures since the last stable run. It decides only whether the child is reported.
+    pub(super) recent_failures: u32,
 }
 
 /// The status of a child's specification in the store.
@@ -107,7 +110,18 @@ impl Child {
             casts: Casts::None,
             futile_starts: 0,
             health: Health::Healthy,
+            recent_failures: 0,
         }
+    }
+
+    /// Whether the child keeps failing by the rule for singletons, whatever its restart limit.
+    pub(super) fn is_in_crash_loop(&self) -> bool {
+        self.recent_failures >= FAILURES
+    }
+
+    /// Whether the child is shown as failing.
+    pub(super) fn is_reported(&self) -> bool {
+        self.health != Health::Healthy || self.is_in_crash_loop()
     }
 
     pub(super) fn uptime(&self, now: Instant) -> Duration {

@@ -119,7 +119,7 @@ pub enum Reply {
 /// Something to report about a child. A failure refers to the current `Exited` event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notice {
-    /// The child keeps failing, and is retried with backoff. Show it as failing, with the reason
+    /// The child keeps failing, and is retried. Show it as failing, with the reason
     /// and this number of failures. Repeated after each attempt; log only the first.
     Failing(u32),
     /// Like `Failing`, but the child fails to start with its state, which is kept until someone
@@ -138,7 +138,7 @@ pub enum Notice {
     NotDeleted,
     /// Its state was dropped.
     StateDropped(DropCause),
-    /// It crashed, and its state with it. Count that loss; the crash is logged already.
+    /// It crashed, and its state with it. Count and log that loss.
     CrashedWithState,
     /// It is killed while it stops, because its release timeout or the stop's time has run out.
     ShutdownCutShort,

@@ -6,6 +6,7 @@ use super::queue::Job;
 use super::release::ReleaseTimer;
 use super::{ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
 use crate::dynamic_supervisor::{Context, Exit, Restart, Verdict};
+use crate::placement::crash_loop::STABLE_RUN;
 use crate::time::Duration;
 
 /// A child whose backoff for a taken name has reached this length is failing.
@@ -15,6 +16,7 @@ impl Partition {
     pub(super) fn on_exited(&mut self, id: &ChildId, exit: Exit) {
         self.starting.remove(id);
         self.timers.cancel(&Timer::Healthy(id.clone()));
+        self.timers.cancel(&Timer::Stable(id.clone()));
         self.timers
             .cancel(&Timer::Release(ReleaseTimer::Kill(id.clone())));
         let child = self.children.get_mut(id);
@@ -93,7 +95,34 @@ impl Partition {
         let age = child.inherited_age.plus(uptime);
         let age = age.max(inherited.plus(self.now.since(since)));
         self.children.insert(id.clone(), child);
+        self.count_failure(id, exit, uptime, verdict);
         self.apply(id, exit, age, verdict);
+    }
+
+    /// Counts the failures after which a child is started again here.
+    fn count_failure(&mut self, id: &ChildId, exit: Exit, uptime: Duration, verdict: Verdict) {
+        if uptime >= STABLE_RUN || matches!(exit, Exit::Normal | Exit::Shutdown) {
+            self.end_crash_loop(id);
+        }
+        let is_retried = !matches!(verdict, Verdict::Delete | Verdict::Abandon | Verdict::Keep);
+        if let Some(child) = self.children.get_mut(id)
+            && is_failure(exit)
+            && is_retried
+            && self.release.is_none()
+        {
+            child.recent_failures = child.recent_failures.saturating_add(1);
+        }
+    }
+
+    pub(super) fn end_crash_loop(&mut self, id: &ChildId) {
+        let Some(child) = self.children.get_mut(id) else {
+            return;
+        };
+        let was_reported = child.is_reported();
+        child.recent_failures = 0;
+        if was_reported && !child.is_reported() {
+            self.notify(id, Notice::Recovered);
+        }
     }
 
     /// The circumstances of an exit. `child` must not be among `self.children`.
@@ -145,12 +174,18 @@ impl Partition {
             {
                 self.back_off(id, exit, Health::Failing, delay);
             }
-            Verdict::Keep | Verdict::Restart(Duration::ZERO) => {}
+            Verdict::Keep => {}
+            Verdict::Restart(delay)
+                if matches!(exit, Exit::NameTaken | Exit::Ignored) && delay >= LONG_CONFLICT =>
+            {
+                self.back_off(id, exit, Health::Failing, delay);
+            }
             Verdict::Restart(delay) => {
-                if matches!(exit, Exit::NameTaken | Exit::Ignored) && delay >= LONG_CONFLICT {
-                    self.back_off(id, exit, Health::Failing, delay);
-                } else {
+                if delay > Duration::ZERO {
                     self.set_timer(Timer::Backoff(id.clone()), delay);
+                }
+                if is_failure(exit) && self.children[id].is_in_crash_loop() {
+                    self.report_failure(id, exit);
                 }
             }
             Verdict::BackOff(delay) => self.back_off(id, exit, Health::Failing, delay),
@@ -182,11 +217,7 @@ impl Partition {
     fn back_off(&mut self, id: &ChildId, exit: Exit, health: Health, delay: Duration) {
         let delay = self.random.jitter(delay);
         self.set_timer(Timer::Backoff(id.clone()), delay);
-        let failures = self.children[id].history.reported_failures();
-        match exit == Exit::StartFailed && self.children[id].state.is_some() {
-            true => self.notify(id, Notice::Unreadable(failures)),
-            false => self.notify(id, Notice::Failing(failures)),
-        }
+        self.report_failure(id, exit);
         if let Some(child) = self.children.get_mut(id)
             && child.health < health
         {
@@ -196,6 +227,15 @@ impl Partition {
                 Health::GaveUp => self.notify(id, Notice::GaveUp),
                 Health::Healthy | Health::Failing => {}
             }
+        }
+    }
+
+    fn report_failure(&mut self, id: &ChildId, exit: Exit) {
+        let child = &self.children[id];
+        let failures = child.history.reported_failures().max(child.recent_failures);
+        match exit == Exit::StartFailed && child.state.is_some() {
+            true => self.notify(id, Notice::Unreadable(failures)),
+            false => self.notify(id, Notice::Failing(failures)),
         }
     }
 
@@ -220,7 +260,16 @@ impl Partition {
         child.needs_update |= !core::mem::take(&mut child.spec.failed_on).is_empty();
         if core::mem::replace(&mut child.health, Health::Healthy) != Health::Healthy {
             self.timers.cancel(&Timer::Backoff(id.clone()));
-            self.notify(id, Notice::Recovered);
+            if !child.is_reported() {
+                self.notify(id, Notice::Recovered);
+            }
         }
     }
+}
+
+fn is_failure(exit: Exit) -> bool {
+    matches!(
+        exit,
+        Exit::Crashed | Exit::Aborted | Exit::StartFailed | Exit::MissingCode
+    )
 }

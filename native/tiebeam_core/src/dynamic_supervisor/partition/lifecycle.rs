@@ -10,6 +10,7 @@ use super::mutation::Mutation;
 use super::queue::Job;
 use super::{ChildId, DropCause, Effect, Handoff, Notice, Partition, State, Timer};
 use crate::dynamic_supervisor::{History, MAX_STARTS};
+use crate::placement::crash_loop::STABLE_RUN;
 use crate::time::Duration;
 
 impl Partition {
@@ -53,7 +54,7 @@ impl Partition {
         if child.casts != Casts::None {
             self.notify(id, Notice::CastsDropped);
         }
-        if child.health != Health::Healthy {
+        if child.is_reported() {
             self.notify(id, Notice::Recovered);
         }
         // A stored state may belong to a successor, which only a load can tell.
@@ -132,14 +133,19 @@ impl Partition {
         (child.is_unsaved, child.is_stateless) = (false, !has_handoff);
         let is_adopted = core::mem::take(&mut child.is_adopted) && !is_new;
         let has_failed = child.health != Health::Healthy || !child.spec.failed_on.is_empty();
+        let is_in_crash_loop = child.is_in_crash_loop();
         // The name replicates while the child is being stored.
         self.effects.push(Effect::Register(id.clone()));
         if is_new {
             (child.record, child.history) = (Record::Creating, History::default());
             self.store.push_once(Job::Create(id.clone()));
+            self.end_crash_loop(id);
             self.recover(id);
         } else if has_failed {
             self.set_timer(Timer::Healthy(id.clone()), self.settings.limits.period);
+        }
+        if is_in_crash_loop && !is_new {
+            self.set_timer(Timer::Stable(id.clone()), STABLE_RUN);
         }
         if had_state {
             self.states.discard(id);

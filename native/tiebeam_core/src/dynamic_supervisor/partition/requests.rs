@@ -106,6 +106,7 @@ impl Partition {
             child.history = History::default();
             self.drop_state(id, DropCause::StartFailed);
             self.timers.cancel(&Timer::Backoff(id.clone()));
+            self.end_crash_loop(id);
             self.recover(id);
         }
         self.reply(request, id, Reply::Discarded);

@@ -250,6 +250,38 @@ fn first_report_counts_the_earlier_failures() {
 }
 
 #[test]
+fn child_within_its_restart_limit_is_failing_until_a_stable_run() {
+    let notices = |effects: Vec<Effect>| -> Vec<Notice> {
+        let notice = |effect| match effect {
+            Effect::Notify(_, notice) if notice != Notice::CrashedWithState => Some(notice),
+            _ => None,
+        };
+        effects.into_iter().filter_map(notice).collect()
+    };
+    for (exit, seconds, is_failing) in [
+        (Exit::Crashed, 1, true),
+        (Exit::Crashed, 4, true),
+        (Exit::Aborted, 3, true),
+        (Exit::Crashed, 5, false),
+        (Exit::Shutdown, 3, false),
+        (Exit::Normal, 3, false),
+    ] {
+        let mut host = Host::running(1, Restart::Permanent);
+        let mut seen = Vec::new();
+        for _ in 0..4 {
+            seen.extend(notices(host.pass(seconds)));
+            seen.extend(notices(host.fail(exit)));
+            host.started(0);
+        }
+        seen.extend(notices(host.pass(4)));
+        let expected = [Notice::Failing(3), Notice::Failing(4)];
+        assert_eq!(seen, expected[..2 * usize::from(is_failing)], "{exit:?}");
+        let recovered = Vec::from_iter(is_failing.then_some(Notice::Recovered));
+        assert_eq!(notices(host.pass(2)), recovered, "{exit:?}");
+    }
+}
+
+#[test]
 fn moved_child_is_failing_after_one_failure() {
     let mut host = Host::running(0, Restart::Permanent);
     let mut spec = spec(Restart::Permanent);
