@@ -12,7 +12,7 @@ defmodule Integration.MixedPlatformTest do
   @games 1..5
 
   setup do
-    platform = Platform.start("Kubernetes Deployment", File.read!("docs/mixed_cluster.md"))
+    platform = Platform.start("Kubernetes StatefulSet", File.read!("docs/mixed_cluster.md"))
     balancer = start_supervised!({Agent, fn -> %{pods: [], results: []} end}, id: :balancer)
     start_supervised!({Task, fn -> send_requests(balancer) end})
     site = %{platform: platform, balancer: balancer}
@@ -49,7 +49,12 @@ defmodule Integration.MixedPlatformTest do
     test "the Elixir side #{story}", site do
       stop(site, site.elixir, unquote(signal))
       assert Enum.all?(site.rust, &Platform.ready?/1)
-      elixir = start(site, :elixir, Enum.map(site.elixir, &(&1.n + unquote(offset))))
+
+      pods =
+        for %{n: n} <- site.elixir,
+            do: boot(site.platform, :elixir, n + unquote(offset), volume: n)
+
+      elixir = serve(site, pods)
       assert_whole(site, elixir, site.rust)
       # Only the quotes need the side that was down.
       assert Enum.uniq(failures(site)) -- [503] == []
@@ -65,8 +70,11 @@ defmodule Integration.MixedPlatformTest do
     pod
   end
 
-  defp start(site, side, numbers) do
-    pods = Platform.await_ready(for n <- numbers, do: boot(site.platform, side, n, []))
+  defp start(site, side, numbers),
+    do: serve(site, for(n <- numbers, do: boot(site.platform, side, n, [])))
+
+  defp serve(site, pods) do
+    pods = Platform.await_ready(pods)
     Agent.update(site.balancer, &%{&1 | pods: pods ++ &1.pods}, :infinity)
     pods
   end

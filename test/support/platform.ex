@@ -117,10 +117,6 @@ defmodule Support.Platform do
     manifest = platform.files["checkout.yaml"]
     env = pod_env(manifest, n)
 
-    # As the README of the manifests says for a cluster without persistent volumes.
-    voter = %{"TIEBEAM_NO_VOTE" => "false", "TIEBEAM_DATA_DIR" => ":memory:"}
-    env = if persistent?(platform), do: env, else: Map.merge(env, voter)
-
     {dns_ip, dns_port} = DnsServer.address(platform.dns)
     server = "nameserver=#{:inet.ntoa(dns_ip)}:#{dns_port}"
     specs = String.split(env["TIEBEAM_DISCOVER"], ",")

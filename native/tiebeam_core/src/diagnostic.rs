@@ -101,6 +101,8 @@ pub enum Diagnostic {
     GroupsSplit(Vec<NodeName>),
     /// This node exits as a voter, although the remaining nodes have no quorum without it.
     HandoverFailed,
+    /// This node may vote and has no data directory, although the given node has one.
+    DisklessVoter(NodeName),
     /// The voters are too far apart for a leader to keep its lease.
     #[non_exhaustive]
     HighLatency {
@@ -208,6 +210,7 @@ impl Diagnostic {
             Self::GroupStranded(_) => "group_stranded",
             Self::GroupsSplit(_) => "groups_split",
             Self::HandoverFailed => "handover_failed",
+            Self::DisklessVoter(_) => "diskless_voter",
             Self::HighLatency { .. } => "high_latency",
             Self::WitnessUnavailable { .. } => "witness_unavailable",
             Self::WitnessRecovered => "witness_recovered",
@@ -452,6 +455,11 @@ impl fmt::Display for Diagnostic {
                  node's, and that of {}. They merge only if each has a leader, and the discovery \
                  of each lists the other; follow \"Two groups\" in the Recovery guide",
                 Awaited(nodes, false)
+            ),
+            Self::DisklessVoter(node) => write!(
+                f,
+                "this node may vote and has no data directory, but {node} has one. It will not \
+                 start again beside that node; give it a data directory, or set `voter: false`"
             ),
             Self::HandoverFailed => f.write_str(
                 "timed out handing over this node's vote, so the remaining nodes have no quorum; \

@@ -504,7 +504,7 @@ pub(crate) fn report<'a>(env: Env<'a>, report: &Report) -> NifResult<Term<'a>> {
         Report::Stopped(stopped) => {
             let reason = match stopped {
                 Stopped::Fault(_) | Stopped::Unreadable(_) => atoms::fault(),
-                Stopped::Disk(_) => atoms::disk(),
+                Stopped::Disk(_) | Stopped::Diskless(_) => atoms::disk(),
                 Stopped::Left => atoms::left(),
             };
             (atoms::stopped(), reason, stopped.to_string()).encode(env)

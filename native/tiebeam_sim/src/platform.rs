@@ -22,7 +22,7 @@
 //! | `applications` | the scenario of [`World::mixed`] |
 //! | `accidents` | the scenarios of [`World::accident`] |
 //! | `workload`, `operators` | Kubernetes' controllers, and the scenarios of [`World::kubernetes`] |
-//! | `starts`, `restarts` | the sweep of [`World::first_start`] |
+//! | `starts`, `restarts`, `workers` | the sweep of [`World::first_start`] |
 //! | `stops` | the sweep of [`World::stopping`] |
 //! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `machines` | the state machine and the scenarios of [`World::machines`] |
@@ -44,6 +44,7 @@ mod starts;
 mod stops;
 mod transitions;
 pub(crate) mod witness;
+mod workers;
 mod workload;
 mod world;
 

@@ -1,4 +1,4 @@
-# Data directories that operators copy, or restore from a backup.
+# Data directories that operators copy, restore from a backup, or leave out.
 defmodule Tiebeam.Raft.DataDirTest do
   use Support.NodeCase
 
@@ -19,6 +19,17 @@ defmodule Tiebeam.Raft.DataDirTest do
 
   defp start(:rust, name, voters, directory),
     do: RustMember.start(name, join: voters -- [name], args: arguments(voters, directory))
+
+  # Returns a function that reads what the node says about itself.
+  defp start_diskless(:beam, name, seed) do
+    member = BeamMember.start(name, expect: 1..3, join: [seed], data_dir: :memory)
+    fn -> Beam.on(member, Tiebeam, :health, [@cluster]).reason || "" end
+  end
+
+  defp start_diskless(:rust, name, seed) do
+    member = RustMember.start(name, join: [seed], args: ~w(--expect 1..3))
+    fn -> OsProcess.output(member.process) end
+  end
 
   defp arguments(voters, directory),
     do: ["--profile", "fast", "--voters", Enum.join(voters, ","), "--data-dir", directory]
@@ -71,6 +82,20 @@ defmodule Tiebeam.Raft.DataDirTest do
       # The leader logs the stale directory.
       text = "#{c.node} has a stale data directory"
       eventually(fn -> logged?(a, text) or logged?(b, text) end)
+    end
+
+    test "a #{kind} voter without a disk is refused beside one", %{directory: directory} do
+      server_name = Net.name("a")
+
+      server =
+        BeamMember.start(server_name, expect: 1..3, join: [server_name], data_dir: directory)
+
+      written(server, "k", 1)
+
+      complaint = start_diskless(unquote(kind), Net.name("b"), server_name)
+      eventually(fn -> complaint.() =~ "`voter: false`" end)
+
+      written(server, "k", 2)
     end
 
     @tag :full

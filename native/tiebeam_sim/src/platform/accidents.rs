@@ -56,19 +56,16 @@ impl World {
         }
     }
 
-    fn start_rust_pod(&mut self, declines_vote: bool) -> Id {
+    fn start_rust_pod(&mut self) -> Id {
         let machine = self.new_pod(Kind::Rust);
-        self.start(Machine {
-            declines_vote,
-            ..machine
-        })
+        self.start(machine)
     }
 
     /// Splits the network, and starts a pod that bootstraps a younger group on the other side.
     fn start_second_group(&mut self, writes_keys: bool) -> Result<Id, Violation> {
         self.pass(Duration::from_secs(90))?;
         self.network.is_split = true;
-        let stray = self.start_rust_pod(false);
+        let stray = self.start_new(1)[0];
         (self.nodes[stray].side, self.nodes[stray].writes_keys) = (1, writes_keys);
         self.expect(Rule::Availability, 40, "each side works", |world| {
             world.singletons() == 2
@@ -98,7 +95,7 @@ impl World {
     /// A voter and a pod without a disk lose their quorum, and meet a working group. Only the voter
     /// keeps the children, which run again when a second voter returns.
     fn stragglers(&mut self, voters: &[Id]) -> Outcome {
-        let (group, diskless) = (self.nodes[voters[0]].group, self.start_rust_pod(true));
+        let (group, diskless) = (self.nodes[voters[0]].group, self.start_rust_pod());
         self.nodes[diskless].writes_keys = false;
         let working = self.start_second_group(false)?;
         voters[1..].iter().for_each(|&id| self.crash(id));
@@ -168,7 +165,7 @@ impl World {
     /// The voters keep dying in their boot, and a rollback replaces their pods and volumes one at a
     /// time. A Rust pod may hold the last copy.
     fn crash_loop(&mut self, mut crashing: Vec<Id>) -> Outcome {
-        let survivor = self.chance().then(|| self.start_rust_pod(false));
+        let survivor = self.chance().then(|| self.start_rust_pod());
         self.await_ready()?;
         self.nodes
             .iter_mut()
@@ -251,7 +248,7 @@ impl World {
     /// The voters and two Rust pods that do not vote stop one by one, and start in another order.
     fn stop_in_any_order(&mut self) -> Outcome {
         for _ in 0..2 {
-            self.start_rust_pod(true);
+            self.start_rust_pod();
         }
         self.await_ready()?;
         let pods = self.shuffled(self.running());

@@ -1,5 +1,6 @@
-//! Two applications share a cluster: one on the BEAM with volumes, and one in Rust without. Each
-//! has its own rollouts, and DNS lists both. Nothing that happens to one needs an operator.
+//! Two applications share a cluster: one on the BEAM with volumes, and one in Rust without disks or
+//! votes. Each has its own rollouts, and DNS lists both. Nothing that happens to one needs an
+//! operator. The first may get its volumes only in a rollout.
 
 use tiebeam_core::{Duration, Kind};
 
@@ -12,9 +13,17 @@ const APPLICATIONS: [Kind; 2] = [Kind::Beam, Kind::Rust];
 impl World {
     /// The applications deploy, roll back, crash and scale, down to zero.
     pub(super) fn two_applications(&mut self) -> Outcome {
+        let starts_in_memory = self.chance();
+        self.plan.has_volumes = !starts_in_memory;
         for kind in APPLICATIONS {
             let count = self.pick(1..=3);
             self.start_pods(kind, count);
+        }
+        if starts_in_memory {
+            self.counters.count("changes to disks");
+            self.await_ready()?;
+            self.plan.has_volumes = true;
+            self.roll_out(&[Kind::Beam])?;
         }
         for _ in 0..4 {
             self.await_durable_voters()?;
@@ -24,7 +33,7 @@ impl World {
                 1 => self.roll_out(&APPLICATIONS)?,
                 2 => self.roll_back(kind)?,
                 3 => self.crash_application(kind)?,
-                4 => self.scale_through_zero(kind)?,
+                4 => self.scale_through_zero(Kind::Rust)?,
                 _ => self.resize(kind)?,
             }
         }
@@ -42,6 +51,7 @@ impl World {
         Machine {
             kind,
             volume: machine.volume.filter(|_| kind == Kind::Beam),
+            declines_vote: kind == Kind::Rust,
             ..machine
         }
     }
@@ -139,7 +149,7 @@ impl World {
         self.await_ready()?;
         let pods = self.pods_of(Kind::Beam);
         let expected = pods.len().min(*self.plan.voters.end());
-        self.expect(Rule::Voters, 80, "the votes follow the disks", |world| {
+        self.expect(Rule::Voters, 80, "the pods with volumes vote", |world| {
             let mut cores = world.nodes.iter().filter_map(|node| node.core.as_ref());
             cores.all(|core| {
                 core.view().quorum().is_some_and(|quorum| {

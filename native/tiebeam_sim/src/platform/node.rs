@@ -36,6 +36,7 @@ pub(super) struct Machine {
     pub(super) address: usize,
     pub(super) volume: Option<usize>,
     pub(super) zone: Option<usize>,
+    pub(super) runs_raft: bool,
     pub(super) declines_vote: bool,
     pub(super) timing: Timing,
     pub(super) has_witness: bool,
@@ -154,7 +155,7 @@ impl World {
             seed: self.random.bits(),
             cluster: machine.cluster_id.to_owned(),
             join: self.plan.seeds.clone(),
-            leadership: Some(group::Config {
+            leadership: machine.runs_raft.then(|| group::Config {
                 member: volume.map_or_else(|| MemberId(self.random.bits()), |volume| volume.member),
                 voters: match &self.plan.named_voters[..] {
                     [] => Voters::Expect(*self.plan.voters.start()),
@@ -170,7 +171,8 @@ impl World {
             ..Config::new(name.clone(), id as u32, machine.kind)
         };
         let mut policy = Policy::default();
-        policy.max_voters = self.plan.is_range.then_some(*self.plan.voters.end());
+        let is_range = self.plan.is_range && machine.runs_raft;
+        policy.max_voters = is_range.then_some(*self.plan.voters.end());
         policy.zone = machine.zone.map(|zone| zone.to_string());
         policy.declines_vote = machine.declines_vote;
         policy.witness_timeout = machine.has_witness.then_some(self.plan.witness_timeout);
@@ -313,7 +315,7 @@ impl World {
     /// Asks for the singleton, and sometimes writes a key.
     pub(super) fn work(&mut self, id: Id) -> Outcome {
         let node = &self.nodes[id];
-        if node.is_stopping {
+        if node.is_stopping || !node.machine.runs_raft {
             return Ok(());
         }
         let is_asking = node

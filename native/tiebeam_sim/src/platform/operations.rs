@@ -30,6 +30,7 @@ impl World {
             address: self.free_address(),
             volume,
             zone: None,
+            runs_raft: true,
             declines_vote: false,
             timing: Timing::LAN,
             has_witness: self.plan.has_witness,

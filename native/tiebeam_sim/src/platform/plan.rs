@@ -12,6 +12,7 @@ use super::restarts::Restart;
 use super::starts::Start;
 use super::stops::Stop;
 use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
+use super::workers::WorkerStart;
 use super::workload::Controller;
 
 /// Seeds that differ by a multiple of this run the same scenario.
@@ -60,6 +61,7 @@ pub(super) enum Scenario {
     Workload(Controller),
     Start(Start),
     Restart(Restart),
+    Workers(WorkerStart),
     Rivals,
     Stop(Stop),
     Witness(WitnessScenario),

@@ -1,6 +1,6 @@
-//! A sweep over the starts of nodes with empty disks, while other listed nodes have the data. The
-//! disks were replaced after a power cut, or the nodes are new and have another cluster ID. They
-//! must not bootstrap a Raft group, however long that lasts.
+//! A sweep over the starts of empty nodes, while other listed nodes have the data. Their disks were
+//! replaced after a power cut, they have another cluster ID, or they have no disks and are behind a
+//! firewall. They must not bootstrap a Raft group, however long that lasts.
 
 use tiebeam_core::{Duration, Random};
 
@@ -14,12 +14,13 @@ const DELAYS: usize = 16;
 const DELAY_STEP: u64 = 10;
 /// The number of nodes with data at first, and the number that start with empty disks.
 const SIZES: [[usize; 2]; 7] = [[2, 1], [3, 1], [3, 2], [4, 3], [5, 1], [5, 2], [6, 3]];
-const FAULTS: [Fault; 5] = [
+const FAULTS: [Fault; 6] = [
     Fault::ReplacedDisks(Late::Vm),
     Fault::ReplacedDisks(Late::Application),
     Fault::ReplacedDisks(Late::Network),
     Fault::ReplacedDisks(Late::Host),
     Fault::ChangedId,
+    Fault::Firewall,
 ];
 /// The discoveries that list a node while it is down.
 const DISCOVERIES: [Discovery; 2] = [Discovery::Join, Discovery::Kubernetes];
@@ -34,6 +35,8 @@ enum Fault {
     ReplacedDisks(Late),
     /// New nodes have another cluster ID, until it is corrected.
     ChangedId,
+    /// Nodes without disks restart, and cannot reach the others for a while.
+    Firewall,
 }
 
 /// One point of the sweep.
@@ -45,7 +48,7 @@ pub(super) struct Restart {
     empty_nodes: usize,
     setting: Setting,
     discovery: Discovery,
-    /// Whether a voter without a disk starts after the nodes with empty disks.
+    /// Whether a voter without a disk starts after the empty nodes.
     has_worker: bool,
 }
 
@@ -61,6 +64,8 @@ impl Restart {
         let [size, empty_nodes] = SIZES[digit(SIZES.len())];
         let setting = match SETTINGS[digit(SETTINGS.len())] {
             Setting::Expect(count) => Setting::Expect(count.min(size)),
+            // The data ends with the named voters.
+            Setting::Named if fault == Fault::Firewall => Setting::Range,
             setting => setting,
         };
         Self {
@@ -77,7 +82,7 @@ impl Restart {
     pub(super) fn plan(self, random: &mut Random) -> Plan {
         let plan = Plan::starting(Scenario::Restart(self), self.setting, self.size, random);
         Plan {
-            has_volumes: true,
+            has_volumes: self.fault != Fault::Firewall,
             ..plan.discovering(self.discovery, self.size)
         }
     }
@@ -96,6 +101,7 @@ impl World {
         match restart.fault {
             Fault::ReplacedDisks(late) => self.replace_disks(restart, old, late),
             Fault::ChangedId => self.change_cluster_id(restart),
+            Fault::Firewall => self.restart_behind_firewall(restart, old),
         }
     }
 
@@ -135,7 +141,24 @@ impl World {
         if has_quorum {
             return self.await_ready();
         }
-        // Only a forced recovery would make the keys available again.
+        self.await_former_group()
+    }
+
+    fn restart_behind_firewall(&mut self, restart: Restart, old: Vec<Id>) -> Outcome {
+        let old = self.shuffled(old);
+        let (restarted, intact) = old.split_at(restart.empty_nodes);
+        self.network.isolated.extend(intact);
+        for &id in restarted {
+            self.exit_container(id, restart.discovery);
+            self.start_empty(self.nodes[id].machine.address, "default");
+        }
+        self.await_delay(restart, "default")?;
+        self.network.isolated.clear();
+        self.await_former_group()
+    }
+
+    fn await_former_group(&mut self) -> Outcome {
+        // Only a forced recovery may make the keys available again.
         self.history.keys.clear();
         self.expect(Rule::Availability, 100, "all find the group", |world| {
             (world.running().iter()).all(|&id| world.nodes[id].group.is_some())
@@ -172,7 +195,10 @@ impl World {
                 cluster_id,
                 ..self.new_machine()
             };
-            self.start(machine);
+            let worker = self.start(machine);
+            if self.plan.has_volumes && restart.setting != Setting::Named {
+                self.expect_refusal(worker)?;
+            }
         }
         self.pass(Duration::from_secs(restart.delay))
     }

@@ -40,6 +40,7 @@ impl World {
             Scenario::Workload(controller) => self.run_workload(controller),
             Scenario::Start(start) => self.run_start(start),
             Scenario::Restart(restart) => self.run_restart(restart),
+            Scenario::Workers(start) => self.run_worker_start(start),
             Scenario::Rivals => self.rival_initiators(),
             Scenario::Stop(stop) => self.run_stop(stop),
             Scenario::Witness(scenario) => self.run_witnessed(scenario),

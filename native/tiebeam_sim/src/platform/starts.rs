@@ -1,6 +1,7 @@
 //! A sweep over the first starts of a cluster. A node is late, by each delay up to 150 s, so that
 //! every wait of the bootstrap ends just before, at and just after its arrival. Others may follow
-//! it. The last seeds select [restarts](super::restarts), in which data exists.
+//! it. The last seeds select [restarts](super::restarts), in which data exists, and then starts
+//! beside [workers](super::workers).
 
 use std::fmt;
 
@@ -12,6 +13,7 @@ use super::network::Outage;
 use super::node::{Machine, Node};
 use super::plan::{Plan, Scenario};
 use super::restarts::{RESTARTS, Restart};
+use super::workers::{WORKER_STARTS, WorkerStart};
 use super::world::{Id, Outcome, World};
 
 const DELAYS: u64 = 151;
@@ -47,7 +49,7 @@ const FIRST_STARTS: u64 =
     DELAYS * (2 * SIZES.len() * LATE.len() * SETTINGS.len() * DISCOVERIES.len()) as u64;
 
 /// The number of starts. Seeds that differ by a multiple of this vary only the timing.
-pub const STARTS: u64 = FIRST_STARTS + RESTARTS;
+pub const STARTS: u64 = FIRST_STARTS + RESTARTS + WORKER_STARTS;
 
 /// How long after the late event an operator ends a wait that cannot end by itself. Covers DNS.
 const OPERATOR_DELAY: Duration = Duration::from_secs(30);
@@ -170,9 +172,10 @@ impl Start {
         self.has_bystander && self.looks_like_crash_loop() && (from..=until).contains(&at)
     }
 
-    /// Whether `expect:` is a number that suffices for two groups.
-    pub(super) const fn fits_twice(&self) -> bool {
-        matches!(self.setting, Setting::Expect(count) if 2 * count <= self.size)
+    /// Whether `expect:` is a number that suffices for two groups, and a listing may be incomplete.
+    pub(super) fn fits_twice(&self) -> bool {
+        self.discovery != Discovery::Join
+            && matches!(self.setting, Setting::Expect(count) if 2 * count <= self.size)
     }
 
     fn can_start_without(&self, late: &[usize]) -> bool {
@@ -185,13 +188,21 @@ impl Start {
 
     /// Whether punctual nodes without disks must get ready in time, however the others arrive.
     fn must_not_wait_for(&self, late: &[usize]) -> bool {
-        let needs_consent = !matches!(self.setting, Setting::Range | Setting::Expect(1));
-        needs_consent && self.discovery == Discovery::Join && self.can_start_without(late)
+        let is_unreachable = matches!(self.late, Late::Network | Late::Host);
+        let gives_up = match self.setting {
+            Setting::Range | Setting::Expect(1) => false,
+            Setting::Expect(_) => !is_unreachable,
+            Setting::Named => true,
+        };
+        gives_up && self.discovery == Discovery::Join && self.can_start_without(late)
     }
 }
 
 impl Plan {
     pub(super) fn first_start(seed: u64, random: &mut Random) -> Self {
+        if let Some(number) = (seed % STARTS).checked_sub(FIRST_STARTS + RESTARTS) {
+            return WorkerStart::new(number).plan(random);
+        }
         if let Some(number) = (seed % STARTS).checked_sub(FIRST_STARTS) {
             return Restart::new(number).plan(random);
         }

@@ -83,9 +83,9 @@ enum Disks {
     /// They end with their nodes.
     Ephemeral,
     None,
-    /// The servers have persistent ones, beside this many workers without.
-    Workers(usize),
-    /// The same with one worker, and a further node with `voter: false` that stops last.
+    /// A rollout gives them to nodes that had none.
+    Introduced,
+    /// Persistent ones, beside a node with `voter: false` that stops last.
     Console,
 }
 
@@ -126,7 +126,7 @@ impl Stop {
     }
 
     fn all() -> Vec<Self> {
-        use Disks::{Console, Ephemeral, Persistent, Workers};
+        use Disks::{Console, Ephemeral, Introduced, Persistent};
         use Operation::{FullStop, Rollout, ScaleDown};
 
         let first = Self {
@@ -138,14 +138,7 @@ impl Stop {
             grace_period: 0,
             time: 0,
         };
-        let all_disks = [
-            Persistent,
-            Ephemeral,
-            Disks::None,
-            Workers(1),
-            Workers(2),
-            Console,
-        ];
+        let all_disks = [Persistent, Ephemeral, Disks::None, Introduced, Console];
         let stops = std::iter::once(first)
             .flat_map(|it| [FullStop, Rollout, ScaleDown].map(|operation| Self { operation, ..it }))
             .flat_map(|it| (1..=5).map(move |size| Self { size, ..it }))
@@ -181,26 +174,22 @@ impl Stop {
     fn is_distinct(&self) -> bool {
         let stopping = self.size - usize::from(self.operation == Operation::ScaleDown);
         stopping >= self.slow.min_stopping()
-            && self.size > self.workers()
+            && (self.disks != Disks::Introduced || self.operation == Operation::Rollout)
             && (self.disks != Disks::Console || self.operation == Operation::FullStop)
             && (!self.has_witness || self.size <= 3)
-    }
-
-    const fn workers(&self) -> usize {
-        match self.disks {
-            Disks::Workers(count) => count,
-            Disks::Console => 1,
-            Disks::Persistent | Disks::Ephemeral | Disks::None => 0,
-        }
     }
 
     /// Shortens the stop if one node remains that gets the only vote no earlier than its end: a
     /// diskless node, or the last of three or more.
     fn leaving(mut self, remaining: usize) -> Self {
-        if remaining == 1 && (self.disks == Disks::None || self.size >= 3) {
+        if remaining == 1 && (!self.starts_with_disks() || self.size >= 3) {
             self.time = self.time.min(self.grace_period - LEAVE_MARGIN);
         }
         self
+    }
+
+    const fn starts_with_disks(&self) -> bool {
+        !matches!(self.disks, Disks::None | Disks::Introduced)
     }
 
     /// Whether a node's data outlasts it.
@@ -223,8 +212,7 @@ impl Plan {
         let voters = match random.below(4) {
             _ if has_named_voters => stop.size..=stop.size,
             _ if matches!(stop.operation, Operation::Save { .. }) => 1..=3,
-            // The servers are a majority.
-            0 if stop.size >= 3 && stop.size - stop.workers() >= 2 => 3..=3,
+            0 if stop.size >= 3 => 3..=3,
             1 => 1..=5,
             _ => 1..=3,
         };
@@ -234,7 +222,7 @@ impl Plan {
             voters,
             named_voters: names(if has_named_voters { stop.size } else { 0 }),
             renames: plan.renames && !has_named_voters,
-            has_volumes: stop.disks != Disks::None,
+            has_volumes: stop.starts_with_disks(),
             has_witness: stop.has_witness,
             // Within one region.
             round_trip: plan.round_trip.min(Duration::from_millis(40)),
@@ -271,14 +259,8 @@ impl World {
         if let Operation::Save { seconds, .. } = stop.operation {
             return self.save_in_full_stop(stop, Duration::from_secs(seconds));
         }
-        let servers = stop.size - stop.workers();
-        let mut nodes = self.start_new(servers);
-        if *self.plan.voters.start() <= servers {
-            self.await_ready()?;
-        }
-        for _ in 0..stop.workers() {
-            nodes.push(self.start_worker(false));
-        }
+        let nodes = self.start_new(stop.size);
+        self.await_ready()?;
         let console = (stop.disks == Disks::Console).then(|| self.start_worker(true));
         self.await_ready()?;
         // Outlasts every probation.
@@ -474,6 +456,7 @@ impl World {
     fn replace_in_turn(&mut self, stop: Stop, nodes: &[Id]) -> Outcome {
         let stop = stop.leaving(stop.size);
         let slow = self.pick_slow(stop, nodes);
+        self.plan.has_volumes |= stop.disks == Disks::Introduced;
         let interval = Duration::from_secs([0, 1, 5][self.pick(0..=2)]);
         for &id in nodes {
             if stop.keeps_volume(&self.nodes[id]) {
@@ -482,10 +465,7 @@ impl World {
                 let new = self.restart(id);
                 self.await_successor(new)?;
             } else {
-                let new = match self.nodes[id].machine.volume {
-                    Some(_) => self.start_new(1)[0],
-                    None => self.start_worker(false),
-                };
+                let new = self.start_new(1)[0];
                 self.await_successor(new)?;
                 if stop.size == 1 && stop.grace_period == GRACE_PERIODS[0] {
                     // The successor of an only node must complete its probation before the kill.
@@ -507,12 +487,6 @@ impl World {
     }
 
     fn scale_down(&mut self, stop: Stop, nodes: &[Id]) -> Outcome {
-        let mut nodes = nodes.to_vec();
-        // The last server gives its vote to workers only if it has the time to leave.
-        if stop.time + LEAVE_MARGIN > stop.grace_period {
-            let server = (nodes.iter()).position(|&id| self.nodes[id].machine.volume.is_some());
-            nodes.swap(server.unwrap_or(0), stop.size - 1);
-        }
         let count = self.pick(stop.slow.min_stopping()..=stop.size - 1);
         self.stop_together(stop.leaving(stop.size - count), &nodes[..count])?;
         self.watch_stops("the remaining nodes have no leader", Self::has_leader)

@@ -90,6 +90,7 @@ fn check_mixed_seeds(count: u64) {
     let (violations, counters) = run_mixed_seeds(crate::seed::first(), count);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     for event in crate::seed::required(&[
+        "changes to disks",
         "crashed applications",
         "rollbacks",
         "rollouts",
@@ -108,16 +109,6 @@ fn two_applications_are_independent_for_few_seeds() {
 #[ignore = "full tier"]
 fn two_applications_are_independent_for_many_seeds() {
     check_mixed_seeds(500);
-}
-
-#[test]
-fn ignored_disks_are_caught() {
-    assert!((0..16).any(|seed| {
-        let mut world = World::mixed(seed).mutated(|core| core.switch_off(Mutation::DisksIgnored));
-        world
-            .run()
-            .is_err_and(|violation| violation.rule == Rule::Voters)
-    }));
 }
 
 /// Three starting nodes beside two voters, and a new node that joins a neighbour's Raft group.

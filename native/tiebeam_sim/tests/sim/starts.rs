@@ -2,7 +2,7 @@
 
 use tiebeam_core::Cluster;
 use tiebeam_core::raft::Mutation;
-use tiebeam_sim::platform::{Rule, World, sweep_starts};
+use tiebeam_sim::platform::{Rule, STARTS, World, sweep_starts};
 
 fn check_every(step: u64) {
     let (violations, _) = sweep_starts(crate::seed::first(), step);
@@ -68,4 +68,17 @@ fn bootstrap_on_a_replaced_disk_is_caught() {
 fn bootstrap_with_a_changed_cluster_id_is_caught() {
     let mutant = |core: &mut Cluster| core.switch_off(Mutation::BootstrapsBesideOtherCluster);
     assert_caught(|| World::first_start(203_925), mutant, Rule::EmptyStore);
+}
+
+#[test]
+fn bootstrap_behind_a_firewall_is_caught() {
+    let mutant = |core: &mut Cluster| core.switch_off(Mutation::BootstrapsBehindFirewall);
+    assert_caught(|| World::first_start(203_938), mutant, Rule::EmptyStore);
+}
+
+#[test]
+fn server_starts_beside_any_workers() {
+    for seed in (STARTS - 288..STARTS).step_by(5) {
+        assert_eq!(World::first_start(seed).run(), Ok(()), "seed {seed}");
+    }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::name;
 use super::world::World;
 use crate::raft::group::{Condition, Readiness, Voters};
-use crate::{Contact, Diagnostic, Event};
+use crate::{Contact, Diagnostic, Duration, Event};
 
 /// A world without disks in which `old@h` has a group of its own, and is frozen.
 fn frozen_cluster() -> World {
@@ -54,12 +54,18 @@ fn bootstrap_waits_for_discovered_nodes() {
 }
 
 #[test]
-fn silent_discovery_delays_bootstrap_for_30_seconds() {
-    let mut world = frozen_cluster();
-    world.start("new@h", 1, &[]);
-    world.contact("new@h", Contact::Searching(true));
-    let elapsed = world.await_ready(&["new@h"]);
-    assert!((30_000..31_000).contains(&elapsed), "{elapsed} ms");
+fn only_named_voters_give_up_on_silent_seeds_and_discovery() {
+    for seeds in [&[][..], &["old@h"]] {
+        for voters in [Voters::Expect(1), Voters::Named([name("new@h")].into())] {
+            let mut world = frozen_cluster();
+            world.start_with("new@h", Some(voters.clone()), seeds);
+            world.contact("new@h", Contact::Searching(seeds.is_empty()));
+            world.run(29_000);
+            assert!(!world.is_ready("new@h"));
+            world.run(600_000);
+            assert_eq!(world.is_ready("new@h"), voters != Voters::Expect(1));
+        }
+    }
 }
 
 #[test]
@@ -86,15 +92,18 @@ fn known_cluster_prevents_second_bootstrap() {
 fn arriving_seeds_do_not_delay_a_bootstrap_again() {
     let nodes = ["a@h", "b@h", "c@h", "d@h", "e@h", "f@h", "g@h", "h@h"];
     let (first, late) = nodes.split_at(3);
+    let voters = Voters::Named(first.iter().copied().map(name).collect());
     let mut world = World::default().diskless();
     for node in late {
         world.add(node, None);
         world.node(node).frozen = true;
     }
-    first.iter().for_each(|node| world.start(node, 3, &nodes));
+    for node in first {
+        world.start_with(node, Some(voters.clone()), &nodes);
+    }
     for node in &late[..3] {
         world.run(20_000);
-        world.start(node, 3, &nodes);
+        world.start_with(node, Some(voters.clone()), &nodes);
     }
     world.run(5_000);
     assert!(first.iter().all(|node| world.is_ready(node)));
@@ -246,8 +255,9 @@ fn diskless_nodes_ignore_plain_and_absent_nodes() {
 }
 
 #[test]
-fn wait_for_seed_is_bounded_and_groups_merge() {
+fn wait_for_seed_can_be_bounded_and_groups_merge() {
     let mut world = frozen_cluster();
+    world.policy.bootstrap_timeout = Some(Duration::from_secs(30));
     world.start("new@h", 1, &["old@h"]);
     let elapsed = world.await_ready(&["new@h"]);
     assert!((30_000..31_000).contains(&elapsed), "{elapsed} ms");
@@ -309,8 +319,10 @@ fn empty_discovery_delays_a_lone_bootstrap() {
         view.unavailable_reason(),
         Some(format!("{:#}", Diagnostic::BootstrapUnlisted))
     );
-    let elapsed = world.await_ready(&["new@h"]);
-    assert!((19_000..20_000).contains(&elapsed), "{elapsed} ms");
+    world.run(100_000);
+    assert!(!world.has_group("new@h"));
+    world.list("new@h", &["new@h"]);
+    world.run_until(1_000, |world| world.has_group("new@h"));
 }
 
 #[test]

@@ -175,26 +175,42 @@ fn seed_that_has_replied_and_exited_is_awaited_again() {
 }
 
 #[test]
-fn diskless_voters_wait_once_they_have_met_a_disk() {
-    for expect in [1, 2] {
-        // The workers list the node that is down themselves, or only the server does.
-        for seeds in [&[NEW[0], OLD][..], &NEW[..1]] {
+fn diskless_voter_is_refused_beside_a_disk() {
+    // The worker's name decides who would propose the Raft group.
+    for (worker, expect) in [("a@w", 1), ("z@w", 1), ("a@w", 2), ("z@w", 2)] {
+        for has_group in [false, true] {
             let mut world = World::default();
-            world.start(NEW[0], expect, &[OLD]);
+            let servers = &NEW[..expect];
+            for server in servers {
+                world.start(server, expect, servers);
+            }
+            if has_group {
+                world.await_ready(servers);
+            }
             world.is_diskless = true;
-            for worker in &NEW[1..] {
-                world.start(worker, expect, seeds);
-            }
-            world.run(100_000);
-            for node in NEW {
-                assert!(!world.has_group(node), "{node}, {seeds:?}");
-                assert!(world.reason(node).contains("force_new_cluster"));
-                assert!(world.serves(node), "{node}, {seeds:?}");
-            }
-            world.kill(NEW[0]);
-            world.run(100_000);
-            assert!(!world.has_group(NEW[1]) && !world.has_group(NEW[2]));
+            world.start(worker, expect, servers);
+            world.run(5_000);
+            assert!(servers.iter().all(|server| world.is_ready(server)));
+            assert!(!world.is_ready(worker) && !world.serves(worker));
+            assert!(world.reason(worker).contains("`voter: false`"));
+
+            world.kill(worker);
+            world.policy.declines_vote = true;
+            world.start(worker, expect, servers);
+            world.await_ready(&[worker]);
         }
+    }
+}
+
+#[test]
+fn listed_members_without_raft_are_a_current_listing() {
+    for mut world in [World::default(), World::with_range()] {
+        let policy = core::mem::take(&mut world.policy);
+        world.start("worker@w", 0, &[]);
+        world.policy = policy;
+        world.start(NEW[0], 1, &[]);
+        world.list(NEW[0], &["worker@w"]);
+        assert!(world.await_ready(&NEW[..1]) < 2_000);
     }
 }
 

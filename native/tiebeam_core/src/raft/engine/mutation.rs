@@ -150,8 +150,8 @@ pub enum Mutation {
     ReadyWithoutGroup,
     /// A node gets a vote on which the quorum depends, before it has proven itself.
     NoProbation,
-    /// Voters are selected without regard to their disks.
-    DisksIgnored,
+    /// A node bootstraps after 30 s, although it cannot reach a seed.
+    BootstrapsBehindFirewall,
     /// Spreading the voters over the zones replaces a living voter before a dead one.
     ZonesBeforeLiveness,
     /// The Raft group shrinks as soon as a voter with a disk stops.
@@ -212,8 +212,6 @@ pub enum Mutation {
     ForeignRecordPersists,
     /// A voter keeps its vote until it resigns, however long its application takes to stop.
     SlowStopIgnored,
-    /// Diskless nodes that are shutting down take the votes of durable ones.
-    FullStopLosesDisks,
     /// A voter whose exit ends the quorum does not wait for the members that are still stopping.
     SavingMembersIgnored,
 }

@@ -1,6 +1,7 @@
 //! Announcements, in which each node advertises the Raft group that it belongs to or is waiting
 //! for.
 
+mod diskless;
 pub(super) mod identity;
 pub(super) mod too_old;
 
@@ -215,6 +216,10 @@ impl Group {
         let is_newly_bound = self.cx.accept_lease_offer(self.state.group(), &announce);
         let (member, record) = (announce.member, announce.record.clone());
         self.record_announcement(from, announce);
+        self.refuse_diskless_voter();
+        if self.state.is_stopped() {
+            return;
+        }
         let Self { cx, state, .. } = self;
         match record {
             Some(record) if record.agreed => self.on_group_announced(from, record),
@@ -231,6 +236,7 @@ impl Group {
             me.resolve_conflict(cx)
         });
         self.join_prevailing_group();
+        self.refuse_diskless_voter();
     }
 
     /// Handles an announcement from a node that is already in a Raft group.

@@ -9,7 +9,7 @@ mod slots;
 mod slow_stop;
 mod unreached;
 
-pub(crate) use full_stop::{LINGER, has_lingered, must_leave_vote_with};
+pub(crate) use full_stop::LINGER;
 pub(crate) use slots::is_replying;
 
 use super::state::context::Context;

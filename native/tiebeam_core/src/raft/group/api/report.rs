@@ -244,6 +244,8 @@ pub enum Stopped {
     Fault(Fault),
     /// The disk failed, or holds a copy of a running member's data.
     Disk(String),
+    /// The node may vote and has no data directory, and it started beside this node, which has one.
+    Diskless(NodeName),
     /// A received or stored snapshot failed to decode.
     Unreadable(SnapshotError),
     /// The node left.
@@ -259,6 +261,12 @@ impl fmt::Display for Stopped {
                 f,
                 "failed to load or persist the Raft state: {reason}; fix the disk and restart the \
                  node"
+            ),
+            Self::Diskless(other) => write!(
+                f,
+                "this node may vote and has no data directory, but {other} has one. After a power \
+                 cut this node could start first, with an empty store. Give it a data directory, \
+                 or set `voter: false` (`ClusterConfig::voter(false)`, `--no-vote`), and restart it"
             ),
             Self::Unreadable(error) => write!(
                 f,

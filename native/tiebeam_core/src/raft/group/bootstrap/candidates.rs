@@ -9,13 +9,16 @@ use crate::raft::engine::entry::MemberId;
 use crate::raft::group::api::config::Voters;
 use crate::raft::group::state::context::Context;
 
-/// The connected nodes that expect the same number or range of voters as this one.
+/// The connected nodes that expect the same number or range of voters as this one, and keep their
+/// data as it does.
 pub(super) fn waiting_peers(cx: &Context) -> impl Iterator<Item = &NodeName> {
     let max = *cx.voter_range().end();
     cx.peers.present().filter_map(move |(node, peer)| {
-        let range_start = peer.details().and_then(|details| details.range_start);
-        let expects = usize::from(peer.announcement.as_ref()?.expects);
-        (expects == max && range_start == cx.range_start()).then_some(node)
+        let announcement = peer.announcement.as_ref()?;
+        let is_alike = usize::from(announcement.expects) == max
+            && announcement.details.range_start == cx.range_start()
+            && announcement.details.durable == cx.maintenance.durable;
+        is_alike.then_some(node)
     })
 }
 

@@ -55,7 +55,7 @@ pub(crate) enum Evidence {
 /// How long each wait for other nodes lasts.
 #[derive(Debug, Clone)]
 pub(crate) struct Patience {
-    /// Whether the cluster uses data directories, so that every listed node may hold the data.
+    /// Whether this node may vote and has a data directory, so that every listed node may hold the data.
     pub(crate) has_disks: bool,
     /// The wait for a node that discovery lists.
     pub(crate) listed: Duration,
@@ -130,13 +130,6 @@ impl Stage {
 }
 
 impl Group {
-    /// Whether this node or a connected one has a data directory.
-    pub(crate) fn sees_disk(&self) -> bool {
-        let mut peers = self.cx.peers.announcements();
-        self.cx.maintenance.durable
-            || peers.any(|(_, peer)| peer.details().is_some_and(|it| it.durable))
-    }
-
     /// Whether a waiting peer may never get a Raft group by itself: its group has yielded, or it
     /// has given a promise to a node that is gone.
     pub(crate) fn is_stuck(&self, node: &NodeName) -> bool {
@@ -150,21 +143,20 @@ impl Group {
     }
 }
 
-/// `has_seen_disk` says whether this node, or any that it has met, has a data directory.
-pub(crate) fn patience(cx: &Context, state: &State, has_seen_disk: bool) -> Patience {
+pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
     if let Some(name) = state.stage().and_then(Stage::former_name) {
         return Patience {
             former_name: Some(name.clone()),
             ..Patience::default()
         };
     }
-    let default = match cx.has_predecessor_ended() && !has_seen_disk {
+    let default = match cx.has_predecessor_ended() && !cx.maintenance.durable {
         true => ENDED_GROUP_TIMEOUT,
         false => Duration::MAX,
     };
     let timeout = cx.policy.bootstrap_timeout.unwrap_or(default);
     let needs_no_consent = cx.voters == Voters::Expect(1);
-    let has_disks = has_seen_disk && !cx.policy.declines_vote;
+    let has_disks = cx.maintenance.durable && !cx.policy.declines_vote;
     let expects_data = has_disks || cx.range_start().is_some();
     let is_cautious = expects_data && !cx.policy.ready_when_alone && !cx.policy.declines_vote;
     // Named voters dial each other, and all consent, whatever discovery lists.
@@ -190,9 +182,13 @@ pub(crate) fn patience(cx: &Context, state: &State, has_seen_disk: bool) -> Pati
             true => Patience::TIMEOUT,
             false => timeout,
         },
-        configured: match expects_data {
-            true => timeout,
-            false => cx.policy.bootstrap_timeout.unwrap_or(Patience::TIMEOUT),
+        configured: match cx.voters {
+            // They all consent, so none of them still has the data.
+            Voters::Named(_) if !has_disks => {
+                cx.policy.bootstrap_timeout.unwrap_or(Patience::TIMEOUT)
+            }
+            _ if has_mutation(Mutation::BootstrapsBehindFirewall) => Patience::TIMEOUT,
+            _ => timeout,
         },
         boot: awaits_boot.then(|| down_timeout.min(BOOT_TIMEOUT)),
         outage: (is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),

@@ -32,7 +32,7 @@ use crate::raft::group::protocol::peers::Peer;
 use crate::raft::group::state::context::Context;
 use crate::raft::group::state::member::{Member, MemberStep};
 use crate::raft::group::state::{Departure, Flow, State};
-use crate::raft::group::voters::{LINGER, has_lingered};
+use crate::raft::group::voters::LINGER;
 use crate::raft::group::{Group, Timer};
 use crate::shutdown::{Progress, Step};
 use crate::time::{Duration, Instant};
@@ -173,9 +173,7 @@ impl MemberStep<'_> {
             voters.majority(cx.mutations, &me.engine.lost, is_up)
                 && !voters.majority(cx.mutations, &me.engine.lost, is_staying)
         };
-        self.voters.has_stayer(cx, me)
-            && (needs_own_vote(initial) || needs_own_vote(latest))
-            && !has_lingered(cx, me)
+        self.voters.has_stayer(cx, me) && (needs_own_vote(initial) || needs_own_vote(latest))
     }
 
     /// Whether this voter stays for the members that may still need the quorum to store states.

@@ -61,6 +61,8 @@ pub(crate) struct Context {
     pub(crate) is_saving: bool,
     /// See [`traffic`](crate::raft::group::health::traffic).
     pub(crate) accepts_traffic: bool,
+    /// Whether this node has warned that it votes without a disk, beside a node with one.
+    pub(crate) has_met_disk: bool,
     /// `None` unless the cluster watches for nodes that may already be in a Raft group.
     pub(crate) hold: Option<Hold>,
     /// The highest tokens of the groups that this node's must outdo. See

@@ -1,11 +1,11 @@
-//! Voter selection with a range, where not every node has a disk.
+//! Nodes with and without disks.
 
 use alloc::string::String;
 
 use super::members::{members, until_members};
-use super::net::{Net, Recorded, done, get, node, put, text};
+use super::net::{Net, Recorded, done, get, put, text};
 use crate::diagnostic::Diagnostic;
-use crate::raft::group::{Command, Phase, Read, Voters};
+use crate::raft::group::{Phase, Read, Voters};
 
 /// Starts nodes in turn, each once the previous one is ready.
 pub(super) fn join(net: &mut Net, names: &str) {
@@ -40,44 +40,43 @@ pub(super) fn assert_works(net: &mut Net, name: char) {
 }
 
 #[test]
-fn durable_nodes_get_their_votes_back() {
-    let mut net = cluster('a', "bcxy");
-    for (name, remaining) in [('a', "bcx"), ('b', "c"), ('c', "xy")] {
-        net.stop(name);
-        net.pass(1_000);
-        assert_eq!(voters(&net, 'x'), remaining);
+fn rolling_deploy_gives_a_cluster_its_disks() {
+    let mut net = cluster('x', "yz");
+    for (old, new) in [('x', "a"), ('y', "b"), ('z', "c")] {
+        join(&mut net, new);
+        net.pass(11_000);
+        let is_warning = |it: &&Recorded| matches!(it, Recorded::Log(Diagnostic::DisklessVoter(_)));
+        assert_eq!(net.outputs(old).filter(is_warning).count(), 1);
+        assert_works(&mut net, old);
+        net.stop(old);
     }
-    join(&mut net, "def");
-    until_members(&mut net, 'd', "def", "xy");
-    assert_works(&mut net, 'd');
-}
-
-#[test]
-fn sole_durable_node_restarts_without_the_diskless_ones() {
-    let mut net = cluster('a', "xy");
-    "axy".chars().for_each(|name| net.crash(name));
-    net.restart('a');
+    until_members(&mut net, 'a', "abc", "");
+    "abc".chars().for_each(|name| net.crash(name));
+    "abc".chars().for_each(|name| net.restart(name));
     assert_works(&mut net, 'a');
 }
 
 #[test]
-fn last_durable_voter_keeps_its_vote_in_a_full_stop() {
-    let mut net = cluster('a', "x");
-    net.with_group('x', |group, now| group.set_phase(now, Phase::Stopping));
-    net.with_group('a', |group, now| {
-        group.set_phase(now, Phase::Stopping);
-        group.leave(now);
+fn that_deploy_rolls_back_once_the_nodes_with_disks_have_stopped() {
+    let mut net = cluster('x', "yz");
+    for (old, new) in [('x', "a"), ('y', "b")] {
+        join(&mut net, new);
+        net.stop(old);
+    }
+    net.start_beside_group('x');
+    net.until("it is refused", |net| {
+        net.group('x').is_stopped().then_some(())
     });
-    net.pass(10_000);
-    net.stop('x');
-    net.stop('a');
-    net.restart('a');
-    assert_works(&mut net, 'a');
+    net.crash('x');
+    "ab".chars().for_each(|name| net.stop(name));
+    join(&mut net, "xy");
+    until_members(&mut net, 'x', "xyz", "");
+    assert_works(&mut net, 'x');
 }
 
 #[test]
 fn handover_takes_no_long_steps() {
-    let mut net = cluster('a', "x");
+    let mut net = cluster('a', "b");
     net.with_group('a', |group, now| group.leave(now));
     net.pass(1_000);
     assert!(!net.group('a').is_stopped() && !net.group('a').is_long());
@@ -86,42 +85,14 @@ fn handover_takes_no_long_steps() {
 #[test]
 fn only_a_failed_handover_is_logged() {
     for fails in [false, true] {
-        let mut net = cluster('a', "x");
+        let mut net = cluster('a', "b");
         if fails {
-            net.pause('x');
+            net.pause('b');
         }
         net.stop('a');
         let warning = Recorded::Log(Diagnostic::HandoverFailed);
         assert_eq!(net.outputs('a').any(|output| *output == warning), fails);
     }
-}
-
-#[test]
-fn durable_node_proves_itself_before_it_takes_all_votes() {
-    let mut net = cluster('x', "yz");
-    join(&mut net, "a");
-    net.pass(5_000);
-    assert_eq!(voters(&net, 'x'), "xyz");
-    until_members(&mut net, 'x', "a", "xyz");
-}
-
-#[test]
-fn lost_durable_voter_leaves_no_quorum_that_needs_a_diskless_one() {
-    let mut net = cluster('a', "bxy");
-    net.crash('b');
-    net.pass(65_000);
-    assert_eq!(voters(&net, 'a'), "a");
-}
-
-#[test]
-fn diskless_node_keeps_a_requested_vote_until_it_restarts() {
-    let mut net = cluster('a', "x");
-    done(net.call('x', Command::AddVoter(node('x'))));
-    net.pass(30_000);
-    assert_eq!(voters(&net, 'a'), "ax");
-    net.crash('x');
-    join(&mut net, "x");
-    until_members(&mut net, 'a', "a", "x");
 }
 
 #[test]

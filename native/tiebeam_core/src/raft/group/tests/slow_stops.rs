@@ -1,11 +1,9 @@
 //! Applications that are slow to stop. The simulator sweeps their times, also with a witness.
 
 use super::disks::{assert_works, cluster, join, voters};
-use super::net::{Net, Recorded, done, put};
-use crate::diagnostic::Diagnostic;
+use super::net::{Net, done, put};
 use crate::raft::Consensus;
 use crate::raft::group::Phase;
-use crate::shutdown::STALL_TIMEOUT;
 use crate::time::Duration;
 
 /// The applications of these nodes begin to stop.
@@ -37,33 +35,6 @@ fn kill(net: &mut Net, names: &str) {
 fn assert_restarts(net: &mut Net, names: &str) {
     names.chars().for_each(|name| net.restart(name));
     names.chars().for_each(|name| assert_works(net, name));
-}
-
-#[test]
-fn servers_keep_their_votes_beside_slow_diskless_nodes() {
-    for (servers, workers) in [("a", "x"), ("ab", "xy"), ("abc", "xyz")] {
-        let mut net = cluster('a', &[&servers[1..], workers].concat());
-        signal(&mut net, servers);
-        signal(&mut net, workers);
-        assert!(leave(&mut net, servers) < STALL_TIMEOUT.plus(Duration::from_secs(1)));
-        net.pass(90_000);
-        leave(&mut net, workers);
-        let warning = Recorded::Log(Diagnostic::HandoverFailed);
-        assert!(net.seen.iter().all(|(.., output)| *output != warning));
-        assert_restarts(&mut net, servers);
-    }
-}
-
-#[test]
-fn diskless_learner_takes_no_vote_before_it_can_announce_its_stop() {
-    let mut net = cluster('a', "bcx");
-    net.with_group('a', |group, now| group.leave(now));
-    net.pass(500);
-    signal(&mut net, "bcx");
-    leave(&mut net, "a");
-    net.pass(5_000);
-    leave(&mut net, "bcx");
-    assert_restarts(&mut net, "ab");
 }
 
 #[test]
@@ -217,26 +188,13 @@ fn stopping_voter_keeps_a_vote_that_the_quorum_can_spare() {
 }
 
 #[test]
-fn stopping_server_gives_way_to_no_diskless_or_starting_node() {
-    for (name, phase) in [('x', Phase::Running), ('d', Phase::Starting)] {
-        let mut net = cluster('a', "");
-        net.start_beside_group(name);
-        net.with_group(name, |group, now| group.set_phase(now, phase));
-        signal(&mut net, "a");
-        net.pass(30_000);
-        assert_eq!(voters(&net, 'a'), "a");
-    }
-}
-
-#[test]
-fn server_that_waits_for_a_diskless_successor_does_not_keep_its_leadership() {
-    let mut net = cluster('a', "bcx");
-    assert_eq!(net.leader(), Some('a'));
-    net.with_group('a', |group, now| group.leave(now));
-    net.pass(300);
-    assert!(matches!(net.leader(), Some('b' | 'c')));
-    assert!(leave(&mut net, "a") < Duration::from_secs(2));
-    assert_eq!(voters(&net, 'b'), "bcx");
+fn stopping_server_gives_way_to_no_starting_node() {
+    let mut net = cluster('a', "");
+    net.start_beside_group('d');
+    net.with_group('d', |group, now| group.set_phase(now, Phase::Starting));
+    signal(&mut net, "a");
+    net.pass(30_000);
+    assert_eq!(voters(&net, 'a'), "a");
 }
 
 #[test]

@@ -40,9 +40,6 @@ pub(super) enum Requester {
 pub(super) struct Reconfiguration {
     /// Members demoted by an admin request. The leader never promotes them automatically.
     pub(super) demoted: BTreeSet<MemberId>,
-    /// Members that this node has promoted on request. They keep their votes without a disk,
-    /// because an operator wants that.
-    pub(super) promoted: BTreeSet<MemberId>,
     pub(super) last_voters: BTreeSet<MemberId>,
     /// The change in progress.
     change: Option<RequestId>,
@@ -59,17 +56,6 @@ struct PendingChange {
     is_resignation: bool,
     /// When it was last received. Requesters retry for as long as they are interested.
     at: Instant,
-}
-
-impl Reconfiguration {
-    fn record_promotions(&mut self, current: &Configuration, present: &Present) {
-        self.promoted.retain(|&member| current.votes(member));
-        for pending in &self.admin_requests {
-            if let AdminRequest::AddVoter(node) = &pending.request {
-                self.promoted.extend(present.get(node));
-            }
-        }
-    }
 }
 
 impl VoterManager {
@@ -143,7 +129,6 @@ impl VoterManager {
         }
         let present = me.present(cx);
         self.complete_changes(cx, me, &present);
-        self.changes.record_promotions(me.configuration(), &present);
         // A change that currently lacks a quorum is rejected. It does not block the others, and is
         // retried on the next tick.
         for plan in [
@@ -159,13 +144,6 @@ impl VoterManager {
             if me.engine.change(cx.now, request, next).is_ok() {
                 self.changes.change = Some(request);
                 return;
-            }
-        }
-        if me.is_resigning() {
-            let learners = self.eligible_learners(cx, me, &present);
-            if let Some(successor) = full_stop::interim_leader(cx, me, &learners) {
-                // A refused transfer is retried on the next tick.
-                let _ = me.engine.transfer(cx.now, Some(successor));
             }
         }
     }

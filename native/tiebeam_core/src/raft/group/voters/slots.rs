@@ -13,7 +13,7 @@
 //! With [`Voters::Named`], voters are never replaced by other nodes. A named voter without a disk
 //! gives up its vote when it leaves, and requests it back when it returns.
 //!
-//! The leader may leave a slot vacant, so a learner with a disk requests one that stays so.
+//! The leader may leave a slot vacant, so a learner requests one that stays so.
 //!
 //! [`Maintenance::replace_after`]: crate::raft::group::Maintenance::replace_after
 
@@ -21,7 +21,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use super::selection::{Candidate, Seniority, Storage, select};
+use super::selection::{Candidate, Seniority, select};
 use super::{VoterManager, full_stop, probation, slow_stop};
 use crate::identity::NodeName;
 use crate::raft::engine::configuration::{Configuration, MAX_VOTERS};
@@ -82,7 +82,7 @@ impl VoterManager {
             Voters::Expect(_) => {
                 let without = |excluded: &BTreeSet<MemberId>| {
                     let (staying, learners) = (&staying - excluded, &learners - excluded);
-                    self.next_expected(cx, me, staying, learners, !outgoing.is_empty())
+                    Self::next_expected(cx, me, staying, learners, !outgoing.is_empty())
                 };
                 let usual = without(&BTreeSet::new());
                 let candidates = &staying | &learners;
@@ -100,7 +100,6 @@ impl VoterManager {
 
     /// Selects the voters among those that stay and the caught-up learners.
     fn next_expected(
-        &self,
         cx: &Context,
         me: &Member,
         staying: BTreeSet<MemberId>,
@@ -123,7 +122,7 @@ impl VoterManager {
         // An operator may have added voters beyond the maximum.
         let count = min..=max.max(staying.len());
         let select =
-            |kept| self.select_proven(cx, me, kept, &learners, count.clone(), has_outgoing);
+            |kept| Self::select_proven(cx, me, kept, &learners, count.clone(), has_outgoing);
         let mut voters = select(&kept);
         let (living, dead): (BTreeSet<_>, _) =
             kept.iter().partition(|&&voter| is_up(cx, me, voter));
@@ -134,15 +133,7 @@ impl VoterManager {
             voters = select(&living);
             lost.extend(dead);
         }
-        // A lost voter must not hold a slot that a living node was denied for want of a disk.
-        let is_denied = |member: &MemberId| is_diskless(cx, *member) && !voters.contains(member);
-        let is_limited_by_disks = voters.iter().any(|&voter| is_durable(cx, voter))
-            && living.iter().chain(&learners).any(is_denied);
-        let floor = match is_limited_by_disks {
-            true => min,
-            false => min_voters(cx, me).clamp(min, max),
-        };
-        let floor = floor.min(staying.len());
+        let floor = min_voters(cx, me).clamp(min, max).min(staying.len());
         voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
 
         match has_outgoing {
@@ -153,7 +144,6 @@ impl VoterManager {
 
     /// Selects the voters, without the candidates whose probation would put the quorum at risk.
     fn select_proven(
-        &self,
         cx: &Context,
         me: &Member,
         voters: &BTreeSet<MemberId>,
@@ -163,9 +153,9 @@ impl VoterManager {
     ) -> BTreeSet<MemberId> {
         let (mut voters, mut learners) = (voters.clone(), learners.clone());
         loop {
-            let candidates = self.candidates(cx, me, &voters, &learners);
+            let candidates = Self::candidates(cx, me, &voters, &learners);
             let has_choice = candidates.len() > 1;
-            let selected = select(candidates, count.clone(), me.allows_takeover(cx));
+            let selected = select(candidates, count.clone());
             let weakest = probation::weakest(cx, me, &selected, &voters, has_outgoing);
             let Some(weakest) = weakest.filter(|_| has_choice) else {
                 return selected;
@@ -176,7 +166,6 @@ impl VoterManager {
     }
 
     fn candidates<'a>(
-        &self,
         cx: &'a Context,
         me: &Member,
         voters: &BTreeSet<MemberId>,
@@ -190,13 +179,6 @@ impl VoterManager {
                     .zone_of(&node)
                     .filter(|_| !cx.mutations.contains(Mutation::ZonesIgnored)),
                 node,
-                storage: match storage(cx, member) {
-                    _ if cx.mutations.contains(Mutation::DisksIgnored) => Storage::Unknown,
-                    Storage::Diskless if self.changes.promoted.contains(&member) => {
-                        Storage::Unknown
-                    }
-                    storage => storage,
-                },
                 seniority: match voters.contains(&member) {
                     true if member == cx.member => Seniority::Leader,
                     true => Seniority::Voter,
@@ -217,11 +199,8 @@ impl VoterManager {
         me: &Member,
         present: &Present,
     ) -> BTreeSet<MemberId> {
-        let needs_disk = full_stop::keeps_votes_on_disks(cx, me);
         let eligible = present.iter().filter(|&(node, &member)| {
-            !me.configuration().votes(member)
-                && self.may_vote(cx, node, member)
-                && !(needs_disk && is_diskless(cx, member))
+            !me.configuration().votes(member) && self.may_vote(cx, node, member)
         });
         eligible.map(|(_, &member)| member).collect()
     }
@@ -248,7 +227,7 @@ impl VoterManager {
         }
         let mut learners = self.eligible_learners(cx, me, &me.present(cx));
         learners.retain(|&learner| me.stopping_for(cx, learner).is_none());
-        let selected = self.select_proven(cx, me, &voters, &learners, cx.voter_range(), false);
+        let selected = Self::select_proven(cx, me, &voters, &learners, cx.voter_range(), false);
         selected.len() > voters.len()
     }
 
@@ -256,11 +235,9 @@ impl VoterManager {
     pub(crate) fn request_promotion(&mut self, cx: &mut Context, me: &mut Member) {
         let configuration = me.configuration();
         let voters = configuration.voters().count();
-        // A request overrides the leader's preference for disks.
-        let may_request = cx.maintenance.durable;
         let free = match &cx.voters {
             Voters::Named(names) => voters < names.len(),
-            Voters::Expect(_) if self.wants_vote && may_request && self.has_vacancy(cx, me) => {
+            Voters::Expect(_) if self.wants_vote && self.has_vacancy(cx, me) => {
                 let vacant = *self.vacant.get_or_insert(cx.now);
                 // Stagger the learners' requests, so that one vacant slot gets one voter.
                 let before = configuration.learners().filter(|learner| {
@@ -364,23 +341,19 @@ pub(super) fn min_voters(cx: &Context, me: &Member) -> usize {
     MIN_SHRUNK_VOTERS - usize::from(me.allows_takeover(cx))
 }
 
-/// What a member last announced about its disk.
-fn storage(cx: &Context, member: MemberId) -> Storage {
+/// Whether a member has a data directory. `None` if its node has not announced itself.
+fn has_disk(cx: &Context, member: MemberId) -> Option<bool> {
     let announced = || Some(cx.peers.details(cx.peers.node_of(member)?)?.durable);
     let own = (member == cx.member).then_some(cx.maintenance.durable);
-    match own.or_else(announced) {
-        Some(true) => Storage::Durable,
-        Some(false) => Storage::Diskless,
-        None => Storage::Unknown,
-    }
+    own.or_else(announced)
 }
 
 pub(super) fn is_durable(cx: &Context, member: MemberId) -> bool {
-    storage(cx, member) == Storage::Durable
+    has_disk(cx, member) == Some(true)
 }
 
 pub(super) fn is_diskless(cx: &Context, member: MemberId) -> bool {
-    storage(cx, member) == Storage::Diskless
+    has_disk(cx, member) == Some(false)
 }
 
 /// Removes the voters that are down if the rest would have no quorum beside them. For a change that
@@ -407,11 +380,6 @@ pub(super) fn can_elect(
     let has_witness = voters.len() == 2 && me.allows_takeover(cx);
     let votes = voters.iter().filter(|&&voter| counts(voter)).count();
     2 * (votes + usize::from(has_witness)) > voters.len()
-}
-
-/// Whether these voters could restart the Raft group from their disks.
-pub(super) fn can_restart(cx: &Context, me: &Member, voters: &BTreeSet<MemberId>) -> bool {
-    can_elect(cx, me, voters, |voter| !is_diskless(cx, voter))
 }
 
 /// Whether a member is connected, and replies to this leader.

@@ -9,7 +9,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::probation;
-use super::slots::{can_elect, can_restart, is_up, with_living_quorum};
+use super::slots::{can_elect, is_diskless, is_up, with_living_quorum};
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
 use crate::raft::group::api::phase::Phase;
@@ -59,15 +59,12 @@ pub(super) fn safer_voters(
         let votes = me.configuration().votes(member);
         (votes, !has_successor(member), member == cx.member)
     });
-    // A durable voter that is killed can return, so it never leaves the group to diskless ones.
-    let needs_disks = can_restart(cx, me, usual);
     // A stopping application may need its quorum for a while, so even the only other candidate
     // must complete its probation.
     let current = me.configuration().voters().collect();
     let is_safer = |voters: &BTreeSet<MemberId>| {
         can_elect(cx, me, voters, is_running)
             && !is_more_fragile(cx, me, voters, usual)
-            && (!needs_disks || can_restart(cx, me, voters))
             && probation::weakest(cx, me, voters, &current, false).is_none()
     };
     (1..=stopping.len())
@@ -89,7 +86,7 @@ fn is_more_fragile(
         set.iter().all(survives)
     };
     // A diskless node can return to a pair, but a sole voter takes the data with it.
-    let is_new_sole_risk =
-        voters.len() == 1 && !(voters.is_subset(usual) && can_restart(cx, me, voters));
+    let may_be_sole = |voter| usual.contains(voter) && !is_diskless(cx, *voter);
+    let is_new_sole_risk = voters.len() == 1 && !voters.iter().all(may_be_sole);
     is_new_sole_risk || tolerates_a_crash(usual) && !tolerates_a_crash(voters)
 }

@@ -18,7 +18,6 @@ use crate::raft::group::protocol::message::{Binding, Reply, Tokens};
 use crate::raft::group::state::context::Context;
 use crate::raft::group::state::member::{Member, MemberStep};
 use crate::raft::group::state::{Flow, State};
-use crate::raft::group::voters::must_leave_vote_with;
 use crate::time::{Duration, Instant};
 
 /// How long after a failed call an expired record still counts as held. After an outage of the
@@ -228,8 +227,7 @@ impl Member {
         let (voter, since) = cx.witness.as_ref()?.missing?;
         let is_overdue = cx.now.since(since) >= cx.retry_delay()
             && self.engine.missing_voter(cx.now) == Some(voter);
-        let may_replace = || !self.is_leaving() && !must_leave_vote_with(cx, self, voter);
-        (is_overdue && may_replace() && self.uses_witness(cx, voter)).then_some(voter)
+        (is_overdue && !self.is_leaving() && self.uses_witness(cx, voter)).then_some(voter)
     }
 
     /// The highest token that this node knows of.
