@@ -69,7 +69,7 @@ defmodule Tiebeam.Metrics do
     members = Tiebeam.members(cluster)
     health = Tiebeam.health(cluster)
     metrics = Tiebeam.metrics(cluster)
-    {leader, term} = Table.Raft.leader(cluster)
+    {leader, term} = Table.Status.leader(cluster)
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
     IO.iodata_to_binary([
@@ -102,7 +102,7 @@ defmodule Tiebeam.Metrics do
       gauge(
         "unowned_work",
         "Number of rings, supervisors, pools and singletons that lack an owner",
-        length(Table.Status.get(cluster).unowned)
+        Enum.count(Table.Status.get(cluster).unowned, & &1.is_overdue)
       ),
       gauge(
         "health_multiplier",
@@ -131,7 +131,13 @@ defmodule Tiebeam.Metrics do
   defp raft(%{store: %{bytes: bytes, limit: limit}, quorum: quorum}) do
     zone_help = "1 if one of several zones holds a majority of the voters, otherwise 0"
 
+    quorum = quorum || %{voters: [], alive: 0, needed: 0, expected: 0}
+
     [
+      gauge("voters", "Number of voters, or 0 if they are unknown", length(quorum.voters)),
+      gauge("voters_alive", "Number of voters that are alive", quorum.alive),
+      gauge("voters_needed", "Number of voters that form a quorum", quorum.needed),
+      gauge("voters_expected", "Number of voters that are configured", quorum.expected),
       gauge("store_bytes", "Size of the keys and values in the store, in bytes", bytes),
       gauge("store_limit_bytes", "Maximum size of the keys and values, in bytes", limit),
       gauge("zone_majority", zone_help, flag(quorum[:majority_zone] != nil))

@@ -29,8 +29,9 @@ defmodule Tiebeam.Plug do
   ## Reading the page
 
   The header and the tab's title show the most serious problem, and all problems are listed below
-  the header. It is green only if the checks pass, all work runs, no voter is down, the store has
-  room, and no node is avoided because of a fault.
+  the header. It is green only if the checks pass, all work runs, the Raft group has all the voters
+  that its configuration calls for, the store has room, and no node is avoided because of a fault.
+  `/status` has the list under `problems`, and `tiebeam status` prints it.
 
   The page refreshes every 2 seconds, also in a hidden tab. It is marked as stale once a request
   fails, a proxy repeats a reply, or the data is 6 seconds old. That age includes any time for which
@@ -45,13 +46,15 @@ defmodule Tiebeam.Plug do
 
   ## Searching
 
-  The search covers all registered names, locks, singletons and children of dynamic supervisors,
-  with their scopes, supervisors and nodes. Type any part of a name, or paste it from the page:
+  The search covers all registered names, locks, singletons, rings, pools, dynamic supervisors and
+  their children, with their scopes, supervisors and nodes. It also covers this node's state
+  machines, work without an owner, and failing work with its exit reasons. Type any part of a name, or paste it from the page:
   both `corp\\émile` and `"CORP\\\\Émile"` find that name. Case, the encoding of accents and extra
   whitespace are ignored.
 
   A blank search lists the registered names. To select one kind of row, add `kind=singleton`,
-  `lock`, `failing`, `child` or `name` to `/names`.
+  `ring`, `pool`, `supervisor`, `state_machine`, `unowned`, `lock`, `failing`, `child` or `name` to
+  `/names`.
 
   A Rust node gives the same results, except that it cannot use a struct's own `Inspect`
   implementation.

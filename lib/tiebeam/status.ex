@@ -2,18 +2,38 @@ defmodule Tiebeam.Status do
   @moduledoc """
   This node's view of the cluster, for an operator. It is read from local tables, so it is
   available without a quorum. `Tiebeam.Plug` serves it as a web page.
+
+  ## Failing work
+
+  [Monitoring](monitoring.md#failing-work) says when work is failing. These exits do not count as
+  crashes, because the work has finished:
+
+  - `:normal` and `:shutdown`. But a singleton or pool worker of `type: :supervisor` that exits with
+    `:shutdown` has failed, because that is how it gives up.
+  - `{:shutdown, detail}`, where `detail` is `:normal`, `:ok`, `:done`, `:finished`, `:complete` or
+    `:completed`, or a tuple that starts with one of these.
+  - The exit of a `Tiebeam.Command` with status 0.
+
+  The report ends with a run of 5 s, or when you stop the work. Except for a supervised child, it
+  also ends with a successful start after failed starts, or 15 s after the work was due to restart
+  on that node.
+
+  ## Missing voters
+
+  The status warns while the Raft group has fewer voters than `voters:` or `expect:` calls for. A
+  range calls for its lower end. But if the range allows three voters, two without a witness call
+  for the third, because the loss of either stops both.
   """
 
-  alias Tiebeam.Plug.Health
-  alias Tiebeam.Status.{Inventory, JSON, Recovery, Text}
-  alias Tiebeam.Table
+  alias Tiebeam.{Native, Table}
+  alias Tiebeam.Status.{Checks, Inventory, JSON, Names, Recovery, Text}
 
   @counters ~w(sent sent_bytes received received_bytes probes probes_failed suspicions
                deaths evictions contested)a
 
   @doc """
-  Prints the checks, the Raft group, the members, the singletons, this node's state machines and
-  the failing work. In a release:
+  Prints the checks, the problems that the status page lists, the Raft group, the members, the
+  singletons, this node's state machines and the failing work. In a release:
 
       bin/my_app rpc 'Tiebeam.Status.print(MyApp.Cluster)'
 
@@ -25,16 +45,19 @@ defmodule Tiebeam.Status do
   """
   @spec print(Tiebeam.name()) :: :ok
   def print(cluster) do
-    status = read(cluster, Health.init(cluster: cluster))
+    status = read(cluster)
     {log, command} = Recovery.read(cluster)
     IO.write([Text.format(status, Tiebeam.health(cluster)[:reason], log), Text.recovery(command)])
   end
 
   # Returns the same shape as a Rust node's `/status`.
   @doc false
-  @spec read(Tiebeam.name(), Health.options()) :: JSON.t()
-  def read(cluster, checks) do
-    [unhealthy, not_ready] = Health.failures(checks)
+  @spec read(Tiebeam.name(), readiness :: map) :: JSON.t()
+  def read(cluster, %{members: members, leader: leader?} \\ %{members: 1, leader: false}) do
+    unhealthy = Checks.failures(cluster, :health)
+    waits = List.first(Checks.failures(cluster, {:ready, members, leader?}))
+    membership = membership(cluster, unhealthy)
+    inventory = Inventory.scan(cluster)
     uptime = System.monotonic_time() - :erlang.system_info(:start_time)
 
     %{
@@ -43,16 +66,47 @@ defmodule Tiebeam.Status do
       uptime: System.convert_time_unit(uptime, :native, :millisecond) / 1000,
       connected: Enum.sort(Node.list()),
       processes: :erlang.system_info(:process_count),
-      cluster: Map.merge(membership(cluster, unhealthy), Inventory.read(cluster)),
-      waits: List.first(not_ready)
+      cluster: Map.merge(membership, Inventory.truncate(inventory)),
+      waits: waits,
+      problems: problems(cluster, membership, inventory, waits)
     }
+  end
+
+  defp problems(cluster, %{quorum: quorum, store: store} = membership, inventory, waits) do
+    texts = fn nodes -> Enum.map(nodes, &Atom.to_string/1) end
+
+    with_status = fn status ->
+      for(%{status: ^status} = it <- membership.members, do: "#{it.node}")
+    end
+
+    shares = Enum.flat_map(inventory.placement, & &1.nodes)
+
+    Native.status_problems(%{
+      node: "#{node()}",
+      unhealthy: membership.health.troubles,
+      not_ready: waits,
+      unavailable: membership.unavailable,
+      has_leader: membership.leader != nil,
+      voters: quorum && %{quorum | voters: texts.(quorum.voters), lost: texts.(quorum.lost)},
+      outdated: texts.(Table.Status.get(cluster).outdated),
+      alive: with_status.(:alive),
+      suspects: with_status.(:suspect),
+      avoided: for(it <- shares, it.reason not in [nil, :operator], do: "#{it.node}"),
+      failing: inventory.failing,
+      machines:
+        for({name, error} <- Table.Machines.failing(cluster), do: {Names.text(name), error}),
+      unowned: for(it <- inventory.unowned, do: {"#{it.kind}", it.name, it.children || 0}),
+      halted: for(it <- inventory.singletons, it.state != :active, do: {it.name, "#{it.state}"}),
+      witness_error: membership[:witness][:error],
+      store: store && {store.bytes, store.limit}
+    })
   end
 
   defp membership(cluster, troubles) do
     # First, so that the rest is no older than this says.
     overdue = Table.Status.overdue(cluster)
     members = Tiebeam.members(cluster)
-    {leader, term} = Table.Raft.leader(cluster)
+    {leader, term} = Table.Status.leader(cluster)
     {voters, learners} = Table.Raft.members(cluster)
 
     %{quorum: quorum, store: store, zones: zones} = Table.Status.get(cluster)

@@ -22,9 +22,6 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   notices of a kind. One fault can affect thousands of children.
   """
   @spec notify(Config.t(), manager :: pid, Registry.name(), notice, cause) :: term
-  def notify(config, _manager, _id, :crashed_with_state, _cause),
-    do: count(config, :states, 1, :crash)
-
   def notify(config, manager, id, notice, cause) do
     case {notice, cause} do
       {:gave_up, {_exit, reason}} -> emit(config, :gave_up, id, reason)
@@ -36,6 +33,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     end
 
     with {:state_dropped, reason} <- notice, do: count(config, :states, 1, loss(reason, cause))
+    if notice == :crashed_with_state, do: count(config, :states, 1, :crash)
 
     kind =
       if match?({:failing, {:missing_code, _}}, {notice, cause}), do: :missing_code, else: notice
@@ -169,6 +167,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       "after a pause or a netsplit these are copies, whose changes will be dropped; " <>
       @pause_remedy
   end
+
+  defp text(:crashed_with_state, children, _cause),
+    do: "lost the state of #{children} in a crash; each restarts without its state, if at all"
 
   defp text(:copy_stopped, children, _cause) do
     "stopped a copy of #{children} and dropped its state: another node has run the same child " <>

@@ -6,12 +6,9 @@ defmodule Tiebeam.Placement.Failing do
   #
   # The caller must not block, so changes are asynchronous. It ignores their replies.
 
-  alias Tiebeam.{Registry, Table}
+  alias Tiebeam.{Native, Registry, Table}
 
   @scope :tiebeam_failing
-
-  # Maximum size of a reason, in bytes. An outage can make all work fail.
-  @max_reason 500
 
   @typedoc """
   `since` is when it was first listed, in milliseconds since the Unix epoch. `stored_state` is set
@@ -43,11 +40,5 @@ defmodule Tiebeam.Placement.Failing do
   end
 
   @spec format(exit_reason :: term) :: String.t()
-  def format(reason), do: reason |> Exception.format_exit() |> truncate()
-
-  defp truncate(<<head::binary-size(@max_reason), _rest::binary>>) do
-    with {_incomplete, valid, _rest} <- :unicode.characters_to_binary(head), do: valid
-  end
-
-  defp truncate(text), do: text
+  def format(reason), do: reason |> Exception.format_exit() |> Native.reason_text()
 end

@@ -15,7 +15,7 @@ defmodule Tiebeam.Plug.Health do
   | path | response | for |
   |---|---|---|
   | `/serving` | 200 from when this node has joined its cluster until it shuts down | load balancers and readiness probes |
-  | `/health` | 200 unless this node is overloaded, cannot use its Raft group, has work that keeps failing, or sees children whose code is missing | alerts |
+  | `/health` | 200 unless this node is overloaded, cannot use its Raft group, has work that keeps failing or a state machine that does not run, or sees children whose code is missing | alerts |
   | `/ready` | 200 if this node can take work, and the next node may restart | restart scripts |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` | Prometheus |
 
@@ -64,9 +64,8 @@ defmodule Tiebeam.Plug.Health do
   # Plug is not a dependency: an application that uses this plug has it.
   @compile {:no_warn_undefined, Plug.Conn}
 
-  alias Tiebeam.{Arguments, Metrics, Native, Table}
-  alias Tiebeam.DynamicSupervisor.Failing
-  alias Tiebeam.Registry.Reads.Scan
+  alias Tiebeam.{Arguments, Metrics, Table}
+  alias Tiebeam.Status.Checks
 
   @paths [:serving, :health, :ready, :metrics]
 
@@ -75,7 +74,7 @@ defmodule Tiebeam.Plug.Health do
   @text "text/plain; charset=utf-8"
 
   @typedoc "The validated options."
-  @opaque options :: map
+  @type options :: map
 
   @typedoc "The response to a request for one of the paths."
   @type response :: {status :: 200 | 503, content_type :: String.t(), body :: String.t()}
@@ -187,69 +186,9 @@ defmodule Tiebeam.Plug.Health do
 
   defp run_check(%{cluster: cluster} = options, check) do
     if_running(options, fn ->
-      health = Tiebeam.health(cluster)
-      outcomes = outcomes(cluster, observation(cluster), check)
-      status = if outcomes == [:ok], do: 200, else: 503
-
-      {status, @text,
-       Enum.map_join(outcomes, &(subject(&1) <> describe(&1, check, health) <> "\n"))}
+      {passes?, text} = Checks.run(cluster, check)
+      {if(passes?, do: 200, else: 503), @text, text}
     end)
-  end
-
-  @doc false
-  # Returns the reasons why `/health` and `/ready` fail, for the status page.
-  @spec failures(options) :: [[String.t()]]
-  def failures(%{cluster: cluster} = options) do
-    health = Tiebeam.health(cluster)
-    observation = observation(cluster)
-
-    for check <- [:health, ready(options)] do
-      for outcome <- outcomes(cluster, observation, check),
-          outcome != :ok,
-          do: describe(outcome, check, health)
-    end
-  end
-
-  defp outcomes(cluster, observation, :health) do
-    observation = %{observation | has_missing_code: Failing.missing_code?(cluster)}
-
-    with [] <-
-           Native.health_troubles(observation, failing_work(cluster), unreadable_state(cluster)),
-         do: [:ok]
-  end
-
-  defp outcomes(_cluster, observation, check), do: [Native.health_check(observation, check)]
-
-  defp failing_work(cluster) do
-    for {kind, name, _slot, node, _metadata} <- Scan.failing_work(cluster),
-        node == node(),
-        uniq: true,
-        do: "#{kind} #{inspect(name)}"
-  end
-
-  # Returns the arguments of `tiebeam discard` for the first work that fails with its state.
-  defp unreadable_state(cluster) do
-    partitions =
-      for {:ring, name, slot, node, %{stored_state: true}} <- Scan.failing_work(cluster),
-          node == node(),
-          do: [name, slot]
-
-    children =
-      for {name, id, _node, %{stored_state: true}} <- Scan.failing(cluster), do: [name, id]
-
-    with [_name, _id] = first <- Enum.min(partitions ++ children, fn -> nil end),
-         do: Enum.map_join(first, " ", &argument/1)
-  end
-
-  # Quotes a name or an ID for a shell. The CLI reads Erlang's syntax.
-  defp argument(term) do
-    if (is_integer(term) or is_atom(term) or is_binary(term)) and
-         "#{term}" =~ ~r"\A[A-Za-z0-9_.:/-]+\z" do
-      "#{term}"
-    else
-      text = ~c"~0tp" |> :io_lib.format([term]) |> IO.chardata_to_string()
-      "'#{String.replace(text, "'", "'\\''")}'"
-    end
   end
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a
@@ -262,45 +201,4 @@ defmodule Tiebeam.Plug.Health do
 
     Table.if_running({503, @text, reason}, fun)
   end
-
-  # The core's observation, with what only this host knows, or knows sooner.
-  defp observation(cluster) do
-    observation = Table.Status.get(cluster).observation
-
-    phase =
-      cond do
-        stopping?(cluster) -> :stopping
-        observation.accepts_traffic and Table.Readiness.syncing?(cluster) -> :starting
-        true -> observation.phase
-      end
-
-    %{observation | phase: phase, readiness: Table.Readiness.get(cluster)}
-  end
-
-  defp stopping?(cluster) do
-    match?({:stopping, _boot}, :init.get_status()) or
-      match?(%{status: :left}, Tiebeam.member(cluster, node()))
-  end
-
-  defp subject(outcome) when is_tuple(outcome) or outcome == :raft_stopped, do: "this node "
-  defp subject(_outcome), do: ""
-
-  defp describe(outcome, {:ready, _members, _leader}, %{reason: reason} = health),
-    do: "#{describe(outcome, health.group)}\nsingletons cannot run: #{reason}"
-
-  defp describe(outcome, _check, health), do: describe(outcome, health.group)
-
-  defp describe(:ok, _group), do: "ok"
-  defp describe({:failed, reason}, _group), do: reason
-  defp describe(:no_leader, _group), do: "no leader is known"
-
-  defp describe(:raft_stopped, {:stopped, reason}),
-    do: "has stopped participating in its Raft group: #{reason}"
-
-  defp describe(:foreign_group, {:foreign, nodes}),
-    do: "these nodes are in a different Raft group: #{Enum.join(nodes, ", ")}"
-
-  # The server has written the table between the two reads.
-  defp describe(:raft_stopped, _group), do: "has stopped participating in its Raft group"
-  defp describe(:foreign_group, _group), do: "a connected node is in a different Raft group"
 end

@@ -20,11 +20,13 @@ defmodule Tiebeam.Server.RemoteRequest do
   # | `:all_names`: the application's names in all scopes | `[{scope, name, pid, meta}]` |
   # | `{:child_names, pid}`, for a supervised child on this node | `[{supervisor name, id}]` |
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
+  # | `:status` | the map behind `/status` |
+  # | `:owners` | `%{singletons: [{name, node, token, state}], partitions: [{ring, node, count}]}` |
   #
   # `Tiebeam.Server` handles the first five itself. See `Tiebeam.Raft.RemoteRequest` for
   # leader, key and lock requests.
 
-  alias Tiebeam.{Member, Raft, Registry, Table}
+  alias Tiebeam.{Member, Raft, Registry, Status, Table}
 
   @doc """
   Returns the reply, `:later` if another process will reply, or a request to submit to the core.
@@ -32,7 +34,7 @@ defmodule Tiebeam.Server.RemoteRequest do
   @spec handle(term, GenServer.from(), Tiebeam.name(), Raft.RemoteRequest.counter()) ::
           {:reply, term} | :later | {:ask, tuple}
   def handle(request, from, cluster, in_flight) do
-    with {:change, operation, scope, name, pid, meta} <- Registry.API.RemoteRequest.parse(request),
+    with {:change, operation, scope, name, pid, meta} <- parse(request),
          {:ok, pid} <- authorize(cluster, operation, {scope, name}, pid, from),
          {:ok, request} <-
            Registry.request(operation, scope, name, pid, meta, Registry.conflict(cluster)) do
@@ -52,6 +54,15 @@ defmodule Tiebeam.Server.RemoteRequest do
         Raft.RemoteRequest.handle(request, from, cluster, in_flight)
     end
   end
+
+  defp parse(:status), do: status_read(&Status.read/1)
+  defp parse(:owners), do: status_read(&Status.Inventory.owners_reply/1)
+  defp parse(request), do: Registry.API.RemoteRequest.parse(request)
+
+  defp status_read(read),
+    do:
+      {:long_read,
+       fn cluster -> Table.if_running({:error, :stopped}, fn -> read.(cluster) end) end}
 
   # Only the current holder's node, or this node, may unregister a name.
   defp authorize(cluster, :unregister, key, nil, {caller, _tag}) do

@@ -3,7 +3,7 @@ defmodule Tiebeam.Status.Inventory do
   # Inventory of singletons, supervisors, rings, pools, locks and failing work, by node, and of
   # this node's state machines and outbox.
 
-  alias Tiebeam.{Codec, Table}
+  alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Registry.Reads.Scan
   alias Tiebeam.Status.{JSON, Names, Search}
 
@@ -12,65 +12,102 @@ defmodule Tiebeam.Status.Inventory do
 
   @placement_kinds [:ring, :pool]
 
-  # The kinds of failing work, in the order of their rows.
-  @failing_kinds %{singleton: 0, pool: 1, ring: 2, child: 3}
+  @failing_kinds [:singleton, :pool, :ring, :child]
+
+  @max_integer 0x7FFF_FFFF_FFFF_FFFF
 
   # A node is absent until it is found among the participants.
   @share %{state: :absent, reason: nil, supervisor?: false, slots: 0, processes: 0}
 
   @doc "Reads the local tables, in time linear in their size."
   @spec read(Tiebeam.name()) :: %{atom => JSON.t()}
-  def read(cluster) do
+  def read(cluster), do: cluster |> scan() |> truncate()
+
+  @doc "Like `read/1`, with whole lists. Singletons and placed work have their names as `:term`."
+  @spec scan(Tiebeam.name()) :: map
+  def scan(cluster) do
+    Map.merge(owners(cluster), %{
+      names: names(cluster),
+      groups: Scan.count_groups(cluster),
+      locks: cluster |> Scan.locks() |> holders(),
+      failing: failing(cluster),
+      unowned: unowned(cluster),
+      outbox: Table.Outbox.get(cluster),
+      state_machines:
+        for(it <- Table.Machines.list(cluster), do: %{it | name: Names.text(it.name)})
+    })
+  end
+
+  @doc "Cuts the lists of `scan/1` to the rows that the status has."
+  @spec truncate(map) :: %{atom => JSON.t()}
+  def truncate(inventory) do
+    {count, failing} = Native.failing_rows(inventory.failing, @max_rows)
+
+    for key <- [:singletons, :locks, :unowned, :placement, :state_machines],
+        into: %{inventory | failing: %{count: count, list: Enum.map(failing, &failing_row/1)}} do
+      first = for row <- Enum.take(inventory[key], @max_rows), do: Map.delete(row, :term)
+      {key, %{count: length(inventory[key]), list: first}}
+    end
+  end
+
+  @doc "Returns the reply to the request `:owners`."
+  @spec owners_reply(Tiebeam.name()) :: %{singletons: [tuple], partitions: [tuple]}
+  def owners_reply(cluster) do
+    %{singletons: singletons, placement: placement} = owners(cluster)
+    rings = Enum.reject(placement, &(&1.kind == :pool))
+
+    %{
+      singletons: for(it <- singletons, do: {it.term, it.node, it.token, it.state}),
+      partitions: for(ring <- rings, it <- ring.nodes, do: {ring.term, it.node, it.slots})
+    }
+  end
+
+  @doc "Returns the work without an owner."
+  @spec unowned(Tiebeam.name()) :: [map]
+  def unowned(cluster) do
+    for work <- Table.Status.get(cluster).unowned,
+        {:ok, name} <- [Codec.decode(work.name)],
+        do: Map.delete(%{work | name: Names.text(name)}, :is_overdue)
+  end
+
+  defp owners(cluster) do
     inventory = %{singletons: [], shares: %{}}
     inventory = Enum.reduce(Scan.names(cluster, :internal), inventory, &name/2)
     inventory = Enum.reduce(Scan.internal_members(cluster), inventory, &member/2)
     inventory = Enum.reduce(Scan.claims(cluster, :singleton), inventory, &claim/2)
 
     %{
-      names: names(cluster),
-      groups: Scan.count_groups(cluster),
       singletons: inventory.singletons |> holders() |> put_states(cluster),
-      locks: cluster |> Scan.locks() |> holders(),
-      failing: failing(cluster),
-      unowned: unowned(cluster),
-      placement: placement(inventory.shares),
-      outbox: Table.Outbox.get(cluster),
-      state_machines:
-        rows(for row <- Table.Machines.list(cluster), do: %{row | name: Names.text(row.name)})
+      placement: placement(inventory.shares)
     }
   end
 
   defp failing(cluster) do
     children = Stream.map(Scan.failing(cluster), &Tuple.insert_at(&1, 0, :child))
 
-    failing =
-      for {kind, name, id, node, %{since: since, failures: failures, reason: reason}} <-
-            Stream.concat(Scan.failing_work(cluster), children),
-          is_map_key(@failing_kinds, kind),
-          is_integer(since) and is_integer(failures) and String.valid?(reason) do
-        name = Names.text(name)
-
-        %{
-          kind: kind,
-          name: name,
-          id: if(kind in [:child, :ring], do: Names.text(id)),
-          node: node,
-          supervisor: if(kind == :child, do: name),
-          reason: reason,
-          since: since,
-          failures: failures
-        }
-      end
-
-    failing |> Enum.sort_by(&{@failing_kinds[&1.kind], &1.name, &1.id, &1.node}) |> rows()
+    for {kind, name, id, node, %{since: since, failures: failures, reason: reason}} <-
+          Stream.concat(Scan.failing_work(cluster), children),
+        kind in @failing_kinds and since in 0..@max_integer and failures in 0..@max_integer do
+      %{
+        kind: kind,
+        name: Names.text(name),
+        id: if(kind in [:child, :ring], do: Names.text(id)),
+        node: Atom.to_string(node),
+        reason: reason,
+        since: since,
+        failures: failures
+      }
+    end
   end
 
-  defp unowned(cluster) do
-    rows(
-      for work <- Table.Status.get(cluster).unowned,
-          {:ok, name} <- [Codec.decode(work.name)],
-          do: %{work | name: Names.text(name)}
-    )
+  defp failing_row({row, spread}) do
+    row = %{row | node: String.to_existing_atom(row.node)}
+    row = Map.put(row, :supervisor, if(row.kind == :child, do: row.name))
+
+    case spread do
+      {partitions, nodes} -> Map.merge(row, %{partitions: partitions, nodes: nodes})
+      nil -> row
+    end
   end
 
   defp names(cluster) do
@@ -129,9 +166,10 @@ defmodule Tiebeam.Status.Inventory do
 
   defp holders(claims) do
     claims
-    |> Enum.map(fn {name, node, token} -> %{name: Names.text(name), node: node, token: token} end)
+    |> Enum.map(fn {name, node, token} ->
+      %{name: Names.text(name), term: name, node: node, token: token}
+    end)
     |> Enum.sort_by(& &1.name)
-    |> rows()
   end
 
   # Only a node itself knows its lease. One that is connected to a node without a quorum is taken
@@ -147,28 +185,25 @@ defmodule Tiebeam.Status.Inventory do
       end
     end
 
-    %{singletons | list: Enum.map(singletons.list, &Map.put(&1, :state, state.(&1)))}
+    Enum.map(singletons, &Map.put(&1, :state, state.(&1)))
   end
 
   defp state_of(active?), do: if(active?, do: :active, else: :suspended)
 
   defp placement(shares) do
     shares
-    |> Enum.map(fn {{kind, name}, nodes} -> {kind, Names.text(name), nodes} end)
+    |> Enum.map(fn {{kind, name}, nodes} -> {kind, Names.text(name), name, nodes} end)
     |> Enum.sort()
     |> Enum.map(&placement_row/1)
-    |> rows()
   end
 
-  defp placement_row({kind, name, shares}) do
+  defp placement_row({kind, name, term, shares}) do
     supervisor? = Enum.any?(Map.values(shares), & &1.supervisor?)
 
     nodes =
       for {node, share} <- Enum.sort(shares),
           do: share |> Map.delete(:supervisor?) |> Map.put(:node, node)
 
-    %{kind: if(supervisor?, do: :supervisor, else: kind), name: name, nodes: nodes}
+    %{kind: if(supervisor?, do: :supervisor, else: kind), name: name, term: term, nodes: nodes}
   end
-
-  defp rows(list), do: %{count: length(list), list: Enum.take(list, @max_rows)}
 end

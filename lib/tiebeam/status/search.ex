@@ -1,9 +1,9 @@
 defmodule Tiebeam.Status.Search do
   @moduledoc false
-  # Search and pagination over names, locks, singletons and children. The core decides what
+  # Search and pagination over names, locks and all kinds of work. The core decides what
   # matches, in `native/tiebeam_core/src/search.rs`.
 
-  alias Tiebeam.Native
+  alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Registry.Reads.Scan
   alias Tiebeam.Status.{JSON, Names}
 
@@ -13,15 +13,21 @@ defmodule Tiebeam.Status.Search do
   @chunk 10_000
 
   # In sort order. The rarer kinds come first, so that many names cannot bury them.
-  @kinds [:singleton, :lock, :failing, :child, :name]
+  @kinds ~w(unowned supervisor ring pool state_machine singleton lock failing child name)a
 
-  @type kind :: :singleton | :lock | :failing | :child | :name
+  @type kind ::
+          (:unowned | :supervisor | :ring | :pool | :state_machine)
+          | :singleton
+          | :lock
+          | :failing
+          | :child
+          | :name
 
   @spec kinds :: [kind, ...]
   def kinds, do: @kinds
 
   @doc """
-  Finds the rows whose scope, name or node matches `search`. Without a `kind`, a blank search lists
+  Finds the rows whose scope, name, node or reason matches `search`. Without a `kind`, a blank search lists
   the names, and any other covers all kinds. `page` is one-based and clamped. Linear in the number
   of rows.
   """
@@ -54,9 +60,10 @@ defmodule Tiebeam.Status.Search do
     end)
   end
 
-  # Streams `{{kind, scope, node}, name}`. Many rows share the first element, their place.
+  # Streams `{{kind, scope, node}, name}`. Many rows share the first element, their place. Work that
+  # has failed has its reason as a third element.
   defp rows(cluster, nil),
-    do: Stream.concat([rows(cluster, :name), rows(cluster, :lock), work(cluster)])
+    do: Stream.concat(Enum.map([:name, :lock, :failing], &rows(cluster, &1)) ++ [work(cluster)])
 
   defp rows(cluster, :name) do
     Stream.map(Scan.names(cluster, :application), fn {scope, name, pid, _meta} ->
@@ -67,7 +74,18 @@ defmodule Tiebeam.Status.Search do
   defp rows(cluster, :lock),
     do: for({name, node, _token} <- Scan.locks(cluster), do: {{:lock, nil, node}, name})
 
-  defp rows(cluster, kind), do: Stream.filter(work(cluster), &match?({{^kind, _, _}, _}, &1))
+  # Partitions or workers that fail alike are one row.
+  defp rows(cluster, :failing) do
+    children =
+      for {supervisor, id, node, %{reason: reason}} <- Scan.failing(cluster),
+          do: {{:failing, supervisor, node}, id, Native.printable(reason)}
+
+    for {kind, name, _slot, node, %{reason: reason}} <- Scan.failing_work(cluster), uniq: true do
+      {{:failing, kind, node}, name, Native.printable(reason)}
+    end ++ children
+  end
+
+  defp rows(cluster, kind), do: Stream.filter(work(cluster), &match?({^kind, _, _}, elem(&1, 0)))
 
   defp work(cluster) do
     singletons =
@@ -78,34 +96,54 @@ defmodule Tiebeam.Status.Search do
     Scan.names(cluster, :internal)
     |> Stream.map(fn {scope, name, pid, _meta} -> internal(scope, name, node(pid)) end)
     |> Stream.reject(&is_nil/1)
-    |> Stream.concat(singletons)
+    |> Stream.concat(singletons ++ participants(cluster) ++ unowned(cluster) ++ machines(cluster))
+  end
+
+  defp participants(cluster) do
+    for {:default, {:tiebeam, kind, name}, node, metadata} <- Scan.internal_members(cluster),
+        kind in [:ring, :pool] do
+      kind = if match?(%{reservations: true}, metadata), do: :supervisor, else: kind
+      {{kind, nil, node}, name}
+    end
+  end
+
+  defp unowned(cluster) do
+    for work <- Table.Status.get(cluster).unowned,
+        {:ok, name} <- [Codec.decode(work.name)],
+        do: {{:unowned, work.kind, nil}, name}
+  end
+
+  defp machines(cluster) do
+    for it <- Table.Machines.list(cluster),
+        do: {{:state_machine, nil, node()}, it.name, it.failure}
   end
 
   defp internal(:tiebeam_children, {supervisor, id}, node), do: {{:child, supervisor, node}, id}
-  defp internal(:tiebeam_failing, {supervisor, id}, node), do: {{:failing, supervisor, node}, id}
-
-  defp internal(:tiebeam_failing, {:singleton, name, _slot, _node}, node),
-    do: {{:failing, :singleton, node}, name}
-
   defp internal(:default, {:tiebeam, :singleton, name}, node), do: {{:singleton, nil, node}, name}
   defp internal(_scope, _name, _node), do: nil
 
-  defp match({place, name}, places, query) when is_map_key(places, place) do
+  defp match({place, name}, places, query), do: match({place, name, nil}, places, query)
+
+  defp match({place, name, reason}, places, query) when is_map_key(places, place) do
     {rank, scope, node, matches?} = places[place]
     name = Names.text(name)
-    {if(matches? or matches?(query, name), do: [{rank, scope, name, node}], else: []), places}
+    matches? = matches? or matches?(query, name) or matches?(query, reason)
+    {if(matches?, do: [{rank, scope, name, node, reason}], else: []), places}
   end
 
-  defp match({{kind, scope, node} = place, _name} = row, places, query) do
+  defp match({{kind, scope, node} = place, _name, _reason} = row, places, query) do
     rank = Enum.find_index(@kinds, &(&1 == kind))
-    scope = if kind not in [:singleton, :lock], do: Names.text(scope)
-    node = Atom.to_string(node)
-    matches? = matches?(query, node) or (scope != nil and matches?(query, scope))
+    scope = if kind in [:unowned, :failing, :child, :name], do: Names.text(scope)
+    node = node && Atom.to_string(node)
+    matches? = matches?(query, node) or matches?(query, scope)
     match(row, Map.put(places, place, {rank, scope, node, matches?}), query)
   end
 
-  defp matches?(query, text), do: query == nil or Native.search_matches?(query, text)
+  defp matches?(nil, _text), do: true
+  defp matches?(query, text), do: text != nil and Native.search_matches?(query, text)
 
-  defp to_map({rank, scope, name, node}),
-    do: %{kind: Enum.at(@kinds, rank), scope: scope, name: name, node: node}
+  defp to_map({rank, scope, name, node, reason}) do
+    row = %{kind: Enum.at(@kinds, rank), scope: scope, name: name, node: node}
+    if reason, do: Map.put(row, :reason, reason), else: row
+  end
 end

@@ -39,16 +39,18 @@ defmodule Tiebeam.Status.Text do
 
     failing =
       for row <- Enum.take(cluster.failing.list, @max_failing),
-          do: [row.name, row.kind, row.id, row.node, row.failures, headline(row.reason)]
+          do: [row.name, row.kind, failing_id(row), row.node, row.failures, headline(row.reason)]
 
     machines =
-      for %{error: error} = machine <- cluster.state_machines.list do
+      for machine <- cluster.state_machines.list do
+        error = machine.failure || machine.error
         progress = [machine.revision, machine.bytes, machine.lag, machine.reloads]
         [machine.name | progress] ++ [error && headline(error)]
       end
 
     [
       table(Enum.reject(summary, &(nil in &1))),
+      Enum.map(status.problems, &problem/1),
       section(~w(NODE STATUS ROLE ZONE LOG), members),
       section(~w(SINGLETON STATE NODE TOKEN), singletons),
       section(["STATE MACHINE" | ~w(REVISION BYTES LAG RELOADS)] ++ ["LAST ERROR"], machines),
@@ -68,6 +70,19 @@ defmodule Tiebeam.Status.Text do
     IO.inspect(#{command})
     """
   end
+
+  # `tiebeam status` has the same layout.
+  defp problem(problem) do
+    details =
+      for %{subject: subject, reason: reason} <- problem.details,
+          do: if(reason, do: "#{subject}: #{reason}", else: subject)
+
+    lines = for line <- details ++ problem.advice, do: ["  ", cell(line), "\n"]
+    ["\n#{problem.severity}: #{problem.title}\n" | lines]
+  end
+
+  defp failing_id(%{id: nil, partitions: count}), do: "#{count} partitions"
+  defp failing_id(row), do: row.id
 
   defp section(_heads, []), do: []
   defp section(heads, rows), do: ["\n", table([heads | rows])]

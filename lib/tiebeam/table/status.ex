@@ -10,6 +10,7 @@ defmodule Tiebeam.Table.Status do
           lost: [node],
           alive: non_neg_integer,
           needed: pos_integer,
+          expected: pos_integer,
           tolerates: non_neg_integer,
           majority_zone: String.t() | nil
         }
@@ -21,12 +22,14 @@ defmodule Tiebeam.Table.Status do
           store: %{bytes: non_neg_integer, limit: pos_integer} | nil,
           zones: [{node, String.t()}],
           unreached: [node],
+          outdated: [node],
           unowned: [
             %{
               kind: atom,
               name: binary,
               partitions: pos_integer | nil,
-              children: pos_integer | nil
+              children: pos_integer | nil,
+              is_overdue: boolean
             }
           ]
         }
@@ -34,6 +37,17 @@ defmodule Tiebeam.Table.Status do
   @doc "Raises `ArgumentError` until the server has started."
   @spec get(Tiebeam.name()) :: t
   def get(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :observed, 2) end)
+
+  @doc "Returns the leader and its term. A learner remembers a leader that has lost its quorum."
+  @spec leader(Tiebeam.name()) :: {node | nil, non_neg_integer}
+  def leader(cluster) do
+    {leader, term} = Tiebeam.Table.Raft.leader(cluster)
+
+    case get(cluster).quorum do
+      %{alive: alive, needed: needed} when alive < needed -> {nil, term}
+      _quorum -> {leader, term}
+    end
+  end
 
   @spec put(Tiebeam.name(), t) :: true
   def put(cluster, status), do: :ets.insert(cluster, {:observed, status})

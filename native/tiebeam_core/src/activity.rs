@@ -15,7 +15,11 @@ pub(crate) const FORCE_ADVICE: &str = "If the voters are lost for good, run \
     `tiebeam voters NODE --force-new-cluster` on one survivor: see \"Lost quorum\" in the \
     Recovery guide";
 
-/// Placed work that should run, but has had no owner for 10 seconds.
+/// Follows each message about work without an owner.
+pub(crate) const UNOWNED_ADVICE: &str = "it on a node, or check that its nodes are up, have a quorum, \
+    and are not all drained, cordoned or excluded";
+
+/// Placed work that should run, but has no owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unowned {
@@ -27,6 +31,9 @@ pub struct Unowned {
     pub partitions: Option<usize>,
     /// The number of stored children, if this is a supervisor that has some and runs on no node.
     pub children: Option<usize>,
+    /// Whether that has lasted for 10 seconds, which outlasts a failover. Work is listed sooner only
+    /// if its node has crashed, or if it has stored children and no node.
+    pub is_overdue: bool,
 }
 
 /// A change in the cluster, for the log. See [`Diagnostic::Activity`](crate::Diagnostic::Activity).
@@ -78,6 +85,14 @@ pub enum Activity {
     Unowned(Unowned),
     /// That work has its owners again.
     Owned(Unowned),
+    /// Work has new owners after its node has crashed, and has lost its state.
+    #[non_exhaustive]
+    Restarted {
+        /// The work, with the numbers of the partitions and stored children that restarted.
+        work: Unowned,
+        /// The node that ran it.
+        from: NodeName,
+    },
     /// Messages exceeded the rate limit and were not logged.
     #[non_exhaustive]
     Suppressed {
@@ -103,6 +118,7 @@ impl Activity {
             | Self::VotersMissing(_)
             | Self::SingletonLost(_)
             | Self::Unowned(_)
+            | Self::Restarted { .. }
             | Self::Suppressed { .. } => true,
         }
     }
@@ -121,6 +137,7 @@ impl Activity {
             Self::SingletonLost(_) => "singleton_lost",
             Self::Unowned(_) => "work_unowned",
             Self::Owned(_) => "work_owned",
+            Self::Restarted { .. } => "work_restarted",
             Self::Suppressed { .. } => "suppressed",
         }
     }
@@ -131,6 +148,7 @@ impl Activity {
             | Self::MemberLeft(node)
             | Self::MemberDown(node)
             | Self::DuplicateName(node)
+            | Self::Restarted { from: node, .. }
             | Self::LeaderElected { node, .. }
             | Self::SingletonActive { node, .. } => Some(node),
             _ => None,
@@ -185,10 +203,15 @@ impl fmt::Display for Activity {
                 } else if let Some(count) = work.partitions {
                     write!(f, " for {count} of its partitions")?;
                 }
-                f.write_str(
-                    "; start it on a node, or check that its nodes are up, have a quorum, and are \
-                     not all drained, cordoned or excluded",
-                )
+                write!(f, "; start {UNOWNED_ADVICE}")
+            }
+            Self::Restarted { work, from } => {
+                match (work.children, work.partitions) {
+                    (Some(count), _) => write!(f, "restarted {count} of its children, each"),
+                    (_, Some(count)) => write!(f, "restarted {count} of its partitions, each"),
+                    _ => f.write_str("restarted"),
+                }?;
+                write!(f, " without its state, because {from} went down")
             }
             Self::Owned(_) => f.write_str("has an owner again"),
             Self::Suppressed { topic, count } => {

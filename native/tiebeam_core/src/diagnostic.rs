@@ -248,9 +248,9 @@ impl Diagnostic {
             Self::Activity(
                 Activity::SingletonActive { name, .. } | Activity::SingletonLost(name),
             ) => Some(("singleton", name)),
-            Self::Activity(Activity::Unowned(work) | Activity::Owned(work)) => {
-                Some((work.kind, &work.name))
-            }
+            Self::Activity(
+                Activity::Unowned(work) | Activity::Owned(work) | Activity::Restarted { work, .. },
+            ) => Some((work.kind, &work.name)),
             _ => None,
         }
     }

@@ -1,5 +1,8 @@
-//! The checks that every host serves at `/serving`, `/health` and `/ready`.
+//! The checks that every host serves at `/serving`, `/health` and `/ready`, and the problems that
+//! its status lists.
 
+pub mod failing;
+pub mod problems;
 mod work_names;
 
 pub use work_names::WorkNames;
@@ -141,6 +144,9 @@ pub enum HealthError {
          `tiebeam discard NODE {0}`"
     )]
     UnreadableState(WorkNames),
+    /// A state machine on this node is down, or keeps crashing. The status has its error.
+    #[error("has a state machine that does not run, {0}; see its status")]
+    MachineDown(WorkNames),
 }
 
 impl HealthError {

@@ -111,16 +111,18 @@ fn health_check(term: ObservationTerm, check: Check) -> Outcome {
     result.map_or_else(Outcome::from, |()| Outcome::Ok)
 }
 
-/// `health_troubles(observation, failing_work, unreadable_state) :: [outcome]`
+/// `health_troubles(observation, failing_work, failing_machines, unreadable_state) :: [outcome]`
 #[rustler::nif]
 fn health_troubles(
     term: ObservationTerm,
     failing_work: Vec<&str>,
+    failing_machines: Vec<&str>,
     unreadable_state: Option<&str>,
 ) -> Vec<Outcome> {
     let state = unreadable_state.map(HealthError::unreadable_state);
     let work = WorkNames::list(failing_work).map(HealthError::WorkDown);
     let troubles = Observation::from(term).troubles().into_iter();
-    let troubles = troubles.chain(state).chain(work);
+    let machines = WorkNames::list(failing_machines).map(HealthError::MachineDown);
+    let troubles = troubles.chain(state).chain(work).chain(machines);
     troubles.map(Outcome::from).collect()
 }

@@ -1,5 +1,7 @@
 //! What the checks, the metrics and the status page read beside the health.
 
+mod problems;
+
 use rustler::{Atom, Binary, Env, NifMap, NifResult, ResourceArc};
 use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
 use tiebeam_core::raft::group;
@@ -16,6 +18,7 @@ struct Status<'a> {
     store: Option<Store>,
     zones: Vec<(Atom, String)>,
     unreached: Vec<Atom>,
+    outdated: Vec<Atom>,
     unowned: Vec<UnownedTerm<'a>>,
 }
 
@@ -25,6 +28,7 @@ struct UnownedTerm<'a> {
     name: Binary<'a>,
     partitions: Option<usize>,
     children: Option<usize>,
+    is_overdue: bool,
 }
 
 #[derive(NifMap)]
@@ -39,6 +43,7 @@ struct Quorum {
     lost: Vec<Atom>,
     alive: usize,
     needed: usize,
+    expected: usize,
     tolerates: usize,
     majority_zone: Option<String>,
 }
@@ -53,6 +58,7 @@ impl Quorum {
             lost: atoms(&quorum.lost)?,
             alive: quorum.alive,
             needed: quorum.needed,
+            expected: quorum.expected,
             tolerates: quorum.tolerates,
             majority_zone: quorum.majority_zone.clone(),
         })
@@ -71,10 +77,14 @@ fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status<'_>> {
                 name: binary(env, &work.name),
                 partitions: work.partitions,
                 children: work.children,
+                is_overdue: work.is_overdue,
             })
         };
         let unreached = view.unreached().map(|node| node_atom(env, node));
+        let outdated = view.outdated_nodes();
         Ok(Status {
+            outdated: (outdated.iter().map(|node| node_atom(env, node)))
+                .collect::<NifResult<_>>()?,
             unreached: unreached.collect::<NifResult<_>>()?,
             unowned: (view.unowned().iter().map(unowned)).collect::<NifResult<_>>()?,
             observation: view.observation().into(),

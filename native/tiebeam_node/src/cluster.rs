@@ -48,6 +48,8 @@
 //! | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
 //! | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
 //! | `{:kv, :restore, backup}` | `{:ok, %{written: count, replaced: [key]}}`, `{:error, reason}` |
+//! | `:status` | the map behind `/status` |
+//! | `:owners` | `%{singletons: [{name, node, token, state}], partitions: [{ring, node, count}]}` |
 //! | `:locks`, `:singletons` | `[{name, token, pid, metadata}]` |
 //!
 //! A reason is `{:not_founded, missing}` (Raft bootstrap is waiting for these nodes, or this many),
@@ -442,7 +444,7 @@ impl Node {
             watched: Watched::default(),
             verdicts: Verdicts::default(),
             verdict_time: opened.verdict_time,
-            lists: Lists::default(),
+            lists: Lists::new(handle.clone()),
             atoms: Atoms::default(),
             writer: opened.writer,
             leadership,

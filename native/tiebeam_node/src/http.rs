@@ -5,7 +5,6 @@
 mod page;
 mod server;
 mod socket;
-mod status;
 
 use axum::Router;
 use axum::extract::State;

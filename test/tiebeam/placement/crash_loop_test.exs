@@ -158,6 +158,20 @@ defmodule Tiebeam.Placement.CrashLoopTest do
     eventually(fn -> match?([%{reason: "shutdown"}], failing()) end)
   end
 
+  test "a singleton that keeps shutting down with an error is failing" do
+    start_singleton({Flaky, start_mode({:finish, {:shutdown, :econnrefused}})})
+    eventually(fn -> match?([%{reason: "shutdown: " <> _}], failing()) end)
+  end
+
+  test "a child within its restart limit is failing, whatever the bytes of its reason" do
+    start_supervised!({DynamicSupervisor, cluster: @cluster, name: "jobs", max_restarts: 1_000})
+    reason = {%RuntimeError{message: <<"M", 252, "ller">>}, [{Flaky, :init, 1, []}]}
+    child = %{id: 1, start: {Flaky, :start_link, [start_mode({:finish, reason})]}}
+    assert {:ok, _pid} = DynamicSupervisor.start_child({@cluster, "jobs"}, child)
+    assert eventually(fn -> List.first(failing()) end).reason =~ ~S"M\xFCller"
+    assert [%{title: "1 child failing"}] = Status.read(@cluster).problems
+  end
+
   test "a start that fails with a clean reason is failing" do
     start_singleton(%{id: :job, start: {Function, :identity, [{:error, {:shutdown, :done}}]}})
     eventually(fn -> failing() != [] end)

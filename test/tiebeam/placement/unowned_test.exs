@@ -83,6 +83,35 @@ defmodule Tiebeam.Placement.UnownedTest do
     eventually(fn -> counts?.(0) end)
   end
 
+  test "after a node's crash, the log says what has restarted without its state" do
+    name = Net.name("b")
+    options = [voters: [name], join: [name]]
+    [beam, doomed] = for node <- [name, Net.name("d")], do: BeamMember.start(node, options)
+    rust = RustMember.start(Net.name("r"), join: [name], args: ["--voters", "#{name}"])
+    singleton = {Singleton, cluster: @cluster, name: "mailer", child: {PoolWorker, nil}}
+    supervisor = {DynamicSupervisor, cluster: @cluster, name: "games"}
+    for child <- [singleton, supervisor], do: {:ok, _} = Beam.start_child(doomed, child)
+
+    for id <- 1..3 do
+      start = [{@cluster, "games"}, %{id: id, start: {PoolWorker, :start_link, [nil]}}]
+
+      eventually(fn ->
+        match?({:ok, _}, Beam.on(doomed, DynamicSupervisor, :start_child, start))
+      end)
+    end
+
+    eventually(fn -> Beam.on(doomed, Singleton, :owner, [{@cluster, "mailer"}]) end)
+    read = [{:tiebeam, rust.node}, {:kv, :get, "any"}, :infinity]
+    eventually(fn -> Beam.on(beam, GenServer, :call, read) == :not_found end)
+    BeamMember.kill(doomed)
+    for child <- [singleton, supervisor], do: {:ok, _} = Beam.start_child(beam, child)
+
+    for work <- [~s("mailer" restarted), ~s("games" restarted 3 of its children, each)] do
+      line = ~r/#{work} without its state, because #{doomed.node} went down/
+      assert {:ok, _} = OsProcess.await_line(rust.process, line)
+    end
+  end
+
   defp get(url) do
     {:ok, _} = Application.ensure_all_started(:inets)
     {:ok, {_status, _headers, body}} = :httpc.request(:get, {url, []}, [], body_format: :binary)

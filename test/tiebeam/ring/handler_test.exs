@@ -161,7 +161,7 @@ defmodule Tiebeam.Ring.HandlerTest do
         start({Plain, fn -> if :atomics.get(broken, 1) == 0, do: {:ok, %{}} end}, max_restarts: 0)
 
       health = fn ->
-        hd(Tiebeam.Plug.Health.failures(Tiebeam.Plug.Health.init(cluster: @cluster)))
+        Tiebeam.Status.Checks.failures(@cluster, :health)
       end
 
       eventually(fn ->

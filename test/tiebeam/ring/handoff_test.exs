@@ -28,7 +28,7 @@ defmodule Tiebeam.Ring.HandoffTest do
   defp stored, do: elem(KV.list(@cluster, "tiebeam/handoff/"), 1)
 
   defp lost(what), do: Tiebeam.Loss.total(@cluster, what)
-  defp health, do: hd(Tiebeam.Plug.Health.failures(Tiebeam.Plug.Health.init(cluster: @cluster)))
+  defp health, do: Tiebeam.Status.Checks.failures(@cluster, :health)
 
   # Stores a state as release 0.2.0 does, without a partition count.
   defp put_part(index, state, offset, size) do

@@ -217,6 +217,97 @@ if :rust in Support.Target.kinds() do
       assert text(tab, "#unowned") =~ ~s("jobs")
     end
 
+    test "a crash loop among a ring's failures shows with its reason", %{beam: beam} = context do
+      start_supervisor(beam, "jobs", [])
+      pid = hold_lock(beam, {"שלום", "עולם"})
+      cause = "exited in: call(#{String.duplicate("x", 200)})\n    ** (EXIT) no connection"
+      failing = %{reason: cause, since: 1_000, failures: 7}
+
+      for slot <- 0..255,
+          name = {:ring, "carts", slot, beam.node},
+          do: :ok = on(beam, Registry, :register, [name, pid, failing, [scope: :tiebeam_failing]])
+
+      code = "Process.sleep(1_000); raise <<77, 252, 108, 108, 101, 114>>"
+      child = %{id: "import", start: {Task, :start_link, [Code, :eval_string, [code]]}}
+      {:ok, _} = Beam.on(beam, DynamicSupervisor, :start_child, [{@cluster, "jobs"}, child])
+
+      for node <- [beam, context.rust] do
+        tab = Browser.open(context.browser, node.url)
+        await_text(tab, "#troubles", ~S["import" in "jobs": (RuntimeError) M\xFCller])
+        await_text(tab, "#state.bad", "256 ring partitions failing")
+        assert text(tab, "#troubles") =~ "no connection"
+        assert eval(tab, "document.querySelectorAll('#failing tr').length") == "2"
+
+        assert eval(tab, """
+               (([first, second]) => first.offsetLeft < second.offsetLeft)
+                 (document.querySelectorAll("#locks bdi"))
+               """)
+
+        # The count of failures changes in the selected row.
+        eval(
+          tab,
+          "getSelection().selectAllChildren(document.querySelector('#failing tr + tr td'))"
+        )
+
+        count = text(tab, "#failing tr + tr .number")
+        eventually(fn -> text(tab, "#failing tr + tr .number") != count end)
+        assert eval(tab, "getSelection().toString()") =~ ~s("import")
+
+        for {typed, found} <- [
+              {"carts", ~r/"carts".*no connection\s+failing\s+:ring/s},
+              {"jobs", ~r/"jobs"\s+supervisor.*"import".*M.xFCller/s}
+            ] do
+          Browser.type(tab, "#search", typed)
+          await_text(tab, "#registry", found)
+        end
+
+        OsProcess.send_signal(node.os_pid, :STOP)
+        Browser.type(tab, "#search", "other")
+        assert text(tab, "#registry") == ""
+        OsProcess.send_signal(node.os_pid, :CONT)
+      end
+    end
+
+    test "the loss of a supervisor's only node shows without an all-clear", context do
+      learner = BeamMember.start(Net.name("l"), voters: context.voters, join: context.voters)
+      start_supervisor(learner, "games", 1..3)
+      tabs = for node <- [context.beam, context.rust], do: open_healthy(context.browser, node.url)
+
+      for tab <- tabs do
+        await_text(tab, "#placement", "256")
+
+        eval(tab, """
+        window.seen = [];
+        new MutationObserver(() => seen.push(at("state").className))
+          .observe(at("state"), { attributes: true }); 0
+        """)
+      end
+
+      BeamMember.kill(learner)
+
+      eventually(fn ->
+        Beam.on(context.beam, Tiebeam.Metrics, :prometheus, [@cluster]) =~ "unowned_work 1"
+      end)
+
+      for tab <- tabs do
+        await_text(tab, "#troubles", "3 stored children run nowhere")
+        refute "good" in Enum.drop_while(eval(tab, "seen"), &(&1 == "good"))
+      end
+    end
+
+    test "a voter that leaves without a successor is a warning", %{browser: browser} do
+      first = start_rust(Net.name("e"), args: ~w(--expect 3))
+
+      others =
+        for _ <- 1..2, do: start_rust(Net.name("e"), join: [first.node], args: ~w(--expect 3))
+
+      tab = open_healthy(browser, first.url)
+      await_text(tab, "#voters", "3 of 3")
+      OsProcess.send_signal(hd(others).os_pid, :TERM)
+      await_text(tab, "#state.warning", "Degraded: 2 of 3 voters")
+      assert text(tab, "#troubles") =~ "No further voter may fail"
+    end
+
     test "the search finds what the user typed", %{beam: beam} = context do
       [pid | _] = for id <- 1..201, do: hold_lock(beam, {:invoice, id})
       long = String.duplicate("x", 300)
@@ -253,6 +344,13 @@ if :rust in Support.Target.kinds() do
         await_text(tab, "#registry-note", "201 found, page 1 of 9")
         eval(tab, "document.querySelector('#next').click()")
         await_text(tab, "#registry-note", "page 2 of 9")
+
+        for page <- 3..9 do
+          eval(tab, "at('next').focus(); at('next').click()")
+          await_text(tab, "#registry-note", "page #{page} of 9")
+        end
+
+        assert eval(tab, "document.activeElement.id") == "next"
       end
     end
 

@@ -113,12 +113,16 @@ if :rust in Support.Target.kinds() do
       child = [{@cluster, "games"}, CounterChild.spec("acme 1")]
       {:ok, _} = Beam.on(beam, DynamicSupervisor, :start_child, child)
 
+      failing = %{reason: <<"no M", 252, "ller">>, since: 1, failures: 3, other: "secret"}
+
       for {name, scope} <- [
             {{"games", "acme 2"}, :tiebeam_failing},
             {{:singleton, "acme gateway", 0, node(pid)}, :tiebeam_failing},
+            {{:ring, "acme ring", 0, node(pid)}, :tiebeam_failing},
+            {{:ring, "acme ring", 1, node(pid)}, :tiebeam_failing},
             {"acme", :strong}
           ] do
-        arguments = [@cluster, name, pid, "secret", [scope: scope]]
+        arguments = [@cluster, name, pid, failing, [scope: scope]]
         :ok = Beam.on(beam, Registry, :register, arguments)
       end
 
@@ -128,13 +132,14 @@ if :rust in Support.Target.kinds() do
           do: {_pid, {:ok, _}} = Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, lock]])
 
       await_count(hosts, [kind: "lock"], 202)
-      await_count(hosts, [search: "ACME"], 7)
+      await_count(hosts, [search: "ACME"], 8)
 
       assert rows(hosts, search: "ACME") == [
                {"singleton", nil, ~s("acme mailer")},
                {"singleton", nil, ":acme_cron"},
                {"lock", nil, "{:acme, 1}"},
                {"failing", ~s("games"), ~s("acme 2")},
+               {"failing", ":ring", ~s("acme ring")},
                {"failing", ":singleton", ~s("acme gateway")},
                {"child", ~s("games"), ~s("acme 1")},
                {"name", ":strong", ~s("acme")}
@@ -143,6 +148,9 @@ if :rust in Support.Target.kinds() do
       assert rows(hosts, search: "job, 1201") == [{"lock", nil, "{:job, 1201}"}]
       assert rows(hosts, search: "job", page: 99) == [{"lock", nil, "{:job, 1201}"}]
       assert [{"child", _, _}] = rows(hosts, search: "games", kind: "child")
+      assert [{"supervisor", nil, ~s("games")} | _] = rows(hosts, search: "games")
+      assert [_, _, _] = rows(hosts, search: "no M")
+      assert hd(search(hd(hosts), search: "gateway")["list"])["reason"] == ~S"no M\xFCller"
       assert [{"name", _, _}] = rows(hosts, search: "")
       for hidden <- ["secret", "tiebeam,"], do: assert(rows(hosts, search: hidden) == [])
       for host <- hosts, do: assert({400, _} = request(host, kind: "key"))

@@ -103,6 +103,14 @@ impl ActivityLog {
     ) {
         let notices = ready.notices.get(mark.notices..).unwrap_or_default();
         let mut changed = !notices.is_empty();
+        let is_down = |node: &NodeName| {
+            let status = members.peer_member(node).map(|member| member.status);
+            matches!(status, Some(Status::Suspect | Status::Dead))
+        };
+        let has_crashed = |node: &NodeName, creation| {
+            let member = members.peer_member(node);
+            is_down(node) || member.is_some_and(|member| member.creation != creation)
+        };
         for notice in notices {
             self.notice(now, notice, &members.me().node);
         }
@@ -111,7 +119,7 @@ impl ActivityLog {
             self.report(now, report);
             // A replay of the log frees claims that ended long ago.
             if group.is_some() {
-                self.owners.claims_changed(report);
+                self.owners.claims_changed(report, has_crashed);
             }
         }
         for change in ready.names.get(mark.names..).unwrap_or_default() {
@@ -123,10 +131,6 @@ impl ActivityLog {
         if let Some(group) = group.filter(|_| changed || self.quorum.degraded.is_some()) {
             self.check_quorum(now, members, &group.lost_voters());
         }
-        let is_down = |node: &NodeName| {
-            let status = members.peer_member(node).map(|member| member.status);
-            matches!(status, Some(Status::Suspect | Status::Dead))
-        };
         let (claims, keys) = (group.map(Group::claims), group.map(Group::keys));
         for activity in self.owners.check(now, claims, keys, is_down) {
             self.output.push(now, activity);

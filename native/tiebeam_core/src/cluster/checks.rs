@@ -3,6 +3,7 @@
 //! No timer is set: a node without a working Raft group wakes often enough to announce itself.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use super::{Cluster, View};
 use crate::discovery::STARTUP_GRACE;
@@ -200,6 +201,12 @@ impl View<'_> {
     /// Counts the voters. `None` if this node does not know them, as before it has the Raft log.
     pub fn quorum(&self) -> Option<Quorum> {
         self.group?.quorum(|node| self.is_alive(node))
+    }
+
+    /// The nodes that have returned with the data of a Raft group that a forced one has replaced,
+    /// and must be reset: connected peers, or this node alone.
+    pub fn outdated_nodes(&self) -> Vec<NodeName> {
+        self.group.map(Group::outdated_nodes).unwrap_or_default()
     }
 
     fn is_alive(&self, node: &NodeName) -> bool {

@@ -7,18 +7,23 @@ mod failing;
 mod inventory;
 mod machines;
 mod names;
+mod problems;
+mod report;
 
 use serde::Serialize;
 use tiebeam_core::search::MAX_TEXT_BYTES;
 use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
 
+use super::membership::ClusterHandle;
+
 pub(super) use failing::{count as count_failing, has_missing_code, unreadable_state};
-pub use inventory::Inventory;
+pub(super) use inventory::owners;
 pub(crate) use machines::MachineStatus;
 pub(super) use machines::{MachineRow, read as read_machines};
 pub(super) use names::count as count_names;
 pub use names::{NamePage, RowKind};
+pub(crate) use report::Status;
 
 /// The page's HTML.
 pub const HTML: &str = include_str!("status/page.html");
@@ -41,20 +46,31 @@ pub(crate) const FAILING_SCOPE: &str = "tiebeam_failing";
 /// Scopes used internally by Tiebeam.
 const INTERNAL_SCOPES: [&str; 3] = [CHILDREN_SCOPE, FAILING_SCOPE, "tiebeam_meta"];
 
-/// The first [`MAX_ROWS`] rows of a list, and its full length.
+/// The rows of a list, and its length before it was truncated.
 #[derive(Debug, Serialize)]
 struct Rows<T> {
     count: usize,
     list: Vec<T>,
 }
 
+impl<T> Rows<T> {
+    fn truncate(&mut self) {
+        self.list.truncate(MAX_ROWS);
+    }
+}
+
 impl<T> FromIterator<T> for Rows<T> {
     fn from_iter<I: IntoIterator<Item = T>>(rows: I) -> Self {
-        let mut rows = rows.into_iter();
-        let list: Vec<T> = rows.by_ref().take(MAX_ROWS).collect();
-        let count = list.len() + rows.count();
+        let list = Vec::from_iter(rows);
+        let count = list.len();
         Self { count, list }
     }
+}
+
+/// Returns the formatted name and the error of each state machine that does not run on this node.
+pub(super) fn failing_machines(cluster: &ClusterHandle) -> Vec<(String, String)> {
+    let quote = |(name, error)| (text(&Term::binary(name)), error);
+    machines::failing(cluster).into_iter().map(quote).collect()
 }
 
 /// Whether a name or group belongs to Tiebeam: `{tiebeam, ..}` in the default scope.

@@ -25,6 +25,7 @@ const MAX_EXAMPLES: usize = 5;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     Crashed,
+    CrashedWithState,
     Failing,
     Relocating,
     GaveUp { is_deleted: bool },
@@ -46,6 +47,9 @@ impl Cause {
     fn message(self) -> &'static str {
         match self {
             Self::Crashed => "children exited abnormally",
+            Self::CrashedWithState => {
+                "lost the states of crashed children; each restarts without its state, if at all"
+            }
             Self::Failing => "children failed on this node, retrying with backoff",
             Self::Relocating => "failed to run children; moving their partitions to another node",
             Self::GaveUp { is_deleted: true } => "gave up on failing children and deleted them",

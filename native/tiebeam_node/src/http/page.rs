@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::Endpoints;
-use super::status::Status;
-use crate::cluster::status::{CSS, HTML, JS, NamePage, RowKind};
+use crate::cluster::status::{CSS, HTML, JS, NamePage, RowKind, Status};
 
 /// Content Security Policy: allows only this server's scripts, so that a node name cannot inject
 /// one.
@@ -56,7 +55,11 @@ async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
 }
 
 async fn status(State(endpoints): State<Endpoints>) -> Response {
-    scan(move || Status::read(&endpoints)).await
+    let read = move || {
+        let readiness = endpoints.check_ready();
+        Status::read(&endpoints.node, endpoints.cluster.as_ref(), readiness)
+    };
+    scan(read).await
 }
 
 #[derive(Default, Deserialize)]

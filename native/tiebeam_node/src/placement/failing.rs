@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tiebeam_core::dynamic_supervisor::ExitReason;
+use tiebeam_core::health::failing;
 use tiebeam_wire::Term;
 use tokio::sync::watch;
 
@@ -14,9 +15,6 @@ use crate::node::process::Process;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
 use crate::util::log::debug;
-
-/// Maximum length of a logged or published exit reason, which may contain a large state.
-const MAX_REASON_BYTES: usize = 500;
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -88,9 +86,7 @@ impl FailingEntry {
 }
 
 pub(crate) fn reason_text(reason: &Term) -> String {
-    let mut text = reason.to_string();
-    text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
-    text
+    failing::reason_text(reason.to_string().as_bytes())
 }
 
 async fn publish(

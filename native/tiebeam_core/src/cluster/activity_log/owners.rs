@@ -4,10 +4,14 @@
 //! that last did is down. Work that was stopped on purpose is neither. A supervisor is also
 //! expected while the Raft group stores children for it.
 //!
+//! A free slot is logged after 10 s, because moves free slots too. After a crash the status lists it
+//! immediately, and the log says what has restarted without its state.
+//!
 //! The names are those of the hosts, in their [canonical encoding](crate::registry::name). Terms
 //! are self-delimiting, so the slots of one ring are exactly the names with its prefix.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -77,6 +81,8 @@ pub(super) struct Owners {
     watched: BTreeMap<WorkId, Watch>,
     unowned: Vec<Unowned>,
     next_check: Option<Instant>,
+    /// Whether a node's departure calls for a check before the next regular one.
+    is_outdated: bool,
 }
 
 #[derive(Debug, Default)]
@@ -91,6 +97,10 @@ struct Watch {
     /// The free slots, each with the number of checks that have found it free.
     free: BTreeMap<usize, u8>,
     is_reported: bool,
+    /// Whether a node has crashed since all slots last had an owner.
+    is_interrupted: bool,
+    /// The node that crashed, and the slots that it held, until they have new owners.
+    lost: Option<(NodeName, BTreeSet<usize>)>,
 }
 
 impl Owners {
@@ -140,26 +150,61 @@ impl Owners {
     }
 
     fn purge(&mut self, node: &NodeName, creation: u32, departure: Departure) {
-        self.rows.retain(|(name, _), owner| {
-            let is_purged = owner.0 == *node && owner.1 == creation;
-            if is_purged && let Some(watch) = work_of(name).and_then(|id| self.watched.get_mut(&id))
-            {
-                watch.last_node = (departure != Departure::Left).then(|| node.clone());
+        let has_crashed = departure != Departure::Left;
+        self.rows.retain(|(name, member), owner| {
+            if owner.0 != *node || owner.1 != creation {
+                return true;
             }
-            !is_purged
+            self.is_outdated = true;
+            if let Some(id) = work_of(name)
+                && let Some(watch) = self.watched.get_mut(&id)
+            {
+                watch.last_node = has_crashed.then(|| node.clone());
+                watch.is_interrupted |= has_crashed;
+                if has_crashed && member.is_none() {
+                    watch.lose(node, 0);
+                }
+            } else if let Some((id, slot)) = slot_of(name, EVENTUAL_SLOT)
+                && let Some(watch) = self.watched.get_mut(&id)
+                // Such a supervisor logs its children itself.
+                && (has_crashed && !watch.is_supervisor)
+            {
+                watch.lose(node, slot);
+            }
+            false
         });
     }
 
     /// A singleton with voters has no group, so only its claim shows that it exists.
-    pub(super) fn claims_changed(&mut self, report: &Report) {
-        if let Report::Row(Row::Freed { kind, name, claim }) = report
-            && is_singleton(*kind, name)
-            && let Some((node, _creation)) = holder_node(&claim.value)
-            && let Some(name) = name.strip_prefix(&[VERSION])
-            && self.watched.len() < MAX_WATCHED
-        {
-            let watch = self.watched.entry((Pattern::Singleton, name.to_vec()));
-            watch.or_default().last_node = Some(node);
+    pub(super) fn claims_changed(
+        &mut self,
+        report: &Report,
+        has_crashed: impl Fn(&NodeName, u32) -> bool,
+    ) {
+        let Report::Row(Row::Freed {
+            kind: kind @ Kind::Singleton,
+            name,
+            claim,
+        }) = report
+        else {
+            return;
+        };
+        let Some((node, creation)) = holder_node(&claim.value) else {
+            return;
+        };
+        let (watch, slot) = match (slot_of(name, STRONG_SLOT), name.strip_prefix(&[VERSION])) {
+            (Some((id, slot)), _) => (self.watched.get_mut(&id), slot),
+            (_, Some(bare)) if is_singleton(*kind, name) && self.watched.len() < MAX_WATCHED => {
+                let id = (Pattern::Singleton, bare.to_vec());
+                let watch = self.watched.entry(id).or_default();
+                watch.last_node = Some(node.clone());
+                (Some(watch), 0)
+            }
+            _ => return,
+        };
+        if let Some(watch) = watch.filter(|_| has_crashed(&node, creation)) {
+            watch.lose(&node, slot);
+            self.is_outdated = true;
         }
     }
 
@@ -173,10 +218,13 @@ impl Owners {
         is_down: impl Fn(&NodeName) -> bool,
     ) -> Vec<Activity> {
         let mut changes = Vec::new();
-        if self.next_check.is_some_and(|at| now < at) {
+        let is_due = self.next_check.is_none_or(|at| now >= at);
+        if !(core::mem::take(&mut self.is_outdated) || is_due) {
             return changes;
         }
-        self.next_check = Some(now + CHECK_INTERVAL);
+        if is_due {
+            self.next_check = Some(now + CHECK_INTERVAL);
+        }
         self.unowned.clear();
         let mut watched = core::mem::take(&mut self.watched);
         for name in keys.into_iter().flat_map(stored_supervisors) {
@@ -188,13 +236,15 @@ impl Owners {
             }
         }
         watched.retain(|id, watch| {
-            let checks = |slot| watch.free.get(&slot).map_or(1, |it| it.saturating_add(1));
+            let checks = |slot| (watch.free.get(&slot).unwrap_or(&0)).saturating_add(is_due.into());
             watch.is_eventual |= self.eventual_slots(id).next().is_some();
             let free = self.free_slots(id, watch, claims).into_iter();
             watch.free = free.map(|slot| (slot, checks(slot))).collect();
             let overdue = watch.free.values().filter(|it| **it >= CHECKS).count();
+            let vacant = watch.free.len() + self.count_orphaned(id, watch, claims);
             // A session can expire before its node is suspected.
-            let is_undecided = overdue == 0 && !watch.free.is_empty();
+            let is_undecided = overdue == 0 && vacant > 0;
+            changes.extend(watch.take_restart(id, keys));
             let has_members = self.has_members(&group_of(id));
             let prefix = [CHILDREN, &[VERSION], &id.1].concat();
             let keys = keys.filter(|_| watch.is_supervisor && !has_members);
@@ -204,12 +254,25 @@ impl Owners {
                 || (watch.last_node.as_ref()).is_some_and(|node| is_undecided || is_down(node));
             let is_unowned = is_expected && overdue > 0;
             let was_reported = core::mem::replace(&mut watch.is_reported, is_unowned);
-            if is_unowned {
-                let mut work = watch.describe(id, overdue);
+            let has_lost_node = (watch.last_node.as_ref()).is_some_and(&is_down);
+            watch.is_interrupted |= children().next().is_some() || has_lost_node && !has_members;
+            watch.is_interrupted &= vacant > 0;
+            if is_unowned || is_expected && watch.is_interrupted {
+                let mut work = watch.describe(
+                    id,
+                    if watch.is_interrupted {
+                        vacant
+                    } else {
+                        overdue
+                    },
+                );
                 work.children = Some(children().count()).filter(|count| *count > 0);
-                changes.extend((!was_reported).then(|| Activity::Unowned(work.clone())));
+                work.is_overdue = is_unowned;
+                changes
+                    .extend((is_unowned && !was_reported).then(|| Activity::Unowned(work.clone())));
                 self.unowned.push(work);
-            } else if was_reported && watch.free.is_empty() {
+            }
+            if was_reported && watch.free.is_empty() {
                 changes.push(Activity::Owned(watch.describe(id, 0)));
             }
             is_expected
@@ -248,6 +311,22 @@ impl Owners {
         (0..count).filter(|slot| is_free[*slot]).collect()
     }
 
+    /// Counts the partitions that a crashed participant holds until its session expires.
+    fn count_orphaned(&self, id: &WorkId, watch: &Watch, claims: Option<&Claims>) -> usize {
+        let (Pattern::Ring, true, Some(claims)) = (id.0, watch.is_interrupted, claims) else {
+            return 0;
+        };
+        let participants = Vec::from_iter(self.members(&group_of(id)).cloned());
+        let prefix = [STRONG_SLOT, &id.1].concat();
+        let names = claims.names_from(Kind::Singleton, &prefix);
+        let names = names.take_while(|name| name.starts_with(&prefix));
+        let holders =
+            names.filter_map(|name| holder_node(&claims.get(Kind::Singleton, name)?.value));
+        holders
+            .filter(|holder| !participants.contains(holder))
+            .count()
+    }
+
     fn eventual_slots(&self, (_, name): &WorkId) -> impl Iterator<Item = usize> {
         let prefix = [EVENTUAL_SLOT, name].concat();
         let rows = self.rows.range((prefix.clone(), None)..);
@@ -256,12 +335,38 @@ impl Owners {
     }
 
     fn has_members(&self, group: &[u8]) -> bool {
-        let mut rows = self.rows.range((group.to_vec(), Some(Arc::default()))..);
-        rows.next().is_some_and(|((name, _), _)| name == group)
+        self.members(group).next().is_some()
+    }
+
+    fn members(&self, group: &[u8]) -> impl Iterator<Item = &(NodeName, u32)> {
+        let rows = self.rows.range((group.to_vec(), Some(Arc::default()))..);
+        rows.map_while(move |((name, _), owner)| (name == group).then_some(owner))
     }
 }
 
 impl Watch {
+    fn lose(&mut self, node: &NodeName, slot: usize) {
+        self.is_interrupted = true;
+        let (_, slots) = (self.lost).get_or_insert_with(|| (node.clone(), BTreeSet::new()));
+        slots.extend((slot < MAX_SLOTS).then_some(slot));
+    }
+
+    /// Reports the slots of a crashed node, once all have new owners.
+    fn take_restart(&mut self, id: &WorkId, keys: Option<&Store>) -> Option<Activity> {
+        let is_owned = |slot: &usize| !self.free.contains_key(slot);
+        let (from, slots) = self.lost.take_if(|(_, slots)| slots.iter().all(is_owned))?;
+        let mut work = self.describe(id, slots.len());
+        if let Some(keys) = keys.filter(|_| self.is_supervisor) {
+            let count = |slot| {
+                let partition = format!("/{slot}/");
+                let prefix = [CHILDREN, &[VERSION], &id.1, partition.as_bytes()].concat();
+                keys.list(&prefix).count()
+            };
+            work.children = Some(slots.iter().map(count).sum());
+        }
+        (work.children != Some(0)).then_some(Activity::Restarted { work, from })
+    }
+
     fn describe(&self, (pattern, name): &WorkId, free: usize) -> Unowned {
         Unowned {
             kind: match pattern {
@@ -273,6 +378,7 @@ impl Watch {
             name: [&[VERSION], &name[..]].concat(),
             partitions: (*pattern == Pattern::Ring).then_some(free),
             children: None,
+            is_overdue: false,
         }
     }
 }
@@ -304,6 +410,14 @@ fn is_placed(key: &Key) -> bool {
 fn work_of(group: &[u8]) -> Option<WorkId> {
     let mut patterns = PARTICIPANTS.iter();
     patterns.find_map(|(pattern, prefix)| Some((*pattern, group.strip_prefix(*prefix)?.to_vec())))
+}
+
+/// Splits the name of a ring's partition, which starts with `prefix`.
+fn slot_of(name: &[u8], prefix: &[u8]) -> Option<(WorkId, usize)> {
+    let rest = [&[VERSION], name.strip_prefix(prefix)?].concat();
+    let ring = name::leading(&rest).ok()?;
+    let slot = integer(&rest[ring.len()..])?;
+    Some(((Pattern::Ring, ring[1..].to_vec()), slot))
 }
 
 fn group_of((pattern, name): &WorkId) -> Vec<u8> {
@@ -454,6 +568,35 @@ mod tests {
         observer.keys = Store::with_keys([key(NAME, b"a")]);
         observer.check(1, Some(&claims));
         assert_eq!(children(&observer), [None]);
+    }
+
+    #[test]
+    fn crash_is_listed_immediately_and_its_restart_is_logged() {
+        let mut ring = Observer::with_participant(Pattern::Ring);
+        let own_all = |ring: &mut Observer| {
+            for number in 0..3 {
+                let registered = Change::Registered(entry(slot(number), b""));
+                ring.owners.registry_changed(&registered);
+            }
+        };
+        own_all(&mut ring);
+        assert!(ring.check(1, None).is_empty());
+
+        ring.owners.purge(&node(), 1, Departure::Down);
+        assert!(
+            ring.owners
+                .check(ring.now, None, None, |_| false)
+                .is_empty()
+        );
+        ring.is_down = true;
+        for checks in 0..CHECKS {
+            let work = &ring.owners.unowned()[0];
+            assert_eq!((work.partitions, work.is_overdue), (Some(3), false));
+            assert_eq!(ring.check(1, None).is_empty(), checks < CHECKS - 1);
+        }
+        own_all(&mut ring);
+        assert_eq!(ring.check(2, None), ["work_restarted", "work_owned"]);
+        assert!(ring.owners.unowned().is_empty());
     }
 
     #[test]

@@ -57,6 +57,7 @@ fn topic(activity: &Activity) -> &'static str {
         }
         Activity::SingletonActive { .. } | Activity::SingletonLost(_) => "singletons",
         Activity::Unowned(_) | Activity::Owned(_) => "work without an owner",
+        Activity::Restarted { .. } => "work that restarted without its state",
         Activity::Suppressed { topic, .. } => topic,
     }
 }

@@ -29,7 +29,7 @@ use core::cmp::Ordering;
 
 use super::Group;
 use super::api::position::Revision;
-use super::bootstrap::succeeds;
+use super::bootstrap::{revives, succeeds};
 use super::protocol::message::{Activity, Details, Rank, Tokens};
 use super::protocol::peers::Peer;
 use super::state::Flow;
@@ -171,6 +171,23 @@ impl Group {
         self.cx.peers.any_foreign() && self.state.member().is_some_and(|me| me.conflict.is_split)
     }
 
+    /// The nodes that hold the data of a group that a working, forced one has replaced: connected
+    /// peers, or this node alone. Only a reset makes them members again, unless they have no keys.
+    pub(crate) fn outdated_nodes(&self) -> Vec<NodeName> {
+        let cx = &self.cx;
+        let Some(me) = self.state.member().filter(|_| cx.peers.any_foreign()) else {
+            return Vec::new();
+        };
+        if !me.hears_leader(cx) {
+            return Vec::from_iter(me.replacement(cx).map(|_| cx.node.clone()));
+        }
+        let is_outdated = |peer: &Peer| {
+            !is_working(peer) && peer.group().is_some_and(|old| replaces(me.group(), old))
+        };
+        let outdated = foreign_peers(cx).filter(|(_, peer)| is_outdated(peer));
+        outdated.map(|(node, _)| node.clone()).collect()
+    }
+
     /// The connected nodes that work in another Raft group, whether or not they list this one.
     pub(crate) fn working_foreign_nodes(&self) -> impl Iterator<Item = &NodeName> {
         let is_ignored = self.cx.mutations.contains(Mutation::StrandedNodeServes);
@@ -249,6 +266,17 @@ impl Member {
             && !is_spare_copy
             && !sees_successor(cx, self.group())
             && self.configuration().contains(cx.member)
+    }
+
+    /// A working node of a group that was forced from this node's, if this node does not follow it
+    /// by itself.
+    pub(crate) fn replacement<'a>(&self, cx: &'a Context) -> Option<&'a NodeName> {
+        let stays = !self.hears_leader(cx) && (!self.had_leader || self.conflict.is_stranded);
+        let is_replacement = |peer: &Peer| {
+            is_working(peer) && peer.group().is_some_and(|new| replaces(new, self.group()))
+        };
+        let found = foreign_peers(cx).find(|(_, peer)| stays && is_replacement(peer));
+        found.map(|(node, _)| node)
     }
 
     /// Explains why this node stays out of the working Raft group beside it, if it does.
@@ -437,6 +465,11 @@ fn is_ranked_leader(peer: &Peer) -> bool {
 
 pub(crate) fn is_working(peer: &Peer) -> bool {
     peer.activity().is_some_and(Activity::has_leader)
+}
+
+/// Whether the group `new` was forced from `old`, before or after that yielded.
+fn replaces(new: u64, old: u64) -> bool {
+    succeeds(new, old) || revives(new, old)
 }
 
 /// Whether a connected node is in a group that was forced from `group`.

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use tiebeam_core::raft::fsm::Kind;
+use tiebeam_wire::value::to_term;
 use tiebeam_wire::{Binary, Term};
 use tokio::sync::Semaphore;
 
 use crate::cluster::driver::remote::raft_codec;
 use crate::cluster::driver::remote::registry_codec::Read;
+use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::kv::Kv;
 use crate::cluster::raft::replica::Replica;
 use crate::cluster::registry::Shared;
+use crate::cluster::status::{Status, owners};
 use crate::cluster::term;
 use crate::node::process::Call;
 use crate::util::log::debug;
@@ -18,20 +21,40 @@ use crate::util::log::debug;
 /// Builds one list of each class at a time, since each can use as much memory as the table.
 pub(in crate::cluster) struct Lists {
     any: Arc<Semaphore>,
-    /// Lists of claims are local, and must not wait behind an import or a read without a quorum.
+    /// Claims and the status are local, and must not wait behind an import or a read without a
+    /// quorum.
     claims: Arc<Semaphore>,
+    cluster: ClusterHandle,
 }
 
-impl Default for Lists {
-    fn default() -> Self {
+impl Lists {
+    pub(in crate::cluster) fn new(cluster: ClusterHandle) -> Self {
         Self {
+            cluster,
             any: Arc::new(Semaphore::new(1)),
             claims: Arc::new(Semaphore::new(1)),
         }
     }
-}
 
-impl Lists {
+    /// Replies with the document of `/status`.
+    pub(super) fn status(&self, call: Call) {
+        let cluster = self.cluster.clone();
+        reply_in_turn(Arc::clone(&self.claims), call, async move {
+            let status = Status::read(cluster.node(), Some(&cluster), cluster.check_ready());
+            to_term(&status).unwrap_or_else(|error| Term::binary(error.to_string()))
+        });
+    }
+
+    /// Replies with the nodes of all singletons and partitions.
+    pub(super) fn owners(&self, call: Call) {
+        let cluster = self.cluster.clone();
+        reply_in_turn(
+            Arc::clone(&self.claims),
+            call,
+            async move { owners(&cluster) },
+        );
+    }
+
     /// Replies with a list of names or groups.
     pub(super) fn names(&self, registry: Shared, scope: String, read: Read, call: Call) {
         self.reply(call, async move { read.serve(&scope, registry) });

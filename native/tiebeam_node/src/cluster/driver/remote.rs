@@ -33,6 +33,14 @@ impl Driver {
                 )),
                 "health" => Some(term::health(&view)),
                 "metrics" => Some(term::metrics(view.metrics())),
+                "status" => {
+                    self.lists.status(call);
+                    return None;
+                }
+                "owners" => {
+                    self.lists.owners(call);
+                    return None;
+                }
                 _ => None,
             },
             Term::Tuple(request) => match request.as_slice() {

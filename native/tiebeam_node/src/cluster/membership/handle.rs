@@ -132,6 +132,7 @@ pub(in crate::cluster) struct CoreStatus {
     witness: Option<WitnessStatus>,
     store_bytes: Option<usize>,
     unreached: Vec<NodeName>,
+    outdated: Vec<NodeName>,
     unowned: Vec<tiebeam_core::Unowned>,
 }
 
@@ -148,6 +149,7 @@ impl CoreStatus {
             witness: view.witness(),
             store_bytes: view.store_bytes(),
             unreached: view.unreached().cloned().collect(),
+            outdated: view.outdated_nodes(),
             unowned: view.unowned().to_vec(),
         }
     }
@@ -243,7 +245,6 @@ impl ClusterHandle {
     }
 
     /// How long the driver's next step has been overdue. This node's view is at least that old.
-    #[cfg(feature = "http")]
     pub(crate) fn overdue(&self) -> Duration {
         Instant::now().saturating_duration_since(self.status.latest.lock().1)
     }
@@ -255,6 +256,18 @@ impl ClusterHandle {
     /// The voters, or `None` if this node does not know them.
     pub(crate) fn quorum(&self) -> Option<Quorum> {
         self.status.get().quorum
+    }
+
+    /// The leader, unless it has lost its quorum. A learner remembers it nevertheless.
+    pub(in crate::cluster) fn working_leader(&self) -> Option<NodeName> {
+        let has_quorum = self.quorum().is_none_or(|it| it.alive >= it.needed);
+        let leader = self.leader().current().filter(|_| has_quorum);
+        leader.map(|(node, _)| node)
+    }
+
+    /// See [`View::outdated_nodes`](tiebeam_core::View::outdated_nodes).
+    pub(in crate::cluster) fn outdated_nodes(&self) -> Vec<NodeName> {
+        self.status.get().outdated
     }
 
     /// The size of the local replica's keys and values, or `None` without a Raft group.

@@ -6,7 +6,7 @@ use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::raft::group::{Condition, Phase, Stopped};
 
 use super::ClusterHandle;
-use crate::cluster::status::{has_missing_code, unreadable_state};
+use crate::cluster::status::{failing_machines, has_missing_code, unreadable_state};
 use crate::node::Node;
 use crate::util::sync::Mutex;
 
@@ -78,6 +78,9 @@ impl ClusterHandle {
         troubles.extend(outages.poisoned.names().map(HealthError::Poisoned));
         troubles.extend(unreadable_state(self).map(|it| HealthError::unreadable_state(&it)));
         troubles.extend(outages.restarting.names().map(HealthError::WorkDown));
+        let machines = failing_machines(self);
+        let machines = WorkNames::list(machines.iter().map(|(name, _)| name.as_str()));
+        troubles.extend(machines.map(HealthError::MachineDown));
         troubles
     }
 

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use tiebeam_core::Status;
 use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
-use tiebeam_core::raft::group::WitnessStatus;
+use tiebeam_core::raft::group::{Quorum, WitnessStatus};
 use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;
@@ -88,7 +88,7 @@ impl Exposition {
         let leader = cluster.leader();
         let help = "Latest known Raft term";
         self.gauge("term", help, leader.term() as f64);
-        let has_leader = leader.current().is_some();
+        let has_leader = cluster.working_leader().is_some();
         self.gauge(
             "led",
             "1 if a Raft leader is known, otherwise 0",
@@ -114,13 +114,15 @@ impl Exposition {
             failing.work as f64,
         );
         let help = "Number of rings, supervisors, pools and singletons that lack an owner";
-        self.gauge("unowned_work", help, cluster.unowned().len() as f64);
+        let unowned = cluster.unowned().into_iter().filter(|it| it.is_overdue);
+        self.gauge("unowned_work", help, unowned.count() as f64);
         let health = cluster.health();
         let help = "Local health multiplier, from 1 (healthy) to 8";
         self.gauge("health_multiplier", help, f64::from(health.multiplier));
         let help = "1 if this node sees no majority of the members, otherwise 0";
         self.gauge("minority", help, flag(health.minority));
         if let Some(bytes) = cluster.store_bytes() {
+            self.voters(cluster.quorum().as_ref());
             let help = "Size of the keys and values in the store, in bytes";
             self.gauge("store_bytes", help, bytes as f64);
             let help = "Maximum size of the keys and values, in bytes";
@@ -191,6 +193,18 @@ impl Exposition {
             self.describe(name, "counter", help);
             self.row(format_args!("{name}_total"), value);
         }
+    }
+
+    fn voters(&mut self, quorum: Option<&Quorum>) {
+        let count = |read: fn(&Quorum) -> usize| quorum.map_or(0, read) as f64;
+        let help = "Number of voters, or 0 if they are unknown";
+        self.gauge("voters", help, count(|it| it.voters.len()));
+        let help = "Number of voters that are alive";
+        self.gauge("voters_alive", help, count(|it| it.alive));
+        let help = "Number of voters that form a quorum";
+        self.gauge("voters_needed", help, count(|it| it.needed));
+        let help = "Number of voters that are configured";
+        self.gauge("voters_expected", help, count(|it| it.expected));
     }
 
     fn witness(&mut self, status: &WitnessStatus) {

@@ -1,36 +1,29 @@
 //! Reads the work that keeps failing on any node.
 
 use serde::Serialize;
+use tiebeam_core::health::failing::{self, Failure, Kind, Row, printable};
 use tiebeam_wire::Term;
 
-use super::{FAILING_SCOPE, Rows, text};
+use super::{FAILING_SCOPE, MAX_ROWS, Rows, text};
 use crate::cluster::membership::ClusterHandle;
 use crate::term::name::term_of;
 
-/// Field order determines the sort order.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+/// See [`Row`].
+#[derive(Debug, Serialize)]
 pub(super) struct FailingRow {
-    kind: Kind,
-    /// A child's is that of its supervisor.
+    kind: &'static str,
     name: String,
-    /// A child's ID, or a partition's number.
     id: Option<String>,
     node: String,
     /// `None` unless it is a child.
     supervisor: Option<String>,
     reason: String,
-    /// In milliseconds since the Unix epoch.
     since: i64,
     failures: i64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Kind {
-    Singleton,
-    Pool,
-    Ring,
-    Child,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitions: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<usize>,
 }
 
 #[derive(Default)]
@@ -94,17 +87,33 @@ fn argument(term: &Term) -> String {
     }
 }
 
-pub(super) fn read(cluster: &ClusterHandle) -> Rows<FailingRow> {
+pub(super) fn read(cluster: &ClusterHandle) -> Vec<Failure> {
     // Defer decoding until the table is unlocked.
     let mut entries = Vec::new();
     each(cluster, |name, node, meta| {
         entries.push((name.to_vec(), node.to_owned(), meta.to_vec()));
     });
-    let mut rows: Vec<_> = (entries.into_iter())
-        .filter_map(|(name, node, meta)| FailingRow::new(&term_of(&name), node, &term_of(&meta)))
-        .collect();
-    rows.sort();
-    rows.into_iter().collect()
+    (entries.into_iter())
+        .filter_map(|(name, node, meta)| parse(&term_of(&name), node, &term_of(&meta)))
+        .collect()
+}
+
+pub(super) fn rows(failures: &[Failure]) -> Rows<FailingRow> {
+    let (count, rows) = failing::rows(failures, MAX_ROWS);
+    let row = |Row { failure, spread }| FailingRow {
+        kind: failure.kind.name(),
+        supervisor: (failure.kind == Kind::Child).then(|| failure.name.clone()),
+        name: failure.name,
+        id: failure.id,
+        node: failure.node,
+        reason: failure.reason,
+        since: failure.since,
+        failures: failure.failures,
+        partitions: spread.map(|(partitions, _)| partitions),
+        nodes: spread.map(|(_, nodes)| nodes),
+    };
+    let list = rows.into_iter().map(row).collect();
+    Rows { count, list }
 }
 
 /// Visits each name with its node and metadata.
@@ -117,27 +126,24 @@ fn each(cluster: &ClusterHandle, mut visit: impl FnMut(&[u8], &str, &[u8])) {
     }
 }
 
-impl FailingRow {
-    fn new(name: &Term, node: String, metadata: &Term) -> Option<Self> {
-        let (kind, name, id) = match name.as_tuple()? {
-            [supervisor, id] => (Kind::Child, supervisor, Some(id)),
-            [kind, name, slot, _] if kind.is_atom("ring") => (Kind::Ring, name, Some(slot)),
-            [kind, name, _, _] if kind.is_atom("pool") => (Kind::Pool, name, None),
-            [kind, name, _, _] if kind.is_atom("singleton") => (Kind::Singleton, name, None),
-            _ => return None,
-        };
-        let metadata = metadata.as_map()?;
-        let reason = metadata.get_atom("reason")?.as_binary()?;
-        let number = |key| metadata.get_atom(key)?.as_integer();
-        Some(Self {
-            kind,
-            name: text(name),
-            id: id.map(text),
-            node,
-            supervisor: (kind == Kind::Child).then(|| text(name)),
-            reason: str::from_utf8(reason.as_slice()).ok()?.to_owned(),
-            since: number("since")?,
-            failures: number("failures")?,
-        })
-    }
+fn parse(name: &Term, node: String, metadata: &Term) -> Option<Failure> {
+    let (kind, name, id) = match name.as_tuple()? {
+        [supervisor, id] => (Kind::Child, supervisor, Some(id)),
+        [kind, name, slot, _] if kind.is_atom("ring") => (Kind::Ring, name, Some(slot)),
+        [kind, name, _, _] if kind.is_atom("pool") => (Kind::Pool, name, None),
+        [kind, name, _, _] if kind.is_atom("singleton") => (Kind::Singleton, name, None),
+        _ => return None,
+    };
+    let metadata = metadata.as_map()?;
+    let reason = metadata.get_atom("reason")?.as_binary()?;
+    let number = |key| metadata.get_atom(key)?.as_integer();
+    Some(Failure {
+        kind,
+        name: text(name),
+        id: id.map(text),
+        node,
+        reason: printable(reason.as_slice()),
+        since: number("since")?,
+        failures: number("failures")?,
+    })
 }

@@ -1,10 +1,13 @@
 //! Inventory of singletons, supervisors, rings, pools, locks and failing work, by node, and of
 //! this node's state machines and outboxes.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tiebeam_core::Status;
+use tiebeam_core::health::failing::Failure;
+use tiebeam_core::health::problems::Facts;
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_wire::{Atom, Term};
 
@@ -17,16 +20,19 @@ use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::replica::holder;
 use crate::cluster::raft::{LeaseReader, Token};
 use crate::cluster::registry::DEFAULT_SCOPE;
+use crate::cluster::term;
 use crate::term::name::term_of;
 
 /// This node's view of the application's names, groups, claims and placed work.
 #[derive(Debug, Serialize)]
-pub struct Inventory {
+pub(super) struct Inventory {
     names: Names,
     groups: usize,
     singletons: Rows<Singleton>,
     locks: Rows<Holder>,
     failing: Rows<FailingRow>,
+    #[serde(skip)]
+    failures: Vec<Failure>,
     unowned: Rows<Unowned>,
     placement: Rows<Placed>,
     state_machines: Rows<MachineRow>,
@@ -40,9 +46,11 @@ struct Names {
     list: Option<Vec<NameRow>>,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Serialize)]
 struct Holder {
     name: String,
+    #[serde(skip)]
+    term: Term,
     node: String,
     /// `None` for a singleton without voters.
     token: Option<u64>,
@@ -82,6 +90,9 @@ struct Share {
     reason: Option<&'static str>,
     #[serde(skip)]
     is_supervisor: bool,
+    /// The name of the work.
+    #[serde(skip)]
+    term: Term,
     /// Number of ring or supervisor partitions, or pool replicas.
     slots: usize,
     /// Number of supervisor children or pool workers.
@@ -94,7 +105,7 @@ struct Shares(BTreeMap<(&'static str, String), BTreeMap<String, Share>>);
 
 impl Inventory {
     /// Reads the local tables, in time linear in their size.
-    pub fn read(cluster: &ClusterHandle) -> Self {
+    pub(super) fn read(cluster: &ClusterHandle) -> Self {
         let table = &cluster.registry.table;
         let (mut count, mut groups) = (0, 0);
         let (mut singletons, mut locks, mut shares) = (Vec::new(), Vec::new(), Shares::default());
@@ -154,21 +165,70 @@ impl Inventory {
             }
         }
 
-        singletons.sort();
-        locks.sort();
+        singletons.sort_by(Holder::order);
+        locks.sort_by(Holder::order);
+        let failures = failing::read(cluster);
         let list = (count <= MAX_ROWS).then(|| names::first(cluster));
         Self {
             names: Names { count, list },
             groups,
             singletons: singleton_rows(cluster, singletons),
             locks: locks.into_iter().collect(),
-            failing: failing::read(cluster),
+            failing: failing::rows(&failures),
+            failures,
             unowned: cluster.unowned().iter().map(Unowned::new).collect(),
             placement: shares.0.into_iter().map(Placed::new).collect(),
             state_machines: machines::read(cluster).into_iter().map(quoted).collect(),
             outbox: cluster.outbox_status(),
         }
     }
+
+    /// Returns the facts about the work, and cuts the lists to the rows that the status has.
+    pub(super) fn finish(&mut self) -> Facts {
+        let shares = self.placement.list.iter().flat_map(|work| &work.nodes);
+        let avoided = shares.filter(|share| share.reason.is_some_and(|it| it != "operator"));
+        let halted = self
+            .singletons
+            .list
+            .iter()
+            .filter(|it| it.state != "active");
+        let unowned = |it: &Unowned| (it.kind.into(), it.name.clone(), it.children.unwrap_or(0));
+        let facts = Facts {
+            avoided: avoided.map(|share| share.node.clone()).collect(),
+            halted: (halted.map(|it| (it.holder.name.clone(), it.state.into()))).collect(),
+            unowned: self.unowned.list.iter().map(unowned).collect(),
+            failing: std::mem::take(&mut self.failures),
+            ..Facts::default()
+        };
+        self.singletons.truncate();
+        self.locks.truncate();
+        self.unowned.truncate();
+        self.placement.truncate();
+        self.state_machines.truncate();
+        facts
+    }
+}
+
+/// Returns the reply to the request `owners`.
+pub(in crate::cluster) fn owners(cluster: &ClusterHandle) -> Term {
+    let inventory = Inventory::read(cluster);
+    let singleton = |Singleton { holder, state }| {
+        let token = holder.token.map_or(Term::atom("nil"), Term::from);
+        Term::tuple([
+            holder.term,
+            names::atom(&holder.node),
+            token,
+            Term::atom(state),
+        ])
+    };
+    let share = |it: Share| Term::tuple([it.term, names::atom(&it.node), (it.slots as u64).into()]);
+    let rings = (inventory.placement.list.into_iter()).filter(|work| work.kind != "pool");
+    let singletons = Vec::from_iter(inventory.singletons.list.into_iter().map(singleton));
+    let partitions = Vec::from_iter(rings.flat_map(|ring| ring.nodes).map(share));
+    term::map([
+        ("singletons", Term::list(singletons)),
+        ("partitions", Term::list(partitions)),
+    ])
 }
 
 fn quoted(machine: MachineRow) -> MachineRow {
@@ -178,8 +238,16 @@ fn quoted(machine: MachineRow) -> MachineRow {
 
 impl Holder {
     fn new(name: &Term, node: &Atom, token: Option<u64>) -> Self {
-        let (name, node) = (text(name), node.as_str().to_owned());
-        Self { name, node, token }
+        Self {
+            name: text(name),
+            term: name.clone(),
+            node: node.as_str().to_owned(),
+            token,
+        }
+    }
+
+    fn order(&self, other: &Self) -> Ordering {
+        (&self.name, &self.node).cmp(&(&other.name, &other.node))
     }
 }
 
@@ -229,6 +297,7 @@ impl Shares {
             state: "absent",
             reason: None,
             is_supervisor: false,
+            term: name.clone(),
             slots: 0,
             processes: 0,
         })

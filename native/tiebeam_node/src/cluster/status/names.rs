@@ -1,14 +1,15 @@
-//! Search and pagination over names, locks, singletons and children.
+//! Search and pagination over names, locks and all kinds of work.
 
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BTreeSet, BinaryHeap, HashMap};
 
 use serde::{Deserialize, Serialize};
+use tiebeam_core::health::failing::Kind as Failing;
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::search::Query;
 use tiebeam_wire::{Atom, Term};
 
 use super::inventory::{is_reservation, slot_of};
-use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, is_internal, text};
+use super::{CHILDREN_SCOPE, MAX_ROWS, failing, is_internal, machines, text};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::replica::holder;
 use crate::cluster::registry::{DEFAULT_SCOPE, STRONG_SCOPE};
@@ -28,13 +29,23 @@ pub struct NamePage {
 
 /// What a row describes. The rarer kinds sort first, so that many names cannot bury them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub enum RowKind {
+    /// Work without an owner.
+    Unowned,
+    /// A dynamic supervisor, on one node.
+    Supervisor,
+    /// A ring, on one node.
+    Ring,
+    /// A pool, on one node.
+    Pool,
+    /// A state machine on this node.
+    StateMachine,
     /// A running singleton.
     Singleton,
     /// A held lock.
     Lock,
-    /// A failing singleton, or a dynamic supervisor's failing child.
+    /// A failing singleton, pool, ring or child.
     Failing,
     /// A dynamic supervisor's running child.
     Child,
@@ -46,14 +57,18 @@ pub enum RowKind {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct NameRow {
     kind: RowKind,
-    /// A name's scope, or a child's supervisor.
+    /// A name's scope, a child's supervisor, or the kind of other work that does not run.
     scope: Option<String>,
     name: String,
-    node: String,
+    /// `None` for work without an owner.
+    node: Option<String>,
+    /// Why the work fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
 }
 
 impl NamePage {
-    /// Finds the rows whose scope, name or node matches `search`. Without a `kind`, a blank search
+    /// Finds the rows whose scope, name, node or reason matches `search`. Without a `kind`, a blank search
     /// lists the names, and any other covers all kinds. `page` is one-based and clamped. Linear in
     /// the number of rows.
     pub fn read(cluster: &ClusterHandle, search: &str, kind: Option<RowKind>, page: usize) -> Self {
@@ -115,6 +130,10 @@ impl Search {
 
     fn run(mut self, cluster: &ClusterHandle) -> (usize, Vec<NameRow>) {
         self.scan_registry(cluster);
+        if self.kind != Some(RowKind::Name) {
+            self.scan_participants(cluster);
+            self.scan_troubles(cluster);
+        }
         self.scan_claims(cluster, Kind::Singleton, RowKind::Singleton);
         self.scan_claims(cluster, Kind::Lock, RowKind::Lock);
         self.scan_claims(cluster, Kind::Name, RowKind::Name);
@@ -132,7 +151,6 @@ impl Search {
             let kind = match key.scope() {
                 scope if !is_internal(scope, key.name()) => RowKind::Name,
                 CHILDREN_SCOPE => RowKind::Child,
-                FAILING_SCOPE => RowKind::Failing,
                 DEFAULT_SCOPE => RowKind::Singleton,
                 _ => return,
             };
@@ -146,16 +164,79 @@ impl Search {
             let name = term_of(key.name());
             match (kind, name.as_tuple().unwrap_or_default()) {
                 (RowKind::Name, _) => self.add(kind, Some(atom(key.scope())), &name, pid.node),
-                (RowKind::Child | RowKind::Failing, [supervisor, id]) => {
+                (RowKind::Child, [supervisor, id]) => {
                     self.add(kind, Some(supervisor.clone()), id, pid.node);
-                }
-                (RowKind::Failing, [tag, name, _, _]) if tag.is_atom("singleton") => {
-                    self.add(kind, Some(tag.clone()), name, pid.node);
                 }
                 (RowKind::Singleton, [_, tag, name]) if tag.is_atom("singleton") => {
                     self.add(kind, None, name, pid.node);
                 }
                 _ => {}
+            }
+        }
+    }
+
+    fn scan_participants(&mut self, cluster: &ClusterHandle) {
+        let mut members = Vec::new();
+        cluster.registry.table.each_group_key(|key, rows| {
+            if key.scope() == DEFAULT_SCOPE && is_internal(key.scope(), key.name()) {
+                members.extend(rows.values().map(|row| (key.clone(), row.clone())));
+            }
+        });
+        for (key, row) in members {
+            let (group, metadata) = (term_of(key.name()), term_of(&row.meta));
+            let Some([_, tag, name]) = group.as_tuple() else {
+                continue;
+            };
+            let reserves = metadata.as_map().and_then(|it| it.get_atom("reservations"));
+            let kind = match tag.as_atom().map(Atom::as_str) {
+                Some("ring") if reserves.is_some_and(|it| it.is_atom("true")) => {
+                    RowKind::Supervisor
+                }
+                Some("ring") => RowKind::Ring,
+                Some("pool") => RowKind::Pool,
+                _ => continue,
+            };
+            if self.covers(kind) {
+                self.add(kind, None, name, row.pid.node.clone());
+            }
+        }
+    }
+
+    /// Scans the failing work, the work without an owner, and the state machines.
+    fn scan_troubles(&mut self, cluster: &ClusterHandle) {
+        let failing = failing::read(cluster).into_iter().map(|it| {
+            let (scope, name) = match (it.kind, it.id) {
+                (Failing::Child, Some(id)) => (it.name, id),
+                (kind, _) => (format!(":{}", kind.name()), it.name),
+            };
+            NameRow {
+                kind: RowKind::Failing,
+                scope: Some(scope),
+                name,
+                node: Some(it.node),
+                reason: Some(it.reason),
+            }
+        });
+        let unowned = cluster.unowned().into_iter().map(|work| NameRow {
+            kind: RowKind::Unowned,
+            scope: Some(format!(":{}", work.kind)),
+            name: text(&term_of(&work.name)),
+            node: None,
+            reason: None,
+        });
+        let machines = machines::read(cluster).into_iter().map(|machine| NameRow {
+            kind: RowKind::StateMachine,
+            scope: None,
+            name: text(&Term::binary(&machine.name)),
+            node: Some(cluster.node().name().to_string()),
+            reason: machine.status.failure,
+        });
+        // Partitions or workers that fail alike are one row.
+        for row in BTreeSet::from_iter(failing.chain(unowned).chain(machines)) {
+            let texts = [&row.scope, &row.node, &row.reason].into_iter().flatten();
+            let is_match = |query: &Query| texts.chain([&row.name]).any(|it| query.matches(it));
+            if self.covers(row.kind) && self.query.as_ref().is_none_or(is_match) {
+                self.push(row);
             }
         }
     }
@@ -193,19 +274,25 @@ impl Search {
         if !*is_match && !matches(&name) {
             return;
         }
-        self.count += 1;
-        self.first.push(NameRow {
+        let row = NameRow {
             kind,
             scope: scope.clone(),
             name,
-            node: node.as_str().to_owned(),
-        });
+            node: Some(node.as_str().to_owned()),
+            reason: None,
+        };
+        self.push(row);
+    }
+
+    fn push(&mut self, row: NameRow) {
+        self.count += 1;
+        self.first.push(row);
         if self.first.len() > self.limit {
             self.first.pop();
         }
     }
 }
 
-fn atom(scope: &str) -> Term {
-    Atom::new(scope).map_or_else(|_| Term::from(scope), Term::from)
+pub(super) fn atom(text: &str) -> Term {
+    Atom::new(text).map_or_else(|_| Term::from(text), Term::from)
 }

@@ -10,9 +10,6 @@ const SEARCH_LIMITS = { interval: 20000, timeout: 30000 };
 const TYPING_DELAY = 250;
 // The usage from which a node logs that the store is nearly full.
 const STORE_WARNING = 0.8;
-// How many names a trouble lists, and how many characters of each. The tables have the rest.
-const EXAMPLES = 3;
-const EXAMPLE_LENGTH = 80;
 const NO_ROWS = { count: 0, list: [] };
 const EMPTY = "–";
 
@@ -46,26 +43,56 @@ function time(milliseconds) {
   });
 }
 
-function examples(names) {
-  const listed = names.slice(0, EXAMPLES).map((name) => shorten(name, EXAMPLE_LENGTH)).join(", ");
-  return names.length > EXAMPLES ? `${listed} and others` : listed;
-}
-
 // ---- Elements
 
 const at = (id) => document.getElementById(id);
 const main = document.querySelector("main");
 
-function put(id, text, style) {
-  if (at(id).textContent !== text) at(id).textContent = text;
-  if (style !== undefined) at(id).className = style;
-}
+// A run of right-to-left words, which would otherwise reorder the elements of a term around it.
+const RTL = "[\\u0590-\\u08ff\\u200f\\ufb1d-\\ufdff\\ufe70-\\ufefc\\u{10800}-\\u{10fff}\\u{1e800}-\\u{1efff}]";
+const RTL_RUN = new RegExp(`(${RTL}+(?:[ \\u200c\\u200d]+${RTL}+)*)`, "u");
+
+const isolate = (text) => text.split(RTL_RUN).map((part, index) =>
+  (index % 2 ? Object.assign(document.createElement("bdi"), { textContent: part }) : part));
 
 function element(tag, style, ...children) {
   const node = document.createElement(tag);
   if (style) node.className = style;
-  node.append(...children);
+  node.append(...children.flatMap((child) => (typeof child === "string" ? isolate(child) : child)));
   return node;
+}
+
+// Makes a node equal to `next`. It changes only what differs, so that selected text stays selected.
+function patch(node, next) {
+  if (node.isEqualNode(next)) return;
+  if (node.nodeName !== next.nodeName) {
+    node.replaceWith(next);
+  } else if (node.nodeType === Node.TEXT_NODE) {
+    let same = 0;
+    while (same < node.length && node.data[same] === next.data[same]) same++;
+    node.replaceData(same, node.length, next.data.slice(same));
+  } else {
+    for (const name of node.getAttributeNames()) {
+      if (!next.hasAttribute(name)) node.removeAttribute(name);
+    }
+    for (const { name, value } of next.attributes) {
+      // The content security policy forbids setting this attribute.
+      if (name === "style") node.style.cssText = value;
+      else node.setAttribute(name, value);
+    }
+    patchChildren(node, [...next.childNodes]);
+  }
+}
+
+function patchChildren(parent, children) {
+  const shown = [...parent.childNodes];
+  children.forEach((next, index) => (shown[index] ? patch(shown[index], next) : parent.append(next)));
+  shown.slice(children.length).forEach((extra) => extra.remove());
+}
+
+function put(id, text, style) {
+  patchChildren(at(id), [...element("span", "", text).childNodes]);
+  if (style !== undefined) at(id).className = style;
 }
 
 const row = (...cells) => element("tr", "", ...cells);
@@ -85,14 +112,18 @@ function labelled(label, content, style = "number", note = "") {
 
 const nameCell = (name, note) => cell(name, "term name", note);
 
-// Replaces only the children that changed, so that selected text stays selected.
-function update(id, children) {
-  const shown = [...at(id).children];
-  children.forEach((next, index) => {
-    if (!shown[index]) at(id).append(next);
-    else if (!shown[index].isEqualNode(next)) shown[index].replaceWith(next);
+// Shows rows. Those that stay are recognized by their first cells, and keep their elements.
+function update(id, rows) {
+  const key = (row) => row.firstChild?.textContent;
+  const keys = new Set(rows.map(key));
+  const parent = at(id);
+  for (const row of [...parent.children]) if (!keys.has(key(row))) row.remove();
+  rows.forEach((next, index) => {
+    const shown = parent.children[index];
+    if (shown && key(shown) === key(next)) patch(shown, next);
+    else parent.insertBefore(next, shown ?? null);
   });
-  shown.slice(children.length).forEach((extra) => extra.remove());
+  while (parent.children.length > rows.length) parent.lastElementChild.remove();
 }
 
 function fill(id, rows, placeholder) {
@@ -113,167 +144,31 @@ function showTile(id, value, note, style = "") {
   put(`${id}-note`, note);
 }
 
-// ---- Troubles
+// ---- Problems
 
-const bad = (title, ...lines) => ({ style: "bad", title, lines });
-const warning = (title, ...lines) => ({ style: "warning", title, lines });
+const STYLES = { error: "bad", warning: "warning" };
 
-// Formats the node's own advice: a line per sentence, with `code`, and with warnings in bold.
-function advice(text) {
-  return text.split(/\. (?=\S)/).map((sentence) => {
-    const parts = `${sentence}.`.split("`")
-      .map((part, index) => (index % 2 ? element("code", "", part) : part));
-    return element(sentence.startsWith("Do not") ? "strong" : "span", "", ...parts);
-  });
+const problem = (severity, title, ...advice) => ({ severity, title, details: [], advice });
+
+// A load balancer may send the page's requests to any node.
+const OLD_RELEASE = problem("warning", "Problems unknown",
+  "This node runs an earlier release than the page.", "Reload the page.");
+
+const detailLine = ({ subject, reason }) =>
+  element("p", "", ...(reason === null ? [subject] : [`${subject}: `, element("code", "", reason)]));
+
+// Formats a sentence of the node's advice, with `code`, and with warnings in bold.
+function adviceLine(sentence) {
+  const parts = sentence.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part));
+  return element("p", "", element(sentence.startsWith("Do not") ? "strong" : "span", "", ...parts));
 }
 
-const failedChecks = ({ health }) => health.troubles ?? (health.trouble ? [health.trouble] : []);
-
-// A node without the Raft log does not know the voters, but its check can tell.
-const isQuorumLost = (cluster) => (cluster.quorum
-  ? cluster.quorum.alive < cluster.quorum.needed
-  : failedChecks(cluster).some((failure) => failure.startsWith("sees no quorum")));
-
-function raftTrouble(cluster) {
-  const { quorum, leader, unavailable } = cluster;
-  const remedy = unavailable
-    ? advice(`Singletons, locks and writes are unavailable: ${unavailable}`)
-    : [];
-  if (isQuorumLost(cluster)) return bad("Quorum lost", ...remedy);
-  return (unavailable || (quorum && !leader))
-    && warning(leader ? "Raft group unavailable" : "No leader", ...remedy);
-}
-
-// A check's failure is a phrase that follows the node, apart from a few whole sentences.
-const explain = (failure) =>
-  advice(/^(no|these|a) /.test(failure) ? capitalize(failure) : `This node ${failure}`);
-
-function checkTroubles({ cluster, waits }) {
-  const failures = failedChecks(cluster);
-  const isNews = (failure) => !(isQuorumLost(cluster) && failure.includes("no leader"));
-  // The second line of `waits` repeats `unavailable`.
-  const wait = waits?.split("\n")[0];
-  return [
-    ...failures.filter(isNews).map((failure) => bad("Unhealthy", ...explain(failure))),
-    wait && isNews(wait) && !failures.includes(wait) && warning("Not ready", ...explain(wait)),
-  ];
-}
-
-// The singular and the plural of each kind of failing work.
-const WORK = {
-  singleton: ["singleton", "singletons"],
-  pool: ["pool worker", "pool workers"],
-  ring: ["ring partition", "ring partitions"],
-  child: ["child", "children"],
-};
-
-const failingWork = (work) => ({ kind: "child", name: work.supervisor, ...work });
-
-function failingTroubles({ count, list }) {
-  const rows = list.map(failingWork);
-  return Object.entries(WORK).flatMap(([kind, [one, many]]) => {
-    const own = rows.filter((work) => work.kind === kind);
-    if (own.length === 0) return [];
-    // The same work may fail on several nodes.
-    const listed = new Set(own.map(({ name, id }) => JSON.stringify([name, id]))).size;
-    const unlisted = kind === rows.at(-1).kind ? count - rows.length : 0;
-    // Children are last, so only their number is known beyond the list.
-    const amount = unlisted && kind !== "child"
-      ? `${listed} or more ${many}`
-      : plural(listed + unlisted, one, many);
-    const names = examples([...new Set(own.map(({ name }) => name))]);
-    const reason = element("code", "", shorten(own[0].reason.replace(/\s+/g, " "), EXAMPLE_LENGTH));
-    const subject = `${kind === "singleton" ? "" : "In "}${names}${listed > 1 ? ", such as" : ":"} `;
-    return [bad(`${amount} failing`, element("span", "", subject, reason))];
-  });
-}
-
-function unownedTrouble({ count, list }) {
-  const name = ({ kind, name }) => `${kind} ${name}`;
-  const children = list.reduce((sum, work) => sum + (work.children ?? 0), 0);
-  const stored = plural(children, "stored child runs", "stored children run");
-  return count > 0 && bad(
-    "Work without an owner",
-    `${capitalize(examples(list.map(name)))}${children ? `: ${stored} nowhere` : ""}.`,
-    "Start it on a node, or check that its nodes are up, have a quorum, and are not all drained, "
-      + "cordoned or excluded.",
-  );
-}
-
-function singletonTrouble({ list }) {
-  const halted = list.filter(({ state }) => state !== "active");
-  return halted.length > 0 && bad(
-    `${plural(halted.length, "singleton")} not active`,
-    `${examples(halted.map(({ name, state }) => `${name} (${state})`))}.`,
-  );
-}
-
-function voterTroubles({ quorum, members }) {
-  if (!quorum) return [];
-  const { alive, needed, voters, lost = [] } = quorum;
-  const isAlive = (node) =>
-    members.some((member) => member.node === node && member.status === "alive");
-  const down = voters.filter((node) => !isAlive(node) && !lost.includes(node));
-  const missing = voters.length - alive - lost.length;
-  return [
-    lost.length > 0 && warning(
-      `${plural(lost.length, "voter")} restarted without data`,
-      `${examples(lost)}. A node that has lost its data does not vote, although it is alive.`,
-      alive < needed
-        ? "Only a leader can grant a new vote, so follow the advice for the lost quorum."
-        : "Stop no other voter until it votes again. If that does not happen soon, see “Replacing "
-          + "a voter” in the Recovery guide.",
-    ),
-    alive >= needed && missing > 0 && warning(
-      `Degraded: ${plural(missing, "voter")} down`,
-      down.length > 0 && `${examples(down)}.`,
-      "Bring the voters back, or repair the network, before you stop another one.",
-    ),
-  ];
-}
-
-function nodeTroubles({ members, placement, store, witness }) {
-  // Dead members stay listed for a long time, so only suspects count here.
-  const suspects = members.filter(({ status }) => status === "suspect").map(({ node }) => node);
-  const avoided = [...new Set(placement.list.flatMap(({ nodes }) => nodes)
-    .filter(({ reason }) => reason && reason !== "operator").map(({ node }) => node))];
-  return [
-    witness?.error && warning("Witness unavailable", shorten(witness.error, 300)),
-    isNearlyFull(store)
-      && warning(`Store ${percent(store)} full`, "Writes fail once it is full. Delete unused keys."),
-    suspects.length > 0
-      && warning(`${plural(suspects.length, "member")} not responding`, `${examples(suspects)}.`),
-    avoided.length > 0 && warning(
-      `${plural(avoided.length, "node")} avoided`,
-      `${examples(avoided)}. See the reasons under “Supervisors, rings and pools”.`,
-    ),
-  ];
-}
-
-// Returns all troubles, the most serious first.
-function troublesOf(status) {
-  const { cluster, waits } = status;
-  if (!cluster) {
-    const none = warning("No cluster", "This node is not a member of a cluster.");
-    return waits ? [none, warning("Not ready", ...explain(waits))] : [none];
-  }
-  const all = [
-    raftTrouble(cluster),
-    ...failingTroubles(cluster.failing),
-    unownedTrouble(cluster.unowned),
-    ...checkTroubles(status),
-    singletonTrouble(cluster.singletons),
-    ...voterTroubles(cluster),
-    ...nodeTroubles(cluster),
-  ].filter(Boolean);
-  return ["bad", "warning"].flatMap((style) => all.filter((trouble) => trouble.style === style));
-}
-
-function showTroubles(troubles) {
-  at("troubles").hidden = troubles.length === 0;
-  update("troubles", troubles.map(({ style, title, lines }) => element("li", style,
+function showProblems(problems) {
+  at("troubles").hidden = problems.length === 0;
+  update("troubles", problems.map(({ severity, title, details, advice }) => element("li",
+    STYLES[severity],
     element("b", "", title),
-    element("div", "", ...lines.filter(Boolean).map((line) => element("p", "", line))),
+    element("div", "", ...details.map(detailLine), ...advice.map(adviceLine)),
   )));
 }
 
@@ -282,8 +177,8 @@ function showTroubles(troubles) {
 function showQuorum(quorum) {
   at("voters-tile").hidden = at("tolerates-tile").hidden = !quorum;
   if (!quorum) return;
-  const { alive, needed, tolerates, voters } = quorum;
-  const style = alive < needed ? "bad" : alive < voters.length ? "warning" : "";
+  const { alive, needed, expected = 0, tolerates, voters } = quorum;
+  const style = alive < needed ? "bad" : alive < Math.max(voters.length, expected) ? "warning" : "";
   showTile("voters", `${alive} of ${voters.length}`, `${noun(voters.length, "voter")} alive`, style);
   const zone = quorum.majority_zone ? `; zone ${quorum.majority_zone} holds a majority` : "";
   const [count, note] = alive < needed
@@ -364,22 +259,24 @@ const unownedRow = ({ kind, name, partitions, children }) => row(
   labelled("stored children", children ? number(children) : EMPTY),
 );
 
-function failingRow(work) {
-  const { kind, name, id, node, since, failures, reason } = failingWork(work);
-  return row(
-    kind === "child"
-      ? nameCell(id, `child of ${name}`)
-      : nameCell(name, id === null ? kind : `${WORK[kind][0]} ${id}`),
-    cell(reason, "term reason"), cell(node, "node"), labelled("since", time(since), ""),
-    labelled("failures", number(failures)),
-  );
+function failingName({ kind, name, id, partitions }) {
+  if (kind === "child") return nameCell(id, `child of ${name}`);
+  if (kind !== "ring") return nameCell(name, kind);
+  return nameCell(name, id === null ? `${number(partitions)} ring partitions` : `ring partition ${id}`);
 }
 
-const machineRow = ({ name, revision, bytes, lag, reloads, error, error_at }) => row(
-  nameCell(name), labelled("revision", revision),
+const failingRow = (work) => row(
+  failingName(work), cell(work.reason, "term reason"),
+  cell(work.node, "node", work.nodes > 1 ? `and ${plural(work.nodes - 1, "other node")}` : ""),
+  labelled("since", time(work.since), ""), labelled("failures", number(work.failures)),
+);
+
+const machineRow = ({ name, revision, bytes, lag, reloads, error, error_at, failure }) => row(
+  nameCell(name, failure ? "failing" : ""), labelled("revision", revision),
   labelled("size", bytes ? `${number(Math.ceil(bytes / 1024))} KiB` : EMPTY),
   labelled("lag", number(lag)), labelled("reloads", number(reloads)),
-  labelled("last error", error ?? EMPTY, "term reason", error ? `at ${time(error_at)}` : ""),
+  labelled("last error", failure ?? error ?? EMPTY, failure ? "term reason bad" : "term reason",
+    error ? `at ${time(error_at)}` : ""),
 );
 
 function bar(fraction) {
@@ -549,14 +446,13 @@ class Poller {
 
 // ---- Status
 
-// The latest status, and its troubles.
+// The latest status, and its problems.
 let latest = null;
-let troubles = [];
+let problems = [];
 // Identifies the recent replies. A node's uptime never repeats, so a repeated reply is a cache's.
 let stamps = [];
 
 function showStatus(status) {
-  const found = troublesOf(status);
   put("node", status.node);
   put("about", [
     `${status.connected.length} connected`,
@@ -565,7 +461,7 @@ function showStatus(status) {
     `Tiebeam ${status.version}`,
   ].join(" · "));
   showCluster(status, latest);
-  showTroubles(troubles = found);
+  showProblems(problems = status.problems ?? [OLD_RELEASE]);
   latest = status;
 }
 
@@ -574,7 +470,7 @@ function showStopped(text) {
   latest = { node: latest?.node, cluster: null };
   put("about", "");
   showCluster(latest);
-  showTroubles(troubles = [bad("Cluster not running", `${capitalize(text)}.`)]);
+  showProblems(problems = [problem("error", "Cluster not running", `${capitalize(text)}.`)]);
 }
 
 const statusPoller = new Poller(STATUS_LIMITS, async (signal) => {
@@ -623,9 +519,9 @@ function showFreshness() {
   put("stale-age", !isStale ? "" : age ? `This data is ${old} old.` : "No data yet.");
   put("stale-cause", isStale ? staleCause() : "");
   put("age", age ? `updated ${old} ago` : "");
-  const [first, ...rest] = troubles;
+  const [first, ...rest] = problems;
   if (isStale) showState("bad", age ? "Stale" : "No data", first ? ` · last seen: ${first.title}` : "");
-  else if (first) showState(first.style, first.title, rest.length ? ` +${rest.length} more` : "");
+  else if (first) showState(STYLES[first.severity], first.title, rest.length ? ` +${rest.length} more` : "");
   else if (age) showState("good", "Healthy", "");
   showSearchNote();
 }
@@ -643,19 +539,25 @@ function showSearchNote() {
   const note = results && isStale ? `${found}, ${duration(age() / 1000)} ago` : found;
   put("registry-note", error ? `${note}. ${error}` : note, isStale ? "warning" : "");
   at("registry-card").classList.toggle("stale", isStale);
-  if (error && !results) fill("registry", []);
+}
+
+function resultRow({ kind = "name", name, scope, node, reason }) {
+  const isDown = reason || kind === "failing" || kind === "unowned";
+  return row(
+    cell(name, "term name", reason ? element("span", "term", reason) : ""),
+    cell(kind === "unowned" ? "no owner" : kind.replace("_", " "), isDown ? "bad" : ""),
+    labelled("in", scope ?? EMPTY, "term"), cell(node ?? EMPTY, "node"),
+  );
 }
 
 function showResults(found) {
-  fill("registry", found.list.map(({ kind = "name", name, scope, node }) => row(
-    nameCell(name), cell(kind, kind === "failing" ? "bad" : ""),
-    labelled("in", scope ?? EMPTY, "term"), cell(node, "node"),
-  )), at("search").value.trim() ? "Nothing matches" : "None");
+  fill("registry", found.list.map(resultRow), at("search").value.trim() ? "Nothing matches" : "None");
   results = found;
   page = found.page;
   at("pager").hidden = found.pages <= 1;
-  at("previous").disabled = page <= 1;
-  at("next").disabled = page >= found.pages;
+  // A disabled button would drop the keyboard's focus.
+  at("previous").setAttribute("aria-disabled", page <= 1);
+  at("next").setAttribute("aria-disabled", page >= found.pages);
 }
 
 const searchPoller = new Poller(SEARCH_LIMITS, async (signal) => {
@@ -674,6 +576,8 @@ function search(delay) {
   else main.append(at("registry-card"));
   page = 1;
   results = null;
+  fill("registry", []);
+  at("pager").hidden = true;
   showSearchNote();
   searchPoller.restart(delay);
 }
@@ -698,6 +602,7 @@ at("search").addEventListener("input", () => {
 });
 for (const [id, step] of [["previous", -1], ["next", 1]]) {
   at(id).addEventListener("click", () => {
+    if (at(id).getAttribute("aria-disabled") === "true") return;
     page = Math.max(1, page + step);
     searchPoller.restart();
   });

@@ -27,6 +27,9 @@ pub struct Quorum {
     pub alive: usize,
     /// Quorum size.
     pub needed: usize,
+    /// Number of voters that the configuration calls for. A range calls for its lower end, but two
+    /// voters without a witness call for a third if the range allows one: either's loss stops both.
+    pub expected: usize,
     /// Number of further voters that may fail.
     pub tolerates: usize,
     /// The zone that holds a majority of the voters, if the nodes are in several zones.
@@ -62,7 +65,10 @@ impl Group {
         voters.sort_unstable();
         let needed = voters.len() / 2 + 1;
         let has_witness_vote = (self.witness_status()).is_some_and(|status| status.can_take_over);
+        let range = cx.voter_range();
+        let lacks_third = voters.len() == 2 && *range.end() > 2 && cx.witness.is_none();
         Some(Quorum {
+            expected: (*range.start()).max(if lacks_third { 3 } else { 0 }),
             majority_zone: self.majority_zone(&voters).map(String::from),
             voters,
             lost: me.lost_voters(cx),

@@ -113,6 +113,14 @@ impl Group {
         if let State::Yielded(yielded) = &self.state {
             return Some(yielded.diagnostic().to_string());
         }
+        if let Some(node) = self.state.member().and_then(|me| me.replacement(cx)) {
+            return Some(format!(
+                "cannot join the working Raft group of {node}, which was forced after this node's \
+                 group had lost its quorum. Reset this node: export any keys that you need, and \
+                 restart this node with an empty data directory. See \"Resetting a node\" in the \
+                 Recovery guide"
+            ));
+        }
         if let Some(stranded) = self.state.member().and_then(|me| me.stranded(cx)) {
             return Some(stranded.to_string());
         }

@@ -241,12 +241,19 @@ impl Member {
     }
 
     /// The node with the latest log, among this one and its connected peers. `None` if none has a
-    /// log.
+    /// log. Among equal logs, it prefers a node with a disk, and then a voter.
     pub(crate) fn latest_log<'a>(&self, cx: &'a Context) -> Option<&'a NodeName> {
+        let configuration = self.configuration();
+        let votes = |node| {
+            let member = cx.peers.member_of(node).unwrap_or(cx.member);
+            configuration.votes(member)
+        };
         let peers = log_holders(cx, self.group(), false);
-        let peers = peers.map(|(node, it)| (it.last_entry, node));
-        let own = (self.holds_log(cx)).then(|| (self.last_entry(), &cx.node));
-        peers.chain(own).max().map(|(_, latest)| latest)
+        let peers = peers.map(|(node, it)| (it.last_entry, it.durable, node));
+        let own = (self.last_entry(), cx.maintenance.durable, &cx.node);
+        let holders = peers.chain(self.holds_log(cx).then_some(own));
+        let ranks = holders.map(|(entry, is_durable, node)| (entry, is_durable, votes(node), node));
+        ranks.max().map(|(.., latest)| latest)
     }
 
     /// The reply to [`Command::LatestLog`](crate::raft::group::Command::LatestLog).

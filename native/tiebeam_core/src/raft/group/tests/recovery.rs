@@ -139,3 +139,40 @@ fn advance_raises_claims_and_terms_above_the_clock() {
         assert_eq!(net.call(holder, Command::AdvanceTokens), Answer::NoLeader);
     }
 }
+
+#[test]
+fn voter_is_advised_before_a_learner_with_the_same_log() {
+    let (mut net, leader) = Net::with_leader("abc");
+    let [survivor, lost] = followers(leader);
+    net.start('d', named_voters("abc"));
+    net.until("it is ready", |net| net.is_ready('d').then_some(()));
+    net.pass(1_000);
+    net.crash(leader);
+    net.crash(lost);
+    net.pass(6_000);
+    for name in [survivor, 'd'] {
+        assert_eq!(latest_log(&mut net, name), [node(survivor)]);
+    }
+}
+
+#[test]
+fn old_voter_and_survivor_both_call_for_its_reset() {
+    let (mut net, leader) = Net::with_leader("abc");
+    let [survivor, old] = followers(leader);
+    done(net.call(old, put("order", "")));
+    net.pass(1_000);
+    net.crash(leader);
+    net.crash(old);
+    net.pass(6_000);
+    done(net.call(survivor, Command::ForceNewGroup));
+    assert_eq!(net.group(survivor).outdated_nodes(), []);
+    net.start(old, named_voters("abc"));
+    for wait in [2_000, 30_000] {
+        net.pass(wait);
+        for name in [survivor, old] {
+            assert_eq!(net.group(name).outdated_nodes(), [node(old)], "{name}");
+        }
+        let reason = net.group(old).unavailable_reason().unwrap();
+        assert!(reason.contains("Reset this node"), "{reason}");
+    }
+}

@@ -1,17 +1,20 @@
-//! The JSON document at `/status`.
+//! The document at `/status`, which is also the reply to the request `status`.
 
 use serde::Serialize;
+use tiebeam_core::health::problems::{self, Facts, Voters};
 use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
 use tiebeam_core::raft::group;
 use tiebeam_core::{Kind, Member, Status as MemberStatus};
 
-use super::Endpoints;
-use crate::cluster::membership::ClusterHandle;
-use crate::cluster::status::Inventory;
+use super::failing_machines;
+use super::inventory::Inventory;
+use super::problems::ProblemRow;
+use crate::cluster::membership::{ClusterHandle, HealthError};
+use crate::node::Node;
 
 /// A snapshot of the node and cluster status.
 #[derive(Debug, Serialize)]
-pub(super) struct Status {
+pub(crate) struct Status {
     node: String,
     version: &'static str,
     /// In seconds.
@@ -24,12 +27,14 @@ pub(super) struct Status {
     /// Why the node is not ready to take work, or for a rolling restart to proceed. `None` if it is
     /// ready.
     waits: Option<String>,
+    /// The most serious first.
+    problems: Vec<ProblemRow>,
 }
 
 #[derive(Debug, Serialize)]
 struct Cluster {
     /// How long the next update of this view has been overdue, in milliseconds.
-    overdue: u128,
+    overdue: u64,
     /// Why singletons, locks and writes are unavailable, and the remedy, as at `/ready`.
     unavailable: Option<String>,
     members: Vec<MemberRow>,
@@ -58,6 +63,8 @@ struct Quorum {
     alive: usize,
     /// Quorum size.
     needed: usize,
+    /// Number of voters that the configuration calls for.
+    expected: usize,
     /// Number of further voters that may fail.
     tolerates: usize,
     /// The one of several zones that holds a majority of the voters.
@@ -118,16 +125,26 @@ struct Counters {
 
 impl Status {
     /// The cost is linear in the size of the cluster's tables.
-    pub(super) fn read(endpoints: &Endpoints) -> Self {
-        let node = &endpoints.node;
+    pub(crate) fn read(
+        node: &Node,
+        handle: Option<&ClusterHandle>,
+        readiness: Result<(), HealthError>,
+    ) -> Self {
+        let waits = readiness.err().map(|error| error.to_string());
+        let mut cluster = handle.map(Cluster::read);
+        let problems = match handle.zip(cluster.as_mut()) {
+            Some((handle, cluster)) => cluster.finish(handle, waits.clone()).problems(),
+            None => problems::without_cluster(waits.as_deref()),
+        };
         Self {
             node: node.name().to_string(),
             version: env!("CARGO_PKG_VERSION"),
             uptime: node.uptime().as_secs_f64(),
             connected: node.nodes().iter().map(ToString::to_string).collect(),
             processes: node.processes().len(),
-            cluster: endpoints.cluster.as_ref().map(Cluster::read),
-            waits: endpoints.check_ready().err().map(|error| error.to_string()),
+            cluster,
+            waits,
+            problems: problems.into_iter().map(ProblemRow::from).collect(),
         }
     }
 }
@@ -135,11 +152,11 @@ impl Status {
 impl Cluster {
     fn read(cluster: &ClusterHandle) -> Self {
         // First, so that the rest is no older than this says.
-        let overdue = cluster.overdue().as_millis();
+        let overdue = cluster.overdue().as_millis() as u64;
         let health = cluster.health();
         let troubles = Vec::from_iter(cluster.troubles().iter().map(ToString::to_string));
         let metrics = cluster.metrics();
-        let leader = cluster.leader().current().map(|(node, _)| node);
+        let leader = cluster.working_leader();
         let (voters, learners) = cluster.leader().composition();
         let quorum = cluster.quorum();
         let lost = quorum.as_ref().map_or(&[][..], |quorum| &quorum.lost);
@@ -194,6 +211,36 @@ impl Cluster {
             inventory: Inventory::read(cluster),
         }
     }
+
+    /// Returns the facts for the problems, and truncates the lists.
+    fn finish(&mut self, cluster: &ClusterHandle, not_ready: Option<String>) -> Facts {
+        let with_status = |status| {
+            let members = self.members.iter().filter(|it| it.status == status);
+            members.map(|it| it.node.clone()).collect()
+        };
+        Facts {
+            node: cluster.node().name().to_string(),
+            unhealthy: self.health.troubles.clone(),
+            not_ready,
+            unavailable: self.unavailable.clone(),
+            has_leader: self.leader.is_some(),
+            voters: self.quorum.as_ref().map(|quorum| Voters {
+                voters: quorum.voters.clone(),
+                lost: quorum.lost.clone(),
+                alive: quorum.alive,
+                needed: quorum.needed,
+                expected: quorum.expected,
+                tolerates: quorum.tolerates,
+            }),
+            outdated: Vec::from_iter(cluster.outdated_nodes().iter().map(ToString::to_string)),
+            alive: with_status("alive"),
+            suspects: with_status("suspect"),
+            machines: failing_machines(cluster),
+            witness_error: self.witness.as_ref().and_then(|it| it.error.clone()),
+            store: self.store.as_ref().map(|it| (it.bytes, it.limit)),
+            ..self.inventory.finish()
+        }
+    }
 }
 
 impl From<group::Quorum> for Quorum {
@@ -203,6 +250,7 @@ impl From<group::Quorum> for Quorum {
             lost: quorum.lost.iter().map(ToString::to_string).collect(),
             alive: quorum.alive,
             needed: quorum.needed,
+            expected: quorum.expected,
             tolerates: quorum.tolerates,
             majority_zone: quorum.majority_zone,
         }
