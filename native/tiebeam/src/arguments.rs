@@ -81,6 +81,14 @@ pub(crate) enum Command {
     Ping(PingArguments),
     /// Call a function on a BEAM or Rust node, with terms in Erlang syntax.
     Rpc(RpcArguments),
+    /// Show one member's problems and their remedies, as its status page does.
+    ///
+    /// Exits with 1 if the member fails /health. With --json, prints the object of /status.
+    Status(MembersArguments),
+    /// List the singletons with their nodes, and those that keep failing, as seen by one member.
+    Singletons(MembersArguments),
+    /// List the running and failing children of dynamic supervisors, as seen by one member.
+    Children(MembersArguments),
     /// List the cluster members, as seen by one member.
     Members(MembersArguments),
     /// List the registered names, as seen by one member.
@@ -104,7 +112,7 @@ pub(crate) enum Command {
     ///
     /// With --expect, the Raft group manages its voters automatically.
     Voters(VotersArguments),
-    /// List the rings and their nodes, as seen by one member.
+    /// List the rings and supervisors with each node's number of partitions, as seen by one member.
     Rings(MembersArguments),
     /// List the pools and their nodes, as seen by one member.
     Pools(MembersArguments),
@@ -335,7 +343,7 @@ pub(crate) struct MemberArguments {
 pub(crate) struct MembersArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// Print a JSON array of objects instead of a table.
+    /// Print JSON instead of a table.
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -15,6 +15,8 @@ pub(crate) mod ping;
 pub(crate) mod placement;
 pub(crate) mod rpc;
 mod singletons;
+pub(crate) mod status;
 pub(crate) mod stepdown;
 pub(crate) mod voters;
 pub(crate) mod watch;
+pub(crate) mod work;

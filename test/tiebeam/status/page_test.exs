@@ -88,6 +88,15 @@ if :rust in Support.Target.kinds() do
       json
     end
 
+    defp cli(host, [command | flags]),
+      do:
+        System.cmd(Support.RustPeer.program(), [
+          command,
+          "#{host.node}",
+          "--cookie",
+          Net.cookie() | flags
+        ])
+
     defp shape(map) when is_map(map), do: Map.new(map, fn {key, value} -> {key, shape(value)} end)
     defp shape([first | _]), do: [shape(first)]
     defp shape(_value), do: :value
@@ -171,6 +180,39 @@ if :rust in Support.Target.kinds() do
       assert first == rust.node
     end
 
+    test "the CLI shows what the page shows", %{beam: beam, rust: rust, pages: pages} do
+      node = to_string(beam.node)
+
+      for {host, page} <- Enum.zip([beam, rust], pages) do
+        rows = &elem(Tiebeam.Discovery.JSON.decode(elem(cli(host, [&1, "--json"]), 0)), 1)
+
+        eventually(fn ->
+          match?([%{"name" => ~s(<<"games">>), "partitions" => "256"}, _], rows.("rings")) and
+            match?([%{"state" => "active"}, %{"state" => "active"}], rows.("singletons")) and
+            match?([_, _], rows.("children")) and
+            match?([%{"title" => "1 child failing"}], json(page <> "status")["problems"])
+        end)
+
+        assert [
+                 %{"name" => ~s(<<"mailer">>), "node" => ^node},
+                 %{"name" => "cron", "token" => nil}
+               ] =
+                 rows.("singletons")
+
+        assert [
+                 %{"id" => "1", "state" => "running", "node" => ^node},
+                 %{"id" => "2", "state" => "failing", "reason" => @markup}
+               ] = rows.("children")
+
+        assert shape(rows.("status")) == shape(json(page <> "status"))
+        assert {text, 0} = cli(host, ["status"])
+        assert text =~ ~s(error: 1 child failing\n  2 in "games": #{@markup}\n)
+
+        for {metric, count} <- [voters: 3, voters_alive: 3, voters_needed: 2, voters_expected: 3],
+            do: assert(get(page <> "metrics") =~ ~r/^tiebeam_#{metric} #{count}\b/m)
+      end
+    end
+
     @tag :extended
     test "the status shows dead members, and then the advice of /ready", context do
       [plug, cli] = context.pages
@@ -195,6 +237,12 @@ if :rust in Support.Target.kinds() do
         {:ok, {_status, _headers, ready}} = :httpc.request(plug <> "ready")
         advice =~ "Do not stop the survivors" and to_string(ready) =~ advice
       end)
+
+      assert {text, 1} =
+               eventually(fn -> with {_text, 0} <- cli(context.beam, ["status"]), do: nil end)
+
+      assert text =~ "error: Quorum lost"
+      assert text =~ "Do not stop the survivors"
     end
   end
 end

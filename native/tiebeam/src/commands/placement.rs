@@ -7,14 +7,14 @@ use std::fmt;
 use serde::Serialize;
 use tiebeam_node::{Map, Node, OperatorError, Pid, Term};
 
-use super::singletons;
+use super::{singletons, work};
 use crate::arguments::{
     LabelArguments, MemberArguments, MembersArguments, MoveArguments, NodeOrderArguments,
     RebalanceArguments, TargetArguments, TaskKind, WeightArguments, seconds,
 };
 use crate::client::{self, Client};
 use crate::failure::Failure;
-use crate::{member, registry, table};
+use crate::{log, member, registry, table};
 
 /// A participant: one node's process in a ring or a pool.
 #[derive(Debug, Clone, PartialEq)]
@@ -142,6 +142,9 @@ struct Row {
     weight: i64,
     labels: BTreeMap<String, String>,
     pinned: Vec<i64>,
+    /// How many partitions of a ring the node owns. Releases before 0.3.0 do not tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitions: Option<i64>,
 }
 
 impl Row {
@@ -158,6 +161,7 @@ impl Row {
             weight: weight.unwrap_or(100),
             labels: participant.labels(),
             pinned: participant.pinned(),
+            partitions: None,
         }
     }
 }
@@ -167,18 +171,30 @@ pub(crate) async fn list(kind: TaskKind, arguments: MembersArguments) -> Result<
     let matching = participants
         .iter()
         .filter(|participant| participant.kind == kind);
-    let rows: Vec<Row> = matching.map(Row::from_participant).collect();
+    let mut rows: Vec<Row> = matching.map(Row::from_participant).collect();
+    if kind == TaskKind::Ring
+        && let Some(owners) = work::owners(&arguments.member, "partitions").await?
+    {
+        let parse = |owner: &Term| match owner.as_tuple()? {
+            [ring, Term::Atom(node), count] => Some((
+                (ring.to_string(), node.as_str().to_owned()),
+                count.as_integer()?,
+            )),
+            _ => None,
+        };
+        let counts = BTreeMap::from_iter(owners.iter().filter_map(parse));
+        for row in &mut rows {
+            let count = counts.get(&(row.name.clone(), row.node.clone()));
+            row.partitions = Some(count.copied().unwrap_or(0));
+        }
+    }
     if arguments.json {
         return client::print_json(&rows);
     }
-    let head = match kind {
-        TaskKind::Ring => "RING",
-        TaskKind::Pool => "POOL",
-    };
-    client::print(format_args!("{}", table(head, &rows)))
+    client::print(format_args!("{}", table(kind, &rows)))
 }
 
-fn table(head: &str, rows: &[Row]) -> String {
+fn table(kind: TaskKind, rows: &[Row]) -> String {
     let cells = |row: &Row| {
         let labels = row
             .labels
@@ -194,7 +210,24 @@ fn table(head: &str, rows: &[Row]) -> String {
             pinned.collect::<Vec<_>>().join(","),
         ]
     };
-    let heads = [head, "NODE", "STATE", "WEIGHT", "LABELS", "PINNED"];
+    if kind == TaskKind::Pool {
+        let heads = ["POOL", "NODE", "STATE", "WEIGHT", "LABELS", "PINNED"];
+        return table::table(heads, rows.iter().map(cells));
+    }
+    let cells = |row: &Row| {
+        let [name, node, state, weight, labels, pinned] = cells(row);
+        let partitions = row.partitions.map_or("-".to_owned(), |it| it.to_string());
+        [name, node, state, weight, partitions, labels, pinned]
+    };
+    let heads = [
+        "RING",
+        "NODE",
+        "STATE",
+        "WEIGHT",
+        "PARTITIONS",
+        "LABELS",
+        "PINNED",
+    ];
     table::table(heads, rows.iter().map(cells))
 }
 
@@ -344,11 +377,11 @@ pub(crate) async fn request_on_node(
             .await
             .is_ok_and(|now| is_drained(&now))
     {
-        eprintln!(
+        log::note(format_args!(
             "tiebeam: {} is still draining; if its application drained it, or it runs an earlier \
              release, restart it to give it work again",
             arguments.member.node
-        );
+        ));
     }
     Ok(())
 }
@@ -361,11 +394,12 @@ pub(crate) async fn drain(arguments: NodeOrderArguments) -> Result<(), Failure> 
     }
     match singletons::describe_remaining(&arguments.member).await {
         Ok(lines) if lines.is_empty() => {}
-        Ok(lines) if arguments.json => eprintln!("{}", lines.join("\n")),
+        Ok(lines) if arguments.json => log::note(format_args!("{}", lines.join("\n"))),
         Ok(lines) => client::print(format_args!("{}", lines.join("\n")))?,
-        Err(failure) if drained.is_ok() => {
-            eprintln!("tiebeam: {}", failure.line().unwrap_or_default())
-        }
+        Err(failure) if drained.is_ok() => log::note(format_args!(
+            "tiebeam: {}",
+            failure.line().unwrap_or_default()
+        )),
         // The drain's own error explains it.
         Err(_) => {}
     }
@@ -476,10 +510,10 @@ mod tests {
         let participants = parts_of(&Term::parse(group).unwrap());
         let rows: Vec<Row> = participants.iter().map(Row::from_participant).collect();
         assert_eq!(
-            table("RING", &rows),
-            "RING         NODE  STATE     WEIGHT  LABELS  PINNED\n\
-             <<\"users\">>  a@h   cordoned  50      zone=a  3,300\n\
-             <<\"users\">>  b@h   open      100"
+            table(TaskKind::Ring, &rows),
+            "RING         NODE  STATE     WEIGHT  PARTITIONS  LABELS  PINNED\n\
+             <<\"users\">>  a@h   cordoned  50      -           zone=a  3,300\n\
+             <<\"users\">>  b@h   open      100     -"
         );
         assert_eq!(
             serde_json::to_string(&rows[0]).unwrap(),
