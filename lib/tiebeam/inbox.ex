@@ -16,11 +16,17 @@ defmodule Tiebeam.Inbox do
         def init(_), do: {:ok, %{}}
 
         @impl true
-        def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, state),
-          do: {:reply, :ok, Tiebeam.Inbox.handle(MyApp.Cluster, delivery, state, &charge/2)}
+        def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, totals) do
+          case Tiebeam.Inbox.handle(MyApp.Cluster, delivery, totals, &charge/2) do
+            {:error, _reason} = error -> {:reply, error, totals}
+            totals -> {:reply, :ok, totals}
+          end
+        end
 
-        defp charge({:charge, customer, amount}, state),
-          do: Map.update(state, customer, amount, &(&1 + amount))
+        defp charge({:charge, customer, amount}, totals) do
+          with :ok <- MyApp.Payments.charge(customer, amount),
+               do: Map.update(totals, customer, amount, &(&1 + amount))
+        end
       end
 
   Each message arrives as a call, and the reply decides what its sender does:
@@ -28,9 +34,9 @@ defmodule Tiebeam.Inbox do
   | reply | result |
   |---|---|
   | `:ok` or `{:ok, result}` | the message is acknowledged |
-  | `{:error, reason}` or `:error` | it was not handled, and is redelivered as a new message |
+  | `{:error, reason}` or `:error` | it was not handled, and is redelivered |
   | `{:reject, reason}` | it can never be handled: the sender logs and drops it |
-  | any other, or the process exits | it is redelivered, and skipped if `handle/4` has completed |
+  | any other, or the process exits | it is redelivered, and skipped if `handle/4` has succeeded |
 
   Redeliveries have a backoff of one second to one minute.
 
@@ -46,23 +52,36 @@ defmodule Tiebeam.Inbox do
            {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}, term}
 
   @doc """
-  Calls `handle` with the message and the state, and returns the new state. For a duplicate,
-  returns the state unchanged.
+  Calls `handle` with the message and the state, and returns its result, usually the new state.
+  For a duplicate, returns the state unchanged.
+
+  Only a success is recorded, so a message that failed is handled again even if the reply to its
+  sender is lost. `handle` reports a failure by raising, or by returning the reply for it, such as
+  `{:error, reason}` or `{:reject, reason}`. That reply may also come with a state, as
+  `{reply, state}` or `{:reply, reply, state}`.
   """
-  @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> state)) :: state
-        when state: term
+  @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> result)) ::
+          state | result
+        when state: term, result: term
   def handle(cluster, {:"$tiebeam_delivery", {sender, copy, oldest}, message}, state, handle)
       when byte_size(sender) == 16 do
     inbox = inbox({__MODULE__, cluster})
 
     if Native.inbox_is_new(inbox, sender, copy, oldest) do
-      state = handle.(message, state)
-      Native.inbox_handled(inbox, sender, copy)
-      state
+      result = handle.(message, state)
+      unless failure?(result), do: Native.inbox_handled(inbox, sender, copy)
+      result
     else
       state
     end
   end
+
+  # Mistaking a state for a failure costs at most a duplicate, whereas the reverse loses a message.
+  defp failure?(result) when elem(result, 0) == :reply and tuple_size(result) > 2,
+    do: failure?(elem(result, 1))
+
+  defp failure?(result) when tuple_size(result) > 1, do: failure?(elem(result, 0))
+  defp failure?(result), do: result in [:error, :reject]
 
   # The inbox lives outside the cluster's tables, because a receiver may still have messages in
   # its mailbox after they are gone. It is created on first use. The lock serializes creation.

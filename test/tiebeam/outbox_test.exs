@@ -175,6 +175,15 @@ defmodule Tiebeam.OutboxTest do
     assert {metric("messages"), metric("dropped_total")} == {0, dropped + 1}
   end
 
+  test "an inbox records only success" do
+    failures = [:error, {:error, :database}, {:reject, :unknown_item}]
+    results = Enum.flat_map(failures, &[&1, {&1, :state}, {:reply, &1, :state}])
+    delivery = {:"$tiebeam_delivery", {:crypto.strong_rand_bytes(16), 1, 0}, :tea}
+    handle = &Inbox.handle(@cluster, delivery, :duplicate, fn :tea, _state -> &1 end)
+    for result <- results ++ [{:ok, :state}], do: assert(handle.(result) == result)
+    assert handle.(:again) == :duplicate
+  end
+
   # The receiver reads its mailbox only at the end, when it has a copy from each of three outboxes.
   @tag :extended
   test "stopping outboxes pass their messages on, in order and without duplicates" do

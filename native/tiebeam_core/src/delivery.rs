@@ -39,7 +39,7 @@
 //! assert!(!inbox.is_new(id.sender, id.copy, id.oldest)); // a duplicate
 //! outbox.step(now, Event::Answered(copy), &mut actions);
 //! assert_eq!(actions[2], Action::Forget { message, loss: None });
-//! # Ok::<(), tiebeam_core::delivery::Full>(())
+//! # Ok::<(), tiebeam_core::delivery::Rejection>(())
 //! ```
 
 mod inbox;
@@ -49,4 +49,6 @@ mod sequencer;
 mod tests;
 
 pub use inbox::{Inbox, MAX_HANDLED, MAX_SENDERS};
-pub use outbox::{Action, Event, Full, Id, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox, Parcel};
+pub use outbox::{
+    Action, Event, Full, Id, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox, Parcel, Rejection,
+};

@@ -4,14 +4,14 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustler::{Atom, Binary, Env, NifResult, NifTaggedEnum, ResourceArc};
-use tiebeam_core::delivery::{Action, Event, Id, Inbox, Outbox, Parcel};
+use tiebeam_core::delivery::{Action, Event, Id, Inbox, MAX_KEPT_BYTES, Outbox, Parcel, Rejection};
 use tiebeam_core::{Duration, Instant, NodeName};
 
 use crate::shutdown::PlanTerm;
 use crate::terms::binary;
 
 mod atoms {
-    rustler::atoms! { ok }
+    rustler::atoms! { ok, message }
 }
 
 type Bytes = Vec<u8>;
@@ -66,6 +66,13 @@ enum ActionTerm<'a> {
     /// `{offer, offer, peer, continued?, [{message, parcel}]}`
     Offer(u64, String, bool, Vec<(u64, ParcelTerm<'a>)>),
     Stopped,
+}
+
+#[derive(NifTaggedEnum)]
+enum RejectionTerm {
+    Full(String),
+    /// `{too_long, message, bytes, limit}`
+    TooLong(Atom, usize, usize),
 }
 
 /// `{sender, copy, oldest}`
@@ -135,7 +142,7 @@ fn outbox_new(id: Binary<'_>) -> NifResult<ResourceArc<StoredMessage>> {
     Ok(ResourceArc::new(StoredMessage(Mutex::new(outbox))))
 }
 
-/// `outbox_keep(outbox, now, target, copies, size, time) :: {:ok, message} | {:error, text}`
+/// `outbox_keep(outbox, now, target, copies, size, time) :: {:ok, message} | {:error, reason}`
 ///
 /// `time` is in milliseconds, or `nil`. `copies` is `nil` for a message to a name, which is
 /// delivered in order.
@@ -147,7 +154,7 @@ fn outbox_keep(
     copies: Option<u32>,
     size: usize,
     time: Option<u64>,
-) -> Result<u64, String> {
+) -> Result<u64, RejectionTerm> {
     let now = Instant::from_micros(now);
     let time = time.map(Duration::from_millis);
     let mut outbox = outbox.outbox();
@@ -155,7 +162,12 @@ fn outbox_keep(
         Some(copies) => outbox.keep(now, bytes(target), copies, size, time),
         None => outbox.keep_ordered(now, bytes(target), size, time),
     };
-    enqueued.map_err(|full| full.to_string())
+    enqueued.map_err(|rejection| match rejection {
+        Rejection::Full(full) => RejectionTerm::Full(full.to_string()),
+        Rejection::TooLong { bytes } => {
+            RejectionTerm::TooLong(atoms::message(), bytes, MAX_KEPT_BYTES)
+        }
+    })
 }
 
 /// `outbox_accepts(outbox, continued?) :: boolean`

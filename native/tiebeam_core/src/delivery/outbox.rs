@@ -58,8 +58,8 @@ pub enum Event<T, R> {
     },
     /// A receiver acknowledged this copy, or rejected it for good.
     Answered(u64),
-    /// A receiver replied to this copy with an error. It is retried under a new [`Id`], because the
-    /// receiver's inbox may have recorded the failed attempt.
+    /// A receiver replied to this copy with an error. It is retried under a new [`Id`], because an
+    /// Elixir inbox records an attempt whose function does not return the error.
     Declined(u64),
     /// The outcome of the call with this copy is unknown: the receiver, its node or the connection
     /// is gone, or the reply has no meaning.
@@ -149,6 +149,20 @@ pub enum Loss {
      are delivered"
 )]
 pub struct Full;
+
+/// Why an outbox rejected a new message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Rejection {
+    /// There is no room now.
+    #[error(transparent)]
+    Full(#[from] Full),
+    /// The message alone exceeds [`MAX_KEPT_BYTES`].
+    #[error("message too large: {bytes} bytes, the limit of an outbox is {MAX_KEPT_BYTES}")]
+    TooLong {
+        /// Its size.
+        bytes: usize,
+    },
+}
 
 /// A sender's unacknowledged messages. `T` is a name or a group, and `R` a process.
 #[derive(Debug)]
@@ -290,8 +304,11 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         copies: u32,
         bytes: usize,
         time: Option<Duration>,
-    ) -> Result<u64, Full> {
-        self.insert(now, target, copies, bytes, time, Duration::ZERO)
+    ) -> Result<u64, Rejection> {
+        if bytes > MAX_KEPT_BYTES {
+            return Err(Rejection::TooLong { bytes });
+        }
+        Ok(self.insert(now, target, copies, bytes, time, Duration::ZERO)?)
     }
 
     fn insert(
@@ -340,7 +357,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
 
     fn make_room(&mut self, now: Instant, copies: u64, bytes: usize) -> Result<(), Full> {
         for _ in 0..MAX_STEP {
-            // An empty outbox accepts one oversized message.
+            // An empty outbox adopts an oversized message, which a peer has already accepted.
             let long = self.bytes > 0 && self.bytes.saturating_add(bytes) > MAX_KEPT_BYTES;
             if !long && self.copies.len() as u64 + copies <= MAX_KEPT {
                 return Ok(());
@@ -364,7 +381,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         target: T,
         bytes: usize,
         time: Option<Duration>,
-    ) -> Result<u64, Full> {
+    ) -> Result<u64, Rejection> {
         let number = self.keep(now, target, 1, bytes, time)?;
         if let Some(message) = self.messages.get_mut(&number) {
             message.ordered = true;

@@ -3,7 +3,7 @@ mod shutdown;
 use std::collections::{BTreeMap, BTreeSet};
 use std::vec::Vec;
 
-use super::{Action, Event, Full, Inbox, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox};
+use super::{Action, Event, Full, Inbox, Loss, MAX_KEPT, MAX_KEPT_BYTES, Outbox, Rejection};
 use crate::{Duration, Instant, Random};
 
 type Actions = Vec<Action<&'static str, u32>>;
@@ -126,11 +126,11 @@ fn full_outbox_evicts_only_old_messages_without_retention() {
     let message = outbox.keep(Instant::ZERO, "gone", 1, half, None).unwrap();
     assert_eq!(
         outbox.keep(Instant::from_millis(3_599_000), "new", 1, 1, None),
-        Err(Full)
+        Err(Full.into())
     );
     let now = Instant::ZERO + HOUR;
     outbox.keep(now, "new", 1, half, None).unwrap();
-    assert_eq!(outbox.keep(now, "new", 1, 1, None), Err(Full));
+    assert_eq!(outbox.keep(now, "new", 1, 1, None), Err(Full.into()));
     let mut actions = Actions::new();
     outbox.step(now, Event::Woke, &mut actions);
     let loss = Some(Loss::Evicted);
@@ -146,15 +146,18 @@ fn full_outbox_rejects_until_delivery() {
     for _ in 0..MAX_KEPT {
         outbox.keep(now, "name", 1, 1, None).unwrap();
     }
-    assert_eq!(outbox.keep(now, "name", 1, 1, None), Err(Full));
+    assert_eq!(outbox.keep(now, "name", 1, 1, None), Err(Full.into()));
     step(&mut outbox, now, Event::Woke, &[1]);
     step(&mut outbox, now, Event::Answered(1), &[]);
-    assert_eq!(outbox.keep(now, "name", 2, 1, None), Err(Full));
+    assert_eq!(outbox.keep(now, "name", 2, 1, None), Err(Full.into()));
     outbox.keep(now, "name", 1, 1, None).unwrap();
 
     let mut outbox = Outbox::<&str, u32>::new(ID);
+    let bytes = MAX_KEPT_BYTES + 1;
+    let oversized = outbox.keep(now, "name", 1, bytes, None);
+    assert_eq!(oversized, Err(Rejection::TooLong { bytes }));
     outbox.keep(now, "name", 1, MAX_KEPT_BYTES, None).unwrap();
-    assert_eq!(outbox.keep(now, "name", 1, 1, None), Err(Full));
+    assert_eq!(outbox.keep(now, "name", 1, 1, None), Err(Full.into()));
 }
 
 /// Sends a responsive receiver more messages than fit in its deduplication window. Returns the

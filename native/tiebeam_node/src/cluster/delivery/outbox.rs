@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::Serialize;
-use tiebeam_core::delivery::Full;
+use tiebeam_core::delivery::{Full, Rejection};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -324,6 +324,12 @@ pub enum OutboxError {
     /// The outbox is full (65,536 messages or 64 MiB). Retry once some are delivered.
     #[error("{}", Full)]
     Full,
+    /// The message alone exceeds the outbox's 64 MiB.
+    #[error("{}", Rejection::TooLong { bytes: *.bytes })]
+    TooLong {
+        /// Its encoded size.
+        bytes: usize,
+    },
     /// The process or group name is invalid.
     #[error("{0}")]
     Name(NameError),

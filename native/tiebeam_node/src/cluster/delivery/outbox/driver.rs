@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tiebeam_core::delivery::{self, Action, Event, Full, Id, Parcel};
+use tiebeam_core::delivery::{self, Action, Event, Id, Parcel, Rejection};
 use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -141,7 +141,10 @@ impl Driver {
         };
         let key = key.map(|key| self.messages.insert(key, StoredMessage { target, message }));
         self.pending.send_replace(self.messages.len());
-        key.map(drop).map_err(|Full| OutboxError::Full)
+        key.map(drop).map_err(|rejection| match rejection {
+            Rejection::Full(_) => OutboxError::Full,
+            Rejection::TooLong { bytes } => OutboxError::TooLong { bytes },
+        })
     }
 
     fn leave(&mut self, leave: Leave) {
