@@ -31,17 +31,20 @@ defmodule Tiebeam.Message do
 
   The error is `{:error, {:"$tiebeam_version", {tag, version}, got}}`, with the tag and version
   that the server expects. `got` is the message's `{tag, version}`, or `nil` if it had no
-  envelope. A Rust caller receives it as `CallError::Version`.
+  envelope. Calls to rings, pools, singletons, children and groups return it as their own error. A
+  Rust caller receives it as `CallError::Version`.
   """
 
   @typedoc "A payload in its envelope."
   @type t :: {:"$tiebeam_message", tag :: String.t(), version :: non_neg_integer, payload :: term}
 
   @typedoc "Why a message was rejected. Errors from `c:migrate/2` are passed through."
-  @type refused ::
+  @type refused :: mismatch | term
+
+  @typedoc "The server expects another tag or version."
+  @type mismatch ::
           {:"$tiebeam_version", expected :: {String.t(), non_neg_integer},
            actual :: {String.t(), non_neg_integer} | nil}
-          | term
 
   @doc "Converts a payload of this version to the next version."
   @callback migrate(version :: non_neg_integer, payload :: term) :: {:ok, term} | {:error, term}

@@ -22,6 +22,7 @@ defmodule Tiebeam.Retry.Outage do
   @spec outage?(term) :: boolean
   def outage?({:down, reason}), do: not rejection?(reason)
   def outage?({:erpc, cause}), do: cause in [:noconnection, :timeout]
+  def outage?({:partial, skipped}), do: is_list(skipped)
   def outage?({:not_started, reason}), do: outage?(reason)
   def outage?(reason), do: reason in @other or retryable?(reason)
 

@@ -20,7 +20,7 @@ pub use crate::node::process::{
     Call, Destination, Process, ReceiveError, ReplyTo, Sender, Signal, Target, ThreadProcess,
     TimedOut, Timer,
 };
-pub use actor_ref::{ActorRef, BatchReport};
+pub use actor_ref::{ActorRef, BatchError};
 pub use result_ext::ResultExt;
 pub use supervisor::{
     ChildCounts, ChildError, ChildId, ChildInfo, ChildKind, ChildSpec, ChildStatus, Restart,

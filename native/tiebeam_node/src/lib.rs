@@ -138,7 +138,7 @@ pub use util::{list::split_list, log_filter::log_filter};
 #[doc(hidden, no_inline)]
 pub use self::{
     actor::{
-        ActorRef, Answer, Balance, BatchReport, Call, CallError, CallbackError, ChildCounts,
+        ActorRef, Answer, Balance, BatchError, Call, CallError, CallbackError, ChildCounts,
         ChildError, ChildId, ChildInfo, ChildKind, ChildSpec, ChildStatus, Destination, Flow,
         GenServer, PoolError, PoolSettings, Process, ReceiveError, ReplyTo, Restart, ResultExt,
         SendError, Sender, Shutdown, Signal, SpawnError, Strategy, Supervisor, SupervisorRef,

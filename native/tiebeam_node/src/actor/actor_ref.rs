@@ -171,20 +171,20 @@ impl<M: Serialize> ActorRef<M> {
         self.node.send(self.destination()?, term(message)?)
     }
 
-    /// Calls [`ActorRef::cast`] for each message, continuing after failures.
-    pub fn cast_all<'a>(&self, messages: impl IntoIterator<Item = &'a M>) -> BatchReport
+    /// Calls [`ActorRef::cast`] for each message, continuing after failures. Fails if any did.
+    pub fn cast_all<'a>(&self, messages: impl IntoIterator<Item = &'a M>) -> Result<(), BatchError>
     where
         M: 'a,
     {
-        BatchReport::from_results(messages.into_iter().map(|message| self.cast(message)))
+        BatchError::check(messages.into_iter().map(|message| self.cast(message)))
     }
 
-    /// Calls [`ActorRef::send`] for each message, continuing after failures.
-    pub fn send_all<'a>(&self, messages: impl IntoIterator<Item = &'a M>) -> BatchReport
+    /// Calls [`ActorRef::send`] for each message, continuing after failures. Fails if any did.
+    pub fn send_all<'a>(&self, messages: impl IntoIterator<Item = &'a M>) -> Result<(), BatchError>
     where
         M: 'a,
     {
-        BatchReport::from_results(messages.into_iter().map(|message| self.send(message)))
+        BatchError::check(messages.into_iter().map(|message| self.send(message)))
     }
 }
 
@@ -209,29 +209,42 @@ impl<M> fmt::Debug for ActorRef<M> {
     }
 }
 
-/// The result of sending several messages.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct BatchReport {
+/// Some of several messages were not sent.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct BatchError {
     /// The number of messages that were sent.
     pub sent: usize,
     /// Zero-based index and error of each message that failed to send.
     pub failed: Vec<(usize, SendError)>,
 }
 
-impl BatchReport {
-    fn from_results(results: impl Iterator<Item = Result<(), SendError>>) -> Self {
-        let mut report = Self::default();
+impl BatchError {
+    fn check(results: impl Iterator<Item = Result<(), SendError>>) -> Result<(), Self> {
+        let (mut sent, mut failed) = (0, Vec::new());
         for (index, result) in results.enumerate() {
             match result {
-                Ok(()) => report.sent += 1,
-                Err(error) => report.failed.push((index, error)),
+                Ok(()) => sent += 1,
+                Err(error) => failed.push((index, error)),
             }
         }
-        report
-    }
-
-    /// Whether all messages were sent.
-    pub fn is_complete(&self) -> bool {
-        self.failed.is_empty()
+        match failed.is_empty() {
+            true => Ok(()),
+            false => Err(Self { sent, failed }),
+        }
     }
 }
+
+impl fmt::Display for BatchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failed = self.failed.len();
+        write!(
+            f,
+            "failed to send {failed} of {} messages",
+            self.sent + failed
+        )?;
+        (self.failed.first()).map_or(Ok(()), |(_, error)| write!(f, ": {error}"))
+    }
+}
+
+impl std::error::Error for BatchError {}

@@ -49,9 +49,9 @@ impl Node {
     /// [`CallError::NoProcess`](crate::CallError::NoProcess) in Rust. Both are safe to retry on
     /// another node, and calls to pools do so.
     ///
-    /// A server call without a monitor, such as a forwarded one, cannot exit. It is served, and the
-    /// drain waits for it. If such calls are still running a second after the earlier calls have
-    /// finished, further ones get the reply `{:error, {:draining, text}}`.
+    /// A server call without a monitor, such as a forwarded one, is served, and the drain waits for
+    /// it. If such calls are still running a second after the earlier calls have finished, further
+    /// ones are refused too. One that cannot exit gets the reply `{:error, {:draining, text}}`.
     ///
     /// Calls within this node are still accepted, because running calls may depend on them. Casts
     /// to servers, plain messages, singletons, children of dynamic supervisors and the cluster are

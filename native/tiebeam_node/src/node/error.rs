@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::text::excerpt;
-use tiebeam_wire::{Atom, Term};
+use tiebeam_wire::{Atom, Pid, Term};
 
 use crate::node::exception::Report;
 use crate::node::process::is_no_reply;
@@ -43,10 +43,22 @@ pub enum SendError {
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
-    /// The calling process has exited. Plain messages from an exited process are dropped without an
-    /// error.
+    /// The sending process has exited. Nothing was sent.
     #[error("the sending process has exited")]
     Ended,
+    /// The mailbox of this local process was full, so the process has exited with `mailbox_full`.
+    #[error("the mailbox of {0:?} is full, so it has exited; add backpressure")]
+    MailboxFull(Pid),
+    /// A message to a group missed some of its members. A retry would reach the others twice.
+    #[error("failed to send to {} of {} members: {cause}", .skipped.len(), .skipped.len() + .sent)]
+    Partial {
+        /// The number of members that it was sent to.
+        sent: usize,
+        /// The other members.
+        skipped: Vec<Pid>,
+        /// The error for the first of those.
+        cause: Box<SendError>,
+    },
 }
 
 /// An error calling a server.
@@ -211,12 +223,16 @@ impl Failure for SendError {
     fn is_retryable(&self) -> bool {
         match self {
             Self::Busy { .. } | Self::NotRegistered(_) | Self::Unknown(_) => true,
-            Self::Encode(_) | Self::Stopping | Self::Ended => false,
+            Self::Encode(_)
+            | Self::Stopping
+            | Self::Ended
+            | Self::MailboxFull(_)
+            | Self::Partial { .. } => false,
         }
     }
 
     fn is_outage(&self) -> bool {
-        self.is_retryable()
+        self.is_retryable() || matches!(self, Self::MailboxFull(_) | Self::Partial { .. })
     }
 }
 

@@ -33,7 +33,9 @@ use crate::term::message::{DecodeError, FromTerm};
 use crate::util::excerpt::Excerpt;
 
 pub use call::{Call, ReplyTo};
-pub(crate) use call::{alias_of, bad_reply, is_no_reply, reply_destination, reply_to_of};
+pub(crate) use call::{
+    alias_of, bad_reply, forwarded_failure, is_no_reply, reply_destination, reply_to_of,
+};
 use concurrent_calls::ConcurrentCalls;
 pub(crate) use concurrent_calls::{DEFAULT_CONCURRENCY, Permits};
 pub(crate) use lease::{Leases, ProcessLease, while_valid};

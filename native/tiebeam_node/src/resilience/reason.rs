@@ -47,6 +47,7 @@ impl Failure for Reason<'_> {
         self.is_retryable()
             || match self.pair() {
                 Some(("down", reason)) => !is_rejection(reason),
+                Some(("partial", skipped)) => skipped.as_list().is_some(),
                 Some(("erpc", cause)) => Reason(cause).is_any(&["noconnection", "timeout"]),
                 Some(_) => false,
                 None => self.is_any(&[

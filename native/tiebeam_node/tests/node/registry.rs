@@ -578,8 +578,8 @@ async fn publish_reaches_group_members() {
     assert_eq!(pids(&local.local_members("workers")), [first.pid().clone()]);
     assert_eq!(local.groups(), [Name::from("workers")]);
 
-    assert_eq!(local.publish("workers", Term::atom("work")), 2);
-    assert_eq!(local.publish("nobody", Term::atom("work")), 0);
+    assert_eq!(local.publish("workers", Term::atom("work")), Ok(2));
+    assert_eq!(local.publish("nobody", Term::atom("work")), Ok(0));
     for process in [&mut first, &mut second] {
         assert!(message(process).await.is_atom("work"));
     }

@@ -20,7 +20,6 @@ use crate::node::error::{CallError, SendError};
 use crate::node::process::encoded;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
-use crate::util::log::debug;
 use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 
@@ -41,7 +40,7 @@ const MAX_CONCURRENT_CALLS: usize = 1_000;
 ///
 /// let groups = cluster.groups();
 /// groups.join("workers", worker.pid()).await?;
-/// groups.publish("workers", Term::atom("work")); // to every member, on any node
+/// groups.publish("workers", Term::atom("work"))?; // to every member, on any node
 /// # Ok(())
 /// # }
 /// ```
@@ -217,33 +216,51 @@ impl Groups {
         groups
     }
 
-    /// Sends a message to each known member of a group, and returns the number sent. Does not
-    /// block: members behind a full connection are skipped and not counted. Delivery is not
-    /// acknowledged; use [`Groups::call`] for that. [`Groups::publish_value`] takes a serde value.
-    pub fn publish(&self, group: impl Into<Name>, message: impl Into<Term>) -> usize {
+    /// Sends a message to each known member of a group without blocking, and returns their number.
+    /// Delivery is not acknowledged; use [`Groups::call`] for that. [`Groups::publish_value`] takes
+    /// a serde value.
+    ///
+    /// # Errors
+    /// [`SendError::Partial`] if only some members were sent the message, usually because the
+    /// connection to the others is [busy](SendError::Busy). After any other error, none was. For
+    /// backpressure, pass the [members](Self::members) to [`Node::send_paced`].
+    pub fn publish(
+        &self,
+        group: impl Into<Name>,
+        message: impl Into<Term>,
+    ) -> Result<usize, SendError> {
         let message = message.into();
-        let mut sent = 0;
+        let (mut sent, mut skipped, mut cause) = (0, Vec::new(), None);
         for member in self.members(group) {
             match self.shared.node.send(&member.pid, message.clone()) {
                 Ok(()) => sent += 1,
                 Err(error) => {
-                    debug!(member = ?member.pid, "failed to send to group member: {error}");
+                    skipped.push(member.pid);
+                    cause.get_or_insert(error);
                 }
             }
         }
-        sent
+        match cause {
+            None => Ok(sent),
+            Some(cause) if sent == 0 => Err(cause),
+            Some(cause) => Err(SendError::Partial {
+                sent,
+                skipped,
+                cause: Box::new(cause),
+            }),
+        }
     }
 
     /// Like [`Groups::publish`], for any serializable value, encoded as in [`Node::call`].
     ///
     /// # Errors
-    /// The message cannot be encoded as a term. Nothing was sent.
+    /// As for [`Groups::publish`].
     pub fn publish_value<T: Serialize + ?Sized>(
         &self,
         group: impl Into<Name>,
         message: &T,
     ) -> Result<usize, SendError> {
-        Ok(self.publish(group, encoded(message)?))
+        self.publish(group, encoded(message)?)
     }
 
     /// Calls each known member of a group, like `GenServer.call`, and returns each reply or error.

@@ -31,7 +31,7 @@ pub(crate) enum NotSent {
 
 impl Router {
     /// Sends a message, ordered with the other messages from `sender`. `from` is the pid that the
-    /// receiver sees. Messages from an exited process are dropped.
+    /// receiver sees.
     pub(crate) fn send(
         &self,
         sender: &Arc<Entry>,
@@ -39,14 +39,26 @@ impl Router {
         to: Destination,
         message: Term,
     ) -> Result<(), SendError> {
-        match self.send_as(sender, from, to, message, Urgency::Ordinary) {
-            Err(SendError::Ended) => Ok(()),
+        self.send_message(sender, from, to, message, Urgency::Ordinary)
+    }
+
+    /// Like [`Router::send`], with the given urgency, for a sender that monitors the receiver. An
+    /// overflowing mailbox is therefore no error.
+    pub(crate) fn send_as(
+        &self,
+        sender: &Arc<Entry>,
+        from: &Pid,
+        to: Destination,
+        message: Term,
+        urgency: Urgency,
+    ) -> Result<(), SendError> {
+        match self.send_message(sender, from, to, message, urgency) {
+            Err(SendError::MailboxFull(_)) => Ok(()),
             sent => sent,
         }
     }
 
-    /// Like [`Router::send`], with the given urgency. Fails if the sender has exited.
-    pub(crate) fn send_as(
+    fn send_message(
         &self,
         sender: &Arc<Entry>,
         from: &Pid,
@@ -101,6 +113,7 @@ impl Router {
                 let mut work = VecDeque::new();
                 self.overflow(&full, &mut work);
                 self.route_all(work);
+                return Err(SendError::MailboxFull(full.pid.clone()));
             }
             return Ok(());
         }

@@ -214,9 +214,8 @@ async fn batch_reports_unsent_messages() {
     let mut process = node.spawn("numbers").unwrap();
     let actor: ActorRef<f64> = node.actor("numbers");
     // NaN cannot be encoded as a term.
-    let report = actor.send_all(&[1.0, f64::NAN, 2.0]);
+    let report = actor.send_all(&[1.0, f64::NAN, 2.0]).unwrap_err();
     assert_eq!(report.sent, 2);
-    assert!(!report.is_complete());
     let [(1, SendError::Encode(_))] = report.failed.as_slice() else {
         panic!("{report:?}");
     };
@@ -224,7 +223,7 @@ async fn batch_reports_unsent_messages() {
         assert_eq!(process.receive::<f64>(DEADLINE).await.unwrap(), number);
     }
     drop(process);
-    let report = actor.cast_all(&[1.0, 2.0]);
+    let report = actor.cast_all(&[1.0, 2.0]).unwrap_err();
     assert_eq!(report.sent, 0);
     assert_eq!(report.failed.len(), 2);
     node.stop().await;

@@ -173,7 +173,7 @@ async fn full_pool_rejects_immediately() {
     );
     assert!(matches!(pool.cast(&Ask::Who), Err(PoolError::Busy { .. })));
     let reply = node.call_term("pool", term("who"), DEADLINE).await;
-    assert_eq!(reply.unwrap(), term("{error, busy}"));
+    assert_eq!(exit_reason(reply), term("busy"));
 
     gate.permits.add_permits(8);
     for call in calls {
@@ -230,7 +230,7 @@ async fn remote_nodes_call_pool_by_name() {
     expected.sort();
     assert_eq!(workers, expected);
 
-    // A slow call does not block others, and a call whose worker exits still gets a reply.
+    // A slow call does not block others, and a call whose worker exits fails with its reason.
     let waiting = {
         let other = other.clone();
         tokio::spawn(async move { other.call_term(to, term("wait"), DEADLINE).await })
@@ -241,17 +241,18 @@ async fn remote_nodes_call_pool_by_name() {
     for pid in pool.workers() {
         node.send_exit(&pid, term("{shutdown, test}"));
     }
-    let down = waiting.await.unwrap().unwrap();
-    assert_eq!(down, term("{error, {down, {shutdown, test}}}"));
+    let down = exit_reason(waiting.await.unwrap());
+    assert_eq!(down, term("{shutdown, test}"));
     gate.permits.add_permits(100);
     let served = || async { other.call_term(to, term("wait"), DEADLINE).await };
-    let mut reply = served().await.unwrap();
+    let mut reply = served().await;
     let deadline = std::time::Instant::now() + DEADLINE;
-    while reply == term("{error, no_worker}") {
+    while matches!(reply, Err(CallError::NoProcess)) {
         assert!(std::time::Instant::now() < deadline, "no worker restarts");
         tokio::time::sleep(Duration::from_millis(1)).await;
-        reply = served().await.unwrap();
+        reply = served().await;
     }
+    let reply = reply.unwrap();
     assert!(reply.as_pid().is_some(), "{reply}");
 
     let casts = gate.permits.available_permits();
@@ -264,13 +265,20 @@ async fn remote_nodes_call_pool_by_name() {
     node.stop().await;
 }
 
+fn exit_reason(result: Result<Term, CallError>) -> Term {
+    match result {
+        Err(CallError::Exit(reason)) => reason,
+        other => panic!("{other:?}"),
+    }
+}
+
 /// Casts far more than the queues hold. The last message shows that the pool has read them all.
 async fn flood(from: &Node, pool: (&str, &str), casts: usize) {
     for _ in 0..casts {
         from.cast(pool, &Ask::Wait).unwrap();
     }
     let reply = from.call_term(pool, term("who"), DEADLINE).await;
-    assert_eq!(reply.unwrap(), term("{error, busy}"));
+    assert_eq!(exit_reason(reply), term("busy"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

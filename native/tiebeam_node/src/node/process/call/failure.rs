@@ -3,12 +3,19 @@
 //! An error reply would be a value to the caller, and `if` would take it for true. The server
 //! therefore fires the caller's monitor, as an Elixir server does by crashing, but keeps running.
 
-use tiebeam_wire::Term;
+use tiebeam_wire::{Pid, Reference, Term};
 
 use super::{ReplyTo, alias_of, reply_alias, reply_destination};
 use crate::node::router::reference_of;
 use crate::term::message::{DELIVERY, DecodeError};
 use crate::util::log::debug;
+
+/// The message that fails a forwarded call. Its caller monitors another process, and accepts this
+/// in place of that one's exit.
+pub(crate) fn forwarded_failure(monitor: &Reference, server: &Pid, reason: Term) -> Term {
+    let (down, kind) = (Term::atom("DOWN"), Term::atom("process"));
+    Term::tuple([down, monitor.into(), kind, server.into(), reason])
+}
 
 impl ReplyTo {
     /// Makes the caller exit with this reason.
@@ -22,15 +29,7 @@ impl ReplyTo {
             _ if has_fired => None,
             // The caller has stopped waiting.
             Some(_) if self.monitored => None,
-            // The call was forwarded. Its caller monitors another process, and accepts this message
-            // in place of that one's exit.
-            Some(monitor) => Some(Term::tuple([
-                Term::atom("DOWN"),
-                monitor.into(),
-                Term::atom("process"),
-                self.server.pid().into(),
-                reason,
-            ])),
+            Some(monitor) => Some(forwarded_failure(monitor, self.server.pid(), reason)),
             None => {
                 let error = Term::tuple([Term::atom("error"), reason]);
                 Some(Term::tuple([self.tag.clone(), error]))
