@@ -119,6 +119,7 @@ defmodule Tiebeam.Raft do
   @spec error(term) :: {:error, term}
   def error(:no_leader), do: {:error, :no_quorum}
   def error({:held, _value, _token}), do: {:error, :held}
+  def error(reply) when reply in [:no_group, {:error, :no_group}], do: {:error, no_group()}
   def error({:error, reason}), do: {:error, reason}
   def error(other), do: {:error, other}
 

@@ -41,7 +41,9 @@ defmodule Tiebeam.RaftTest do
 
   describe "configuration" do
     @tag group: false
-    test "requests without voters return :no_group" do
+    test "requests without voters name the setting" do
+      no_group = {:error, {:no_group, text}} = {:error, Tiebeam.Raft.no_group()}
+      assert text =~ ":voters or :expect"
       start_supervised!({Tiebeam, name: @cluster})
       log = capture_log(fn -> for _ <- 1..3, do: assert(Leader.leader?(@cluster) == false) end)
 
@@ -50,17 +52,17 @@ defmodule Tiebeam.RaftTest do
 
       assert Leader.leader(@cluster) == :none
       assert Leader.term(@cluster) == 0
-      assert Leader.await(@cluster, timeout: 1_000) == {:error, :no_group}
+      assert Leader.await(@cluster, timeout: 1_000) == no_group
       # A bare timeout is also accepted.
-      assert Leader.await(@cluster, 1_000) == {:error, :no_group}
-      assert Leader.subscribe(@cluster) == {:error, :no_group}
-      assert Leader.members(@cluster) == {:error, :no_group}
-      assert KV.put(@cluster, "a", 1) == {:error, :no_group}
-      assert KV.get(@cluster, "a") == {:error, :no_group}
+      assert Leader.await(@cluster, 1_000) == no_group
+      assert Leader.subscribe(@cluster) == no_group
+      assert Leader.members(@cluster) == no_group
+      assert KV.put(@cluster, "a", 1) == no_group
+      assert KV.get(@cluster, "a") == no_group
       assert KV.get(@cluster, "a", consistency: :local) == :not_found
-      assert KV.watch(@cluster, "a") == {:error, :no_group}
-      assert Lock.acquire(@cluster, "a") == {:error, :no_group}
-      assert Registry.register(@cluster, "a", self(), nil, scope: :strong) == {:error, :no_group}
+      assert KV.watch(@cluster, "a") == no_group
+      assert Lock.acquire(@cluster, "a") == no_group
+      assert Registry.register(@cluster, "a", self(), nil, scope: :strong) == no_group
       assert Leader.with_leadership(@cluster, fn _ -> flunk() end) == {:error, {:not_leader, nil}}
       assert GenServer.call(:tiebeam, {:kv, :get, "a"}) == {:error, :no_group}
       assert GenServer.call(:tiebeam, :leader) == :none

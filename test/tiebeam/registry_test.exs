@@ -559,7 +559,7 @@ defmodule Tiebeam.RegistryTest do
         end)
 
       assert log =~ "start the cluster on this node with the option :voters"
-      assert Agreed.register_name("a", self()) == {:error, :no_group}
+      assert {:error, {:no_group, _text}} = Agreed.register_name("a", self())
     end
 
     test "invalid options raise at compile time" do

@@ -99,6 +99,7 @@ defmodule Tiebeam.Raft.RemoteRequest do
 
   # Translates an error to the form that a Rust node returns.
   defp reply({:error, {:busy, _limit}}), do: {:error, :busy}
+  defp reply({:error, {:no_group, _text}}), do: {:error, :no_group}
   defp reply({:error, {:full, _resource}}), do: {:error, :full}
 
   defp reply({:error, {:too_long, part, bytes, limit}}),

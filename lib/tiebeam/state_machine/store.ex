@@ -27,7 +27,6 @@ defmodule Tiebeam.StateMachine.Store do
 
     case Raft.watch_internal(cluster, prefix) do
       {:ok, _revision} -> {:ok, %__MODULE__{cluster: cluster, prefix: prefix}}
-      {:error, :no_group} -> {:error, Raft.no_group()}
       {:error, reason} -> {:error, reason}
     end
   end

@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.API.Reason do
   @moduledoc false
   # Formats registry errors.
 
-  alias Tiebeam.{Error, Raft, Registry}
+  alias Tiebeam.{Error, Registry}
 
   @spec describe(Registry.error() | {:not_theirs, pid, node}) :: String.t()
   def describe({:invalid_name, reason}), do: reason
@@ -48,11 +48,6 @@ defmodule Tiebeam.Registry.API.Reason do
 
   def describe(:no_quorum),
     do: "failed to reach a quorum in time, or the Raft group does not exist yet"
-
-  def describe(:no_group) do
-    {:no_group, hint} = Raft.no_group()
-    "this node is not in a Raft group: " <> hint
-  end
 
   def describe({:no_group, text}), do: text
   def describe(reason), do: "rejected by the Raft group: #{inspect(reason)}"

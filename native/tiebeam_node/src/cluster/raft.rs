@@ -201,7 +201,7 @@ impl fmt::Display for Token {
 
 /// Error returned by leader, key, lock, strong name and placement operations. Only after
 /// [`LeadershipError::Unknown`] may the operation have taken effect.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub enum LeadershipError {
     /// This node was started without voters.
@@ -361,10 +361,39 @@ impl From<SpawnError> for LeadershipError {
     }
 }
 
+const NO_GROUP: &str = "this node was started without voters; set ClusterConfig::expect or \
+    ClusterConfig::voters, or TIEBEAM_EXPECT or TIEBEAM_VOTERS, even if it does not vote";
+
+/// As if derived, but `NoGroup` names its setting, because `main` prints a returned error this way.
+impl fmt::Debug for LeadershipError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        macro_rules! debug {
+            ($($unit:ident)*; $($tuple:ident)*; $($named:ident { $($field:ident)* })*) => {
+                match self {
+                    Self::NoGroup => f.debug_tuple("NoGroup").field(&NO_GROUP).finish(),
+                    $(Self::$unit => f.write_str(stringify!($unit)),)*
+                    $(Self::$tuple(it) => f.debug_tuple(stringify!($tuple)).field(it).finish(),)*
+                    $(Self::$named { $($field),* } => f
+                        .debug_struct(stringify!($named))
+                        $(.field(stringify!($field), $field))*
+                        .finish(),)*
+                }
+            };
+        }
+        debug! {
+            NoQuorum Unknown NotHeld Lost Stopped NoProcess Left Ended Restoring Unreadable;
+            NotFounded Full NoMember Node Refused Unsafe Name Value Failed Halted;
+            NotLeader { leader } NoReplica { limit } Held { by token } Differs { revision }
+            Busy { limit } Processes { limit } TooLong { part bytes limit } Elsewhere { pid }
+            AlreadyStarted { pid }
+        }
+    }
+}
+
 impl fmt::Display for LeadershipError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoGroup => tiebeam_core::Answer::NoGroup.fmt(f),
+            Self::NoGroup => write!(f, "no Raft group: {NO_GROUP}"),
             Self::NotLeader {
                 leader: Some(leader),
             } => write!(f, "this node is not the leader; the leader is {leader}"),
