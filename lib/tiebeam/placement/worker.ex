@@ -93,8 +93,9 @@ defmodule Tiebeam.Placement.Worker do
 
   defp start_child(runner, worker, lease, retries) do
     spec = spec(runner, worker.child, Lease.token(lease))
+    identity = {worker.cluster, worker.kind, worker.name}
 
-    case Runner.start_child(fn -> start_function(spec) end) do
+    case Runner.start_child(identity, fn -> start_function(spec) end) do
       :ignore ->
         {nil, spec}
 

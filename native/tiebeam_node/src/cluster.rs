@@ -163,7 +163,8 @@ impl Node {
     /// stops. Other nodes cannot kill it. If it exits ([`ClusterHandle::is_stopped`]), handles keep
     /// their last member list, name lookups find nothing, and the cluster can be started again.
     /// After [`ClusterHandle::leave`], the server only replies that the node has left, and exits
-    /// when the node rejoins.
+    /// when the node rejoins. Live processes then get their names, groups and services back. A name
+    /// that was taken meanwhile is [lost in a conflict](crate::OnConflict).
     ///
     /// Any node can call the server, as in `GenServer.call({:tiebeam, node}, :members)`:
     ///
@@ -241,6 +242,7 @@ impl Node {
         let process = process.map_err(ClusterError::Process)?;
         let opened = self.open_core(config, process.pid()).await?;
         let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
+        let previous = self.extension::<Tables>().latest(&registered);
         let (handle, outputs) = self.new_handle(&opened, &registered, requests);
         let mut driver = self.new_driver(opened, &handle, outputs);
 
@@ -252,6 +254,7 @@ impl Node {
             .chain(hidden)
             .flat_map(|event| connection_events(event, self));
         driver.step(connected.chain([Event::Woke]), &process);
+        driver.restore(previous.carryover.hand_over(&handle.registry), &process);
         self.serve(process, |process| async move {
             driver.run(process, request_rx).await;
             Ok(())

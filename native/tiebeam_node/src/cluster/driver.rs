@@ -101,6 +101,9 @@ impl Drop for Driver {
             );
         }
         self.leadership.replica.name_guards.stop_all(&self.node);
+        if !self.node.router().is_stopping() && !std::thread::panicking() {
+            self.registry.table.carryover.save(&self.core);
+        }
         // The table is no longer updated, and a stale lookup result is worse than none.
         self.registry.table.clear();
         self.leadership.replica.clear();
@@ -295,6 +298,7 @@ impl Driver {
         }
         self.watches.wake_slice();
         if answers.iter().any(|(_, reply)| *reply == Answer::Left) {
+            self.registry.table.carryover.save(&self.core);
             // This node receives no more updates from peers.
             self.registry.table.clear();
             // A Raft replica that already stopped on a disk failure does not report the leave.

@@ -105,7 +105,10 @@ impl DynamicSupervisor {
         let find = || self.find(&id, deadline);
         let has_successor = |child: &Pid| self.has_successor(&id, child);
         let reply = gate::send(task, request, timeout, find, has_successor).await?;
-        reply.ok_or(ClusterChildError::Unavailable)
+        reply.ok_or_else(|| match task.is_never_started() {
+            true => RingError::NeverStarted(task.name.clone()).into(),
+            false => ClusterChildError::Unavailable,
+        })
     }
 
     /// The name of a frozen child can outlast its partition's claim.
@@ -127,6 +130,9 @@ impl DynamicSupervisor {
                         || !self.has_successor(id, &target.pid))))
         {
             return Ok(Some(target));
+        }
+        if let Some(own) = Target::own(&self.settings.name, Some(id.bytes())) {
+            return Ok(Some(own));
         }
         let error = match self.locate(id, until).await {
             Ok(target) => return Ok(target),

@@ -8,6 +8,7 @@
 mod caller;
 mod gated;
 mod helpers;
+mod identity;
 mod release;
 mod server;
 mod value;
@@ -23,6 +24,7 @@ use crate::node::process::{Permits, ReplyTo};
 use crate::util::sync::Mutex;
 pub(crate) use caller::{Kind, Target, send};
 pub(crate) use gated::Gated;
+pub(crate) use identity::Identity;
 pub(crate) use release::Draining;
 pub(crate) use server::{ServerProcess, killed};
 use value::AnyValue;

@@ -260,7 +260,7 @@ impl ClusterPool {
     /// the call is retried on another. No call is handled twice.
     ///
     /// # Errors
-    /// - [`RouteError::NoWorker`]: no worker received the request.
+    /// - [`RouteError::NoWorker`], [`RouteError::NeverStarted`]: no worker received the request.
     /// - [`RouteError::Call`]: the worker may have handled the request. If it freezes, the call
     ///   ends when others take over, with [`CallError::Exit`] and the reason `{replaced, Text}`.
     ///
@@ -285,7 +285,13 @@ impl ClusterPool {
         let has_successor = |worker: &Pid| self.has_successor(worker);
         let request = (Kind::Call, request);
         let reply = gate::send(&self.task, request, timeout, find, has_successor).await?;
-        Ok(Node::read_reply(reply.ok_or(RouteError::NoWorker)?)?)
+        match reply {
+            Some(reply) => Ok(Node::read_reply(reply)?),
+            None if self.task.is_never_started() => {
+                Err(RouteError::NeverStarted(self.task.name.clone()))
+            }
+            None => Err(RouteError::NoWorker),
+        }
     }
 
     /// Whether another node has taken over a worker's slot. Without replicas, the other workers
@@ -303,7 +309,11 @@ impl ClusterPool {
     fn target(&self, route: &Route) -> Option<Target> {
         // A call must not overtake the casts that wait.
         let worker = self.outgoing.flush(self, route).then(|| self.choose(route));
-        worker.flatten().map(Target::from)
+        // A worker is not listed until it has started.
+        let own = || {
+            Target::own(&Task::workers(&self.task.name), None).filter(|_| *route != Route::Leader)
+        };
+        worker?.map(Target::from).or_else(own)
     }
 
     /// Calls all workers concurrently and returns each reply or error. Returns an empty list
@@ -414,6 +424,9 @@ pub enum RouteError {
     /// No worker for the route was reachable in time. The request was not delivered.
     #[error("no worker is available; check that a reachable node has started the pool")]
     NoWorker,
+    /// No node started the pool within the timeout, or ever before. This is no outage.
+    #[error("no node has started the pool {0}; check its name, and that a node starts it")]
+    NeverStarted(Name),
     /// The key is too long, or is not a valid name.
     #[error("{0}")]
     Name(NameError),
@@ -432,7 +445,7 @@ impl Failure for RouteError {
     fn is_retryable(&self) -> bool {
         match self {
             Self::NoWorker => true,
-            Self::Name(_) => false,
+            Self::NeverStarted(_) | Self::Name(_) => false,
             Self::Call(error) => error.is_retryable(),
         }
     }
@@ -440,7 +453,7 @@ impl Failure for RouteError {
     fn is_outage(&self) -> bool {
         match self {
             Self::NoWorker => true,
-            Self::Name(_) => false,
+            Self::NeverStarted(_) | Self::Name(_) => false,
             Self::Call(error) => error.is_outage(),
         }
     }

@@ -29,6 +29,7 @@ mod pg;
 mod ports;
 mod registry;
 mod registry_load;
+mod results;
 mod service_rows;
 #[path = "../skip/mod.rs"]
 mod skip;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tiebeam_core::raft::fsm::MAX_WATCHES;
 use tiebeam_core::raft::group;
 use tiebeam_core::{Answer, Command, Event, registry};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
@@ -41,6 +41,24 @@ impl Driver {
                 .then(|| waiting.try_recv().ok())
                 .flatten();
         }
+        self.step(events, process);
+    }
+
+    /// Registers the entries of the previous cluster server, unless their processes have exited. A
+    /// name that another node has taken meanwhile is then lost in an ordinary conflict.
+    pub(in crate::cluster) fn restore(
+        &mut self,
+        entries: Vec<registry::Command>,
+        process: &Process,
+    ) {
+        let request = |entry| DriverRequest {
+            command: Command::Registry(entry),
+            requester: Requester::Handle(oneshot::channel().0),
+        };
+        let requests = entries.into_iter().map(request);
+        let events: Vec<_> = requests
+            .filter_map(|it| self.request_event(it, process))
+            .collect();
         self.step(events, process);
     }
 

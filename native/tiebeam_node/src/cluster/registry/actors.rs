@@ -30,6 +30,11 @@ impl RegisteredName {
             name: name.into(),
         })
     }
+
+    /// A supervisor and an actor reference outlast a rejoin.
+    fn registry(&self) -> Registry {
+        Registry::new(self.registry.shared.renewed())
+    }
 }
 
 impl ClusterName for RegisteredName {
@@ -38,7 +43,10 @@ impl ClusterName for RegisteredName {
     }
 
     fn whereis(&self) -> Option<Pid> {
-        self.registry.whereis(&self.name)
+        match std::ptr::eq(self.registry.shared.latest(), &self.registry.shared) {
+            true => self.registry.whereis(&self.name),
+            false => self.registry().whereis(&self.name),
+        }
     }
 
     fn track_losses(&self, pid: &Pid) -> Option<Box<dyn Send>> {
@@ -171,7 +179,7 @@ impl ChildSpec {
                 false => OnConflict::Standby,
             });
             async move {
-                let RegisteredName { registry, name } = &*registered;
+                let (registry, name) = (registered.registry(), &registered.name);
                 let result = registry.register_with(name, &pid, options).await;
                 result.map_err(not_registered)
             }
@@ -222,7 +230,7 @@ impl ChildSpec {
     ) -> Self {
         let (services, name) = (services.clone(), name.into());
         self.before_start(move |pid| {
-            let (services, name, options) = (services.clone(), name.clone(), options.clone());
+            let (services, name, options) = (services.renewed(), name.clone(), options.clone());
             async move {
                 let result = services.register(name, &pid, options).await;
                 result.map_err(not_registered)

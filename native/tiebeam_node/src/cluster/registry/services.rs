@@ -63,6 +63,12 @@ impl Services {
         Self { shared }.scope(SERVICES_SCOPE)
     }
 
+    /// Returns a handle for the node's latest cluster server, in case it has rejoined.
+    pub(super) fn renewed(&self) -> Self {
+        let shared = self.shared.renewed();
+        Self { shared }
+    }
+
     /// Returns the services of another scope; see [`Registry::scope`](crate::Registry::scope).
     pub fn scope(&self, scope: &str) -> Self {
         Self {

@@ -17,8 +17,10 @@ use tokio::task::spawn_blocking;
 
 use crate::cluster::codec::{Atoms, pid_of};
 use crate::cluster::registry::DEFAULT_SCOPE;
+use crate::cluster::registry::carryover::Carryover;
 use crate::cluster::registry::child_names::ChildNames;
 use crate::cluster::registry::owners::{Owner, Owners};
+use crate::cluster::registry::started::Started;
 use crate::cluster::status::is_reserved;
 use crate::term::name::Name;
 use crate::util::keyed_notify::KeyedNotify;
@@ -169,7 +171,10 @@ pub(in crate::cluster) struct Tables(Mutex<HashMap<Atom, Arc<Table>>>);
 
 impl Tables {
     pub(in crate::cluster) fn begin(&self, process: &Atom) -> Arc<Table> {
-        let table = Arc::default();
+        let table = Arc::new(Table {
+            child_names: self.latest(process).child_names.clone(),
+            ..Table::default()
+        });
         self.0.lock().insert(process.clone(), Arc::clone(&table));
         table
     }
@@ -199,6 +204,8 @@ pub(in crate::cluster) struct Table {
     /// The length of `waiting`, so that the driver need not lock an empty map.
     waiter_count: AtomicUsize,
     pub(in crate::cluster) child_names: ChildNames,
+    pub(in crate::cluster) carryover: Carryover,
+    pub(super) started: Started,
 }
 
 impl Table {
@@ -448,6 +455,7 @@ impl Table {
             && key.scope() == DEFAULT_SCOPE
             && let Some(task) = Name::element(key.name(), 2)
         {
+            self.started.insert(key.name());
             self.placement.notify(task.bytes());
         }
     }

@@ -8,13 +8,15 @@ use tiebeam_core::dynamic_supervisor::{CallFailure, retry_delay};
 use tiebeam_wire::{Pid, Term};
 use tokio::time::{Instant, sleep_until};
 
+use super::Identity;
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::node::gen_server::is_serving;
+use crate::node::gen_server::{is_serving, serving};
 use crate::placement::call_span::CallSpan;
 use crate::placement::failover;
 use crate::placement::task::{Task, TaskKind};
+use crate::term::name::Name;
 use crate::util::paused_clock::pace;
 use crate::util::time::{deadline_in, std_duration};
 
@@ -85,6 +87,12 @@ impl Target {
         };
         let gate = gate.and_then(Term::as_pid).cloned();
         Self { pid, gate }
+    }
+
+    /// Returns the calling server, if it has this [`Identity`].
+    pub(crate) fn own(work: &Name, id: Option<&[u8]>) -> Option<Self> {
+        let pid = serving().filter(|_| Identity::is_current(work, id))?;
+        Some(Self { pid, gate: None })
     }
 }
 

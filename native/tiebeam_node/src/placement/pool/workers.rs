@@ -16,7 +16,7 @@ use crate::cluster::raft::Token;
 use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
 use crate::node::loss::{Cause, Loss};
 use crate::placement::callbacks::{self, Callbacks};
-use crate::placement::gate::{self, Draining, Gate, Gated, ServerProcess};
+use crate::placement::gate::{self, Draining, Gate, Gated, Identity, ServerProcess};
 use crate::placement::lease::Lease;
 use crate::placement::links;
 use crate::placement::release::Watcher;
@@ -129,8 +129,9 @@ where
         let mut server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
         server.has_replicas = !self.task.is_singleton();
         let (startup, started) = Startup::new(None, None);
+        let (work, id) = (self.group.clone(), None);
         let server = ServerProcess::run(process, lease, |process| {
-            run_lifecycle(server, process, startup)
+            Identity { work, id }.scope(run_lifecycle(server, process, startup))
         });
         // From here on the worker is killed if this future is dropped.
         let worker = Arc::new(Worker { server, gate });

@@ -1,0 +1,22 @@
+defmodule Tiebeam.Table.Started do
+  @moduledoc false
+  # The rings, pools and singletons that this node has ever seen started. Their names are hashed,
+  # which bounds the rows. After a collision, a mistake only looks like an outage.
+
+  @hashes 65_536
+
+  @doc "Records that a process group has had a member, if it belongs to such work."
+  @spec put(atom, group :: term) :: true
+  def put(cluster, {:tiebeam, :child, name}), do: put(cluster, {:tiebeam, :singleton, name})
+
+  def put(cluster, {:tiebeam, kind, name}) when kind in [:ring, :pool, :singleton],
+    do: :ets.insert(cluster, {key(kind, name)})
+
+  def put(_cluster, _group), do: true
+
+  @spec member?(atom, :ring | :pool | :singleton, name :: term) :: boolean
+  def member?(cluster, kind, name), do: :ets.member(cluster, key(kind, name))
+
+  defp key(kind, name),
+    do: {:started, :erlang.phash2({kind, Tiebeam.Registry.Name.normalize(name)}, @hashes)}
+end
