@@ -204,7 +204,8 @@ async fn server_cannot_call_itself_in_init() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_regain_their_names_after_a_rejoin() {
-    let nodes = TestCluster::start_with(2, |_, _| ClusterConfig::fast()).await;
+    let config = ClusterConfig::fast().join(["a@127.0.0.1", "b@127.0.0.1"]);
+    let nodes = TestCluster::start_with(2, |_, _| config.clone()).await;
     let (node, before, peer) = (nodes.node(0), nodes.handle(0), nodes.handle(1));
     let cart = ChildSpec::server("cart", || Access).registered(&before.registry(), "cart");
     let cart = cart.service(&before.services(), "carts", ServiceOptions::default());
@@ -228,7 +229,6 @@ async fn processes_regain_their_names_after_a_rejoin() {
     eventually("the names are free", async || names.count() == 1).await;
     let winner = nodes.node(1).spawn_anonymous().unwrap();
     names.register("till", winner.pid()).await.unwrap();
-    let config = ClusterConfig::fast().join([nodes.node(1).name().as_str()]);
     let _after = node.cluster(config).await.unwrap();
 
     let holds = |name, pid: &_| names.whereis(name).as_ref() == Some(pid);
