@@ -180,6 +180,7 @@ impl<'a> Reader<'a> {
     }
 
     /// An error at the next byte.
+    #[inline]
     pub(crate) const fn error(&self, kind: ErrorKind) -> DecodeError {
         DecodeError { kind, at: self.at }
     }
