@@ -3,8 +3,8 @@ defmodule Tiebeam.Registry.Views do
   # The server's part of each `Tiebeam.Registry.View`: it indexes the keys by process, counts the
   # entries, and notifies listeners. Scopes without a view pay nothing for this.
 
-  alias Tiebeam.{Group, Table}
-  alias Tiebeam.Registry.{Scopes, View}
+  alias Tiebeam.Table
+  alias Tiebeam.Registry.{Key, Scopes, View}
   alias Tiebeam.Registry.View.{Index, Scan}
   alias Tiebeam.Server.Calls
 
@@ -136,8 +136,10 @@ defmodule Tiebeam.Registry.Views do
   end
 
   defp entries(view) do
-    for {key, pid, meta, _owner} <- Group.rows(view.cluster, view.scope, :any),
-        do: {key, pid, View.unpack(meta)}
+    spec = [{{{view.scope, :_, :_}, :_, :"$1"}, [{:is_atom, :"$1"}], [:"$_"]}]
+
+    for {{_scope, key, pid}, meta, _owner} <- :ets.select(Table.groups_of(view.cluster), spec),
+        do: {Key.to_name(key), pid, View.unpack(meta)}
   end
 
   defp watch(state, view),
@@ -155,8 +157,9 @@ defmodule Tiebeam.Registry.Views do
     end
   end
 
-  @spec follows_names?(struct, scope :: atom) :: boolean
-  def follows_names?(state, scope), do: is_map_key(state.views, {scope, :unique})
+  @spec follows?(struct, scope :: atom, :unique | :duplicate) :: boolean
+  def follows?(%{views: views}, _scope, _kind) when map_size(views) == 0, do: false
+  def follows?(state, scope, kind), do: is_map_key(state.views, {scope, kind})
 
   @doc "Applies an event of `Tiebeam.Registry.subscribe/2`."
   @spec apply_event(struct, tuple) :: :ok

@@ -12,10 +12,14 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
 
   @type topic :: :all | {:scope, atom} | {:name, atom, term} | {:prefix, atom, binary | tuple}
 
-  # `used?` is whether there has been any subscriber. `prefix_sizes` holds every prefix size seen so
-  # far, and is bounded by the maximum name size.
+  # Beyond this many scopes with subscribers, all scopes count as subscribed.
+  @max_scopes 1_024
+
+  # `used?` is whether there has been any subscriber, and `scopes` has the scopes that have had one,
+  # or is `:all`. `prefix_sizes` holds every prefix size seen so far, and is bounded by the maximum
+  # name size.
   @enforce_keys [:cluster, :publisher]
-  defstruct @enforce_keys ++ [used?: false, prefix_sizes: []]
+  defstruct @enforce_keys ++ [used?: false, scopes: %{}, prefix_sizes: []]
 
   @doc "Returns the topic for the options of `Tiebeam.Registry.subscribe/2`."
   @spec topic!(keyword) :: topic
@@ -64,8 +68,18 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
 
   defp key(topic), do: {:names, Key.from_name(topic)}
 
-  defp put(state, topic),
-    do: %{state | used?: true, prefix_sizes: put_size(state.prefix_sizes, topic)}
+  defp put(%{scopes: scopes, prefix_sizes: sizes} = state, topic),
+    do: %{
+      state
+      | used?: true,
+        scopes: put_scope(scopes, topic),
+        prefix_sizes: put_size(sizes, topic)
+    }
+
+  defp put_scope(scopes, topic) when is_tuple(topic) and map_size(scopes) < @max_scopes,
+    do: Map.put(scopes, elem(topic, 1), true)
+
+  defp put_scope(_scopes, _topic), do: :all
 
   defp put_size(sizes, {:prefix, _scope, prefix}) when is_tuple(prefix),
     do: :ordsets.add_element(tuple_size(prefix), sizes)
@@ -86,8 +100,10 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
 
   @doc "Returns whether a name or group has a subscriber."
   @spec subscribed?(struct, scope :: atom, name :: term) :: boolean
-  def subscribed?(state, scope, name),
-    do: state.used? and Publisher.subscribed?(state.publisher, keys(state, scope, name))
+  def subscribed?(%{scopes: scopes} = state, scope, name) do
+    (scopes == :all or is_map_key(scopes, scope)) and
+      Publisher.subscribed?(state.publisher, keys(state, scope, name))
+  end
 
   @doc "Sends an event to the subscribers of its name or group."
   @spec publish(struct, event :: tuple) :: :ok

@@ -1,0 +1,82 @@
+defmodule Tiebeam.Registry.Writes.Unwatched do
+  @moduledoc false
+  # The server's fast path for table changes. If nothing is notified of a name or group, a change
+  # to it is one table operation. Each function takes the leading run of such changes, and returns
+  # the remaining ones.
+
+  alias Tiebeam.{Codec, Native}
+  alias Tiebeam.Registry.Events.Notifier
+  alias Tiebeam.Registry.Key
+
+  # Managers and caches follow Tiebeam's own names and groups.
+  defguardp is_internal(name)
+            when is_tuple(name) and tuple_size(name) > 0 and elem(name, 0) == :tiebeam
+
+  @doc "Inserts names of one scope, and deletes those of exited processes. Updates their count."
+  @spec write_names([Native.change()], atom, :ets.table(), notifier :: struct, count) ::
+          {[Native.change()], count}
+        when count: integer
+  def write_names([change | rest] = changes, scope, table, notifier, count) do
+    case write_name(change, scope, table, notifier) do
+      nil -> {changes, count}
+      difference -> write_names(rest, scope, table, notifier, count + difference)
+    end
+  end
+
+  def write_names([], _scope, _table, _notifier, count), do: {[], count}
+
+  defp write_name({:registered, {{scope, name} = key, _, _, _} = row}, scope, table, notifier)
+       when not is_internal(name) do
+    if not Notifier.name_watched?(notifier, key) do
+      :ets.insert(table, row)
+      1
+    end
+  end
+
+  # The exit has already deleted the conflict policies.
+  defp write_name({:unregistered, {scope, name}, _pid, :exited}, scope, table, notifier) do
+    with {:ok, name} when not is_internal(name) <- decode_name(name),
+         false <- Notifier.name_watched?(notifier, {scope, name}) do
+      :ets.delete(table, {scope, name})
+      -1
+    else
+      _watched -> nil
+    end
+  end
+
+  defp write_name(_change, _scope, _table, _notifier), do: nil
+
+  @doc "Inserts and deletes memberships."
+  @spec write_members([Native.change()], :ets.table(), notifier :: struct) :: [Native.change()]
+  def write_members([change | rest] = changes, groups, notifier) do
+    if write_member(change, groups, notifier),
+      do: write_members(rest, groups, notifier),
+      else: changes
+  end
+
+  def write_members([], _groups, _notifier), do: []
+
+  defp write_member({:joined, {{scope, key, _pid}, _meta, _node} = row}, groups, notifier),
+    do:
+      not Notifier.group_watched?(notifier, scope, Key.to_name(key)) and :ets.insert(groups, row)
+
+  defp write_member({:joined, {{scope, group}, pid, meta, node}}, groups, notifier)
+       when not is_internal(group) do
+    not Notifier.group_watched?(notifier, scope, group) and
+      :ets.insert(groups, {{scope, Key.from_name(group), pid}, meta, node})
+  end
+
+  defp write_member({:left, {scope, group}, pid, _reason}, groups, notifier) do
+    with {:ok, group} when not is_internal(group) <- decode_name(group),
+         false <- Notifier.group_watched?(notifier, scope, group),
+         {:ok, pid} <- Codec.decode(pid),
+         do: :ets.delete(groups, {scope, Key.from_name(group), pid}),
+         else: (_watched -> false)
+  end
+
+  defp write_member(_change, _groups, _notifier), do: false
+
+  # Most names are binaries, and the NIF has validated them.
+  defp decode_name(<<131, 109, _size::32, text::binary>>), do: {:ok, text}
+  defp decode_name(bytes), do: Codec.decode(bytes)
+end
