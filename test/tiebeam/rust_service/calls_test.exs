@@ -101,6 +101,14 @@ defmodule Tiebeam.RustService.CallsTest do
     end
   end
 
+  test "a map argument rejects a misspelt key" do
+    for options <- [%{upcas: true, other: 1}, %{"upCase" => true}] do
+      assert_raise ArgumentError, ~r/`options` .*render\/2: unknown field `\w+`, expected/, fn ->
+        Service.render("a", options)
+      end
+    end
+  end
+
   test "a misplaced call option raises" do
     for call <- [
           &Service.render("a", &1),

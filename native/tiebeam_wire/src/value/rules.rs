@@ -11,7 +11,7 @@ use crate::Term;
 pub(super) struct Rules {
     /// Whether the rules for [stored](stored) values apply.
     pub(super) is_stored: bool,
-    /// Whether a value that is written will be read under those rules.
+    /// Whether the value is new, and will be read under those rules.
     pub(super) is_storing: bool,
     /// Whether an atom is read as its name where a type expects a string.
     pub(super) atoms_are_text: bool,
@@ -33,6 +33,12 @@ thread_local! {
 #[inline]
 pub(super) fn current() -> Rules {
     RULES.get()
+}
+
+/// Whether a struct refuses a misspelt key: the writer of the value can still correct it.
+pub(super) fn refuses_misspellings() -> bool {
+    let rules = current();
+    !rules.is_stored || rules.is_storing
 }
 
 /// Whether an `Option` reads `undefined` as a variant of that name.
@@ -72,6 +78,7 @@ fn with<T>(change: impl FnOnce(&mut Rules), work: impl FnOnce() -> T) -> T {
 /// - An untagged enum only refuses a struct if a later variant has exactly its name, and at least
 ///   as many fields.
 /// - Keys only collide as strings.
+/// - A struct ignores a misspelt key.
 /// - `Ok` of an untagged unit variant is written as `ok`, and a set inside `Gleam` as a list.
 ///
 /// ```
@@ -87,7 +94,8 @@ pub fn stored<T>(work: impl FnOnce() -> T) -> T {
     with(|rules| rules.is_stored = true, work)
 }
 
-/// Like [`stored`], but refuses to write a `Some` that would be read as `None`.
+/// Like [`stored`], for a value that is not stored yet. Refuses to write a `Some` that would be
+/// read as `None`, and to read a misspelt key.
 #[doc(hidden)]
 pub fn storing<T>(write: impl FnOnce() -> T) -> T {
     stored(|| with(|rules| rules.is_storing = true, write))

@@ -16,6 +16,7 @@ mod golden_handshakes;
 mod golden_terms;
 mod ignored_errors;
 mod messages;
+mod misspelt_keys;
 mod nil_defaults;
 mod refused_structs;
 mod releases;
