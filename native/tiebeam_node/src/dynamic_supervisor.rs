@@ -238,6 +238,9 @@ impl ClusterHandle {
 
 impl DynamicSupervisor {
     /// Adds a factory, which builds a server from the child's argument on every start.
+    ///
+    /// A new child's argument is read as strictly as a request, and later by the rules for
+    /// [stored](tiebeam_wire::value::stored) values.
     pub fn factory<A, S>(
         mut self,
         name: impl Into<String>,

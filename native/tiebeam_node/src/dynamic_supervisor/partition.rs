@@ -126,7 +126,8 @@ impl Driver {
                     Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
                     Some(Signal::Call(call)) => {
                         let slot = self.slot.number();
-                        let accept = |it| self.requests.accept(slot, it, &self.instances);
+                        let factories = &self.context.partitions.settings.factories;
+                        let accept = |it| self.requests.accept(slot, it, &self.instances, factories);
                         forward::open(call).and_then(accept).unwrap_or(Event::Timer)
                     }
                     // The reservation was suspended or resumed.
@@ -142,7 +143,9 @@ impl Driver {
                 Some(queued) = self.slot.requests.recv() => {
                     let (request, _) = queued.start();
                     let slot = self.slot.number();
-                    self.requests.accept(slot, request, &self.instances).unwrap_or(Event::Timer)
+                    let factories = &self.context.partitions.settings.factories;
+                    let event = self.requests.accept(slot, request, &self.instances, factories);
+                    event.unwrap_or(Event::Timer)
                 }
                 () = self.context.lease.changed(self.token) => Event::Timer,
                 () = wait_for(deadline.map(sleep_until)) => Event::Timer,

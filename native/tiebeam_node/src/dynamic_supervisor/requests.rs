@@ -1,7 +1,7 @@
 //! Converts between the terms of a partition's callers and its requests and replies. The terms are
 //! those of `Tiebeam.DynamicSupervisor`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use tiebeam_core::Duration;
 use tiebeam_core::dynamic_supervisor::MAX_PENDING;
@@ -11,15 +11,17 @@ use tiebeam_core::dynamic_supervisor::partition::{
 use tiebeam_core::placement::partition;
 use tiebeam_wire::{Map, Pid, Term};
 
-use super::PARTITIONS;
 use super::child::Child;
-use super::instance::Instance;
+use super::instance::{Instance, check_argument};
 use super::owner::tagged;
+use super::{Factory, PARTITIONS};
 use crate::node::runtime::Work;
 use crate::placement::gate;
 use crate::placement::request::{Caller, SlotRequest, not_owner, tagged_error};
 use crate::term::name::Name;
 use crate::term::typed;
+
+type Factories = BTreeMap<String, Factory>;
 
 /// The callers that await a partition's reply, by child.
 #[derive(Default)]
@@ -45,13 +47,14 @@ impl Requests {
         slot: u32,
         request: SlotRequest,
         instances: &HashMap<ChildId, Instance>,
+        factories: &Factories,
     ) -> Option<Event> {
         let mut caller = request.from?;
         let term = request.request;
         let plain = parse_expiring(&term)
             .map_or(&term, |(_, _, inner)| inner)
             .clone();
-        match parse(slot, request.key, term, instances) {
+        match parse(slot, request.key, term, instances, factories) {
             Ok((id, request)) => {
                 caller.admit();
                 self.last_id += 1;
@@ -125,6 +128,7 @@ fn parse(
     key: Term,
     term: Term,
     instances: &HashMap<ChildId, Instance>,
+    factories: &Factories,
 ) -> Result<(ChildId, Request), Term> {
     let id = Name::try_from(key).ok().map(|id| id.bytes().clone());
     let id = id.filter(|id| partition(id, PARTITIONS) == slot);
@@ -133,10 +137,12 @@ fn parse(
     };
     let current = instances.get(&id).map(|instance| instance.server().pid());
     let request = match parse_expiring(&term) {
-        Some((ticket, validity, inner)) => {
-            Request::Expiring(ticket, validity, Box::new(parse_plain(inner, current)?))
-        }
-        None => parse_plain(&term, current)?,
+        Some((ticket, validity, inner)) => Request::Expiring(
+            ticket,
+            validity,
+            Box::new(parse_plain(inner, current, factories)?),
+        ),
+        None => parse_plain(&term, current, factories)?,
     };
     Ok((id, request))
 }
@@ -156,14 +162,20 @@ fn parse_expiring(term: &Term) -> Option<(Ticket, Duration, &Term)> {
 }
 
 /// Parses a request for the child whose process is `current`.
-fn parse_plain(term: &Term, current: Option<&Pid>) -> Result<Request, Term> {
+fn parse_plain(term: &Term, current: Option<&Pid>, factories: &Factories) -> Result<Request, Term> {
     let Some([Term::Atom(tag), argument]) = term.as_tuple() else {
         return Err(tagged_error("bad_request", term.clone()));
     };
     Ok(match (tag.as_str(), argument) {
         ("start_child", child) => {
-            let spec = typed::from_term(child).and_then(|child: Child| child.to_spec());
-            Request::Start(spec.map_err(|invalid| error(Term::from(invalid.to_string())))?)
+            let invalid = |reason: typed::Error| error(Term::from(reason.to_string()));
+            let child: Child = typed::from_term(child).map_err(invalid)?;
+            if let Some((name, argument)) = child.factory().filter(|_| current.is_none())
+                && let Some(factory) = factories.get(name)
+            {
+                check_argument(factory, argument).map_err(error)?;
+            }
+            Request::Start(child.to_spec().map_err(invalid)?)
         }
         ("terminate_child", any) if any.is_atom("nil") => Request::Terminate,
         ("terminate_child", Term::Pid(pid)) if current.is_none_or(|current| current == pid) => {

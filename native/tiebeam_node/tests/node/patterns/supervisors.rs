@@ -122,6 +122,13 @@ async fn children_are_unique_and_move_gracefully() {
         unreadable,
         Err(ClusterChildError::Child(ChildError::Start(_)))
     ));
+    // Only a stored argument may be chardata.
+    let parts = ClusterChild::new("lamp", &(vec!["lamp:", "x"], 0));
+    let joined = devices[1].start_child("fan", parts).await;
+    assert!(
+        matches!(joined, Err(ClusterChildError::Child(ChildError::Start(_)))),
+        "{joined:?}"
+    );
     devices[2].terminate_child("lamp:29").await.unwrap();
     let removed = devices[2].terminate_child("lamp:29").await;
     assert!(matches!(
