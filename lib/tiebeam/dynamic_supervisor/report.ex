@@ -2,7 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @moduledoc false
   # The log messages and telemetry events about a supervisor's children.
 
-  alias Tiebeam.{Loss, Registry, Standalone, Table, Telemetry}
+  alias Tiebeam.{Loss, Portable, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.DynamicSupervisor.{Child, Config}
   alias Tiebeam.DynamicSupervisor.Partition.Core
   alias Tiebeam.Server.Reporter
@@ -211,24 +211,35 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp details(_none), do: ""
 
   @doc """
-  Raises for an anonymous function in a specification that can outlive this VM. In any other, warns
-  once for each function.
+  Raises for an anonymous function, or a value that works on one VM only, in a specification that
+  can outlive this VM. In any other, warns once for each function and each child module.
   """
-  @spec anonymous_functions(Tiebeam.DynamicSupervisor.t(), Child.t()) :: :ok
-  def anonymous_functions({cluster, name}, child) do
-    functions = Child.anonymous_functions(child)
+  @spec check_arguments(Tiebeam.DynamicSupervisor.t(), Child.t()) :: :ok
+  def check_arguments({cluster, name}, child) do
+    functions =
+      for function <- Child.anonymous_functions(child) do
+        key = {__MODULE__, Function.info(function, :module), Function.info(function, :name)}
+        {key, explain_function(child, function)}
+      end
 
-    if functions != [] and (not Standalone.standalone?() or Table.Config.durable?(cluster)),
-      do: raise(ArgumentError, explain_function(child, hd(functions)))
+    problems = functions ++ local_values(child)
 
-    for function <- functions,
-        key = {__MODULE__, Function.info(function, :module), Function.info(function, :name)},
-        not :persistent_term.get(key, false) do
+    if problems != [] and (not Standalone.standalone?() or Table.Config.durable?(cluster)),
+      do: raise(ArgumentError, elem(hd(problems), 1))
+
+    for {key, text} <- problems, not :persistent_term.get(key, false) do
       :persistent_term.put(key, true)
-      warn({cluster, name}, explain_function(child, function))
+      warn({cluster, name}, text)
     end
 
     :ok
+  end
+
+  defp local_values(%{start: {module, _function, arguments}} = child) do
+    for {:error, text} <- [Portable.check(arguments)] do
+      {{__MODULE__, module},
+       "a cluster cannot store the arguments of the child #{inspect(child.id)}: #{text}"}
+    end
   end
 
   defp explain_function(child, function) do

@@ -262,6 +262,19 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
 
+  test "a value that works on one VM only is not stored", %{supervisor: supervisor} do
+    state = %{table: :ets.new(:table, [])}
+    child = %{id: 1, start: {Agent, :start_link, [Function, :identity, [state]]}}
+
+    assert_raise ArgumentError, ~r/child 1: an ETS table at path \[2, 0, :table\]/, fn ->
+      DynamicSupervisor.start_child(supervisor, child)
+    end
+
+    {:ok, _pid} = start(supervisor, 2)
+    {:ok, :ok} = call(supervisor, 2, {:put, state})
+    assert capture_log(fn -> restart(supervisor) end) =~ "the child 2: an ETS table at path"
+  end
+
   test "an anonymous function is refused", %{supervisor: supervisor} do
     child = %{id: 1, start: {Agent, :start_link, [Function, :identity, [%{f: [fn -> 1 end]}]]}}
 

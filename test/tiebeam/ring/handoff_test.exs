@@ -60,6 +60,12 @@ defmodule Tiebeam.Ring.HandoffTest do
     assert capture_log(&stop/0) =~ "handoff failed: state too large"
   end
 
+  test "a state that works on one VM only is not stored" do
+    start(Handoff)
+    assert call(:table, {:put, :ets.new(:table, [])}) == {:ok, :ok}
+    assert capture_log(&stop/0) =~ "handoff failed: an ETS table at path [:table"
+  end
+
   test "a restart keeps the state, and a kill does not bring an old one back" do
     start(Handoff)
     assert call(1) == {:ok, 1}
