@@ -355,7 +355,7 @@ pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'
         Answer::Holder(holder) => {
             let holder = holder
                 .as_ref()
-                .map(|Holding { token, value }| (token, binary(env, value)));
+                .map(|Holding { token, value, .. }| (token, binary(env, value)));
             (atoms::holder(), holder).encode(env)
         }
         Answer::Members(statuses) => {

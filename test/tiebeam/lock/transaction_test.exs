@@ -20,6 +20,24 @@ defmodule Tiebeam.Lock.TransactionTest do
     assert Lock.list(@cluster) == []
   end
 
+  test "an atom and its string are one lock, and one strong name" do
+    Lock.trans(@cluster, {:account, %{id: 7}}, fn token ->
+      assert Lock.trans(@cluster, {"account", %{"id" => 7}}, & &1) == token
+      assert Lock.try_acquire(@cluster, {"account", %{id: 7}}) == {:error, :held}
+      assert Lock.acquire(@cluster, {:account, %{"id" => 7}}, timeout: 200) == {:error, :held}
+    end)
+
+    assert {:ok, _token} = Lock.acquire(@cluster, {"account", %{"id" => 7}})
+
+    holder = start_supervised!({Agent, fn -> nil end})
+    register = &Tiebeam.Registry.register(@cluster, &1, &2, nil, scope: :strong)
+    assert register.(:primary, holder) == :ok
+    assert register.("primary", self()) == {:error, {:taken, holder}}
+    assert Tiebeam.Registry.whereis(@cluster, "primary", scope: :strong) == nil
+    stop_supervised!(Agent)
+    assert register.("primary", self()) == :ok
+  end
+
   test "releases the lock, and lets a failure through" do
     assert_raise RuntimeError, fn -> Lock.trans(@cluster, "a", fn -> raise "sold out" end) end
     assert catch_throw(Lock.trans(@cluster, "a", fn -> throw(:out) end)) == :out

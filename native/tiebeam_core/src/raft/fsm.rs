@@ -14,6 +14,7 @@ mod claim;
 mod command;
 mod session;
 mod snapshot;
+mod spelling;
 mod store;
 mod watch;
 
@@ -25,6 +26,7 @@ pub use claim::{Claim, Claims, Kind, MAX_CLAIM_BYTES, MAX_CLAIMS, MAX_NAME_BYTES
 pub(super) use command::{ADVANCE, MAX_TOKEN};
 pub use command::{Command, CommandError, Expect, MAX_KEY_BYTES, MAX_VALUE_BYTES, Operation};
 pub use session::{MAX_OUTSTANDING, MAX_SESSIONS, MAX_TTL, MIN_TTL, SessionId, Sessions};
+pub(crate) use spelling::fold;
 pub use store::{MAX_STORE_BYTES, Store, Stored};
 pub use watch::{MAX_WATCHES, WatchId, Watches};
 

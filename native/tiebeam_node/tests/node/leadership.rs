@@ -704,6 +704,15 @@ async fn lock_is_exclusive_and_released_on_exit() {
         matches!(held, Err(LeadershipError::Held { token, .. }) if token == first),
         "{held:?}"
     );
+    for locks in [&a, &b] {
+        let held = locks
+            .try_acquire(tiebeam_node::Atom::of("billing"), None)
+            .await;
+        assert!(
+            matches!(held, Err(LeadershipError::Held { token, by: Some(_) }) if token == first),
+            "{held:?}"
+        );
+    }
     let holder = b.holder("billing").await.unwrap().expect("a holder");
     assert_eq!(holder.token, first);
     assert_eq!(holder.pid.unwrap().node, *fixture.nodes[0].name());

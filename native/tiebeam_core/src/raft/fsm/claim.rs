@@ -4,12 +4,13 @@
 //! Its fencing token is the log index of the grant, so later grants of the same name have higher
 //! tokens. A protected resource rejects tokens below the highest that it has seen.
 
+use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::session::SessionId;
-use super::{Change, Limit, Reply};
+use super::{Change, Limit, Reply, fold};
 use crate::raft::engine::entry::Index;
 use crate::time::Instant;
 
@@ -61,6 +62,8 @@ pub struct Claims {
     expiries: BTreeSet<(Instant, Key)>,
     /// The claims of each session.
     owned: BTreeSet<(SessionId, Key)>,
+    /// The names that differ from their [folded](fold) form, by that form.
+    spellings: BTreeSet<(Key, Vec<u8>)>,
     bytes: usize,
 }
 
@@ -70,6 +73,21 @@ impl Claims {
     /// The claim on `name`, if it is held.
     pub fn get(&self, kind: Kind, name: &[u8]) -> Option<&Claim> {
         self.held.get(&(kind, name.to_vec()))
+    }
+
+    /// The claims on all spellings of `name`. No command depends on them.
+    pub(crate) fn spellings<'a>(
+        &'a self,
+        kind: Kind,
+        name: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a Claim)> + use<'a> {
+        let first = ((kind, fold(kind, name).into_owned()), Vec::new());
+        let plain = self.held.get_key_value(&first.0);
+        let others = self.spellings.range(&first..);
+        let others = others.take_while(move |(folded, _)| *folded == first.0);
+        let others = others.filter_map(move |it| self.held.get_key_value(&(kind, it.1.clone())));
+        let all = plain.into_iter().chain(others);
+        all.map(|(key, claim)| (&key.1[..], claim))
     }
 
     /// All claims that are held, in order.
@@ -116,6 +134,9 @@ impl Claims {
         self.owned.insert((claim.owner, key.clone()));
         if let Some(until) = claim.until {
             self.expiries.insert((until, key.clone()));
+        }
+        if let Cow::Owned(folded) = fold(key.0, &key.1) {
+            self.spellings.insert(((key.0, folded), key.1.clone()));
         }
         self.bytes += key.1.len() + claim.value.len();
         self.held.insert(key, claim);
@@ -220,6 +241,9 @@ impl Claims {
     fn free(&mut self, key: Key, changes: &mut Vec<Change>) {
         if let Some(claim) = self.held.remove(&key) {
             self.owned.remove(&(claim.owner, key.clone()));
+            if let Cow::Owned(folded) = fold(key.0, &key.1) {
+                self.spellings.remove(&((key.0, folded), key.1.clone()));
+            }
             self.bytes -= key.1.len() + claim.value.len();
             if let Some(until) = claim.until {
                 self.expiries.remove(&(until, key.clone()));

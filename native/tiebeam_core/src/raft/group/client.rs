@@ -12,6 +12,7 @@ mod reads;
 mod requests;
 mod retention;
 mod session;
+mod spellings;
 mod ttl;
 mod turns;
 mod waiters;

@@ -22,6 +22,7 @@ mod recovery;
 mod seeds;
 mod slow_stops;
 mod snapshots;
+mod spellings;
 mod stray;
 mod token_floor;
 mod too_old;

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tiebeam_core::raft::fsm::Kind;
-use tiebeam_core::raft::group::{ClaimStatus, Command, RequestOptions};
+use tiebeam_core::raft::group::{Answer, ClaimStatus, Command, Read, RequestOptions};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::coop::unconstrained;
@@ -46,6 +46,7 @@ pub(in crate::cluster) async fn acquire(
         let Err(LeadershipError::Held { token, .. }) = reply else {
             return reply;
         };
+        let name = &spelling(shared, kind, name, token).await;
         let claim = shared.replica.claim(kind, name.bytes());
         let is_held = claim.is_some_and(|claim| {
             let holder = replica::holder(&claim.value);
@@ -59,6 +60,23 @@ pub(in crate::cluster) async fn acquire(
             return reply;
         }
     }
+}
+
+/// Returns the name as the holder with this token spells it: with atoms in place of strings, or the
+/// reverse.
+async fn spelling(shared: &Shared, kind: Kind, name: &Name, token: Token) -> Name {
+    let claim = shared.replica.claim(kind, name.bytes());
+    let command = || Command::Holder {
+        kind,
+        name: name.bytes().to_vec(),
+        read: Read::Local,
+    };
+    if claim.is_none_or(|claim| claim.token != token.0)
+        && let Ok(Answer::Holder(Some(holder))) = shared.request(command()).await
+    {
+        return Name::from_bytes_unchecked(&holder.name);
+    }
+    name.clone()
 }
 
 /// Returns a handle whose calls time out at `deadline`.

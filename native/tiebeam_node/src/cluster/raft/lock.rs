@@ -49,6 +49,9 @@ use crate::util::paused_clock::pace;
 /// # }
 /// ```
 ///
+/// Names that differ only by atoms in place of strings are one lock: `"billing"` excludes Elixir's
+/// `:billing`, and `("account", 7)` excludes `{:account, 7}`.
+///
 /// # Release and expiry
 ///
 /// A lock is released when its guard is dropped, its TTL expires, or its node's session expires
@@ -170,7 +173,7 @@ impl Locks {
         };
         match self.shared.request(command).await? {
             Answer::Holder(holder) => Ok(holder.map(|holder| LockHolder {
-                name,
+                name: Name::from_bytes_unchecked(&holder.name),
                 pid: replica::holder(&holder.value).map(|(pid, _)| pid),
                 token: Token(holder.token),
             })),

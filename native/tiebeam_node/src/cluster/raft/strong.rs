@@ -375,10 +375,9 @@ impl StrongNames {
             read: Read::Linear,
         };
         match self.shared.request(command).await? {
-            Answer::Holder(holder) => {
-                Ok(holder
-                    .and_then(|holder| StrongRegistration::decode(holder.token, &holder.value)))
-            }
+            Answer::Holder(holder) => Ok(holder
+                .filter(|holder| *holder.name == **name.bytes())
+                .and_then(|holder| StrongRegistration::decode(holder.token, &holder.value))),
             other => Err(unexpected(&other)),
         }
     }

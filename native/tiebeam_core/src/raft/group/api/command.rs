@@ -122,7 +122,8 @@ pub enum Command {
         /// The new value that other callers see.
         value: Arc<[u8]>,
     },
-    /// Looks up the holder of a claim. Replies with [`Answer::Holder`].
+    /// Looks up the holder of a claim, or else of a spelling that excludes it: one with atoms in
+    /// place of strings, or the reverse. Replies with [`Answer::Holder`].
     Holder {
         /// The kind of the claim.
         kind: Kind,
@@ -247,6 +248,8 @@ pub enum Answer {
 /// A held claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holding {
+    /// The name as its holder spells it.
+    pub name: Vec<u8>,
     /// Its fencing token.
     pub token: Index,
     /// The value set by the holder.

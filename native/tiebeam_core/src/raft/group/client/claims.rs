@@ -38,6 +38,11 @@ pub(super) struct ClaimKey {
 }
 
 impl ClaimKey {
+    const FIRST: Self = Self {
+        kind: Kind::Lock,
+        name: Vec::new(),
+    };
+
     /// The claim that an operation acquires, renews, updates or releases.
     pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
         match operation {
@@ -139,6 +144,8 @@ pub(super) struct Claims {
     pub(super) changed: BTreeSet<ClaimKey>,
     by_pid: BTreeSet<(Arc<[u8]>, ClaimKey)>,
     pub(super) deadlines: Deadlines,
+    /// The claims that have been reacquiring at some time, by folded key.
+    reacquiring: BTreeSet<(ClaimKey, ClaimKey)>,
     /// Pending jobs, by requesting process.
     pending: BTreeSet<(Arc<[u8]>, JobId)>,
 }
@@ -161,6 +168,20 @@ impl Claims {
         if let Some(held) = self.held.get(key) {
             self.deadlines.set(key, held.token, held.deadline());
         }
+    }
+
+    pub(super) fn start_reacquiring(&mut self, key: &ClaimKey, job: JobId) {
+        if let Some(held) = self.held.get_mut(key) {
+            held.state = State::Reacquiring(job);
+            self.reacquiring.insert((key.folded(), key.clone()));
+        }
+    }
+
+    /// The spellings of a folded key that may be reacquiring.
+    pub(super) fn reacquiring(&self, folded: &ClaimKey) -> impl Iterator<Item = &ClaimKey> {
+        let first = || (folded.clone(), ClaimKey::FIRST);
+        let keys = (!self.reacquiring.is_empty()).then(|| self.reacquiring.range(first()..));
+        (keys.into_iter().flatten()).map_while(move |(it, key)| (it == folded).then_some(key))
     }
 
     pub(super) fn holds_any(&self) -> bool {
@@ -217,6 +238,9 @@ impl Claims {
     fn remove(&mut self, key: &ClaimKey) -> Option<Held> {
         let held = self.held.remove(key)?;
         self.deadlines.set(key, held.token, None);
+        if !self.reacquiring.is_empty() {
+            self.reacquiring.remove(&(key.folded(), key.clone()));
+        }
         self.by_pid.remove(&(held.pid.clone(), key.clone()));
         self.changed.insert(key.clone());
         Some(held)
@@ -301,12 +325,16 @@ impl Client {
             Change::Claimed { kind, name, claim } => {
                 let key = ClaimKey { kind, name };
                 self.record_claimed(cx, &key, &claim);
-                self.on_other_owner(cx, &key);
-                self.end_yield(cx, &key);
+                let folded = key.folded();
+                self.on_other_owner(cx, &key, &folded);
+                match key.winner(cx).is_some_and(|(_, it)| it.token < claim.token) {
+                    true => self.record_rival(cx, claim.owner, &key),
+                    false => self.end_yield(cx, &folded),
+                }
                 let is_local = self.session.id() == Some(claim.owner);
                 let held = self.claims.held.get(&key);
-                // The requester is gone, or the grant arrived too late, so no local process would
-                // ever release the claim.
+                // The requester is gone, or the grant is late or outranked, so no local process
+                // would ever release the claim.
                 if is_local && held.is_none_or(|held| held.token != claim.token) {
                     self.release_claim(cx, key, claim.token);
                 }
@@ -314,9 +342,18 @@ impl Client {
             Change::Freed { kind, name, claim } => {
                 let key = ClaimKey { kind, name };
                 self.record_freed(cx, &key, &claim);
-                self.waiters.record_freed(&key, claim.token);
-                self.begin_yield(cx, &key, &claim);
-                self.call_next(&key);
+                let folded = key.folded();
+                let remaining = key.winner(cx).map(|(_, it)| it.token);
+                // The release of an outranked grant ends nobody's turn.
+                if remaining.is_none_or(|token| token > claim.token)
+                    && self.turns.yielding(&folded).is_none()
+                {
+                    self.waiters.record_freed(&folded, claim.token);
+                    self.begin_yield(cx, &folded, &claim);
+                }
+                if remaining.is_none() {
+                    self.call_next(&folded);
+                }
                 self.on_freed(cx, &key, claim);
             }
             Change::Ended { session } => {
@@ -463,11 +500,7 @@ impl Client {
         for job in pending {
             self.forget_job(cx, job);
         }
-        let first = ClaimKey {
-            kind: Kind::Lock,
-            name: Vec::new(),
-        };
-        let held = self.claims.by_pid.range((pid.clone(), first)..);
+        let held = self.claims.by_pid.range((pid.clone(), ClaimKey::FIRST)..);
         let held: Vec<ClaimKey> = held
             .take_while(|(owner, _)| owner == pid)
             .map(|(_, key)| key.clone())

@@ -54,6 +54,8 @@ pub(super) struct Job {
     /// Retention of the claim that the job acquires or releases.
     pub(super) retention: Option<Retention>,
     pub(super) bulk: bool,
+    /// Whether its current sequence number carries a keepalive; see [`super::spellings`].
+    pub(super) is_probe: bool,
     pub(super) state: JobState,
     /// When the job was first sent with its current sequence number.
     pub(super) first: Instant,
@@ -83,6 +85,7 @@ impl Job {
             fence: None,
             retention: None,
             bulk: false,
+            is_probe: false,
             state: JobState::Waiting,
             first: now,
             last: now,
@@ -304,13 +307,13 @@ impl Jobs {
     }
 
     /// Dequeues the next job and assigns it a sequence number.
-    pub(super) fn dequeue(&mut self, number: u64, now: Instant) {
+    pub(super) fn dequeue(&mut self, number: u64, now: Instant, is_probe: bool) {
         let Some(id) = self.waiting.pop_front() else {
             return;
         };
         self.sent.insert(number, id);
         if let Some(job) = self.all.get_mut(&id) {
-            (job.state, job.first) = (JobState::Sent(number), now);
+            (job.state, job.first, job.is_probe) = (JobState::Sent(number), now, is_probe);
         }
     }
 
@@ -321,7 +324,10 @@ impl Jobs {
         let job = self.get_by_number_mut(number)?;
         job.maybe_applied |= job.attempt.is_some();
         (job.last, job.attempt) = (now, Some(attempt));
-        Some((attempt, job.operation.clone()))
+        match job.is_probe {
+            true => Some((attempt, Operation::KeepAlive)),
+            false => Some((attempt, job.operation.clone())),
+        }
     }
 
     /// Records that this node appended a command as the leader of `term`.

@@ -301,7 +301,8 @@ impl Client {
             // Resume keepalives if the session was idle.
             cx.timers
                 .set_if_earlier(Timer::KeepAlive, cx.now + self.session.period());
-            self.jobs.dequeue(number, cx.now);
+            let is_probe = (self.jobs.front()).is_some_and(|job| self.needs_probe(cx, job));
+            self.jobs.dequeue(number, cx.now, is_probe);
             self.transmit(cx, me, number);
             sent = true;
         }
@@ -504,6 +505,10 @@ impl Client {
         let Some(job) = self.jobs.get(id) else {
             return;
         };
+        let Some(reply) = self.rank(cx, job, reply) else {
+            self.jobs.free_number(id);
+            return self.jobs.queue_first(id);
+        };
         let reply = match reply {
             Reply::Done(_) if self.claims.is_late_renewal(&job.operation, cx.now) => {
                 Answer::NotHeld
@@ -521,10 +526,12 @@ impl Client {
             }
             Reply::Differs { revision } => Answer::Differs { revision },
             Reply::Held { token, .. } => {
-                let claim = ClaimKey::from_operation(&job.operation)
-                    .and_then(|key| cx.copy.machine.claims().get(key.kind, &key.name));
+                let mut claims = ClaimKey::from_operation(&job.operation)
+                    .into_iter()
+                    .flat_map(|key| cx.copy.machine.claims().spellings(key.kind, &key.name))
+                    .map(|(_, claim)| claim);
                 if job.wait {
-                    let free = claim.is_none();
+                    let free = claims.next().is_none();
                     self.jobs.free_number(id);
                     if free {
                         // After a snapshot, the reply may predate the claim's release, for which no
@@ -535,7 +542,7 @@ impl Client {
                     }
                     return;
                 }
-                let claim = claim.filter(|claim| claim.token == token);
+                let claim = claims.find(|claim| claim.token == token);
                 Answer::Held {
                     value: claim.map(|claim| claim.value.clone()),
                     token,

@@ -147,17 +147,15 @@ impl Client {
         self.jobs
             .add(id, Job::new(cx.now, None, acquire, None, false));
         self.jobs.queue_first(id);
-        if let Some(held) = self.claims.held.get_mut(key) {
-            held.state = State::Reacquiring(id);
-        }
+        self.claims.start_reacquiring(key, id);
     }
 
     /// Handles a grant of a claim to another process.
-    pub(super) fn on_other_owner(&mut self, cx: &mut Context, key: &ClaimKey) {
-        if self.claims.held.get(key).is_some_and(Held::is_reacquiring)
-            && !cx.mutations.contains(Mutation::ResumeAfterOtherOwner)
-        {
-            self.lose(cx, key);
+    pub(super) fn on_other_owner(&mut self, cx: &mut Context, key: &ClaimKey, folded: &ClaimKey) {
+        if !cx.mutations.contains(Mutation::ResumeAfterOtherOwner) {
+            for key in self.displaced_by(key, folded) {
+                self.lose(cx, &key);
+            }
         }
     }
 

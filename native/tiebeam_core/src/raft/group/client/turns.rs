@@ -27,7 +27,7 @@ const PROMPT_DIVISOR: u64 = 5;
 /// tenth of the time.
 const BACKOFF_FACTOR: u64 = 9;
 
-/// The locks that have rivals, by name.
+/// The locks that have rivals, by [folded](ClaimKey::folded) name.
 #[derive(Debug, Default)]
 pub(super) struct Turns(BTreeMap<Vec<u8>, Contention>);
 
@@ -57,25 +57,36 @@ impl Turns {
 }
 
 impl Client {
-    /// Handles an applied command that was rejected, because `holder` has its claim with `token`.
-    pub(crate) fn on_rejected(&mut self, command: &[u8], holder: SessionId, token: Index) {
-        let is_local = self.session.id() == Some(holder);
-        if (is_local || !self.turns.0.is_empty())
+    /// Handles an applied command that was rejected, because its claim is held.
+    pub(crate) fn on_rejected(&mut self, cx: &Context, command: &[u8]) {
+        if (self.claims.holds_any() || !self.turns.0.is_empty())
             && let Ok(command) = Instruction::decode(command)
-            && self.session.id() != Some(command.session)
             && let Some(key) = ClaimKey::from_operation(&command.operation)
-            && key.kind == Kind::Lock
         {
-            if is_local && self.claims.held.contains_key(&key) {
-                let rivals = &mut self.turns.0.entry(key.name).or_default().rivals;
-                if rivals.len() < MAX_MEMBERS {
-                    rivals.insert(command.session, token);
-                }
-            } else if let Some(contention) = self.turns.get_mut(&key)
-                && let Some(found) = contention.rivals.get_mut(&command.session)
-            {
-                *found = token;
+            self.record_rival(cx, command.session, &key);
+        }
+    }
+
+    /// Records that `rival` has asked in vain for a claim, which is held under some spelling.
+    pub(super) fn record_rival(&mut self, cx: &Context, rival: SessionId, key: &ClaimKey) {
+        if key.kind != Kind::Lock || self.session.id() == Some(rival) {
+            return;
+        }
+        let Some((name, &Claim { owner, token, .. })) = key.winner(cx) else {
+            return;
+        };
+        let (kind, name) = (key.kind, name.to_vec());
+        let is_held = self.claims.held.contains_key(&ClaimKey { kind, name });
+        let folded = key.folded();
+        if self.session.id() == Some(owner) && is_held {
+            let rivals = &mut self.turns.0.entry(folded.name).or_default().rivals;
+            if rivals.len() < MAX_MEMBERS {
+                rivals.insert(rival, token);
             }
+        } else if let Some(contention) = self.turns.get_mut(&folded)
+            && let Some(found) = contention.rivals.get_mut(&rival)
+        {
+            *found = token;
         }
     }
 

@@ -12,7 +12,7 @@ use crate::raft::group::state::context::Context;
 use crate::raft::group::state::member::Member;
 use crate::time::{Duration, Instant};
 
-/// The queues that are not empty.
+/// The queues that are not empty, by [folded](ClaimKey::folded) key.
 #[derive(Debug, Default)]
 pub(super) struct Waiters(BTreeMap<ClaimKey, Queue>);
 
@@ -49,6 +49,7 @@ impl Client {
         id: JobId,
         deadline: Instant,
     ) {
+        let key = key.folded();
         let yielding = self.turns.yielding(&key);
         let queue = self.waiters.0.entry(key.clone()).or_default();
         queue.jobs.push_back(id);
@@ -68,6 +69,7 @@ impl Client {
 
     /// Removes a job from a claim's queue, after it was granted or cancelled.
     pub(super) fn remove_waiter(&mut self, key: &ClaimKey, id: JobId, granted: bool) {
+        let key = &key.folded();
         let Some(Queue { jobs, hurried, .. }) = self.waiters.0.get_mut(key) else {
             return;
         };
@@ -81,7 +83,7 @@ impl Client {
         }
     }
 
-    /// Submits the head of a claim's queue, unless it is already submitted or this node yields.
+    /// Submits the head of a folded key's queue, unless it is already submitted or this node yields.
     pub(super) fn call_next(&mut self, key: &ClaimKey) {
         let is_waiting = |job: &Job| job.state == JobState::AwaitingClaim;
         if let Some(queue) = self.waiters.0.get(key)
@@ -98,12 +100,12 @@ impl Client {
         // Without a leader, the local replica may be stale: the holder may have lost the claim.
         me.reachable_leader(cx)?;
         let key = ClaimKey::from_operation(&job.operation).filter(|_| job.wait)?;
-        let queue = self.waiters.0.get(&key)?;
+        let queue = self.waiters.0.get(&key.folded())?;
         // A contended lock may be between two holders, and its waiter may have just asked again. If
         // that request is granted, the lock is released.
         let is_served = key.kind == Kind::Lock && self.is_served(cx, me);
-        match cx.copy.machine.claims().get(key.kind, &key.name) {
-            Some(claim) if is_served || job.state == JobState::AwaitingClaim => {
+        match key.winner(cx) {
+            Some((_, claim)) if is_served || job.state == JobState::AwaitingClaim => {
                 let (value, token) = (Some(claim.value.clone()), claim.token);
                 Some(Answer::Held { value, token })
             }

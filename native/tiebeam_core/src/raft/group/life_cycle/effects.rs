@@ -140,8 +140,8 @@ impl MemberStep<'_> {
         for change in changes {
             self.client.on_change(self.cx, change);
         }
-        if let Reply::Held { by, token } = reply {
-            self.client.on_rejected(command, by, token);
+        if let Reply::Held { .. } = reply {
+            self.client.on_rejected(self.cx, command);
         }
         self.me.schedule_tick(self.cx);
     }

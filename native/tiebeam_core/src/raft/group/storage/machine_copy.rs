@@ -150,8 +150,10 @@ impl MachineCopy {
                 }
             }
             Command::Holder { kind, name, .. } => {
-                let claim = self.machine.claims().get(*kind, name);
-                Answer::Holder(claim.map(|claim| Holding {
+                let spellings = self.machine.claims().spellings(*kind, name);
+                let claim = spellings.min_by_key(|(other, claim)| (other != name, claim.token));
+                Answer::Holder(claim.map(|(name, claim)| Holding {
+                    name: name.to_vec(),
                     token: claim.token,
                     value: claim.value.clone(),
                 }))

@@ -6,6 +6,7 @@ use std::format;
 use super::net::{
     Net, Recorded, acquire, acquire_for, done, followers, pid, put, release, wait_for,
 };
+use super::spellings::{ATOM, STRING, named};
 use crate::call_id::CallId;
 use crate::raft::engine::entry::Index;
 use crate::raft::fsm::Kind;
@@ -16,6 +17,7 @@ use crate::time::{Duration, Instant};
 /// A caller that takes the lock again and again.
 struct Caller {
     node: char,
+    lock: &'static [u8],
     hold: Duration,
     timeout: Duration,
     state: State,
@@ -35,6 +37,7 @@ enum State {
 fn caller(node: char, hold: u64, timeout: u64) -> Caller {
     Caller {
         node,
+        lock: b"l",
         hold: Duration::from_millis(hold),
         timeout: Duration::from_millis(timeout),
         state: State::Idle,
@@ -63,11 +66,12 @@ impl Caller {
         }
         self.state = match self.state {
             State::Holding(token, until) if until <= net.now => {
-                State::Releasing(net.request(self.node, release("l", token)))
+                State::Releasing(net.request(self.node, named(self.lock, release("l", token))))
             }
             State::Releasing(call) if reply_to(call).is_none() => self.state,
             State::Idle | State::Releasing(_) => {
-                let call = net.request_with_timeout(self.node, wait_for("l", name), self.timeout);
+                let command = named(self.lock, wait_for("l", name));
+                let call = net.request_with_timeout(self.node, command, self.timeout);
                 State::Waiting(call, net.now)
             }
             state => state,
@@ -89,6 +93,10 @@ fn run(net: &mut Net, callers: &mut [Caller], millis: u64, mut each_tick: impl F
         for (number, caller) in callers.iter_mut().enumerate() {
             caller.step(net, &format!("p{number}"), &replies);
         }
+        let holders = callers
+            .iter()
+            .filter(|it| matches!(it.state, State::Holding(..)));
+        assert!(holders.count() <= 1, "the lock has one holder");
         each_tick(net);
         let (tick, outputs) = (net.now + Duration::from_millis(1), net.seen.len());
         net.until("something has happened", |net| {
@@ -120,6 +128,40 @@ fn nodes_take_turns() {
                 let story = format!("{}, holding {hold} ms, disk {slow_disk} ms", caller.node);
                 assert!(caller.errors.is_empty() && caller.grants > 1, "{story}");
                 let bound = Duration::from_millis(100 + 12 * (hold + 4 * slow_disk));
+                let waited = caller.longest_wait;
+                assert!(waited < bound, "{story}: {waited}");
+            }
+        }
+    }
+}
+
+#[test]
+fn spellings_take_turns() {
+    for hold in [0, 20, 300] {
+        for (slow_disk, spellings) in [0, 15]
+            .into_iter()
+            .flat_map(|it| [(it, 0b0011), (it, 0b0101), (it, 0b0110)])
+        {
+            let (mut net, leader, [a, b]) = group();
+            net.slow
+                .extend([leader, b].map(|node| (node, Duration::from_millis(slow_disk))));
+            let mut callers = [leader, leader, a, b].map(|node| caller(node, hold, 10_000));
+            for (index, caller) in callers.iter_mut().enumerate() {
+                caller.lock = [ATOM, STRING][spellings >> index & 1];
+            }
+            run(
+                &mut net,
+                &mut callers,
+                600 + 40 * (hold + 4 * slow_disk),
+                |_| {},
+            );
+            for caller in &callers {
+                let story = format!(
+                    "{}: {spellings:b}, {hold} ms, disk {slow_disk}",
+                    caller.node
+                );
+                assert!(caller.errors.is_empty() && caller.grants > 1, "{story}");
+                let bound = Duration::from_millis(200 + 12 * (hold + 8 * slow_disk));
                 let waited = caller.longest_wait;
                 assert!(waited < bound, "{story}: {waited}");
             }

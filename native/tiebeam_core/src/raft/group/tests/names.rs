@@ -6,7 +6,7 @@ use crate::raft::fsm::Kind;
 use crate::raft::group::{Answer, Command, Report, RequestOptions, Retention, Row, Timing};
 use crate::time::Duration;
 
-fn of_name(mut command: Command) -> Command {
+pub(super) fn of_name(mut command: Command) -> Command {
     if let Command::Acquire { kind, .. }
     | Command::Release { kind, .. }
     | Command::Holder { kind, .. } = &mut command
