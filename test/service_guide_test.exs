@@ -16,7 +16,6 @@ defmodule ServiceGuideTest do
     session: "iex> ",
     edit: "enum Edit",
     cart: "cart = ",
-    overflow: "overflow-checks = true",
     library: "prebuilt:",
     supplied: "config :geo",
     children: "children = ",
@@ -52,9 +51,9 @@ defmodule ServiceGuideTest do
     assert blocks() -- (Map.values(files()) ++ fragments) == []
   end
 
-  test "a generated crate has the guide's overflow checks", context do
+  test "a generated crate has overflow checks", context do
     assert File.read!(Path.join(context.project, "native/billing/Cargo.toml")) =~
-             String.trim(fragment(:overflow))
+             ~r/^\[profile\.release\][^\[]*^overflow-checks = true/m
   end
 
   test "the calls return what the guide shows", context do

@@ -60,7 +60,7 @@ defmodule Mix.Tasks.Tiebeam.Checksum do
       env:
         BUILD: >-
           cargo build --release --manifest-path native/engine/Cargo.toml --target-dir out
-          --config profile.release.package.engine.overflow-checks=true
+          --config profile.release.overflow-checks=true
       steps:
         - uses: actions/checkout@v5
         - uses: erlef/setup-beam@v1

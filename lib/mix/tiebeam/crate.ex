@@ -2,12 +2,12 @@ defmodule Mix.Tiebeam.Crate do
   @moduledoc false
   # Describes a service's crate to Cargo, and interprets the messages of its build.
 
-  alias Mix.Tiebeam.{Build, BuildDirectory, Cargo, Diagnostics, Project}
+  alias Mix.Tiebeam.{Build, BuildDirectory, Cargo, Diagnostics, OwnCrates, Project}
   alias Tiebeam.Discovery.JSON
 
   @typedoc """
   `:build` has the intermediate files, and is usually `:target`. See `BuildDirectory`.
-  `:own_packages` are the packages that have an executable of the service's name.
+  `:own_packages` are the user's own crates in the service. See `OwnCrates`.
   """
   @type workspace :: %{
           root: Path.t(),
@@ -40,7 +40,7 @@ defmodule Mix.Tiebeam.Crate do
           else: metadata["build_directory"]
 
       build = BuildDirectory.choose(Path.expand(build), metadata)
-      own = own_packages(metadata, "#{service.name}")
+      own = OwnCrates.names(metadata, "#{service.name}", command(service))
       {:ok, %{root: root, target: target, build: build, own_packages: own}}
     else
       {:unavailable, reason} ->
@@ -68,12 +68,6 @@ defmodule Mix.Tiebeam.Crate do
       true ->
         :ok
     end
-  end
-
-  defp own_packages(metadata, executable) do
-    for package <- List.wrap(metadata["packages"]),
-        %{"name" => ^executable, "kind" => ["bin"]} <- package["targets"],
-        do: package["name"]
   end
 
   @doc "Builds the executable. The caller prints the diagnostics."
@@ -139,7 +133,7 @@ defmodule Mix.Tiebeam.Crate do
     %{subject: "#{service.name}", directory: service.path, env: [], flags: flags}
   end
 
-  # A release build would return a wrapped integer where tests see a panic. Dependencies keep the
+  # A release build would return a wrapped integer where tests see a panic. Public crates keep the
   # settings that their authors have tested and measured.
   defp overflow_checks(service, workspace) do
     Enum.flat_map(workspace.own_packages, fn package ->
