@@ -63,6 +63,8 @@ defmodule Tiebeam.Portable do
   defp find({:"$socket", socket}) when is_reference(socket), do: {:port, []}
   defp find({:file_descriptor, _module, %{handle: file}}) when is_reference(file), do: {:file, []}
 
+  defp find({:file_descriptor, _module, {:file_descriptor, _, _} = wrapped}), do: find(wrapped)
+
   defp find({_tag, reference} = pair) when is_reference(reference) do
     cond do
       accepts?(&:counters.info/1, pair) -> {:atomics, []}
