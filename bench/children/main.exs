@@ -2,17 +2,19 @@
 # and fails unless each child runs once, and each node has a share of them. After a kill, Horde may
 # run some children twice, which is only reported.
 #
-#     PARTS   start,failover,move,names,steps
-#     COUNT   the number of children (10000); a fifth as many start under names
-#     ROUNDS  the number of runs per system (3)
-#     HORDE   colon-separated ebin directories of Horde and its dependencies, to include Horde
-#     BEFORE  the ebin directory of another build of Tiebeam, to include that
+#     PARTS        start,failover,move,names,steps
+#     COUNT        the number of children (10000); a fifth as many start under names
+#     CALLERS      the number of callers (16)
+#     ROUNDS       the number of runs per system (3)
+#     HORDE        colon-separated ebin directories of Horde and its dependencies, to include Horde
+#     PROCESS_HUB  the same for ProcessHub, whose starts are then included
+#     BEFORE       the ebin directory of another build of Tiebeam, to include that
 
 Code.require_file("../support/peer.exs", __DIR__)
 {on_nodes, _binding} = Code.eval_file("on_nodes.exs", __DIR__)
 
 defmodule Bench.Children do
-  alias Bench.Children.{Callers, Counter, Global, Horde, Steps}
+  alias Bench.Children.{Callers, Counter, Global, Horde, ProcessHub, Steps}
 
   @tiebeam Bench.Children.Tiebeam
 
@@ -28,7 +30,8 @@ defmodule Bench.Children do
     for part <- String.split(System.get_env("PARTS", "start,failover,move,names,steps"), ",") do
       case part do
         "start" ->
-          compare("#{count} children start", supervisors, on_nodes, &start(&1, &2, count))
+          subjects = supervisors ++ optional("ProcessHub", ProcessHub, "PROCESS_HUB")
+          compare("#{count} children start", subjects, on_nodes, &start(&1, &2, count))
 
         "failover" ->
           compare("a killed node's children run", supervisors, on_nodes, &failover(&1, &2, count))

@@ -105,6 +105,27 @@
           do: pid
         )
   end,
+  defmodule Bench.Children.ProcessHub do
+    @compile {:no_warn_undefined, [ProcessHub, ProcessHub.Future]}
+    @hub :bench
+
+    def start(_nodes) do
+      {:ok, _} = Application.ensure_all_started(:process_hub)
+      child = ProcessHub.child_spec(struct(ProcessHub, hub_id: @hub))
+      {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child)
+      :ok
+    end
+
+    def ready?(nodes), do: length(ProcessHub.nodes(@hub)) == length(nodes) - 1
+
+    # Ids must be atoms or strings. By default, the call would not wait for the start.
+    def start_child(child) do
+      future = ProcessHub.start_child(@hub, %{child | id: "#{child.id}"}, awaitable: true)
+      with %{status: :ok} = result <- ProcessHub.Future.await(future), do: {:ok, result}
+    end
+
+    def replicated, do: :ets.info(@hub, :size)
+  end,
   defmodule Bench.Children.Global do
     def start(_nodes), do: :global.sync()
     def ready?(_nodes), do: true
@@ -112,8 +133,6 @@
   end,
   defmodule Bench.Children.Callers do
     alias Bench.Children.Counter
-
-    @callers 16
 
     # Horde places a child by its specification without the id, so the arguments must differ too.
     def start_children(system, count),
@@ -128,11 +147,12 @@
 
     # Returns the time in microseconds.
     defp run(count, start) do
-      caller = fn first -> Enum.each(first..count//@callers, &({:ok, _} = start.(&1))) end
+      callers = String.to_integer(System.get_env("CALLERS", "16"))
+      caller = fn first -> Enum.each(first..count//callers, &({:ok, _} = start.(&1))) end
 
       {time, _} =
         :timer.tc(fn ->
-          1..@callers
+          1..callers
           |> Enum.map(&Task.async(fn -> caller.(&1) end))
           |> Task.await_many(:infinity)
         end)

@@ -5,6 +5,7 @@
 //! all threads, which varies little under load, and memory is the peak RSS growth. Both come from
 //! `/proc`, so this needs Linux.
 
+mod changes;
 mod probes;
 
 use std::fs::{read_dir, read_to_string};
@@ -38,8 +39,9 @@ fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.as_slice() {
         [] => table(),
+        [what] if what == "changes" => changes::table(),
         [what, size] => line(what, size.parse()?),
-        _ => Err("growth takes no arguments".into()),
+        _ => Err("the only argument is `changes`".into()),
     }
 }
 

@@ -59,6 +59,8 @@ defmodule Bench.Work do
 
     for {title, input, counts} <- [
           {"one struct", products(1), [1, 4, 64]},
+          {"10 structs", products(10), [1, 4]},
+          {"30 structs", products(30), [1, 4]},
           {"1,000 structs", products(1_000), [1, 4]},
           {"2 kB of Markdown", markdown(2_000), [1, 4, 64]},
           {"50 kB of Markdown", markdown(50_000), [1, 4, 64]},

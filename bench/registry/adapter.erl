@@ -14,3 +14,9 @@
 -callback whereis(Name :: binary()) -> pid() | undefined.
 %% Number of names visible on this node. Must take constant time, because it is polled.
 -callback count() -> non_neg_integer().
+%% Process groups, for the registries that have them.
+-callback join(Group :: binary(), pid()) -> ok | {error, term()}.
+%% Number of memberships visible on this node.
+-callback memberships() -> non_neg_integer().
+
+-optional_callbacks([join/2, memberships/0]).

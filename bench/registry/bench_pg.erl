@@ -2,6 +2,7 @@
 -module(bench_pg).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).
+-export([join/2, memberships/0]).
 
 paths() -> [].
 start() -> {ok, _} = pg:start(bench), ok.
@@ -20,3 +21,5 @@ whereis(Name) ->
         [] -> undefined
     end.
 count() -> ets:info(bench, size).
+join(Group, Pid) -> pg:join(bench, Group, Pid).
+memberships() -> lists:sum(ets:select(bench, [{{'_', '$1', '_'}, [], [{length, '$1'}]}])).

@@ -2,6 +2,7 @@
 -module(bench_syn).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).
+-export([join/2, memberships/0]).
 
 paths() -> string:lexemes(os:getenv("SYN"), ":").
 start() ->
@@ -19,3 +20,5 @@ whereis(Name) ->
         undefined -> undefined
     end.
 count() -> syn:registry_count(bench).
+join(Group, Pid) -> syn:join(bench, Group, Pid).
+memberships() -> ets:info(syn_pg_by_name_bench, size).

@@ -2,6 +2,7 @@
 -module(bench_tiebeam).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0, bare/1]).
+-export([join/2, memberships/0]).
 
 -define(CLUSTER, 'Elixir.Bench.Cluster').
 -define(REGISTRY, 'Elixir.Tiebeam.Registry').
@@ -31,6 +32,8 @@ whereis(Name) ->
         Pid -> Pid
     end.
 count() -> ?REGISTRY:count(?CLUSTER).
+join(Group, Pid) -> 'Elixir.Tiebeam.Group':join(?CLUSTER, Group, Pid).
+memberships() -> ets:info('Elixir.Tiebeam.Table':groups_of(?CLUSTER), size).
 
 %% A raw lookup in the same table.
 bare(Name) -> ets:lookup(?CLUSTER, {default, Name}).

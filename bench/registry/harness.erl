@@ -7,6 +7,9 @@
 
 -define(CALLERS, 16).
 -define(GLOBAL_NAMES, 1000).
+-define(GROUP_SIZE, 100).
+%% A caller that sleeps between names registers about 500 a second.
+-define(SLOW_NAMES, 500).
 
 main() ->
     Rounds = integer("ROUNDS", 3),
@@ -15,10 +18,12 @@ main() ->
         [bench_pg, bench_global],
     [{module, _} = code:ensure_loaded(Adapter) || Adapter <- [bench_floor | Adapters]],
     Sizes = [list_to_integer(Size) || Size <- string:lexemes(os:getenv("SIZES", "10000,100000"), ",")],
-    Parts = string:lexemes(os:getenv("PARTS", "names,latency,down,join"), ","),
+    Parts = string:lexemes(os:getenv("PARTS", "names,costs,latency,down,join"), ","),
     [io:format("skipping ~s: set ~s to its ebin directories~n", [atom_to_list(Adapter) -- "bench_", Variable])
      || {Adapter, Variable} <- Others, os:getenv(Variable) =:= false],
     lists:member("names", Parts) andalso [names(Adapters ++ [bench_floor], Size, Rounds) || Size <- Sizes],
+    lists:member("costs", Parts) andalso
+        [costs([A || A <- Adapters, erlang:function_exported(A, join, 2)], Size, Rounds) || Size <- Sizes],
     lists:member("latency", Parts) andalso latency(Adapters ++ [bench_floor], Rounds),
     lists:member("down", Parts) andalso down(Adapters -- [bench_global], 10000, Rounds),
     lists:member("join", Parts) andalso join(Adapters -- [bench_global], lists:max(Sizes), Rounds),
@@ -63,9 +68,39 @@ names(Adapters, Names, Rounds) ->
     ratio(Runs, cpu, bench_syn),
     ratio(Runs, memory, bench_syn).
 
+%% The CPU time of each kind of change, from the first call until all nodes show the last one.
+costs(Adapters, Size, Rounds) ->
+    Slow = min(Size, ?SLOW_NAMES),
+    Steps = [
+        {register, "register", {register, ?CALLERS}, count, Size, Size},
+        {exit, "a holder exits", {exit, 1}, count, Size, 0},
+        {join, "join", {{join, max(Size div ?GROUP_SIZE, 1)}, ?CALLERS}, memberships, Size, Size},
+        {leave, "a member exits", {exit, 1}, memberships, Size, 0},
+        {register_one, "register, one caller", {register, 1}, count, Size, Size},
+        {none, none, {exit, 1}, count, Size, 0},
+        {join_one, "join, one caller", {{join, max(Size div ?GROUP_SIZE, 1)}, 1}, memberships, Size, Size},
+        {none, none, {exit, 1}, memberships, Size, 0},
+        {slow, "register, a millisecond apart", {slow, 1}, count, Slow, Slow}
+    ],
+    Runs = rounds(Adapters, Rounds, fun(Adapter) ->
+        [A | _] = Nodes = cluster(3, Adapter),
+        Figures = [begin
+            Operation =:= exit orelse call(A, workload, spawn_processes, [Count]),
+            Busy = cpu_time(Nodes),
+            call(A, workload, change_all, [Adapter, Operation, Count, Callers]),
+            [call(Node, workload, await_total, [Adapter, Counter, Total]) || Node <- Nodes],
+            {Figure, (cpu_time(Nodes) - Busy) / Count}
+        end || {Figure, _Text, {Operation, Callers}, Counter, Count, Total} <- Steps],
+        stop(Nodes),
+        Figures
+    end),
+    io:format("~n== CPU time on 3 nodes in us, ~b names or members, ~b callers on one~n", [Size, ?CALLERS]),
+    Rows = [{Figure, Text} || {Figure, Text, _, _, _, _} <- Steps, Figure =/= none],
+    table(Adapters, Runs, Rows),
+    [ratio(Runs, Figure, Other) || Other <- [bench_syn, bench_before], {Figure, _Text} <- Rows].
+
 %% Returns the nodes' total CPU time in microseconds, which depends little on background load.
-cpu_time(Nodes) ->
-    lists:sum([element(1, call(Node, erlang, statistics, [runtime])) * 1000 || Node <- Nodes]).
+cpu_time(Nodes) -> lists:sum([call(Node, workload, cpu_time, []) || Node <- Nodes]).
 
 %% Latency from the call until other nodes see the name. Each polling node occupies a core, so only
 %% one polls on two cores. Otherwise the registering node would starve, and p99 would measure the
@@ -204,9 +239,11 @@ cell(none) -> io_lib:format("~12s", ["-"]);
 cell(Value) when Value >= 100 -> io_lib:format("~12b", [round(Value)]);
 cell(Value) -> io_lib:format("~12.2f", [float(Value)]).
 
+%% The host's speed drifts, so each ratio is taken within one round.
 ratio(Runs, Figure, Other) ->
-    case {median(Runs, bench_tiebeam, Figure), median(Runs, Other, Figure)} of
-        {Ours, Theirs} when is_number(Theirs), Theirs > 0 ->
-            io:format("~s / ~s's: ~.2f~n", [Figure, atom_to_list(Other) -- "bench_", Ours / Theirs]);
-        _ -> ok
+    [Ours, Theirs] = [[proplists:get_value(Figure, Figures) || {A, Figures} <- Runs, A =:= Adapter]
+                      || Adapter <- [bench_tiebeam, Other]],
+    case [X / Y || Theirs =/= [], {X, Y} <- lists:zip(Ours, Theirs), Y > 0] of
+        [] -> ok;
+        Ratios -> io:format("~s / ~s's: ~.2f~n", [Figure, atom_to_list(Other) -- "bench_", at(Ratios, 50)])
     end.
