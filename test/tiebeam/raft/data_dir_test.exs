@@ -23,7 +23,7 @@ defmodule Tiebeam.Raft.DataDirTest do
   # Returns a function that reads what the node says about itself.
   defp start_diskless(:beam, name, seed) do
     member = BeamMember.start(name, expect: 1..3, join: [seed], data_dir: :memory)
-    fn -> Beam.on(member, Tiebeam, :health, [@cluster]).reason || "" end
+    fn -> Beam.on(member, Tiebeam, :health, [@cluster])[:reason] || "" end
   end
 
   defp start_diskless(:rust, name, seed) do
