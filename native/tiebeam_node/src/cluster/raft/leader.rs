@@ -150,7 +150,6 @@ impl Leader {
     // ---- members
 
     /// The zone of this node or of a connected Raft member, if it has one.
-    #[cfg(feature = "http")]
     pub(crate) fn zone(&self, node: &NodeName) -> Option<String> {
         self.shared.replica.zone(node)
     }

@@ -153,7 +153,6 @@ impl Replica {
         self.session.borrow().unwrap_or_default()
     }
 
-    #[cfg(feature = "http")]
     pub(super) fn zone(&self, node: &NodeName) -> Option<String> {
         let zones = self.zones.read();
         let found = zones.iter().find(|(other, _)| other == node);
