@@ -21,6 +21,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
   # The options of a name server. Nothing listens at a `:closed` one.
   knows = [zone: %{"app.internal" => @records}]
   denies = []
+  gone = [link_local: true, interface: "absent"]
   [silent, broken, refuses] = for fault <- [:silent, :broken, :refused], do: [default: fault]
   in_domain = [zone: %{"app.shop_net" => @records}]
   pod = "search a b c shop_net\noptions ndots:5 timeout:1"
@@ -54,8 +55,9 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"a link-local server", {:ok, :found}, conf: "", servers: [[link_local: true] ++ knows]},
     {"a link-local server over TCP", {:ok, :found},
      conf: "options use-vc", servers: [:closed, [link_local: true, only: :tcp] ++ knows]},
-    {"a link-local server is unreachable", {:ok, :found},
-     conf: "nameserver fe80::1%absent", servers: [knows]},
+    {"the first server's interface is gone", {:ok, :found}, conf: "", servers: [gone, knows]},
+    {"the first server's interface is gone, over TCP", {:ok, :found},
+     conf: "options use-vc", servers: [gone, knows]},
     {"malformed search domains", {:ok, :found},
      name: "app", conf: malformed, servers: [in_domain]},
     {"search domains", {:ok, :found}, name: "app", conf: pod, servers: [in_domain]},
@@ -135,7 +137,7 @@ defmodule Tiebeam.Discovery.ResolverTest do
     listed =
       for {options, ip} <- servers,
           options == :closed or !options[:unlisted],
-          do: "nameserver #{if link_local?(options), do: "fe80::53%lan", else: :inet.ntoa(ip)}\n"
+          do: "nameserver #{address(options, ip)}\n"
 
     conf = Scratch.file("#{listed}#{row[:conf]}\n")
     hosts = Scratch.file("127.0.0.1 localhost\n#{row[:hosts]}\n")
@@ -168,6 +170,10 @@ defmodule Tiebeam.Discovery.ResolverTest do
     eventually(fn -> assert File.read!(log) =~ "ready rust@" end)
     {:ok, _net_kernel} = Beam.on(peer, Node, :start, [:"beam@127.0.0.1"])
     {peer, :"rust@#{host}"}
+  end
+
+  defp address(options, ip) do
+    if link_local?(options), do: "fe80::53%#{options[:interface] || "lan"}", else: :inet.ntoa(ip)
   end
 
   defp link_local?(options), do: options != :closed and options[:link_local] == true

@@ -79,6 +79,9 @@ defmodule Tiebeam.Discovery.Resolver.Exchange do
       :gen_tcp.close(socket)
       reply
     end
+  catch
+    # `:gen_tcp` exits on EINVAL, as for a link-local address whose interface is gone.
+    :exit, :badarg -> {:error, :einval}
   end
 
   defp socket_address({ip, port, index}),
