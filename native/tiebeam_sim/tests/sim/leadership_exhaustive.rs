@@ -1,8 +1,8 @@
 //! Bounded model checking of a three-member Raft group, using the real engine.
 //!
-//! The events are message deliveries, write completions, timeouts, crashes with restart, proposals
-//! and membership changes. A lost message is one that is never delivered, so the interleavings
-//! cover all losses. The bounds limit the timeouts, crashes, proposals, changes and total events.
+//! The events are message deliveries, write completions, timeouts, crashes with restart, proposals,
+//! reads and membership changes. A lost message is one that is never delivered, so the
+//! interleavings cover all losses. The bounds limit the events of each kind, and their total.
 //!
 //! For wider bounds: `cargo test --release -p tiebeam_sim leadership_exhaustive::manual_ --
 //! --ignored --nocapture`
@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use stateright::{Checker, Model, Property};
 use tiebeam_core::raft::{
-    Configuration, Consensus, Effect, Entry, Index, MemberId, RaftTerm, Replica, RequestId,
-    Restored, Role, Settings, Write,
+    Configuration, Consensus, Effect, Entry, Index, MemberId, Mutation, RaftTerm, Replica,
+    RequestId, Requester, Restored, Role, Settings, Write,
 };
 use tiebeam_core::{Duration, Instant};
 
@@ -28,6 +28,7 @@ struct Bounds {
     timeouts: u8,
     proposals: u8,
     crashes: u8,
+    reads: u8,
     changes: u8,
     /// Whether write completions are separate events rather than immediate.
     writes: bool,
@@ -37,6 +38,8 @@ struct Bounds {
 #[derive(Debug, Clone)]
 struct Group {
     bounds: Bounds,
+    /// The disabled rule.
+    mutation: Option<Mutation>,
     /// Whether member 1 starts as leader, with its first entry replicated to all.
     starts_with_leader: bool,
     bootstrap: Configuration,
@@ -52,6 +55,7 @@ struct Member {
     writes: VecDeque<Write>,
     /// The log, including pending writes.
     log: Vec<Entry>,
+    applied: Index,
     /// A digest of the engine.
     digest: u64,
 }
@@ -61,6 +65,9 @@ struct State {
     members: Vec<Arc<Member>>,
     /// In-flight messages and their receivers.
     in_flight: BTreeSet<(MemberId, Vec<u8>)>,
+    /// In-flight requests for a read index, which may reach any leader.
+    read_requests: BTreeSet<(Requester, RequestId)>,
+    has_served_read: bool,
     remaining: Bounds,
     leaders: BTreeMap<RaftTerm, MemberId>,
     /// Each applied index, with the term of the first member that applied it, and the entry.
@@ -75,6 +82,8 @@ impl Hash for State {
         }
         (
             &self.in_flight,
+            &self.read_requests,
+            self.has_served_read,
             self.remaining,
             &self.leaders,
             self.violation,
@@ -105,19 +114,27 @@ enum Event {
     Timeout(usize),
     Crash(usize),
     Propose(usize),
+    /// Begins a read. Its request ID is the highest index that any member has applied.
+    Read(usize),
+    /// Delivers a request for a read index: `(its position, member index)`.
+    RequestRead(usize, usize),
     /// Proposes a membership change: `(member index, target index)`.
     Changes(usize, usize),
 }
 
 impl Member {
-    fn start(number: usize, now: Instant, bootstrap: &Configuration, disk: Restored) -> Self {
+    fn start(number: usize, now: Instant, group: &Group, disk: Restored) -> Self {
         let id = MemberId(number as u64 + 1);
-        let settings = Settings::lan(id, 7, 1);
-        let engine = Replica::new(now, settings, bootstrap.clone(), disk.clone()).unwrap();
+        let settings = Settings {
+            mutation: group.mutation,
+            ..Settings::lan(id, 7, 1)
+        };
+        let engine = Replica::new(now, settings, group.bootstrap.clone(), disk.clone()).unwrap();
         Self {
             engine,
             now,
             log: disk.entries.clone(),
+            applied: 0,
             disk,
             writes: VecDeque::new(),
             digest: 0,
@@ -163,10 +180,17 @@ impl State {
                 }
                 Effect::Apply { entry, .. } => {
                     let term = member.engine.status().term;
+                    member.applied = entry.index;
                     let known = self.committed.entry(entry.index);
                     let (_, known) = known.or_insert_with(|| (term, entry.clone()));
                     if *known != entry {
                         self.violation = Some("state-machine safety");
+                    }
+                }
+                Effect::Read { request } => {
+                    self.has_served_read = true;
+                    if member.applied < request.0 {
+                        self.violation = Some("linearizable reads");
                     }
                 }
                 Effect::Stopped(_) => self.violation = Some("no member stops"),
@@ -232,13 +256,15 @@ impl Model for Group {
     fn init_states(&self) -> Vec<State> {
         let now = Instant::from_millis(1000);
         let start = |at| {
-            let mut member = Member::start(at, now, &self.bootstrap, Restored::default());
+            let mut member = Member::start(at, now, self, Restored::default());
             member.digest = member.digest();
             Arc::new(member)
         };
         let mut state = State {
             members: (0..3).map(start).collect(),
             in_flight: BTreeSet::new(),
+            read_requests: BTreeSet::new(),
+            has_served_read: false,
             remaining: self.bounds,
             leaders: BTreeMap::new(),
             committed: BTreeMap::new(),
@@ -277,6 +303,13 @@ impl Model for Group {
             if remaining.proposals > 0 && state.is_leader(at) {
                 events.push(Event::Propose(at));
             }
+            if remaining.reads > 0 {
+                events.push(Event::Read(at));
+            }
+            if state.is_leader(at) {
+                let positions = 0..state.read_requests.len();
+                events.extend(positions.map(|position| Event::RequestRead(position, at)));
+            }
             if remaining.changes > 0 && state.is_leader(at) {
                 events.extend((0..self.targets.len()).map(|to| Event::Changes(at, to)));
             }
@@ -309,7 +342,7 @@ impl Model for Group {
             Event::Crash(at) => {
                 state.remaining.crashes -= 1;
                 let old = &state.members[at];
-                let member = Member::start(at, old.now, &self.bootstrap, old.disk.clone());
+                let member = Member::start(at, old.now, self, old.disk.clone());
                 state.members[at] = Arc::new(member);
                 state.dispatch(at, self, |_, _| {});
             }
@@ -324,6 +357,26 @@ impl Model for Group {
                 if refused {
                     return None;
                 }
+            }
+            Event::Read(at) => {
+                state.remaining.reads -= 1;
+                let request = RequestId(state.committed.len() as Index);
+                if state.is_leader(at) {
+                    state.dispatch(at, self, |engine, now| engine.read(now, request).unwrap());
+                } else {
+                    let member = MemberId(at as u64 + 1);
+                    let term = state.members[at].engine.status().term;
+                    state
+                        .read_requests
+                        .insert((Requester { member, term }, request));
+                }
+            }
+            Event::RequestRead(position, at) => {
+                let (requester, request) = *before.read_requests.iter().nth(position)?;
+                state.read_requests.remove(&(requester, request));
+                state.dispatch(at, self, |engine, now| {
+                    engine.read_for(now, request, requester).unwrap();
+                });
             }
             Event::Changes(at, to) => {
                 state.remaining.changes -= 1;
@@ -359,6 +412,12 @@ impl Model for Group {
             properties.push(Property::<Self>::sometimes(
                 "an entry is committed",
                 |group, state| state.committed.len() > 1 + usize::from(!group.starts_with_leader),
+            ));
+        }
+        if self.bounds.reads > 0 {
+            properties.push(Property::<Self>::sometimes(
+                "a read is served",
+                |_, state| state.has_served_read,
             ));
         }
         if self.bounds.changes > 0 {
@@ -405,9 +464,11 @@ fn elections(timeouts: u8, crashes: u8, writes: bool) -> Group {
             timeouts,
             proposals: 0,
             crashes,
+            reads: 0,
             changes: 0,
             writes,
         },
+        mutation: None,
         starts_with_leader: false,
         bootstrap: members(&[1, 2, 3], &[]),
         targets: Vec::new(),
@@ -420,9 +481,11 @@ fn logs(timeouts: u8, proposals: u8, writes: bool) -> Group {
             timeouts,
             proposals,
             crashes: 0,
+            reads: 0,
             changes: 0,
             writes,
         },
+        mutation: None,
         starts_with_leader: true,
         bootstrap: members(&[1, 2, 3], &[]),
         targets: Vec::new(),
@@ -436,9 +499,11 @@ fn changes(timeouts: u8, changes: u8) -> Group {
             timeouts,
             proposals: 0,
             crashes: 0,
+            reads: 0,
             changes,
             writes: false,
         },
+        mutation: None,
         starts_with_leader: true,
         bootstrap: members(&[1, 2], &[3]),
         targets: vec![
@@ -463,6 +528,41 @@ fn logs_are_safe() {
 #[test]
 fn membership_changes_are_safe() {
     explore("members", changes(2, 1), 12);
+}
+
+fn with_read(mut group: Group) -> Group {
+    group.bounds.reads = 1;
+    group
+}
+
+/// The fewest events in which a second leader commits an entry, and the first gets a request.
+const STALE_READ_DEPTH: usize = 11;
+
+#[test]
+fn reads_are_linearizable() {
+    explore("reads", with_read(logs(2, 0, false)), STALE_READ_DEPTH);
+}
+
+#[test]
+fn reads_are_linearizable_across_membership_changes() {
+    explore("reads and members", with_read(changes(2, 1)), 10);
+}
+
+#[test]
+fn read_that_ignores_the_term_of_its_requester_is_stale() {
+    let group = Group {
+        mutation: Some(Mutation::ReadIgnoresTerm),
+        ..with_read(logs(2, 0, false))
+    };
+    let checker = group
+        .checker()
+        .threads(2)
+        .target_max_depth(STALE_READ_DEPTH);
+    let path = checker.spawn_bfs().join().discovery("nothing is broken");
+    assert_eq!(
+        path.unwrap().last_state().violation,
+        Some("linearizable reads")
+    );
 }
 
 /// Returns `LEADERSHIP_DEPTH`, or `events` by default. Each extra event multiplies time and memory

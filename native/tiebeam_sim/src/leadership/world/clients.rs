@@ -1,7 +1,7 @@
 //! Simulated clients. Each has one request in flight, retries it with the same number, and
 //! eventually gives up.
 
-use tiebeam_core::raft::{Refusal, RequestId};
+use tiebeam_core::raft::{Refusal, RequestId, Requester};
 
 use super::{Event, MS, World};
 use crate::leadership::engine::Engine;
@@ -34,6 +34,9 @@ struct Open {
     tries: u64,
     /// Whether an engine has accepted the request and not yet replied.
     accepted: bool,
+    /// The member on which a read began, with its term at that time. Retries repeat it, like late
+    /// messages, and reach any leader.
+    requester: Option<Requester>,
 }
 
 impl<E: Engine> World<E> {
@@ -93,14 +96,27 @@ impl<E: Engine> World<E> {
                 completed: None,
             });
             let call = self.history.calls.len() - 1;
+            let is_forwarded = operation == Operation::Read && self.chance(500);
+            let requester = is_forwarded.then(|| self.random_requester()).flatten();
             self.clients[client].open = Some(Open {
                 call,
                 attempt: invoked_at,
                 tries: 0,
                 accepted: false,
+                requester,
             });
         }
         self.submit(client);
+    }
+
+    /// Picks a member for a read to begin on. `None` if it is down.
+    fn random_requester(&mut self) -> Option<Requester> {
+        let at = self.random.below(self.machines.len() as u64) as usize;
+        let machine = &self.machines[at];
+        Some(Requester {
+            member: machine.id,
+            term: machine.engine.as_ref()?.status().term,
+        })
     }
 
     /// Tries each member in turn until one accepts, which may be a stale leader.
@@ -137,10 +153,14 @@ impl<E: Engine> World<E> {
             };
             self.requests.insert(request, (client, attempt));
             open.accepted = true;
+            let requester = open.requester;
             let mut refused: Option<Refusal> = None;
             self.dispatch(member, |engine, now| {
                 refused = match operation {
-                    Operation::Read => engine.read(now, request),
+                    Operation::Read => match requester {
+                        Some(requester) => engine.read_for(now, request, requester),
+                        None => engine.read(now, request),
+                    },
                     Operation::Put(_) | Operation::Cas { .. } => {
                         engine.propose(now, request, command.encode())
                     }
