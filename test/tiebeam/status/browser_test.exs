@@ -268,6 +268,29 @@ if :rust in Support.Target.kinds() do
       end
     end
 
+    test "a halted state machine turns the header red, with its error", %{beam: beam} = context do
+      Beam.on(beam, Code, :eval_string, [
+        """
+        defmodule Stock do
+          use Tiebeam.StateMachine
+          def handle_command(count, stock), do: {:reply, :ok, stock + count}
+          def handle_query(_query, stock), do: stock
+        end
+        """
+      ])
+
+      options = [cluster: @cluster, name: "stock", argument: 0]
+      {:ok, _} = Beam.start_child(beam, Beam.on(beam, Stock, :child_spec, [options]))
+      tab = open_healthy(context.browser, beam.url <> "#search=stock")
+
+      {:ok, _} =
+        on(beam, KV, :put, ["tiebeam/machine/stock/c/0/0", :erlang.term_to_binary(["7"])])
+
+      await_text(tab, "#state.bad", "1 state machine failing")
+      assert text(tab, "#troubles") =~ ~r/"stock": .*ArithmeticError/
+      await_text(tab, "#registry", ~r/"stock".*ArithmeticError.*state machine/s)
+    end
+
     test "the loss of a supervisor's only node shows without an all-clear", context do
       learner = BeamMember.start(Net.name("l"), voters: context.voters, join: context.voters)
       start_supervisor(learner, "games", 1..3)
