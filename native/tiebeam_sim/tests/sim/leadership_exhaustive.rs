@@ -535,8 +535,8 @@ fn with_read(mut group: Group) -> Group {
     group
 }
 
-/// The fewest events in which a second leader commits an entry, and the first gets a request.
-const STALE_READ_DEPTH: usize = 11;
+/// The depth at which a second leader has committed an entry, and the first gets a request.
+const STALE_READ_DEPTH: usize = 12;
 
 #[test]
 fn reads_are_linearizable() {
