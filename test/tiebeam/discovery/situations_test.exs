@@ -7,7 +7,7 @@ defmodule Tiebeam.Discovery.SituationsTest do
   alias Tiebeam.Discovery.{DNS, Epmd, ErlangHosts, Kubernetes, KubernetesAPI, SRV, Static}
   alias Tiebeam.Plug.Health
 
-  @moduletag :extended
+  @moduletag :full
   @moduletag skip: Net.skip_without_loopback_range()
 
   # The host, and the nodes that its epmd lists.
