@@ -17,7 +17,7 @@ defmodule GettingStartedTest do
     libs = {"ERL_LIBS", Path.dirname(Mix.Project.app_path())}
     env = Map.new(UserShell.clean_env() ++ [libs, {"ERL_EPMD_PORT", "#{port}"}])
 
-    unnamed = "mix run -e 'IO.inspect(MyApp.Scheduler.where())'"
+    unnamed = "mix run -e IO.inspect(MyApp.Scheduler.where())"
     assert UserShell.run!(unnamed, project, env: [libs]) =~ "{:ok, :nonode@nohost}"
 
     shells =
