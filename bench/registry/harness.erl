@@ -100,7 +100,14 @@ costs(Adapters, Size, Rounds) ->
     [ratio(Runs, Figure, Other) || Other <- [bench_syn, bench_before], {Figure, _Text} <- Rows].
 
 %% Returns the nodes' total CPU time in microseconds, which depends little on background load.
-cpu_time(Nodes) -> lists:sum([call(Node, workload, cpu_time, []) || Node <- Nodes]).
+%% It includes system time only on Linux.
+cpu_time(Nodes) -> lists:sum([node_cpu_time(Node) || Node <- Nodes]).
+
+node_cpu_time(Node) ->
+    case filelib:wildcard("/proc/" ++ call(Node, os, getpid, []) ++ "/task/*/schedstat") of
+        [] -> element(1, call(Node, erlang, statistics, [runtime])) * 1000;
+        Files -> lists:sum([element(1, string:to_integer(Text)) || File <- Files, {ok, Text} <- [file:read_file(File)]]) / 1000
+    end.
 
 %% Latency from the call until other nodes see the name. Each polling node occupies a core, so only
 %% one polls on two cores. Otherwise the registering node would starve, and p99 would measure the

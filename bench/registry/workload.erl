@@ -1,7 +1,7 @@
 %% Workloads that run on the nodes. The harness calls them over stdin, from outside the cluster.
 -module(workload).
 -export([spawn_processes/1, in/2, register_all/5, wait_for/3, start_waiting/3, waited/0, lookups/5, memory/1]).
--export([change_all/4, await_total/3, cpu_time/0]).
+-export([change_all/4, await_total/3]).
 -export([latencies/3, poll/4, polled/0, stall_start/1, stall_stop/0, watch_down/3, down/0, halt_soon/0]).
 
 name(Prefix, I) -> <<(atom_to_binary(Prefix))/binary, $-, (integer_to_binary(I))/binary>>.
@@ -64,13 +64,6 @@ change(_Adapter, exit, I) -> exit(pid(I), kill), ok.
 %% Polls rarely, so that the polls add little CPU time.
 await_total(Adapter, Counter, Total) ->
     Adapter:Counter() =:= Total orelse begin timer:sleep(20), await_total(Adapter, Counter, Total) end.
-
-%% Returns this VM's user and system time in microseconds. Only Linux reports the latter.
-cpu_time() ->
-    case filelib:wildcard("/proc/self/task/*/schedstat") of
-        [] -> element(1, statistics(runtime)) * 1000;
-        Files -> lists:sum([element(1, string:to_integer(Text)) || File <- Files, {ok, Text} <- [file:read_file(File)]]) / 1000
-    end.
 
 %% Waits until this node sees Count names, and returns the time.
 wait_for(Adapter, Count, Milliseconds) -> wait_until(Adapter, Count, now_us() + Milliseconds * 1000).
