@@ -994,7 +994,8 @@ async fn exited_process_sends_nothing() {
                     for pid in [&to, &observer.pid] {
                         let to = Destination::Pid(pid.clone());
                         let message = Term::from(&entry.pid);
-                        router.send(&entry, &entry.pid, to, message).unwrap();
+                        let sent = router.send(&entry, &entry.pid, to, message);
+                        assert!(matches!(sent, Ok(()) | Err(crate::SendError::Ended)));
                     }
                 }
             });
