@@ -20,7 +20,7 @@ defmodule Integration.LoggingTest do
     test "BEAM and Rust nodes log cluster changes" do
       voters = [beam_node, rust_node] = [Net.name("b"), Net.name("r")]
       beam = start_beam(beam_node, voters: voters)
-      args = ["--voters", Enum.join(voters, ","), "--data-dir", Support.Scratch.path()]
+      args = ["--voters", Enum.join(voters, ",")]
       options = [join: [beam_node], args: args, wrapper: ["env", "RUST_LOG=info"]]
       rust = RustMember.start(rust_node, options)
 

@@ -149,7 +149,6 @@ fn node_that_was_seen_with_data_on_its_disk_is_awaited() {
         world.is_diskless = is_diskless;
         add(&mut world, 1, &OLD[..1], &[]);
         world.await_ready(&OLD[..1]);
-        world.is_diskless = true;
         world.start(NEW[0], 1, &[]);
         world.list(NEW[0], &[NEW[0], OLD[0]]);
         world.run_until(1_000, |world| world.has_group(NEW[0]));

@@ -95,8 +95,8 @@ const ALL: [char; 4] = ['a', 'b', 'c', 'd'];
 impl Simulation {
     fn new(seed: u64) -> Self {
         let mut net = Net::new(seed);
-        // One voter and the learner have no disk.
-        net.diskless.extend(['c', 'd']);
+        // One voter and the learner lose their data at each restart.
+        net.ephemeral.extend(['c', 'd']);
         net.loss = net.random.below(150);
         net.delay = Duration::from_millis(1 + net.random.below(15));
         for name in ['a', 'b'] {

@@ -76,8 +76,10 @@ fn that_deploy_rolls_back_once_the_nodes_with_disks_have_stopped() {
 
 #[test]
 fn handover_takes_no_long_steps() {
-    let mut net = cluster('a', "b");
-    net.with_group('a', |group, now| group.leave(now));
+    let mut net = cluster('a', "bc");
+    for name in ['a', 'b'] {
+        net.with_group(name, |group, now| group.leave(now));
+    }
     net.pass(1_000);
     assert!(!net.group('a').is_stopped() && !net.group('a').is_long());
 }

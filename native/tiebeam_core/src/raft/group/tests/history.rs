@@ -115,7 +115,7 @@ fn inherited_reads_see_earlier_writes_after_a_merge() {
     retain(&mut net, name, "kept", Retention::Reacquire);
     done(net.call(name, put("key", "before")));
     net.pass(200);
-    net.diskless.insert(name);
+    net.ephemeral.insert(name);
     net.restart_driver(name);
     let read = net.call(name, get("key", Read::AtLeast(0)));
     assert_eq!(text(read).as_deref(), Some("before"));

@@ -15,7 +15,7 @@ fn token_of(net: &mut Net, name: char, claim: &str) -> Option<u64> {
 
 #[test]
 fn retained_claims_continue_and_locks_are_released() {
-    for (is_leader, is_diskless) in [(true, true), (true, false), (false, true), (false, false)] {
+    for (is_leader, loses_data) in [(true, true), (true, false), (false, true), (false, false)] {
         let (mut net, leader) = Net::with_leader("abc");
         let [follower, other] = followers(leader);
         let name = if is_leader { leader } else { follower };
@@ -30,7 +30,7 @@ fn retained_claims_continue_and_locks_are_released() {
         done(net.call(name, put("key", "before")));
         net.pass(200);
 
-        net.diskless.extend(is_diskless.then_some(name));
+        net.ephemeral.extend(loses_data.then_some(name));
         let forfeited = net.restart_driver(name);
         let names: Vec<&[u8]> = forfeited.iter().map(|lost| &lost.name[..]).collect();
         assert_eq!(names, [b"lock"]);

@@ -337,7 +337,7 @@ fn forced_bootstrap_recovers_minority() {
     assert_eq!(net.group(other).condition(), foreign);
     net.crash(leader);
     assert!(!net.group(other).condition().is_trouble(), "it is gone");
-    net.diskless.insert(leader);
+    net.ephemeral.insert(leader);
     net.restart(leader);
     assert_eq!(
         text(net.call(leader, get("k", Read::Linear))),

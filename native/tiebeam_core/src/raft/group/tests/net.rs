@@ -97,6 +97,8 @@ pub(super) struct Net {
     pub(super) slow: BTreeMap<char, Duration>,
     /// Nodes without a disk.
     pub(super) diskless: BTreeSet<char>,
+    /// Nodes that get an empty disk at each start.
+    pub(super) ephemeral: BTreeSet<char>,
     /// The upper end of the voter range.
     pub(super) max_voters: Option<usize>,
     /// The outputs of all nodes, except for messages and writes, with their times.
@@ -133,6 +135,7 @@ impl Net {
             delay: Duration::from_millis(1),
             slow: BTreeMap::new(),
             diskless: BTreeSet::new(),
+            ephemeral: BTreeSet::new(),
             max_voters: None,
             seen: Vec::new(),
             timing: Timing::LAN,
@@ -210,7 +213,7 @@ impl Net {
         self.configured.insert(name, voters.clone());
         self.last_instance_id += 1;
         let fresh = MemberId(self.random.bits());
-        if self.diskless.contains(&name) {
+        if self.diskless.contains(&name) || self.ephemeral.contains(&name) {
             self.disks.remove(&name);
         }
         let (member, stored) = self

@@ -29,7 +29,7 @@ fn only_the_survivor_with_the_latest_log_is_advised_and_forced() {
         let (mut net, leader) = Net::with_leader("abcde");
         let mut others: Vec<char> = "abcde".chars().filter(|name| *name != leader).collect();
         others.insert(if was_leader { 0 } else { 4 }, leader);
-        let (behind, current) = (others[0], others[1]);
+        let behind = others[0];
         done(net.call(behind, put("early", "")));
         net.isolate(behind);
         // A leader that is cut off gets a longer log, which is never committed.
@@ -37,6 +37,11 @@ fn only_the_survivor_with_the_latest_log_is_advised_and_forced() {
             net.request(behind, put(&format!("timed out {number}"), ""));
         }
         net.pass(6_000);
+        // A leader among the survivors would bring the other one up to date.
+        if net.leader() == Some(others[1]) {
+            others.swap(1, 2);
+        }
+        let current = others[1];
         done(net.call(current, put("order", "acknowledged")));
         net.heal();
         others[2..].iter().for_each(|&name| net.crash(name));

@@ -195,7 +195,7 @@ fn absent_diskless_voter_loses_vote() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "abc", &named_voters("abc"));
     // A replica that is not named does not replace it.
-    net.start('d', named_voters("abc"));
+    start_diskless(&mut net, "d", &named_voters("abc"));
     until_ready(&mut net, "d");
     net.stop('b');
     net.pass(500);
@@ -522,6 +522,7 @@ fn node_joins_after_heavy_churn() {
         net.group(leader).cx.peers.get(&node(absent)).is_some(),
         "a voter is not forgotten"
     );
+    net.diskless.insert('d');
     net.start('d', Voters::Expect(3));
     net.restart(absent);
     until_ready(&mut net, "abcd");
@@ -558,7 +559,7 @@ fn survivors_follow_successor_group() {
     done(net.call('a', put("k", "v")));
     for name in ['c', 'd', 'e'] {
         net.crash(name);
-        net.diskless.insert(name);
+        net.ephemeral.insert(name);
     }
     // Two of the lost nodes have already restarted, with empty disks.
     net.restart('c');
