@@ -1307,7 +1307,14 @@ fn operator_transfers_leadership_and_moves_partitions() {
         {"name": "<<\"users\">>", "node": a, "state": "open", "weight": 300, "labels": {}, "pinned": []},
         {"name": "<<\"users\">>", "node": b, "state": "cordoned", "weight": 100, "labels": {"zone": "b"}, "pinned": [2]},
     ]);
-    until("what they say", &|rings| *rings == expected);
+    // The split of the partitions depends on how many had moved before the cordon.
+    until("what they say", &|rings| {
+        let mut rings = rings.clone();
+        let rows = rings.as_array_mut().unwrap().iter_mut();
+        let counts = rows.map(|row| row.as_object_mut()?.remove("partitions")?.as_u64());
+        let total: Option<u64> = counts.sum();
+        total == Some(4) && rings == expected
+    });
     let moved = host.tiebeam(&[
         "move", c, "ring", "users", "3", "--to", b, "--cookie", "secret",
     ]);
