@@ -23,8 +23,9 @@ const MAX_DELAY: Duration = Duration::from_millis(30);
 /// One in this many commands fails its check.
 const BAD_COMMANDS: u64 = 23;
 
-/// One in this many commands fails once on each replica, after it was logged.
-const FLAKY_COMMANDS: u64 = 401;
+/// The command at this position fails once on each replica. It comes early, because the reload
+/// after a halt would hide the faults that the scenarios look for.
+const FLAKY_POSITION: usize = 8;
 
 /// The code that a replica runs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,8 +65,7 @@ pub(in crate::platform) struct Host {
     acknowledged: Position,
     /// The number of its callers that have no reply yet.
     pub(super) waiting: usize,
-    /// The highest command that has halted it.
-    halted_on: u64,
+    has_halted: bool,
     watch: WatchId,
     /// When it has handled the messages that are on their way.
     busy_until: Instant,
@@ -107,7 +107,7 @@ impl World {
             acknowledged: (previous.as_ref())
                 .map_or_else(Position::default, |host| host.acknowledged),
             waiting: 0,
-            halted_on: 0,
+            has_halted: false,
             watch: WatchId::internal(self.random.below(1 << 62)),
             busy_until: self.now,
             wakes_at: None,
@@ -353,10 +353,9 @@ impl World {
         let is_checked = commands.iter().all(|command| command % BAD_COMMANDS != 0);
         self.require(Rule::Replication, is_checked, "a bad command was logged")?;
         let host = self.host(id);
-        let is_flaky =
-            |command: &&u64| **command > host.halted_on && command.is_multiple_of(FLAKY_COMMANDS);
-        if let Some(&command) = commands.iter().find(is_flaky) {
-            host.halted_on = command;
+        let first = host.state.position.count as usize;
+        if !host.has_halted && (first..first + commands.len()).contains(&FLAKY_POSITION) {
+            host.has_halted = true;
             host.waiting -= callers.len();
             host.replica.answer(Answer::Failed("on purpose".to_owned()));
             self.counters.count("halts");
