@@ -57,6 +57,13 @@ fn await_hidden(world: &mut World, hung: &str, limit: u64) -> u64 {
     })
 }
 
+fn is_led_without(world: &mut World, hung: &str) -> bool {
+    NODES.into_iter().filter(|node| *node != hung).all(|node| {
+        let group = world.cluster(node).group.as_ref().unwrap();
+        group.leader().is_some_and(|leader| leader.as_str() != hung)
+    })
+}
+
 #[test]
 fn session_expiry_hides_names() {
     // Each node in turn, so one is the leader, at each phase of the probes and keep-alives.
@@ -66,7 +73,11 @@ fn session_expiry_hides_names() {
             claim(&mut world, hung);
             world.run(phase);
             world.node(hung).frozen = true;
-            let elapsed = await_hidden(&mut world, hung, 4000);
+            // A session's 3 s count only while there is a leader. An election takes 700 to 1100 ms,
+            // so a hung leader is a suspect by the expiry. A follower may need the probe's 500 ms.
+            let election = world.run_until(1150, |world| is_led_without(world, hung));
+            let limit = if election > 0 { 3050 } else { 3550 };
+            let elapsed = await_hidden(&mut world, hung, limit);
             assert!(
                 elapsed >= 2000,
                 "hidden after {elapsed} ms, within the session"
