@@ -85,13 +85,14 @@ defmodule Tiebeam.Registry.KeyTest do
 
       supervisor = {@cluster, name}
 
-      for key <- keys do
-        child = %{id: key, start: {Agent, :start_link, [List, :wrap, [{key}]]}}
+      # A port may be an id, which is only compared, but not an argument.
+      for {key, index} <- Enum.with_index(keys) do
+        child = %{id: key, start: {Agent, :start_link, [List, :wrap, [index]]}}
         assert {:ok, _pid} = DynamicSupervisor.start_child(supervisor, child)
       end
 
-      for key <- keys,
-          do: assert(Agent.get(DynamicSupervisor.via(supervisor, key), & &1) === [{key}])
+      for {key, index} <- Enum.with_index(keys),
+          do: assert(Agent.get(DynamicSupervisor.via(supervisor, key), & &1) === [index])
 
       assert_same(Enum.map(DynamicSupervisor.children(supervisor), &elem(&1, 0)), keys)
       for key <- keys, do: assert(:ok = DynamicSupervisor.terminate_child(supervisor, key))

@@ -67,10 +67,22 @@ async fn stored_list_of_strings_is_joined() {
     let reply = seats.timeout(DEADLINE).command(&command).await.unwrap();
     assert_eq!(reply, ["row 7", "row 7"]);
 
+    // A factory that takes any term lets the list into the store.
+    let child = || ClusterChild::new("seat", &PARTS[..]);
+    let any = |_: Term| Seat(String::new());
+    let earlier = cluster.dynamic_supervisor("children").factory("seat", any);
+    let member = earlier.start().unwrap();
+    earlier.start_child(1, child()).await.unwrap();
+    member.drain().await;
+    drop(member);
+
     let children = cluster.dynamic_supervisor("children").factory("seat", Seat);
     let _member = children.start().unwrap();
-    let child = ClusterChild::new("seat", &PARTS[..]);
-    children.start_child(1, child).await.unwrap();
     let seat: String = children.call(1, &(), DEADLINE).await.unwrap();
     assert_eq!(seat, "row 7");
+    let refusal = children.start_child(2, child()).await.unwrap_err();
+    assert!(
+        refusal.to_string().contains("expected a string"),
+        "{refusal}"
+    );
 }
