@@ -107,6 +107,27 @@ defmodule Tiebeam.ResultsTest do
     end
   end
 
+  test "a node that resumes from its disk reports an outage" do
+    cluster = __MODULE__.Durable
+
+    options = [
+      name: cluster,
+      process: :durable,
+      voters: [node()],
+      data_dir: Support.Scratch.dir()
+    ]
+
+    [first, resumed] =
+      for _start <- 1..2 do
+        start_supervised!({Tiebeam, options}, id: :durable)
+        eventually(fn -> Tiebeam.Table.Readiness.get(cluster) == :ready end)
+        tap(Pool.call({cluster, "a"}, :hello, 10), fn _result -> stop_supervised!(:durable) end)
+      end
+
+    assert {:error, {:never_started, _text}} = first
+    assert resumed == {:error, :no_worker}
+  end
+
   for kind <- [Pool, Singleton, DynamicSupervisor] do
     test "a child of #{inspect(kind)} cannot call itself in init/1, but its task can", %{
       work: work

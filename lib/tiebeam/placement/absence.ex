@@ -15,8 +15,8 @@ defmodule Tiebeam.Placement.Absence do
 
       {:error,
        {:never_started,
-        "no node of #{inspect(cluster)} has started the #{label} #{inspect(name)}; check its " <>
-          "name, and that it is in a supervision tree"}}
+        "no node of #{inspect(cluster)} has run the #{label} #{inspect(name)} since this node " <>
+          "joined; check its name, and that it is in a supervision tree"}}
     else
       {:error, outage}
     end

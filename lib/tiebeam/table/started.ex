@@ -14,8 +14,14 @@ defmodule Tiebeam.Table.Started do
 
   def put(_cluster, _group), do: true
 
+  @doc "Records that this node has resumed from its disk, so it has forgotten what it had seen."
+  @spec put_resumed(atom) :: true
+  def put_resumed(cluster), do: :ets.insert(cluster, {{:started, :any}})
+
+  @doc "Returns whether this node may have seen the work started."
   @spec member?(atom, :ring | :pool | :singleton, name :: term) :: boolean
-  def member?(cluster, kind, name), do: :ets.member(cluster, key(kind, name))
+  def member?(cluster, kind, name),
+    do: :ets.member(cluster, key(kind, name)) or :ets.member(cluster, {:started, :any})
 
   defp key(kind, name),
     do: {:started, :erlang.phash2({kind, Tiebeam.Registry.Name.normalize(name)}, @hashes)}

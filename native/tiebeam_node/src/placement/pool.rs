@@ -424,8 +424,9 @@ pub enum RouteError {
     /// No worker for the route was reachable in time. The request was not delivered.
     #[error("no worker is available; check that a reachable node has started the pool")]
     NoWorker,
-    /// No node started the pool within the timeout, or ever before. This is no outage.
-    #[error("no node has started the pool {0}; check its name, and that a node starts it")]
+    /// No node has run the pool since this node joined, and all are up. This is no
+    /// outage. A node that has resumed from its disk never returns it.
+    #[error("no node has run the pool {0} since this node joined; check its name")]
     NeverStarted(Name),
     /// The key is too long, or is not a valid name.
     #[error("{0}")]

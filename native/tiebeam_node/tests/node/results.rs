@@ -157,6 +157,19 @@ async fn work_that_was_never_started_is_no_outage() {
     eventually("all are outages", async || outages().await == [true; 4]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_resumes_from_its_disk_reports_an_outage() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = TestCluster::start_with(1, |_, config| config.data_dir(directory.path())).await;
+    nodes.restart_node(0).await;
+    let cluster = nodes.handle(0);
+    let is_ready = async || cluster.readiness() == Some(tiebeam_node::Readiness::Ready);
+    eventually("the node is ready", is_ready).await;
+    let pool = cluster.pool("a");
+    let result = pool.call::<_, Term>(Route::Any, &1, BRIEF).await;
+    assert_eq!(error(result), "NoWorker");
+}
+
 /// Calls itself in `init`, and reports the error.
 #[derive(Clone)]
 struct SelfCaller(ClusterHandle, &'static str, mpsc::UnboundedSender<String>);
