@@ -91,7 +91,8 @@ defmodule GuidesTest do
        {"native/tiebeam_core/src/dynamic_supervisor/replica/table.rs",
         "const MAX_TOMBSTONES: usize = "}
      ]},
-    {"reason shown for failing work", [{"lib/tiebeam/placement/failing.ex", "@max_reason "}]},
+    {"reason shown for failing work",
+     [{"native/tiebeam_core/src/health/failing.rs", "const MAX_REASON_BYTES: usize = "}]},
     {"arguments of a call", [{"lib/tiebeam/rust_service/client/call.ex", "@max_bytes "}]},
     {"running and queued calls per method",
      [

@@ -4,7 +4,7 @@ defmodule Integration.CliDiscardTest do
 
   alias Support.{Beam, BeamMember, Net, RingCounter, RustPeer, Target, UnreadableChild}
   alias Tiebeam.{DynamicSupervisor, Ring}
-  alias Tiebeam.Plug.Health
+  alias Tiebeam.Status.Checks
 
   @moduletag :extended
   @moduletag skip: :rust not in Target.kinds()
@@ -77,7 +77,7 @@ defmodule Integration.CliDiscardTest do
 
   # Returns the arguments after `NODE` in the command that `/health` prints.
   defp remedy(peer) do
-    [health, _ready] = on(peer, Health, :failures, [Health.init(cluster: @cluster)])
+    health = on(peer, Checks, :failures, [@cluster, :health])
 
     with [_command, arguments] <- Regex.run(~r/`tiebeam discard NODE (.*)`/, Enum.join(health)),
          do: arguments

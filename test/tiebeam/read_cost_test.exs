@@ -10,7 +10,7 @@ defmodule Tiebeam.ReadCostTest do
   alias Tiebeam.{Capabilities, DynamicSupervisor, GlobalRegistry, Group, KV, Leader, Lock}
   alias Tiebeam.{Metrics, Outbox, Placement, Pool, Registry, Ring, Services, Singleton}
   alias Tiebeam.{StateMachine, Status}
-  alias Tiebeam.Plug.Health
+  alias Tiebeam.Status.Checks
 
   @moduletag :extended
 
@@ -68,7 +68,8 @@ defmodule Tiebeam.ReadCostTest do
       {Tiebeam, :member, [@cluster, node()]},
       {Tiebeam, :health, [@cluster]},
       {Tiebeam, :metrics, [@cluster]},
-      {Health, :failures, [Health.init(cluster: @cluster)]},
+      {Checks, :failures, [@cluster, :health]},
+      {Checks, :failures, [@cluster, :ready]},
       {Capabilities, :of, [@cluster, node()]},
       {Capabilities, :all?, [@cluster, "pdf"]},
       {Capabilities, :missing, [@cluster, "pdf"]},
