@@ -69,7 +69,7 @@ defmodule Tiebeam.ReadCostTest do
       {Tiebeam, :health, [@cluster]},
       {Tiebeam, :metrics, [@cluster]},
       {Checks, :failures, [@cluster, :health]},
-      {Checks, :failures, [@cluster, :ready]},
+      {Checks, :failures, [@cluster, {:ready, 1, false}]},
       {Capabilities, :of, [@cluster, node()]},
       {Capabilities, :all?, [@cluster, "pdf"]},
       {Capabilities, :missing, [@cluster, "pdf"]},
