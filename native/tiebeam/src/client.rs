@@ -146,7 +146,7 @@ pub(crate) fn not_started(error: StartError) -> Failure {
     }
 }
 
-/// Prints a line to stdout. See [`write`].
+/// Prints a line to stdout. See [`write()`].
 pub(crate) fn print(line: fmt::Arguments<'_>) -> Result<(), Failure> {
     write(format!("{line}\n").as_bytes())
 }
