@@ -106,7 +106,7 @@ defmodule Tiebeam.Command.Output do
 
   defp add_lines(%{max_line: max} = state, backlog, [line | rest]) do
     case line do
-      <<_part::binary-size(max), next, more::binary>> when next != ?\r or more != "" ->
+      <<_part::binary-size(^max), next, more::binary>> when next != ?\r or more != "" ->
         {part, remainder} = :erlang.split_binary(line, max)
         add_lines(state, Backlog.push(backlog, {:noeol, part}, state.keep?), [remainder | rest])
 
