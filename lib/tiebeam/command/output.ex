@@ -105,16 +105,18 @@ defmodule Tiebeam.Command.Output do
   defp add(state, event), do: state |> add({:chunk, "\n"}) |> add(event)
 
   defp add_lines(%{max_line: max} = state, backlog, [line | rest]) do
-    case line do
-      <<_part::binary-size(^max), next, more::binary>> when next != ?\r or more != "" ->
+    text = chomp(line)
+
+    cond do
+      byte_size(text) > max ->
         {part, remainder} = :erlang.split_binary(line, max)
         add_lines(state, Backlog.push(backlog, {:noeol, part}, state.keep?), [remainder | rest])
 
-      _short when rest == [] ->
+      rest == [] ->
         %{state | backlog: backlog, partial: line}
 
-      _short ->
-        add_lines(state, Backlog.push(backlog, {:eol, chomp(line)}, state.keep?), rest)
+      true ->
+        add_lines(state, Backlog.push(backlog, {:eol, text}, state.keep?), rest)
     end
   end
 
