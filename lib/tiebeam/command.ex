@@ -12,7 +12,8 @@ defmodule Tiebeam.Command do
   It can run under a `Tiebeam.Singleton`, a `Tiebeam.Pool` or any supervisor. The program's output
   goes to `Logger`, and the child exits when the program does.
   [Recipes](recipes.md#external-programs) says when a program needs fencing. The repository's
-  `examples/programs` has complete examples: a floating IP address, a database and a systemd unit.
+  `examples/recipes/programs` has complete examples: a floating IP address, a database and a
+  systemd unit.
 
   ## Shutdown
 

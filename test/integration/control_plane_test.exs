@@ -22,7 +22,7 @@ defmodule Integration.ControlPlaneTest do
           yaml =~ "apiVersion:",
           do: yaml
 
-    examples = Enum.map(Path.wildcard("examples/kubernetes/**/*.yaml"), &File.read!/1)
+    examples = Enum.map(Path.wildcard("examples/recipes/kubernetes/**/*.yaml"), &File.read!/1)
     assert documented != [] and examples != []
     kubectl(plane, ~w(create namespace dry))
     for yaml <- documented ++ examples, do: create(plane, yaml, ~w(--dry-run=server -n dry))
@@ -38,7 +38,7 @@ defmodule Integration.ControlPlaneTest do
 
   for domain <- [:machine, :zone] do
     test "each deploy of the example ends with one voter per #{domain}", %{plane: plane} do
-      manifest = File.read!("examples/kubernetes/voters.yaml")
+      manifest = File.read!("examples/recipes/kubernetes/voters.yaml")
       assert_spread(plane, manifest, "statefulset/app", unquote(domain))
     end
   end
@@ -49,7 +49,7 @@ defmodule Integration.ControlPlaneTest do
     kubectl(plane, ~w(create service clusterip app --clusterip None))
     kubectl(plane, ~w(run app --image app:1 --labels app=app))
     put_status(&kubectl(plane, &1), "app", ~s("podIP": "#{pod.host}"))
-    create(plane, File.read!("examples/kubernetes/rbac.yaml"))
+    create(plane, File.read!("examples/recipes/kubernetes/rbac.yaml"))
 
     account = Scratch.dir()
     File.cp!(plane.ca, "#{account}/ca.crt")

@@ -1,10 +1,10 @@
-# The manifests in `examples/kubernetes` must be consistent, and must work.
+# The manifests in `examples/recipes/kubernetes` must be consistent, and must work.
 defmodule Integration.KubernetesTest do
   use Support.NodeCase
 
   alias Support.{Manifest, OsProcess, Pods}
 
-  @files Path.wildcard("examples/kubernetes/*.yaml")
+  @files Path.wildcard("examples/recipes/kubernetes/*.yaml")
   @template ["spec", "template", "spec"]
 
   setup do

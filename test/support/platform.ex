@@ -54,7 +54,7 @@ defmodule Support.Platform do
 
     for name <- ["checkout.yaml" | names],
         into: %{},
-        do: {name, File.read!("examples/kubernetes/deployments/#{name}")}
+        do: {name, File.read!("examples/recipes/kubernetes/deployments/#{name}")}
   end
 
   defp recipe("Kubernetes " <> _kind = heading, _recipes) do

@@ -11,8 +11,8 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   `publishNotReadyAddresses`.
 
   The pod's service account needs permission to `list` the resource in the namespace (a `Role` and
-  a `RoleBinding`, as in `examples/kubernetes`). If you can create a headless service, prefer
-  `Tiebeam.Discovery.Kubernetes`, which needs no permissions.
+  a `RoleBinding`, as in `examples/recipes/kubernetes`). If you can create a headless service,
+  prefer `Tiebeam.Discovery.Kubernetes`, which needs no permissions.
 
   ## Options
 

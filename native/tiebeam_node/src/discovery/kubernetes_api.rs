@@ -42,8 +42,8 @@ pub enum KubernetesResource {
 /// Discovers the nodes in the pods selected by a label selector, whether or not they are ready.
 ///
 /// The pod's service account needs permission to `list` the resource in the namespace, as in
-/// `examples/kubernetes`. If you can create a headless service, [`Kubernetes`](super::Kubernetes)
-/// needs no permissions.
+/// `examples/recipes/kubernetes`. If you can create a headless service,
+/// [`Kubernetes`](super::Kubernetes) needs no permissions.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct KubernetesApi {

@@ -7,7 +7,7 @@ defmodule GuideTreesTest do
 
   @moduletag :extended
 
-  @pages ["README.md", "examples/programs/README.md" | Path.wildcard("docs/*.md")]
+  @pages ["README.md", "examples/recipes/programs/README.md" | Path.wildcard("docs/*.md")]
 
   # The pages whose examples all run, with the modules that each must show. An example checks its
   # results by matching on them.
@@ -17,7 +17,7 @@ defmodule GuideTreesTest do
     {"docs/distributing_work.md", ~w(DynamicSupervisor Singleton Pool Ring Retry)},
     {"docs/changing_children.md", ~w(DynamicSupervisor StateMachine)},
     {"docs/migrating.md", ~w(DynamicSupervisor)},
-    {"examples/batching/README.md", ~w(Ring)}
+    {"examples/recipes/batching/README.md", ~w(Ring)}
   ]
 
   test "every list of children is found as a tree" do
@@ -79,7 +79,7 @@ defmodule GuideTreesTest do
     [ ! -e "#{replica}.down" ] && { [ ! -e "#{replica}" ] || cp "#{replica}" "$4"; }
     """)
 
-    page = String.replace(File.read!("examples/programs/README.md"), "/data/", dir <> "/")
+    page = String.replace(File.read!("examples/recipes/programs/README.md"), "/data/", dir <> "/")
     peer = start_peer(page, programs <> ":" <> System.get_env("PATH"))
     [tree] = Enum.filter(GuideTrees.trees(page), &(Macro.to_string(&1) =~ "MyApp.Database"))
     [_cluster, singleton] = children = Beam.on(peer, GuideApplication, :start, [tree])

@@ -3,7 +3,7 @@ defmodule LayersTest do
 
   @moduletag :extended
   @moduletag :tmp_dir
-  @check Path.expand("../bin/test.d/layers", __DIR__)
+  @check Path.expand("../../bin/test.d/layers", __DIR__)
 
   test "upward imports are reported in every syntax", %{tmp_dir: root} do
     upward = [

@@ -2,7 +2,10 @@
 defmodule RustProgramsTest do
   use ExUnit.Case, async: true
 
-  @pages Enum.flat_map(~w(README.md {docs,native}/*.md examples/*/README.md), &Path.wildcard/1)
+  @pages Enum.flat_map(
+           ~w(README.md {docs,native}/*.md examples/*/README.md examples/recipes/*/README.md),
+           &Path.wildcard/1
+         )
   @examples Enum.flat_map(
               ~w(examples/*/main.rs examples/*/native/*/src/main.rs),
               &Path.wildcard/1

@@ -2,19 +2,19 @@
 # the rest of the manual:
 #
 # - `native/tiebeam/src/arguments/tests.rs`: CLI commands and options.
-# - `test/guide_trees_test.exs`: supervision trees, and the examples of the feature guides.
+# - `test/manual/guide_trees_test.exs`: supervision trees, and the examples of the feature guides.
 # - The doctests of `tiebeam_node`: Rust code in the guides.
-# - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust blocks
-#   of all pages, outside the workspace.
-# - `test/getting_started_test.exs`: the failover in that guide.
-# - `test/operations_doc_test.exs`: the table of Prometheus metrics.
-# - `test/examples_test.exs`: `examples/`.
+# - `test/packaging/installation_test.exs`: the "Getting started" guide, step by step, and the Rust
+#   blocks of all pages, outside the workspace.
+# - `test/manual/getting_started_test.exs`: the failover in that guide.
+# - `test/manual/operations_doc_test.exs`: the table of Prometheus metrics.
+# - `test/manual/examples_test.exs`: `examples/`.
 defmodule GuidesTest do
   use ExUnit.Case, async: true
 
   @moduletag :extended
 
-  @root Path.expand("..", __DIR__)
+  @root Path.expand("../..", __DIR__)
   @guides Path.wildcard(Path.join(@root, "docs/*.md"))
   @internals Path.wildcard(Path.join(@root, "docs/internals/*.md"))
   @pages Enum.flat_map(
@@ -22,7 +22,7 @@ defmodule GuidesTest do
              "*.md",
              "{bench,docs,examples,native}/*.md",
              "{docs,examples,native,test}/*/*.md",
-             "examples/kubernetes/*/*.md"
+             "examples/recipes/**/*.md"
            ],
            &Path.wildcard(Path.join(@root, &1))
          )

@@ -6,7 +6,7 @@ defmodule ApiTest do
 
   @moduletag :full
 
-  @check Path.expand("../bin/test.d/api", __DIR__)
+  @check Path.expand("../../bin/test.d/api", __DIR__)
 
   @released """
   defmodule Gone, do: def(call, do: :ok)

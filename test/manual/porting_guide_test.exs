@@ -1,4 +1,4 @@
-# `test/examples_test.exs` runs the example.
+# `test/manual/examples_test.exs` runs the example.
 defmodule PortingGuideTest do
   use ExUnit.Case, async: true
 
