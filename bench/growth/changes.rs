@@ -1,12 +1,11 @@
-//! `bin/bench growth changes`: the CPU time of each change to names, groups and children.
+//! The workloads, and the table of their results.
 
 use std::time::{Duration, Instant};
 
 use tiebeam_node::{Answer, ClusterChild, ClusterHandle, GenServer, Pid, Process, ReplyTo};
 use tokio::task::JoinSet;
 
-use crate::probes::Failure;
-use crate::{TIMEOUT, members, processor_time};
+use crate::{Failure, TIMEOUT, members, processor_time};
 
 const GROUP_SIZE: usize = 100;
 

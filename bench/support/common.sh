@@ -6,8 +6,8 @@ programs=$target/bench/release
 scratch=
 
 # The environment variables that the benchmarks read. An empty one counts as unset.
-settings="BEFORE CALLERS CLOCK COUNT ETCD GROUP HORDE MEMBERS MILLISECONDS PARTS PROCESS_HUB PROGRAM RA
-    ROUNDS SECONDS SIZES SUBJECTS SYN"
+settings="BEFORE CALLERS COUNT ETCD GROUP HORDE MILLISECONDS PARTS PROCESS_HUB PROGRAM RA ROUNDS
+    SIZES SUBJECTS SYN"
 for setting in $settings; do
     [ -n "$(printenv "$setting")" ] || unset "$setting"
 done
