@@ -1,6 +1,5 @@
-# Sourced by each `run` script. Changes to the repository root.
+# Sourced by each `run` script. All scripts run in the project root.
 set -eu
-cd "$(dirname "$0")/../.."
 target=${CARGO_TARGET_DIR:-$PWD/target}
 programs=$target/bench/release
 scratch=
@@ -31,7 +30,7 @@ run_with_beam_nodes() {
     program=$1
     shift
     build --bin "$program"
-    erlc -o "$programs" bench/dist/dist_bench.erl
+    erlc -o "$programs" bench/messages/dist/dist_bench.erl
     exec "$programs/$program" "$@" --ebin "$programs"
 }
 

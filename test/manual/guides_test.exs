@@ -263,7 +263,7 @@ defmodule GuidesTest do
 
       for word <- part do
         assert text =~ ~r/^ *([\w-]+ \| )*#{word}( \| [\w-]+)*\)/m or
-                 File.exists?(Path.join([@root, script, word, "run"])),
+                 Path.wildcard(Path.join([@root, script, "*", word, "run"])) != [],
                "#{path}: bin/#{script} #{word}"
       end
     end
