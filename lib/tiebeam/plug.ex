@@ -48,9 +48,9 @@ defmodule Tiebeam.Plug do
 
   The search covers all registered names, locks, singletons, rings, pools, dynamic supervisors and
   their children, with their scopes, supervisors and nodes. It also covers this node's state
-  machines, work without an owner, and failing work with its exit reasons. Type any part of a name, or paste it from the page:
-  both `corp\\émile` and `"CORP\\\\Émile"` find that name. Case, the encoding of accents and extra
-  whitespace are ignored.
+  machines, work without an owner, and failing work with its exit reasons. Type any part of a
+  name, or paste it from the page: both `corp\\émile` and `"CORP\\\\Émile"` find that name. Case, the
+  encoding of accents and extra whitespace are ignored.
 
   A blank search lists the registered names. To select one kind of row, add `kind=singleton`,
   `ring`, `pool`, `supervisor`, `state_machine`, `unowned`, `lock`, `failing`, `child` or `name` to

@@ -18,7 +18,8 @@ defmodule Cluster.Strategy.Tiebeam do
   The cluster runs under libcluster's supervisor and discovers nodes itself. No other child is
   needed for `Tiebeam.members(MyApp.Cluster)` and the rest of the API. If another strategy already
   connects the nodes, keep it and start `{Tiebeam, name: MyApp.Cluster}` as usual: connected nodes
-  become members automatically.
+  become members automatically. With voters, Tiebeam
+  [needs a node list too](discovery.md#with-libcluster).
 
   - `config` accepts the options of `Tiebeam.start_link/1`, such as `:join` and `:discovery`.
     `:name` defaults to the topology name. For a topology named `tiebeam` it defaults to

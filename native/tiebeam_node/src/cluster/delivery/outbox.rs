@@ -68,7 +68,8 @@ const MAX_AHEAD: usize = 256;
 ///
 /// When the node [leaves](ClusterHandle::leave), which a graceful shutdown does, the outbox waits
 /// up to five seconds for its receivers. It then hands the remaining messages to the outbox of
-/// another BEAM or Rust node, so start one on every node. This takes at most 15 s in all.
+/// another BEAM or Rust node, so start one on every node. Without such a node, it goes on while its
+/// receivers make progress, within the [grace period](crate::ClusterConfig::shutdown_grace_period).
 ///
 /// Messages are held in memory, and *are lost if this node crashes*, or stops while no other outbox
 /// has room for them. If a message must survive that, first write it to the cluster's key-value

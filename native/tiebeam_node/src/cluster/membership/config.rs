@@ -309,6 +309,7 @@ impl ClusterConfig {
     ///
     /// All keys and children are then lost when all nodes stop. The node is a new Raft member on
     /// each start, so the quorum is lost if a majority of voters crashes within a few seconds.
+    /// Beside a node with a directory, such a voter [is refused](crate::guide::raft#disks).
     pub fn in_memory(mut self) -> Self {
         self.allows_memory = true;
         self
